@@ -136,7 +136,7 @@ export async function linkOf(bq: BabelQueue): Promise<Link> {
   if (link !== undefined) return link;
   throw new BabelQueueError(
     "unsupported",
-    "Cannot reach workers or timers without the option 'companion'",
+    "Cannot access workers or timers without the option 'companion'",
   );
 }
 
@@ -254,7 +254,7 @@ class Admin implements CompanionAdmin {
     const { queues, signal: callerSignal, onProgress } = checkOptions(options, {
       queues: (name, value) =>
         void (Array.isArray(value) && value.length > 0 ||
-          refuseOption(name, value, "an array of names")),
+          refuseOption(name, value, "a non-empty array of queue names")),
       signal: abortSignal,
       onProgress: callable,
     });
@@ -296,7 +296,7 @@ class Admin implements CompanionAdmin {
   async #setPause(queue: string | null, note: string | null): Promise<boolean> {
     const key = this.#pauseKey(queue);
     return await this.#link.calls.call(
-      "change a pause",
+      "pause or resume a queue",
       (store, signal) => store.setPause(key, note, signal),
     );
   }

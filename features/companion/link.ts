@@ -279,7 +279,8 @@ export class Link implements CompanionLink {
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
       const { timers, line, isLowerBound, isReused } = await this.counts.of(queue, isCheap);
-      const boundNote = `it counts at most ${MAX_CHEAP_COUNT} timers of a queue in a SQL companion`;
+      const boundNote =
+        `at most ${MAX_CHEAP_COUNT} timers per queue are counted in a SQL companion`;
       const limitation = [size.limitation, isLowerBound && boundNote, isReused && REUSED_COUNT_NOTE]
         .filter(Boolean).join("; ");
       return {

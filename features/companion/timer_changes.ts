@@ -107,7 +107,7 @@ function toListedTimer(record: StoredTimer, target: string): ListedTimer {
 /** Returns the timer of a schedule's next tick, or throws `invalid_option` if there is none. */
 export async function waitingTick(link: Link, name: string): Promise<ListedTimer> {
   const cannotRun = (cause: string): Error =>
-    new BabelQueueError("invalid_option", `Cannot run '${name}': ${cause}`);
+    new BabelQueueError("invalid_option", `Cannot run the schedule '${name}': ${cause}`);
   const { record } = await readRecord(link.shared, link.names, name) ?? {};
   if (!record || record.ended) throw cannotRun("there is no such schedule");
   const { queue, timer, nextAtMs } = record;
@@ -121,7 +121,9 @@ export async function waitingTick(link: Link, name: string): Promise<ListedTimer
   ) {
     if (tick) return tick;
   }
-  throw cannotRun("no tick of it waits to be copied; check that a running instance declares it");
+  throw cannotRun(
+    "its next run is not stored; check that a running instance declares the schedule",
+  );
 }
 
 /** Returns a map from the timer id of each schedule's next tick to the schedule's name. */

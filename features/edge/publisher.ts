@@ -140,7 +140,7 @@ export class BabelPublisher implements AsyncDisposable {
   use(plugin: Plugin): this {
     const hooks = toPlugin(plugin);
     if (!hooks.check && !hooks.publish && !hooks.event) {
-      refuseOption("plugin", hooks.name, "one with 'check', 'publish' or 'event'");
+      refuseOption("plugin", hooks.name, "a plugin with a 'check', 'publish' or 'event' hook");
     }
     attachPlugin(hooks, { transport: this.#transportName, emit: (event) => this.#hub.emit(event) });
     // Adding a built-in plugin twice can do harm. The watcher is a plugin that warns if it does.

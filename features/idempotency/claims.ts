@@ -91,7 +91,7 @@ export async function runWithClaim(
   if (claimResult.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (claimResult.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(claimResult.forMs), deferMs));
-    const message = `Cannot handle message '${id}' now: another delivery has it`;
+    const message = `Cannot handle message '${id}' now: another delivery of it holds the claim`;
     throw new ClaimedError(delayMs, message, { leaseMs, leftMs: claimResult.forMs });
   }
   if (claimResult === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
@@ -204,7 +204,7 @@ async function withStoreTimeout<T>(
     if (await wait(Math.min(remainingMs, STORE_TIMEOUT_STEP_MS), result)) return await result;
     remainingMs -= chargedStepMs(elapsed() - startMs);
   }
-  throw new DependencyError(`no answer within storeTimeoutMs, which is ${storeTimeoutMs}`);
+  throw new DependencyError(`no response within ${storeTimeoutMs} ms (storeTimeoutMs)`);
 }
 
 /**

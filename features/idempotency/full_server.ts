@@ -9,8 +9,8 @@
 import type { ClaimResult } from "./store.ts";
 
 export const FULL_WARNING: string =
-  "the Redis server of the idempotency store is full, and marks now grow it beyond its " +
-  "maxmemory; set or shorten 'ttlMs' and delete old marks, or give the server more memory";
+  "the idempotency store's Redis server is full, and new records are pushing it beyond its " +
+  "maxmemory; set or shorten 'ttlMs' and delete old records, or give the server more memory";
 
 /**
  * A store cannot emit events. To warn, it returns this object as the result of a successful claim,

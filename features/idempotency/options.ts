@@ -126,7 +126,8 @@ export function resolveOptions(options: IdempotentOptions): ResolvedIdempotentOp
 function logStoreError(messageId: string, error: unknown): void {
   const id = truncateText(messageId, MAX_NAME_LENGTH);
   console.warn(
-    `BabelQueue: the idempotency store did not answer for '${id}'; it may be handled again`,
+    `BabelQueue: a call to the idempotency store failed for message '${id}'; ` +
+      "the message may be handled again",
     error,
   );
 }
@@ -139,6 +140,8 @@ export function checkStore(store: unknown, methods: readonly string[]): void {
   if (missingMethods.length === 0) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot use this store: it has no ${missingMethods.map((name) => `${name}()`).join(", ")}`,
+    `Cannot use this store: it does not implement ${
+      missingMethods.map((name) => `${name}()`).join(", ")
+    }`,
   );
 }

@@ -35,7 +35,7 @@ export function parseInteger(reply: unknown): number {
   if (Number.isInteger(integer)) return integer;
   throw new BabelQueueError(
     "connection",
-    `Cannot read the reply of Redis: expected a number, got ${typeof reply}`,
+    `Cannot read the reply from Redis: expected a number, got ${typeof reply}`,
   );
 }
 
@@ -104,6 +104,7 @@ export function createCommandSender(client: unknown): RedisCommand {
   }
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use this Redis client: it is not a function, and has neither call(), sendCommand() nor send()",
+    "Cannot use this Redis client: it must be a function, " +
+      "or have a call(), sendCommand() or send() method",
   );
 }

@@ -30,7 +30,7 @@ export function watchRepeat(
     try {
       for (const earlierStore of earlierStores) {
         if (earlierStore === ownStore || await storesShareClaims(ownStore, earlierStore, leaseMs)) {
-          return report("each message waits for its own claim, and no handler runs");
+          return report("each message is blocked by its own claim, and no handler runs");
         }
       }
     } catch {

@@ -14,8 +14,8 @@ const warnedRuns: WeakSet<object> = new WeakSet();
 
 /** Warns that a handler returned normally after its signal had aborted. */
 export function warnOfIgnoredAbort(ctx: HandlerContext): void {
-  const message = `Message '${ctx.messageId}' is marked as handled, because its handler returned ` +
-    "after ctx.signal aborted, so any work that it skipped will not run again; " +
+  const message = `Message '${ctx.messageId}' was marked as handled because its handler returned ` +
+    "normally after ctx.signal aborted. Any work that the handler skipped will not be retried; " +
     "call ctx.signal.throwIfAborted() where the handler stops early or catches errors";
   warnOncePerRun(ctx, "abortIgnored", message);
 }
@@ -23,14 +23,14 @@ export function warnOfIgnoredAbort(ctx: HandlerContext): void {
 /** Warns that a run failed or was aborted after its transaction had written the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
-    "handled, so unfinished work after the transaction will not run again; " +
-    "give 'idempotent' a store with another 'table'";
+    "handled, so unfinished work after the transaction will not be retried; " +
+    "give the 'idempotent' plugin a store with a different 'table'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 
 /** Warns that two transactions for one message share a table, which holds only one mark for it. */
 export function warnOfSecondTransaction(ctx: HandlerContext): void {
-  const message = `Message '${ctx.messageId}' reached 'withTransaction' twice, and only one call ` +
+  const message = `Message '${ctx.messageId}' reached 'withTransaction' twice, but only one call ` +
     "can commit; use one transaction, or give each step a store with its own 'table'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }

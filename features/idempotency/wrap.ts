@@ -70,7 +70,7 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
     } catch (error) {
       // `tagAsOutage` tags the error, so that a worker backs off instead of using an attempt.
       if (!isMessageFault(error)) {
-        tagAsOutage(error, `ask the idempotency store for message '${id}'`);
+        tagAsOutage(error, `check the idempotency store for message '${id}'`);
       }
       throw error;
     }

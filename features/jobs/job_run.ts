@@ -183,7 +183,7 @@ export class JobRun {
   #rememberAndAbortIfCancelled(storedJob: VersionedRecord): void {
     this.storedJob = storedJob;
     if (!this.isCancelled) return;
-    const message = `Cannot go on with job '${this.#ctx.messageId}': it was cancelled`;
+    const message = `Cannot continue job '${this.#ctx.messageId}': it was cancelled`;
     // The handler may ignore the abort for a long time. Store its attempt number now, so that the
     // job does not look as if it never started.
     if (this.hasStarted && !runOf(this.#ctx).reason) {

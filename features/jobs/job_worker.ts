@@ -140,7 +140,7 @@ export class JobWorker {
     if (isFinal(currentRecord.state)) return;
     if (!await awaitStore(ctx, this.#groups.awaitsParts(currentRecord, ctx.delivery.body))) return;
     if (currentRecord.state === "running") await awaitStore(ctx, run.write({ state: "waiting" }));
-    const message = `Cannot start job '${ctx.messageId}' yet: one of its parts runs again`;
+    const message = `Cannot start job '${ctx.messageId}' yet: one of its parts is running again`;
     // The worker normally keeps the delivery for twice `leaseMs`, so pass half of the wait. There
     // is no real lease here, so `leftMs`, its remaining time, is 0.
     throw new ClaimedError(REDRIVE_WAIT_MS, message, { leaseMs: PARENT_WAIT_MS / 2, leftMs: 0 });
@@ -250,7 +250,7 @@ export class JobWorker {
       if (codeOf(error) === "non_retriable") throw error;
       if (this.#warnedUrns.has(ctx.urn)) return undefined;
       this.#warnedUrns.set(ctx.urn, true);
-      const message = `${messageOf(error)}; jobs of '${ctx.urn}' are done without a result`;
+      const message = `${messageOf(error)}; '${ctx.urn}' jobs will complete without a result`;
       ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
       return undefined;
     }
@@ -332,7 +332,7 @@ async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean
 /** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */
 function warnOfLateProgress(ctx: MessageContext): void {
   const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
-    "returned, so a run that goes on from ctx.lastProgress may skip work; " +
+    "returned, so an attempt that resumes from ctx.lastProgress may skip work; " +
     "call ctx.signal.throwIfAborted() before ctx.progress()";
   ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
 }

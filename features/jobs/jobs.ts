@@ -110,10 +110,10 @@ export class Jobs {
     if (bq?.internals?.handleInside === undefined) refuseOption("bq", bq, "a BabelQueue");
     this.#client = bq.internals;
     if (this.#client.companion === undefined) {
-      const reason = "their records are kept there";
+      const reason = "job records are stored in the companion";
       throw new BabelQueueError(
         "unsupported",
-        `Cannot follow jobs without the option 'companion': ${reason}`,
+        `Cannot track jobs without the option 'companion': ${reason}`,
       );
     }
     const link = this.#client.companionNow?.();

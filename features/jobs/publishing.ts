@@ -82,12 +82,12 @@ function checkRestart(name: string, value: unknown): void {
  * @throws {BabelQueueError} `invalid_option`.
  */
 export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOptions {
-  const refuseCancelable = forbiddenOption("left out, because jobs.cancel() cancels any job");
+  const refuseCancelable = forbiddenOption("omitted, because jobs.cancel() can cancel any job");
   const { timeoutMs: _timeoutMs, signal: _signal, ...messageChecks } = PUBLISH_CHECKS;
   const partChecks = {
     ...messageChecks,
     cancelable: refuseCancelable,
-    messageId: forbiddenOption("left out, because the id of a part is derived from its job"),
+    messageId: forbiddenOption("omitted, because a part's id is derived from its parent job"),
     message: acceptAnyValue,
     data: acceptAnyValue,
   };
@@ -100,12 +100,12 @@ export function checkJobOptions(rawOptions: JobPublishOptions): JobPublishOption
   };
   const { after, ...options } = checkOptions(rawOptions, checks);
   if (options.restart !== undefined && options.messageId === undefined) {
-    refuseOption("restart", options.restart, "left out without 'messageId'");
+    refuseOption("restart", options.restart, "omitted unless 'messageId' is set");
   }
   if (after === undefined) {
     const { deadlineMs } = options;
     if (deadlineMs !== undefined) {
-      refuseOption("deadlineMs", deadlineMs, "left out without 'after'");
+      refuseOption("deadlineMs", deadlineMs, "omitted unless 'after' is set");
     }
     return options;
   }
@@ -260,10 +260,10 @@ export class JobPublisher {
         if (isDuplicate) return id;
         const existingPartCount = group?.total ?? 0;
         const remedy = restart === "finished"
-          ? `, and not all of them are stored; repeat the publish with those ${existingPartCount} parts`
+          ? `, some of which are not stored; publish it again with those ${existingPartCount} parts`
           : "";
         const reason = existingPartCount === 0
-          ? "an unfinished job without parts has that id"
+          ? "that id belongs to an unfinished job without parts"
           : `it is already waiting for ${existingPartCount} parts${remedy}`;
         throw new BabelQueueError(
           "invalid_option",
@@ -344,8 +344,8 @@ export class JobPublisher {
     );
     if (!this.#hasWarnedOfDefaultQueue) return;
     const message =
-      `a job goes to '${parentQueue}', and its parts to the default queue '${defaultQueue}'; ` +
-      "give each part its own 'queue'";
+      `a job is being published to '${parentQueue}', but its parts go to the default queue ` +
+      `'${defaultQueue}'; set 'queue' on each part`;
     this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
 
@@ -381,7 +381,10 @@ export class JobPublisher {
       Promise.resolve(void (prepared = encoded));
     await this.#client.publishInto(capture, message, data, options);
     if (prepared !== undefined) return prepared;
-    throw new BabelQueueError("publish_failed", "Cannot publish a job: a plugin has left it out");
+    throw new BabelQueueError(
+      "publish_failed",
+      "Cannot publish a job: a plugin skipped the publish",
+    );
   }
 
   /**
@@ -464,7 +467,8 @@ function shouldStart(
   if (restart && state === "cancelled") {
     throw new BabelQueueError(
       "job_cancelled",
-      `Cannot publish job '${prepared.id}' again yet: it was cancelled, and no worker has dropped its message; use another id`,
+      `Cannot publish job '${prepared.id}' again yet: it was cancelled, but no worker has ` +
+        "discarded its message so far; use another id",
     );
   }
   if (urn === undefined || urn === urnOf(prepared)) {
@@ -472,8 +476,8 @@ function shouldStart(
   }
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish job '${prepared.id}' as '${urnOf(prepared)}': a job of '${urn}' has that id, ` +
-      "and an id counts for all queues; put the kind of job into the id",
+    `Cannot publish job '${prepared.id}' as '${urnOf(prepared)}': a '${urn}' job already ` +
+      "has that id, and job ids are shared by all queues; include the job's type in the id",
   );
 }
 

@@ -183,7 +183,9 @@ export function toStorable(value: unknown, field: keyof typeof MAX_BYTES_BY_FIEL
 /** A replacer that throws where `JSON.stringify` would silently lose data, as in a Map or NaN. */
 function rejectLossyValue(_: string, value: unknown): unknown {
   const typeTag = Object.prototype.toString.call(value).slice(8, -1);
-  if (typeTag === "Number" && !Number.isFinite(value)) throw new TypeError(`${value} is not JSON`);
+  if (typeTag === "Number" && !Number.isFinite(value)) {
+    throw new TypeError(`${value} is not a JSON value`);
+  }
   if (/^(Object|Array|String|Number|Boolean|Null|Undefined)$/.test(typeTag)) return value;
-  throw new TypeError(`a value of the type ${typeTag} is not JSON`);
+  throw new TypeError(`a value of type ${typeTag} is not JSON`);
 }

@@ -77,7 +77,7 @@ export class Records {
     if (!calls.swaps || !calls.finds) {
       throw new BabelQueueError(
         "unsupported",
-        `Cannot follow jobs: the companion's store has no ${calls.swaps ? "find" : "swap"}()`,
+        `Cannot track jobs: the companion's store has no ${calls.swaps ? "find" : "swap"}() method`,
       );
     }
     this.clock = clock;

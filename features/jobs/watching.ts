@@ -96,6 +96,7 @@ function chooseEarlyInterval(
 export function unknownJobError(id: string): BabelQueueError {
   return new BabelQueueError(
     "unknown_job",
-    `Cannot follow job '${id}': it has no record; that has expired, or the message was not published as a job and has not run yet; ifUnknown: "wait" waits for it`,
+    `Cannot follow job '${id}': it has no record. Either the record has expired, or the message ` +
+      'was not published as a job and has not run yet; to wait for it, pass ifUnknown: "wait"',
   );
 }

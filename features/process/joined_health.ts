@@ -34,10 +34,10 @@ export function combineHealth(
     : "idle";
   const reasons = threads.flatMap(({ report, error, hasEnded }, index) => {
     const noReportReason = error
-      ? `it has died: ${error.message}`
+      ? `crashed: ${error.message}`
       : hasEnded
-      ? "it has ended"
-      : "it has not started yet";
+      ? "exited"
+      : "not started yet";
     return (report?.healths.flatMap(({ reasons }) => reasons) ?? [noReportReason]).map((reason) =>
       `thread ${index + 1}: ${reason}`
     );

@@ -82,9 +82,9 @@ export function processSignals(): ProcessSignals {
     };
   }
   const advice = workerThreads()?.isMainThread === false
-    ? "; start this thread with runThreads() of '@bq/core/process', which passes them on"
+    ? "; start this thread with runThreads() from '@bq/core/process', which forwards signals"
     : "";
-  throw new Error(`Cannot listen for process signals: there are none here${advice}`);
+  throw new Error(`Cannot listen for process signals: they are not available here${advice}`);
 }
 
 /** Sets a timeout that does not keep the process alive. Returns a function that cancels it. */

@@ -95,9 +95,10 @@ function printInFlightMessages(healthSources: ReadonlySet<HealthSource>): void {
     { inFlight },
   ) => inFlight > 0);
   if (busyQueues.length === 0) return;
-  const summary = busyQueues.map(({ queue, inFlight }) => `${inFlight} of '${queue}'`).join(", ");
+  const summary = busyQueues.map(({ queue, inFlight }) => `${inFlight} on '${queue}'`).join(", ");
   console.warn(
-    `BabelQueue stops when its messages are finished: ${summary}. Ctrl-C again requeues them at once.`,
+    `BabelQueue is waiting for messages to finish before it stops: ${summary}. ` +
+      "Press Ctrl-C again to requeue them immediately.",
   );
 }
 

@@ -175,8 +175,7 @@ export class Thread {
     native.on("error", (error) => end(serializeError(error)));
     native.on(
       "exit",
-      (code) =>
-        end(code === 0 ? undefined : serializeError(`the thread ended with the exit code ${code}`)),
+      (code) => end(code === 0 ? undefined : serializeError(`the thread exited with code ${code}`)),
     );
     native.on("message", (message) => {
       // Ignore late messages from a native thread that has already ended or been terminated.
@@ -194,7 +193,7 @@ export class Thread {
     force.removeEventListener("abort", onForce);
     for (const cancel of timerCancellers) cancel();
     for (const { reject } of this.#pendingQueries.values()) {
-      reject(new Error("Cannot count a queue: the thread has ended"));
+      reject(new Error("Cannot get the queue's size: the thread has exited"));
     }
     this.#pendingQueries.clear();
     // A CPU-bound thread may never respond to `terminate`, and must not keep the process alive.

@@ -128,7 +128,10 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   const checked = checkOptions(options, OPTION_CHECKS);
   const platform = workerThreads();
   if (platform === undefined) {
-    throw new BabelQueueError("unsupported", "Cannot run threads: this platform has none");
+    throw new BabelQueueError(
+      "unsupported",
+      "Cannot run threads: this platform does not support worker threads",
+    );
   }
   const {
     threads: threadCount = globalThis.navigator?.hardwareConcurrency ?? 1,
@@ -236,7 +239,7 @@ function createClientStandIn(
     use: (plugin: Plugin) => monitorPlugins.push(plugin),
     size: (queue: string, options: object = {}) =>
       runningThread()?.size(queue, options) ??
-        Promise.reject(new Error("Cannot count a queue: no thread is running")),
+        Promise.reject(new Error("Cannot get the queue's size: no thread is running")),
     transport: { capabilities: { size: true } },
     internals: {
       clock: systemClock,

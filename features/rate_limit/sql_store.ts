@@ -144,7 +144,7 @@ class WindowTable {
     }
     throw new ConnectionError(
       `Cannot write a rate limit to '${this.#tableName.table}': ` +
-        `its row differed from the one that was read, ${MAX_TRIES} times in a row`,
+        `its row changed between the read and the write on ${MAX_TRIES} consecutive tries`,
     );
   }
 

@@ -278,7 +278,7 @@ async function decideBatch<S extends Step>(
   if (deliveries.some(({ leaseUntilMs = Infinity }) => leaseUntilMs <= nowMs)) {
     throw new BabelQueueError(
       "lease_lost",
-      "Cannot move a message: its lease has ended; use a faster 'select' or a longer lease",
+      "Cannot move a message: its lease expired; use a faster 'select' or a longer lease",
     );
   }
   return steps.filter(({ delivery }) => !lost.has(delivery));

@@ -29,8 +29,9 @@ export class GroupWarnings {
     const group = copyFor.slice(groups.markStartOf(target).length);
     if (group === ownGroup || !this.#warnedGroups.first(group)) return;
     source.warn(
-      `this run reads '${source.queue}' as the ${noun} '${ownGroup}', and moves messages that failed in '${group}'; ` +
-        `each ${noun} has its own position there, so a redrive as '${group}' runs them too`,
+      `this redrive is reading '${source.queue}' as the ${noun} '${ownGroup}', but is moving ` +
+        `messages that failed in '${group}'. Each ${noun} has its own position in that queue, ` +
+        `so a redrive as '${group}' would run these messages again`,
     );
   }
 
@@ -48,9 +49,10 @@ export class GroupWarnings {
     if (copyFor.endsWith(`/${ownGroup}`)) return;
     this.#hasWarnedOfSkipped = true;
     source.warn(
-      `this run skips dead letters of another ${noun} than '${ownGroup}', and republishes them to the end of ` +
-        `'${source.queue}'; that ${noun} then finds each twice, and its redrive would run them twice: ` +
-        `connect as the ${noun} that failed, and give each its own 'deadLetter.queue'`,
+      `this redrive is skipping dead letters from a ${noun} other than '${ownGroup}', and ` +
+        `republishing them to the end of '${source.queue}'. That ${noun} will see each of them ` +
+        `twice, and its redrive would run them twice. Connect as the ${noun} in which they ` +
+        `failed, and give each ${noun} its own 'deadLetter.queue'`,
     );
   }
 }

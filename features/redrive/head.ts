@@ -125,13 +125,11 @@ export class Head {
     await source.settle(this.#held.splice(0), "return");
     if (this.#restoredCount === 0 || !this.#mayReorder) return;
     if (this.#receivedCount >= this.#options.length!) return;
-    const whoIsAffected = this.#options.few?.takesAny
-      ? "this redrive takes"
-      : "the next command meets";
+    const whoIsAffected = this.#options.few?.takesAny ? "This redrive" : "The next command";
     source.warn(
-      `the order of '${source.queue}' has changed: ${this.#restoredCount} of its first messages could not be ` +
-        `put back in place, and are now at its end. So ${whoIsAffected} other messages than the last look showed; ` +
-        "to reach a certain one, name its id",
+      `the order of '${source.queue}' has changed: ${this.#restoredCount} of its first messages ` +
+        `could not be put back in place, and are now at the end. ${whoIsAffected} may select ` +
+        "different messages than you last saw; to select a specific message, give its id",
     );
   }
 

@@ -46,7 +46,7 @@ export class MarkerKeys {
     if (this.#keys.size > 0) return;
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot ${usage} replay markers: 'keys' must be an object with at least one key by its id`,
+      `Cannot ${usage} replay markers: 'keys' must be an object that maps at least one id to a key`,
     );
   }
 
@@ -89,11 +89,11 @@ function parseKey(id: string, key: ReplayKey): Uint8Array<ArrayBuffer> {
   const refuse = (reason: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot use the replay key '${id}': ${reason}`);
   };
-  if (!KEY_ID_PATTERN.test(id)) refuse("an id has 1 to 64 letters, digits, '-' or '_'");
+  if (!KEY_ID_PATTERN.test(id)) refuse("its id must be 1 to 64 letters, digits, '-' or '_'");
   const bytes = typeof key === "string" ? readKey(key, refuse) : key;
   if (!isBytes(bytes)) return refuse("it must be bytes or base64");
   if (bytes.length < MIN_KEY_BYTES) {
-    refuse(`it has ${bytes.length} bytes, minimum ${MIN_KEY_BYTES}`);
+    refuse(`it is ${bytes.length} bytes long, but the minimum is ${MIN_KEY_BYTES}`);
   }
   return new Uint8Array(bytes);
 }

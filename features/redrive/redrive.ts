@@ -105,8 +105,8 @@ export async function redrive(
   if (failures.length > 0) throw new RedriveError(deadLetterQueue, result, failures);
   if (counts.unacknowledged > 0) {
     source.warn(
-      `${counts.unacknowledged} of the messages of '${deadLetterQueue}' may exist twice: ` +
-        "another run has taken them too, or their lease had ended",
+      `${counts.unacknowledged} of the messages from '${deadLetterQueue}' may have been ` +
+        "duplicated: another redrive also took them, or their lease expired",
     );
   }
   return result;
@@ -127,9 +127,8 @@ async function lockQueue(
   } catch (error) {
     if (select !== undefined || dryRun || stop.aborted) throw error;
     source.warn(
-      `this run continues without waiting its turn, so it and another operator can miss messages: ${
-        messageOf(error)
-      }`,
+      "this redrive could not lock the queue and is continuing anyway, so it and another " +
+        `operator may miss messages: ${messageOf(error)}`,
     );
   }
 }

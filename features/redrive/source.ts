@@ -137,7 +137,7 @@ export class Source {
     let lockRequest: Promise<() => Promise<void>> | undefined;
     try {
       this.#releaseLock = await this.#callUntilStopped(
-        "wait for other operators",
+        "lock the queue against other operators",
         (signal) => lockRequest = forLooks.takeTurn!(this.queue, signal),
       );
     } catch (error) {
@@ -251,8 +251,9 @@ export class Source {
         }
         if (readyCount === Infinity || this.#stop.aborted) return;
         return this.warn(
-          `this run ends after ${receivedCount} of ${limit} messages of '${this.queue}', because none arrived for ${IDLE_TIMEOUT_MS} ms; ` +
-            "unless another receiver has the rest, run it again",
+          `stopped after ${receivedCount} of ${limit} messages from '${this.queue}', because ` +
+            `no more arrived within ${IDLE_TIMEOUT_MS} ms; ` +
+            "run the operation again, unless another consumer has the remaining messages",
         );
       }
       receivedCount += batch.length;
@@ -338,5 +339,5 @@ export class Source {
 }
 
 function timeoutError(action: string, ms: number): ConnectionError {
-  return new ConnectionError(`Cannot ${action}: no answer within ${ms} ms`);
+  return new ConnectionError(`Cannot ${action}: no response within ${ms} ms`);
 }

@@ -67,7 +67,7 @@ export function logEvents(
   if (missingLevel !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot log events: the logger has no ${missingLevel}()`,
+      `Cannot log events: the logger has no ${missingLevel}() method`,
     );
   }
   const buildArguments = detectCallingConvention(logger);

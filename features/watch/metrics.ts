@@ -36,7 +36,7 @@ export class WorkerMetrics implements Plugin {
   readonly #publishFailures: PublishFailures = new PublishFailures();
   readonly #threadDeaths: Counter = new Counter(
     "bq_thread_deaths_total",
-    "Threads of runThreads that have crashed.",
+    "Crashes of threads started by runThreads.",
   );
   readonly #outcomes: Counter = new Counter("bq_deliveries_total", "Deliveries, by outcome.");
   readonly #settlements: Counter = new Counter(
@@ -49,7 +49,7 @@ export class WorkerMetrics implements Plugin {
   );
   readonly #handlerTime: Histogram = new Histogram(
     "bq_handler_duration_seconds",
-    "Time in the handler.",
+    "Time spent in the handler.",
     [
       0.005,
       0.025,

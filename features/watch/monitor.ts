@@ -78,7 +78,7 @@ export function monitor(
   const { queues, maxStallMs = Infinity, relays = [] } = checkOptions(options, checks);
   const { clock, stallAfterMs } = bq.internals;
   if (maxStallMs < stallAfterMs) {
-    refuseOption("maxStallMs", maxStallMs, `at least the client's stallAfterMs, ${stallAfterMs}`);
+    refuseOption("maxStallMs", maxStallMs, `at least the client's stallAfterMs (${stallAfterMs})`);
   }
   const metrics = new WorkerMetrics(clock);
   const depths = new Depths(bq, (queue) => metrics.getBacklogAge(queue));
@@ -102,16 +102,21 @@ export function monitor(
     );
     const round = await depths.samples([...new Set(queues ?? workers.map(({ queue }) => queue))]);
     return metricText("bq_ok", "gauge", "1 while the client is healthy.", [[{}, Number(ok)]]) +
-      metricText("bq_connected", "gauge", "1 while it is connected.", [[{}, Number(connected)]]) +
-      metricText("bq_start_time_seconds", "gauge", "Unix time of the start.", [startTime]) +
+      metricText("bq_connected", "gauge", "1 while the client is connected.", [[
+        {},
+        Number(connected),
+      ]]) +
+      metricText("bq_start_time_seconds", "gauge", "Unix time at which monitoring started.", [
+        startTime,
+      ]) +
       (companion
-        ? metricText("bq_companion_up", "gauge", "1 while the companion answers.", [[
+        ? metricText("bq_companion_up", "gauge", "1 while the companion responds.", [[
           {},
           Number(!companion.error),
         ]])
         : "") +
       (relays.length > 0
-        ? metricText("bq_outbox_up", "gauge", "1 while each relay reaches its database.", [[
+        ? metricText("bq_outbox_up", "gauge", "1 while every relay can reach its database.", [[
           {},
           Number(relays.every((relay) => relay.health().ok)),
         ]])
@@ -121,7 +126,7 @@ export function monitor(
       metricText(
         "bq_stalled_seconds",
         "gauge",
-        "Time in which none of the waiting messages has started.",
+        "How long messages have been waiting without any being started.",
         stalls,
       ) +
       metricText("bq_paused", "gauge", "1 while a queue is paused.", pauses) +
@@ -129,7 +134,7 @@ export function monitor(
       metricText(
         "bq_backlog_age_seconds",
         "gauge",
-        "Time for which the oldest ready message has been seen to wait.",
+        "Observed waiting time of the oldest ready message.",
         round.ages,
       ) +
       metricText(
@@ -141,7 +146,7 @@ export function monitor(
       metricText(
         "bq_schedule_late_seconds",
         "gauge",
-        "Longest time for which a schedule has had no next tick.",
+        "Longest time that a schedule has gone without its next run being stored.",
         round.late,
       ) +
       metrics.text();
@@ -149,7 +154,7 @@ export function monitor(
 
   return async ({ method, url }) => {
     const route = /\/(live|ready|metrics)\/?$/.exec(new URL(url).pathname)?.[1];
-    if (route === undefined) return respond(404, "Ask for /live, /ready or /metrics\n");
+    if (route === undefined) return respond(404, "Not found. Use /live, /ready or /metrics\n");
     if (method !== "GET" && method !== "HEAD") return respond(405, "", { allow: "GET, HEAD" });
     if (route === "metrics") {
       return respond(200, await scrape(), { "content-type": METRICS_CONTENT_TYPE });
@@ -158,7 +163,7 @@ export function monitor(
     const stallReasons = route === "ready" ? [] : workers.flatMap(({ queue, stalled }) => {
       const stalledMs = stalled?.reason === "handlersBusy" ? clock.now() - stalled.sinceMs : 0;
       return stalledMs >= maxStallMs
-        ? `no handler of '${queue}' has ended for ${stalledMs} ms`
+        ? `no handler on '${queue}' has finished in the last ${stalledMs} ms`
         : [];
     });
     const unhealthyRelays = route === "live"
@@ -188,6 +193,6 @@ function checkRelays(name: string, value: unknown): void {
 }
 
 function checkQueueNames(name: string, value: unknown): void {
-  if (!Array.isArray(value)) refuseOption(name, value, "an array of names");
+  if (!Array.isArray(value)) refuseOption(name, value, "an array of queue names");
   for (const queue of value as unknown[]) plainName(name, queue);
 }

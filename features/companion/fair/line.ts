@@ -103,9 +103,9 @@ export class Line {
     if (!this.totals.isFull) return true;
     if (this.#hasWarnedFull) return false;
     this.#hasWarnedFull = true;
-    const message = `the fair queue '${this.queue}' has reached its bound in the companion, ` +
-      `${MAX_LINE_MESSAGES} messages or ${MAX_LINE_BYTES / 2 ** 20} MiB; ` +
-      "further messages run in the broker's order, until there is room";
+    const message = `the fair queue '${this.queue}' has reached its limit in the companion ` +
+      `(${MAX_LINE_MESSAGES} messages or ${MAX_LINE_BYTES / 2 ** 20} MiB); ` +
+      "until there is room, further messages run in the broker's order";
     host.emit({ level: "warn", type: "warning", code: "fairQueueFull", message });
     return false;
   }
@@ -127,7 +127,7 @@ export class Line {
     let written: readonly boolean[] | void = [];
     try {
       written = await this.#parts.calls.call<readonly boolean[] | void>(
-        "store a fair queue",
+        "add to a fair queue",
         (store, signal) =>
           cancelableIds.size === 0
             ? store.put(entries, signal)

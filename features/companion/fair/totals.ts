@@ -78,7 +78,7 @@ export class Totals {
     }));
     const nowMs = Math.floor(this.#clock.now());
     const [messages = 0, bytes = 0, released = 0] = await this.#calls.call(
-      "count a fair queue",
+      "update a fair queue's totals",
       (store, signal) => store.change(changes, nowMs, signal),
     ).catch((error: Error) => {
       if (!isUncertain(error)) {

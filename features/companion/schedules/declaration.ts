@@ -125,8 +125,8 @@ export class Declaration {
       this.#isFirstReview = false;
       return nextReviewAtMs;
     }
-    const text =
-      `Cannot store the schedule '${this.name}': its record keeps changing, or has a later format`;
+    const text = `Cannot store the schedule '${this.name}': its record keeps changing, ` +
+      "or was written in a newer format";
     throw new BabelQueueError("publish_failed", text);
   }
 
@@ -219,8 +219,9 @@ export class Declaration {
 
   #warnOfSkew(afterMs: number): void {
     const message =
-      `the schedule '${this.name}' has no tick until ${new Date(afterMs).toJSON()}, ` +
-      "because the clock that stored it was ahead of this one; call `unschedule`, and then restart your workers";
+      `the schedule '${this.name}' will not run until ${new Date(afterMs).toJSON()}, ` +
+      "because it was stored by an instance whose clock was ahead of this machine's; " +
+      "call `unschedule`, and then restart your workers";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
   }
 
@@ -232,10 +233,10 @@ export class Declaration {
       queue !== (this.#schedule.options.queue ?? this.#client.queue);
     if (this.#hasWarned || (!isUnrelated && nowMs - this.#disagreesSinceMs < MAX_DEPLOY_MS)) return;
     this.#hasWarned = true;
-    const message =
-      `another instance declares the schedule '${this.name}' differently, with '${urn}' on '${queue}'; ` +
-      "only the latest declaration ticks, so give each schedule a name of its own. " +
-      "A rule also conflicts with itself, and skips ticks, if its `nextRun` depends on more than its argument";
+    const message = `another instance declares the schedule '${this.name}' differently ` +
+      `(URN '${urn}', queue '${queue}'). Only the latest declaration runs, so give each ` +
+      "schedule a unique name. This conflict also occurs, and runs are skipped, if a rule's " +
+      "`nextRun` depends on anything other than its argument";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 

@@ -98,7 +98,7 @@ export class OverlapGuard {
     if (!await this.#waitForStore(run, acquisition)) {
       runEnded.abort(null);
       throw new DependencyError(
-        `Cannot start the tick of '${tick.name}': the companion's store does not answer`,
+        `Cannot start a run of the schedule '${tick.name}': the companion's store did not respond`,
       );
     }
     if (!await acquisition) return SKIPPED;
@@ -229,7 +229,7 @@ export class OverlapGuard {
 function deferralError(name: string, otherRunAgeMs: number, leftMs: number): Error {
   const waitMs = Math.min(LEASE_MS, Math.max(MIN_DEFERRAL_MS, otherRunAgeMs / 10));
   const jitter = (1 + systemRandom()) / 2;
-  const reason = `another tick of '${name}' runs`;
+  const reason = `another run of the schedule '${name}' is in progress`;
   return new ClaimedError(Math.ceil(waitMs * jitter), reason, { leaseMs: LEASE_MS, leftMs });
 }
 

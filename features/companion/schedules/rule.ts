@@ -30,7 +30,7 @@ export function compileRule(rule: ScheduleRule): NextTick {
     refuseOption(
       "rule",
       rule,
-      "{ everyMs }, or an object with nextRun(after) such as a Cron of 'croner'",
+      "{ everyMs }, or an object with nextRun(after), such as a Cron from 'croner'",
     );
   }
   return (afterMs) => {

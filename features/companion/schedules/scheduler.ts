@@ -57,8 +57,8 @@ export class Scheduler {
     this.#checkNameAndStore(name);
     const declaration = new Declaration(this.#parts, schedule, client);
     for (const option of ignoredOptionsOf(rule)) {
-      const message =
-        `'${option}' of a Cron has no effect on the schedule '${name}'; end it with unschedule()`;
+      const message = `the Cron option '${option}' has no effect on the schedule '${name}'; ` +
+        "to stop the schedule, call unschedule()";
       this.#parts.host.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
     }
     const untilMs = this.#parts.host.clock.elapsed() + START_TIMEOUT_MS;
@@ -117,7 +117,7 @@ export class Scheduler {
   #checkNameAndStore(name: string): void {
     if (!isScheduleName(name)) refuseOption("name", name, "1 to 100 printable characters");
     if (this.#parts.calls.swaps) return;
-    const text = `Cannot keep the schedule '${name}': the companion's store has no method 'swap'`;
+    const text = `Cannot manage the schedule '${name}': the companion's store has no swap() method`;
     throw new BabelQueueError("unsupported", text);
   }
 
@@ -178,7 +178,8 @@ export class Scheduler {
       const cause = messageOf(error);
       if (failures > 1 || this.#warnedCauses.has(cause)) return;
       this.#warnedCauses.add(cause);
-      const message = `the next tick of '${declaration.name}' is not stored yet: ${cause}`;
+      const message =
+        `the next run of the schedule '${declaration.name}' has not been stored yet: ${cause}`;
       emit({ level: "warn", type: "warning", code: "timerFailed", message });
     }
   }

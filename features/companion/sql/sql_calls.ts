@@ -115,8 +115,8 @@ export class SqlCalls {
     const throwTimeout = (): never => {
       throw new ConnectionError(
         this.#db.dialect === "sqlite"
-          ? "a transaction on the database has not ended"
-          : "the database has not answered, or its pool has no free connection",
+          ? "a transaction on the database is still open"
+          : "the database did not respond, or its pool has no free connection",
       );
     };
     // An aborted transaction rejects with the signal's reason, which does not explain the delay.

@@ -119,8 +119,9 @@ export class DeploymentChecks {
       check: "companionShared",
       message:
         `The companion's store was used with '${names.sort().join("' and '")}' in the last day. ` +
-        "If these are different brokers, each gets timers and pauses of the other.",
-      cure: "Give each broker its own 'keyPrefix' or 'table', or use one name for the same broker.",
+        "If these are different brokers, they receive each other's timers and pauses.",
+      cure: "Give each broker its own 'keyPrefix' or 'table', " +
+        "or, if they are the same broker, use the same address everywhere.",
     }];
   }
 
@@ -136,8 +137,8 @@ export class DeploymentChecks {
     return skewMs <= MAX_SKEW_MS ? [] : [{
       level: "warning",
       check: "companionClock",
-      message: `The clock of this machine is ${Math.round(skewMs / 1_000)} s ${side} that of ` +
-        "the companion's store, so timers can come early or late.",
+      message: `This machine's clock is ${Math.round(skewMs / 1_000)} s ${side} the clock of ` +
+        "the companion's store, so timers may fire early or late.",
       cure: "Synchronise the clocks, for instance with NTP.",
     }];
   }

@@ -104,7 +104,7 @@ export class StoreCalls {
         (outerSignal) => withTimeout(CALL_TIMEOUT_MS, clock, outerSignal, runWork),
         () =>
           new PublishUncertainError(
-            signal?.aborted ? "the wait was ended" : `no answer within ${CALL_TIMEOUT_MS} ms`,
+            signal?.aborted ? "the call was aborted" : `no response within ${CALL_TIMEOUT_MS} ms`,
           ),
       );
       this.#recordSuccess(action);
@@ -134,8 +134,9 @@ export class StoreCalls {
     this.#failures.set(action, { error, atMs: this.#host.clock.elapsed() });
     if (!isNewOutage) return;
     const consequence = this.isDown
-      ? "until it answers, timers wait, a publish that needs one fails, and retries fall back to the broker"
-      : "until it has room, it refuses new timers, jobs and ticks of schedules";
+      ? "until the companion responds, timers are delayed, publishes that need a timer fail, " +
+        "and retries fall back to the broker"
+      : "until the companion has free space, it rejects new timers, jobs and scheduled runs";
     const advice = isReadOnly(error.cause) ? `; ${FAILOVER_ADVICE}` : "";
     const message = `${error.message}; ${consequence}${advice}`;
     this.#host.emit({ level: "warn", type: "warning", code: "companionDown", message });

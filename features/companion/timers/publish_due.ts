@@ -67,7 +67,7 @@ async function publishBatch(
   const remainingMs = untilMs - clock.elapsed();
   try {
     if (remainingMs <= 0) {
-      throw new Error("the process was blocked until the claim was nearly over");
+      throw new Error("the process was blocked until its lease on the timers had almost expired");
     }
     return await withTimeout(remainingMs, clock, undefined, async (signal) => {
       await connect(signal);

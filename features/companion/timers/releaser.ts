@@ -309,7 +309,7 @@ export class Releaser {
     if (toPark.size > 0) await this.#park(queue, toPark);
     if (error === undefined) return void this.refusals.delete(fullName);
     this.refusals.set(fullName, error);
-    this.#warn(`a due timer of '${queue}' was not released; it stays, and is tried again`, error);
+    this.#warn(`a due timer for '${queue}' could not be published, and will be retried`, error);
     if (isOutage) this.#claimSize = MIN_CLAIM_SIZE;
     const callCount = await this.#putBack(
       toPostpone,
@@ -431,7 +431,10 @@ export class Releaser {
         store.swap?.(swaps, signal, true) ?? store.postpone(timers, PARKED_AT_MS, signal),
     ).catch(() => {});
     const [cause] = errorsByTimer.values();
-    this.#warn(`a due timer of '${queue}' is parked, as 'bq timers list' shows`, cause!);
+    this.#warn(
+      `a due timer for '${queue}' cannot be published and was parked (see 'bq timers list')`,
+      cause!,
+    );
   }
 
   #warn(summary: string, error: Error): void {

@@ -126,8 +126,8 @@ export class Retries {
     const { error } = outcome;
     if (!isTimer && !this.#hasWarnedOfFailedCopy) {
       this.#hasWarnedOfFailedCopy = true;
-      const message =
-        `the copy of a retry on '${queue}' was not written, so it is retried by the broker: ${error.message}`;
+      const message = `a message on '${queue}' could not be republished for its retry, ` +
+        `so the broker will retry it instead: ${error.message}`;
       this.#host.emit({ level: "warn", type: "warning", code: "timerFailed", message });
     }
     throw new SettleWriteError(error.message, { cause: error });

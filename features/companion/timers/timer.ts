@@ -109,10 +109,12 @@ export function decodeTimer(data: Uint8Array): Timer {
   const header = JSON.parse(
     new TextDecoder().decode(data.subarray(0, Math.max(0, headerEnd))),
   ) as TimerHeader;
-  if (header?.v !== 1) throw new Error(`it has the format ${header?.v}, and this release reads 1`);
+  if (header?.v !== 1) {
+    throw new Error(`its format version is ${header?.v}, but this release reads only version 1`);
+  }
   const { queue, due_at: dueAtMs, headers, write_id: writeId, copy_for: copyFor, properties } =
     header;
-  if (!Number.isInteger(dueAtMs)) throw new Error("it has no time");
+  if (!Number.isInteger(dueAtMs)) throw new Error("it has no valid due time");
   const key = header.key_base64 === undefined ? header.key : fromBase64(header.key_base64);
   const message = {
     body: data.subarray(headerEnd + 1),

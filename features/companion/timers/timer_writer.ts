@@ -212,7 +212,7 @@ export class TimerWriter {
         put,
         put
           ? await this.#writeBatch(batch, evenIfFull)
-          : failedOutcome(new Error("the wait for the companion was ended")),
+          : failedOutcome(new Error("the write to the companion was aborted")),
       );
     }));
     return putFunctions.map((put) => outcomes.get(put)!);

@@ -108,8 +108,8 @@ export function retryReplacedWarning({ queue, message: { body } }: Timer): Babel
     messageId: identityOf(body)?.id ?? "",
     attempt: (attempts ?? 0) + 1,
   };
-  const message = `the retry of '${subject.messageId}' was removed, ` +
-    "because the message was cancelled or published in a newer version";
+  const message = `the pending retry of message '${subject.messageId}' was removed, ` +
+    "because the message was cancelled or a newer version was published";
   return { level: "warn", type: "warning", code: "retryReplaced", message, subject };
 }
 

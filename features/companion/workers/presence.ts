@@ -121,7 +121,10 @@ export class Presence {
     const report = { id: this.#clientId, row, nowMs: nowMs - KEPT_MS, untilMs, counts };
     try {
       this.#pausedQueues = new Set(
-        await this.#calls.call("report a worker", (store, signal) => store.report(report, signal)),
+        await this.#calls.call(
+          "record this worker's status",
+          (store, signal) => store.report(report, signal),
+        ),
       );
     } catch {
       for (const count of counts) this.#addCount(count);

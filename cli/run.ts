@@ -78,11 +78,14 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
   const program = new Command(name)
     .description("Inspect BabelQueue queues and manage dead letters, on seven brokers.")
     .version(VERSION)
-    .option("--url <url>", "the broker; or set BQ_URL, or write bq.config.ts")
-    .option("--companion <url>", "the store of timers, workers and pauses; or set BQ_COMPANION")
-    .option("--label <name[:colour]>", "a name for the broker in plans and pages; or set BQ_LABEL")
+    .option("--url <url>", "the broker's URL; or use BQ_URL or bq.config.ts")
+    .option(
+      "--companion <url>",
+      "the store for timers, worker status and pauses; or set BQ_COMPANION",
+    )
+    .option("--label <name[:colour]>", "a display name for the broker; or set BQ_LABEL")
     .option("--config <file>", "the config file (default: ./bq.config.ts)")
-    .option("--json", "print JSON; a list has one value per line")
+    .option("--json", "print JSON; lists print one value per line")
     .option("--timeout <seconds>", "the connection timeout", positive, session.options.timeout)
     .exitOverride() // Throw a `CommanderError` instead of exiting the process.
     .showHelpAfterError("Add --help to see options and examples.")
@@ -169,7 +172,7 @@ async function reportError(error: unknown, { out, io }: Session): Promise<number
   if (error instanceof Declined) out.note(error.message);
   else out.problem("error", messageOf(error));
   if (MISSING_COMPANION_ERROR.test(messageOf(error))) {
-    out.note("To name the workers' companion, pass --companion or set BQ_COMPANION.");
+    out.note("To specify the workers' companion store, pass --companion or set BQ_COMPANION.");
   }
   if (error instanceof FilterUsageError) error.lines.forEach((line) => out.note("  ", line));
   return exitCodeOf(error);

@@ -74,7 +74,8 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
   if (typeof stored === "string" && stored !== shown) {
     if (edited === shown) return stored;
     refuse(
-      `${path} is encrypted, and a new value would be stored unencrypted; if it only looks encrypted, use 'bq dlq edit --not-encrypted'`,
+      `${path} is encrypted, and a new value would be stored unencrypted; if the field only ` +
+        "looks encrypted, use 'bq dlq edit --not-encrypted'",
     );
   }
   if (typeof edited === "object" && edited !== null) {
@@ -92,6 +93,8 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
     return Array.isArray(edited) ? members.map(([, value]) => value) : Object.fromEntries(members);
   }
   // This mask has no ciphertext to restore, so storing it would write the literal text.
-  if (edited === MASK && stored !== MASK) refuse(`${path} holds the mask of an encrypted field`);
+  if (edited === MASK && stored !== MASK) {
+    refuse(`${path} is the placeholder for an encrypted field, not a real value`);
+  }
   return edited;
 }

@@ -61,13 +61,14 @@ export function createHandler(site: Site): (request: Request) => Promise<Respons
     if (!isKnownHost(request, hosts)) {
       return plainTextError(
         403,
-        "Cannot open the inspector: this host name is not in its option 'hosts'; 'bq serve' takes it as --public-url",
+        "Cannot open the inspector: this host name is not allowed; add it to the 'hosts' option, " +
+          "or pass --public-url to 'bq serve'",
       );
     }
     if (!["GET", "HEAD"].includes(request.method) && !isSameOrigin(request, hosts)) {
       return plainTextError(
         403,
-        "Cannot accept this request: it does not come from a page of the inspector",
+        "Cannot accept this request: it did not come from one of the inspector's own pages",
       );
     }
     const verdict = await site.options.authorize(request);
@@ -97,8 +98,8 @@ function createApp(site: Site): Hono {
   addWorkerRoutes(app, site);
   addJobRoutes(app, site);
   app.notFound(() => {
-    const message =
-      "Cannot find this page. If the inspector is mounted under a path, give that as 'basePath'.";
+    const message = "Cannot find this page. " +
+      "If the inspector is mounted under a path, set 'basePath' to that path.";
     throw new HTTPException(404, { message });
   });
   app.onError((error, c) => c.html(errorPage(site, error, c.req.method), statusOf(error)));

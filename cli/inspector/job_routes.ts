@@ -124,7 +124,7 @@ async function readRetryScope(c: Context, site: Site): Promise<RetryScope> {
 async function requireJob(c: Context, site: Site): Promise<JobDetails> {
   const { bq, options: { queues } } = site;
   const id = c.req.query("id");
-  if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id is given." });
+  if (!id) throw new HTTPException(400, { message: "Cannot find a job: no id was given." });
   const job = await findJob(bq, id, { queues, signal: c.req.raw.signal });
   if (job !== undefined) return job;
   const message = withCompanionHint(site, `Cannot find the job '${id}': ${NO_RECORD}.`);

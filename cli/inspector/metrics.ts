@@ -26,12 +26,12 @@ export function metricsText(reading: Reading | undefined): string {
     gauge("up", "1 while the inspector can count the queues.", [[{}, reading ? 1 : 0]]),
     gauge(
       "companion_up",
-      "1 while the companion answers.",
+      "1 while the companion is responding.",
       isCompanionUp === undefined ? [] : [[{}, Number(isCompanionUp)]],
     ),
     gauge(
       "status",
-      "1 for the state of each queue.",
+      "1 for each queue's current state.",
       rows.map(({ queue, status: { state } }) => [{ queue, state }, 1]),
     ),
     gauge("problem", "1 for each problem that needs an operator.", rows.flatMap(problemSamples)),

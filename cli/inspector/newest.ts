@@ -31,7 +31,7 @@ function parseCursor(cursor: string): SortKey {
   const [, atMs, index] = /^(-?\d+)_(\d+)$/.exec(cursor) ?? [];
   if (index !== undefined) return [Number(atMs), Number(index)];
   throw new HTTPException(400, {
-    message: "Cannot find this page of the list: its address is wrong.",
+    message: "Cannot find this page of the list: the URL is invalid.",
   });
 }
 

@@ -71,7 +71,9 @@ const OPTION_CHECKS: Readonly<Record<string, OptionCheck>> = {
   basePath: matching(/^(\/(?!\.\.?(\/|$))[^\s/\\?#]+)*\/?$/, "a path such as '/admin/queues'"),
   write: flag,
   queues: listOf(plainName),
-  hosts: listOf(matching(/^[\w.-]+$/, "a name such as 'ops.example.com', without scheme and port")),
+  hosts: listOf(
+    matching(/^[\w.-]+$/, "a name such as 'ops.example.com', without a scheme or port"),
+  ),
   label: checkLabel,
   check: callable,
 };

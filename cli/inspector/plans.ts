@@ -82,7 +82,9 @@ export class Plans {
     const tracked = this.running().find((running) => running.id === id) ?? this.#cache.get(id);
     if (tracked !== undefined) return tracked;
     throw new HTTPException(410, {
-      message: "Cannot find this plan: only the latest are kept, for 15 minutes. Make a new one.",
+      message:
+        "Cannot find this plan: only the most recent plans are kept, for 15 minutes. Create a " +
+        "new plan.",
     });
   }
 
@@ -95,7 +97,8 @@ export class Plans {
     if (tracked.progress !== undefined) return;
     if (this.#running.size >= MAX_RUNNING_PLANS) {
       const message =
-        `Cannot start this plan: ${MAX_RUNNING_PLANS} others are running. Wait for one.`;
+        `Cannot start this plan: ${MAX_RUNNING_PLANS} other plans are running. Wait for one to ` +
+        "finish.";
       throw new HTTPException(429, { message });
     }
     let progress = tracked.progress = { done: 0, total: tracked.plan.count, failed: 0 };

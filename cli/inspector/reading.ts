@@ -228,7 +228,9 @@ export async function findWithoutReceiving(
     ? await findMessage(site, place, ref, {})
     : site.recall(place, ref);
   if (message !== undefined) return message;
-  const text = "Cannot show this message without receiving it. Open it from its list again.";
+  const text =
+    "Cannot show this message without receiving it from the broker. Go back to the list and open " +
+    "the message again.";
   throw new HTTPException(410, { message: text });
 }
 
@@ -339,7 +341,7 @@ async function findMessage(
     return message;
   }
   const message = place.timers
-    ? `Cannot find this timer of '${queue}': it was released or cancelled.`
+    ? `Cannot find this timer for '${queue}': it was released or cancelled.`
     : `Cannot find this message in '${queue}': it was handled, redriven or dropped.`;
   throw new HTTPException(404, { message });
 }
@@ -347,7 +349,7 @@ async function findMessage(
 /** Returns the filter that selects one message. Refuses a `ref` that could add other terms. */
 export function refFilter(ref: string): string {
   if (/^[\w.~:-]+$/.test(ref)) return `ref:${ref}`;
-  throw new HTTPException(400, { message: "Cannot find this message: its address is incomplete." });
+  throw new HTTPException(400, { message: "Cannot find this message: the URL is incomplete." });
 }
 
 /**

@@ -142,7 +142,7 @@ function parsePublicUrl(publicUrl: string): URL {
     refuseOption(
       "publicUrl",
       publicUrl,
-      "an address such as https://ops.example.com, without login and query",
+      "a URL such as https://ops.example.com, without credentials or a query string",
     );
   }
   return new URL(url.href.replace(/\/?$/, "/"));
@@ -175,12 +175,15 @@ function createMetricsHandler(
     if (!token || !matchesSecret(bearerToken ?? "", token)) {
       return plainTextError(
         401,
-        "Cannot give the metrics: start 'bq serve' with BQ_METRICS_TOKEN, and send that as a bearer token",
+        "Cannot serve metrics: the request is not authorized; start 'bq serve' with " +
+          "BQ_METRICS_TOKEN set, and send its value as a bearer token",
         { "www-authenticate": "Bearer" },
       );
     }
     if (method === "GET" || method === "HEAD") return withSecurityHeaders(await scrapes.answer());
-    return plainTextError(405, "Cannot give the metrics: use GET", { allow: "GET, HEAD" });
+    return plainTextError(405, "Cannot serve metrics: the method must be GET or HEAD", {
+      allow: "GET, HEAD",
+    });
   };
 }
 
@@ -207,7 +210,8 @@ function createAuthorizer(
     if (!isToken(urlToken) || !["GET", "HEAD"].includes(request.method)) {
       return plainTextError(
         401,
-        "Cannot open the inspector: use the address that bq printed, with its token",
+        "Cannot open the inspector: the token is missing or invalid; use the full URL that bq " +
+          "printed, including the token",
       );
     }
     url.searchParams.delete("token");

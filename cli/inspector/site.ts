@@ -127,9 +127,12 @@ export class Site {
 
   /** Returns the name. Throws if it is empty, or if this inspector may not open that queue. */
   requireAllowedQueue(queue: string | undefined): string {
-    if (!queue) throw new HTTPException(400, { message: "Cannot open a queue: no name is given." });
+    if (!queue) {
+      throw new HTTPException(400, { message: "Cannot open a queue: no name was given." });
+    }
     if (this.options.queues?.includes(queue) ?? true) return queue;
-    const message = `Cannot open '${queue}': it is not among the queues of this inspector.`;
+    const message =
+      `Cannot open '${queue}': it is not one of the queues that this inspector may access.`;
     throw new HTTPException(404, { message });
   }
 
@@ -234,7 +237,7 @@ export class Site {
     const controller = new AbortController();
     const { signal } = controller;
     const timeout = this.bq.internals.clock.sleep(STATS_TIMEOUT_MS, signal).then(() => {
-      const why = `the broker did not answer within ${STATS_TIMEOUT_MS / 1000} s`;
+      const why = `the broker did not respond within ${STATS_TIMEOUT_MS / 1000} s`;
       throw new BabelQueueError("connection", `Cannot count the queues: ${why}`);
     });
     const pendingRows = statuses(this.bq, { queues, cheap: true, signal });

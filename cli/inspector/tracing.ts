@@ -56,7 +56,7 @@ export function addTraceRoutes(app: Hono, site: Site): void {
   app.on(["GET", "POST"], "/trace", async (c) => {
     const id = c.req.query("id")?.trim() ?? "";
     if (id === "") {
-      throw new HTTPException(400, { message: "Cannot find a message: no id is given." });
+      throw new HTTPException(400, { message: "Cannot find a message: no id was given." });
     }
     const queue = c.req.query("queue") && site.requireAllowedQueue(c.req.query("queue"));
     const query = { id, queue, all: c.req.query("all") === "true" };

@@ -70,6 +70,7 @@ export function addWorkerRoutes(app: Hono, site: Site): void {
 function readTargetQueue(c: Context, site: Site): string | null {
   if (c.req.query("all") !== "true") return site.requireAllowedQueue(c.req.query("queue"));
   if (site.options.queues === undefined) return null;
-  const message = "Cannot change all queues: this inspector is limited to some of them.";
+  const message =
+    "Cannot pause or resume all queues: this inspector is restricted to specific queues.";
   throw new HTTPException(403, { message });
 }

@@ -118,13 +118,17 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       if (c.req.query("schedule") !== undefined) {
         // The action "now" runs a schedule, or sends timers, ahead of time.
         if (action !== "now") {
-          throw new HTTPException(400, { message: "Cannot plan: the action must be now." });
+          throw new HTTPException(400, {
+            message: "Cannot create a plan: the action must be 'now'.",
+          });
         }
         const { name } = await requireSchedule(c, site);
         plan = await planRunSchedule(site.bq, name, { signal: planning.signal });
       } else if (placeOf(c, site).timers) {
         if (action !== "now" && action !== "drop") {
-          throw new HTTPException(400, { message: "Cannot plan: the action must be now or drop." });
+          throw new HTTPException(400, {
+            message: "Cannot create a plan: the action must be 'now' or 'drop'.",
+          });
         }
         const createPlan = action === "now" ? planSendTimers : planDropTimers;
         plan = await createPlan(site.bq, queue, { where, max, signal: planning.signal });
@@ -141,7 +145,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
           check,
         });
       } else {
-        const message = "Cannot plan: the action must be redrive, drop or edit.";
+        const message = "Cannot create a plan: the action must be 'redrive', 'drop' or 'edit'.";
         throw new HTTPException(400, { message });
       }
     } catch (error) {
@@ -181,7 +185,9 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     const rateText = new URLSearchParams(await c.req.text()).get("rate")?.trim();
     const rate = rateText ? Number(rateText) : undefined;
     if (rate !== undefined && !(rate > 0 && Number.isFinite(rate))) {
-      throw new HTTPException(400, { message: "Cannot start: the rate must be a number above 0." });
+      throw new HTTPException(400, {
+        message: "Cannot start this plan: the rate must be a number above 0.",
+      });
     }
     site.plans.start(trackedPlan, rate);
     // The plan is about to remove these messages, so their cached copies must not be shown again.
@@ -229,9 +235,9 @@ function readTickedRefs(form: URLSearchParams, place: MessageLocation): string[]
   refs.forEach(refFilter);
   if (refs.length > 0) return refs;
   throw new HTTPException(400, {
-    message: `Cannot plan: no ${
+    message: `Cannot create a plan: no ${
       place.timers ? "timer" : "dead letter"
-    } is selected. Go back and select some.`,
+    } is selected. Go back and select at least one.`,
   });
 }
 

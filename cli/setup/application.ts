@@ -123,7 +123,9 @@ export class Application {
       await this.check(urn, plaintext);
       const path = findUnencrypted(data, plaintext, await this.encrypt(urn, plaintext), "data");
       if (path === undefined) return;
-      throw new Error(`${path} would be stored unencrypted; 'bq dlq edit' encrypts it`);
+      throw new Error(
+        `${path} would be stored unencrypted; use 'bq dlq edit', which encrypts the field`,
+      );
     });
   }
 
@@ -176,11 +178,14 @@ export async function loadApplication(session: Session): Promise<Application> {
   const plugins = configuredSchemas ? [configuredSchemas.plugin, ...userPlugins] : [...userPlugins];
   if (cipher !== undefined) {
     if (findPlugin(userPlugins, "gdpr")) {
-      throw new UsageError("Cannot use the config: it has 'cipher' and the gdpr plugin; keep one");
+      throw new UsageError(
+        "Cannot use the config: it has both 'cipher' and the gdpr plugin; remove one of them",
+      );
     }
     if (schemas === undefined && definitions.length === 0) {
       throw new UsageError(
-        "Cannot use the config: 'cipher' needs 'schemas' or 'definitions', whose marks say what is encrypted",
+        "Cannot use the config: 'cipher' needs 'schemas' or 'definitions' to specify which " +
+          "fields to encrypt",
       );
     }
     plugins.push(gdpr({ schemas: schemas ?? definitionProvider(definitions), cipher, onWarning }));

@@ -67,7 +67,8 @@ function openDatabase(url: string, cwd: string): Promise<Database> {
 function requireValidUrl(url: string): string {
   if (URL.canParse(url)) return url;
   throw new UsageError(
-    "Cannot use the companion's URL: it is not a valid URL; percent-encode the special characters of a password",
+    "Cannot use the companion's URL: it is not a valid URL; percent-encode any special " +
+      "characters in the password",
   );
 }
 
@@ -101,7 +102,7 @@ async function openMysql(url: string): Promise<Database> {
 async function openSqlite(path: string): Promise<Database> {
   // SQLite creates missing files, so a mistyped path would open an empty database with no workers.
   if (!existsSync(path)) {
-    throw new UsageError(`Cannot open the companion: there is no file ${path}`);
+    throw new UsageError(`Cannot open the companion: the file ${path} does not exist`);
   }
   const { sqliteExecutor } = await import("@bq/core/sql");
   const [moduleName, className] = "Bun" in globalThis

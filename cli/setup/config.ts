@@ -96,7 +96,10 @@ const CONFIG_CHECKS: Record<keyof Config, OptionCheck> = {
   label: checkLabel,
   options: mustBe("an object", (value) => typeof value === "object"),
   queues: mustBe("a list of names", isListOf(isString)),
-  definitions: mustBe("a list of what defineMessage returns", isListOf(hasMember("urn"))),
+  definitions: mustBe(
+    "a list of definitions created with defineMessage",
+    isListOf(hasMember("urn")),
+  ),
   schemas: mustBe("a schema provider, such as mapProvider(…)", hasMember("schemaFor")),
   cipher: mustBe("a cipher, such as new AesGcmCipher(key)", hasMember("decrypt")),
   bypass: mustBe("an object with 'keys'", hasMember("keys")),
@@ -117,7 +120,7 @@ export async function loadConfig(io: Io, explicitFile: string | undefined): Prom
     }
     const config = checkOptions(exported as Config, CONFIG_CHECKS) as Config;
     if (config.url !== undefined && config.transport !== undefined) {
-      throw new Error("it has 'url' and 'transport'; keep one");
+      throw new Error("it has both 'url' and 'transport'; remove one of them");
     }
     return config;
   } catch (cause) {

@@ -28,8 +28,8 @@ export async function warnOfMissingKey(
   if (!lookups.some((lookup) => lookup.status === "fulfilled" && lookup.value)) return;
   session.out.problem(
     "warning",
-    `the marked fields of '${urn}' are not encrypted, because the config has no key. ` +
-      "Add 'cipher' to it. If the workers do not decrypt yet, first follow " +
+    `'${urn}' has fields marked for encryption, but they are not encrypted because the config ` +
+      "has no key. Add 'cipher' to the config. If the workers cannot decrypt yet, first follow " +
       "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued",
   );
 }

@@ -131,8 +131,8 @@ export class Session {
     const bq = await this.unconnectedClient();
     if (hasCompanion(bq)) return this.#usesDefaultCompanion ? await this.client() : bq;
     throw new UsageError(
-      `Cannot ${action} on '${bq.transport.name}' without the companion of the workers: pass --companion, ` +
-        "set BQ_COMPANION, or give 'options.companion' in bq.config.ts",
+      `Cannot ${action} on '${bq.transport.name}' without the workers' companion store: ` +
+        "pass --companion, set BQ_COMPANION, or set 'options.companion' in bq.config.ts",
     );
   }
 
@@ -192,7 +192,7 @@ export class Session {
       return this.#warnOfDefaultGroup(await transportOf(url));
     }
     if (transport !== undefined) return typeof transport === "function" ? transport() : transport;
-    throw new UsageError("Cannot find the broker: pass --url, set BQ_URL, or write bq.config.ts");
+    throw new UsageError("Cannot find the broker: pass --url, set BQ_URL, or create bq.config.ts");
   }
 
   /**
@@ -225,17 +225,22 @@ export class Session {
       !await this.#isBrokerInUse(config.url ?? config.transport, transport);
     const warn = (text: string): void => this.out.problem("warning", text);
     if (BQ_URL && configFile && !url && await differsFromConfigBroker()) {
-      warn(`BQ_URL overrules the broker of '${configFile}'. Unset BQ_URL to use the config's.`);
+      warn(
+        `BQ_URL overrides the broker in '${configFile}'. Unset BQ_URL to use the config's broker.`,
+      );
     }
     // If `BQ_URL` is set, `BQ_COMPANION` belongs to that broker, which `#resolveCompanion` checks.
     // Otherwise the variable's broker is unknown, so warn if `--url` or `--config` suggests a
     // mismatch. A companion with the same URL as the broker cannot be a mismatch.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
-    const remedy = "Unset it, or confirm it with --companion.";
+    const remedy = "Unset BQ_COMPANION, or pass --companion to confirm that you want it.";
     if (await differsFromConfigBroker()) {
-      warn(`BQ_COMPANION is used, although --url names another broker than the config. ${remedy}`);
+      warn(
+        "Using BQ_COMPANION, although --url points to a different broker than the config does. " +
+          remedy,
+      );
     } else if (configFile && config.options?.companion) {
-      warn(`BQ_COMPANION overrules the companion of '${configFile}'. ${remedy}`);
+      warn(`BQ_COMPANION overrides the companion in '${configFile}'. ${remedy}`);
     }
   }
 
@@ -266,8 +271,8 @@ export class Session {
     if (isDefaultGroup && this.readsAsGroup) {
       this.out.problem(
         "warning",
-        `The URL has no ${noun}, so bq reads as '${group}'. Each ${noun} sees different messages: ` +
-          `add ${noun}=NAME with the one that your workers use.`,
+        `The URL has no ${noun}, so bq is using the ${noun} '${group}'. Each ${noun} sees ` +
+          `different messages: add ${noun}=NAME to the URL, with the ${noun} your workers use.`,
       );
     }
     return transport;
@@ -312,7 +317,8 @@ export class Session {
       const source = envCompanion ? "BQ_COMPANION" : "The config's companion";
       this.out.problem(
         "warning",
-        `${source} belongs to another URL, and is not used. Pass --companion to set one for this broker.`,
+        `${source} was ignored because it is configured for a different broker URL. Pass ` +
+          "--companion to set a companion for this broker.",
       );
     }
     this.guessesCompanion = this.#mayGuessCompanion && canHostCompanion;

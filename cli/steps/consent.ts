@@ -49,7 +49,9 @@ export async function confirmBrowse(
   if (sideEffects !== undefined) {
     session.out.note({ text: sideEffects, style: "yellow" });
     if (!hasConsent && !canAsk(session)) {
-      throw new UsageError("Cannot ask without a terminal: pass --receive to browse anyway");
+      throw new UsageError(
+        "Cannot ask for confirmation without a terminal: pass --receive to browse anyway",
+      );
     }
     if (!hasConsent) await confirm(session, "Browse the messages?");
   }
@@ -70,9 +72,7 @@ export async function confirmBrowse(
 /** Returns a callback that warns before an operation republishes a whole queue's messages. */
 export function wholeQueueNotice({ out }: Session): (count: number, queue: string) => void {
   return (count, queue) => {
-    const text = `This goes through the whole of '${queue}', and republishes up to ${
-      counted(count)
-    }.`;
+    const text = `This reads the entire queue '${queue}' and republishes up to ${counted(count)}.`;
     out.note({ text, style: "yellow" });
   };
 }

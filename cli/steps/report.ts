@@ -68,20 +68,22 @@ export function reportChange(
   } else out.line(summary);
   if (errorMessage !== null) out.problem("error", errorMessage);
   if (stopped || error !== undefined || failed > 0) {
-    out.note(`${stopped ? "Interrupted. " : ""}Nothing is lost. ${resumeHint(report, range)}`);
-    if (error !== undefined && action !== "drop") out.note("The last batch may then arrive twice.");
+    out.note(`${stopped ? "Interrupted. " : ""}Nothing was lost. ${resumeHint(report, range)}`);
+    if (error !== undefined && action !== "drop") {
+      out.note("If you run the command again, the last batch may be delivered twice.");
+    }
   } else if (missing > 0) {
     const explanation = whyMissing(proposal);
     out.note(
       `${
         counted(missing, noun)
-      } of the plan ${explanation}. Run the command again to see what is left.`,
+      } in the plan ${explanation}. Run the command again to see what is left.`,
     );
   }
   // Messages are saved before they are removed, so the file can get ahead of the removals.
   if (file !== undefined && file.added > done) {
     out.note(
-      `'${file.name}' also holds ${counted(file.added - done)} that this run has not removed, ` +
+      `'${file.name}' also contains ${counted(file.added - done)} that this run did not remove, ` +
         "so importing it can create duplicates.",
     );
   }
@@ -90,11 +92,11 @@ export function reportChange(
 
 /** Explains why planned messages were no longer found when the plan was applied. */
 function whyMissing({ plan, action }: Proposal): string {
-  if (plan.timers) return "had been released, cancelled or replaced meanwhile";
+  if (plan.timers) return "had been released, cancelled or replaced in the meantime";
   if (action === "retry") {
-    return "had changed meanwhile, or another operator holds their dead letters";
+    return "had changed in the meantime, or another operator is holding their dead letters";
   }
-  return "had left the queue meanwhile, or a worker or another operator holds them";
+  return "had already left the queue, or a worker or another operator is holding them";
 }
 
 /**
@@ -104,18 +106,19 @@ function whyMissing({ plan, action }: Proposal): string {
 function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 }: Range): string {
   // An import resumes at a position in its file, so only its report has `skip`: that position.
   const remaining = total - (skip === undefined ? done : skip - initialSkip);
-  if (remaining === 0) return "No message of the plan is left to send.";
+  if (remaining === 0) return "The plan has no messages left to send.";
   // `total` exceeds `max` only in a job retry, whose plan also includes each job's child jobs. The
   // report does not say how many parent jobs remain, so no new `--max` can be suggested.
   if (max !== undefined && total > max && remaining < total) {
-    return "For the rest, run the command again and check its plan: --max starts counting again.";
+    return "To continue, run the command again. Check the new plan, because --max counts from " +
+      "zero again.";
   }
   const flags = [skip && `--skip ${skip}`, max && remaining < total && `--max ${remaining}`].filter(
     Boolean,
   );
   return flags.length === 0
-    ? "Run the command again for the rest."
-    : `For the rest, run the command with ${flags.join(" ")}.`;
+    ? "To continue, run the command again."
+    : `To continue, run the command with ${flags.join(" ")}.`;
 }
 
 function chooseExitCode(

@@ -35,8 +35,8 @@ export function checkShellMistakes(
     const value = attached ?? args[++index] ?? "";
     if (attached === undefined && isFlag(value, options)) {
       throw new UsageError(
-        `Cannot use ${option.long}: ${value} follows instead of a value. Is a variable empty? ` +
-          `If that is the value, write ${option.long}=${value}`,
+        `Cannot use ${option.long}: expected a value, but got the option ${value}. ` +
+          `Is a shell variable empty? If you meant it as the value, write ${option.long}=${value}`,
       );
     }
     if (option.long === "--where") checkFilterIsIntact(session, value);
@@ -73,16 +73,17 @@ function checkFilterIsIntact({ io, out }: Session, filter: string): void {
   if (/^[-!]?(age|attempts|due)$/i.test(filter) && !io.stdout.isTTY) {
     const example = shellWord(`${filter}>${/attempts/i.test(filter) ? "3" : "30d"}`);
     const wordSearchExample = shellFilter(filter.replace(/\w+/, '"$&"'));
-    const advice = `the shell may have cut it at '>'. Put it in quotes, as in ${example}. ` +
-      `To search for the word, write ${wordSearchExample}`;
+    const advice = "the shell may have treated '>' as a redirect and dropped the rest. " +
+      `Quote the filter, as in ${example}. To search for the word itself, write ` +
+      wordSearchExample;
     // A negated name, which starts with `-` or `!`, only gets a warning.
     if (/^\w/.test(filter)) throw new UsageError(`Cannot use the filter '${filter}': ${advice}`);
-    out.problem("warning", `The filter is only '${filter}': ${advice}`);
+    out.problem("warning", `The filter arrived as just '${filter}': ${advice}`);
   }
   if (parseFilter(filter).terms.some(({ operator, values }) => operator === "~" && !values[0])) {
     throw new UsageError(
-      "Cannot use --where: the text after ~ is empty, so every value contains it. " +
-        "Is a variable empty? To test for any value, write :* instead",
+      "Cannot use --where: the text after ~ is empty, so it matches every value. " +
+        "Is a shell variable empty? To match any value, write :* instead",
     );
   }
 }

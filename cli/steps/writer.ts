@@ -50,7 +50,7 @@ export function rateOption(): Option<"--rate <count>", undefined, undefined, num
 
 /** Creates the `--keep` option. */
 export function keepOption(): Option<"--keep <file>"> {
-  return new Option("--keep <file>", "first append them to this file, for 'bq import'");
+  return new Option("--keep <file>", "first append a copy to this file, for 'bq import'");
 }
 
 /** The command-specific part of a change. */
@@ -85,7 +85,9 @@ export async function drop(
 /** Throws if the change needs confirmation but there is no terminal to ask on. */
 export function checkCanAsk(session: Session, { yes, dryRun }: WriterOptions): void {
   if (!yes && !dryRun && !canAsk(session)) {
-    throw new UsageError("Cannot ask without a terminal: pass --yes, or --dry-run to see the plan");
+    throw new UsageError(
+      "Cannot ask for confirmation without a terminal: pass --yes, or --dry-run to see the plan",
+    );
   }
 }
 
@@ -126,7 +128,7 @@ function explainEmptyPlan(
   if (writer.onNoMatch) writer.onNoMatch(plan);
   else if (plan.examined === 0) {
     const hint = plan.timers
-      ? `'${name} timers list' shows all`
+      ? `'${name} timers list' shows all timers`
       : `'${name} stats' lists the dead-letter queues`;
     const message = `No ${noun} in '${plan.queue}'. ${hint}.`;
     out.note(plan.timers ? withCompanionHint(session, message) : message);

@@ -32,7 +32,8 @@ export function instant(text: string): Date {
   const atMs = momentOf(text.trim(), Date.now());
   if (atMs !== undefined) return new Date(atMs);
   throw new InvalidArgumentError(
-    "It must be a time with its zone, such as 2030-01-31T09:00Z or 2030-01-31T09:00+01:00.",
+    "It must be a time that includes a time zone, such as 2030-01-31T09:00Z or " +
+      "2030-01-31T09:00+01:00.",
   );
 }
 

@@ -184,7 +184,11 @@ export async function printMessage(
     const isTruncated = !showsFullText && text.length > max;
     write(isTruncated ? `${text.slice(0, max).toWellFormed()}…` : text);
     if (isTruncated) {
-      out.note(`The first ${number(max)} of ${number(text.length)} characters; --full shows all.`);
+      out.note(
+        `Showing the first ${number(max)} of ${
+          number(text.length)
+        } characters; pass --full to see everything.`,
+      );
     }
   };
   for (const [name, value] of fields) {

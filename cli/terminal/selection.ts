@@ -12,7 +12,8 @@ import { printable, widthOf } from "../text/printable.ts";
 import { isWindows, shellWord } from "../text/shell.ts";
 
 /** The error text for a value that still has its single quotes, which cmd.exe does not strip. */
-export const SINGLE_QUOTES = "its value arrived in single quotes; on Windows, use double quotes";
+export const SINGLE_QUOTES =
+  "the shell left single quotes around the value; on Windows, use double quotes";
 
 /**
  * Creates the `--where` option. If it is repeated, all filters must match, because keeping only the

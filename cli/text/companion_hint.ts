@@ -8,8 +8,8 @@
  * @module
  */
 
-const HINT = "No companion was named, so bq used the default one on the broker's server. " +
-  "If your workers use another, pass --companion or set BQ_COMPANION.";
+const HINT = "No companion store was specified, so bq used the default on the broker's server. " +
+  "If your workers use a different store, pass --companion or set BQ_COMPANION.";
 
 /** Appends the hint to a message that reports an empty result, if the companion was guessed. */
 export function withCompanionHint(

@@ -20,22 +20,26 @@ export const JOB_STATES: readonly FoundJob["state"][] = [
 ];
 
 /** Shown when a search by state reaches the read limit of one request. */
-export const SEARCH_CUT = "Incomplete: there are more records than one request reads.";
+export const SEARCH_CUT = "Incomplete: there are more records than one request can read.";
 
 /** Shown when the next page of a search must skip records that have the same timestamp. */
-export const SEARCH_SKIPS =
-  "Other queues have too many records of one millisecond. The search skips the rest of it, and may miss a job there.";
+export const SEARCH_SKIPS: string =
+  "Other queues have too many records with the same timestamp. The search skips the remaining " +
+  "records with that timestamp, so it may miss a job.";
 
 /** Shown when older records went unread, so the list of active jobs may miss a hung job. */
-export const MAY_MISS_STUCK_JOBS = "A job that has hung for over five minutes may be missing.";
+export const MAY_MISS_STUCK_JOBS =
+  "A job that has been stuck for over five minutes may be missing from this list.";
 
 /** Shown when a search for unfinished jobs reaches its read limit among finished ones. */
-export const MAY_MISS_OLD_JOBS =
-  "The search skipped the oldest records, which are mostly finished jobs. A job that has not changed for six days may be missing.";
+export const MAY_MISS_OLD_JOBS: string =
+  "The search skipped the oldest records, which are mostly finished jobs. A job that has not " +
+  "changed for six days may be missing from this list.";
 
 /** Explains why old failures are missing from a list. The caller completes the sentence. */
-export const FAILURES_EXPIRE =
-  "The record of a failed job expires after the workers' keepFailedMs, by default an hour. Older failures are in the dead letters";
+export const FAILURES_EXPIRE: string =
+  "A failed job's record expires after the workers' keepFailedMs (one hour by default). Older " +
+  "failures are in the dead letters";
 
 /** Reports that a search found nothing. `isOnlyPage` is false if there are other pages. */
 export function noneFound(
@@ -44,21 +48,23 @@ export function noneFound(
   urn: string | undefined,
 ): string {
   const withUrn = urn === undefined ? "" : " with this URN";
-  return `No ${state} job${withUrn} was found${isOnlyPage ? "" : " in this part of the records"}.`;
+  return `No ${state} job${withUrn} was found${isOnlyPage ? "" : " on this page of results"}.`;
 }
 
 /** Reports that the list of active jobs is empty. */
 export function noJobs(urn: string | undefined): string {
-  return `No job${urn === undefined ? "" : " with this URN"} runs, and none waits for its parts.`;
+  return `No job${urn === undefined ? "" : " with this URN"} is running or waiting for its parts.`;
 }
 
 /** Shown when the list of active jobs is incomplete, because it reached its read limit. */
-export const LIST_INCOMPLETE =
-  "Incomplete: there are too many records to read them all. The oldest runs of each worker are listed, and any job can be shown by its id.";
+export const LIST_INCOMPLETE: string =
+  "Incomplete: there are too many records to read them all. Each worker's longest-running jobs " +
+  "are listed, and you can look up any job by its id.";
 
 /** The likely reason why a job id was not found. */
-export const NO_RECORD =
-  "it has no record in these queues; that of a finished job expires, by default after an hour (keepMs, keepFailedMs)";
+export const NO_RECORD: string =
+  "it has no record in these queues; a finished job's record expires after one hour by default " +
+  "(keepMs, keepFailedMs)";
 
 /** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {
@@ -69,7 +75,7 @@ export function isUnfinished({ state }: FoundJob): boolean {
 export function partCounts({ parts }: FoundJob): string | undefined {
   if (parts === undefined) return undefined;
   const failed = parts.failed ? `, ${number(parts.failed)} failed` : "";
-  return `${number(parts.ended)} of ${number(parts.total)} parts ended${failed}`;
+  return `${number(parts.ended)} of ${number(parts.total)} parts finished${failed}`;
 }
 
 /** Combines `partCounts` and `progressOf`; undefined if the job has neither. */
@@ -88,8 +94,8 @@ export function progressOf({ progress, lastProgress }: JobDetails): string | und
 export function cancelEffect({ state, parts }: FoundJob): string {
   const unfinishedParts = parts ? parts.total - parts.ended : 0;
   const jobEffect = state === "running"
-    ? "Its handler's signal is aborted. What it has done so far is not undone."
-    : "It will not run.";
+    ? "The handler's signal will be aborted. Work that is already done will not be rolled back."
+    : "The job will not run.";
   return unfinishedParts > 0
     ? `${jobEffect} This also cancels ${counted(unfinishedParts, "unfinished part")}.`
     : jobEffect;

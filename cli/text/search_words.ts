@@ -21,8 +21,9 @@ const PLACE_NOUNS: Readonly<Record<PlaceKind, string>> = {
 };
 
 /** Shown when a search finds nothing, with the likely cause. */
-export const NOT_FOUND =
-  "No message with this id or trace id is in the places searched. Handled messages are not stored.";
+export const NOT_FOUND: string =
+  "No message with this id or trace id was found in the places searched. Handled messages are " +
+  "not stored.";
 
 /** Returns a line for each kind of place that was searched, with the number of messages read. */
 export function searchedLines({ searched }: FindResult): string[] {

@@ -9,16 +9,20 @@ type Explanations = Readonly<Record<string, string>>;
 
 const EXPLANATIONS: Explanations = {
   unreadable: "not a valid envelope; export or drop them",
-  tooLarge: "over the limits for a body; export or drop them",
-  poison: "a complete one is sent only if a filter selects it, such as reason:poison",
+  tooLarge: "the body exceeds the limits; export or drop them",
+  poison:
+    "a poison message is sent only if its envelope is complete and a filter selects it, such as " +
+    "reason:poison",
   noTarget: "they have no other queue to go to; pass --to",
   delayed: "their delay has not ended",
-  inFlight: "a consumer holds them",
+  inFlight: "a consumer is holding them",
   inCompanion:
-    "the backlog of a fair queue; 'bq timers run' sends it back to the broker while no worker runs",
-  unseen: "a worker or another operator holds them, so it is unknown whether they match",
+    "they are in a fair queue's backlog; 'bq timers run' returns them to the broker while no " +
+    "worker is running",
+  unseen: "a worker or another operator is holding them, so bq cannot tell whether they match",
   cut:
-    "the last line of the file is incomplete; a drop has not removed that message, but if the file is a copy, more may be missing",
+    "the file's last line is incomplete; if a drop wrote the file, that message was not removed, " +
+    "but if the file is a copy, more messages may be missing",
 };
 
 /** A job retry has additional reasons, and rewords some: it has no `--to` option, for example. */
@@ -27,13 +31,16 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
   waiting: "the job is already waiting",
   running: "the job is running",
   retrying: "the job is waiting for its next attempt",
-  done: "the job has succeeded since",
+  done: "the job has since succeeded",
   cancelled: "the job was cancelled",
-  older: "the job has failed again since, and only its latest dead letter runs",
+  older: "the job has since failed again, and only its latest dead letter is retried",
   noRecord:
-    "not a job, or its record has expired; such a job can be retried by its id, and 'keepFailedMs' of Jobs keeps failed records longer",
-  otherJob: "the id now belongs to a job of another queue or URN",
-  otherGroup: "it failed in another group or subscription; connect as that one",
+    "not a job, or its record has expired; retry an expired job by its id, and raise the Jobs " +
+    "option 'keepFailedMs' to keep failed records longer",
+  otherJob: "the id now belongs to a job with a different queue or URN",
+  otherGroup:
+    "the job failed in another consumer group or subscription; connect with that group or " +
+    "subscription",
   orphan: "a part whose parent was cancelled, was restarted or has expired",
   partsElsewhere: "a parent with failed parts outside the allowed queues",
   poison: "the worker could not accept the message; inspect it before you redrive it",

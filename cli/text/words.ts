@@ -71,21 +71,25 @@ export function statusReason({ reason, pausedUntilMs }: QueueStatus): string {
 
 /** Reports that browsing missed about `count` messages, because other consumers hold them. */
 export function unseenText(count: number): string {
-  return `Incomplete: a worker or another operator holds about ${counted(count)} more.`;
+  return `Incomplete: a worker or another operator is holding about ${
+    counted(count)
+  } that could not be read.`;
 }
 
 /** Reports that browsing may have missed messages, on a broker that cannot count them. */
 export function unsureText(workers: number): string {
-  const whoHolds = workers === 1 ? "its worker holds" : `its ${number(workers)} workers hold`;
-  return `Possibly incomplete: the broker does not show the messages that ${whoHolds}.`;
+  const whoHolds = workers === 1 ? "worker is" : `${number(workers)} workers are`;
+  return "Possibly incomplete: the broker does not show the messages that the queue's " +
+    `${whoHolds} holding.`;
 }
 
 /** Describes the status of a queue that a planned change would send messages to. */
 export function targetStatus({ statuses }: Plan, target: string): string {
-  if (!Object.hasOwn(statuses, target)) return "unknown. It was not counted.";
+  if (!Object.hasOwn(statuses, target)) return "unknown. The queue's messages were not counted.";
   return `${statuses[target]!.label}. ${statuses[target]!.reason}`;
 }
 
 /** The warning shown before a schedule is removed. A tick is one run of the schedule. */
-export const SCHEDULE_REMOVAL =
-  "This drops its next tick and ends it in all instances, until one declares it again, as at a restart.";
+export const SCHEDULE_REMOVAL: string =
+  "This cancels the next run and stops the schedule everywhere, until an instance registers it " +
+  "again, for example on restart.";

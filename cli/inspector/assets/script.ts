@@ -69,7 +69,7 @@ async function refresh() {
   const response = await fetch(from || location.href, { signal: AbortSignal.timeout(20000) });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (isHeld()) return;
-  if (response.ok && isSelecting()) return setOutage("Updates wait while text is selected.");
+  if (response.ok && isSelecting()) return setOutage("Updates are paused while text is selected.");
   // A run has ended, or the broker is back.
   if (whole && page.body.dataset.every !== every) {
     delete document.body.dataset.every;
@@ -93,7 +93,7 @@ async function keepCurrent() {
   while (document.body.dataset.every) {
     await new Promise((resolve) => setTimeout(resolve, Number(document.body.dataset.every)));
     if (isHeld()) continue;
-    await refresh().catch(() => setOutage("The inspector does not answer. Trying again…"));
+    await refresh().catch(() => setOutage("The inspector is not responding. Retrying…"));
   }
 }
 

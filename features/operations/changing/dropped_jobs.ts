@@ -46,13 +46,18 @@ export async function planJobFailures(
       (store, signal) => store.list(names.jobs, { max: 1 }, signal).catch(() => undefined),
     ));
   if (firstRecords === undefined) {
-    return { warnings: ["If some are jobs, those stay waiting: the companion could not be read."] };
+    return {
+      warnings: [
+        "The companion could not be read, so any jobs among these messages will stay in the " +
+        "state 'waiting'.",
+      ],
+    };
   }
   if (firstRecords.length === 0) return {};
   const records = new Records(link);
   const groups = new Groups(records);
   return {
-    notes: ["A job that waits for one of them becomes failed."],
+    notes: ["Any job that is waiting for one of these messages will be marked as failed."],
     async failJobs(messages): Promise<Error[]> {
       // Calls that pass the same `batchKey` object may share their reads.
       const [error, batchKey] = [new Error("An operator has dropped its message"), {}];
@@ -67,8 +72,8 @@ export async function planJobFailures(
       const { reason: cause } = firstRejection;
       const rejectedIds = messages.filter((_, index) => results[index]!.status === "rejected")
         .map(({ id }) => `'${id}'`).join(", ");
-      const text = `Cannot end the jobs of dropped messages: ${messageOf(cause)}. ` +
-        `Use 'bq jobs cancel' for those that still wait: ${rejectedIds}`;
+      const text = `Cannot mark the dropped messages' jobs as failed: ${messageOf(cause)}. Use ` +
+        `'bq jobs cancel' on any of these jobs that are still waiting: ${rejectedIds}`;
       const code = codeOf(cause) === "closed" ? "closed" : "connection";
       return [new BabelQueueError(code, text, { cause })];
     },

@@ -131,31 +131,43 @@ export async function planImport(
     tally(countByTarget, line.queue);
     inspectLine(line);
     if (line.gainsAttempts) {
-      notes.add(`Messages without 'attempts' gain "attempts":0, which this layout needs.`);
+      notes.add(
+        `Messages without 'attempts' will get "attempts":0, which this queue layout requires.`,
+      );
     }
     if (line.uncountable) tally(countByAttemptsProblem, line.uncountable);
     if (!capabilities.headers && Object.keys(line.headers).length > 0) {
-      notes.add(`'${broker}' does not support headers here, so the imported messages lose theirs.`);
+      notes.add(
+        `'${broker}' does not support headers here, so messages are imported without their ` +
+          "headers.",
+      );
     }
     if (line.dueAtMs !== undefined) {
-      notes.add("Timers keep their due time. Overdue timers are due at once.");
+      notes.add("Timers keep their due time. Overdue timers are due immediately.");
     }
     if (line.cancelable) {
-      notes.add("A cancelable timer is skipped if the companion already has one with its id.");
+      notes.add(
+        "A cancelable timer is skipped if the companion already has a timer with the same id.",
+      );
     }
-    if (line.wasDelayed) notes.add("Messages that were delayed become ready at once.");
+    if (line.wasDelayed) {
+      notes.add("Messages that were delayed when exported become ready immediately.");
+    }
     if (line.properties && !bq.transport.forCompanion?.propertiesOf) {
-      notes.add(`The native properties of another broker are left out on '${broker}'.`);
+      notes.add(`Native properties from another broker are not imported into '${broker}'.`);
     }
     if (line.native === "edited") {
       notes.add("Edited lines are imported without their native properties and header types.");
     } else if (line.native !== undefined && line.native.transport !== broker) {
       notes.add(
-        `The native properties and header types of '${line.native.transport}' are left out on '${broker}'.`,
+        `Native properties and header types from '${line.native.transport}' are not imported ` +
+          `into '${broker}'.`,
       );
     }
     if (!capabilities.keys && (line.key ?? null) !== null) {
-      notes.add(`'${broker}' does not support keys here, so the imported messages lose theirs.`);
+      notes.add(
+        `'${broker}' does not support keys here, so messages are imported without their keys.`,
+      );
     }
   }
   const [badLine] = truncated.unrepeated.keys();
@@ -167,7 +179,9 @@ export async function planImport(
     );
   }
   const truncatedCount = truncated.unrepeated.size;
-  if (count > 0) notes.add("A second run publishes the same messages again, with the same ids.");
+  if (count > 0) {
+    notes.add("Repeating this import publishes the same messages again, with the same ids.");
+  }
 
   const queue = settings.queue ?? [...countByTarget.keys()].join(", ");
   // The value of `skip` that would resume the import after the messages confirmed so far.
@@ -186,14 +200,15 @@ export async function planImport(
     // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
     // Reaching this point therefore means that the input has become shorter.
     const message =
-      `Cannot import ${count} messages: the input had only ${readCount} when it was read again; ` +
-      "it must give the same lines for the plan and for the import";
+      `Cannot import ${count} messages: the input had only ${readCount} when it was read ` +
+      "again; the input must return the same lines for the plan and for the import";
     throw new BabelQueueError("invalid_option", message);
   });
   const findings = await review.result(count);
   const lossWarnings = [...countByAttemptsProblem].map(([problem, count]) =>
-    `In ${count} of the plan the body ${problem}. A worker of Laravel can lose such a message ` +
-    "without a trace, and ours dead-letters it: correct it, or import it to a dead-letter queue."
+    `In ${count} of the plan's messages, the body ${problem}. A Laravel worker can silently ` +
+    "lose such a message, and this library's workers dead-letter it. Fix the body, or import " +
+    "the message into a dead-letter queue."
   );
   return {
     action: "import",
@@ -249,14 +264,17 @@ async function* readMessages(
     const line = readLine(text, bq.internals.limits, refuse);
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
       refuse(
-        "it is a timer; name the companion of the workers, or remove its 'dueAtMs' to send it now",
+        "the entry is a timer, which needs a companion; name the companion of the workers, or " +
+          "remove 'dueAtMs' to send the message now",
       );
     }
     const queue = target ?? line.queue;
     yield withTarget(
       bq,
       line,
-      isNonBlankString(queue) ? queue : refuse("it has no queue; set a target"),
+      isNonBlankString(queue)
+        ? queue
+        : refuse("the message names no queue; specify a target queue"),
     );
     if (--max === 0) return;
   }

@@ -233,7 +233,11 @@ function decodeCursor(state: JobState, cursor: string): Cursor {
   // Decodes the hex as UTF-8, by turning each pair of digits into a percent escape.
   const id = orUndefined(() => decodeURIComponent(hexId.replace(/..?/g, "%$&")));
   if (cursorState !== state || id === undefined) {
-    return refuseOption("after", cursor, `the place that a list of ${state} jobs has named`);
+    return refuseOption(
+      "after",
+      cursor,
+      `a cursor returned by an earlier listing of ${state} jobs`,
+    );
   }
   const position = dueAtMs === undefined ? undefined : { dueAtMs: Number(dueAtMs), id };
   return { borderMs: Number(borderMs), span: Number(span), position };

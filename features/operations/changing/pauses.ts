@@ -240,7 +240,8 @@ function checkConfirmations(
 }
 
 function silentWarning({ name, queue }: FoundWorker): string {
-  return `${name} on '${queue}' is silent. If it still runs, it applies the change only when it reaches the companion again.`;
+  return `Worker ${name} on '${queue}' has stopped reporting. If it is still running, it will ` +
+    "apply the change only when it can reach the companion again.";
 }
 
 function buildWarnings(
@@ -253,12 +254,13 @@ function buildWarnings(
     queue === null ? "any queue" : `'${queue}'`
   }.${suggestion === undefined ? "" : ` The nearest name is '${suggestion}'.`}`;
   const noWorkerWarning = action === "pause"
-    ? `${noWorkerText} The pause applies to workers that start later; a worker without the companion keeps running.`
+    ? `${noWorkerText} The pause will apply to workers that start later. Workers that do not ` +
+      "use the companion keep running."
     : noWorkerText;
   const stillPausedWarnings = (action === "resume" ? overlappingPauses : []).map((pause) =>
     pause.queue === null
-      ? `'${queue}' stays paused, because all queues are.`
-      : `'${pause.queue}' stays paused, because it has a pause of its own.`
+      ? `'${queue}' stays paused, because all queues are paused.`
+      : `'${pause.queue}' stays paused, because it was paused separately.`
   );
   return [...(workers.length === 0 ? [noWorkerWarning] : []), ...stillPausedWarnings];
 }

@@ -160,7 +160,7 @@ export async function planRetryJobs(
     ...findings,
     warnings: [
       ...queue !== undefined && retries.length === 0 && isDeadLetterQueue(bq, queue)
-        ? [`'${queue}' is a dead-letter queue. Name the work queue on which the jobs have failed.`]
+        ? [`'${queue}' is a dead-letter queue. Specify the work queue on which the jobs failed.`]
         : [],
       ...id === undefined ? [] : namedJobWarnings(id, namedJob, choice),
       ...await choiceWarnings(records, choice, namedJob),
@@ -182,13 +182,13 @@ export async function planRetryJobs(
 
 function checkSelection({ id, urn, queue, queues, where, max }: Options, filter: Selection): void {
   if (id !== undefined && (where ?? max) !== undefined) {
-    const message = "Cannot retry jobs: an id names one job, so omit 'where' and 'max'";
+    const message = "Cannot retry jobs: an id selects a single job, so omit 'where' and 'max'";
     throw new BabelQueueError("invalid_option", message);
   }
   if ((id ?? urn ?? queue) === undefined && filter.matchesAll) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot retry jobs: name an id, a URN, a queue or a filter",
+      "Cannot retry jobs: specify an id, a URN, a queue or a filter",
     );
   }
   if (queue !== undefined && !isInQueues(queues, { queue })) {
@@ -211,18 +211,21 @@ async function findQueuesInRecords(
   if (searches.length > 0 && !searches[0]!.isCut) {
     return searches.flatMap(({ jobs }) => jobs.flatMap(({ queue }) => queue ?? []));
   }
-  const reason = id === undefined ? "there are too many records to read" : `'${id}' has no record`;
+  const reason = id === undefined
+    ? "there are too many job records to read"
+    : `job '${id}' has no record`;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot find the dead letters of jobs: ${reason}, and '${bq.transport.name}' lists no queues; ` +
-      "name the queue with --queue or the option 'queue'",
+    `Cannot find the jobs' dead letters: ${reason}, and '${bq.transport.name}' cannot list its ` +
+      "queues; specify the queue with --queue or the option 'queue'",
   );
 }
 
 function noQueueListWarning({ transport }: BabelQueue): string {
-  return `'${transport.name}' lists no queues, so only those of failed and waiting jobs were read. ` +
-    "The record of a failed job expires after 'keepFailedMs' of Jobs. To look for its dead letter, " +
-    "name the queue with --queue or the option 'queue'.";
+  return `'${transport.name}' cannot list its queues, so only queues with failed or waiting jobs ` +
+    "were searched. A failed job's record expires after the Jobs option 'keepFailedMs'. To " +
+    "find the dead letter of an expired job, specify the queue with --queue or the option " +
+    "'queue'.";
 }
 
 /** Warns if the job that the user named cannot be retried, or has no record. */
@@ -234,19 +237,21 @@ function namedJobWarnings(
   const retry = [...taken.values()].find(({ letter }) => letter.id === id);
   if (retry !== undefined && retry.record === undefined) {
     return [
-      `'${id}' has no record, so it may have succeeded since. 'keepFailedMs' of Jobs keeps failed records longer. ` +
-      "If it is no job, use 'bq dlq redrive' instead.",
+      `'${id}' has no job record, so it may have succeeded since it failed. To keep the ` +
+      "records of failed jobs longer, raise the Jobs option 'keepFailedMs'. If the message is " +
+      "not a job, use 'bq dlq redrive' instead.",
     ];
   }
   if (record !== undefined && record.state !== "failed") {
-    return [`'${id}' is ${record.state}, and is not started again.`];
+    return [`Job '${id}' is ${record.state}, so it will not be started again.`];
   }
   if (retry !== undefined || skipped.size > 0) return [];
   return [
     record === undefined
-      ? `No job or dead letter that matches has the id '${id}'.`
-      : `'${id}' has no dead letter, so it stays failed. Its data is gone if that letter was dropped, or ` +
-        "if its worker has no 'deadLetter'. Publish the job again.",
+      ? `No matching job or dead letter has the id '${id}'.`
+      : `Job '${id}' has no dead letter, so it stays failed. The job's data is lost if the ` +
+        "dead letter was dropped, or if the worker does not set 'deadLetter'. Publish the " +
+        "job again.",
   ];
 }
 
@@ -258,7 +263,8 @@ async function choiceWarnings(
   const warnings: string[] = [];
   if (choice.unretriableParts.size > 0) {
     warnings.push(
-      `${choice.unretriableParts.size} of the failed parts cannot be retried, and stay failed.`,
+      `${choice.unretriableParts.size} of the failed parts cannot be retried, and will stay ` +
+        "failed.",
     );
   }
   // A retry stores the job's message as a timer until it is sent. So if a retried job is waiting,
@@ -273,7 +279,7 @@ async function choiceWarnings(
   );
   if (timers.some((timer) => timer !== undefined)) {
     warnings.push(
-      `An earlier retry has left a job's message in the companion: ${UNSENT_TIMER_HINT}.`,
+      `An earlier retry left a job's message in the companion. ${UNSENT_TIMER_HINT}.`,
     );
   }
   return warnings;
@@ -291,10 +297,8 @@ function parentWarnings({ taken, recordsById }: RetryChoice): string[] {
   );
   if (omittedParentIds.length === 0) return [];
   return [
-    `The plan has parts without their failed parents (${omittedParentIds.length}, such as '${
-      omittedParentIds[0]
-    }'). ` +
-    "Those stay failed until you retry them too.",
+    `The plan retries parts but not their failed parent jobs (${omittedParentIds.length}, such ` +
+    `as '${omittedParentIds[0]}'). The parents stay failed until you retry them too.`,
   ];
 }
 
@@ -302,11 +306,15 @@ function choiceNotes({ taken, skipped }: RetryChoice): string[] {
   const notes: string[] = [];
   const spentCount = [...taken.values()].filter(({ isLeftover: isSpent }) => isSpent).length;
   if (spentCount > 0) {
-    notes.push(`${spentCount} of the plan were retried before, and only lose their dead letter.`);
+    notes.push(
+      `An earlier retry already covered ${spentCount} of the plan's dead letters, which will ` +
+        "only be removed.",
+    );
   }
   if (skipped.size > 0) {
     notes.push(
-      "Skipped dead letters stay: 'bq dlq redrive' runs them regardless, and 'bq dlq drop' removes them.",
+      "Skipped dead letters stay on their queue. Use 'bq dlq redrive' to run them anyway, or " +
+        "'bq dlq drop' to remove them.",
     );
   }
   return notes;

@@ -11,8 +11,9 @@ import { tryOptionalQuery } from "../model/location.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
 const JOBS_NOTE =
-  "Some are jobs. A redrive runs them whatever their state, and they stay failed until they start. " +
-  "'bq jobs retry' runs only the failed ones, and makes them waiting at once.";
+  "Some of these messages are jobs. A redrive runs them regardless of their state, and failed " +
+  "jobs stay 'failed' until they start. 'bq jobs retry' runs only failed jobs, and marks them " +
+  "as 'waiting' immediately.";
 
 /** Returns the note if a moved message is a job. The note is optional, so lookups may fail. */
 export async function retryNotes(

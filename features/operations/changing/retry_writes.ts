@@ -33,7 +33,7 @@ import type { Retry } from "./retry_choice.ts";
 
 /** Tells the operator what happens to a message that was stored as a timer but not sent. */
 export const UNSENT_TIMER_HINT =
-  "a worker sends it within 30 s, and without one, 'bq timers run' does";
+  "A worker will send the message within 30 s; if no worker is running, use 'bq timers run'";
 
 /** The result of one batch, before its dead letters are removed. */
 interface BatchOutcome {
@@ -200,7 +200,8 @@ export class RetryWriter {
       : undefined;
     return outcomes.map((outcome) => {
       if (outcome.status === "confirmed") return removalError;
-      const text = `${outcome.error.message}. The job waits in the companion: ${UNSENT_TIMER_HINT}`;
+      const text = `${outcome.error.message}. The job's message is waiting in the companion. ` +
+        UNSENT_TIMER_HINT;
       return new BabelQueueError("publish_failed", text, { cause: outcome.error });
     });
   }

@@ -205,8 +205,9 @@ export class Review {
       const groupText = noun === undefined ? "" : ` in the ${noun} '${group ?? ownGroup}'`;
       const hint = group === undefined
         ? await survey.hintFor(target)
-        : ` If that ${noun} is gone, no other will handle its messages: send them to every group instead.`;
-      warnings.push(`No worker is seen on '${target}'${groupText} now.${hint}`);
+        : ` If that ${noun} no longer exists, no other ${noun} will handle its messages; ` +
+          "send them to every group instead.";
+      warnings.push(`No running worker was found on '${target}'${groupText}.${hint}`);
       this.#noWorkerWarnings.push(warnings.at(-1)!);
     }
     return total;
@@ -230,8 +231,9 @@ export class Review {
     if (workerSettings === undefined) return;
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot send '${source}' to '${target}': its workers have another layout or prefix, and would never ` +
-        `see the messages; use ${workerSettings} in the URL, and the name '${expectedDlq}'`,
+      `Cannot send messages from '${source}' to '${target}': the target's workers use a ` +
+        `different layout or prefix, and would never see the messages; use ${workerSettings} in ` +
+        `the URL, and '${expectedDlq}' as the dead-letter queue's name`,
     );
   }
 
@@ -246,28 +248,31 @@ export class Review {
     for (const [group, count] of isDefaultGroup ? this.#readPastCounts : []) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot send '${source}' again as the default ${noun} '${ownGroup}': the ${noun} '${group}' has already taken ` +
-          `${count} of these messages off it, and they would run twice; use ${noun}=${group} in the URL`,
+        `Cannot resend messages from '${source}' as the default ${noun} '${ownGroup}': the ` +
+          `${noun} '${group}' has already taken ${count} of these messages off that queue, so ` +
+          `they would run twice; use ${noun}=${group} in the URL`,
       );
     }
     const warnings = [...this.#foreignCounts].map(([group, count]) => {
       const readPastCount = this.#readPastCounts.get(group);
       const risk = readPastCount === undefined
-        ? `They stay on '${source}' for '${group}', so a redrive there would run them twice`
+        ? `The messages stay on '${source}' for '${group}', so a redrive by that ${noun} ` +
+          "would run them twice"
         : `'${group}' has already taken ${readPastCount} of them off '${source}', so they may run twice`;
-      return `${count} of the plan failed in the ${noun} '${group}', but this client reads as '${ownGroup}'. ${risk}: ` +
-        `use ${noun}=${group} in the URL.`;
+      return `${count} of the plan's messages failed in the ${noun} '${group}', but this client ` +
+        `reads as '${ownGroup}'. ${risk}. Use ${noun}=${group} in the URL.`;
     });
     if (this.#republishesForeign) {
       warnings.push(
-        `Dead letters of another ${noun} come before those of the plan, and are republished to the end of ` +
-          `'${source}'. That ${noun} then finds each twice, and its redrive would run them twice.`,
+        `Another ${noun}'s dead letters are ahead of the plan's messages, and will be ` +
+          `republished to the end of '${source}'. That ${noun} will then see each of them twice, ` +
+          "and its redrive would run them twice.",
       );
     }
     if (this.#ungroupedCount === 0) return warnings;
     const ungroupedWarning =
-      `${this.#ungroupedCount} of the plan do not record which ${noun} failed, so every ${noun} ` +
-      "on their topic will run them.";
+      `The ${noun} that failed is not recorded for ${this.#ungroupedCount} of the plan's ` +
+      `messages, so every ${noun} on their topic will run them.`;
     return [...warnings, ungroupedWarning];
   }
 

@@ -138,7 +138,14 @@ export async function planRunSchedule(
     const errors = await send([tick], source);
     yield { done: 1 - errors.length, failed: errors.length, errors };
   });
-  return { ...plan, notes: [`This is an extra tick of '${name}'. Its next tick stays.`], apply };
+  return {
+    ...plan,
+    notes: [
+      `This sends an extra tick of the schedule '${name}'. The next scheduled tick is not ` +
+      "affected.",
+    ],
+    apply,
+  };
 }
 
 /**
@@ -238,16 +245,25 @@ async function buildPlan(
     }
     if (timer.dueAtMs <= nowMs && timer.parked === undefined) {
       notes.add(
-        "Some are already due. A timer that a worker is sending at this moment arrives regardless of this plan.",
+        "Some of these timers are already due. If a worker is sending a timer right now, its " +
+          "message will arrive regardless of this plan.",
       );
     }
     if (timer.target !== queue) {
-      notes.add(`Some are timers of '${timer.target}', for all of its subscribers.`);
+      notes.add(
+        `Some of these timers belong to '${timer.target}', and apply to all of its subscribers.`,
+      );
     }
     if (timer.isTick && action === "now" && timer.dueAtMs > nowMs) {
-      notes.add("Some are the next tick of a schedule. That tick stays, and an extra one is sent.");
+      notes.add(
+        "Some of these timers are a schedule's next tick. That tick stays scheduled, and an " +
+          "extra tick is sent.",
+      );
     } else if (timer.isTick) {
-      notes.add("Some are the next tick of a schedule, which continues with the following tick.");
+      notes.add(
+        "Some of these timers are a schedule's next tick. The schedule continues with the " +
+          "following tick.",
+      );
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
     if (plannedHashes.add(hashTimer(timer)).size >= Math.min(max, selection.max)) break;

@@ -246,7 +246,7 @@ async function editBody(
     );
     if (editedMessage.problem !== null) throw new Error(editedMessage.problem);
     if (await check?.(original.urn, editedMessage.data!) === false) {
-      throw new Error("'check' refuses its data");
+      throw new Error("'check' rejected the new data");
     }
     return body;
   } catch (cause) {
@@ -342,8 +342,9 @@ async function hiddenDelayedWarnings(
   const count = isDeadLetterQueue(bq, queue) ? 0 : await countHiddenDelayed(bq, queue, signal);
   if (count === 0) return [];
   return [
-    `The drop cannot see the delayed messages and retries of '${queue}' that the broker hides: ` +
-    `${count} now. Pause its workers, and drop again when those are due.`,
+    `This drop skips the delayed messages and retries of '${queue}' that the broker hides ` +
+    `(currently ${count}). Pause the queue's workers, and drop again when those messages are ` +
+    "due.",
   ];
 }
 
@@ -449,7 +450,8 @@ function createWrite(
 }
 
 function competingRunError(queue: string): BabelQueueError {
-  const reason = "another run or a worker takes the same messages; the last batch may exist twice";
+  const reason = "another operation or a worker is taking the same messages; the last batch may " +
+    "have been duplicated";
   return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${reason}`);
 }
 
@@ -470,28 +472,33 @@ export function describeSideEffects(
   const notes = [lookCost(bq)];
   if (liveCount > 0) {
     notes.push(
-      `This is a work queue: ${liveCount} of the plan still wait for a worker, and are not dead letters.`,
+      "This is a work queue, and the plan includes messages that are not dead letters and are " +
+        `still waiting for a worker (${liveCount}).`,
     );
   }
   if (receivedQueue !== undefined && removesInPlace(bq.transport)) {
     notes.push(
-      "The plan has too many scattered messages to remove them one by one, so the others are republished to " +
-        "the end of the queue, in their order. An interruption or a new dead letter changes that order.",
+      "The plan has too many scattered messages to remove one by one, so the other messages " +
+        "are republished to the end of the queue, in order. An interruption or a new dead letter " +
+        "changes that order.",
     );
   } else if (receivedQueue !== undefined && mayRequeueHead(bq, receivedQueue)) {
     notes.push(
-      "Messages before those of the plan are put back in place, or else republished to the end of the queue.",
+      "Messages ahead of the plan's messages are put back in place if possible, or else " +
+        "republished to the end of the queue.",
     );
   } else if (receivedQueue !== undefined) {
     notes.push(
-      `'${name}' cannot remove a single message. Unless this plan has the first ones, the others ` +
-        "are received and republished to the end of the queue, in their order.",
+      `'${name}' cannot remove individual messages. Unless the plan's messages are first in ` +
+        "the queue, the other messages are received and republished to the end of the queue, in " +
+        "order.",
     );
     if (lookCost(bq) === undefined) notes.push(forLooks?.rewriteChanges, forLooks?.caution);
     // Ordering by key without leases identifies a log-based broker.
     if (capabilities.order === "key" && !capabilities.leases) {
       notes.push(
-        "Removing only commits or acknowledges: the broker keeps the bytes until its retention ends.",
+        "Removing a message only commits or acknowledges it: the broker keeps the data until " +
+          "its retention period ends.",
       );
     }
   }

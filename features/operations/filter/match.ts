@@ -159,13 +159,16 @@ function changedMeaningError(
     quoteIfNeeded(message[field]),
   ];
   const position = Math.max(0, text.search(new RegExp(`\\b${field}[:=~!]`, "i")));
-  const oldOnlyAdvice = field === "cause" ? "write 'fingerprint' for 'cause'" : `write -${field}:*`;
+  const oldOnlyAdvice = field === "cause"
+    ? "write 'fingerprint' instead of 'cause'"
+    : `write -${field}:*`;
   const explanation =
-    `a message that had the ${field} ${oldValue} in 0.3.0 now has ${newValue}, so the filter ` +
-    `would select other messages than it did. To match both, write ${field}:${oldValue},${newValue} or ` +
-    `a pattern with *; to match only the first, ${oldOnlyAdvice}`;
+    `a message whose ${field} was ${oldValue} in version 0.3.0 now has the ${field} ` +
+    `${newValue}, so the filter would select different messages than before. To match both ` +
+    `values, write ${field}:${oldValue},${newValue} or a pattern with *; to match only the old ` +
+    `value, ${oldOnlyAdvice}`;
   const hasCauses = field === "cause" && causesIn(message.error).length > 0;
-  const hint = hasCauses ? ". To search what caused the error, write error~ instead" : "";
+  const hint = hasCauses ? ". To search the error's nested causes, write error~ instead" : "";
   return new FilterError(text, position, field.length, explanation + hint);
 }
 

@@ -53,11 +53,11 @@ const STATES: readonly string[] = ["ready", "delayed", "inFlight", "parked"];
 const CLOSING_QUOTES: Readonly<Record<string, string>> = { '"': '"', "'": "'", "“": "”", "‘": "’" };
 /** Other query languages' operators, with a hint. As bare words they would silently mismatch. */
 const HINTS_BY_BOOLEAN_OPERATOR: ReadonlyMap<string, string> = new Map([
-  ["and", "all terms must match, so leave it out"],
-  ["&&", "all terms must match, so leave it out"],
-  ["or", "after a colon, a comma lists alternatives, as in reason:failed,poison"],
-  ["||", "after a colon, a comma lists alternatives, as in reason:failed,poison"],
-  ["not", "a minus negates a term, as in -reason:poison"],
+  ["and", "all terms must match, so remove this operator"],
+  ["&&", "all terms must match, so remove this operator"],
+  ["or", "list alternatives with commas after a colon, as in reason:failed,poison"],
+  ["||", "list alternatives with commas after a colon, as in reason:failed,poison"],
+  ["not", "negate a term with a minus sign, as in -reason:poison"],
 ]);
 
 /**
@@ -148,11 +148,15 @@ class Parser {
     if (/^(data|meta|header)\./.test(word.value)) {
       this.#fail(
         word,
-        `an operator and a value must follow without a space, as in ${word.value}:7`,
+        `expected an operator and a value directly after the field, as in ${word.value}:7`,
       );
     }
     if (/^\(|\*/.test(word.value)) {
-      this.#fail(word, "a bare word has no '*' and no '('; name a field, or put it in quotes");
+      this.#fail(
+        word,
+        "an unquoted word cannot contain '*' or start with '('; specify a field, " +
+          "or put the word in quotes",
+      );
     }
     return word.value;
   }
@@ -166,7 +170,9 @@ class Parser {
   }
 
   #resolveField(name: Token, operator: Token, path: readonly Token[]): FilterField {
-    if (name.value === "") this.#fail(operator, "a field must come before it, without a space");
+    if (name.value === "") {
+      this.#fail(operator, "expected a field name directly before the operator");
+    }
     const lowerName = name.value.toLowerCase();
     const field = ALIASES.get(lowerName) ?? FIELDS.find((fieldName) => fieldName === lowerName);
     if (field === undefined) {
@@ -181,14 +187,15 @@ class Parser {
     if (patternSegment) {
       this.#fail(
         patternSegment,
-        "write data.items.0.sku for one item of a list, data.items.sku for any",
+        "a field path cannot contain an unquoted '[' or '*'; write data.items.0.sku for one " +
+          "item of a list, or data.items.sku for any item",
       );
     }
     const hasNestedFields = field === "data" || field === "meta" || field === "header";
     if (!hasNestedFields && path[0]) this.#fail(path[0], `'${field}' has no nested fields`);
     // Without a path, only `~` and `!~` are valid, and they search all of `data` or `meta`.
     if (hasNestedFields && !path[0] && (field === "header" || !operator.value.endsWith("~"))) {
-      this.#fail(name, `'${field}' needs a name, as in ${field}.name:value`);
+      this.#fail(name, `'${field}' needs a nested name, as in ${field}.name:value`);
     }
     return field;
   }
@@ -201,10 +208,14 @@ class Parser {
     do {
       const value = this.#readQuoted() ?? this.#consume(pattern);
       if (value.start === value.end) {
-        this.#fail(value, 'a value must follow without a space; "" is the empty one');
+        this.#fail(value, 'expected a value, with no space before it; write "" for an empty value');
       }
       if (/^[<>=~]/.test(this.#text[value.start]!)) {
-        this.#fail(value, "a term has one operator, as in attempts>2; or put the value in quotes");
+        this.#fail(
+          value,
+          "a term can have only one operator, as in attempts>2; if this " +
+            "character is part of the value, put the value in quotes",
+        );
       }
       values.push(value);
     } while (operator === ":" && this.#consume(/,?/y).value !== "");
@@ -224,11 +235,15 @@ class Parser {
       if ((durationOf(value) ?? momentOf(value, 0)) !== undefined) return;
       this.#fail(
         valueToken,
-        `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31 or, with its zone, 2030-01-31T09:00Z`,
+        `'${value}' is not a duration or time; write 15m, 2d, 2030-01-31, or a time with a ` +
+          "time zone, such as 2030-01-31T09:00Z",
       );
     }
     if (isComparison && !["attempts", "data", "meta", "header"].includes(field)) {
-      this.#fail(operatorToken, `'${field}' is not a number; it takes :, = or ~`);
+      this.#fail(
+        operatorToken,
+        `'${field}' is not a numeric field; use the operator ':', '=' or '~'`,
+      );
     }
     if ((isComparison || field === "attempts") && parseJsonNumber(value) === undefined) {
       this.#fail(valueToken, `'${value}' is not a number`);
@@ -247,7 +262,7 @@ class Parser {
     let value = "";
     for (this.#position++; text[this.#position] !== closingQuote;) {
       if (this.#position >= text.length) {
-        this.#fail({ value, start, end: text.length }, "the quote is not closed");
+        this.#fail({ value, start, end: text.length }, "the closing quote is missing");
       }
       const charOrEscape = this.#consume(/\\u[0-9a-fA-F]{4}|\\["'\\]|[^]/y).value;
       // The length distinguishes `\uXXXX` from a short escape such as `\"` or a single character.
@@ -279,9 +294,8 @@ function suggestField(name: string): string {
     )
     .sort((a, b) => a.edits - b.edits);
   if (closest) return `did you mean '${closest.field}'?`;
-  return `write data.${name} for a field of the data, or put the text in quotes. The fields are ${
-    FIELDS.join(", ")
-  }`;
+  return `write data.${name} for a payload field, or put the text in quotes. Valid fields are ` +
+    FIELDS.join(", ");
 }
 
 /** Counts the insertions, deletions, substitutions and adjacent swaps that turn `a` into `b`. */

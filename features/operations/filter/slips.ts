@@ -66,14 +66,14 @@ function findStackFrameSlips({ term }: Condition, nowMs: number): Slip[] {
       isOnlyInFrames(term, word, message) && !unnegatedCondition.matchesIgnoringNegation(message);
     if (term.negated) {
       const warning =
-        `${formatTerm(term)} also spares messages that have '${word}' only in a stack frame. ` +
-        "To spare fewer, quote more of the error's message.";
+        `${formatTerm(term)} also excludes messages that have '${word}' only in a stack frame. ` +
+        "To exclude fewer messages, quote more of the error text.";
       return [{ warning, affects }];
     }
     const wordCondition = compileTerm({ ...term, values: [value] }, nowMs);
     return [{
-      warning: `'${word}' occurs only in stack frames, where a plain word is not searched. ` +
-        `To select by a frame, write error:"at *${word}"`,
+      warning: `'${word}' occurs only in stack frames, which a search for a plain word ignores. ` +
+        `To match a frame, write error:"at *${word}"`,
       affects,
       isRefutedBy: (message) =>
         message.deadLetter !== null && wordCondition.matchesIgnoringNegation(message),
@@ -97,8 +97,8 @@ function findNestedCauseSlips(
   if (term.field !== "cause" && !(hasMask && ["error", "text"].includes(term.field))) return [];
   const intended = compileTerm({ ...term, field: "error", operator: ":", values }, nowMs);
   return [{
-    warning: `${formatTerm(term)} misses what caused the errors of some messages. ` +
-      `To test that too, write ${formatTerm(intended.term)}`,
+    warning: `${formatTerm(term)} does not match the nested causes in some messages' errors. To ` +
+      `match nested causes too, write ${formatTerm(intended.term)}`,
     affects: (message) => causesIn(message.error).some(intended.test) && !hits(message),
   }];
 }
@@ -107,7 +107,8 @@ function findNestedCauseSlips(
 function findEmptyVariableSlips({ term, matchesIgnoringNegation: hits }: Condition): Slip[] {
   if (term.operator !== ":" || !term.values.includes("**")) return [];
   return [{
-    warning: `The pattern of ${formatTerm(term)} matches any value. Is a variable empty?`,
+    warning: `The pattern in ${formatTerm(term)} matches any value. Did a variable expand to an ` +
+      "empty string?",
     affects: hits,
   }];
 }
@@ -144,10 +145,9 @@ function findLiteralListSlips(
     );
   const conditions = intendedTerms.map((intendedTerm) => compileTerm(intendedTerm, nowMs));
   return [{
-    warning: `${formatTerm(term)} takes its value as one literal text, and so does not spare ` +
-      `all that it names. To spare those messages, write ${
-        intendedTerms.map(formatTerm).join(" ")
-      }`,
+    warning: `${formatTerm(term)} treats its value as one literal string, so it does not exclude ` +
+      "all the messages that it seems to name. To exclude them, write " +
+      intendedTerms.map(formatTerm).join(" "),
     affects: (message) =>
       conditions.some((condition) => condition.matchesIgnoringNegation(message)) && !hits(message),
   }];

@@ -78,22 +78,25 @@ export function readLine(
   // exported body is a single string, and counts as one value.
   const maxValues = Math.max(limits.maxValues, DEFAULT_LIMITS.maxValues);
   if (text.length > maxValues && hasTooManyValues(encodeUtf8(text), { maxValues })) {
-    refuse(`it has more than ${maxValues} values, which exceeds limits.maxValues`);
+    refuse(`the entry has more than ${maxValues} JSON values, which exceeds limits.maxValues`);
   }
   let line: unknown;
   try {
     line = JSON.parse(text);
   } catch (error) {
     const errorIndex = /position (\d+)/.exec(messageOf(error))?.[1];
-    refuse(`it is not valid JSON${errorIndex ? ` at column ${Number(errorIndex) + 1}` : ""}`);
+    refuse(
+      `the entry is not valid JSON${errorIndex ? ` at column ${Number(errorIndex) + 1}` : ""}`,
+    );
   }
-  if (!isObject(line)) return refuse("it is not a JSON object");
+  if (!isObject(line)) return refuse("the entry is not a JSON object");
   const isExportLine = ("body" in line || "bodyBase64" in line) &&
     !["job", "data", "meta"].some((name) => name in line);
   if (!isExportLine) {
     if ("payload" in line && !("job" in line || "urn" in line)) {
       refuse(
-        "it is a row of a table, such as Laravel's 'failed_jobs'; import only its column 'payload'",
+        "the entry is a row from a table such as Laravel's 'failed_jobs'; import only the " +
+          "'payload' column",
       );
     }
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");
@@ -199,7 +202,7 @@ function decodeField(
     if (text === null || (typeof text === "string" && text.isWellFormed())) return text;
     return refuse(`'${name}' must be a string`);
   }
-  if (text !== null) refuse(`it has both '${name}' and '${name}Base64'`);
+  if (text !== null) refuse(`the entry has both '${name}' and '${name}Base64'`);
   return (typeof base64 === "string" && fromBase64(base64)) ||
     refuse(`'${name}Base64' is not valid base64`);
 }

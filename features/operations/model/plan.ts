@@ -163,7 +163,7 @@ export function applyOnce(
     const { rate = Infinity, signal: stopSignal = new AbortController().signal, onProgress } =
       validOptions;
     if (isApplied) {
-      throw new BabelQueueError("invalid_option", "Cannot apply a plan twice: make a new one");
+      throw new BabelQueueError("invalid_option", "Cannot apply a plan twice: create a new plan");
     }
     isApplied = true;
     const progress = { done: 0, total, failed: 0 };

@@ -45,7 +45,7 @@ export async function* readLineEntries(
     if (onUnread === undefined || codeOf(error) !== "connection") throw error;
     const reason = asError(error).message;
     onUnread(
-      `If '${queue}' is a fair queue, its messages in the companion are left out. ${reason}`,
+      `If '${queue}' is a fair queue, its backlog in the companion is not included. ${reason}`,
     );
   }
 }

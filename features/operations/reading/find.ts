@@ -226,7 +226,7 @@ class Search {
             kind,
             queue,
             reason: "needsReceive",
-            text: "browsing would receive the messages",
+            text: "this broker can browse messages only by receiving them",
           });
           await this.#scanFairBacklog(queue);
           continue;
@@ -266,16 +266,19 @@ class Search {
         }
       }
       const addHiddenGap = (count: number, why: string): void => {
-        const text = `${count} of them ${why}`;
+        const text = `${count} of them ${count === 1 ? "is" : "are"} ${why}`;
         if (count > 0) this.#gaps.push({ kind: "handlers", queue: null, reason: "hidden", text });
       };
       const totalRunning = workers.reduce((sum, { runningCount }) => sum + runningCount, 0);
       addHiddenGap(
         totalRunning - reportedHandlers.length,
-        "are not reported, because a worker lists only its oldest",
+        "not reported, because a worker lists only its oldest handlers",
       );
       const withoutTraceId = reportedHandlers.filter(({ traceId }) => traceId === undefined);
-      addHiddenGap(withoutTraceId.length, "run in an older worker, which reports no trace id");
+      addHiddenGap(
+        withoutTraceId.length,
+        "running in an older worker version, which does not report trace ids",
+      );
       return reportedHandlers.length;
     });
   }
@@ -309,7 +312,7 @@ class Search {
       receive: true,
       onWholeQueue,
       onUnseen(count): unknown {
-        addGap("held", `a worker or another operator holds about ${count} of the messages`);
+        addGap("held", `a worker or another operator is holding about ${count} of the messages`);
         return onUnseen?.(count);
       },
       onUnsure(workerCount): unknown {
@@ -325,7 +328,7 @@ class Search {
     }
     const delayedCount = kind === "queue" ? await countHiddenDelayed(this.#bq, queue, signal) : 0;
     if (delayedCount > 0) {
-      addGap("hidden", `the broker does not show its delayed messages, ${delayedCount} now`);
+      addGap("hidden", `the broker does not show delayed messages (currently ${delayedCount})`);
     }
   }
 
@@ -359,7 +362,7 @@ class Search {
   async #searchCompanion(kind: PlaceKind, read: () => Promise<number>): Promise<void> {
     const place = { kind, queue: null };
     if (!hasCompanion(this.#bq)) {
-      this.#gaps.push({ ...place, reason: "noCompanion", text: "no companion is set" });
+      this.#gaps.push({ ...place, reason: "noCompanion", text: "no companion is configured" });
       return;
     }
     try {

@@ -45,7 +45,8 @@ export async function jobQueueHints(
     if (unknownQueues.size === 0) break;
   }
   return Array.from(unknownQueues, (queue) => {
-    const hint = `Found no worker and no job of '${queue}': it is idle, or its name is wrong.`;
+    const hint =
+      `Found no workers or jobs for '${queue}': the queue is idle, or its name is wrong.`;
     const similarName = nearest(queue, knownQueues);
     return similarName === undefined ? hint : `${hint} The nearest name is '${similarName}'.`;
   });

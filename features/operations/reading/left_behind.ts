@@ -13,11 +13,12 @@ import { warn } from "./backlog.ts";
 /** Maximum number of exported messages that are checked for a job record. Later ones are not. */
 const MAX_JOB_LOOKUPS = 500;
 
-const REMEDY = "to move a queue, keep the companion, or copy the whole store";
-const JOB_TEXT = "the export has jobs, but not their records; with another companion, cancelled " +
-  `jobs would run and parents would wait until their deadline; ${REMEDY}`;
-const SCHEDULE_TEXT = "the export has the next tick of a schedule, but not the schedule; with " +
-  `another companion, that tick would run twice; ${REMEDY}`;
+const REMEDY = "to move a queue, keep the same companion, or copy the companion's whole store";
+const JOB_TEXT = "the export contains jobs but not their records, so with a different companion, " +
+  "cancelled jobs would run and parent jobs would wait until their deadline; " +
+  REMEDY;
+const SCHEDULE_TEXT = "the export contains a schedule's next tick but not the schedule, so with " +
+  `a different companion, that tick would run twice; ${REMEDY}`;
 
 /** Tracks whether the messages of one export depend on state that stays in the companion. */
 export class LeftBehind {

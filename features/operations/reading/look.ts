@@ -115,17 +115,21 @@ export function lookCost(bq: BabelQueue): string | undefined {
     return [
       `On '${name}', browsing receives each message and republishes it to the end of its queue.`,
       requeuesInPlace(bq.transport)
-        ? "A look at the first few dead letters puts them back in place where the broker can. To keep its " +
-          "order, even a peek at one message cycles through the whole of any other queue."
-        : "To keep the order, even a peek at one message cycles through the whole of an ordered queue.",
-      "An interruption or a message that arrives meanwhile changes the order, and a crash can leave duplicates.",
+        ? "If you browse only the first few dead letters, they are put back in place where " +
+          "the broker allows it. On any other queue, browsing even one message cycles " +
+          "through the whole queue to preserve the order."
+        : "On an ordered queue, browsing even one message cycles through the whole queue to " +
+          "preserve the order.",
+      "The order changes if browsing is interrupted or a new message arrives, and a crash can " +
+      "leave duplicates.",
       forLooks?.rewriteChanges,
       forLooks?.caution,
     ].filter((sentence) => sentence !== undefined).join(" ");
   }
   if (!capabilities.peekReceives) return undefined;
-  return `On '${name}', browsing receives the messages and requeues them. Workers do not see them ` +
-    "meanwhile, and the broker may count a delivery or change their order.";
+  return `On '${name}', browsing receives the messages and requeues them. Workers cannot see the ` +
+    "messages in the meantime, and the broker may increase their delivery count or reorder " +
+    "them.";
 }
 
 /** Returns true if the broker cannot peek, but a requeued message keeps its position. */
@@ -163,9 +167,9 @@ export function mayMissHeld({ capabilities, forLooks }: Transport): boolean {
 /** Returns a sentence fragment on why browsing may be incomplete while workers are running. */
 export function describeHiddenMessages(queue: string, workerCount: number): string {
   const who = workerCount === 1
-    ? `the worker of '${queue}' holds`
-    : `the ${workerCount} workers of '${queue}' hold`;
-  return `the broker does not show what ${who}`;
+    ? `the worker on '${queue}' is holding`
+    : `the ${workerCount} workers on '${queue}' are holding`;
+  return `the broker does not show the messages that ${who}`;
 }
 
 /** Counts the broker's delayed messages that browsing cannot see. Returns 0 if counting fails. */

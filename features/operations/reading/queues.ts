@@ -51,9 +51,10 @@ export async function resolveQueues(
   const { transport, internals: { deadLetterQueueOf, connected } } = requireClient(bq);
   if (requested === undefined && transport.queues === undefined) {
     const explanation = transport.name === "rabbitmq"
-      ? "needs 'managementUrl' (management_url= in the URL) to do it; set that, or"
-      : "has no way to do it;";
-    const message = `Cannot list the queues: '${transport.name}' ${explanation} name them`;
+      ? "needs 'managementUrl' (management_url= in the URL) to list queues; set that option, or"
+      : "does not support listing queues;";
+    const message =
+      `Cannot list the queues: '${transport.name}' ${explanation} specify the queue names`;
     throw new BabelQueueError("unsupported", message);
   }
   signal?.throwIfAborted();
@@ -96,7 +97,7 @@ export async function callTransport<T>(
   const abortReason = (): Error =>
     signal?.aborted
       ? signal.reason
-      : new ConnectionError(`Cannot ${action}: no answer within ${CALL_TIMEOUT_MS} ms`);
+      : new ConnectionError(`Cannot ${action}: timed out after ${CALL_TIMEOUT_MS} ms`);
   return await withTimeout(CALL_TIMEOUT_MS, bq.internals.clock, signal, call, abortReason);
 }
 

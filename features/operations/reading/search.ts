@@ -155,7 +155,8 @@ export async function* exportMessages(
   if (unseenCount === 0) return;
   if (onUnseen) return void await onUnseen(unseenCount);
   const why =
-    `a worker or another operator holds about ${unseenCount} of its messages; export it again`;
+    `a worker or another operator is holding about ${unseenCount} of its messages; run the ` +
+    "export again";
   throw new BabelQueueError("lease_lost", `Cannot export all of '${queue}': ${why}`);
 }
 
@@ -167,7 +168,10 @@ async function warnAboutDelayed(
 ): Promise<void> {
   const warnOmitted = (count: number | undefined, location: string): void => {
     if (count) {
-      warn(bq, `the export omits the delayed messages of '${queue}' ${location}: ${count} now`);
+      warn(
+        bq,
+        `the export omits the delayed messages of '${queue}' ${location} (currently ${count})`,
+      );
     }
   };
   warnOmitted(await countHiddenDelayed(bq, queue, signal), "that the broker does not show");
@@ -177,5 +181,5 @@ async function warnAboutDelayed(
     signal,
     async () => await (await companionAdmin(bq)).countTimers(queue),
   );
-  warnOmitted(timers?.count, "that wait in the companion");
+  warnOmitted(timers?.count, "that are waiting in the companion");
 }

@@ -190,13 +190,14 @@ export async function remainingTimerWarnings(
         ? "1 matching timer remains"
         : `${count}${count === MAX_COUNTED_TIMERS ? " or more" : ""} matching timers remain`;
       sentences.push(
-        `${summary} in the companion for '${name}'; 'bq timers drop' takes the same filter.`,
+        `${summary} in the companion for '${name}'. To drop timers too, run 'bq timers drop' ` +
+          "with the same filter.",
       );
     }
     return sentences;
   });
   return warnings ??
-    ["Matching timers may remain: the companion could not be searched to its end."];
+    ["Matching timers may remain: the search of the companion did not finish."];
 }
 
 /** Lists the queues with timers (`timed`), and with a worker, pause or late schedule (`used`). */

@@ -61,7 +61,10 @@ export async function diagnose(
     return [];
   };
   let pairs: readonly QueuePair[] = await resolveQueues(bq, queues, signal)
-    .then(({ pairs }) => pairs, onError("queues", "Name the queues, or let this user list them."));
+    .then(
+      ({ pairs }) => pairs,
+      onError("queues", "Specify the queue names, or give this user permission to list queues."),
+    );
   if (queues === undefined && hasCompanion(bq)) {
     // Add queues that only the companion knows. If it is down, `checkCompanion` reports that below.
     const stored = await companionQueues(bq).catch(() => undefined);
@@ -79,7 +82,12 @@ export async function diagnose(
       "check the broker",
       signal,
       (signal) => transport.diagnose!({ queues: queueNames, maxAttempts, signal }),
-    ).catch(onError("broker", "Run the checks with a user who may read the broker's settings."));
+    ).catch(
+      onError(
+        "broker",
+        "Run the checks as a user who has permission to read the broker's settings.",
+      ),
+    );
     // `lateRetries` warns about retries that wait in the broker. A companion stores those retries
     // itself, but the transport does not know about the companion.
     findings.push(
@@ -88,7 +96,7 @@ export async function diagnose(
   }
   if (bq.internals.companion !== undefined) {
     const storeFindings = await checkCompanion(bq, pairs)
-      .catch(onError("companion", "Check that the store of the companion runs."));
+      .catch(onError("companion", "Check that the companion's store is running."));
     findings.push(...storeFindings);
   }
   if (!transport.capabilities.size) return findings;
@@ -105,7 +113,7 @@ async function checkCompanion(bq: BabelQueue, pairs: readonly QueuePair[]): Prom
       level: "warning",
       check: "timersParked",
       queue,
-      message: `'${queue}' has parked timers, which are too large or unreadable.`,
+      message: `'${queue}' has timers that were parked because they are too large or unreadable.`,
       cure: "List them with 'bq timers list' and the filter 'state:parked', then drop them.",
     });
   }
@@ -126,7 +134,8 @@ async function checkConnection(bq: BabelQueue, stop: AbortSignal | undefined): P
       const cure = "Check the user, the password and the user's permissions.";
       return { level: "error", check: "login", message, cure };
     }
-    const cure = "Check that the broker runs, and the host, port and TLS settings of the URL.";
+    const cure =
+      "Check that the broker is running, and check the URL's host, port and TLS settings.";
     return { level: "error", check: "connection", message, cure };
   }
 }
@@ -136,12 +145,18 @@ function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
   const findings: Finding[] = [];
   const warn = (check: string, message: string, cure: string): void =>
     void findings.push({ level: "warning", check, queue, message, cure });
-  if (error) warn("queue", toSentence(error), "Check its name, and that this user may read it.");
+  if (error) {
+    warn(
+      "queue",
+      toSentence(error),
+      "Check the queue's name, and that this user has permission to read the queue.",
+    );
+  }
   if (deadLetters) {
     warn(
       "deadLetters",
       `${deadLetters} dead ${
-        deadLetters === 1 ? "letter waits" : "letters wait"
+        deadLetters === 1 ? "letter is waiting" : "letters are waiting"
       } on '${deadLetterQueue}'.`,
       "Group them by cause, fix the cause, then redrive or drop them.",
     );
@@ -155,7 +170,8 @@ function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
       check: "deadLetters",
       queue,
       message: `The dead letters on '${deadLetterQueue}' cannot be counted.`,
-      cure: "Check that this queue exists, and that this user may read it.",
+      cure:
+        "Check that the dead-letter queue exists, and that this user has permission to read it.",
       unchecked: true,
     });
   }
@@ -167,14 +183,16 @@ function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {
     { level: "warning", check: "status", queue, message, cure, unchecked: true },
   ];
   if (stats.timersError) {
-    return withUncheckedStatus(message, "Check that the store of the companion runs.");
+    return withUncheckedStatus(message, "Check that the companion's store is running.");
   }
   // Without worker reports, a queue can be declared healthy only if it is known to be empty.
   const mayHaveMessages = stats.delayed > 0 || stats.unknown !== undefined;
   if (status.state === "unknown" || (!canSeeWorkers && mayHaveMessages)) {
     return withUncheckedStatus(
-      `Not checked: whether the workers of '${queue}' run, hang or fail. Status: ${message}`,
-      "Give the workers and this tool the same companion, or watch the workers' metrics.",
+      `Cannot check whether the workers on '${queue}' are running, hung or failing. Status: ` +
+        message,
+      "Configure the workers and this tool with the same companion, or monitor the workers' " +
+        "metrics.",
     );
   }
   if (findings.length > 0) return findings;

@@ -93,7 +93,8 @@ const UNHANDLED_MS = 900_000;
 const DEFERRED_MS = 1_800_000;
 
 const STALL_CURE =
-  "'bq workers' shows what they run. Read their logs, and give handlers a timeout.";
+  "Use 'bq workers' to see what the workers are running. Check their logs, and give handlers a " +
+  "timeout.";
 const RATE_LIMIT_CURE = "Raise the 'rateLimit' if you can, or wait.";
 
 const LABELS: Readonly<Record<QueueState, string>> = {
@@ -109,18 +110,18 @@ const LABELS: Readonly<Record<QueueState, string>> = {
 };
 
 const STALL_TEXTS: Readonly<Record<StallReason, string>> = {
-  manual: "the worker's own code has paused it",
-  retryAfter: "a handler has asked for a pause",
+  manual: "the application requested a pause",
+  retryAfter: "a handler requested a pause",
   circuitOpen: "the circuit breaker is open",
-  handlersBusy: "every handler is busy, and none finishes",
-  blocked: "an unfinished message blocks its partition, group or key",
-  rateLimit: "a rate limit is used up",
-  rateLimitStore: "the store of a rate limit fails",
-  dependency: "a dependency fails",
-  batch: "a batch is not full",
-  suspect: "a message that runs alone after a crash has not finished",
+  handlersBusy: "every handler is busy, and none is finishing",
+  blocked: "an unfinished message is blocking its partition, group or key",
+  rateLimit: "a rate limit has been reached",
+  rateLimitStore: "a rate limit's store is failing",
+  dependency: "a dependency is failing",
+  batch: "a batch is still filling",
+  suspect: "a message that is running in isolation after a crash has not finished",
   writeFailed: "retries or dead letters cannot be written",
-  connection: "the worker cannot receive",
+  connection: "the worker cannot receive messages",
 };
 
 /**
@@ -234,7 +235,7 @@ function detectPause({ work, nowMs }: Facts): QueueStatus | undefined {
   const selfPause = work?.workers[0]?.paused;
   if (selfPause === undefined || !work!.workers.every((worker) => worker.paused)) return undefined;
   const reason = `Every worker has paused, because ${STALL_TEXTS[selfPause]}.`;
-  const status = createStatus("paused", reason, "Read the logs of the workers.");
+  const status = createStatus("paused", reason, "Check the workers' logs.");
   return work!.workers.every((worker) => worker.paused === "manual")
     ? { ...status, planned: true }
     : { ...status, ...earliestPauseEnd(work!.workers) };
@@ -247,7 +248,7 @@ function earliestPauseEnd(workers: readonly FoundWorker[]): Pick<QueueStatus, "p
 }
 
 function describePause({ queue, by, sinceMs, reason }: Pause, nowMs: number): string {
-  const target = queue === null ? "all queues" : "it";
+  const target = queue === null ? "all queues" : "this queue";
   const when = `${formatAge(nowMs - sinceMs)} ago`;
   return `${by ?? "An operator"} paused ${target} ${when}${reason ? `: ${reason}` : "."}`;
 }
@@ -263,15 +264,17 @@ function detectNoWorkers(
     return createStatus(
       "silent",
       `No worker has reported for ${formatAge(forMs)}: ${formatNames(silentWorkers)}.`,
-      "Check whether they were killed, block their event loop, or cannot reach the companion.",
+      "Check whether these workers were killed, have a blocked event loop, or cannot reach the " +
+        "companion.",
     );
   }
   // Messages in flight may belong to a worker that does not use the companion.
   if (ready === 0 || inFlight > 0) return undefined;
   return createStatus(
     "noWorker",
-    `${formatWaiting(ready)}, and no worker reports to the companion.`,
-    "Start a worker. Workers without this companion, such as those of other SDKs, are not visible.",
+    `${formatWaiting(ready)}, and no worker is reporting to the companion.`,
+    "Start a worker. Workers that do not use this companion, such as those of other SDKs, are " +
+      "not visible.",
   );
 }
 
@@ -313,8 +316,8 @@ function detectHang({ work }: Facts): QueueStatus | undefined {
   const [hung, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
   if (2 * hung <= slots) return undefined;
   const reason =
-    `${hung} of ${pluralize(slots, "handler")} seem to hang (${formatNames(stuck)}): ` +
-    "they run far longer than any that has finished.";
+    `${hung} of ${pluralize(slots, "handler")} seem to be hung (${formatNames(stuck)}): they ` +
+    "have been running far longer than any handler that finished.";
   return createStatus("stalled", reason, STALL_CURE);
 }
 
@@ -338,7 +341,8 @@ function detectFailing(
       pluralize(handled + failed, "attempt")
     } failed${urn ? `, most of them for '${urn}'` : ""}.`,
     cure:
-      `'bq stats ${counts.queue}' shows the last error of each URN. 'bq pause' saves the attempts meanwhile.`,
+      `Run 'bq stats ${counts.queue}' to see each URN's last error. Until the cause is fixed, ` +
+      "'bq pause' keeps messages from using up their attempts.",
   };
 }
 
@@ -355,15 +359,16 @@ function detectCrashLoop(
     label: "workers crashing",
     reason: `${pluralize(crashed.length, "worker")} ended without a clean stop in the last ${
       formatAge(nowMs - crashed.at(-1)!.seenAtMs)
-    }. The last was ${latestCrash.name}${urn ? `, which ran '${urn}'` : ""}.`,
-    cure: "Read their last logs and exit codes, and check their memory limit and liveness probe.",
+    }. The last was ${latestCrash.name}${urn ? `, which was running '${urn}'` : ""}.`,
+    cure: "Check these workers' last logs, exit codes, memory limit and liveness probe.",
   };
 }
 
 function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, unhandledUrns(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
     label: "no handler",
-    reason: `The workers have released ${what}, because they have no handler for it.`,
+    reason: `The workers have been releasing messages of ${what}, because they have no handler ` +
+      "for that URN.",
     cure: "Deploy a worker that handles this URN, or correct its spelling in the publisher.",
   }));
 }
@@ -371,8 +376,9 @@ function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueSta
 function detectDeferredUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, deferredUrns(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
     label: "only deferring",
-    reason: `The workers have deferred ${what}, and have handled none of its messages.`,
-    cure: "Check what its handler waits for. The event 'deferred' has the error that it throws.",
+    reason: `The workers have been deferring messages of ${what}, and have handled none of them.`,
+    cure: "Check what the URN's handler is waiting for. The 'deferred' event contains the error " +
+      "that the handler throws.",
   }));
 }
 
@@ -386,7 +392,9 @@ function urnProblem(
   const [first, ...others] = urns.filter(({ forMs }) => forMs >= minDurationMs);
   if (first === undefined) return undefined;
   const texts = describe(`'${first.urn}' for ${formatAge(first.forMs)}`);
-  const more = others.length > 0 ? ` So it is with ${pluralize(others.length, "other URN")}.` : "";
+  const more = others.length > 0
+    ? ` The same applies to ${pluralize(others.length, "other URN")}.`
+    : "";
   return { state, condition: "failing", ...texts, reason: texts.reason + more };
 }
 
@@ -395,7 +403,8 @@ function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
   return createStatus(
     "timersOverdue",
     `The oldest timer is ${formatAge(overdueMs)} overdue.`,
-    "Give its workers this companion and check their warnings, or start 'bq timers run'.",
+    "Configure the queue's workers with this companion and check their warnings, or start " +
+      "'bq timers run'.",
   );
 }
 
@@ -435,10 +444,11 @@ function detectBacklog(
       : isRateLimited
       ? RATE_LIMIT_CURE
       : causes.length > 0
-      ? "Mend the other problem of this queue first."
+      ? "Fix this queue's other problem first."
       : isBusy || inFlight > 0
       ? "Add workers, or raise their concurrency."
-      : "Check that a worker runs on it. If one does, add workers or raise their concurrency.",
+      : "Check that a worker is consuming this queue. If so, add workers or raise their " +
+        "concurrency.",
   );
   return isPlanned ? { ...status, planned: true } : status;
 }
@@ -453,33 +463,34 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
     condition: "scheduleLate",
     label: "schedule late",
     reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no instance has stored the next tick.`,
-    cure: "Declare each schedule in a process that stays up, or end it with 'bq schedules remove'.",
+    cure: "Declare each schedule in a long-running process, or remove the schedule with " +
+      "'bq schedules remove'.",
   };
 }
 
 /** Returns the status of a queue with no detected problem: working, idle or unknown. */
 function fallbackStatus({ counts, work }: Facts): QueueStatus {
   const { ready, delayed, inFlight, unknown, error, missing, timersError } = counts;
-  if (error) return createStatus("unknown", "The queue cannot be counted.");
+  if (error) return createStatus("unknown", "The queue's messages could not be counted.");
   if (missing) return createStatus("unknown", "This queue does not exist.");
-  if (timersError) return createStatus("unknown", "The companion does not answer.");
+  if (timersError) return createStatus("unknown", "The companion is not responding.");
   const live = work?.workers ?? [];
   const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
   const isEmpty = ready + inFlight + running === 0;
   if (live.length > 0) {
-    const silentSentence = work!.silent ? ` Silent: ${formatNames(work!.silent)}.` : "";
+    const silentSentence = work!.silent ? ` Stopped reporting: ${formatNames(work!.silent)}.` : "";
     const reason = `${pluralize(live.length, "worker")}, ${pluralize(running, "running handler")}.`;
     return createStatus(isEmpty ? "idle" : "working", reason + silentSentence);
   }
   const noWorkerText = work
-    ? "No worker reports to the companion."
+    ? "No worker is reporting to the companion."
     : "Workers are visible only with a companion.";
   if (!isEmpty || unknown?.includes("ready")) return createStatus("unknown", noWorkerText);
   const waiting = delayed > 0
     ? `${formatWaiting(delayed)} for a retry or a delay.`
     : unknown?.includes("delayed")
     ? "No message is ready."
-    : "No message waits.";
+    : "No message is waiting.";
   return createStatus("idle", `${waiting} ${noWorkerText}`);
 }
 
@@ -493,7 +504,7 @@ function formatNames(items: readonly Pick<FoundWorker, "name">[]): string {
 }
 
 function formatWaiting(count: number): string {
-  return `${pluralize(count, "message")} ${count === 1 ? "waits" : "wait"}`;
+  return `${pluralize(count, "message")} ${count === 1 ? "is waiting" : "are waiting"}`;
 }
 
 function pluralize(count: number, noun: string): string {

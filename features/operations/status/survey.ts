@@ -61,7 +61,8 @@ export class Survey {
     const isUnlisted = exists === undefined && !this.#knownNames.includes(queue) &&
       (await this.#listQueues())?.includes(queue) === false;
     if (!isUnlisted) return { absenceText: undefined, consumers };
-    const absence = `The broker lists no queue '${queue}': it is empty, or its name is wrong.`;
+    const absence =
+      `The broker does not list the queue '${queue}': the queue is empty, or its name is wrong.`;
     return { absenceText: absence + await this.hintFor(queue), consumers };
   }
 
@@ -76,7 +77,10 @@ export class Survey {
     const { forTools } = this.#bq.transport;
     if (forTools?.elsewhere === undefined) return [];
     return await this.#tryQuery((signal) => forTools.elsewhere!(queues, signal)) ??
-      ["The broker did not report whether other settings would find messages; 'bq doctor' checks more."];
+      [
+        "The broker did not report whether different connection settings would find " +
+        "messages. Run 'bq doctor' for more checks.",
+      ];
   }
 
   /** Returns whether the queue exists, or undefined if it seems empty or cannot be checked. */

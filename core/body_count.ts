@@ -40,10 +40,10 @@ export function countFaultOf(body: Uint8Array, queue: string): CountFault | unde
   const envelope: unknown = orUndefined(() => JSON.parse(text));
   if (!isObject(envelope)) return { problem: "is not a JSON object" };
   if (hasLoneSurrogateEscape(text) || !canRedisEncode(envelope, 1)) {
-    return { problem: "has a lone surrogate, an infinite number or too many levels" };
+    return { problem: "has a lone surrogate, an infinite number or too much nesting" };
   }
   if (typeof envelope["attempts"] === "number") return undefined;
-  const problem = "has no number in 'attempts'";
+  const problem = "has no numeric 'attempts' field";
   // Offer a repair only if `attempts` is absent, `job` or its alias `urn` shows that the object is
   // an envelope, and the envelope is not a dead letter.
   if (

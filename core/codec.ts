@@ -231,7 +231,7 @@ function fromMessage(message: PolyglotMessage, queue?: string): Envelope {
   if (typeof message?.getBabelUrn !== "function" || typeof message.toPayload !== "function") {
     throw new BabelQueueError(
       "invalid_envelope",
-      "Cannot make an envelope: the message has no getBabelUrn() or no toPayload()",
+      "Cannot create an envelope: the message must have getBabelUrn() and toPayload() methods",
     );
   }
   return make(message.getBabelUrn(), message.toPayload(), {
@@ -278,7 +278,7 @@ function decode(body: Uint8Array | string, options: DecodeOptions = {}): Incomin
   if (envelope !== null && urnOrEmpty(envelope) === "") {
     throw new BabelQueueError(
       "invalid_envelope",
-      "Cannot decode an envelope: neither job nor urn is a string that is not blank",
+      "Cannot decode an envelope: 'job' or 'urn' must be a non-blank string",
     );
   }
   return envelope ?? {};

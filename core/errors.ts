@@ -268,7 +268,8 @@ export class RetryAfterError extends BabelQueueError {
     if (typeof delayMs !== "number" || !(delayMs >= 0 && delayMs < Infinity)) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot retry after ${String(delayMs)} ms: the delay must be a finite number of at least 0`,
+        `Cannot retry after ${String(delayMs)} ms: the delay must be a finite number ` +
+          `of at least 0${typeof delayMs === "string" ? ", not a string" : ""}`,
       );
     }
     this.delayMs = delayMs;
@@ -306,7 +307,8 @@ export class DeferError extends BabelQueueError {
     if (typeof delayMs !== "number" || !(delayMs >= 0 && delayMs < Infinity)) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot defer for ${String(delayMs)} ms: the delay must be a finite number of at least 0`,
+        `Cannot defer for ${String(delayMs)} ms: the delay must be a finite number ` +
+          `of at least 0${typeof delayMs === "string" ? ", not a string" : ""}`,
       );
     }
     this.delayMs = delayMs;
@@ -386,7 +388,7 @@ export class PublishManyError extends BabelQueueError {
     const firstFailure = unconfirmed[0];
     super(
       "publish_failed",
-      `Cannot publish ${unconfirmed.length} of ${results.length} messages; the first error: ${
+      `Cannot publish ${unconfirmed.length} of ${results.length} messages; first error: ${
         firstFailure && "error" in firstFailure ? firstFailure.error.message : "none"
       }`,
       firstFailure && "error" in firstFailure ? { cause: firstFailure.error } : undefined,

@@ -71,7 +71,7 @@ function resolveUrnAlias(parsed: IncomingEnvelope, warnings: EnvelopeWarning[]):
     warnings.push({
       code: "urnAlias",
       pointer: "/urn",
-      message: "Removed field /urn: the message has a job",
+      message: "Removed field /urn: the message already has /job",
     });
     return omit(parsed, ["urn"]);
   }

@@ -15,7 +15,7 @@ import { applyToJson, escapePointerKey } from "./json.ts";
 export function checkedUrn(urn: string): string {
   const trimmedUrn = typeof urn === "string" ? trimAscii(urn) : "";
   if (trimmedUrn === "") {
-    throw new BabelQueueError("invalid_envelope", "Cannot make an envelope: the URN is empty");
+    throw new BabelQueueError("invalid_envelope", "Cannot create an envelope: the URN is empty");
   }
   return trimmedUrn;
 }
@@ -44,7 +44,7 @@ function readStringOption(name: string, value: unknown): string {
     : String(value);
   throw new BabelQueueError(
     "invalid_envelope",
-    `Cannot make an envelope: '${name}' is ${description}, and must be a string`,
+    `Cannot create an envelope: '${name}' must be a string, but is ${description}`,
   );
 }
 
@@ -78,7 +78,7 @@ export function checkedExtensions(
     throw new EnvelopeKeyError(
       pointer,
       `Cannot write ${pointer}: ${
-        FORBIDDEN_META.includes(name) ? "the field is forbidden" : "only the codec writes it"
+        FORBIDDEN_META.includes(name) ? "the field is forbidden" : "the field is reserved"
       }`,
     );
   }

@@ -15,10 +15,12 @@ export const PORTABLE_NESTING = 64;
 export type Fault = "nesting" | "surrogate" | "bytes";
 
 const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
-  nesting: `nests deeper than ${PORTABLE_NESTING} levels; the .NET SDK cannot read it`,
-  surrogate: "has a lone surrogate, as from slice() through an emoji; the .NET SDK cannot read it",
+  nesting: `nests deeper than ${PORTABLE_NESTING} levels, so the .NET SDK cannot read it`,
+  surrogate: "contains a lone surrogate (such as half of an emoji cut by slice()), so the .NET " +
+    "SDK cannot read it",
   bytes:
-    "has a Buffer or a typed array, which arrives as an object of numbers; send it as a Base64 string",
+    "contains a Buffer or typed array, which consumers receive as an object of numbers; send a " +
+    "Base64 string instead",
 };
 
 /** Called by the encoder when a new message is not portable. */
@@ -29,7 +31,7 @@ export function warnOnceEach(warn: (message: string) => void): PortabilityFaultL
   const warnedFaults = new Once();
   return (fault, urn) => {
     if (!warnedFaults.first(fault)) return;
-    warn(`a message '${urn}' ${FAULT_DESCRIPTIONS[fault]}`);
+    warn(`a '${urn}' message ${FAULT_DESCRIPTIONS[fault]}`);
   };
 }
 

@@ -110,7 +110,7 @@ async function callTransport<T>(
     () =>
       connection.closed
         ? new BabelQueueError("closed", `Cannot ${action}: the client was closed`)
-        : new ConnectionError(`Cannot ${action}: no answer within ${RESPONSE_TIMEOUT_MS} ms`),
+        : new ConnectionError(`Cannot ${action}: no response within ${RESPONSE_TIMEOUT_MS} ms`),
   ).catch(async (error) => {
     // A disconnected transport may reject without any I/O. A caller that retries in a loop would
     // then starve the reconnect timer, so yield to the event loop from time to time.

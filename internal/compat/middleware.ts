@@ -24,8 +24,8 @@ export function warnIfDataReplaced(
   let hasWarned = false;
   const middlewareLabel = name ? `the middleware '${name}'` : "a middleware";
   const message =
-    `${middlewareLabel} passes a value to next(), which replaces the handler's data: write ` +
-    ".then(() => next()) if that is an accident, or use({ name, handle }) if it is not";
+    `${middlewareLabel} passed a value to next(), which replaces the handler's data. If that is ` +
+    "a mistake, write .then(() => next()); if it is intended, write use({ name, handle })";
   return (ctx, next) =>
     middleware(ctx, (...args) => {
       if (args.length > 0 && !hasWarned) {

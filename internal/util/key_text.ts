@@ -21,7 +21,7 @@ export function readKey(text: string, refuse: (why: string) => never): Uint8Arra
   if (strayCharacterProblem !== undefined) refuse(`it ${strayCharacterProblem}`);
   if (encoding === "hex") {
     if (/[^0-9a-f]/i.test(encodedKey) || encodedKey.length % 2 === 1) {
-      refuse("it is not hex: each byte has two digits of 0-9 and a-f");
+      refuse("it is not hex: expected two digits (0-9, a-f) per byte");
     }
     return Uint8Array.from(encodedKey.match(/../g)!, (pair) => Number.parseInt(pair, 16));
   }
@@ -32,7 +32,7 @@ export function readKey(text: string, refuse: (why: string) => never): Uint8Arra
     : unpadded.replaceAll("-", "+").replaceAll("_", "/");
   const invalidIndex = standardBase64.search(/[^A-Za-z0-9+/]/);
   if (invalidIndex >= 0) {
-    const problem = standardBase64[invalidIndex] === " " ? "is a space" : "is not of that alphabet";
+    const problem = standardBase64[invalidIndex] === " " ? "is a space" : "is invalid";
     refuse(`it is not base64: character ${invalidIndex + 1} ${problem}`);
   }
   return fromBase64(standardBase64.padEnd(Math.ceil(standardBase64.length / 4) * 4, "=")) ??

@@ -15,18 +15,19 @@ export type OptionCheck = (name: string, value: unknown) => void;
 
 /** What to use instead of each option that BullMQ users may write out of habit. */
 const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
-  delay: "'delayMs' of a publish",
-  attempts: "'maxAttempts' of the handler or the client",
-  backoff: "'retry' of the handler or the client",
+  delay: "the publish option 'delayMs'",
+  attempts: "the handler or client option 'maxAttempts'",
+  backoff: "the handler or client option 'retry'",
   jobId: "'messageId' with jobs.publish() or the idempotency plugin",
   deduplication: "'messageId' with jobs.publish() or the idempotency plugin",
-  priority: "a queue of its own",
+  priority: "a separate queue",
   repeat: "schedule()",
   limiter: "'rateLimit'",
   connection: "a transport, such as redis(url)",
-  lockDuration: "'retryAfterMs' of redis()",
-  removeOnComplete: `nothing, or 'keepMs' of Jobs; to free an id, restart: "finished"`,
-  removeOnFail: "'deadLetter' of the client, or 'keepFailedMs' of Jobs",
+  lockDuration: "the redis() option 'retryAfterMs'",
+  removeOnComplete:
+    `no option, or the Jobs option 'keepMs'; to reuse an id, set restart: "finished"`,
+  removeOnFail: "the client option 'deadLetter', or the Jobs option 'keepFailedMs'",
 };
 
 /** Any string given for these options may be a password, so errors never show it. */
@@ -113,7 +114,7 @@ export const flag: OptionCheck = (name, value) => {
 /** Checks for a non-empty string. */
 export const text: OptionCheck = (name, value) => {
   if (typeof value !== "string" || value === "") {
-    refuseOption(name, value, "a string that is not empty");
+    refuseOption(name, value, "a non-empty string");
   }
 };
 /**
@@ -124,7 +125,7 @@ export const namePart: OptionCheck = (name, value) => {
   if (typeof value !== "string") refuseOption(name, value, "a string");
   const strayCharacterProblem = slipOf(value);
   if (strayCharacterProblem !== undefined) {
-    refuseOption(name, value, `the name alone, but it ${strayCharacterProblem}`);
+    refuseOption(name, value, `a name without stray characters, but it ${strayCharacterProblem}`);
   }
 };
 /**
@@ -176,7 +177,7 @@ export function checkOptions<Options>(
         : "";
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot set option '${prefix}${name}': the options here are ${
+        `Cannot set option '${prefix}${name}': unknown option; valid options are ${
           Object.keys(checks).join(", ")
         }${bullmqHint}`,
       );

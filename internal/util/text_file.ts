@@ -75,11 +75,11 @@ const TOKEN =
 
 /** Descriptions of common mistakes, keyed by the unexpected character. */
 const MISTAKES: Readonly<Record<string, string>> = {
-  "": "the text ends too early",
+  "": "unexpected end of input",
   "/": "a comment",
   "#": "a comment",
   "'": "a single quote",
-  '"': "a string with a wrong escape or without its end",
+  '"': "an unterminated string or invalid escape",
 };
 
 /**
@@ -107,7 +107,7 @@ function findSyntaxError(text: string): readonly [at: number, what: string] {
     else if (expected === "a comma" && token === "," && closer !== undefined) {
       expected = closer === "}" ? "a name in double quotes" : "a value";
     } else if (expected === "a comma" && closer === undefined) {
-      return [offset, "text after the value"];
+      return [offset, "unexpected text after the value"];
     } else return [offset, MISTAKES[character ?? "none"] ?? `${expected} is missing`];
     [lastToken, lastOffset] = [token, offset];
   }

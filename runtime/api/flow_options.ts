@@ -226,7 +226,7 @@ export function assertKeySource(
   refuseOption(
     "concurrency.key",
     undefined,
-    `a function, because '${transport.name}' carries no key`,
+    `a function, because '${transport.name}' does not support message keys`,
   );
 }
 
@@ -246,7 +246,10 @@ export function assertFair(
     if (obstacle !== undefined) throwFairnessError(obstacle);
   }
   if (!hasCompanion) {
-    throwFairnessError("a backlog waits in the companion, so set the option 'companion'");
+    throwFairnessError(
+      "a fair queue stores its backlog in a companion; set the option " +
+        "'companion'",
+    );
   }
 }
 
@@ -259,18 +262,20 @@ export function obstacleToFairness(
   const mustStayInPlace = queue !== undefined && forCompanion?.staysInPlace?.(queue);
   // `sourceOf` returns the topic that feeds a queue, if the queue is a subscription.
   if (mustStayInPlace && forCompanion?.sourceOf?.(queue) !== undefined) {
-    return `'${queue}' is a subscription, and the other subscriptions of its topic would get each released message again`;
+    return `'${queue}' is a topic subscription. A fair queue republishes messages, so the ` +
+      "topic's other subscriptions would receive duplicates";
   }
   if (capabilities.order !== "key" && !mustStayInPlace) return undefined;
   const subject = mustStayInPlace ? `'${queue}'` : `'${name}' with these settings`;
-  return `${subject} keeps the order of its messages, and a fair queue does not`;
+  return `${subject} delivers messages in order, but a fair queue would reorder them`;
 }
 
 /** Throws if `concurrency.fair` is set, which cannot work in a webhook or on Lambda. */
 export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
   throwFairnessError(
-    "a webhook or Lambda gets its messages pushed, and cannot reach the backlog; pass it to run() instead",
+    "a webhook or Lambda only receives pushed messages and cannot read the backlog; pass the " +
+      "option to run() instead",
   );
 }
 
@@ -301,7 +306,10 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
     refuseOption("concurrency.perKey", perKey, `at most 'max', which is ${max}`);
   }
   if (fair && byKey.perKey === 1) {
-    throwFairnessError("'perKey: 1' keeps the order of a key, and a fair queue does not");
+    throwFairnessError(
+      "'perKey: 1' runs each key's messages in order, but a fair queue would " +
+        "reorder them",
+    );
   }
   // Without `max`, leave room for ten keys to run at their full limit.
   return { concurrency: max ?? 10 * perKey, byKey };
@@ -312,7 +320,7 @@ function parseRateLimits(
 ): RateLimitOptions[] {
   const store: OptionCheck = (name, value) => {
     if (typeof Object(value).take !== "function") {
-      refuseOption(name, value, "a store of rate limits");
+      refuseOption(name, value, "a rate limit store");
     }
   };
   const checks = { max: integer(1), perMs: integer(1), key: callable, store, name: plainName };
@@ -329,7 +337,7 @@ function parseRateLimits(
       other.name === limit.name && other.perMs === limit.perMs && other.store === limit.store &&
       !other.key === !limit.key;
     if (limits.slice(0, index).some(sharesCounter)) {
-      refuseOption(`${prefix}name`, limit.name, "a name that no other limit with this 'perMs' has");
+      refuseOption(`${prefix}name`, limit.name, "unique among the limits with the same 'perMs'");
     }
     return limit;
   });

@@ -91,7 +91,7 @@ export function defineMessage<Input, Output>(
   if (trimAscii(urn) !== urn) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot define message '${urn}': a published URN has no white space at its ends`,
+      `Cannot define message '${urn}': the URN must not begin or end with whitespace`,
     );
   }
   if (!isStandardSchema(schema)) {

@@ -38,8 +38,9 @@ export function watchMiddlewareForMissingNext(
     if (!shouldWarn) return;
     shouldWarn = false;
     const message =
-      `${label} takes no 'next', so messages are acknowledged without their handler: ` +
-      "take (ctx, next) and return next(), or pass an event listener as 'onEvent'";
+      `${label} has no 'next' parameter, so messages are acknowledged without running their ` +
+      "handler. Accept (ctx, next) and return next(), or, if it is an event listener, pass it " +
+      "as 'onEvent'";
     emit({ level: "warn", type: "warning", code: "handlerSkipped", message });
   };
   return (ctx, next) => {
@@ -68,8 +69,8 @@ export function watchPublishForMissingNext(
 ): Plugin {
   const { name, check, publish } = plugin;
   if (publish === undefined || !isMissingNextParameter(plugin, publish)) return plugin;
-  const warning = `the 'publish' hook of '${name}' takes no 'next', so nothing is sent: ` +
-    "take (message, next) and return next()";
+  const warning = `the 'publish' hook of '${name}' has no 'next' parameter, so nothing is sent. ` +
+    "Accept (message, next) and return next()";
   let shouldWarn = true;
   return {
     name,

@@ -303,10 +303,14 @@ const checkDeadLetter: OptionCheck = (name, value) => {
   if (typeof value === "boolean") return;
   if (isObject(value)) checkOptions(value, DEAD_LETTER_CHECKS, `${name}.`);
   else if (typeof value !== "string" || value === "") {
-    refuseOption(name, value, "true, false, the name of a queue, or { queue, suffix }");
+    refuseOption(name, value, "true, false, a queue name, or { queue, suffix }");
   } else if (BOOLEAN_LIKE_WORDS.test(unwrap(value))) {
     const objectForm = `{ queue: "${unwrap(value)}" }`;
-    refuseOption(name, value, `true or false, not a string; a queue of that name is ${objectForm}`);
+    refuseOption(
+      name,
+      value,
+      `true or false, not a string; for a queue with that name, write ${objectForm}`,
+    );
   } else plainName(name, value);
 };
 const checkMultiplier: OptionCheck = (name, value) => {

@@ -151,7 +151,8 @@ export function toPlugin(candidate: Plugin | Middleware): Plugin {
   if (isPlugin(candidate)) return candidate;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use a plugin: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
+    "Cannot use a plugin: it must be a function, or an object with a name and at least one hook " +
+      "('check', 'publish', 'handle', 'replay', 'subscription' or 'event')",
   );
 }
 
@@ -314,8 +315,9 @@ export function attachPlugin(
   });
   const warnOrRethrow = (error: unknown): void => {
     if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
-    const message = `use() calls 'attach' of the plugin '${plugin.name}' with a client, ` +
-      `which has no '${missingProperty}': rename the method if it is not that hook`;
+    const message = `use() called the 'attach' hook of the plugin '${plugin.name}' with a ` +
+      `client, which has no property '${missingProperty}'. If the method is not meant to be ` +
+      "that hook, rename it";
     console.warn(`BabelQueue: ${message}`);
   };
   try {

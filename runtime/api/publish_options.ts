@@ -172,7 +172,8 @@ export const messageId: OptionCheck = (name, value) => {
   refuseOption(
     name,
     value,
-    "1 to 100 visible characters of ASCII; uuidFor() of @bq/core/idempotency makes an id of any text",
+    "1 to 100 visible ASCII characters; to derive an id from any text, use uuidFor() from " +
+      "@bq/core/idempotency",
   );
 };
 const checkDate: OptionCheck = (name, value) => {
@@ -188,7 +189,7 @@ const checkMessageKey: OptionCheck = (name, value) => {
 /** Refuses class instances, such as a `Map`, because a serializer may not see their entries. */
 const checkPlainObject: OptionCheck = (name, value) => {
   if (isPlainObject(value)) return;
-  refuseOption(name, value, "a plain object; Object.fromEntries makes one of Headers or a Map");
+  refuseOption(name, value, "a plain object; convert Headers or a Map with Object.fromEntries()");
 };
 
 function isPlainObject(value: unknown): boolean {
@@ -231,7 +232,7 @@ export function resolveDelayMs(
   clock: Clock,
 ): number {
   if (at === undefined) return delayMs ?? 0;
-  if (delayMs !== undefined) refuseOption("delayMs", delayMs, "left out beside 'at'");
+  if (delayMs !== undefined) refuseOption("delayMs", delayMs, "omitted when 'at' is set");
   return Math.max(0, at.getTime() - clock.now());
 }
 

@@ -240,7 +240,7 @@ export class Router {
     if (typeof handler !== "function") {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot add a handler for '${urn}': it is not a function`,
+        `Cannot add a handler for '${urn}': the handler is not a function`,
       );
     }
     const options = checkOptions(uncheckedOptions, handlerOptionChecks(isBatchHandler));
@@ -254,7 +254,7 @@ export class Router {
     if (conflictingRoute) {
       throw new BabelQueueError(
         "duplicate_handler",
-        `Cannot add a handler for '${urn}': it has one already${
+        `Cannot add a handler for '${urn}': a handler is already registered${
           conflictingRoute.queue === undefined ? "" : ` on queue '${conflictingRoute.queue}'`
         }`,
       );

@@ -126,7 +126,11 @@ const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queue: plainName,
   queues: (name, value): void => {
     if (typeof value !== "object" || value === null) {
-      refuseOption(name, value, "an array of names, or an object of numbers");
+      refuseOption(
+        name,
+        value,
+        "an array of queue names, or an object of queue names and concurrencies",
+      );
     }
   },
   ...FLOW_CHECKS,
@@ -156,7 +160,10 @@ export function resolveRunOptions(
   assertKeySource(flow, transport);
   const waitMs = Math.max(clientOptions.pollTimeoutMs, MIN_POLL_TIMEOUT_MS);
   if (validated.queue !== undefined && validated.queues !== undefined) {
-    throw new BabelQueueError("invalid_option", "Cannot run: give 'queue' or 'queues', not both");
+    throw new BabelQueueError(
+      "invalid_option",
+      "Cannot run: set either 'queue' or 'queues', not both",
+    );
   }
   const queues = resolveQueues(
     validated.queues ?? [validated.queue ?? clientOptions.queue],

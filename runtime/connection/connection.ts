@@ -212,7 +212,7 @@ export class Connection {
 
   #noAnswerError(): Error {
     const { name } = this.#transport;
-    return new ConnectionError(`Cannot connect to '${name}': no answer before the wait ended`);
+    return new ConnectionError(`Cannot connect to '${name}': gave up waiting for a response`);
   }
 
   async #openWithTimeout(): Promise<void> {
@@ -227,7 +227,7 @@ export class Connection {
       this.#clock,
       this.#closeController.signal,
       (signal) => this.#trackOpen(callAsPromise(() => this.#transport.open(context, { signal }))),
-      () => new ConnectionError(`Cannot connect to '${this.#transport.name}': no answer in time`),
+      () => new ConnectionError(`Cannot connect to '${this.#transport.name}': timed out`),
     );
   }
 

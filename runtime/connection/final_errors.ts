@@ -65,7 +65,7 @@ export function programError(action: string, error: unknown): ConnectionError | 
     const name = typeNameOf(cause);
     if (PROGRAM_ERROR_NAMES.includes(name)) {
       if (isNetworkFailure(cause)) return undefined;
-      const message = `Cannot ${action}: the program has an error: ${name}: ${messageOf(cause)}`;
+      const message = `Cannot ${action}: programming error: ${name}: ${messageOf(cause)}`;
       return new ConnectionError(message, { fatal: true, cause });
     }
     cause = orUndefined(() => (cause as Error).cause);

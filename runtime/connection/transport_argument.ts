@@ -28,18 +28,21 @@ export function assertTransport(value: unknown): asserts value is Transport {
   if (typeof open === "function" && policy && capabilities) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot make a client: the first argument is not a transport${hintFor(value)}`,
+    `Cannot create a client: the first argument must be a transport${hintFor(value)}`,
   );
 }
 
 function hintFor(value: unknown): string {
-  if (typeof value === "function") return ": call it, for instance memory()";
+  if (typeof value === "function") return ", not a function; call the function, as in memory()";
   const url = value instanceof URL ? value.href : value;
   if (typeof url !== "string") return "";
-  if (/^memory:/i.test(url)) return ' but a URL: new BabelQueue(memory()), from "@bq/core"';
+  if (/^memory:/i.test(url)) {
+    return ', not a URL; import { memory } from "@bq/core" and write new BabelQueue(memory())';
+  }
   const match = FACTORIES_BY_SCHEME.find(([scheme]) => scheme.test(url));
-  if (match === undefined) return ' but a string: import one, for instance memory from "@bq/core"';
+  if (match === undefined) return ', not a string; for example, use memory() from "@bq/core"';
   // The hint does not quote the URL, which may contain a password.
   const [, packageName, factory] = match;
-  return ` but a URL: import { ${factory} } from "${packageName}"; new BabelQueue(${factory}(url))`;
+  return `, not a URL; write: import { ${factory} } from "${packageName}"; ` +
+    `new BabelQueue(${factory}(url))`;
 }

@@ -270,7 +270,7 @@ export class BatchCall {
       ctx: arrival.ctx,
       fail(error = new Error("the batch handler failed this item")): void {
         if (!hasHandlerFinished) return void errors.set(arrival, error);
-        const detail = "its batch handler has ended, so it is settled already";
+        const detail = "the batch handler has finished, so the message is already settled";
         throw new BabelQueueError("closed", `Cannot fail '${arrival.ctx.messageId}': ${detail}`);
       },
     }));

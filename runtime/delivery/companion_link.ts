@@ -205,7 +205,8 @@ export function companionSlot(
     refuseOption(
       "companion",
       true,
-      `redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion(): '${name}' has no store of its own`,
+      "redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or " +
+        `memoryCompanion(), because '${name}' has no built-in companion`,
     );
   const slot: CompanionSlot = {
     ready: companionPromise.then((companion) =>

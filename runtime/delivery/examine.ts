@@ -258,20 +258,21 @@ function collectWarnings(
   if (urn !== bodyUrn) {
     warnings.push({
       code: "routeMismatch",
-      message: `routed on '${urn}', the body says '${bodyUrn}'`,
+      message: `the message was routed by the URN '${urn}' in the broker's metadata, but its ` +
+        `body has the URN '${bodyUrn}'`,
     });
   }
   warnings.push(...body.warnings);
   // Warn once however many fields are missing, and not at all if this worker has no handler for the
   // message. Contract: G11.
   if (isIncomplete) {
-    const message = `the message lacks ${body.missing.join(", ")}`;
+    const message = `the envelope is missing ${body.missing.join(", ")}`;
     warnings.push({ code: "incompleteEnvelope", message });
   }
   if (hasRoundedIntegers) {
     const message =
-      "data has integers beyond 2^53, which are rounded; the handler option 'bigint' " +
-      "keeps them exact";
+      "the data contains integers beyond 2^53, which were rounded; set the handler option " +
+      "'bigint' to keep them exact";
     warnings.push({ code: "inexactIntegers", message, once: true });
   }
   return warnings;

@@ -13,6 +13,6 @@ export class RerunError extends DeferError {
   static override readonly bqName: string = "RerunError";
 
   constructor(cause: unknown) {
-    super(0, "its transaction has met a conflict, and runs again", { cause });
+    super(0, "the transaction had a conflict and will run again", { cause });
   }
 }

@@ -33,8 +33,9 @@ export class KeyWatch {
     this.#missCounts.set(keyFunction, misses);
     if (misses === MISSES_BEFORE_WARNING) {
       this.#warn(
-        `'${option}' has returned undefined for all of ${misses} messages, so it limits nothing; ` +
-          "check the name of its field, or return null for a message without a key",
+        `'${option}' returned undefined for all ${misses} messages so far, so the limit has no ` +
+          "effect; check the field name that it reads, or return null for a message without a " +
+          "key",
       );
     }
     return normalizeComputedKey(key, message, option);
@@ -54,8 +55,8 @@ export class KeyWatch {
     for (const [option, limits] of Object.entries(limitsByOption)) {
       if (!limits.some(({ key }) => key && keyDiffersFor(decryptedData, key, encrypted))) continue;
       this.#warn(
-        `'${option}' reads an encrypted field of '${encrypted.urn}', and sees only its ciphertext; ` +
-          "take the key from a field that is not encrypted, such as an id",
+        `'${option}' reads an encrypted field of '${encrypted.urn}' and sees only ciphertext; ` +
+          "take the key from an unencrypted field, such as an id",
       );
     }
   }

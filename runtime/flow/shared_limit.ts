@@ -160,10 +160,13 @@ export class SharedLimit {
         withoutStalls(clock),
         noWorkersSignal,
         (signal) => callAsPromise(() => this.#store.take(name, { count, max, perMs, signal })),
-        () => new ConnectionError(`no answer within ${STORE_TIMEOUT_MS} ms`),
+        () => new ConnectionError(`no response within ${STORE_TIMEOUT_MS} ms`),
       );
       if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {
-        throw new TypeError("take() must answer with the numbers 'taken', 'left' and 'waitMs'");
+        throw new TypeError(
+          "take() must return non-negative numbers for 'taken', 'left' and " +
+            "'waitMs'",
+        );
       }
       this.#isStoreAnswering = true;
       // A read-only server still answers a request that takes nothing, so that proves no recovery.

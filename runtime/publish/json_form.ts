@@ -52,7 +52,8 @@ export async function validateJsonForm(
     throw new InvalidPayloadError(
       error.urn,
       error.violation,
-      `${error.message}; a worker gets the data as JSON, which has no Date, bigint, undefined or class${hint}`,
+      `${error.message}; workers receive the data as JSON, which cannot represent a Date, ` +
+        `bigint, undefined or class instance${hint}`,
     );
   }
 }

@@ -301,7 +301,7 @@ class Barrier {
     this.#results.reject(
       new BabelQueueError(
         "publish_failed",
-        `Cannot publish: another message of the same call was refused: ${messageOf(error)}`,
+        `Cannot publish: another message in the same call was rejected: ${messageOf(error)}`,
         { cause: error },
       ),
     );

@@ -50,7 +50,7 @@ export class PublishWarnings {
     if (!ignoredOption) return;
     this.#hasWarnedOfItemOptions = true;
     const message =
-      `'${ignoredOption}' of an item of publishMany has no effect, because the items are ` +
+      `'${ignoredOption}' has no effect on a single publishMany() item, because the items are ` +
       "sent together; pass it in the second argument";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
@@ -65,8 +65,8 @@ export class PublishWarnings {
     }
     this.#hasWarnedOfDroppedKey = true;
     const message =
-      `the key of a message to '${queue}' was dropped: '${this.#env.transport.name}' ` +
-      "has no keys; a worker can take one from the data with `concurrency.key`";
+      `dropped the key of a message to '${queue}', because '${this.#env.transport.name}' does ` +
+      "not support keys; a worker can derive a key from the data with `concurrency.key`";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
   }
 

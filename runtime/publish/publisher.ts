@@ -141,7 +141,11 @@ export class Publisher {
     const checkedOptions = checkOptions(rawOptions, PUBLISH_CHECKS);
     const options = createdAtMs === undefined ? checkedOptions : { ...checkedOptions, createdAtMs };
     if (writeToStore && options.cancelable) {
-      refuseOption("cancelable", true, "false for a message that is stored first, as in an outbox");
+      refuseOption(
+        "cancelable",
+        true,
+        "false for a message that is stored before it is sent, as in an outbox",
+      );
     }
     const deadline = this.#beginPublish(options);
     try {
@@ -398,7 +402,7 @@ export class Publisher {
     }
     throw new BabelQueueError(
       "invalid_envelope",
-      `Cannot publish to '${queue}': the message is neither a URN nor a definition`,
+      `Cannot publish to '${queue}': the message must be a URN or a message definition`,
     );
   }
 

@@ -29,7 +29,7 @@ const MAX_REMEMBERED_WARNINGS = 10_000;
 
 /** Appended to the warnings about a delay that was shortened or skipped. */
 const COMPANION_HINT =
-  "; the option 'companion' allows any delay, unless the message must stay in order";
+  "; set the option 'companion' to allow any delay, except for messages that must stay in order";
 
 type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof EventSubject> : never;
 
@@ -110,7 +110,7 @@ export class Reporter {
     const { hub, router } = this.#env;
     const createHint = (): string => {
       const nearest = router.nearestUrn(subject.urn, subject.queue);
-      return nearest === undefined ? "" : `the nearest URN with a handler is '${nearest}'`;
+      return nearest === undefined ? "" : `the most similar URN with a handler is '${nearest}'`;
     };
     hub.emit(withLogHint({ level: "warn", type: "unknown_urn", ...subject }, createHint));
   }
@@ -186,7 +186,7 @@ export class Reporter {
 
   #warnOfTimestamp(active: ActiveDelivery, delayMs: number): void {
     if (!looksLikeTimestamp(delayMs, this.#env.clock)) return;
-    const text = `a message of '${active.delivery.queue}' will wait for decades, because its ` +
+    const text = `a message from '${active.delivery.queue}' will wait for decades, because its ` +
       `delay is ${delayMs} ms; DeferError and RetryAfterError take a duration, so for a ` +
       "timestamp, pass `Math.max(0, timestamp - Date.now())`";
     this.#warnOnce("longDelay", text, active);
@@ -199,10 +199,10 @@ export class Reporter {
     if (active.message.messageId !== "" || this.#env.warned.has(`laravelJob ${queue}`)) return;
     const job: unknown = orUndefined(() => JSON.parse(textOf(body) ?? ""));
     if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
-    const text = `Laravel's own jobs on '${queue}' have no handler here, and are ${fate}; ` +
-      `give this worker a queue of its own, or set onUnknownUrn: "release"; ` +
-      "but a BabelQueue message that Laravel has delayed on Redis, with ->delay() or later(), is " +
-      "such a job too, and no worker can run it: see the guide 'Other languages'";
+    const text = `native Laravel jobs on '${queue}' have no handler in this worker and are ` +
+      `being ${fate}. Give this worker its own queue, or set onUnknownUrn: "release". Note that ` +
+      "a BabelQueue message that Laravel delayed on Redis, with ->delay() or later(), also " +
+      "arrives as a native job, and no worker can run it; see the guide 'Other languages'";
     this.#warnOnce("laravelJob", text, active);
   }
 
@@ -219,20 +219,22 @@ export class Reporter {
     if (this.#markWarnedIfNew(`suspect ${queue}`)) {
       this.warn(
         "suspect",
-        "this message may have crashed a worker, so it runs alone or with other suspects",
+        "this message may have crashed a worker, so it runs in isolation: alone, or only with " +
+          "other suspected messages",
         active,
       );
     }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
-    const text = `messages of '${queue}' wait at their last delivery and cannot be copied, so ` +
-      "a crash now dead-letters them all; set the broker's delivery limit to maxAttempts + 2 or more";
+    const text = `waiting messages from '${queue}' are on their last allowed delivery and ` +
+      "cannot be republished, so a crash now would dead-letter them all; set the broker's " +
+      "delivery limit to maxAttempts + 2 or more";
     this.#warnOnce("promiseLimited", text, active, { exception: "lastDelivery" });
   }
 
   /** Warns once per queue that a suspect cannot have the process to itself. */
   warnOfSharedProcess(active: ActiveDelivery): void {
-    const text = "a crash in another queue can dead-letter this message; " +
-      "use one process for each queue";
+    const text = "this message could be dead-lettered if a message from another queue crashes " +
+      "the process; run each queue in its own process";
     this.#warnOnce("promiseLimited", text, active, { exception: "sharedProcess" });
   }
 
@@ -240,20 +242,20 @@ export class Reporter {
   warnOfRetryReordering(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     const text =
-      `a message of '${queue}' is retried, so later ones of its key can run before it; ` +
-      "only SQS FIFO and Service Bus sessions keep the order";
+      `a message from '${queue}' is being retried, so later messages with the same key may run ` +
+      "before it; only SQS FIFO queues and Service Bus sessions preserve order across retries";
     this.#warnOnce("promiseLimited", text, active, { exception: "retryOrder" });
   }
 
   /** Warns once per queue that a rate limit error meant for one key has paused the whole queue. */
   warnOfQueuePausedForKey(active: ActiveDelivery): void {
-    const text = `a RateLimitError with 'keyOnly' pauses all of '${active.delivery.queue}', ` +
-      "because no 'rateLimit' has a key for this message";
+    const text = "a RateLimitError with 'keyOnly' paused the whole queue " +
+      `'${active.delivery.queue}', because no 'rateLimit' has a key for this message`;
     this.#warnOnce("keyMissing", text, active);
   }
 
   hookFailed(active: ActiveDelivery, reason: string): void {
-    this.warn("hookFailed", `the message ends without its onFinalFailure: ${reason}`, active);
+    this.warn("hookFailed", `onFinalFailure did not complete for this message: ${reason}`, active);
   }
 
   writeFailed(active: ActiveDelivery, error: unknown): void {
@@ -265,16 +267,16 @@ export class Reporter {
   }
 
   delayCutByLimit(requestedMs: number, active: ActiveDelivery): void {
-    const text =
-      `a delay of ${requestedMs} ms was cut to the limit of the broker or retry.maxLocalDelayMs${COMPANION_HINT}`;
+    const text = `a delay of ${requestedMs} ms was shortened to the broker's limit or to ` +
+      `retry.maxLocalDelayMs${COMPANION_HINT}`;
     this.#warnOnce("delayCut", text, active);
   }
 
   /** Warns that a delay in the worker was cut short or skipped, because it stopped receiving. */
   delayCutByStop(delayMs: number, { kind }: Settlement, active: ActiveDelivery): void {
     if (kind !== "retry" && kind !== "release") return;
-    const text =
-      `a delay of ${delayMs} ms was cut, because the worker stops receiving${COMPANION_HINT}`;
+    const text = `a delay of ${delayMs} ms was cut short because the worker stopped ` +
+      `receiving${COMPANION_HINT}`;
     this.#warnOnce("delayCut", text, active);
   }
 
@@ -289,8 +291,8 @@ export class Reporter {
   }
 
   localDelayLimit(limit: number, active: ActiveDelivery): void {
-    const text =
-      `${limit} messages are already delayed locally, so a delay was skipped${COMPANION_HINT}`;
+    const text = `a delay was skipped because ${limit} messages are already delayed in this ` +
+      `worker${COMPANION_HINT}`;
     this.#warnOnce("localDelayLimit", text, active);
   }
 
@@ -308,16 +310,16 @@ export class Reporter {
   warnOfTooManyKeptRetries(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`full ${queue}`)) return;
-    const text = `'${queue}' has no room for retries, and the worker can keep no more of them, ` +
-      "so other messages run late; raise the limit of the queue";
+    const text = `'${queue}' is too full to accept retries, and the worker cannot hold any more ` +
+      "of them, so other messages will run late; raise the queue's size limit";
     this.warn("localDelayLimit", text, active);
   }
 
   warnOfNoRoomForRetry(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`kept ${queue}`)) return;
-    const text = `'${queue}' has no room for a retry, and the worker can keep it ` +
-      "no longer, so the message is requeued as it came; raise the limit of the queue";
+    const text = `'${queue}' is too full to accept a retry, and the worker cannot hold the ` +
+      "message any longer, so it is requeued unchanged; raise the queue's size limit";
     this.warn("delayCut", text, active);
   }
 

@@ -67,4 +67,4 @@ export function settleBatch(
 }
 
 const NO_PROMISE_MESSAGE = "settle() must return an array with one promise for each entry";
-const TIMEOUT_MESSAGE = `no answer within ${SETTLE_TIMEOUT_MS} ms`;
+const TIMEOUT_MESSAGE = `no response within ${SETTLE_TIMEOUT_MS} ms`;

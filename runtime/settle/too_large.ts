@@ -41,7 +41,7 @@ export function tooLargeText(error: unknown, replacement: Settlement | undefined
   const consequence = replacement === undefined
     ? "the message stays on its queue until that limit is raised"
     : replacement.kind === "deadLetter"
-    ? `its unchanged bytes go to '${replacement.queue}'`
-    : "it goes to the broker's own dead-letter queue";
+    ? `the original message goes unchanged to '${replacement.queue}'`
+    : "the message goes to the broker's own dead-letter queue";
   return `${messageOf(error)}; ${consequence}`;
 }

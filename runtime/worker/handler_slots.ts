@@ -398,7 +398,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     const skipsHook = outcome.kind === "neverSettled" &&
       !mayRiskHook(delivery, crashCountSource, message.reconciled, maxAttempts);
     if (skipsHook) {
-      const reason = "it was left out, because it may have crashed a worker too";
+      const reason = "the hook was skipped, because it may itself have crashed a worker";
       active.finalFailure = undefined;
       this.#parts.report.hookFailed(active, reason);
       return this.#parts.conclude(active, outcome);

@@ -185,7 +185,7 @@ export class Receivers {
     };
     const startedAtMs = clock.elapsed();
     const watchdog = deadlines.at(startedAtMs + waitMs + RECEIVE_GRACE_MS, () => {
-      onError(new ConnectionError(`Cannot receive from '${queue}': no answer in time`));
+      onError(new ConnectionError(`Cannot receive from '${queue}': timed out`));
     });
     let pendingReceive: Promise<readonly Delivery[]>;
     try {
@@ -282,14 +282,14 @@ export class Receivers {
     };
     await withTimeout(SUBSCRIBE_TIMEOUT_MS, clock, this.finished.signal, subscribe, () => {
       isAwaited = false;
-      return new ConnectionError(`Cannot subscribe to '${queue}': no answer in time`);
+      return new ConnectionError(`Cannot subscribe to '${queue}': timed out`);
     });
     const { maxConcurrentReceives } = receiver.subscription!;
     if (maxConcurrentReceives >= 1) return;
     // Without this check the worker would never receive, and would not say why.
     throw new ConnectionError(
-      `Cannot subscribe to '${queue}': the transport gives maxConcurrentReceives ` +
-        `${maxConcurrentReceives}, and it must be at least 1`,
+      `Cannot subscribe to '${queue}': the transport's maxConcurrentReceives must be at least ` +
+        `1, but is ${maxConcurrentReceives}`,
       { fatal: true },
     );
   }
@@ -343,7 +343,7 @@ export class Receivers {
     const { subscription } = receiver;
     const close = (signal: AbortSignal): Promise<void> => subscription!.close({ signal });
     const timeoutError = (): Error =>
-      new ConnectionError(`Cannot end '${queue}': no answer in time`);
+      new ConnectionError(`Cannot unsubscribe from '${queue}': timed out`);
     try {
       // Await even without a subscription. `closeRetired` stores this call's promise in
       // `#unclosed`, which must happen before the entry is deleted below.
@@ -351,7 +351,7 @@ export class Receivers {
         withTimeout(timeoutMs, clock, this.shutdownTimedOut.signal, close, timeoutError));
     } catch (error) {
       this.lastError = asError(error);
-      const message = `the subscription of '${queue}' did not end: ${this.lastError.message}`;
+      const message = `the subscription to '${queue}' did not close: ${this.lastError.message}`;
       this.#env.hub.emit({ level: "warn", type: "warning", code: "transport", message });
     }
     this.#unclosed.delete(receiver);

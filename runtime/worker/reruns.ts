@@ -341,7 +341,7 @@ export class Reruns {
     if (order.isOrdered(active) && active.turnedAway + 1 >= maxProbes && gate.tryGiveUp(active)) {
       return false;
     }
-    const reason = `the probe of an open circuit failed: ${messageOf(cause)}`;
+    const reason = `the circuit breaker's probe failed: ${messageOf(cause)}`;
     const error = new DeferError(0, reason, { cause });
     this.#awaitGateOrSettle(active, { kind: "deferred", error }, order.requeueHarms(active));
     return true;

@@ -28,11 +28,11 @@ export function startWarnings(
   const choices = choicesOf(policy);
   const warnings: [WarningCode, string][] = [];
   if (router.size === 0) {
-    warnings.push(["noHandlers", "no handler is registered: every message has an unknown URN"]);
+    warnings.push(["noHandlers", "no handlers are registered, so every URN is treated as unknown"]);
   }
   // Service Bus (`keepsExhausted`) keeps failed messages in its own dead-letter sub-queue.
   if (!isDeadLetterSet && !choices.keepsExhausted) {
-    const text = "deadLetter is not set: messages that finally fail are dropped";
+    const text = "deadLetter is not set: messages that fail permanently are dropped";
     warnings.push(["deadLetterNotSet", text]);
   }
   if (policy.retry === "impossible" && options.maxAttempts > 1 && !options.companion) {
@@ -45,15 +45,15 @@ export function startWarnings(
   const maxBatchWaitMs = BATCH_WAIT_SHARE * choices.maxWaitMs;
   if (requestedBatchWaitMs > maxBatchWaitMs) {
     const text =
-      `a batch waits ${maxBatchWaitMs} ms, not its maxWaitMs of ${requestedBatchWaitMs}: '${policy.broker}' would redeliver it`;
+      `a batch's maxWaitMs of ${requestedBatchWaitMs} is capped at ${maxBatchWaitMs} ms, ` +
+      `because '${policy.broker}' would otherwise redeliver the waiting messages`;
     warnings.push(["delayCut", text]);
   }
   for (const queue of queues) {
     if (!isDeadLetterQueue(queue, options, policy)) continue;
-    const text = `'${queue}' is named like a dead-letter queue: a failed message goes to ` +
-      `'${
-        policy.deadLetterQueue(queue, options.deadLetterSuffix)
-      }', and loses its earlier dead_letter`;
+    const text = `'${queue}' is named like a dead-letter queue: a message that fails here ` +
+      `goes to '${policy.deadLetterQueue(queue, options.deadLetterSuffix)}' ` +
+      "and loses its earlier dead_letter field";
     warnings.push(["deadLetterWorker", text]);
   }
   return warnings;

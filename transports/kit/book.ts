@@ -174,7 +174,7 @@ export class DeliveryBook<Handle> implements Book<Handle> {
       return this.#pendingWrites.delete(entry);
     } catch (cause) {
       if (this.#pendingWrites.delete(entry)) this.unsettled.set(entry.delivery, entry);
-      const description = queue === this.queue ? "the copy of a message" : "a dead letter";
+      const description = queue === this.queue ? "a copy of a message" : "a dead letter";
       throw new SettleWriteError(`Cannot write ${description} to '${queue}': ${messageOf(cause)}`, {
         cause,
         tooLarge: isTooLargeError(cause),

@@ -101,15 +101,18 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
     try {
       return decodeURIComponent(part);
     } catch {
-      return refuse(`its ${partName} is not percent-encoded UTF-8; '%' itself is written %25`);
+      return refuse(
+        `the URL's ${partName} is not valid percent-encoded UTF-8; write a literal ` +
+          "'%' as %25",
+      );
     }
   };
   // A fragment, or an '@' in the path or the first query key, most likely comes from a password
   // with an unescaped '#', '/' or '?', which has cut the host short. A query value may contain '@'.
   const refuseDelimiter = (delimiter: string): never =>
     refuse(
-      `'${delimiter}' ends the host; in a user, a password, a path and a ` +
-        "query it is written percent-encoded, '/' as %2F, '#' as %23, '?' as %3F, '@' as %40",
+      `an unescaped '${delimiter}' ends the URL's host; in the username, password, path and ` +
+        "query, write '/' as %2F, '#' as %23, '?' as %3F and '@' as %40",
     );
   if (fragment !== undefined) refuseDelimiter("#");
   if (login === undefined && path?.includes("@")) refuseDelimiter("/");
@@ -136,13 +139,13 @@ function parseHostAndPort(
   const [, host, port] = HOST_AND_PORT_PATTERN.exec(address) ?? [];
   if (host === undefined) {
     return refuse(
-      "its host must be host, host:port or [IPv6]:port; in a user and a password ':' is written %3A, " +
-        "'/' %2F, '?' %3F, '#' %23 and '@' %40",
+      "the URL's host must have the form host, host:port or [IPv6]:port; in the username and " +
+        "password, write ':' as %3A, '/' as %2F, '?' as %3F, '#' as %23 and '@' as %40",
     );
   }
   const portNumber = port ? Number(port) : undefined;
   if (portNumber !== undefined && !(portNumber >= 1 && portNumber <= MAX_PORT)) {
-    return refuse(`its port is ${portNumber}, and must be from 1 to ${MAX_PORT}`);
+    return refuse(`the URL's port must be from 1 to ${MAX_PORT}, but is ${portNumber}`);
   }
   return { host: host === "" ? "" : normalizeHost(decode(host, "host"), refuse), port: portNumber };
 }
@@ -153,7 +156,7 @@ function normalizeHost(host: string, refuse: (reason: string) => never): string 
   // just "/", the decoded host contained a path separator.
   const httpUrl = `http://${host}/`;
   if (!URL.canParse(httpUrl) || new URL(httpUrl).pathname !== "/") {
-    return refuse("its host is not a host name or an address");
+    return refuse("the URL's host is not a valid hostname or IP address");
   }
   return new URL(httpUrl).hostname.replace(/^\[|\]$/g, "");
 }

@@ -75,7 +75,7 @@ function explainFailure(error: unknown, name: string, specifier: string): string
   }
   const message = messageOf(error);
   return DYNAMIC_REQUIRE_PATTERN.test(message)
-    ? `${message}; define 'require' in the bundle with createRequire of node:module, or mark ` +
+    ? `${message}; define 'require' in the bundle with createRequire from node:module, or mark ` +
       `'${name}' as external`
     : message;
 }

@@ -59,28 +59,30 @@ export async function askCredentials(
   try {
     credentials = await option(signal);
   } catch (error) {
-    const message = `Cannot connect: 'credentials' failed: ${messageOf(error)}`;
+    const message = `Cannot connect: the 'credentials' function failed: ${messageOf(error)}`;
     throw new ConnectionError(message, { cause: asError(error) });
   }
   const problem = findProblem(credentials);
   if (problem === undefined) return credentials;
-  throw new ConnectionError(`Cannot connect: the result of 'credentials' is invalid: ${problem}`);
+  throw new ConnectionError(
+    `Cannot connect: the 'credentials' function returned an invalid value: ${problem}`,
+  );
 }
 
 function findProblem(credentials: unknown): string | undefined {
   if (typeof credentials !== "object" || credentials === null) {
-    return "{ username?, password } is needed";
+    return "expected { username?, password }";
   }
   const { username, password } = credentials as Record<string, unknown>;
-  if (typeof password !== "string") return "'password' has to be a string";
+  if (typeof password !== "string") return "'password' must be a string";
   if (username !== undefined && typeof username !== "string") {
-    return "'username' has to be a string";
+    return "'username' must be a string";
   }
   // Unknown properties are allowed, because a secret store often adds a host and a port. But a
   // misspelt `username` is rejected, since it would silently be ignored.
   const misspeltKey = Object.keys(credentials).find((name) => /^user(_?name)?$/i.test(name));
   if (!("username" in credentials) && misspeltKey) {
-    return `'${misspeltKey}' has to be named 'username'`;
+    return `'${misspeltKey}' must be named 'username'`;
   }
   return undefined;
 }

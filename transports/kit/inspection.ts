@@ -22,7 +22,7 @@ export function readCursor(queue: string, cursor: string, form: RegExp): string[
   if (match !== null) return match.slice(1);
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot peek at '${queue}': 'after' is not the cursor of a message on this broker`,
+    `Cannot peek at '${queue}': 'after' is not a valid cursor for this broker`,
   );
 }
 
@@ -37,7 +37,7 @@ export function refuseCursor(queue: string, after: string | undefined): void {
   if (after === undefined) return;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot peek at '${queue}' after a cursor: this broker reads a queue only from its start`,
+    `Cannot peek at '${queue}' after a cursor: this broker can only read a queue from the start`,
   );
 }
 
@@ -105,10 +105,10 @@ export async function runCheck(
     if (result.length === 0) return [{ ...subject, level: "ok", message: ok }];
     return result.map((fault) => ({ ...subject, ...fault }));
   } catch (error) {
-    const message = `the check has failed: ${messageOf(error)}`;
+    const message = `the check could not be completed: ${messageOf(error)}`;
     // An `invalid_option` error already says what to change.
     const cure = Object(error).code === "invalid_option"
-      ? "change the name or the option as the message says"
+      ? "change the name or option as the error describes"
       : needs;
     return [{
       ...subject,
@@ -141,9 +141,8 @@ export function skewFaults(brokerMs: number, askedMs: number, answeredMs: number
   const direction = brokerMs > answeredMs ? "behind" : "ahead of";
   return [{
     level: "warning",
-    message:
-      `the clock of this machine is ${Math.round(skewMs / 1_000)} s ${direction} the broker's, ` +
-      "so delays and leases can end at the wrong time",
-    cure: "synchronise the clocks of the broker and of all workers, for instance with NTP",
+    message: `this machine's clock is ${Math.round(skewMs / 1_000)} s ${direction} the broker's, ` +
+      "so delays and leases can expire at the wrong time",
+    cure: "synchronise the clocks of the broker and all workers, for example with NTP",
   }];
 }

@@ -52,7 +52,7 @@ export function publishOnlyTransport(
       return await publishToBroker(queue, messages, signal);
     },
     subscribe(queue) {
-      const reason = `'${subpath}' only publishes; a worker needs '${
+      const reason = `'${subpath}' can only publish; to run a worker, use '${
         subpath.replace(/\/\w+$/, "")
       }'`;
       return Promise.reject(

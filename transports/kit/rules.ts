@@ -30,7 +30,7 @@ export const NO_HEADERS: HeaderCarrier = /* @__PURE__ */ Object.freeze(Object.cr
 export function cannotOpen(transport: string, closed: boolean): BabelQueueError {
   const error = new BabelQueueError(
     closed ? "closed" : "invalid_option",
-    `Cannot open the ${transport} transport: it is ${closed ? "closed" : "open already"}`,
+    `Cannot open the ${transport} transport: it is ${closed ? "closed" : "already open"}`,
   );
   return Object.defineProperty(error, "isOpenAlready", { value: !closed });
 }
@@ -106,7 +106,10 @@ export function assertCanDelay(queue: string, delayMs: number, transport: Transp
 
 /** Returns the error for publishing a cancelable message without a companion to store it. */
 export function cancelableUnsupportedError(queue: string, transport: Transport): BabelQueueError {
-  return companionRequiredError(queue, `the message is cancelable; ${suggestCompanion(transport)}`);
+  return companionRequiredError(
+    queue,
+    `to publish a cancelable message, ${suggestCompanion(transport)}`,
+  );
 }
 
 function explainDelayLimit(delayMs: number, delay: PublishDelay, transport?: Transport): string {

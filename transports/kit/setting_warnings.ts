@@ -21,7 +21,7 @@ export function warnOfUnusedKeys(
   context: Pick<TransportContext, "emit">,
 ): void {
   if (keys.length === 0) return;
-  const message = `these keys of the URL have no effect here: ${keys.join(", ")}`;
+  const message = `these URL parameters have no effect on this transport: ${keys.join(", ")}`;
   context.emit({ type: "warning", code: "setting", message });
 }
 
@@ -40,7 +40,8 @@ export function warnOfTwoLogins(
   context: Pick<TransportContext, "emit">,
 ): void {
   if (option === undefined || !(inUrl.username || inUrl.password)) return;
-  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  const message = "the username and password in the URL are ignored, because the option " +
+    "'credentials' is set";
   context.emit({ type: "warning", code: "setting", message });
 }
 
@@ -64,7 +65,7 @@ export function watchCredentials<Option extends CredentialsOption | object | und
       const problem = typeof value === "string" && !hasWarned ? slipOf(value) : undefined;
       if (problem === undefined) continue;
       hasWarned = true;
-      const message = `'${field}' of the credentials ${problem}, and is sent unchanged`;
+      const message = `the ${field} in the credentials ${problem}; it is sent unchanged`;
       context.emit({ type: "warning", code: "setting", message });
     }
     return login;

@@ -157,15 +157,15 @@ export class SourceSubscription<Handle> implements Subscription {
     delivery: Delivery,
     settlement: Settlement,
   ): SettleResult | Promise<SettleResult> {
-    this.#assertOpen("settle a message of");
+    this.#assertOpen("settle a message from");
     const source = this.#source;
     const entry = this.#findLiveEntry(delivery);
     if (entry === undefined) return "expired";
     if (settlement.kind === "deadLetterNatively" && !source.deadLetterNatively) {
       throw new BabelQueueError(
         "unsupported",
-        `Cannot dead-letter a message of '${delivery.queue}' natively: ` +
-          `the ${this.#setup.title} transport can only publish one`,
+        `Cannot dead-letter a message from '${delivery.queue}' natively: ` +
+          `the ${this.#setup.title} transport can only publish dead letters to a queue`,
       );
     }
     this.#book.unsettled.delete(delivery);

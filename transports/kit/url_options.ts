@@ -32,25 +32,28 @@ export function optionsOfUrl<Options extends object>(
   // An `@` that appears only after the `?` suggests a password with an unescaped `?`. Reject the
   // URL now, because the errors below quote query keys and would leak the end of the password.
   if (query.includes("@") && !baseUrl.includes("@")) {
-    throwInvalidUrl("'?' ends the host; in a password it is written %3F, and '@' in a query %40");
+    throwInvalidUrl(
+      "an unescaped '?' ends the URL's host; write '?' in a password as %3F, and " +
+        "'@' in the query as %40",
+    );
   }
-  if (query.includes("#")) throwInvalidUrl("'#' ends the query; it is written %23");
+  if (query.includes("#")) throwInvalidUrl("an unescaped '#' ends the query; write it as %23");
   const options = {} as Options;
   const seenKeys = new Set<string>();
   // One pass does two jobs: it moves the pairs listed in `keys` into `options`, and keeps the pairs
   // that stay in the URL. Empty pairs, as in `a=1&&b=2`, are dropped.
   const remainingPairs = query.split("&").filter((pair) => {
     const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(pair)!;
-    if (key === "credentials") throwInvalidUrl("its query cannot hold 'credentials'");
+    if (key === "credentials") throwInvalidUrl("'credentials' cannot be set in the URL's query");
     if (Object.hasOwn(keys, key)) {
-      if (seenKeys.has(key)) throwInvalidUrl(`its query has the key '${key}' twice`);
+      if (seenKeys.has(key)) throwInvalidUrl(`the query parameter '${key}' appears twice`);
       seenKeys.add(key);
       Object.assign(options, keys[key]!(decodeQueryValue(value)));
       return false;
     }
     if (pair === "" || others === undefined || others.includes(key)) return pair !== "";
     const knownKeys = [...others, ...Object.keys(keys)].join(", ");
-    return throwInvalidUrl(`its query has the unknown key '${key}'; the keys are ${knownKeys}`);
+    return throwInvalidUrl(`unknown query parameter '${key}'; valid parameters are ${knownKeys}`);
   });
   return {
     ...options,
@@ -78,8 +81,9 @@ export function urlAndOptions<Options extends object>(
   }
   if (!isUrl || !isNonArrayObject(more) || (more as { url?: unknown }).url !== undefined) {
     const message =
-      "Cannot use the second argument: give a URL and an object of options without 'url', or options alone" +
-      (isUrl ? "" : "; the URL is missing, perhaps because its variable is not set");
+      "Cannot use the second argument: pass either a URL followed by options without 'url', " +
+      "or only options" +
+      (isUrl ? "" : "; the URL is missing, perhaps because its environment variable is not set");
     throw new BabelQueueError("invalid_option", message);
   }
   return { ...more, url: first } as Options;
@@ -137,7 +141,9 @@ function decodeQueryValue(value: string): string {
   try {
     return decodeURIComponent(value.replaceAll("+", " "));
   } catch {
-    return throwInvalidUrl("its query is not percent-encoded UTF-8; '%' itself is written %25");
+    return throwInvalidUrl(
+      "the query is not valid percent-encoded UTF-8; write a literal '%' as %25",
+    );
   }
 }
 

@@ -107,7 +107,10 @@ export function memory(options: MemoryOptions = {}): MemoryTransport {
  * Calling `memory()` twice is not enough, because each transport would have its own queues.
  */
 function rethrowWithStoreHint(error: Error): never {
-  if (isOpenAlready(error)) error.message += "; share its queues through a MemoryStore";
+  if (isOpenAlready(error)) {
+    error.message +=
+      "; to share queues, give each client its own memory() with the same MemoryStore";
+  }
   throw error;
 }
 

@@ -35,7 +35,7 @@ export function activity(
 ): Html {
   const chart = minutes
     ? minuteChart(minutes, "hour", site.now())
-    : html`<p class="none quiet">The last hour is unknown.</p>`;
+    : html`<p class="none quiet">Activity for the last hour is unavailable.</p>`;
   const table = html`
     <table class="rows urns">
       <thead>
@@ -43,13 +43,13 @@ export function activity(
           <th>URN and last error, since the workers started</th>
           <th class="number">Handled</th>
           <th class="number">Failed</th>
-          <th class="number">Typical</th>
+          <th class="number">Typical time</th>
         </tr>
       </thead>
       <tbody>${urns.map((urnStats) => urnRow(site, queue, urnStats))}</tbody>
     </table>
   `;
-  const emptyNotice = html`<p class="none quiet">No worker reports a finished handler.</p>`;
+  const emptyNotice = html`<p class="none quiet">No worker has reported a finished handler.</p>`;
   return html`
     <div class="card activity">
       <div id="hour" data-live>${chart}</div>
@@ -75,7 +75,7 @@ function urnRow(site: Site, queue: string, urnStats: UrnWork): Html {
       <th scope="row"><code>${displayText(urn)}</code>${errorDetails}</th>
       <td class="number" data-label="Handled">${formatCount(handled)}</td>
       <td class="number" data-label="Failed">${formatCount(failed)}</td>
-      <td class="number" data-label="Typical">${runTime(typicalMs)}</td>
+      <td class="number" data-label="Typical time">${runTime(typicalMs)}</td>
     </tr>
   `;
 }

@@ -45,8 +45,8 @@ export function editPage(site: Site, { queue, where, ref, whole, text, problem }
   `;
   const selectionLabel = ref === "" ? "All dead letters" : "One dead letter";
   const help = whole
-    ? "Change what is wrong. Encrypted fields keep their value."
-    : html`Enter the fields to set, such as <code>{"currency": "EUR"}</code>. <code>null</code> removes one; the others stay.`;
+    ? "Edit the message's data. Encrypted fields keep their values and cannot be edited."
+    : html`Enter the fields to set, such as <code>{"currency": "EUR"}</code>. Set a field to <code>null</code> to remove it. Fields that you omit are unchanged.`;
   const content = html`
     <div class="heading">
       <div>

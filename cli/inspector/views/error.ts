@@ -17,7 +17,7 @@ import { emptyState, layout } from "./layout.ts";
 const TITLES_BY_STATUS: Readonly<Record<number, string>> = {
   403: "Not allowed",
   404: "Not found",
-  410: "No longer here",
+  410: "No longer available",
   503: "The broker cannot be reached",
 };
 
@@ -36,7 +36,7 @@ export function errorPage(site: Site, error: Error, method: string): Html {
   const isCompanionError = error === site.bq.health().companion?.error;
   const title = isCompanionError
     ? "The companion cannot be reached"
-    : TITLES_BY_STATUS[status] ?? "That did not work";
+    : TITLES_BY_STATUS[status] ?? "The request failed";
   const shouldRetry = status === 503 && method !== "POST";
   const button = shouldRetry
     ? html`<a class="button primary" href="">Try again</a>`

@@ -62,8 +62,8 @@ export function jobsPage(
     ${jobs.length === 0 && isComplete && !mayLackStuck &&
       emptyState(
         "inbox",
-        "No jobs at work",
-        `${withCompanionHint(site, noJobs(urn))} To see others, choose a state.`,
+        "No jobs in progress",
+        `${withCompanionHint(site, noJobs(urn))} To see other jobs, choose a state above.`,
         failedLink,
       )}
     ${renderJobTable(site, `${formatCount(running.length)} running`, items.filter(isRunning))}
@@ -116,7 +116,8 @@ export function jobSearchPage(
 
 /** Renders the page for a client that has no companion, and therefore no jobs. */
 export function jobsWithoutCompanion(site: Site): Html {
-  const text = "Jobs are kept in the companion of the workers. Give this client the same one.";
+  const text = "Jobs are recorded in a companion store, but this inspector has none. " +
+    "Configure its client with the same companion as your workers.";
   return jobsLayout(site, emptyState("inbox", "No companion", text));
 }
 

@@ -39,8 +39,10 @@ export function causeLinks(
   );
   if (links.length === 0) return undefined;
   const text = site.options.write === true
-    ? "To retry one cause or tenant, filter the causes, as with error~ECONNREFUSED or data.shop:7. Then press 'Redrive matches' and 'Retry as jobs'."
-    : "See why they have failed.";
+    ? "To retry only the jobs for one cause or tenant, open a queue's causes and enter a filter, " +
+      "such as error~ECONNREFUSED or data.shop:7. Then press 'Redrive matches', followed by " +
+      "'Retry as jobs'."
+    : "See why these jobs failed.";
   return html`<p class="notice"><span>${text}</span>${links}</p>`;
 }
 
@@ -70,9 +72,8 @@ export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | u
   const button = html`
     <button class="${buttonClass}" name="trial" value="${`${isTrial}`}">Retry as jobs</button>
   `;
-  const advice = `${
-    retryAdvice(trackedPlan)
-  }: a redrive also repeats a job that has succeeded since.`;
+  const advice = `${retryAdvice(trackedPlan)}. Unlike a retry, a redrive runs a job again ` +
+    "even if the job has since succeeded.";
   if (!hasOnlyJobs) {
     return {
       notice:
@@ -87,12 +88,14 @@ export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | u
 
 function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
   if (hasOnlyJobs) {
-    return plan.count === 1 ? "This is a job, so retry it" : "These are jobs, so retry them";
+    return plan.count === 1
+      ? "This dead letter is a job, so retry it instead"
+      : "These dead letters are jobs, so retry them instead";
   }
   // `planRedrive` adds a note that advises a retry if it finds at least one job.
   return plan.notes.some(isRetryAdvice)
-    ? "Some of these are jobs. Retry those"
-    : "If these are jobs, retry them";
+    ? "Some of these dead letters are jobs. Retry those jobs instead"
+    : "If these dead letters are jobs, retry them instead";
 }
 
 /** Returns the name and URL of a retry's parent page: the job, or the list of failed jobs. */

@@ -208,7 +208,12 @@ export function browseConsentPrompt(
   const form = html`
     <form method="post" action="${formUrl}"><button class="button primary">${label}</button></form>
   `;
-  return emptyState("eye", "Browsing receives messages on this broker", sideEffects, form);
+  return emptyState(
+    "eye",
+    "On this broker, messages must be received to be browsed",
+    sideEffects,
+    form,
+  );
 }
 
 /** Renders a cached list that was browsed with consent, its age, and a button to browse again. */
@@ -221,7 +226,7 @@ export function cachedBrowseResult(
 ): Html {
   return html`
     <form class="notice" method="post" action="${formUrl}">
-      <span>As seen ${ago(browsedAtMs, site.now())}. ${sideEffects}</span>
+      <span>Last browsed ${ago(browsedAtMs, site.now())}. ${sideEffects}</span>
       <button class="button">Browse again</button>
     </form>
     ${content}

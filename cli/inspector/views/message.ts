@@ -53,9 +53,9 @@ export function messageDetails(
 ): Html {
   const { ref, data, body, traceId } = message;
   const cutNotice = html`
-    <p class="foot">Only the start of ${formatSize(
+    <p class="foot">Only the start is shown. Download the message to see all ${formatSize(
       body.length,
-    )} is shown. The download has all of it.</p>
+    )}.</p>
   `;
   const json = data && formatData(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
   const bytes = formatBytes(body);

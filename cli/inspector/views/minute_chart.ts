@@ -33,7 +33,7 @@ export function minuteChart(minuteCounts: readonly MinuteCount[], span: Span, no
       const height = Math.max(1.5, 100 * barValue(bar) / axisMax).toFixed(1);
       return barValue(bar) === 0 ? "" : `M${index} 100v-${height}h${barWidth}V100z`;
     }).join("");
-  const label = `Messages in each minute of the last ${span}, at most ${formatCount(peak)}`;
+  const label = `Messages per minute over the last ${span}, peaking at ${formatCount(peak)}`;
   return html`
     <figure class="minutes">
       <figcaption class="meta">

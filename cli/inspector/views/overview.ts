@@ -64,7 +64,7 @@ export function depthChart(samples: readonly Depth[]): Html {
     ? `0,${y(last.depth)} 120,${y(last.depth)}`
     : samples.map(({ atMs, depth }) => `${x(atMs)},${y(depth)}`).join(" ");
   const span = duration(last.atMs - first.atMs);
-  const label = `At most ${formatCount(peak)} ready in the last ${span}`;
+  const label = `Ready messages over the last ${span}, peaking at ${formatCount(peak)}`;
   return html`
     <div class="scaled">
       <div class="scale" aria-hidden="true"><span>${formatCount(axisMax)}</span><span>0</span></div>
@@ -153,11 +153,11 @@ export function overviewPage(
   const noQueues = emptyState(
     "inbox",
     "No queues yet",
-    "A queue appears here with its first message.",
+    "A queue appears here once it receives its first message.",
   );
   const openByNameForm = html`
     <form class="notice" action="${site.link("messages")}">
-      <span>This broker does not list its queues here. Name them when you start the inspector, or open one:</span>
+      <span>The inspector cannot list this broker's queues. Pass the queue names when you start the inspector, or open a queue by name:</span>
       <span
         class="field"><input name="queue" aria-label="Name of a queue" placeholder="Name of a queue" required></span>
       <button class="button">Open</button>
@@ -202,7 +202,7 @@ export function statusLine(status: QueueStatus): Html {
 function ratesLine({ handled, failed }: NonNullable<QueueWithStatus["perMinute"]>): Html | false {
   const text = `${formatCount(Math.ceil(handled))} handled and ${
     formatCount(Math.ceil(failed))
-  } failed a minute`;
+  } failed per minute`;
   return handled + failed > 0 && html`<p class="status quiet">${text}</p>`;
 }
 

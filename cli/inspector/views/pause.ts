@@ -13,9 +13,10 @@ import { formatLocation, layout, warningList } from "./layout.ts";
 const VERB_AND_EFFECT = {
   pause: [
     "Pause",
-    "Workers start no new handlers until you resume, even after a restart. Running handlers finish.",
+    "Workers will not start new handlers until you resume, even if they restart. Handlers that " +
+    "are already running will finish.",
   ],
-  resume: ["Resume", "Workers start handlers again."],
+  resume: ["Resume", "Workers will start handling messages again."],
 } as const;
 
 /** Returns the query parameters that select a queue, or all queues if `queue` is null. */
@@ -41,7 +42,10 @@ export function pausePage(site: Site, plan: PausePlan): Html {
     </div>
     ${warningList(site, warnings)}
     <form class="card editor" method="post" action="${site.link(action, targetQuery(queue))}">
-      <p>${effect} This reaches ${countWithNoun(workers.length, "worker")} within a few seconds.</p>
+      <p>${effect} The change will reach ${countWithNoun(
+        workers.length,
+        "worker",
+      )} within a few seconds.</p>
       <p>On ${formatLocation(site, location)}</p>
       <ul class="quiet">${workerItems}</ul>
       ${action === "pause" && reasonField}

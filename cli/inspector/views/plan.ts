@@ -43,7 +43,7 @@ const FATE_LABELS: Readonly<Record<Fate["state"], string>> = {
   waiting: "still waiting",
   running: "running",
   gone: "gone from the queue",
-  unknown: "not seen",
+  unknown: "status unknown",
 };
 
 /**
@@ -184,7 +184,7 @@ function retryScopeRow({ id, urn, queue, where }: RetryScope): [string, Html | s
   if (id !== undefined) return ["Job", html`<code>${displayText(id)}</code>`];
   if (urn !== undefined) return ["URN", html`<code>${displayText(urn)}</code>`];
   const queueClause = queue === undefined ? "" : ` on ${displayText(queue)}`;
-  return ["Jobs", `all that have failed${queueClause}${where ? " and match the filter" : ""}`];
+  return ["Jobs", `all failed jobs${queueClause}${where ? " that match the filter" : ""}`];
 }
 
 /**
@@ -207,7 +207,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
   // A plan that runs a schedule looks like any other timer plan, so read the name from the request.
   const scheduleName = plan.timers && tracked.request.query["schedule"];
   const filter = where === ""
-    ? `none: all ${messageNoun(plan)}s`
+    ? `none (all ${messageNoun(plan)}s)`
     : html`<code>${displayText(where, 1_000)}</code>`;
   const warnings = warningList(site, plan.warnings);
   const place = { queue, dead: !plan.timers, timers: plan.timers ?? false };
@@ -225,7 +225,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
     ["Examined", formatCount(plan.examined)],
     ["To", countList(plan.targets)],
-    ["Only for", countList(plan.groups)],
+    ["Only for groups", countList(plan.groups)],
     ["Status", targetStatuses(plan)],
     ["Consumers", consumerCounts(plan)],
     ["Skipped", skippedCounts(tracked)],
@@ -302,7 +302,9 @@ function progressStep(site: Site, tracked: TrackedPlan, { done, total, failed }:
         <h2>${text}${failed > 0 && `, ${formatCount(failed)} failed`}</h2>
         <progress max="${total}" value="${done + failed}" aria-label="Progress"></progress>
       </div>
-      <p>${stopController.signal.aborted ? "Stopping…" : "It continues if you leave this page."}</p>
+      <p>${stopController.signal.aborted
+        ? "Stopping…"
+        : "The operation continues if you leave this page."}</p>
       <form method="post" action="${site.link("stop", { id })}">
         <button class="button risky">Stop</button>
       </form>
@@ -326,7 +328,7 @@ function reportStep(
   const title = isFullyApplied && !leavesWork
     ? "Done"
     : error
-    ? "Ended early"
+    ? "Stopped by an error"
     : stopped
     ? "Stopped"
     : "Partly done";
@@ -335,7 +337,7 @@ function reportStep(
     failed > 0 ? `${formatCount(failed)} failed.` : "",
     skippedTotal > 0 ? `The plan skipped ${formatCount(skippedTotal)} more.` : "",
     error ? errorText(error, 1_000) : "",
-    isFullyApplied ? "" : "Make a new plan for the rest.",
+    isFullyApplied ? "" : "Create a new plan for the remaining messages.",
   ].join(" ");
   const link = html`<a class="button primary" href="${backUrl}">${backLinkLabel(tracked)}</a>`;
   const planTheRestForm = isTrial &&
@@ -357,11 +359,11 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
-    html`<p class="foot">Not every place could be searched from here. Open an id to search for it.</p>`;
+    html`<p class="foot">The search was incomplete. Select an id to search for that message.</p>`;
   return html`
     <section class="card">
       <div class="toolbar">
-        <h2>Now: ${totals.join(", ")}</h2>
+        <h2>Current status: ${totals.join(", ")}</h2>
         <a class="button" href="${site.link("job", { id })}">Check again</a>
       </div>
       ${factList(rows)}

@@ -46,12 +46,12 @@ const STATE_LABELS = { ready: "ready", delayed: "delayed", inFlight: "in flight"
 
 const FILTER_EXAMPLES: readonly (readonly [string, string])[] = [
   ["urn:orders:*", "by URN"],
-  ["reason:failed", "by the reason of a dead letter"],
-  ["data.shop:7", "by a field of the data"],
-  ['error~"timed out"', "the error contains a text"],
+  ["reason:failed", "by dead-letter reason"],
+  ["data.shop:7", "by a field in the message's data"],
+  ['error~"timed out"', "by text in the error"],
   ["age>1h", "older than an hour"],
-  ["due<1h", "a timer that is due within an hour"],
-  ["-reason:failed", "the opposite"],
+  ["due<1h", "timers due within an hour"],
+  ["-reason:failed", "a leading minus excludes matches"],
 ];
 
 /** The data for the part of the page above the list. */
@@ -117,13 +117,11 @@ export function queuePage(
 function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
   const { queue, timers, nextDueAtMs, timersError } = row;
   if (timersError !== undefined) {
-    return html`<p class="notice bad">The timers cannot be read. ${
-      errorText(timersError, 500)
-    }</p>`;
+    return html`<p class="notice bad">Cannot read the timers: ${errorText(timersError, 500)}</p>`;
   }
   if (!timers) return undefined;
   const nextDueClause = nextDueAtMs === undefined
-    ? "all are parked"
+    ? "all are parked because they could not be published"
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">
@@ -167,18 +165,19 @@ function emptyList(site: Site, place: MessageLocation, where: string): Html {
     return emptyState(
       "search",
       "Nothing matches",
-      "No message matches every part of the filter. A filter cannot see the value of an encrypted field.",
+      "No message matches all of the filter's conditions. Filters cannot read the values of " +
+        "encrypted fields.",
       clearFilter,
     );
   }
   const name = displayText(site.nameOf(place));
   if (place.timers) {
-    const text = withCompanionHint(site, `No timer of ${name} waits right now.`);
+    const text = withCompanionHint(site, `No timers are waiting for ${name} right now.`);
     return emptyState("inbox", "No timers", text);
   }
   return place.dead
     ? emptyState("check", "No dead letters", `${name} is empty.`)
-    : emptyState("inbox", "No messages", `Nothing waits in ${name} right now.`);
+    : emptyState("inbox", "No messages", `No messages are waiting in ${name} right now.`);
 }
 
 /** Renders the bar above a list: a summary, and the actions for all matching messages. */
@@ -205,7 +204,7 @@ function toolbar(
 
 /** Renders a group's error, in which ids and numbers are replaced by `<name>` placeholders. */
 function renderCause({ error, reason }: Pick<Group, "error" | "reason">): Html {
-  const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
+  const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error was recorded";
   const parts = displayText(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
   // `split` puts the captured placeholders at odd indexes.
   return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
@@ -251,7 +250,7 @@ export function causeList(
     `;
   });
   const truncationNote =
-    html`<p class="foot">These are the largest causes. Filter to see the others.</p>`;
+    html`<p class="foot">Only the most common causes are shown. Use a filter to see the others.</p>`;
   // `ungrouped` counts the dead letters that were left out once the limit on groups was reached.
   const causeCount = (ungrouped > 0 ? "over " : "") + countWithNoun(groups.length, "cause");
   const summary = `${countWithNoun(matched, "dead letter")}, ${causeCount}`;
@@ -352,7 +351,7 @@ function selectionActions(site: Site, { queue, timers }: MessageLocation): Html 
       timers,
       picked: true,
     })}">
-      <p class="quiet">Select rows to act on only those.</p>
+      <p class="quiet">Select rows to act on specific messages.</p>
       <button class="button" name="action" value="${action}">${icon(
         timers ? "play" : "redrive",
       )}${text}</button>
@@ -390,7 +389,7 @@ export function messageList(
     ? undefined
     : pageLink(newest ? "Show in queue order" : "Show newest first", undefined, !newest);
   const nextPage = cursor === undefined
-    ? "There are more. Filter to see them."
+    ? "There are more messages. Use a filter to find them."
     : pageLink("Next page", cursor);
   // The heading reads "First 50 messages" or "Next 50 messages". A single page has no prefix.
   const prefix = isFirstPage ? hasMore ? newest ? "Newest " : "First " : "" : "Next ";

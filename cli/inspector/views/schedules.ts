@@ -76,7 +76,8 @@ export function removalPage(site: Site, { name, queue, urn }: Schedule, location
       <h1>${title}</h1>
     </div>
     <form class="card editor" method="post" action="${removeUrl}">
-      <p>It sends <code>${displayText(urn)}</code> to ${displayText(queue)}. ${SCHEDULE_REMOVAL}</p>
+      <p>The schedule sends <code>${displayText(urn)}</code> to ${displayText(queue)}.</p>
+      <p>${SCHEDULE_REMOVAL}</p>
       <p>On ${formatLocation(site, location)}</p>
       <div class="actions">
         <button class="button danger">Remove now</button>

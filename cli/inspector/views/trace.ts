@@ -51,7 +51,7 @@ export function searchingPage(
     <section class="card empty">
       <div class="meter" id="meter" data-live>
         <h2>${countWithNoun(examined, "message")} read${queue &&
-          `, now in ${displayText(queue)}`}</h2>
+          `, now searching ${displayText(queue)}`}</h2>
         <progress aria-label="Progress"></progress>
       </div>
       <p>Searching timers, queues, running handlers and dead letters.</p>

@@ -39,7 +39,7 @@ const MAX_RUNNING_LISTED = 5;
 
 /** Wraps `content` in the self-refreshing workers page. */
 export function workersPage(site: Site, { queue, span }: WorkersView, content: Html): Html {
-  const title = queue ? `Workers of ${displayText(queue)}` : "Workers";
+  const title = queue ? `Workers for ${displayText(queue)}` : "Workers";
   const spanTab = (tabSpan: Span): Html =>
     html`
       <a href="${site.link("workers", { queue, span: tabSpan })}"
@@ -47,7 +47,7 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
     `;
   const page = html`
     <div class="heading"><h1>${title}</h1>${liveSwitch()}</div>
-    <nav class="tabs" aria-label="Time of the charts">${spanTab("hour")}${spanTab("day")}</nav>
+    <nav class="tabs" aria-label="Chart period">${spanTab("hour")}${spanTab("day")}</nav>
     <div id="workers" data-live>${content}</div>
   `;
   return layout(site, { title, parents: [], live: { everyMs: POLL_INTERVAL_MS } }, page);
@@ -55,15 +55,15 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
 
 /** Renders the notice that replaces the list if the client has no companion. */
 export function noCompanion(): Html {
-  const text = "Workers report to a companion, and this inspector has none. Start it with " +
-    "--companion, or give its client the option 'companion'.";
-  return emptyState("eye", "The workers are unknown", text);
+  const text = "Workers report their status to a companion store, but this inspector has none. " +
+    "Start the inspector with --companion, or set the 'companion' option on its client.";
+  return emptyState("eye", "Cannot list the workers", text);
 }
 
 /** Renders the notice that replaces the list while the companion is down. */
 export function unknownWorkers(error: Error): Html {
   const cause = html`<span id="cause">${errorText(error, 2_000)}</span>`;
-  return emptyState("alert", "The workers are unknown", cause);
+  return emptyState("alert", "Cannot list the workers", cause);
 }
 
 /** Renders a card for each queue on this page. `total` is the number of queues on all pages. */
@@ -77,10 +77,10 @@ export function workList(
   const pauseAllLink = mayPauseAll && pauseLink(site, null, pauseOfAll !== null);
   const noWorkers = emptyState(
     "inbox",
-    "No worker reports to this companion",
+    "No workers are reporting to this companion",
     withCompanionHint(
       site,
-      "A worker appears here when its client has the same option 'companion'.",
+      "A worker appears here when its client's 'companion' option points to the same store.",
     ),
   );
   const summary = pauseOfAll === null
@@ -144,7 +144,7 @@ function workCard(site: Site, { span }: WorkersView, work: QueueWork): Html {
       ${minuteChart(minutes, span, site.now())}
       ${workers.length + silent.length > 0
         ? table
-        : html`<p class="foot">No worker reports for this queue.</p>`}
+        : html`<p class="foot">No workers are reporting for this queue.</p>`}
     </section>
   `;
 }

@@ -142,7 +142,7 @@ function encodeMiddle(queue: string): string {
 
 /**
  * Caches the head and the middle of the last message, because a publisher usually sends the same
- * URN to the same queue. Benchmark: the codec's `body get a publish`, at 0.3 KB.
+ * URN to the same queue. Benchmark: the codec's `body of a publish`, at 0.3 KB.
  */
 export class EncodeMemo {
   readonly head: LastText = new LastText(encodeHead);

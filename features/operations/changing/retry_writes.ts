@@ -1,7 +1,7 @@
 /**
  * Applies the plan of `planRetryJobs`. For each batch of dead letters, it:
  *
- * 1. Sets each job's status record to `lastPosition`, and stores its message as a _timer_: a scheduled
+ * 1. Sets each job's status record to `waiting`, and stores its message as a _timer_: a scheduled
  *    message, which a worker will send if this process does not.
  * 2. Publishes the messages, and removes their timers. The message of a job that must first wait
  *    for other jobs normally stays a timer.

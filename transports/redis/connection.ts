@@ -319,7 +319,7 @@ export class BrokerConnection {
     if (client.masters !== undefined) return await client.masters();
     throw new BabelQueueError(
       "unsupported",
-      "Cannot ask each node of the cluster: the given client has no masters()",
+      "Cannot query every cluster node: the client you passed has no masters() method",
     );
   }
 
@@ -377,7 +377,8 @@ export class BrokerConnection {
     const cause = this.#lastError ?? new Error("no connection");
     if (this.#hasUserClientEnded) {
       return new UnsentError(
-        "Cannot reach Redis: the given client is closed for good; give a client that reconnects",
+        "Cannot reach Redis: the client you passed is permanently closed; " +
+          "pass a client that reconnects",
         { fatal: true, cause },
       );
     }
@@ -614,8 +615,8 @@ async function assertBinarySafe(client: RedisClient): Promise<void> {
   if (echoed !== null && INVALID_UTF8.every((byte, i) => echoed[i] === byte)) return;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use option 'client': its call() " +
-      (echoed === null ? "does not return bytes" : "changes bytes on their way"),
+    "Cannot use option 'client': its call() method " +
+      (echoed === null ? "does not return bytes" : "corrupts binary data"),
   );
 }
 

@@ -41,11 +41,11 @@ const LOGIN_REFUSED = /\b(NOAUTH|WRONGPASS)\b|invalid password|no password is se
 
 /** The advice that `withAdvice` appends to a native error text. The first matching pattern wins. */
 const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = [
-  [/^MOVED\b/, "the server is part of a Redis Cluster, which needs the option 'cluster'"],
+  [/^MOVED\b/, "the server is part of a Redis Cluster; set the option 'cluster'"],
   [
     /^CROSSSLOT\b/,
-    "the server is part of a Redis Cluster, which needs the option 'cluster' and a hash tag in " +
-    "the name of each queue, such as '{orders}'",
+    "the server is part of a Redis Cluster; set the option 'cluster' and put a hash tag in " +
+    "each queue's name, such as '{orders}'",
   ],
   [
     /\bWRONGTYPE\b/,
@@ -56,23 +56,24 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
     /unknown redis command|unknown command .B?LMOVE/i,
     "this library needs Redis 6.2 or newer, with none of its commands disabled",
   ],
-  [/cluster support disabled/, "the server is not a Redis Cluster; give it as 'url'"],
+  [/cluster support disabled/, "the server is not a Redis Cluster; pass its address as 'url'"],
   [
     /^the Sentinel at .*\b(NOAUTH|WRONGPASS)\b/,
-    "give the login of the Sentinels as 'clientOptions.sentinelPassword' and 'sentinelUsername'",
+    "set the Sentinel credentials in 'clientOptions.sentinelPassword' and 'sentinelUsername'",
   ],
   [
     LOGIN_REFUSED,
-    "give user and password as 'credentials', or in the URL: redis://user:password@host:6379",
+    "set the username and password in 'credentials' or in the URL: redis://user:password@host:6379",
   ],
   [
     /Protocol error, got|Unknown RESP type/,
-    "the server at this address does not speak Redis; check host, port and scheme of the URL",
+    "the server at this address does not speak the Redis protocol; " +
+    "check the URL's host, port and scheme",
   ],
   [
     /user executing the script can't/,
-    "the server does not say which; every command and key pattern that the scripts need is in the " +
-    "documentation under 'Permissions'",
+    "Redis denied a command or key without naming it; see 'Permissions' in the documentation " +
+    "for the commands and key patterns that the scripts need",
   ],
 ];
 
@@ -221,6 +222,6 @@ export function isLoginRefused(error: unknown): boolean {
 
 /** Replacements for ioredis messages that mention options which the user never set. */
 const REWORDINGS: readonly (readonly [native: RegExp, text: string])[] = [
-  [/Reached the max retries per request limit/, "the connection was lost before the answer came"],
+  [/Reached the max retries per request limit/, "the connection was lost before Redis replied"],
   [/enableOfflineQueue options is false/, "there is no connection"],
 ];

@@ -272,21 +272,23 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
   if (options.client !== undefined && options.credentials !== undefined) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use the options 'client' and 'credentials' together: a ready client logs in by itself",
+      "Cannot use the options 'client' and 'credentials' together: " +
+        "the client you pass handles its own authentication",
     );
   }
   if (options.client !== undefined && options.minReplicas) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use the options 'client' and 'minReplicas' together: a ready client may reconnect " +
-        "between a write and its WAIT; give 'url', 'cluster' or 'clientOptions' instead",
+      "Cannot use the options 'client' and 'minReplicas' together: the client you pass may " +
+        "reconnect between a write and its WAIT command; " +
+        "use 'url', 'cluster' or 'clientOptions' instead",
     );
   }
   const { credentialsRefreshMs = 60_000 } = options;
   if (options.credentialsRefreshMs && typeof options.credentials !== "function") {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot set option 'credentialsRefreshMs': 'credentials' is not a function",
+      "Cannot set option 'credentialsRefreshMs': it requires 'credentials' to be a function",
     );
   }
   const isOption = (name: string): boolean => Object.hasOwn(OPTION_CHECKS, name);
@@ -327,7 +329,7 @@ function refuseConflictingServers(options: RedisOptions): void {
       `Cannot use the options ${
         serverOptionNames.map((name) => `'${name}'`).join(" and ")
       } together: ` +
-        "each of them says where the server is",
+        "each specifies which server to connect to, so set only one",
     );
   }
 }

@@ -104,7 +104,7 @@ export function createPublisher(
   function warnOfDroppedHeaders(queue: string, reason: string): void {
     if (hasWarnedOfHeaders) return;
     hasWarnedOfHeaders = true;
-    const message = `headers of a message to '${queue}' were dropped, ${reason}`;
+    const message = `the headers of a message published to '${queue}' were dropped ${reason}`;
     context.emit({ type: "warning", code: "headersDropped", message });
   }
 
@@ -120,8 +120,9 @@ export function createPublisher(
     const fault = countFaultOf(body, queue);
     if (fault === undefined) return;
     queuesWarnedOfUncountable.add(queue);
-    const message = `a message to '${queue}' ${fault.problem}, so a worker of Laravel can lose ` +
-      `it without a trace, and ours dead-letters it; send valid JSON with "attempts":0`;
+    const message = `a message published to '${queue}' ${fault.problem}, so a Laravel worker can ` +
+      "silently lose it, and this library's workers dead-letter it; " +
+      `send valid JSON with "attempts":0`;
     context.emit({ type: "warning", code: "uncountable", message });
   }
 
@@ -144,7 +145,8 @@ export function createPublisher(
         // `legacy` stores headers by wrapping them and the body in one value, a _frame_.
         warnOfDroppedHeaders(
           queue,
-          "because the body is not UTF-8, and their frame holds only text",
+          "because the body is not UTF-8, and the legacy layout stores headers " +
+            "only with a text body",
         );
       }
       await connection.store(command);

@@ -350,7 +350,7 @@ export class RedisSource implements Source<Lease> {
       lease.untilMs = endsAtMs - clock.now() + clock.elapsed();
       return endsAtMs;
     } catch (error) {
-      throw connectionError(`extend the lease of a message of '${book.queue}'`, error);
+      throw connectionError(`extend the lease on a message from '${book.queue}'`, error);
     }
   }
 }

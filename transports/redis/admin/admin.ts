@@ -70,9 +70,9 @@ export function crashKeyFaults(connection: BrokerConnection, { crashesKey }: Que
   if (!connection.forbiddenKeys.has(crashesKey)) return [];
   return [{
     level: "warning",
-    message: `the user may not use the key '${crashesKey}', so a worker cannot count crashes, or ` +
-      "isolate a message that causes them",
-    cure: "add that key to the user's patterns, and restart the worker",
+    message: `the Redis user is denied access to the key '${crashesKey}', so workers cannot ` +
+      "count crashes or isolate a message that causes them",
+    cure: "add the key to the user's ACL key patterns and restart the worker",
   }];
 }
 
@@ -103,8 +103,8 @@ export class ServerChecks {
     if (!/^connected_slaves:[1-9]/m.test(info ?? "")) return;
     this.#warn(
       "promiseLimited",
-      "the server has replicas, and confirms a publish before they have it, so a failover can lose " +
-        "confirmed messages: set 'minReplicas' for publishers and workers",
+      "the server confirms a publish before its replicas have the message, so a failover can " +
+        "lose confirmed messages: set 'minReplicas' for publishers and workers",
       "redisFailover",
     );
   }
@@ -127,9 +127,9 @@ export class ServerChecks {
       if (!hasMessages) continue;
       return this.#warn(
         "foreignPrefix",
-        `'${key}' holds messages of '${queue}' in the other layout, which this worker never ` +
-          `sees: move them with transport.moveFromOtherLayout('${queue}'), or set ${settings} to ` +
-          "consume them",
+        `'${queue}' has messages under the key '${key}', which this worker does not read because ` +
+          "it uses a different key layout: move the messages with " +
+          `transport.moveFromOtherLayout('${queue}'), or set ${settings} to consume them`,
       );
     }
   }
@@ -147,7 +147,7 @@ export class ServerChecks {
         const prefix = laravelReadyKey.slice(0, laravelReadyKey.length - queue.length);
         return this.#warn(
           "foreignPrefix",
-          `'${queue}' is empty, and '${key}' holds messages: Laravel's keys have the prefix ` +
+          `'${queue}' is empty, but the key '${key}' holds messages under Laravel's prefix ` +
             `'${prefix}'; set layout 'zset' and prefix '${prefix}' to consume them`,
         );
       }

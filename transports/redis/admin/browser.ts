@@ -189,7 +189,8 @@ export class Browser {
       if (message.state !== "ready") return undefined;
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot remove from '${this.#queue}': a message is not an object that peek() of this transport gave for it`,
+        `Cannot remove from '${this.#queue}': each message must be an object that this ` +
+          "transport's peek() returned for this queue",
       );
     });
     const removedOrigins = new Set<Origin | undefined>();

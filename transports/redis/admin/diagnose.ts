@@ -38,8 +38,8 @@ const WORKER_COMMANDS = [
   "ZSCORE key 0",
   "ZRANGEBYSCORE key 0 0",
 ];
-const GRANT_ADVICE =
-  "give the user +@read +@write +@scripting on the keys of the queue and of its dead-letter queue";
+const GRANT_ADVICE = "grant the Redis user +@read +@write +@scripting on the keys of the queue " +
+  "and its dead-letter queue";
 
 export interface DiagnoseSetup {
   readonly connection: BrokerConnection;
@@ -64,7 +64,7 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
       }
       return [...faults.values()];
     };
-  const needs = "give the user +info";
+  const needs = "grant the Redis user +info";
   const findings = [
     ...await checkServer(async (section) => {
       const servers = await connection.servers();
@@ -73,7 +73,7 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
       );
     }, "queues"),
     ...await runCheck(
-      { check: "clock", ok: "the clocks of the server and of this machine agree", needs },
+      { check: "clock", ok: "the server's clock matches this machine's clock", needs },
       createPerServerCheck(["INFO", "server"], (info, sentAtMs) => {
         const serverTimeMicros = /^server_time_usec:(\d+)/m.exec(replyText(info))?.[1];
         return skewFaults(Number(serverTimeMicros) / 1_000, sentAtMs, clock.now());
@@ -82,8 +82,8 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
     ...await runCheck(
       {
         check: "layout",
-        ok: "no messages wait in another layout or under another prefix",
-        needs: "give the user +scan",
+        ok: "no messages are waiting in another layout or under another prefix",
+        needs: "grant the Redis user +scan",
       },
       () => checkLayout(setup, request),
     ),
@@ -97,7 +97,7 @@ export async function diagnose(setup: DiagnoseSetup, request: DiagnoseOptions): 
           check: "expiry",
           queue,
           ok: `no key of '${queue}' or '${deadLetterQueue}' has a time to live`,
-          needs: "give the user +pttl",
+          needs: "grant the Redis user +pttl",
         },
         async () => [
           ...await checkExpiry(connection, layoutOf(queue)),
@@ -130,8 +130,8 @@ async function checkExpiry(connection: BrokerConnection, layout: QueueLayout): P
     if (ttlMs < 0) continue;
     faults.push({
       level: "error",
-      message: `the key '${key}' expires in ${ttlMs} ms, with all its messages`,
-      cure: "run PERSIST on it, and find the program that sets its time to live",
+      message: `the key '${key}' expires in ${ttlMs} ms, which will delete all its messages`,
+      cure: "run PERSIST on the key, and find the program that sets its time to live",
     });
   }
   return faults;
@@ -150,7 +150,7 @@ async function checkVersion(
   if (!/unknown command/i.test(errorText)) return [];
   return [{
     level: "error",
-    message: "the server lacks the command LMOVE, which a worker on the legacy layout needs",
+    message: "the server does not support LMOVE, which workers need for the legacy layout",
     cure: "use Redis 6.2 or newer, or layout=zset in all services",
   }];
 }
@@ -163,7 +163,8 @@ async function checkAccess(connection: BrokerConnection, layout: QueueLayout): P
     if (!/\bWRONGTYPE\b/.test(String(error))) throw error;
     return [{
       level: "error",
-      message: `'${layout.keys[0]}' or a key beside it holds other data, such as a Redis Stream`,
+      message: `'${layout.keys[0]}' or another of the queue's keys holds the wrong type of ` +
+        "data, such as a Redis Stream",
       cure: "use another name or prefix for the queue",
     }];
   }
@@ -179,7 +180,7 @@ async function checkAccess(connection: BrokerConnection, layout: QueueLayout): P
   if (forbiddenCommands.length === 0) return [];
   return [{
     level: "error",
-    message: `the user may not run ${forbiddenCommands.join(", ")}`,
+    message: `the Redis user is not allowed to run ${forbiddenCommands.join(", ")}`,
     cure: GRANT_ADVICE,
   }];
 }
@@ -211,8 +212,8 @@ async function checkLayout(
     return [{
       level: requestedQueues.has(queue) ? "error" : "warning",
       message:
-        `'${queue}' has messages in ${location}, which workers with these settings never see`,
-      cure: `use the same layout and prefix in all services; these messages need ${query}`,
+        `'${queue}' has messages in ${location}, which workers with these settings do not read`,
+      cure: `use the same layout and prefix in all services; to read these messages, use ${query}`,
     }];
   });
 }

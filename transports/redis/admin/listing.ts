@@ -94,7 +94,8 @@ async function assertNotSingleClusterNode(connection: BrokerConnection): Promise
   if (!(Number(/^cluster_size:(\d+)/m.exec(clusterInfo)?.[1]) > 1)) return;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot list the queues: the server is one node of a Redis Cluster, which needs the option 'cluster' (cluster=1 in the URL)",
+    "Cannot list the queues: the server is one node of a Redis Cluster; " +
+      "set the option 'cluster' (cluster=1 in the URL)",
   );
 }
 

@@ -113,5 +113,5 @@ async function emptyDbHints(
   const usedDbs = [...info.matchAll(/^db(\d+):/gm)].map(([, dbNumber]) => dbNumber);
   const { db = 0 } = allSettings(options);
   if (usedDbs.length === 0 || usedDbs.includes(`${db}`)) return [];
-  return [`The database ${db} is empty; these databases have keys: ${usedDbs.join(", ")}.`];
+  return [`Database ${db} is empty; these databases have keys: ${usedDbs.join(", ")}.`];
 }

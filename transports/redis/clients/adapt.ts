@@ -39,13 +39,13 @@ export function adaptClient(client: unknown): AdaptedClient {
     return denoRedisClient(client as DenoRedisLike);
   }
   if (hasMethod("sendCommand")) {
-    refuse("this version of node-redis turns replies into text; version 5 or newer is needed");
+    refuse("this version of node-redis converts replies to text; use version 5 or newer");
   }
   if (hasMethod("send") && hasMethod("duplicate")) {
     return new BunClients(client as BunRedisLike);
   }
   if (hasMethod("call")) return client as RedisClient;
-  refuse("it has neither callBuffer(), sendCommand() nor call()");
+  refuse("the object has no callBuffer(), sendCommand() or call() method");
 }
 
 /** Distinguishes a client from a URL or an options object. */

@@ -112,7 +112,7 @@ export class ClusterClient implements OwnClient {
   async #callAnyNode(args: readonly RedisArgument[]): Promise<RedisReply> {
     if (this.#openNodes.size === 0) await this.#loadSlots();
     const [node] = this.#openNodes;
-    if (node === undefined) throw toUnsentError(new Error("no node of the cluster is connected"));
+    if (node === undefined) throw toUnsentError(new Error("no cluster node is connected"));
     return await node.call(args);
   }
 
@@ -163,7 +163,9 @@ export class ClusterClient implements OwnClient {
 
   /** Opens a node's connection if needed. Callers share one promise, so they resume in order. */
   #connectionTo(address: Address | undefined): Promise<ServerClient> {
-    if (address === undefined) return Promise.reject(new Error("no master serves the slot"));
+    if (address === undefined) {
+      return Promise.reject(new Error("no master is serving the hash slot"));
+    }
     const hostAndPort = formatAddress(address);
     let connection = this.#connections.get(hostAndPort);
     if (connection === undefined) {
@@ -280,7 +282,9 @@ function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
       port: Number(port),
     })),
   }));
-  if (ranges.length === 0) throw new Error(`the node ${formatAddress(queriedNode)} knows no slots`);
+  if (ranges.length === 0) {
+    throw new Error(`the node ${formatAddress(queriedNode)} reported no hash slots`);
+  }
   return ranges;
 }
 
@@ -290,7 +294,7 @@ function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
  */
 function toUnsentError(cause: Error): UnsentError {
   const reason = /^MOVED\b/.test(cause.message)
-    ? new Error("the slot has no stable master")
+    ? new Error("the hash slot has no stable master")
     : cause;
   return new UnsentError(connectionError("reach Redis", reason).message, { cause });
 }

@@ -193,7 +193,7 @@ class Clients implements OwnClientFactory {
     const { sentinels, name, natMap } = options;
     if (!sentinels?.length || !name || options.role === "slave") return undefined;
     if (options.tls && !options.enableTLSForSentinelMode) {
-      const message = "the connection to the master has no TLS: with Sentinels it also needs " +
+      const message = "the connection to the master does not use TLS: with Sentinels, also set " +
         "'clientOptions.enableTLSForSentinelMode'";
       this.#context.emit({ type: "warning", code: "setting", message });
     }

@@ -56,7 +56,7 @@ export async function renewLogins(setup: RenewalSetup): Promise<void> {
         type: "warning",
         code: "renewalFailed",
         message: `Cannot renew the login to Redis: ${reason}; the connections keep their old ` +
-          "login, and the transport tries again",
+          "login, and the transport will retry",
       });
     }
   }

@@ -54,13 +54,15 @@ export class ReplicaWait {
     const deadlineMs = this.#clock.elapsed() + REPLICA_TIMEOUT_MS;
     for (;;) {
       const count = await this.#countReplicas().catch((cause) => {
-        const message = `the master took it, but its replicas did not confirm: ${messageOf(cause)}`;
+        const message = "the master accepted the write, but its replicas did not confirm it: " +
+          messageOf(cause);
         throw new UncertainError(message, { cause });
       });
       if (count >= this.#minReplicas) return;
       if (this.#clock.elapsed() < deadlineMs) continue;
       throw new UncertainError(
-        `the master took it, but ${this.#shortfall(count)} within ${REPLICA_TIMEOUT_MS} ms`,
+        `the master accepted the write, but ${this.#shortfall(count)} ` +
+          `within ${REPLICA_TIMEOUT_MS} ms`,
       );
     }
   }
@@ -82,7 +84,7 @@ export class ReplicaWait {
   }
 
   #shortfall(count: number): string {
-    return `${count} of the ${this.#minReplicas} required replicas answered`;
+    return `only ${count} of the ${this.#minReplicas} required replicas responded`;
   }
 
   /** Returns how many replicas have every write that was sent before this call. */

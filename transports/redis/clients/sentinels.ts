@@ -108,7 +108,7 @@ export class Sentinels {
       try {
         const reply = await this.#sendCommand(sentinel, "GET-MASTER-ADDR-BY-NAME");
         if (!Array.isArray(reply)) {
-          throw new Error(`it knows no master '${name}'; check 'clientOptions.name'`);
+          throw new Error(`no master is named '${name}'; check 'clientOptions.name'`);
         }
         return [
           sentinel,
@@ -185,7 +185,7 @@ export class Sentinels {
     const master = await this.#queryMaster(this.#setup.closed).catch(() => undefined);
     if (masterInUse === undefined || master === undefined) return;
     if (formatAddress(master) === formatAddress(masterInUse.address)) return;
-    masterInUse.leave(new Error(`the Sentinels report another master, ${formatAddress(master)}`));
+    masterInUse.leave(new Error(`the Sentinels reported a new master, ${formatAddress(master)}`));
   }
 
   #followAll(): void {
@@ -226,7 +226,7 @@ export class Sentinels {
         if (this.#pendingFailover === failover) this.#pendingFailover = undefined;
         failover.resolve();
       });
-      this.#masterInUse?.leave(new Error(`a Sentinel has begun a failover of '${name}'`));
+      this.#masterInUse?.leave(new Error(`a Sentinel started a failover of '${name}'`));
     } else if (SWITCH_EVENTS.includes(channel)) {
       this.#firstToQuery = sentinel;
       void this.#leaveIfMasterChanged();
@@ -238,9 +238,10 @@ export class Sentinels {
     this.#setup.context.emit({
       type: "warning",
       code: "setting",
-      message: `Cannot follow the failovers of the Sentinel at ${formatAddress(sentinel)}: ` +
-        `${messageOf(error)}; a planned failover can erase the publishes of a few seconds until ` +
-        "its user has +subscribe and allchannels",
+      message: "Cannot subscribe to failover events from the Sentinel at " +
+        `${formatAddress(sentinel)}: ${messageOf(error)}; a planned failover can lose a few ` +
+        "seconds of published messages until you grant the Sentinel user +subscribe " +
+        "and allchannels",
     });
   }
 }

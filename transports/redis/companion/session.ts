@@ -75,7 +75,7 @@ export class Session {
               return connection.run(call);
             });
           return await firstOf(reply, callSignal, () => {
-            throw new Error("the server has not answered");
+            throw new Error("the server did not respond");
           });
         } catch (error) {
           if (mustConfirm && mayHaveRun(error)) {
@@ -118,10 +118,13 @@ export class Session {
     }
     this.#closing.signal.throwIfAborted();
     if (connection === undefined) {
-      throw this.#openError ?? new ConnectionError("Cannot connect to Redis: it has not answered");
+      throw this.#openError ??
+        new ConnectionError("Cannot connect to Redis: the server did not respond");
     }
     if (!connection.up) throw connection.unavailableError();
-    if (signal.aborted) throw connectionError("use Redis", lastRefusal ?? "the wait was ended");
+    if (signal.aborted) {
+      throw connectionError("use Redis", lastRefusal ?? "the call timed out or was aborted");
+    }
     return connection;
   }
 

@@ -40,8 +40,8 @@ export async function connect(
   }
   if (options.client !== undefined && missesFailovers(options.client as object)) {
     const message =
-      "the given client does not follow the Sentinels, so a planned failover erases " +
-      "about 10 s of confirmed publishes: set its option 'failoverDetector'";
+      "the client you passed does not listen for Sentinel failovers, so a planned failover " +
+      "loses about 10 s of confirmed publishes: set the client's 'failoverDetector' option";
     context.emit({ type: "warning", code: "setting", message });
   }
   // Bun's adapter is a factory of duplicates, so the transport treats them as clients of its own.

@@ -15,13 +15,13 @@ type Settings = Readonly<Record<string, unknown>>;
 
 const URL_ADVICE = "set it in the option 'url', as in redis://user:password@host:6379/3";
 const TLS_ADVICE = "use a rediss:// URL, and 'clientOptions.tls' for certificates";
-const DRAIN_FIRST_ADVICE = "that changes the keys, so let the queues and timers drain first";
+const DRAIN_FIRST_ADVICE = "this changes the key names, so let the queues and timers drain first";
 
 /** Returns the warning messages for all settings that have no effect. */
 export function ignoredSettings(options: ResolvedOptions): string[] {
   const { client, cluster, server, url } = options;
   if (isClient(options.clientOptions)) {
-    return ["a client in 'connection' or 'clientOptions' is not used: pass it as 'client'"];
+    return ["a client in 'connection' or 'clientOptions' is ignored: pass it as 'client'"];
   }
   const clientOptions: Settings = { ...options.clientOptions };
   if (client !== undefined) return ignoredWithClient(clientOptions, client);
@@ -43,8 +43,8 @@ export function ignoredSettings(options: ResolvedOptions): string[] {
   const tlsOverride = cluster ? clientOptions["tls"] ?? undefined : clientOptions["tls"];
   if (firstServer["tls"] && tlsOverride !== undefined && !tlsOverride) {
     warnings.push(
-      "the connection has no TLS, because 'clientOptions.tls' turns off that of the URL: " +
-        "leave the option out",
+      "the connection does not use TLS, because 'clientOptions.tls' overrides the URL and " +
+        "disables TLS: remove the option",
     );
   }
   return warnings;
@@ -55,11 +55,14 @@ function ignoredWithClient(clientOptions: Settings, client: object): string[] {
   const names = Object.keys(clientOptions).filter((name) =>
     conflicts(clientOptions[name], optionsInUse[name])
   );
-  const warnings = noEffectWarning(names, "beside 'client': set it where you create the client");
+  const warnings = noEffectWarning(
+    names,
+    "when 'client' is set: set it where you create the client",
+  );
   if (losesKeyPrefix(client)) {
     warnings.push(
-      "the given client does not apply its 'keyPrefix' to this library's keys: " +
-        `give 'url' and 'clientOptions.keyPrefix' instead; ${DRAIN_FIRST_ADVICE}`,
+      "the client you passed does not apply its 'keyPrefix' to this library's keys: " +
+        `use 'url' and 'clientOptions.keyPrefix' instead; ${DRAIN_FIRST_ADVICE}`,
     );
   }
   return warnings;
@@ -78,23 +81,26 @@ function ignoredWithUrl(
   const names = Object.keys(server)
     .filter((name) => !exemptNames.includes(name) && conflicts(clientOptions[name], server[name]));
   const urlLabel = isDefaultUrl ? "the default URL, redis://localhost:6379/0" : "the URL";
-  return noEffectWarning(names, `beside ${urlLabel}: ${URL_ADVICE}`);
+  return noEffectWarning(names, `because it is overridden by ${urlLabel}: ${URL_ADVICE}`);
 }
 
 function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptions[]): string[] {
   const names = ["host", "port"].filter((name) =>
     nodes.every((node) => conflicts(clientOptions[name], { port: 6379, ...node }[name]))
   );
-  const warnings = noEffectWarning(names, "on a cluster: set it in the URLs of the nodes");
+  const warnings = noEffectWarning(names, "on a cluster: set it in the node URLs");
   const prefixAdvice = `set 'clientOptions.keyPrefix'; ${DRAIN_FIRST_ADVICE}`;
   if (nodes.some((node) => conflicts(node["keyPrefix"], clientOptions["keyPrefix"]))) {
-    warnings.push(`'keyPrefix' has no effect in the URL of a cluster: ${prefixAdvice}`);
+    warnings.push(`'keyPrefix' has no effect in a cluster URL: ${prefixAdvice}`);
   }
   if ([clientOptions, ...nodes].some(({ db }) => conflicts(db, 0))) {
     warnings.push(`a database ('db') other than 0 has no effect on a cluster: ${prefixAdvice}`);
   }
   if (!clientOptions["tls"] && !nodes[0]!["tls"] && nodes.some(({ tls }) => tls)) {
-    warnings.push("the cluster has no TLS, because its first URL decides: use rediss:// in all");
+    warnings.push(
+      "the cluster connections do not use TLS, because only the first URL's TLS setting " +
+        "applies: use rediss:// in every URL",
+    );
   }
   return warnings;
 }
@@ -143,5 +149,5 @@ function conflicts(value: unknown, actual: unknown): boolean {
 function noEffectWarning(names: readonly string[], reason: string): string[] {
   if (names.length === 0) return [];
   const list = names.map((name) => `'${name}'`).join(", ");
-  return [`the setting of ${list} in 'clientOptions' (or 'connection') has no effect ${reason}`];
+  return [`setting ${list} in 'clientOptions' (or 'connection') has no effect ${reason}`];
 }

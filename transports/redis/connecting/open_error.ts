@@ -55,13 +55,13 @@ export async function openError(
   const { address, tls, option, on: enableAdvice, disableAdvice } = failedPeer(cause, options);
   let hint: string;
   if (tlsProblem === "certificate") {
-    hint = `a certificate is not trusted: give the server's authority as '${option}.ca', ` +
-      "and check 'servername', 'cert' and 'key' there";
+    hint = `a certificate is not trusted: set '${option}.ca' to the server's CA certificate, ` +
+      `and check 'servername', 'cert' and 'key' in '${option}'`;
   } else if (!tls) hint = `if this port needs TLS, ${enableAdvice}`;
   else if (address !== undefined && await speaksPlainText(address, clock)) {
-    hint = `this port does not speak TLS, ${disableAdvice}`;
+    hint = `this port does not use TLS, so ${disableAdvice}`;
   } else {
-    hint = "check host and port, and whether the server asks for a client certificate " +
+    hint = "check the host and port, and whether the server requires a client certificate " +
       `('cert' and 'key' in '${option}')`;
   }
   // The symptoms alone are not fatal, because a restarting server fails the same way.

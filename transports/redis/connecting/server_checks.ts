@@ -14,7 +14,7 @@ export type ReadInfo = (section: string) => Promise<readonly string[]>;
 /** A server counts as nearly full from this share of its `maxmemory`. */
 const NEARLY_FULL_PERCENT = 90;
 
-const MANUAL_CHECK_ADVICE = "check the documentation or the console of the service";
+const MANUAL_CHECK_ADVICE = "check your Redis provider's documentation or console";
 
 /**
  * Runs the eviction, memory and persistence checks. The memory check is omitted unless a server
@@ -35,7 +35,7 @@ export async function checkServer(
       const faults = (await infos).flatMap(findFaults);
       return [...new Map(faults.map((fault) => [fault.message, fault])).values()];
     };
-  const aclAdvice = "give the user +info";
+  const aclAdvice = "grant the Redis user +info";
   const memoryInfos = readInfo("memory");
   // A failed `INFO` is ignored here, because the eviction check awaits it again and reports it.
   const hasMemoryLimit = (await memoryInfos.catch(() => [])).some((info) =>
@@ -43,7 +43,7 @@ export async function checkServer(
   );
   return [
     ...await runCheck(
-      { check: evictionCheck, ok: `the server evicts no ${storedData}`, needs: aclAdvice },
+      { check: evictionCheck, ok: `the server does not evict ${storedData}`, needs: aclAdvice },
       checkAllServers(
         memoryInfos,
         (info) => findPolicyFaults(info, storedData === "queues" ? "whole queues" : "all timers"),
@@ -76,12 +76,12 @@ function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
     return evictionFaults(info, dataAtRisk);
   }
   const reason = policy === undefined
-    ? "INFO has no maxmemory_policy"
-    : `its maxmemory_policy '${policy}' is not known`;
+    ? "INFO does not report maxmemory_policy"
+    : `its maxmemory_policy '${policy}' is not recognized`;
   return [
     notChecked(
       `whether the server evicts ${dataAtRisk}; ${reason}`,
-      `${MANUAL_CHECK_ADVICE}; it must evict nothing`,
+      `${MANUAL_CHECK_ADVICE}; the server must not evict keys`,
     ),
   ];
 }
@@ -96,16 +96,14 @@ function findMemoryFaults(info: string): Fault[] {
   const neverEvicts = /^maxmemory_policy:noeviction/m.test(info);
   const isFull = neverEvicts && usedBytes >= limitBytes;
   const effect = isFull
-    ? "so it refuses publishes"
-    : `and at the limit it ${
-      neverEvicts ? "refuses publishes" : "evicts keys or refuses publishes"
-    }`;
+    ? "so it is rejecting publishes"
+    : `and at the limit it will ${neverEvicts ? "" : "evict keys or "}reject publishes`;
   return [{
     level: isFull ? "error" : "warning",
     message: `the server is ${isFull ? "full" : "nearly full"}: it uses ${usedPercent} % of its ` +
       `maxmemory of ${limitBytes} bytes, ${effect}`,
     cure: "raise 'maxmemory', run more workers, drop dead letters, " +
-      "or keep the results of jobs ('keepMs') and idempotency marks ('ttlMs') for less time",
+      "or shorten the retention of job results ('keepMs') and idempotency records ('ttlMs')",
   }];
 }
 
@@ -116,24 +114,24 @@ function infoNumber(info: string, field: string): number {
 
 function findPersistenceFaults(info: string, dataAtRisk: string): Fault[] {
   if (/^(aof_last_write|rdb_last_bgsave)_status:err/m.test(info)) {
-    const message = "the server's last write to its disk has failed, so it may refuse all writes";
+    const message = "the server's last write to disk failed, so it may reject all writes";
     return [{
       level: "error",
       message,
-      cure: "free up or repair the disk; the server's log has the cause",
+      cure: "free up disk space or repair the disk; see the server's log for the cause",
     }];
   }
   if (/^aof_enabled:1/m.test(info)) return [];
   if (!/^aof_enabled:0/m.test(info)) {
     return [
       notChecked(
-        `whether ${dataAtRisk} survive a crash; INFO has no aof_enabled`,
+        `whether ${dataAtRisk} survive a crash; INFO does not report aof_enabled`,
         MANUAL_CHECK_ADVICE,
       ),
     ];
   }
-  const message =
-    `the server has no append-only file, so a crash loses all ${dataAtRisk} since its last snapshot`;
+  const message = `the server has no append-only file, so a crash loses all ${dataAtRisk} ` +
+    "written since the last snapshot";
   return [{ level: "warning", message, cure: "set 'appendonly yes'" }];
 }
 
@@ -146,6 +144,6 @@ export function evictionFaults(info: string, dataAtRisk = "whole queues"): Fault
     level: "error",
     message:
       `the server's maxmemory-policy is '${policy}', so it may evict ${dataAtRisk} when its memory is full`,
-    cure: "set it to 'noeviction'",
+    cure: "set maxmemory-policy to 'noeviction'",
   }];
 }

@@ -85,7 +85,7 @@ export function readUrl(
     refuseOption(
       `${optionName} path`,
       `/${path}`,
-      "a database number; the queue is an option of BabelQueue, not of the URL",
+      "a database number; set the queue in the BabelQueue options, not in the URL",
     );
   }
   const fromQuery = parseTransportOptions(query, optionName);
@@ -108,9 +108,9 @@ export function readUrl(
     } else {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot use option '${optionName}': its query has the unknown key '${key}'; the keys are laravel, ` +
-          "prefix, retry_after, migration_batch_size and the options of ioredis; " +
-          "it also takes layout, cluster, min_replicas and processing_suffix",
+        `Cannot use option '${optionName}': its query has the unknown key '${key}'; ` +
+          "valid keys are laravel, prefix, retry_after, migration_batch_size, layout, cluster, " +
+          "min_replicas, processing_suffix and the ioredis options",
       );
     }
   }

@@ -70,7 +70,7 @@ export function resolveHttpOptions(
   if (!/^https?:\/\/[^/@]+(\/|$)/i.test(url) || !URL.canParse(url)) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use option 'url': it must begin with https:// or http:// and contain no login",
+      "Cannot use option 'url': it must begin with https:// or http:// and contain no credentials",
     );
   }
   if (typeof options.credentials !== "function") readToken(options.credentials);
@@ -84,6 +84,7 @@ export function readToken(credentials: unknown): string {
   if (/^[!-~]+$/.test(trimmedToken)) return trimmedToken;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use 'credentials': { token } is needed, of visible ASCII characters",
+    "Cannot use 'credentials': expected { token }, where token is a string of " +
+      "visible ASCII characters",
   );
 }

@@ -56,7 +56,7 @@ export class HttpCompanionStore extends ScriptStore {
     signal: AbortSignal,
     mustConfirm: boolean = false,
   ): Promise<RedisReply> {
-    let lastFailure: unknown = "the wait was ended";
+    let lastFailure: unknown = "the call timed out or was aborted";
     for (let attempt = 1; !signal.aborted; attempt++) {
       try {
         return await this.#sendOnce(call, signal);
@@ -75,7 +75,7 @@ export class HttpCompanionStore extends ScriptStore {
 
   async #sendOnce(call: ScriptCall, signal: AbortSignal): Promise<RedisReply> {
     const token = await firstOf(this.#getToken(signal), signal, () => {
-      throw new UnsentError("'credentials' has not answered");
+      throw new UnsentError("the 'credentials' function did not return in time");
     });
     const response = await post(
       this.#options.url,
@@ -84,11 +84,11 @@ export class HttpCompanionStore extends ScriptStore {
       signal,
     );
     const { status, result, text } = response;
-    if (status === 429) throw new UnsentError(`the HTTP service throttles requests: ${text}`);
+    if (status === 429) throw new UnsentError(`the HTTP service is throttling requests: ${text}`);
     if (status !== 200 || result === undefined) throw errorFromResponse(response);
     const reply = parseReply(call, result);
     if (reply !== undefined) return reply;
-    throw new ConnectionError("the HTTP service's result is not the reply of Redis in Base64");
+    throw new ConnectionError("the HTTP service did not return a valid Base64-encoded Redis reply");
   }
 
   async #getToken(signal: AbortSignal): Promise<string> {

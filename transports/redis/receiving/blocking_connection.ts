@@ -127,8 +127,8 @@ export class BlockingConnection {
     context.emit({
       type: "warning",
       code: "wakeConnectionFailed",
-      message: `Cannot wait for messages of '${queue}' on a second connection: ` +
-        `${error.message}; the worker polls every 1000 ms until ${recoveryCondition}`,
+      message: `Cannot wait for messages from '${queue}' on a second connection: ` +
+        `${error.message}; the worker will poll every 1000 ms until ${recoveryCondition}`,
     });
   }
 

@@ -140,7 +140,7 @@ export class HeadWait {
       if (!COMMAND_FORBIDDEN.test(messageOf(error))) throw error;
       // The server logs every refusal, so do not try again.
       this.close();
-      this.#blocking.warn(asError(error), "it restarts with the permission for BLMOVE");
+      this.#blocking.warn(asError(error), "it is restarted with permission to run BLMOVE");
       return null;
     }
   }

@@ -89,7 +89,7 @@ export class Settler {
         book.ended.throwIfAborted();
         if (!requeuesMessage || !(error instanceof ScriptRefusal)) {
           throw connectionError(
-            `${requeuesMessage ? "settle" : "acknowledge"} a message of '${book.queue}'`,
+            `${requeuesMessage ? "settle" : "acknowledge"} a message from '${book.queue}'`,
             error,
           );
         }
@@ -121,7 +121,8 @@ export class Settler {
     } catch (cause) {
       book.enter(lease.reserved.delivery, lease);
       const hint = messageOf(cause).startsWith("CROSSSLOT")
-        ? "; in a Redis Cluster the dead-letter queue needs the hash tag of its queue in its name"
+        ? "; in a Redis Cluster, the dead-letter queue's name must have the same hash tag " +
+          "as its queue"
         : "";
       throw new SettleWriteError(
         `Cannot write a dead letter to '${queue}': ${messageOf(cause)}${hint}`,
@@ -196,7 +197,9 @@ async function findExceededLimit(
     const limit = Array.isArray(reply) && reply.length === 2
       ? Number(replyText(reply[1] as RedisReply))
       : Infinity;
-    if (bytes > limit) return `it has ${bytes} bytes, limit ${limit} ('${setting}')`;
+    if (bytes > limit) {
+      return `its size of ${bytes} bytes exceeds the server's limit of ${limit} ('${setting}')`;
+    }
   }
   return undefined;
 }

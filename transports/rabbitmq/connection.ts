@@ -190,7 +190,7 @@ export class BrokerConnection {
     const roundTrip = connection.createChannel().then((channel) => channel.close());
     await sleep(this.#options.clock, PROBE_TIMEOUT_MS, roundTrip.finally(() => hasFinished = true));
     if (hasFinished || this.blockedReason !== undefined || connection !== this.connection) return;
-    this.#supervised.drop(new Error("no answer after the process had stood still"));
+    this.#supervised.drop(new Error("the broker did not respond after this process was suspended"));
     await roundTrip.catch(() => {});
   }
 
@@ -318,9 +318,11 @@ export class BrokerConnection {
   #markUserConnectionDead(): void {
     this.#isFatal = true;
     const reason = messageOf(this.#lastError ?? "it was closed");
-    const hint = this.#hasRecoveryStopped ? "" : "; one made with 'recovery: true' reconnects";
+    const hint = this.#hasRecoveryStopped
+      ? ""
+      : "; to reconnect automatically, create the connection with 'recovery: true'";
     this.#lastError = new ConnectionError(
-      `Cannot use the connection that was given: ${reason}${hint}`,
+      `Cannot use the connection passed as 'client': ${reason}${hint}`,
       { fatal: true, cause: this.#lastError },
     );
   }
@@ -426,7 +428,7 @@ export async function dial(
       // amqplib discards the broker's reason, so repeat the handshake to read it. If that fails,
       // its error must not replace the broker's refusal.
       const refusal = await probeRefusal(options, target, signal).catch(() => undefined);
-      throw new Error(refusal ?? "it did not open the virtual host", { cause });
+      throw new Error(refusal ?? "the broker refused to open the virtual host", { cause });
     }
     if (!isForeignProtocol(cause)) throw cause;
     const message = `the server at ${hostname}:${port} does not speak AMQP 0-9-1: ${cause.message}`;

@@ -32,13 +32,13 @@ const ERROR_RULES: readonly ErrorRule[] = [
   {
     pattern: /in exclusive use|RESOURCE[-_]LOCKED/,
     fatal: false,
-    hint: "another consumer has exclusive use of it at the moment",
+    hint: "another consumer currently has exclusive use of the queue",
   },
   { pattern: /vhost '.*' is down/, fatal: false },
   {
     pattern: /limit .*reached|limit \(|reached (the )?maximum/,
     fatal: false,
-    hint: "there are too many connections, channels, consumers or queues at the moment",
+    hint: "the broker currently has too many connections, channels, consumers or queues",
   },
   // A TLS connection broke, or the peer had an internal error. The next connection may work.
   { pattern: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },
@@ -46,32 +46,31 @@ const ERROR_RULES: readonly ErrorRule[] = [
   {
     pattern: REFUSED_LOGIN_PATTERN,
     fatal: true,
-    hint: "user and password belong in the URL, amqp://user:password@host, or in 'credentials'; " +
-      "'guest' may connect from the broker's own host only",
+    hint: "set the user and password in the URL (amqp://user:password@host) or in 'credentials'; " +
+      "the user 'guest' can connect only from the broker's own host",
   },
   {
     pattern: /SASL mechanism/,
     fatal: true,
-    hint: "the broker does not accept a user and password: give 'clientOptions.credentials', or " +
-      "enable PLAIN there",
+    hint: "the broker does not accept password logins: set 'clientOptions.credentials', or " +
+      "enable the PLAIN mechanism on the broker",
   },
   {
     pattern: /NOT[-_]ALLOWED.*vhost '?.*'? not found/,
     fatal: true,
-    hint: "the virtual host is the path of the URL; for the virtual host '/', leave the path out " +
-      "or write '%2F'",
+    hint: "the URL's path names the virtual host; for the virtual host '/', omit the path or " +
+      "use '%2F'",
   },
   {
     pattern: /NOT[-_]ALLOWED.*access to vhost '.*' refused/,
     fatal: true,
-    hint: "give the user rights on it: rabbitmqctl set_permissions",
+    hint: "grant the user access to the virtual host with rabbitmqctl set_permissions",
   },
   {
     pattern: /inequivalent arg/,
     fatal: true,
-    hint:
-      "the queue exists with other arguments: set the same in the option 'arguments', or leave " +
-      "it out",
+    hint: "the queue already exists with different arguments: make the 'arguments' option match " +
+      "them, or omit the option",
   },
   {
     pattern: /x-delayed-message/,
@@ -82,46 +81,46 @@ const ERROR_RULES: readonly ErrorRule[] = [
   {
     pattern: /ACCESS[-_]REFUSED/,
     fatal: true,
-    hint:
-      "the user lacks a permission: rabbitmqctl set_permissions gives configure, write and read",
+    hint: "the user is missing a permission: grant configure, write and read with " +
+      "rabbitmqctl set_permissions",
   },
   { pattern: /NOT[-_]ALLOWED/, fatal: true },
   {
     pattern: /^NotCapable:|Requires net access/,
     fatal: true,
-    hint: "under Deno the client needs --allow-net",
+    hint: "run Deno with --allow-net",
   },
   { pattern: /ERR_SSL/, fatal: true },
-  { pattern: QUEUE_DOWN_PATTERN, fatal: false, hint: "the queue exists, and its node may be down" },
+  { pattern: QUEUE_DOWN_PATTERN, fatal: false, hint: "the queue exists, but its node may be down" },
   // Network errors, which may be an outage or a wrong address. Only a wrong protocol is fatal.
   {
     pattern: /^PermissionDenied:|\b(EPERM|EACCES)\b/,
     fatal: false,
-    hint: "a firewall or a network policy refuses the connection",
+    hint: "a firewall or network policy blocked the connection",
   },
   {
     pattern: /ECONNREFUSED|Connection refused/i,
     fatal: false,
-    hint: "no server listens there: check host and port",
+    hint: "no server is listening at that address: check the host and port",
   },
   {
     pattern: /ENOTFOUND|EAI_AGAIN|failed to lookup|getaddrinfo/i,
     fatal: false,
-    hint: "the name of the host is not known",
+    hint: "the host name could not be resolved",
   },
-  { pattern: /does not speak AMQP 0-9-1/, fatal: true, hint: "check host and port" },
+  { pattern: /does not speak AMQP 0-9-1/, fatal: true, hint: "check the host and port" },
   {
     pattern: /ended while it was opened|closed abruptly|ECONNRESET|no answer from/i,
     fatal: false,
-    hint: "the server is going down or starting; or it may not speak AMQP 0-9-1, or wants TLS " +
-      "(amqps://): check scheme, host and port",
+    hint: "the server may be stopping or starting, may not speak AMQP 0-9-1, or may require TLS " +
+      "(amqps://): check the scheme, host and port",
   },
 ];
 
 /** Hints for TLS failures. `BrokerConnection` keeps these fatal only until it first connects. */
 const TLS_HINTS = {
-  certificate:
-    "the certificate is not trusted: give its authority as 'clientOptions.ca', or the right name as 'clientOptions.servername'",
+  certificate: "the certificate is not trusted: set 'clientOptions.ca' to its certificate " +
+    "authority, or 'clientOptions.servername' to the name on the certificate",
   noTls: "the port does not speak TLS: use amqp://, or the broker's TLS port, 5671 by default",
 } as const;
 

@@ -439,9 +439,8 @@ export function headerNameErrorOf({ headers = {} }: RabbitProperties): Error | u
   const name = Object.keys(headers).find((name) => utf8ByteLength(name) > MAX_NAME_BYTES);
   if (name === undefined) return undefined;
   return new Error(
-    `the header '${name.slice(0, 32)}…' has a name of ${
-      utf8ByteLength(name)
-    } bytes, and AMQP takes ${MAX_NAME_BYTES}`,
+    `the header name '${name.slice(0, 32)}…' is ${utf8ByteLength(name)} bytes long, but AMQP ` +
+      `allows at most ${MAX_NAME_BYTES}`,
   );
 }
 

@@ -249,15 +249,15 @@ function parseClusterUrl(urlOrUrls: string | readonly string[], option: string):
   const urls = [urlOrUrls].flat().flatMap((url) => url.split(/,\s*(?=amqps?:\/\/)/i)).map((url) =>
     readBrokerUrl(url, { option, form, schemes: ["amqp", "amqps"], manyHosts: true })
   );
-  const firstUrl = urls[0] ?? refuse("its list is empty");
+  const firstUrl = urls[0] ?? refuse("the list of URLs is empty");
   const serializeWithoutHosts = ({ scheme, username, password, path, query }: BrokerUrl): string =>
     JSON.stringify([scheme, username, password, path || "/", [...query].sort()]);
   if (urls.some((url) => serializeWithoutHosts(url) !== serializeWithoutHosts(firstUrl))) {
-    refuse("its URLs are the nodes of one cluster, so they may differ only in host and port");
+    refuse("the URLs must be nodes of the same cluster, and may differ only in host and port");
   }
   const [firstHost, ...otherHosts] = urls.flatMap(({ hosts }) => hosts);
   if (otherHosts.length > 0 && [firstHost!, ...otherHosts].some(({ host }) => host === "")) {
-    refuse("its list of hosts has an empty entry");
+    refuse("the list of hosts has an empty entry");
   }
   return { ...firstUrl, hosts: [firstHost!, ...otherHosts] };
 }
@@ -268,7 +268,9 @@ function parseManagementUrl(managementUrl: string): NonNullable<ResolvedOptions[
   const form = "http://host:15672";
   const url = readBrokerUrl(managementUrl, { option, form, schemes: ["http", "https"] });
   if (url.hosts[0].host === "" || url.query.size > 0 || !URL.canParse(managementUrl)) {
-    const message = `Cannot use option '${option}': it needs a host and takes no query, as ${form}`;
+    const message =
+      `Cannot use option '${option}': the URL must have a host and no query string, ` +
+      `as in ${form}`;
     throw new BabelQueueError("invalid_option", message);
   }
   const { origin, pathname } = new URL(managementUrl);
@@ -290,9 +292,9 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
         if (!NUMERIC_QUERY_KEYS.has(key) && key !== "locale" && !IGNORED_KEY_PATTERN.test(key)) {
           throw new BabelQueueError(
             "invalid_option",
-            `Cannot use option '${name}': its query has the unknown key '${key}'; the keys are ` +
-              `${[...NUMERIC_QUERY_KEYS].join(", ")} and locale; ` +
-              "it also takes queues, queue_type, delay, delay_exchange and management_url",
+            `Cannot use option '${name}': the URL has the unknown query key '${key}'; valid keys ` +
+              `are ${[...NUMERIC_QUERY_KEYS].join(", ")}, locale, ` +
+              "queues, queue_type, delay, delay_exchange and management_url",
           );
         }
       }
@@ -302,7 +304,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
       if (
         typeof candidate?.createConfirmChannel !== "function" || typeof candidate.on !== "function"
       ) {
-        refuseOption(name, value, "a connection of amqplib, as its connect() gives it");
+        refuseOption(name, value, "a connection returned by amqplib's connect()");
       }
     },
     credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
@@ -312,7 +314,7 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
       const ms = value as number;
       // AMQP sends the interval as a 16-bit number of seconds.
       if (ms % 1_000 !== 0 || ms > 65_535_000) {
-        refuseOption(name, value, "whole seconds, in milliseconds, up to 65535000");
+        refuseOption(name, value, "a multiple of 1000 (whole seconds), at most 65535000");
       }
     },
     connectTimeoutMs: duration(1),
@@ -338,17 +340,17 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
  */
 export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
   const options = checkOptions(translateDeprecatedOptions(userOptions), OPTION_CHECKS);
-  refuseIfBothSet(options, "url", "client", "each of them says where the broker is");
+  refuseIfBothSet(options, "url", "client", "both specify which broker to use");
   for (
     const dialOption of ["credentials", "clientOptions", "heartbeatMs", "connectTimeoutMs"] as const
   ) {
-    refuseIfBothSet(options, dialOption, "client", "a ready connection has its own");
+    refuseIfBothSet(options, dialOption, "client", "an existing connection has its own settings");
   }
   refuseIfBothSet(
     options,
     "managementUrl",
     "client",
-    "a ready connection does not expose its virtual host",
+    "an existing connection does not expose its virtual host",
   );
   if (options.credentials !== undefined && options.clientOptions?.credentials !== undefined) {
     throw new BabelQueueError(

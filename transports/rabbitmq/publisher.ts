@@ -59,10 +59,10 @@ const MAX_FAILED_PREPARATIONS = 5;
 /** How long to wait before resending the first message to a quorum queue that is starting. */
 const STARTING_QUEUE_RETRY_MS = 50;
 
-const NACK_REASON = "the broker refused it: the queue may be full, or have no leader";
+const NACK_REASON = "the broker rejected the message: the queue may be full or have no leader";
 
 const QUEUE_SILENT_REASON =
-  "the broker did not confirm it, and its queue gives no answer: its node may be down";
+  "the broker did not confirm the message, and the queue did not respond; its node may be down";
 
 type Entry = PendingPublish<Publication>;
 
@@ -183,9 +183,9 @@ export class Publisher {
   #explainUnsent(queue: string): Error | undefined {
     const { broker, closed } = this.#setup;
     if (closed.aborted) return undefined;
-    const timeoutError = (reason: string): Error => new Error(`its time is over: ${reason}`);
+    const timeoutError = (reason: string): Error => new Error(`timed out: ${reason}`);
     if (broker.blockedReason !== undefined) {
-      return timeoutError(`the broker blocks publishes, ${broker.blockedReason}`);
+      return timeoutError(`the broker is blocking publishes (${broker.blockedReason})`);
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
     const firstMessages = [...this.#parkedByTarget.values()].map(([first]) => first!.message);
@@ -339,7 +339,7 @@ export class Publisher {
       try {
         this.#send(channel, entry, fallback);
         const message =
-          `a message for '${queue}' is sent without the headers that cannot be written: ` +
+          `a message for '${queue}' was sent without some headers, because encoding failed: ` +
           `${cause.message}`;
         return this.#setup.context.emit({ type: "warning", code: "headersLost", message });
       } catch (error) {
@@ -358,7 +358,8 @@ export class Publisher {
     for (const { message } of this.#unconfirmed) {
       if (message.unroutedReason !== undefined || message.target !== fields.routingKey) continue;
       if (Buffer.compare(message.body, content) !== 0) continue;
-      message.unroutedReason = `no queue took it (${fields.replyCode} ${fields.replyText})`;
+      message.unroutedReason = "the broker could not route the message to a queue " +
+        `(${fields.replyCode} ${fields.replyText})`;
       return;
     }
   }

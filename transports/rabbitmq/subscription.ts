@@ -456,9 +456,9 @@ export class RabbitmqSource implements Source<Arrival> {
     // higher limit or a dead-letter exchange.
     if (count < deadLetterAt || brokerLimit === Infinity) return suspectDelivery;
     const { messageId = "" } = message.properties;
-    const warning = `message '${messageId}' of '${queue}' was delivered ${count} times and never ` +
-      "settled; at its delivery limit a quorum queue deletes it, unless it has a dead-letter " +
-      "exchange; set 'deadLetter' to keep it as a dead letter";
+    const warning = `message '${messageId}' on '${queue}' was delivered ${count} times and never ` +
+      "acknowledged; a quorum queue with no dead-letter exchange deletes the message at the " +
+      "delivery limit; set the 'deadLetter' option to keep it as a dead letter";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: warning });
     return suspectDelivery;
   }
@@ -540,7 +540,7 @@ export class RabbitmqSource implements Source<Arrival> {
         this.#pendingReplacements.delete(arrived);
         withdrawn.abort();
       }
-      throw new Error("no confirmation came in time");
+      throw new Error("timed out waiting for the broker's confirmation");
     });
     this.#pendingReplacements.delete(arrived);
     return outcome;
@@ -632,15 +632,16 @@ export class RabbitmqSource implements Source<Arrival> {
 
   #warnOfLocalDelay(error: NoDelayError): void {
     if (!this.#emittedWarnings.first("delayFallback")) return;
-    const message = `retries of '${this.#book.queue}' wait in the worker, for at most ` +
-      `${MAX_LOCAL_DELAY_MS} ms: ${error.message}`;
+    const message = `retries for '${this.#book.queue}' wait in the worker instead of the broker, ` +
+      `for at most ${MAX_LOCAL_DELAY_MS} ms: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 
   #warnOfRefusedCopy(error: Error): void {
     if (!this.#emittedWarnings.first("returnRefused")) return;
-    const message = `a message of '${this.#book.queue}' cannot be requeued as a copy, which ` +
-      `would avoid raising its delivery count; the worker tries again: ${error.message}`;
+    const message =
+      `the worker could not republish a message to '${this.#book.queue}' to requeue ` +
+      `it without raising its delivery count, and will try again: ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

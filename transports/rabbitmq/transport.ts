@@ -158,7 +158,7 @@ export function rabbitmq(
     // Describes browsing, which RabbitMQ supports only by receiving messages and putting them back.
     forLooks: {
       rewriteChanges: REWRITE_CHANGES,
-      caution: "A quorum queue of RabbitMQ 3 may shuffle the dead letters that are put back.",
+      caution: "On RabbitMQ 3, a quorum queue may reorder dead letters that are put back.",
       countHidesInFlight: true as const,
       takeTurn: (queue: string, signal: AbortSignal) =>
         useTransport(`browse '${queue}'`, queue).turns.take(queue, signal),
@@ -187,7 +187,7 @@ interface OpenTransport extends SourceSetup {
 }
 
 function capabilitiesOf({ delayExchange, delayQueues }: ResolvedOptions): Capabilities {
-  const reason = "no publish can be delayed without the option 'delay', as `delay: \"queues\"`";
+  const reason = "delayed publishes need the 'delay' option, such as `delay: \"queues\"`";
   return {
     headers: true,
     publishDelay: delayExchange !== undefined || delayQueues
@@ -295,7 +295,7 @@ function createConnections(
         if (lostConnections.size === 0) emit({ type: "connected" });
       },
       blocked(reason) {
-        const message = `the broker blocks publishes at the moment: ${reason}`;
+        const message = `the broker is blocking publishes: ${reason}`;
         emit({ type: "warning", code: "blocked", message });
       },
     });
@@ -432,7 +432,7 @@ async function countMessages(
     if (unacked === undefined) unknown.push("inFlight");
     else counts.inFlight = Math.max(counts.inFlight, unacked - buffered);
     const limitation =
-      "it leaves out the messages that RabbitMQ delays, because it has no cheap count of them";
+      "messages delayed in RabbitMQ are not included, because counting them is expensive";
     return { ...counts, unknown, ...(isCheap && { limitation }) };
   } catch (error) {
     throw connectionError(`count '${queue}'`, broker.resolveRootCause(error));

@@ -21,7 +21,8 @@ import type { ResolvedOptions } from "../options.ts";
 import { type DeliveryCounts, policyFaults } from "./policy_faults.ts";
 
 const MANAGEMENT_HINT =
-  "set 'managementUrl' (management_url= in the URL of a tool), for a user with the tag 'management'";
+  "set 'managementUrl' (management_url= in a tool's broker URL), and use a RabbitMQ user with " +
+  "the 'management' tag";
 
 /** Advice for an alarm, keyed by the first word of its resource. */
 const ALARM_REMEDIES: Readonly<Record<string, string>> = {
@@ -53,10 +54,10 @@ export async function diagnose(
   const missingQueueFault = (queue: string): Fault => ({
     level: mayDeclare ? "warning" : "error",
     message: `the queue '${queue}' does not exist${
-      mayDeclare ? " yet" : ", and these settings declare no queue"
+      mayDeclare ? " yet" : ", and the 'queues' option prevents declaring it"
     }`,
     cure: mayDeclare
-      ? "check its name and the virtual host; its first use declares it"
+      ? "check the queue's name and the virtual host; the queue is declared on first use"
       : "declare it",
   });
   const findings: Finding[] = [];
@@ -72,7 +73,9 @@ export async function diagnose(
           if (state === undefined) return [missingQueueFault(queue)];
           // A worker that polls with `basic.get` does not appear in the consumer count.
           if (state.ready === 0 || state.consumers !== 0 || receive === "get") return [];
-          const message = `'${queue}' has no consumer, and ${state.ready} waiting`;
+          const message = `'${queue}' has no consumer, but ${state.ready} ${
+            state.ready === 1 ? "message is" : "messages are"
+          } waiting`;
           return [{ level: "warning", message, cure: "start a worker" }];
         },
       ),
@@ -82,9 +85,9 @@ export async function diagnose(
           if (await admin.describe(dlq) !== undefined) return [];
           if (!mayDeclare) return [missingQueueFault(dlq)];
           return [notChecked(
-            `the policy of '${dlq}', which does not exist yet, and whether a worker may declare ` +
-              "it",
-            "declare it now, or give the workers the permission 'configure' on it",
+            `the policy of '${dlq}' and whether workers may declare that queue, because it does ` +
+              "not exist yet",
+            "declare the queue now, or give the workers the 'configure' permission on it",
           )];
         },
       ),
@@ -92,8 +95,8 @@ export async function diagnose(
         {
           check: "policies",
           queue,
-          ok:
-            `no argument and no policy deletes messages of '${queue}', or of the dead-letter and delay queues that it has`,
+          ok: `no queue argument or policy deletes messages from '${queue}' or from its existing ` +
+            "dead-letter and delay queues",
           needs: MANAGEMENT_HINT,
         },
         async () => {
@@ -105,7 +108,12 @@ export async function diagnose(
           }
           const existingNames = await listQueueNames();
           if (!existingNames.has(queue)) {
-            return [notChecked(`the policy of '${queue}', which does not exist`, "declare it")];
+            return [
+              notChecked(
+                `the policy of '${queue}', because the queue does not exist`,
+                "declare it",
+              ),
+            ];
           }
           const faults: Fault[] = [];
           for (const name of new Set([queue, dlq, ...delayQueuesOf(queue)])) {
@@ -132,14 +140,14 @@ export async function diagnose(
       },
       async () => {
         if (management === undefined) {
-          return [notChecked("the limit 'max-queues' of the virtual host", MANAGEMENT_HINT)];
+          return [notChecked("the virtual host's 'max-queues' limit", MANAGEMENT_HINT)];
         }
         const maxQueues = await management.maxQueues();
         if (maxQueues === Infinity || (await listQueueNames()).size < maxQueues) return [];
         return [{
           level: "error",
-          message:
-            `the virtual host has reached its max-queues of ${maxQueues}, so no dead-letter queue and no delay queue can be declared`,
+          message: `the virtual host has reached its max-queues limit of ${maxQueues}, so ` +
+            "dead-letter queues and delay queues cannot be declared",
           cure: "raise the limit, or delete queues",
         }];
       },
@@ -163,9 +171,10 @@ export async function diagnose(
     check: "deliveryLimit",
     unchecked: true,
     message:
-      `a client cannot read the delivery limit of a quorum queue, and a worker ${giveUpClause}; at a lower limit the broker deletes the message first`,
-    cure:
-      "if a policy sets 'delivery-limit', give the same number as 'x-delivery-limit' in 'arguments'",
+      `a quorum queue's delivery limit cannot be read over AMQP; a worker ${giveUpClause}, ` +
+      "but if the limit is lower, the broker deletes the message first",
+    cure: "if a policy sets 'delivery-limit', set 'x-delivery-limit' to the same value in the " +
+      "'arguments' option",
   }];
 }
 
@@ -173,6 +182,6 @@ function alarmFault({ node, resource }: Alarm): Fault {
   const cure = ALARM_REMEDIES[resource.split(" ")[0]!];
   const message = `the node '${node}' has a ${resource} alarm`;
   return cure === undefined
-    ? { level: "warning", message, cure: "read the log of that node" }
-    : { level: "error", message: `${message}, so the broker blocks all publishes`, cure };
+    ? { level: "warning", message, cure: "check that node's log" }
+    : { level: "error", message: `${message}, so the broker is blocking all publishes`, cure };
 }

@@ -41,24 +41,31 @@ export function policyFaults(
   const faults: Fault[] = [];
   const addFault = (level: Fault["level"], message: string, cure: string): void =>
     void faults.push({ level, message, cure });
-  const removalHint = (key: string): string => `remove '${key}' from its policy and its arguments`;
+  const removalHint = (key: string): string =>
+    `remove '${key}' from the queue's policy and arguments`;
 
   if (queue.durable === false) {
-    addFault("error", `'${name}' is not durable, so a restart deletes it`, "declare it as durable");
+    addFault(
+      "error",
+      `'${name}' is not durable, so a broker restart deletes it`,
+      "declare it as durable",
+    );
   }
   if (queue.auto_delete || queue.exclusive) {
-    const owner = queue.exclusive ? "the connection that declared it" : "its last consumer";
-    const message = `the broker deletes '${name}' with its messages when ${owner} ends`;
-    addFault("error", message, "declare it without auto-delete, and not as exclusive");
+    const trigger = queue.exclusive
+      ? "the connection that declared it closes"
+      : "its last consumer stops";
+    const message = `the broker deletes '${name}' and its messages when ${trigger}`;
+    addFault("error", message, "declare the queue without the auto-delete and exclusive flags");
   }
   if (effectiveLimit("expires") < Infinity) {
-    const message = `the broker deletes '${name}' with its messages after ${
+    const message = `the broker deletes '${name}' and its messages after ${
       effectiveLimit("expires")
     } ms without a consumer`;
     addFault("error", message, removalHint("expires"));
   }
   if (role !== "delay" && effectiveLimit("message-ttl") < Infinity) {
-    const message = `the broker ${discards} messages of '${name}' that wait for ${
+    const message = `the broker ${discards} messages that have waited in '${name}' for ${
       effectiveLimit("message-ttl")
     } ms`;
     addFault("warning", message, removalHint("message-ttl"));
@@ -81,13 +88,12 @@ export function policyFaults(
     );
   for (const key of rejectsPublishes ? [] : ["max-length", "max-length-bytes"]) {
     if (effectiveLimit(key) === Infinity) continue;
-    const message = `the broker ${discards} the oldest messages of '${name}' beyond its ${key} of ${
-      effectiveLimit(key)
-    }`;
+    const message = `the broker ${discards} the oldest messages in '${name}' when the queue ` +
+      `exceeds its ${key} of ${effectiveLimit(key)}`;
     addFault("warning", message, `set 'overflow' to 'reject-publish', or ${removalHint(key)}`);
   }
   if (type === "stream" && settingValues("max-age").length > 0) {
-    const message = `the broker deletes messages of '${name}' at its max-age of ${
+    const message = `the broker deletes messages in '${name}' that are older than its max-age of ${
       settingValues("max-age")[0]
     }`;
     addFault("warning", message, removalHint("max-age"));
@@ -98,9 +104,10 @@ export function policyFaults(
     if (limit <= counts.giveUpAt) {
       addFault(
         deadLetterExchange === undefined ? "error" : "warning",
-        `the broker ${discards} a message of '${name}' at its delivery-limit of ${limit}, and a ` +
-          `worker gives up on one only after ${counts.giveUpAt} deliveries`,
-        "raise it to 20, or give the same number as 'x-delivery-limit' in 'arguments'",
+        `the broker ${discards} a message in '${name}' at the queue's delivery-limit of ` +
+          `${limit}, but a worker gives up on a message only after ${counts.giveUpAt} deliveries`,
+        "raise the delivery-limit to 20, or set 'x-delivery-limit' in the 'arguments' option to " +
+          "the queue's limit",
       );
     }
   }
@@ -110,7 +117,7 @@ export function policyFaults(
     ...faults,
     notChecked(
       `the policy of '${name}', which the management API does not report`,
-      "ask again in a few seconds; the broker must collect statistics",
+      "try again in a few seconds; the broker must collect the queue's statistics first",
     ),
   ];
 }

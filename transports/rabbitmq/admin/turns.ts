@@ -75,7 +75,7 @@ export class QueueLocks {
       } catch (error) {
         const code = replyCodeOf(error);
         if (code === ACCESS_REFUSED) {
-          return this.#warnUnlocked(queue, `the user may not declare '${lockName}'`);
+          return this.#warnUnlocked(queue, `the user is not allowed to declare '${lockName}'`);
         }
         if (code !== RESOURCE_LOCKED) {
           throw connectionError(`browse '${queue}'`, this.#broker.resolveRootCause(error));
@@ -85,15 +85,15 @@ export class QueueLocks {
     }
     throw new BabelQueueError(
       "lease_lost",
-      `Cannot browse '${queue}': another operator has worked on it for ${LOCK_WAIT_MS} ms, ` +
-        `and holds '${lockName}'; try again when that run has ended`,
+      `Cannot browse '${queue}': timed out after ${LOCK_WAIT_MS} ms waiting for the lock ` +
+        `'${lockName}', which another operator holds; try again when that operator has finished`,
     );
   }
 
   #warnUnlocked(queue: string, reason: string): false {
     if (!this.#warnedQueues.first(queue)) return false;
     const message = `'${queue}' cannot be locked against other operators, because ${reason}; if ` +
-      "another one works on it at the same time, this run can miss messages without noticing it";
+      "another operator works on the queue at the same time, this run may silently miss messages";
     this.#context.emit({ type: "warning", code: "transport", message });
     return false;
   }

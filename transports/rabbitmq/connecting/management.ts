@@ -72,7 +72,7 @@ export class Management {
       this.#isCountFailing = false;
       return description?.messages_unacknowledged;
     } catch (error) {
-      const message = `the messages in flight are unknown: ${messageOf(error)}`;
+      const message = `the number of in-flight messages is unknown: ${messageOf(error)}`;
       if (!this.#isCountFailing) {
         this.#context.emit({ type: "warning", code: "transport", message });
       }
@@ -101,7 +101,7 @@ export class Management {
   /** Returns the virtual host's `max-queues` limit, or `Infinity` if it has none. */
   async maxQueues(): Promise<number> {
     type Limits = readonly { readonly value: { readonly "max-queues"?: number } }[];
-    const action = "read the limits of the virtual host";
+    const action = "read the virtual host's limits";
     const limits = await this.#get<Limits>(action, `vhost-limits/${this.#vhost}`);
     if (limits === undefined) throw this.#unsupported(action, "does not report them");
     const max = limits[0]?.value["max-queues"] ?? -1;
@@ -143,17 +143,17 @@ export class Management {
       request,
     )
       .catch(
-        (error) => Promise.reject(requestError(`does not answer: ${messageOf(error)}`, error)),
+        (error) => Promise.reject(requestError(`did not respond: ${messageOf(error)}`, error)),
       );
     if (status === 404) return undefined;
     if (status === 401 || status === 403) {
-      throw this.#unsupported(action, "refuses the user, who needs the tag 'management'");
+      throw this.#unsupported(action, "denied access; the user needs the 'management' tag");
     }
-    if (!acceptedStatuses.includes(status)) throw requestError(`answers with status ${status}`);
+    if (!acceptedStatuses.includes(status)) throw requestError(`responded with status ${status}`);
     try {
       return JSON.parse(text);
     } catch (error) {
-      throw requestError("does not answer with JSON", error);
+      throw requestError("did not respond with JSON", error);
     }
   }
 

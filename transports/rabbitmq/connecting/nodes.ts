@@ -79,7 +79,7 @@ export class Nodes {
     try {
       return await dial(node, signal);
     } catch (error) {
-      throw timedOut.signal.aborted ? new Error(`no answer within ${timeoutMs} ms`) : error;
+      throw timedOut.signal.aborted ? new Error(`no response within ${timeoutMs} ms`) : error;
     } finally {
       done.abort();
       detachSignal();
@@ -94,7 +94,7 @@ function combineFailures(failures: ReadonlyMap<Node, Error>): Error {
   const reasons = [...failures].map(([node, error]) =>
     connectionError(`reach ${formatNodeAddress(node)}`, error).message
   );
-  return new ConnectionError(`Cannot connect to any node of RabbitMQ. ${reasons.join(". ")}`, {
+  return new ConnectionError(`Cannot connect to any RabbitMQ node. ${reasons.join(". ")}`, {
     cause: new AggregateError(errors),
   });
 }

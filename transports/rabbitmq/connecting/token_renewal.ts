@@ -70,7 +70,9 @@ export async function renewToken(
       () => new Error(`'credentials' did not return within ${timeoutMs} ms`),
     );
     const nextExpiryMs = parseJwtExpiry(token);
-    if (nextExpiryMs === undefined) throw new Error("'credentials' returned no JWT with an expiry");
+    if (nextExpiryMs === undefined) {
+      throw new Error("'credentials' did not return a JWT with an expiry");
+    }
     if (nextExpiryMs <= clock.now()) throw new Error("'credentials' returned an expired token");
     // If `credentials` caches its token, it returns the same one until shortly before the expiry.
     if (nextExpiryMs <= expiresAtMs || signal.aborted) return;
@@ -94,8 +96,8 @@ export async function renewToken(
       if (signal.aborted || hasWarned) continue;
       hasWarned = true;
       const reason = messageOf(error).replace(/^Cannot connect: /, "");
-      const message = `Cannot renew the token for RabbitMQ: ${reason}; the transport keeps ` +
-        "trying, and the broker refuses publishes once the current token has expired";
+      const message = `Cannot renew the RabbitMQ token: ${reason}; the transport will keep ` +
+        "trying, but the broker rejects publishes once the current token has expired";
       context.emit({ type: "warning", code: "renewalFailed", message });
     }
   }

@@ -32,11 +32,11 @@ export function byteLimitFault(
   if (limit === Infinity) return undefined;
   const consequence = configuredArgs["x-queue-type"] === "classic"
     ? "is lost"
-    : "is three to six minutes late or more, and no count shows it";
+    : "arrives at least three to six minutes late, and is missing from the counts until then";
   return {
     level: "warning",
     message: `'${queue}' rejects publishes at its max-length-bytes of ${limit}, so a delayed ` +
-      `retry that is due while it is full ${consequence}`,
-    cure: "give the workers a companion, which then keeps these retries",
+      `retry that becomes due while the queue is full ${consequence}`,
+    cure: "configure the workers with a companion, which stores delayed retries instead",
   };
 }

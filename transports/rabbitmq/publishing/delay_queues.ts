@@ -51,7 +51,7 @@ interface Obstacle {
 /** `other` means that the queue exists, but its arguments are not ours or cannot be compared. */
 type QueueKind = "quorum" | "classic" | "other";
 
-const LOSS_WARNING = "loses a message that falls due while its work queue is down or restarting";
+const LOSS_WARNING = "loses messages that become due while the work queue is down or restarting";
 
 /**
  * Chooses one delay queue. `#tryFind` and `#ensure` record an `Obstacle` for an unusable name, and
@@ -90,7 +90,7 @@ export class DelayQueueChoice {
     else chosen = await this.#preferQuorum();
     if (chosen !== undefined) return chosen;
     const { name, why, cause } = this.#obstacles[0]!;
-    throw new NoDelayError(`Cannot delay by queue '${name}': ${why}`, { cause });
+    throw new NoDelayError(`Cannot use delay queue '${name}': ${why}`, { cause });
   }
 
   get #configuredType(): unknown {
@@ -103,7 +103,10 @@ export class DelayQueueChoice {
     const hasQuorumQueue = await this.#tryFind(this.#quorumName);
     if (hasQuorumQueue) return { name: this.#quorumName };
     if (this.#obstacles.length === 0) {
-      this.#ruleOut(this.#quorumName, "it does not exist, and 'queues' is 'passive'");
+      this.#ruleOut(
+        this.#quorumName,
+        "it does not exist, and is not declared automatically because 'queues' is 'passive'",
+      );
     }
     const hasPlainQueue = await this.#tryFind(this.#plainName);
     return hasPlainQueue ? this.#classicFallback(this.#plainName) : undefined;
@@ -116,9 +119,8 @@ export class DelayQueueChoice {
       if (isDown) continue;
       const kind = await this.#ensure(name, "classic");
       if (kind !== undefined) {
-        const risk =
-          `'arguments' set the type classic, so the delay queue '${name}' ${LOSS_WARNING}; ` +
-          "leave the type out, or set it to quorum";
+        const risk = "the 'arguments' option sets 'x-queue-type' to classic, so the delay queue " +
+          `'${name}' ${LOSS_WARNING}; omit 'x-queue-type', or set it to quorum`;
         return { name, risk };
       }
       // If the broker refused this declaration, it would refuse the other names too.
@@ -175,8 +177,9 @@ export class DelayQueueChoice {
     if (kind === "quorum") return { name };
     const isWorkQueueClassic = await this.#probeForClassicWorkQueue();
     if (!isWorkQueueClassic) return undefined;
-    const risk = `the existing delay queue '${name}' is used; a classic one ${LOSS_WARNING}; ` +
-      `delete it when it is empty, and the quorum queue '${this.#quorumName}' takes its place`;
+    const risk = `reusing the existing delay queue '${name}'; if it is a classic queue, it ` +
+      `${LOSS_WARNING}; delete it once it is empty, so that the quorum queue ` +
+      `'${this.#quorumName}' replaces it`;
     return { name, risk };
   }
 
@@ -196,7 +199,7 @@ export class DelayQueueChoice {
   #classicFallback(name: string): ChosenDelayQueue {
     const { why } = this.#obstacles.findLast((obstacle) => obstacle.name === this.#quorumName)!;
     const risk = `the quorum queue '${this.#quorumName}' cannot be used: ${why}; ` +
-      `'${name}' delays instead, and as a classic queue it ${LOSS_WARNING}`;
+      `using the delay queue '${name}' instead, which as a classic queue ${LOSS_WARNING}`;
     return { name, risk };
   }
 
@@ -234,7 +237,7 @@ export class DelayQueueChoice {
     }
     if (type === "quorum" && this.#broker.hasNoQuorum) {
       if (name === this.#quorumName) {
-        return this.#ruleOut(name, "the broker has quorum queues turned off");
+        return this.#ruleOut(name, "quorum queues are disabled on the broker");
       }
       return await this.#ensure(name, "classic");
     }
@@ -260,7 +263,9 @@ export class DelayQueueChoice {
 
   /** Returns the obstacle, if any, that is known without asking the broker. */
   #localObstacleOf(name: string): Obstacle | undefined {
-    if (this.#broker.isSilent(name)) return { name, why: "it confirms no message", isDown: true };
+    if (this.#broker.isSilent(name)) {
+      return { name, why: "it is not confirming publishes", isDown: true };
+    }
     const why = nameProblemOf(name);
     return why === undefined ? undefined : { name, why, isDown: false };
   }
@@ -278,7 +283,7 @@ export class DelayQueueChoice {
     if (!isQueueError(cause)) throw cause;
     // For refusals other than 403, the broker's text gives the reason, such as its limit on queues.
     const why = replyCodeOf(cause) === 403
-      ? "it does not exist or cannot be checked, and this user may not declare it"
+      ? "it does not exist or cannot be checked, and this user is not allowed to declare it"
       : asError(cause).message;
     this.#obstacles.push({ name, why, isDown: isQueueDown(cause), cause });
   }

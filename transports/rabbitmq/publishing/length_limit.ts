@@ -77,7 +77,8 @@ export class LengthLimit {
     this.#heldUntilMs.set(delivery, nowMs + delayMs);
     this.#heldSinceMs.set(delivery, firstHeldAtMs);
     this.#refusedSettlements.add(settlement);
-    const reason = `'${this.#queue}' has ${count} messages and a max-length of ${limit}`;
+    const reason =
+      `'${this.#queue}' is full or nearly full (${count} messages, max-length ${limit})`;
     // `true` marks the refusal as a precaution, so the worker does not report a failed write.
     return markFull(new Error(reason), true);
   }

@@ -13,7 +13,7 @@ export function nameProblemOf(queue: string): string | undefined {
   if (queue !== "" && queue.length * 3 <= MAX_NAME_BYTES) return undefined;
   const bytes = utf8ByteLength(queue);
   if (bytes > 0 && bytes <= MAX_NAME_BYTES) return undefined;
-  return `its name has ${bytes} bytes, and RabbitMQ takes 1 to ${MAX_NAME_BYTES}`;
+  return `its name is ${bytes} bytes long, but RabbitMQ allows 1 to ${MAX_NAME_BYTES} bytes`;
 }
 
 /** Throws `invalid_option` if a queue name is invalid. */

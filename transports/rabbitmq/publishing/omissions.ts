@@ -26,8 +26,9 @@ export class ReservedHeaderWarning {
     const droppedNames = Object.keys(headers).filter((name) => !isKept(name));
     if (droppedNames.length === 0) return;
     this.#hasWarned = true;
-    const message = `a message for '${queue}' is published without these headers, whose names ` +
-      `are reserved by the broker or the contract: ${droppedNames.join(", ")}`;
+    const message =
+      `these headers were dropped from a message for '${queue}', because the broker ` +
+      `or the wire contract reserves their names: ${droppedNames.join(", ")}`;
     this.#context.emit({ type: "warning", code: "headersDropped", message });
   }
 }

@@ -28,7 +28,7 @@ export class TimedCounter {
     if (result === undefined) {
       const reply = this.#requestCount(queue).finally(() => this.#pendingByQueue.delete(queue));
       const onTimeout = (): Error =>
-        queueDownError(`it gave no answer within ${REPLY_TIMEOUT_MS} ms`);
+        queueDownError(`it did not respond within ${REPLY_TIMEOUT_MS} ms`);
       result = withTimeout(REPLY_TIMEOUT_MS, this.#clock, undefined, () => reply, onTimeout);
       this.#pendingByQueue.set(queue, result);
     }

@@ -320,7 +320,8 @@ export class Queues {
       if (!isMissingQueue(error)) throw error;
       if (declare === "passive") {
         throw new ConnectionError(
-          `Cannot use queue '${queue}': it does not exist, and 'queues' is 'passive'`,
+          `Cannot use queue '${queue}': it does not exist, and is not declared automatically ` +
+            "because 'queues' is 'passive'",
           { cause: error },
         );
       }

@@ -100,7 +100,7 @@ export abstract class Consumer {
     this.buffer = [];
     this.lost(cause);
     if (isChannelOnly) {
-      const message = `the channel of '${book.queue}' was lost: ${withTimeoutHint(cause.message)}`;
+      const message = `the channel for '${book.queue}' was lost: ${withTimeoutHint(cause.message)}`;
       context.emit({ type: "warning", code: "channelLost", message });
     }
     book.lose(cause, ({ consumerChannel }) => consumerChannel === channel);

@@ -35,6 +35,6 @@ export function handlerTimeoutOn(version: string | undefined, timeoutMs: number)
 /** Appends advice to the reason for a lost channel, if the timeout caused the loss. */
 export function withTimeoutHint(reason: string): string {
   if (!CONSUMER_TIMEOUT_ERROR.test(reason)) return reason;
-  return `${reason}; the message starts again without using an attempt, so set the broker's ` +
-    "'consumer_timeout' above the handler's 'timeoutMs'";
+  return `${reason}; the message is redelivered without counting as an attempt, so set the ` +
+    "broker's 'consumer_timeout' higher than the handler's 'timeoutMs'";
 }

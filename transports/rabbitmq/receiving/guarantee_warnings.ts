@@ -21,32 +21,33 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`order ${queue}`)) return;
     this.#warn(
       "rabbitmqQuorumOrder",
-      `the order of a key on the quorum queue '${queue}' can change when pauses or restarts ` +
-        "requeue prefetched messages repeatedly: the broker puts them behind those requeued " +
-        `earlier, and after ${maxRequeues} requeues the worker copies them to the end of the ` +
-        "queue",
+      `messages with the same key can be reordered on the quorum queue '${queue}' if pauses or ` +
+        "restarts repeatedly requeue prefetched messages: the broker puts them after messages " +
+        `that were requeued earlier, and after ${maxRequeues} requeues the worker republishes ` +
+        "them to the end of the queue",
     );
   }
 
   /** Warns if a queue setting, named as in the broker's errors, can get the queue deleted. */
   warnIfTransient(queue: string, setting: string): void {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
-    const outcome = "deletes it with its messages: declare it as durable, and without auto-delete";
+    const outcome =
+      "deletes the queue and its messages; declare it as durable and without auto-delete";
     if (setting === "auto_delete") {
       this.#warn(
         "rabbitmqTransientQueue",
-        `'${queue}' has auto-delete, so a pause or a stop of its last worker ${outcome}`,
+        `'${queue}' has auto-delete, so pausing or stopping its last worker ${outcome}`,
       );
     } else if (setting === "durable") {
       this.#warn(
         "rabbitmqTransientQueue",
-        `'${queue}' is not durable, so a restart of the broker ${outcome}`,
+        `'${queue}' is not durable, so a broker restart ${outcome}`,
       );
     } else if (setting === "x-expires") {
       this.#warn(
         "rabbitmqTransientQueue",
-        `'${queue}' has x-expires, so a long pause or stop of its workers deletes it with its ` +
-          "messages: declare it without that argument",
+        `'${queue}' has x-expires, so pausing or stopping its workers for too long deletes the ` +
+          "queue and its messages; declare it without that argument",
       );
     }
   }
@@ -59,8 +60,9 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
-      `'fair' replaces the consumer of '${queue}' in spite of the fixed prefetch, and the worker ` +
-        "cannot check the queue: if it has auto-delete, that deletes it with its messages",
+      `the 'fair' option overrides the fixed prefetch by replacing the consumer of '${queue}'; ` +
+        "if the queue has auto-delete, which the worker cannot check, replacing the consumer " +
+        "deletes the queue and its messages",
     );
   }
 
@@ -74,7 +76,7 @@ export class GuaranteeWarnings {
       "rabbitmqNewQueue",
       `the connection was lost just after '${queue}' was declared; if that created a quorum ` +
         "queue and the broker was killed, check the queue: it may have lost its messages and " +
-        "may no longer answer",
+        "may no longer respond",
     );
   }
 
@@ -90,8 +92,8 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`message ${queue}`) || !isUncounted) return;
     this.#warn(
       "rabbitmqCrashLoop",
-      `the first message of '${queue}' was delivered before, and a classic queue does not count ` +
-        "deliveries: a message that crashes its worker is redelivered without a limit; use a " +
+      `the first message received from '${queue}' is a redelivery; a classic queue does not ` +
+        "count deliveries, so a message that crashes its worker is redelivered forever; use a " +
         "quorum queue or a companion",
     );
   }

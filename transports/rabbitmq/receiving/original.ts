@@ -13,9 +13,9 @@ import { withRoutedTo } from "./routed_to.ts";
 
 /** Tells an operator what a message loses when a tool browses it, which republishes it. */
 export const REWRITE_CHANGES: string =
-  "A copy is persistent and keeps its properties and headers, 'x-death' too, but not 'CC', its " +
-  "exchange and routing key, or the 'user_id' of another user. Its time to live and the " +
-  "delivery count of a quorum queue are reset.";
+  "A republished message is persistent and keeps its properties and headers, including " +
+  "'x-death'. It loses the 'CC' header, its exchange and routing key, and any 'user_id' that " +
+  "names another user. Its time to live and its quorum queue delivery count are reset.";
 
 /** A description of each `reason` in the `x-death` header. */
 const DEATH_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([

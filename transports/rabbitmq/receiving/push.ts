@@ -310,7 +310,8 @@ export class PushConsumer extends Consumer {
     const { book: { queue }, queues } = this.setup;
     // The reason is a guess, because a queue that is being deleted may still reply.
     const reason = consumerChannel.acks.unsettled > 0 && await queues.isResponsive(queue)
-      ? "a message was unsettled for longer than its 'consumer_timeout', unless the queue is going away"
+      ? "either a message was unacknowledged for longer than 'consumer_timeout', or the queue " +
+        "is being deleted or moved"
       : "the queue was deleted or moved to another node";
     queues.forget(queue);
     consumerChannel.abandon(new Error(`the broker cancelled the consumer: ${reason}`));

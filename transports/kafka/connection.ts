@@ -46,8 +46,8 @@ export function adaptClient(client: unknown): KafkaClient {
   }
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use option 'client': it must be a Kafka of kafkajs, or what kafkajsClient() or " +
-      "platformaticClient() makes",
+    "Cannot use option 'client': it must be a kafkajs Kafka instance, or the result of " +
+      "kafkajsClient() or platformaticClient()",
   );
 }
 

@@ -108,9 +108,9 @@ const NO_COMMON_ASSIGNER_ERRORS: ReadonlySet<string> = new Set(["INCONSISTENT_GR
  * assigns only the topics that the leader itself subscribes to.
  */
 const ASSIGNER_HINT =
-  "; every member of the group must offer the assigner 'range' or 'roundrobin'. Plain kafkajs, " +
-  "as in the official Node SDK, does not: give those consumers the 'partitionAssigners' of " +
-  "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
+  "; every member of the group must offer the assigner 'range' or 'roundrobin'. By default, " +
+  "kafkajs (which the official Node SDK uses) offers neither: set 'partitionAssigners' on " +
+  "those consumers as shown in docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
 
 const MAX_CAUSE_DEPTH = 8;
 
@@ -214,7 +214,7 @@ export function toConnectionError(action: string, error: unknown): ConnectionErr
   const refusedAddress = isNetworkDenied ? undefined : findRefusedAddress(error);
   if (refusedAddress !== undefined) {
     return new ConnectionError(
-      `Cannot ${action}: ${refusedAddress} refused the connection; does a broker listen there?`,
+      `Cannot ${action}: ${refusedAddress} refused the connection; is a broker listening there?`,
       { cause: error },
     );
   }
@@ -232,8 +232,8 @@ export function isInvalidOptionError(error: unknown): boolean {
 
 const TLS_HINTS = {
   certificate:
-    "the certificate is not trusted: give its authority as 'ca', or its name as 'servername', " +
-    "in 'clientOptions.ssl' or in the TLS options of your own client",
+    "the certificate is not trusted: set 'ca' to its certificate authority or 'servername' to " +
+    "its host name, in 'clientOptions.ssl' or in your own client's TLS options",
   noTls: "the port does not speak TLS",
 } as const;
 

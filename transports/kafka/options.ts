@@ -225,7 +225,11 @@ const checkCodecName = oneOf(...Object.keys(COMPRESSIONS));
 const checkCompression: OptionCheck = (name, value) => {
   checkCodecName(name, value);
   if (value === "zstd" && !HAS_ZSTD) {
-    refuseOption(name, value, "another one here: Node has zstd from 22.15 on");
+    refuseOption(
+      name,
+      value,
+      "a different codec, because this runtime does not support zstd (Node does since 22.15)",
+    );
   }
 };
 const checkObject: OptionCheck = (name, value) => {
@@ -273,7 +277,7 @@ export function resolveOptions(userOptions: KafkaOptions): ResolvedOptions {
   // Catches the mistake of calling `kafka(client)` instead of `kafka({ client })`. A client may
   // have no own properties, so it could otherwise pass validation as an empty options object.
   if ("consumer" in Object(userOptions)) {
-    refuseOption("options", userOptions, "a URL or options; give a client as { client }");
+    refuseOption("options", userOptions, "a URL or an options object; pass a client as { client }");
   }
   const options = checkOptions(userOptions, CHECKS);
   const hasTiers = (options.retryTiersMs ?? []).length > 0;
@@ -281,15 +285,15 @@ export function resolveOptions(userOptions: KafkaOptions): ResolvedOptions {
   if (reinject && !hasTiers) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use option 'reinject': there are no retry tiers to serve; set 'retryTiersMs'",
+      "Cannot use option 'reinject': no retry tiers are configured; set 'retryTiersMs'",
     );
   }
   const { commit = "background", order = "partition" } = options;
   if (commit === "each" && order === "key") {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use commit 'each' with order 'key': a record that has overtaken a slower one " +
-        "cannot be committed before it",
+      "Cannot use commit 'each' with order 'key': records can finish out of order, and Kafka " +
+        "cannot commit a record while an earlier record is unfinished",
     );
   }
   return { ...resolveBroker(options), groupId, commit, order, reinject };
@@ -301,7 +305,8 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     if (options[name] === undefined || options.client === undefined) continue;
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use the options '${name}' and 'client' together: a ready client has its own`,
+      `Cannot use the options '${name}' and 'client' together: a client that you pass in already ` +
+        "has its own connection settings",
     );
   }
   const { login: urlLogin, ...urlOptions } = parseUrl(options.url ?? "kafka://localhost:9092");
@@ -310,7 +315,7 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     refuseOption(
       "heartbeatIntervalMs",
       heartbeatIntervalMs,
-      `below sessionTimeoutMs, ${sessionTimeoutMs}`,
+      `less than sessionTimeoutMs (${sessionTimeoutMs})`,
     );
   }
   const { maxWaitMs = 500 } = options;
@@ -319,7 +324,8 @@ export function resolveBroker(options: BrokerOptions): ResolvedBroker {
     refuseOption(
       "maxWaitMs",
       maxWaitMs,
-      `together with heartbeatIntervalMs, ${heartbeatIntervalMs}, below sessionTimeoutMs, ${sessionTimeoutMs}`,
+      `less than sessionTimeoutMs (${sessionTimeoutMs}) minus heartbeatIntervalMs ` +
+        `(${heartbeatIntervalMs})`,
     );
   }
   return {
@@ -352,8 +358,8 @@ function findTlsWarning(
 ): string | undefined {
   const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...urlOptions, ...clientOptions };
   if (urlOptions.ssl && !ssl) {
-    return "the connection has no TLS, because 'clientOptions.ssl' turns off that of the URL, " +
-      "even when it is undefined: leave the option out, or set it to true";
+    return "the connection does not use TLS, because 'clientOptions.ssl' overrides the URL's ssl " +
+      "setting, even when the option is undefined; remove the option, or set it to true";
   }
   const agreesWithSsl = tls === ssl || (tls === true && Boolean(ssl));
   if (!tls || agreesWithSsl) return undefined;
@@ -377,7 +383,7 @@ function resolveCredentials(
     refuseOption(
       "saslMechanism",
       saslMechanism,
-      "left out without 'credentials' or a user in 'url'",
+      "omitted unless 'credentials' is set or 'url' includes a user",
     );
   }
   return login;
@@ -394,7 +400,7 @@ function parseUrl(url: string): KafkaClientOptions & { readonly login?: Credenti
     throw new BabelQueueError(
       "invalid_option",
       "Cannot use option 'url': it must be a URL of the form kafka://host:port,host:port, " +
-        "without a path; the queue is an option of BabelQueue",
+        "without a path; set the queue in BabelQueue's options",
     );
   }
   // `ssl` is the only key left in the query, because `URL_KEYS` has turned the others into options.
@@ -416,7 +422,8 @@ function formatBroker({ host, port = 9_092 }: BrokerHost): string {
   return refuseOption(
     "url",
     host,
-    "a list of brokers, each host or host:port with a port of 1 to 65535; an IPv6 address needs a name",
+    "a list of brokers, each host or host:port with a port from 1 to 65535; use a host name " +
+      "instead of an IPv6 address",
   );
 }
 

@@ -39,8 +39,8 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
     originalQueue: "received",
     retry: options.tiers ? "possible" : "impossible",
     ...(options.tiers ? {} : {
-      retryHint: "set the option 'retryTiersMs', for instance to DEFAULT_RETRY_TIERS_MS, or " +
-        "'maxAttempts' to 1, or give the client a 'companion'",
+      retryHint: "set 'retryTiersMs' (for example to DEFAULT_RETRY_TIERS_MS), set 'maxAttempts' " +
+        "to 1, or give the client a 'companion'",
     }),
     retryDelay: Object.freeze({
       kind: "tiers",

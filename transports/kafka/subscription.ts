@@ -373,7 +373,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const unitName = this.ordered ? "partition" : "key";
     this.#revokeDeliveries(
       laterOfUnit(received),
-      `an earlier record of its ${unitName} is delivered again`,
+      `an earlier record with the same ${unitName} is being redelivered`,
     );
     this.buffer.rewind(received);
   }
@@ -421,9 +421,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const outOfOrderSetting = this.ordered ? "batches" : `'order: "key"'`;
     this.#warnOnce(
       "kafkaMixedGroup",
-      `the group '${groupId}' has members with another client id than '${CLIENT_ID}'; with ` +
-        `${outOfOrderSetting}, another SDK that takes over a partition of '${this.queue}' repeats settled ` +
-        "records: keep the order by partition, without batches, in a mixed group",
+      `the group '${groupId}' has members whose client id is not '${CLIENT_ID}', so they may use ` +
+        `another SDK. With ${outOfOrderSetting}, another SDK that takes over a partition of ` +
+        `'${this.queue}' repeats settled records; in a mixed group, order by partition and do ` +
+        "not use batches",
     );
   }
 
@@ -432,23 +433,23 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const { client } = this.#setup.connection;
     const warn = this.#warnOnce;
     const repeatWarning =
-      `with 'order: "key"' a stop or a rebalance can repeat records of '${this.queue}'`;
+      `with 'order: "key"', a shutdown or a rebalance can repeat records of '${this.queue}'`;
     if (this.#committer === undefined) return;
     if (client.commits !== undefined) {
       if (this.ordered || this.#commitWindow <= MAX_COMMIT_WINDOW_FOR_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
-        `${repeatWarning}: the commit metadata can list the settled ones only while the handlers take ` +
-          `at most ${MAX_COMMIT_WINDOW_FOR_NOTE / 2} at a time`,
+        `${repeatWarning}: the commit metadata can track settled records only if the handlers ` +
+          `take at most ${MAX_COMMIT_WINDOW_FOR_NOTE / 2} records at a time`,
       );
     }
-    const reason = "the given client has no method 'commits'";
+    const reason = "the given client has no commits() method";
     if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${reason}`);
     if (this.#book.options.deadLetterQueue !== undefined) {
       warn(
         "kafkaCrashLoop",
-        `a record of '${this.queue}' that crashes its worker is redelivered without a ` +
-          `limit: ${reason}`,
+        `a record of '${this.queue}' that crashes its worker will be redelivered indefinitely: ` +
+          reason,
       );
     }
   }
@@ -557,7 +558,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
     // Rewind the newest first. `rewind` searches for a record's position from the front of the
     // buffer, so this order keeps each search short.
     for (const received of records.reverse()) this.buffer.rewind(received);
-    const cause = new Error(`Lost a record that no handler had started: ${reason}`);
+    const cause = new Error(`Took back a record before its handler started: ${reason}`);
     this.#book.lose(cause, (handle) => revoked.has(handle));
   }
 

@@ -329,7 +329,10 @@ async function* queues(state: OpenState, signal: AbortSignal | undefined): Async
   const { options: { prefix }, connection: { client }, context: { clock } } = state;
   const action = "list the queues";
   if (client.topics === undefined) {
-    throw new BabelQueueError("unsupported", `Cannot ${action}: the given client has no topics()`);
+    throw new BabelQueueError(
+      "unsupported",
+      `Cannot ${action}: the given client has no topics() method`,
+    );
   }
   const listing = whenReady(clock, () => client.topics!()).catch((error) => {
     throw toConnectionError(action, error);

@@ -152,7 +152,7 @@ function withTemporaryClient<T>(
 ): Promise<T> {
   const resolved = resolveOptions(options);
   const topicOptions = { retryTiersMs: resolved.tiersMs, prefix: resolved.prefix };
-  if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of names of queues");
+  if (!Array.isArray(queues)) refuseOption("queues", queues, "a list of queue names");
   // Throws for an invalid name, before anything connects.
   for (const queue of queues) topicsFor(queue, topicOptions);
   return withConnection(resolved, async (connection) => {
@@ -250,8 +250,8 @@ export function compactionFaults(
   const cleanupPolicy = configs.get("cleanup.policy") ?? "delete";
   if (!cleanupPolicy.includes("compact")) return [];
   const message =
-    `the topic '${topic}' is compacted (cleanup.policy=${cleanupPolicy}): of the messages ` +
-    "with one key only the last stays, and one without a key is refused";
+    `the topic '${topic}' is compacted (cleanup.policy=${cleanupPolicy}): Kafka keeps only the ` +
+    "last message for each key, and rejects messages without a key";
   return [{ topic, code: "compact", message, cure: "set cleanup.policy=delete" }];
 }
 
@@ -263,9 +263,9 @@ function workTopicFaults(topic: string, configs: ReadonlyMap<string, string>): T
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
-    `the topic '${topic}' uses the producer's timestamp, which is when the message was created, ` +
-    `and keeps records for ${retentionMs} ms: an older message that is published again is ` +
-    "confirmed and then deleted";
+    `the topic '${topic}' expires records ${retentionMs} ms after the producer's timestamp, ` +
+    "which is the message's creation time: if an older message is republished, Kafka confirms " +
+    "the write and then deletes the message";
   return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 
@@ -279,8 +279,8 @@ function tierFaults(
   const timestampType = configs.get("message.timestamp.type");
   if (timestampType !== undefined && timestampType !== "LogAppendTime") {
     const message =
-      `the topic '${topic}' keeps the timestamps of the producer: a delay that counts from an ` +
-      "old timestamp ends at once";
+      `the topic '${topic}' uses the producer's timestamps: delays count from the timestamp, so ` +
+      "a message with an old timestamp skips its delay";
     faults.push({
       topic,
       code: "createTime",
@@ -291,8 +291,8 @@ function tierFaults(
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (retentionMs >= 0 && retentionMs <= longestDelayMs) {
     const message =
-      `the topic '${topic}' keeps records for ${retentionMs} ms, which is no longer than the ` +
-      `largest tier of ${longestDelayMs} ms`;
+      `the topic '${topic}' keeps records for only ${retentionMs} ms, which does not exceed the ` +
+      `longest retry tier's delay of ${longestDelayMs} ms`;
     faults.push({ topic, code: "retention", message, cure: "raise retention.ms" });
   }
   return faults;
@@ -313,8 +313,8 @@ export async function awaitTopics(client: KafkaClient, topics: readonly string[]
     const missing = topics.find((topic) => !partitionCounts.has(topic));
     if (missing !== undefined) {
       throw new NotYetError(
-        `Cannot use the topic '${missing}': the broker does not know of it ` +
-          `${CREATION_TIMEOUT_MS} ms after it was created`,
+        `Cannot use the topic '${missing}': the topic was created, but the broker still does not ` +
+          `list it after ${CREATION_TIMEOUT_MS} ms`,
       );
     }
     // `ranges` rejects while a partition has no leader.

@@ -35,7 +35,7 @@ export async function diagnose(
   const { prefix, groupId } = options;
   // The remedy that `runCheck` reports if a check throws, for example for a missing permission.
   const permissionAdvice =
-    "give the user Describe and DescribeConfigs on the topics, and Describe on the group";
+    "grant the user Describe and DescribeConfigs on the topics, and Describe on the group";
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
@@ -75,8 +75,13 @@ export async function diagnose(
   return [...findings, {
     check: "offsets",
     ...notChecked(
-      `the broker's offsets.retention.minutes, after which it forgets the offsets of the group '${groupId}' on a topic that no member reads, even while workers run on other topics; all messages that the topic still has then run again. Dead letters that this library removed stay removed, but those that another SDK or a release up to 0.12.0 removed can come back`,
-      "keep it at least as long as the retention of the work topics and tiers; both are 7 days by default",
+      `the broker's offsets.retention.minutes. If no member of the group '${groupId}' reads a ` +
+        "topic for that long, Kafka deletes the group's offsets for the topic, even while " +
+        "workers run on other topics. Every message still in the topic then runs again. Dead " +
+        "letters removed by this library stay removed, but dead letters removed by another SDK " +
+        "or by release 0.12.0 or earlier can reappear",
+      "keep offsets.retention.minutes at least as long as the retention of the work topics and " +
+        "retry tiers; both default to 7 days",
     ),
   }];
 }
@@ -115,7 +120,8 @@ async function checkWorkTopicAndTiers(
   // Negative if the retention is unlimited, and NaN if the broker does not report it.
   const days = Math.floor(Number(configs?.get(workTopic)?.get("retention.ms")) / 86_400_000);
   if (faults.length > 0 || !(days > 0)) return faults;
-  return `the topics of '${queue}' exist, and '${workTopic}' keeps a message for ${days} days, read or not`;
+  return `the topics of '${queue}' exist, and '${workTopic}' keeps messages for ${days} days, ` +
+    "whether or not they have been read";
 }
 
 function toFault({ code, message, cure }: TopicFault): Fault {
@@ -128,8 +134,9 @@ async function checkForExtraTier(client: KafkaClient, topic: string): Promise<Fa
   return [{
     level: "warning",
     message:
-      `the topic '${topic}' exists, and these settings have no such tier, so they do not see its messages`,
-    cure: "use the same tiers in all programs: 'retryTiersMs', or tiers= in the URL of a tool",
+      `the topic '${topic}' exists, but this client is not configured with that retry tier, so ` +
+      "it does not see the topic's messages",
+    cure: "use the same retry tiers in every program: 'retryTiersMs', or tiers= in a tool's URL",
   }];
 }
 

@@ -40,24 +40,25 @@ export function retentionFaults(
   }
   if (role === "work" && retentionMs >= 0 && retentionMs < DEFAULT_RETENTION_MS) {
     warn(
-      `deletes messages after ${retentionMs} ms, also those that no worker has read`,
-      `set retention.ms to ${DEFAULT_RETENTION_MS}, which is 7 days, or more`,
+      `deletes messages after ${retentionMs} ms, even if no worker has read them`,
+      `set retention.ms to at least ${DEFAULT_RETENTION_MS} (7 days)`,
     );
   }
   if (retentionBytes >= 0) {
     warn(
-      `deletes the oldest records of a partition beyond ${retentionBytes} bytes, read or not`,
+      "deletes a partition's oldest records, even unread ones, once the partition exceeds " +
+        `${retentionBytes} bytes`,
       "set retention.bytes=-1",
     );
   }
   if (settings.get("unclean.leader.election.enable") === "true") {
     warn(
-      "can elect a leader that lacks confirmed records, which are then lost",
+      "allows an out-of-sync replica to become leader, which can lose confirmed records",
       "set unclean.leader.election.enable=false",
     );
   }
   const unreported = CHECKED_SETTINGS.filter((name) => !settings.get(name));
   if (unreported.length === 0) return faults;
   const what = `${unreported.join(", ")} of the topic '${topic}', which the broker does not report`;
-  return [...faults, notChecked(what, "look them up in the console of the service")];
+  return [...faults, notChecked(what, "check these settings in your Kafka provider's console")];
 }

@@ -69,8 +69,8 @@ export function toolSupport(
         if (ranges.every(({ low, high }) => low === high)) continue;
         if ((await unreadRanges(getClient(), groupId, topic)).length > 0) continue;
         hints.push(
-          `The group '${groupId}' has read '${topic}' to its end. Another group has its own ` +
-            "offsets.",
+          `The group '${groupId}' has read all of '${topic}'. Other groups have their own ` +
+            "offsets, and may still have unread messages.",
         );
       }
       return hints;

@@ -100,7 +100,8 @@ export function explainUnassignedTopics(
   groupId: string,
   option: "groupId" | "reinjectGroupId",
 ): string {
-  return `the leader of the group '${groupId}' has assigned '${topics.join("', '")}' to no ` +
-    "member, probably because it is another service that lacks the right Describe there; grant " +
-    `that right to every member of the group, or give each service its own '${option}'`;
+  return `the leader of the group '${groupId}' did not assign '${topics.join("', '")}' to any ` +
+    "member, probably because the leader is another service without the Describe permission on " +
+    "the topic; grant Describe to every member of the group, or give each service its own " +
+    `'${option}'`;
 }

@@ -86,7 +86,7 @@ export class Committer {
   warnOfUncommitted({ topic, partition }: TopicPartition, count: number): void {
     this.#warn(
       `Cannot commit ${count} settled records of partition ${partition} of '${topic}': the ` +
-        "worker has given up the partition, and the group may handle them again",
+        "worker no longer owns the partition, so the group may handle these records again",
     );
   }
 
@@ -133,7 +133,7 @@ export class Committer {
   #recordFailure(error: unknown): void {
     if (this.#membership.ended.aborted || this.#consecutiveFailures++ > 0) return;
     const topic = this.#topic;
-    this.#warn(`Cannot commit offsets of '${topic}': ${textOf(error)}; the worker tries again`);
+    this.#warn(`Cannot commit offsets of '${topic}': ${textOf(error)}; the worker will retry`);
   }
 
   #warn(message: string): void {

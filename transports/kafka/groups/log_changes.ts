@@ -27,8 +27,8 @@ export class LogChanges {
     this.#idsByTopic.set(topic, seenIds.add(id));
     if (seenIds.size === 1) return false;
     this.#warn(
-      `'${topic}' was deleted and created again, so the group starts again at offset 0; records ` +
-        "that it had not read of the old topic are lost",
+      `the topic '${topic}' was deleted and recreated, so the group is restarting at offset 0; ` +
+        "any unread records in the old topic are lost",
     );
     return true;
   }
@@ -38,22 +38,23 @@ export class LogChanges {
     const label = `partition ${partition} of '${topic}'`;
     if (offset < low) {
       this.#warn(
-        `Kafka has deleted offsets ${offset} to ${low - 1n} of ${label} before the group read ` +
-          "them; raise 'retention.ms' and 'retention.bytes' of the topic, or run more workers",
+        `Kafka deleted offsets ${offset} to ${low - 1n} of ${label} before the group read them; ` +
+          "raise the topic's 'retention.ms' and 'retention.bytes', or run more workers",
       );
       return low;
     }
-    const problem = `${label} ends at offset ${high}, below the group's ${offset}`;
+    const problem = `${label} ends at offset ${high}, below the group's offset ${offset}`;
     // Kafka deletes a topic's commits along with the topic. So if only one id has been seen, the
     // group's offset refers to this same log, and resuming at `low` would repeat handled records.
     if (this.#idsByTopic.get(topic)?.size === 1) {
       this.#warn(
-        `${problem}, as after a truncation; the group goes on at that end and skips what was ` +
-          "written below it since; to read that, stop the workers and reset the group's offset",
+        `${problem}, which suggests that the log was truncated. The group is resuming at the ` +
+          "end, and skips any records written since the truncation; to read them, stop the " +
+          "workers and reset the group's offset",
       );
       return high;
     }
-    this.#warn(`${problem}; the group starts again at offset ${low}`);
+    this.#warn(`${problem}; the group is restarting at offset ${low}`);
     return low;
   }
 }

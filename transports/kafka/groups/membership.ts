@@ -165,7 +165,7 @@ export class Membership {
     if (this.#offsetReadFailure === undefined) return;
     const { error, sinceMs } = this.#offsetReadFailure;
     if (this.#clock.elapsed() - sinceMs < OFFSET_READ_GRACE_MS) return;
-    const reason = `the member cannot read its offsets: ${textOf(error)}`;
+    const reason = `the consumer cannot read its starting offsets: ${textOf(error)}`;
     throw new ConnectionError(`Cannot ${this.#setup.action}: ${reason}`, { cause: error });
   }
 
@@ -225,7 +225,7 @@ export class Membership {
 
   /** Sends one commit request through the current consumer, without batching or retries. */
   async send(offsets: readonly PartitionCommit[]): Promise<void> {
-    if (this.#consumer === undefined) throw this.#failure ?? new Error("there is no consumer");
+    if (this.#consumer === undefined) throw this.#failure ?? new Error("no consumer is running");
     await this.#awaitResponse(this.#consumer.commit(offsets));
   }
 
@@ -255,7 +255,9 @@ export class Membership {
       await whenReady(this.#clock, () => this.#joinOnce(), { signal: stopSignal });
       this.#hasEverJoined = true;
     } catch (error) {
-      if (stopSignal.aborted) throw closedError(doing, "it was closed meanwhile");
+      if (stopSignal.aborted) {
+        throw closedError(doing, "the consumer was closed while joining its group");
+      }
       throw isInvalidOptionError(error) ? error : this.recordFailure(error);
     } finally {
       stopListening();
@@ -302,7 +304,7 @@ export class Membership {
         if (this.#consumer !== consumer) return;
         this.#consumer = undefined;
         this.#failure = error;
-        this.buffer.dropPartitions(`the consumer has ended: ${error.message}`);
+        this.buffer.dropPartitions(`the consumer stopped: ${error.message}`);
         this.#setup.failed(error);
       },
     };
@@ -317,7 +319,7 @@ export class Membership {
     // `leave` may have stopped waiting for this join, so stop the consumer here if it was called.
     if (!this.ended.aborted) return;
     await consumer.stop();
-    throw closedError(this.#setup.action, "it was closed meanwhile");
+    throw closedError(this.#setup.action, "the consumer was closed while joining its group");
   }
 
   /** Warns once each time that a topic's set of leaderless partitions changes. */
@@ -355,8 +357,10 @@ export class Membership {
   async #awaitResponse(commit: Promise<void>): Promise<void> {
     const { ended } = this;
     const timeoutError = (): Error => {
-      const when = ended.aborted ? "before the end" : `within ${RESPONSE_TIMEOUT_MS} ms`;
-      return new Error(`no answer to a commit ${when}`);
+      const when = ended.aborted
+        ? "before the consumer closed"
+        : `within ${RESPONSE_TIMEOUT_MS} ms`;
+      return new Error(`the broker did not respond to a commit ${when}`);
     };
     await withTimeout(RESPONSE_TIMEOUT_MS, this.#clock, ended, () => commit, timeoutError);
   }

@@ -70,8 +70,9 @@ export class NoteKeeper implements NoteKeeping {
     const { topic, context } = this.#setup;
     if (this.maxLength === MAX_NOTE_LENGTH) {
       const message =
-        `the broker refuses ${longestLength} bytes of metadata in a commit of '${topic}', so a stop or a ` +
-        `rebalance can repeat records, and crashes may not be counted; set 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
+        `the broker rejected ${longestLength} bytes of commit metadata for '${topic}' as too ` +
+        "large, so a shutdown or a rebalance can repeat records, and crashes may not be " +
+        `counted; set the broker's 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
       context.emit({
         type: "warning",
         code: "promiseLimited",
@@ -90,7 +91,7 @@ export class NoteKeeper implements NoteKeeping {
     const { buffer, ended } = membership();
     const newPartitions = buffer.withUnreadNotes;
     const deadlineMs = clock.elapsed() + READ_TIMEOUT_MS;
-    const timeoutError = (): Error => new Error("no answer in time");
+    const timeoutError = (): Error => new Error("the request timed out");
     while (!ended.aborted) {
       try {
         return buffer.inherit(
@@ -100,7 +101,7 @@ export class NoteKeeper implements NoteKeeping {
       } catch (error) {
         await clock.sleep(READ_RETRY_INTERVAL_MS, ended);
         if (clock.elapsed() < deadlineMs || ended.aborted) continue;
-        const message = `Cannot read the commits of '${topic}': ${textOf(error)}; ` +
+        const message = `Cannot read the committed offsets of '${topic}': ${textOf(error)}; ` +
           "the worker may handle settled records again";
         context.emit({ type: "warning", code: "commitFailed", message });
         return buffer.inherit(newPartitions, []);

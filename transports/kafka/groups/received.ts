@@ -462,14 +462,14 @@ export class ReceivedRecords {
     if (position === undefined || first === undefined || first.offset >= position) return;
     this.#forgetLog(state, first.offset);
     this.#events.warnOfTopicChange?.(
-      `partition ${partition} of '${topic}' starts again at offset ${first.offset}, below ` +
-        `${position}: the worker consumes all its records`,
+      `partition ${partition} of '${topic}' restarted at offset ${first.offset}, below the ` +
+        `worker's position ${position}: the worker will consume all of the partition's records`,
     );
   }
 
   /** Drops all records of the old log, because committing one would move the new log's offset. */
   #forgetLog(state: PartitionState, offset: bigint): void {
-    this.#dropRecords([state], `it starts again at offset ${offset}`);
+    this.#dropRecords([state], `its log restarted at offset ${offset}`);
     // The old crash history no longer applies, and the new log has no note to wait for.
     if (state.tenure?.isRead) {
       state.tenure = Object.assign(new Tenure(this.#commitWindow?.maxAttempts), { isRead: true });

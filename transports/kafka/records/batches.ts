@@ -120,7 +120,7 @@ export function readBatches(
     next: nextOffset,
     fault: { offset: nextOffset, lastOffset, reason, crc, isIntact },
   });
-  if (corrupt) return stopWithFault("the broker finds it corrupt");
+  if (corrupt) return stopWithFault("the broker reported the batch as corrupt");
   // A producer is in `abortedProducers` from the first offset of its aborted transaction until the
   // abort marker. Its transactional batches in between are dropped.
   const upcomingAborts = [...aborted].sort((a, b) => a.firstOffset < b.firstOffset ? -1 : 1);
@@ -130,7 +130,9 @@ export function readBatches(
     const end = start + LENGTH_END + length;
     // The fetch's size limit may truncate a later batch, but the broker sends the first one whole.
     if (length < HEADER_SIZE - LENGTH_END || (start === 0 && end > bytes.length)) {
-      return stopWithFault(`it says that it has ${length} bytes, and ${bytes.length - start} came`);
+      return stopWithFault(
+        `the batch declares a length of ${length} bytes, but ${bytes.length - start} bytes arrived`,
+      );
     }
     if (end > bytes.length) break;
     const batch = bytes.subarray(start, end);
@@ -175,10 +177,16 @@ export function readBatches(
 function assertIntact(batch: Buffer, crc: number, codecs: Codecs): void {
   const magic = batch.readInt8(MAGIC_AT);
   if (magic !== SUPPORTED_MAGIC) {
-    throw new Error(`it has the record format ${magic}, only ${SUPPORTED_MAGIC} is known`);
+    throw new Error(
+      `the batch uses record format ${magic}, but only format ${SUPPORTED_MAGIC} is supported`,
+    );
   }
   const actual = codecs.crc32c(batch.subarray(ATTRIBUTES_AT));
-  if (actual !== crc) throw new Error(`its checksum is ${crc}, that of its bytes is ${actual}`);
+  if (actual !== crc) {
+    throw new Error(
+      `the batch's stored checksum is ${crc}, but the computed checksum is ${actual}`,
+    );
+  }
 }
 
 /** Returns a control batch's marker type, which follows a two-byte version in the record's key. */
@@ -217,12 +225,14 @@ function decodeRecords(
     const value = cursor.bytes();
     const headers = cursor.headers();
     if (cursor.position !== end) {
-      throw new Error(`record ${index} of it is not ${length} bytes long`);
+      throw new Error(
+        `record ${index} of the batch does not match its declared length of ${length} bytes`,
+      );
     }
     const timestampMs = appendTimeMs ?? baseTimestampMs + deltaMs;
     records.push({ topic, partition, offset, key, value, headers, timestampMs });
   }
-  if (!cursor.ended) throw new Error(`it has more bytes than its ${count} records need`);
+  if (!cursor.ended) throw new Error(`the batch has extra bytes after its ${count} records`);
   return records;
 }
 
@@ -231,7 +241,7 @@ function openRecords(batch: Buffer, codecId: number, codecs: Codecs): RecordCurs
   if (codecId === 0) return new RecordCursor(batch, HEADER_SIZE);
   const codec = codecs.byNumber.get(codecId);
   if (codec === undefined) {
-    throw new Error(`it is compressed in a way that is not known, number ${codecId}`);
+    throw new Error(`the batch uses an unknown compression codec, number ${codecId}`);
   }
   return new RecordCursor(codec.decompress(batch.subarray(HEADER_SIZE)), 0);
 }
@@ -281,11 +291,12 @@ function describeFault(
   const { offset, lastOffset, reason } = fault;
   const location = `offset ${offset} of partition ${partition} of '${topic}'`;
   const extent = lastOffset === undefined ? "" : `, in a batch up to offset ${lastOffset}`;
-  const skipTo = lastOffset === undefined ? "behind the batch" : `to ${lastOffset + 1n}`;
-  return `Cannot read ${location}${extent}: ${reason}; the partition waits there, and the others ` +
-    `continue. To skip the batch, stop the workers of the group '${groupId}' and set its committed ` +
-    `offset ${skipTo} (kafka-consumer-groups --reset-offsets), or delete the records before it ` +
-    "(kafka-delete-records), which a running worker notices";
+  const skipTo = lastOffset === undefined ? "past the batch" : `to ${lastOffset + 1n}`;
+  return `Cannot read ${location}${extent}: ${reason}; this partition is blocked, but the other ` +
+    `partitions continue. To skip the batch, stop the workers of the group '${groupId}' and set ` +
+    `the group's committed offset ${skipTo} (kafka-consumer-groups --reset-offsets). ` +
+    "Alternatively, delete the records before that offset (kafka-delete-records), which works " +
+    "while the workers are running";
 }
 
 /** A fetch response whose record batches have been separated from the rest. */

@@ -68,7 +68,7 @@ const ZSTD: Codec = {
 
 function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
   if (HAS_ZSTD) return zlib;
-  throw new Error("this platform has no zstd: Node has it from 22.15 on");
+  throw new Error("this runtime does not support zstd (Node does since 22.15)");
 }
 
 /** Wraps `decompress` so that its errors name the codec. A WebAssembly error gives no reason. */
@@ -80,7 +80,7 @@ function wrapErrors(name: string, decompress: (data: Buffer) => Buffer): (data: 
       const detail = error instanceof WebAssembly.RuntimeError
         ? ""
         : `: ${(error as Error).message}`;
-      throw new Error(`its ${name} bytes cannot be decompressed${detail}`, { cause: error });
+      throw new Error(`the batch's ${name} data cannot be decompressed${detail}`, { cause: error });
     }
   };
 }
@@ -98,7 +98,7 @@ function decompressSnappy(data: Buffer, decompressBlock: (block: Buffer) => Buff
   const blocks: Buffer[] = [];
   for (let start = FRAME_HEADER_SIZE; start < data.length;) {
     const end = start + 4 + data.readUInt32BE(start);
-    if (end > data.length) throw new Error("a block of it is cut off");
+    if (end > data.length) throw new Error("a block is truncated");
     blocks.push(decompressBlock(data.subarray(start + 4, end)));
     start = end;
   }

@@ -81,6 +81,6 @@ export function noLeaderText(topic: string, partitions: readonly number[]): stri
     : `partitions ${partitions.join(", ")}`;
   const them = partitions.length === 1 ? "it" : "them";
   return `${which} of '${topic}' ${partitions.length === 1 ? "has" : "have"} no leader: nothing ` +
-    `is read from ${them} or written to ${them} until a broker leads ${them} again; the other ` +
-    "partitions continue";
+    `can be read from or written to ${them} until a leader is elected; the other partitions ` +
+    "continue";
 }

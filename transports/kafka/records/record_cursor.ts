@@ -48,7 +48,9 @@ export class RecordCursor {
     let value = 0;
     for (let factor = 1;; factor *= 128) {
       const byte = this.#data[this.position++];
-      if (byte === undefined || factor > 2 ** 63) throw new Error("a record of it is cut off");
+      if (byte === undefined || factor > 2 ** 63) {
+        throw new Error("a record in the batch is truncated");
+      }
       value += (byte & 127) * factor;
       if (byte < 128) break;
     }
@@ -62,7 +64,7 @@ export class RecordCursor {
     if (length < 0) return null;
     const start = this.position;
     this.position = start + length;
-    if (this.position > this.#data.length) throw new Error("a record of it is cut off");
+    if (this.position > this.#data.length) throw new Error("a record in the batch is truncated");
     return this.#data.subarray(start, this.position);
   }
 

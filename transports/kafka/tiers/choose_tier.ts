@@ -29,7 +29,7 @@ export interface Tier {
 
 /** Throws unless the tiers are ascending positive integers. It never sorts them. Contract: K21. */
 export function checkTiers(optionName: string, value: unknown): void {
-  const expected = "a list of positive whole milliseconds, each larger than the one before";
+  const expected = "a list of positive integer delays in ms, each larger than the one before";
   if (!Array.isArray(value)) return refuseOption(optionName, value, expected);
   let previousMs = 0;
   for (const delayMs of value) {

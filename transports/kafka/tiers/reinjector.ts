@@ -73,7 +73,7 @@ const REINJECTOR_CHECKS: Record<Exclude<keyof ReinjectorOptions, "connection">, 
   queues(name, value) {
     const names = Array.isArray(value) ? value : [];
     if (names.length === 0 || names.some((queue) => typeof queue !== "string" || queue === "")) {
-      refuseOption(name, value, "a list of names of queues, not empty");
+      refuseOption(name, value, "a non-empty list of queue names");
     }
   },
   onEvent: callable,
@@ -207,9 +207,9 @@ export class Reinjections {
   /** Polls the re-injectors' group, and warns once each time that the queue becomes unserved. */
   async #watchForReinjector(queue: string, signal: AbortSignal): Promise<void> {
     const { broker, context } = this.#setup;
-    const message = `no re-injector is seen on the retry tiers of '${queue}' in the group ` +
-      `'${broker.reinjectGroupId}': retried and delayed messages wait until one runs; ` +
-      "start a RetryReinjector, or leave out 'reinject: false'";
+    const message = `no re-injector was found for the retry tiers of '${queue}' in the group ` +
+      `'${broker.reinjectGroupId}': retried and delayed messages will wait until a re-injector ` +
+      "runs; start a RetryReinjector, or remove 'reinject: false'";
     for (let wasServed = true;;) {
       // The first wait gives a re-injector that starts together with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);
@@ -339,14 +339,14 @@ export class Reinjection {
           this.#assignmentWatch ??= this.#watchAssignment();
           await this.#waitForFailureOrStop();
           if (!signal.aborted) {
-            throw this.#membership.failure ?? new Error("the consumer has ended");
+            throw this.#membership.failure ?? new Error("the consumer stopped");
           }
         } catch (error) {
           if (signal.aborted) break;
           if (isInvalidOptionError(error) && onFatal === "throw") throw error;
           const cause = toConnectionError("serve the retry tiers", error);
           if (cause.fatal && onFatal === "throw") throw cause;
-          this.#warn(`${cause.message}; retried and delayed messages wait meanwhile`);
+          this.#warn(`${cause.message}; retried and delayed messages are on hold`);
           // Fatal errors have their own count, which a join does not reset. Otherwise the backoff
           // would never grow if a fatal error followed every successful join.
           const failureCount = cause.fatal ? ++fatalFailures : ++transientFailures;
@@ -386,7 +386,7 @@ export class Reinjection {
       if (unassignedTopics?.length && !hasWarned) {
         const reason = explainUnassignedTopics(unassignedTopics, groupId, "reinjectGroupId");
         this.#warn(
-          `Cannot serve the retry tiers: ${reason}; retried and delayed messages wait meanwhile`,
+          `Cannot serve the retry tiers: ${reason}; retried and delayed messages are on hold`,
         );
       }
       if (unassignedTopics !== undefined) hasWarned = unassignedTopics.length > 0;
@@ -442,7 +442,10 @@ export class Reinjection {
         if (writtenCount === committedCount) writesWholeBatch = false;
         const { topic, partition, offset } = batch.records[committedCount]!;
         const location = `offset ${offset} of partition ${partition} of '${topic}'`;
-        this.#warn(`${location} stays and is tried again: ${textOf(error)}`);
+        this.#warn(
+          `Cannot finish re-injecting the record at ${location}: ${textOf(error)}; ` +
+            "the re-injector will retry",
+        );
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopSignal);
       }
     }

@@ -139,7 +139,7 @@ export async function fetchPartitionCount(
     // missing response.
     if (!(error instanceof TypeError)) throw error;
     // The `TypeError` is not attached as the cause, because it would count as a programming error.
-    throw new NotYetError(`Cannot look for the topic '${topic}': no broker answers`);
+    throw new NotYetError(`Cannot look up the topic '${topic}': no broker responded`);
   }
 }
 

@@ -206,7 +206,9 @@ export class KafkajsMember implements KafkaConsumer {
    * log that has changed (such as by truncation), and nothing is lost if kafkajs retries it late.
    */
   readonly #commitWithRetries = async ({ topics }: KafkajsOffsets): Promise<void> => {
-    if (!this.#consumer.commitOffsets) throw new Error("nothing was received yet");
+    if (!this.#consumer.commitOffsets) {
+      throw new Error("the consumer has not received any records yet");
+    }
     await this.#consumer.commitOffsets(
       topics.flatMap(({ topic, partitions }) => partitions.map((commit) => ({ topic, ...commit }))),
     );
@@ -473,7 +475,7 @@ async function watchLiveness(
         await clock.sleep(remainingMs, watchEnded.signal);
       } else {
         reportFault(
-          `the group has confirmed no heartbeat for its session of ${sessionTimeoutMs} ms`,
+          `no heartbeat was acknowledged within the session timeout of ${sessionTimeoutMs} ms`,
         );
       }
     }
@@ -490,7 +492,7 @@ async function watchLiveness(
       else fetchAges.set(nodeId, steps + 1);
     }
     if (Math.max(silentSteps, ...fetchAges.values()) > HANG_STEPS) {
-      reportFault(`the client hangs for ${hangTimeoutMs} ms`);
+      reportFault(`the Kafka client has been unresponsive for ${hangTimeoutMs} ms`);
     }
   }
   for (const unsubscribe of unsubscribes) unsubscribe();

@@ -99,7 +99,7 @@ class Login {
   #fetchCredentials(): Promise<Credentials> {
     const timeoutError = (): Error =>
       new ConnectionError(
-        `Cannot connect: 'credentials' gave no answer within ${CREDENTIALS_TIMEOUT_MS} ms`,
+        `Cannot connect: the 'credentials' function timed out after ${CREDENTIALS_TIMEOUT_MS} ms`,
       );
     const request = (timeout: AbortSignal) => askCredentials(this.#credentials, timeout);
     return withTimeout(CREDENTIALS_TIMEOUT_MS, systemClock, undefined, request, timeoutError);

@@ -71,7 +71,7 @@ async function diagnose(setup: OwnClientSetup, peer: SocketOptions, error?: Erro
     throwMismatch("does not speak TLS; leave out 'ssl', or use the broker's TLS port");
   }
   if (!peer.ssl && isTlsAlert(plainReply)) {
-    throwMismatch("wants TLS; add '?ssl=true' to the URL, or set 'clientOptions.ssl'");
+    throwMismatch("requires TLS; add '?ssl=true' to the URL, or set 'clientOptions.ssl'");
   }
   if (setup.hasLogin) return;
   // The options have no login, so check whether the port requires one. Byte 8 is the error code.
@@ -79,8 +79,8 @@ async function diagnose(setup: OwnClientSetup, peer: SocketOptions, error?: Erro
   if (!isKafkaResponse(reply) || reply.readInt16BE(8) !== UNSUPPORTED_SASL_MECHANISM) return;
   const mechanisms = parseMechanisms(reply).join(", ");
   throwMismatch(
-    `wants a login (${mechanisms}), and none is set; give user and password in the URL, ` +
-      "kafka://user:password@host:9092, or as 'credentials'",
+    `requires a login (${mechanisms}), but none is configured; put the user and password in the ` +
+      "URL (kafka://user:password@host:9092), or set 'credentials'",
   );
 }
 

@@ -231,7 +231,7 @@ class Platformatic implements KafkaClient {
     const { sessionTimeoutMs, rebalanceTimeoutMs } = setup;
     if (rebalanceTimeoutMs < sessionTimeoutMs) {
       const requirement =
-        `at least sessionTimeoutMs, ${sessionTimeoutMs}, with @platformatic/kafka`;
+        `at least sessionTimeoutMs (${sessionTimeoutMs}) when using @platformatic/kafka`;
       refuseOption("rebalanceTimeoutMs", rebalanceTimeoutMs, requirement);
     }
     return new PlatformaticMember(this.#sharedOptions(), setup, this.#clients);
@@ -295,7 +295,7 @@ class Platformatic implements KafkaClient {
       const [first, next] = [lows.get(partition), highs.get(partition)];
       if (first !== undefined && next !== undefined) return { partition, low: first, high: next };
       throw new NotYetError(
-        `Cannot inspect partition ${partition} of '${topic}': no node answers for it`,
+        `Cannot inspect partition ${partition} of '${topic}': no broker returned its offsets`,
       );
     });
   }

@@ -128,7 +128,7 @@ export class PlatformaticMember implements KafkaConsumer {
     // The library keeps using a coordinator that has left the cluster. Only a new member looks up
     // the next coordinator, so fail and let the transport start one.
     member.on("consumer:heartbeat:stalled", ({ stalledFor }) => {
-      this.#fail(new Error(`the group has answered no heartbeat for ${stalledFor} ms`));
+      this.#fail(new Error(`no heartbeat was acknowledged for ${stalledFor} ms`));
     });
     for (const topic of topics) {
       member.topics.track(topic);
@@ -270,7 +270,7 @@ export class PlatformaticMember implements KafkaConsumer {
    */
   #failIfHung<T>(call: Promise<T>): Promise<T> {
     const onTimeout = (): Error => {
-      const error = new Error(`the client has not ended a call within ${HUNG_CALL_TIMEOUT_MS} ms`);
+      const error = new Error(`a Kafka client call timed out after ${HUNG_CALL_TIMEOUT_MS} ms`);
       this.#fail(error);
       return error;
     };

@@ -56,8 +56,8 @@ export function assertInternals(module: PlatformaticModule): PlatformaticModule 
     return module;
   }
   throw new ConnectionError(
-    `Cannot use this version of @platformatic/kafka: it differs internally from ${TESTED_MINOR}, ` +
-      "which is supported",
+    "Cannot use this version of @platformatic/kafka: its internals differ from the supported " +
+      `version, ${TESTED_MINOR}`,
     { fatal: true },
   );
 }
@@ -119,7 +119,7 @@ function withRawRecords(parse: Parse, { Reader }: PlatformaticModule): Parse {
     const bytes = reader.buffer.subarray(reader.position).buffer as Buffer;
     const split = splitFetch(apiVersion, bytes);
     if (split === undefined) {
-      throw new Error(`Cannot read an answer to a fetch of version ${apiVersion}`);
+      throw new Error(`Cannot read a fetch response: API version ${apiVersion} is not supported`);
     }
     const parsed = parse(
       correlationId,

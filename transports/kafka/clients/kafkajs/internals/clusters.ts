@@ -18,9 +18,9 @@ import { commitWithRetention } from "./commits.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
 export const UNTESTED_CLIENT_WARNING: string =
-  "the given client differs internally from kafkajs 2.2.4, the version that is tested, so it " +
-  "reads records by itself: it checks no checksum, a rebalance can repeat records, removed " +
-  "dead letters come back when their offsets expire, and there is no peek()";
+  "the given client's internals differ from kafkajs 2.2.4, the tested version, so the transport " +
+  "leaves record decoding to the client: checksums are not verified, a rebalance can repeat " +
+  "records, removed dead letters reappear when their offsets expire, and peek() is unavailable";
 
 const CREATE_CLUSTER = "private:Kafka:createCluster";
 const hasInternalsCache: WeakMap<KafkajsLike, boolean> = new WeakMap();

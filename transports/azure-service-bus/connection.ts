@@ -89,7 +89,7 @@ export async function createBrokerConnection(
       const client = createClient(lifetime.signal);
       const destroy = (): void => {
         if (lifetime.signal.aborted) return;
-        const cause = new ConnectionError("Cannot reach Service Bus: the connection ended");
+        const cause = new ConnectionError("Cannot reach Service Bus: the connection was closed");
         lifetime.abort(cause);
         if (namespace !== undefined) destroyClient(client, cause);
       };
@@ -140,7 +140,7 @@ async function watchForSilence(
   };
   pingWhenSilent().catch(onLost);
   if (await untilSilent(systemClock, maxSilenceMs, received, connectionEnded)) {
-    onLost(new Error(`the service was silent for ${maxSilenceMs} ms`));
+    onLost(new Error(`Service Bus sent no data for ${maxSilenceMs} ms`));
   }
 }
 

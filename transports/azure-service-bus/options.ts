@@ -120,7 +120,7 @@ export const NAMESPACE_CHECKS: Readonly<Record<keyof NamespaceOptions, OptionChe
   sessions: (name, value) => {
     const isNameList = Array.isArray(value) && value.every((entity) => typeof entity === "string");
     if (typeof value !== "boolean" && !isNameList) {
-      refuseOption(name, value, "true, false or queue names");
+      refuseOption(name, value, "true, false or an array of queue names");
     }
     if (isNameList) { for (const entity of value) plainName(name, entity); }
   },
@@ -136,7 +136,7 @@ export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions 
     ...NAMESPACE_CHECKS,
     client: (name, value) => {
       if (typeof (value as Partial<ServiceBusClient> | null)?.createSender === "function") return;
-      refuseOption(name, value, "a ServiceBusClient of @azure/service-bus");
+      refuseOption(name, value, "a ServiceBusClient from @azure/service-bus");
     },
     clientOptions: (name, value) => {
       if (typeof value !== "object" || value === null) refuseOption(name, value, "an object");
@@ -147,7 +147,8 @@ export function resolveOptions(userOptions: ServiceBusOptions): ResolvedOptions 
   if (conflictingOption === undefined) return { ...options, client };
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${conflictingOption}' with 'client': it is already configured`,
+    `Cannot set option '${conflictingOption}' together with 'client': that client is already ` +
+      "configured",
   );
 }
 
@@ -168,9 +169,11 @@ export function parseNamespace({ url: rawUrl = "", credentials }: NamespaceOptio
     schemes: ["sb", "servicebus", "azureservicebus"],
   });
   const [{ host, port }] = endpoint.hosts;
-  if (host === "") throwInvalidUrl("it has no namespace");
+  if (host === "") throwInvalidUrl("the URL has no namespace");
   if (endpoint.path || endpoint.query.size > 0) {
-    throwInvalidUrl("it must end with the namespace; the queue is an option of BabelQueue");
+    throwInvalidUrl(
+      "the URL must end with the namespace; pass the queue as an option to BabelQueue",
+    );
   }
   const username = connectionFields.get("sharedaccesskeyname") ?? endpoint.username;
   const password = connectionFields.get("sharedaccesskey") ?? endpoint.password;
@@ -205,7 +208,8 @@ function chooseLogin(
   }
   if (signature) return { signature };
   return throwInvalidUrl(
-    "it has no SharedAccessKeyName and SharedAccessKey, and 'credentials' is not set",
+    "the URL does not include both SharedAccessKeyName and SharedAccessKey, and the option " +
+      "'credentials' is not set",
   );
 }
 

@@ -217,8 +217,8 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
       // `remaining` is the number of the snapshot's messages that have not arrived yet.
       if (snapshot?.remaining && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
-          `this run misses ${snapshot.remaining} of the messages of '${queue}', because they did not ` +
-          "arrive in time; unless another receiver has them, run it again";
+          `this run missed ${snapshot.remaining} of the messages in '${queue}', because they did ` +
+          "not arrive in time; run again, unless another receiver has taken them";
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
     } catch (error) {
@@ -343,7 +343,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
       return "settled";
     } catch (error) {
       if (classifyError(error) === "lockLost") return "expired";
-      throw connectionError(`settle a message of '${this.#book.queue}'`, error);
+      throw connectionError(`settle a message from '${this.#book.queue}'`, error);
     }
   }
 
@@ -438,8 +438,8 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     } catch (error) {
       warnOnce(
         "returnRefused",
-        `a message of '${queue}' is near its MaxDeliveryCount without having failed, and cannot ` +
-          `be copied, so Service Bus may move it to '${queue}/$deadletterqueue': ` +
+        `a message in '${queue}' has not failed but is close to MaxDeliveryCount, so Service Bus ` +
+          `may move it to '${queue}/$deadletterqueue'; replacing it with a fresh copy failed: ` +
           `${messageOf(error)}`,
       );
       return false;

@@ -184,8 +184,8 @@ export function serviceBus(
   const forTools = { location: () => ({ host, settings: {} }) };
   // Operator tools show these two texts as warnings. `forLooks` describes browsing to those tools.
   const rewriteChanges =
-    "A copy keeps its properties and its session, but has a new message id and enqueued time, " +
-    "and its delivery count and time to live are reset.";
+    "A copy keeps the original's properties and session, but gets a new message id and enqueued " +
+    "time, and its delivery count and time to live are reset.";
   const caution =
     "A message sent to a topic reaches all its subscriptions, even if it is redriven from only " +
     "one.";
@@ -347,8 +347,8 @@ class OpenBus {
       this.#warnOnce(
         queue,
         "promiseLimited",
-        "each pause or restart can raise the delivery count of the messages that a worker has " +
-          `prefetched from '${queue}', and at MaxDeliveryCount Service Bus moves them to ` +
+        "each worker pause or restart can raise the delivery count of messages prefetched from " +
+          `'${queue}', and Service Bus moves messages that reach MaxDeliveryCount to ` +
           `'${queue}/$deadletterqueue'; keep MaxDeliveryCount high`,
         "serviceBusDeliveries",
       );
@@ -357,9 +357,9 @@ class OpenBus {
       this.#warnOnce(
         queue,
         "promiseLimited",
-        "Service Bus may not count a delivery when the worker of a session crashes, so a message " +
-          `of '${queue}' that crashes its worker can be redelivered without a limit; watch the ` +
-          "restarts",
+        "Service Bus might not count a delivery when a worker crashes while holding a session, " +
+          `so a message in '${queue}' that crashes its worker can be redelivered forever; ` +
+          "monitor worker restarts",
         "serviceBusCrashLoop",
       );
     }
@@ -400,9 +400,11 @@ class OpenBus {
       this.#warnOnce(
         queue,
         "transport",
-        `${reason}, so counting, browsing or redriving can miss messages; repeat a redrive until it finds none`,
+        `${reason}, so counting, browsing or redriving can miss messages; repeat a redrive until ` +
+          "it finds no more messages",
       );
-    const onRepeatedPage = (): void => warn(`the service repeats a page of '${queue}'`);
+    const onRepeatedPage = (): void =>
+      warn(`Service Bus returned the same page of '${queue}' twice`);
     for await (const message of browse(this, queue, max, fromSequence, onRepeatedPage)) {
       if (partitionOf(sequenceOf(message)) > 0n) warn(`'${queue}' is partitioned`);
       yield message;

@@ -88,8 +88,8 @@ export class RequestSender {
     const timeoutMs = pollMs + RESPONSE_TIMEOUT_MS;
     const noAnswerError = (): Error =>
       signal.aborted
-        ? new ConnectionError("closed before the answer")
-        : new NoAnswerError(`no answer within ${timeoutMs} ms`);
+        ? new ConnectionError("the request was aborted before SQS responded")
+        : new NoAnswerError(`no response within ${timeoutMs} ms`);
     const send = (requestSignal: AbortSignal): Promise<Calls[Name][1]> =>
       this.#client.call(name, input, requestSignal, progress).catch((cause) => {
         if (isExpiredToken(cause) && this.#client.canRenewCredentials) {

@@ -77,7 +77,11 @@ const NAME_RULES: readonly ErrorRule[] = [
 
 /** Rules for errors that can be recognized only by their message. */
 const MESSAGE_RULES: readonly ErrorRule[] = [
-  [/Region is missing/, "fatal", "write it into the URL, sqs://eu-central-1, or set AWS_REGION"],
+  [
+    /Region is missing/,
+    "fatal",
+    "put the region in the URL (sqs://eu-central-1), or set AWS_REGION",
+  ],
   [/receipt handle (has )?expired|not available for visibility/i, "expired"],
 ];
 

@@ -180,7 +180,7 @@ export const OPTION_CHECKS: {
   groupId: (name, value) => {
     plainName(name, value);
     if (!isFifoId(value as string)) {
-      refuseOption(name, value, "1 to 128 letters, digits and punctuation of ASCII");
+      refuseOption(name, value, "1 to 128 ASCII letters, digits or punctuation marks");
     }
   },
   contentBasedDeduplication: flag,
@@ -216,7 +216,7 @@ export function resolveOptions(options: SqsOptions): ResolvedOptions {
     ...OPTION_CHECKS,
     client: (name, value) => {
       if (typeof (value as Partial<SqsClient> | null)?.send !== "function") {
-        refuseOption(name, value, "an SQSClient of @aws-sdk/client-sqs");
+        refuseOption(name, value, "an SQSClient from @aws-sdk/client-sqs");
       }
     },
     clientOptions: (name, value) => {
@@ -263,14 +263,21 @@ function parseUrl(url: string): { region: string | undefined; inUrl: SqsOptions 
   const refuse = (reason: string): never => {
     throw new BabelQueueError("invalid_option", `Cannot use option 'url': ${reason}`);
   };
-  if (username !== undefined) refuse("give the access key as 'credentials'");
-  if (port !== undefined) refuse("a region has no port; give the address as 'endpoint'");
-  if (path !== "") refuse("it must end with the region; the queue is an option of BabelQueue");
+  if (username !== undefined) {
+    refuse("pass the access key in the option 'credentials', not in the URL");
+  }
+  if (port !== undefined) {
+    refuse("the URL takes a region, not a host and port; use the option 'endpoint' for an address");
+  }
+  if (path !== "") {
+    refuse("the URL must end with the region; pass the queue as an option to BabelQueue");
+  }
   const urlOptions: Record<string, unknown> = {};
   for (const [name, value] of query) {
     if (!Object.hasOwn(QUERY_OPTIONS, name)) {
       refuse(
-        `it has no option '${name}'; the options here are ${Object.keys(QUERY_OPTIONS).join(", ")}`,
+        `unknown query parameter '${name}'; valid parameters are ` +
+          `${Object.keys(QUERY_OPTIONS).join(", ")}`,
       );
     }
     const [option, parse] = QUERY_OPTIONS[name]!;

@@ -189,8 +189,8 @@ export class Publisher {
     if (MessageGroupId !== null && !this.#serverRefusesTenants) return { MessageGroupId };
     if (!this.#warnings.first("key")) return {};
     const reason = MessageGroupId === null
-      ? "a message group is 1 to 128 letters, digits and punctuation of ASCII"
-      : "this server accepts no message group on a standard queue";
+      ? "a message group id must be 1 to 128 ASCII letters, digits or punctuation marks"
+      : "this server does not accept message groups on a standard queue";
     this.#connection.context.emit({
       type: "warning",
       code: "keyDropped",
@@ -210,7 +210,8 @@ export class Publisher {
       code: "headersDropped",
       message:
         `headers of a message to '${queue}' were dropped: ${names.slice(0, 5).join(", ")}; ` +
-        "SQS has room for four, with names of letters, digits, '_', '-' and '.'",
+        "SQS has room for four headers, and their names may contain only letters, digits, " +
+        "'_', '-' and '.'",
     });
   }
 }
@@ -223,7 +224,7 @@ function isTenantRefusal(entry: SendEntry | PublishOutcome): boolean {
 
 function toOutcome(operation: string, entry: SendEntry): PublishOutcome {
   if (entry.status === "confirmed") return { status: "confirmed" };
-  const { error = new Error("no answer came in time") } = entry;
+  const { error = new Error("timed out waiting for a response") } = entry;
   if (entry.status === "uncertain") {
     return uncertainOutcome(operation, error, describeFailure(operation, error));
   }

@@ -51,9 +51,9 @@ const SHORT_POLL_INTERVAL_MS = 250;
 const MAX_EXTRA_SKIPS = 100;
 const SKIPPED_VISIBILITY_SECONDS = 900;
 const FIFO_THROTTLED_HINT =
-  "each message of a FIFO queue takes one receive, and SQS allows 300 a " +
-  "second unless the queue has high throughput: set its DeduplicationScope to messageGroup and " +
-  "its FifoThroughputLimit to perMessageGroupId";
+  "each message on a FIFO queue takes one receive request, and SQS allows 300 per second unless " +
+  "high throughput is enabled: set the queue's DeduplicationScope to messageGroup and its " +
+  "FifoThroughputLimit to perMessageGroupId";
 /** Even a long poll can miss messages, so a snapshot ends after this many empty polls in a row. */
 const MAX_EMPTY_SNAPSHOT_POLLS = 2;
 const RECEIVE_COUNT = "ApproximateReceiveCount";
@@ -240,7 +240,8 @@ export class SqsSource implements Source<Receipt> {
   /** Requeues a message that no worker will settle. A failure only causes a warning. */
   giveBack(receipt: Receipt): Promise<unknown> {
     return this.#requeueOrCopy(receipt).catch((error) => {
-      const message = `${messageOf(error)}; SQS redelivers it after its visibility timeout`;
+      const message = `${messageOf(error)}; SQS redelivers the message after its visibility ` +
+        "timeout";
       this.#context.emit({ type: "warning", code: "notGivenBack", message });
     });
   }
@@ -394,8 +395,8 @@ export class SqsSource implements Source<Receipt> {
       receipt.native.Attributes?.[RECEIVE_COUNT] === undefined &&
       this.#noReceiveCountWarning.first()
     ) {
-      const message = `messages of '${queue}' have no ${RECEIVE_COUNT}: their attempts do not ` +
-        "advance, so a failing message is retried without end";
+      const message = `messages from '${queue}' have no ${RECEIVE_COUNT}, so attempts are not ` +
+        "counted and a failing message is retried forever";
       this.#context.emit({ type: "warning", code: "noReceiveCount", message });
     }
     if (this.#book.options.snapshot) {
@@ -414,8 +415,8 @@ export class SqsSource implements Source<Receipt> {
     const seconds = Math.ceil(Math.max(delayMs, this.#minHiddenMs()) / 1_000);
     const maxSeconds = this.#secondsToCap(receipt);
     if (seconds <= maxSeconds) return seconds;
-    const message = `a message of '${this.#book.queue}' is delayed by ${maxSeconds} s instead of ` +
-      `${seconds} s: SQS makes it visible 12 hours after the receive`;
+    const message = `a message in '${this.#book.queue}' is delayed by ${maxSeconds} s instead of ` +
+      `${seconds} s, because SQS can hide a message for at most 12 hours after it was received`;
     this.#context.emit({ type: "warning", code: "delayCut", message });
     return maxSeconds;
   }

@@ -50,10 +50,10 @@ import { createToolSupport } from "./admin/tool_support.ts";
 
 /** Browsing a queue receives and republishes its messages. This tells users what that changes. */
 const BROWSING_SIDE_EFFECTS: string =
-  "A copy keeps its attributes and its group, but has a new message id, sent time and receive " +
-  "count, and no X-Ray header. The source queue of a dead letter goes into the attribute " +
-  `'${SOURCE_QUEUE_ATTRIBUTE}' where there is room, so 'bq' can redrive it, and the AWS console only to a ` +
-  "queue that you choose.";
+  "A copy keeps the original's attributes and message group, but gets a new message id, sent " +
+  "time and receive count, and loses the X-Ray header. If there is room, a dead letter's " +
+  `source queue is saved in the attribute '${SOURCE_QUEUE_ATTRIBUTE}', so that 'bq' can ` +
+  "redrive the copy. The AWS console can redrive the copy only to a queue that you choose.";
 
 /** The visibility timeout to use if neither the options nor the queue provide one. */
 const DEFAULT_VISIBILITY_SECONDS = 30;
@@ -151,7 +151,7 @@ export function sqs(
     // Notes for the user of a tool that browses a queue.
     forLooks: {
       rewriteChanges: BROWSING_SIDE_EFFECTS,
-      caution: "The counts of SQS lag, so browsing can miss messages from the last minute.",
+      caution: "SQS message counts lag behind, so browsing can miss messages from the last minute.",
     },
     forTools: createToolSupport(resolved, () => requireOpen("find the queues").connection),
     async copyWaiting(
@@ -172,7 +172,7 @@ export function sqs(
       redeliverOptions: RedeliverOptions = {},
     ): Promise<void> {
       await redeliverAfter(
-        requireOpen(`delay messages of '${queue}'`, queue).connection,
+        requireOpen(`delay messages in '${queue}'`, queue).connection,
         queue,
         messages,
         redeliverOptions,

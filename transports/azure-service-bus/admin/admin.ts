@@ -108,23 +108,24 @@ export function deliveryCountFaults(
   if (maxDeliveryCount === undefined || maxDeliveryCount > maxAttempts) return [];
   const message =
     `'${entity}' has MaxDeliveryCount ${maxDeliveryCount} and the worker has maxAttempts ` +
-    `${maxAttempts}: Service Bus can move a message to '${entity}/$deadletterqueue' before the ` +
-    "worker dead-letters it";
+    `${maxAttempts}, so Service Bus may move a message to '${entity}/$deadletterqueue' before ` +
+    "the worker dead-letters it";
   return [{ level: "warning", message, cure: `set MaxDeliveryCount above ${maxAttempts}` }];
 }
 
 export function missingDeadLetterQueueFault(queue: string): Fault {
   const message =
-    `the dead-letter queue '${queue}' does not exist: no dead letter can be written, and Service ` +
-    "Bus redelivers the message up to MaxDeliveryCount";
+    `the dead-letter queue '${queue}' does not exist, so dead-lettering fails and Service Bus ` +
+    "redelivers the message until it reaches MaxDeliveryCount";
   return { level: "error", message, cure: "create the queue" };
 }
 
 export function forbiddenDeadLetterQueueFault(queue: string): Fault {
   const message =
-    `this login may not send to the dead-letter queue '${queue}': no dead letter can be written, ` +
-    "and Service Bus redelivers the message up to MaxDeliveryCount";
-  const cure = "grant the Send right on it, or remove 'deadLetter' to use the sub-queue";
+    `this login is not allowed to send to the dead-letter queue '${queue}', so dead-lettering ` +
+    "fails and Service Bus redelivers the message until it reaches MaxDeliveryCount";
+  const cure = "grant the Send right on that queue, or remove the option 'deadLetter' to use the " +
+    "built-in dead-letter sub-queue";
   return { level: "error", message, cure };
 }
 
@@ -147,7 +148,7 @@ export async function* listQueues(
       `&$skip=${skip}&$top=${MAX_QUEUES_PER_PAGE}`,
     )
       .catch((cause) => {
-        const reason = `that needs the Manage right and HTTPS; ${messageOf(cause)}`;
+        const reason = `listing requires the Manage right and HTTPS access; ${messageOf(cause)}`;
         throw new BabelQueueError("unsupported", `Cannot list the queues: ${reason}`, { cause });
       });
     // Queue names contain no characters that XML escapes, so they need no decoding.
@@ -190,7 +191,7 @@ export function fetchDescription(
     });
     const text = await response.text();
     if (!response.ok) {
-      throw new Error(`the management interface answers with status ${response.status}`);
+      throw new Error(`the management API returned HTTP status ${response.status}`);
     }
     return { text, dateMs: Date.parse(response.headers.get("date") ?? "") };
   });

@@ -90,8 +90,9 @@ export class Counts {
       if (size) return size;
     }
     const limitation =
-      `it counts a backlog every ${BACKLOG_INTERVAL_MS / 1_000} s and up to ${MAX_BACKLOG_READY} ` +
-      "messages, because Service Bus has not reported its own counts; that needs the Manage right and HTTPS";
+      `a backlog is counted only every ${BACKLOG_INTERVAL_MS / 1_000} s and only up to ` +
+      `${MAX_BACKLOG_READY} messages, because Service Bus has not reported its own counts ` +
+      "(reading them requires the Manage right and HTTPS access)";
     const shortCount = await this.countByPeeking(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
     const hasReachedEnd =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;
@@ -130,6 +131,6 @@ export class Counts {
     const delayed = parent === entity ? parseCount("Scheduled") : 0;
     // A count that is missing from the description is NaN, which fails this comparison.
     if (ready + delayed >= 0) return { ready, delayed, inFlight: 0, unknown: ["inFlight"] };
-    throw new Error(`Cannot count '${entity}': its description has no counts`);
+    throw new Error(`Cannot count '${entity}': the management API returned no message counts`);
   }
 }

@@ -27,7 +27,7 @@ import { classifyError } from "../errors.ts";
 
 // The advice that a check gives (`needs`) if it throws, by the access right that it requires.
 const LISTEN_HINT = "create the entity, or give the login the Listen right on it";
-const MANAGE_HINT = "run the check with the Manage right, and let HTTPS reach the namespace";
+const MANAGE_HINT = "run the check with the Manage right, and allow HTTPS access to the namespace";
 
 /** Checks the local clock against the service's, then each queue and its dead-letter queue. */
 export async function diagnose(
@@ -38,7 +38,7 @@ export async function diagnose(
   // Peeks at one message. Resolves to an empty list of faults, which `runCheck` counts as a pass.
   const checkReadable = (entity: string): Promise<[]> =>
     Array.fromAsync(browse(dependencies, entity, 1)).then(() => []);
-  const okText = "the clocks of Service Bus and of this machine agree";
+  const okText = "this machine's clock agrees with the Service Bus clock";
   const findings = await runCheck({ check: "clock", ok: okText, needs: MANAGE_HINT }, async () => {
     const sentAtMs = context.clock.now();
     // Any small request will do, because only the `Date` header of the response is used.
@@ -94,7 +94,7 @@ export async function diagnose(
         {
           check: "expiry",
           queue,
-          ok: `no time to live and no idle time deletes '${queue}', '${dlq}' or their messages`,
+          ok: `no time to live or idle timeout will delete '${queue}', '${dlq}' or their messages`,
           needs: MANAGE_HINT,
         },
         () => checkEntitySettings(dependencies, queue, dlq),
@@ -124,6 +124,7 @@ async function checkEntitySettings(
   }
   if (topic === undefined) return faults;
   const subject =
-    `the rules of '${queue}'; Service Bus drops a message that matches no rule of a subscription`;
-  return [...faults, notChecked(subject, "check the filters of the subscription in the portal")];
+    `the subscription rules of '${queue}'; Service Bus drops messages that match none of a ` +
+    "subscription's rules";
+  return [...faults, notChecked(subject, "check the subscription's filters in the Azure portal")];
 }

@@ -20,20 +20,21 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
   if (isFiniteDuration(ttl)) {
     const expiryAction = readSetting("DeadLetteringOnMessageExpiration") === "true"
       ? `moves messages to '${entity}/$deadletterqueue'`
-      : `deletes messages of '${entity}'`;
+      : `deletes messages from '${entity}'`;
     addFault(
       "warning",
-      `Service Bus ${expiryAction} after its DefaultMessageTimeToLive of ${ttl}`,
-      "set the longest time that the tier allows, and DeadLetteringOnMessageExpiration",
+      `Service Bus ${expiryAction} when they expire (DefaultMessageTimeToLive is ${ttl})`,
+      "set DefaultMessageTimeToLive to the tier's maximum, and turn on " +
+        "DeadLetteringOnMessageExpiration",
     );
   }
   if (isFiniteDuration(idleTimeout)) {
     const message =
-      `Service Bus deletes '${entity}' with its messages when it is idle for ${idleTimeout}`;
+      `Service Bus deletes '${entity}' and its messages once it has been idle for ${idleTimeout}`;
     addFault("error", message, "turn off AutoDeleteOnIdle");
   }
   if (readSetting("EnableExpress") === "true") {
-    const message = `'${entity}' confirms messages that it has only in memory`;
+    const message = `'${entity}' confirms messages before they are written to disk`;
     addFault("warning", message, "turn off EnableExpress");
   }
   const forwardTarget = readSetting("ForwardTo");
@@ -41,7 +42,7 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
     addFault(
       "error",
       `'${entity}' forwards its messages to '${forwardTarget}'`,
-      "remove ForwardTo, or use that entity",
+      "remove ForwardTo, or use the forwarding target instead",
     );
   }
   const status = readSetting("Status");
@@ -53,7 +54,7 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
   );
   if (missingNames.length === 0) return faults;
   const subject = `${missingNames.join(" and ")} of '${entity}', which the service does not report`;
-  return [...faults, notChecked(subject, "check the properties of the entity in the portal")];
+  return [...faults, notChecked(subject, "check the entity's properties in the Azure portal")];
 }
 
 /**

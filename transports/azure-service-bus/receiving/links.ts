@@ -173,7 +173,7 @@ class ReceiverLink {
     if (await sleep(clock, ANSWER_TIMEOUT_MS, this.#pendingDrain.promise)) return;
     this.#finishDrain();
     // The connection may be dead. `reportTimeout` reconnects, unless that would lose message locks.
-    connection.reportTimeout(new Error(`no answer within ${ANSWER_TIMEOUT_MS} ms`));
+    connection.reportTimeout(new Error(`no response within ${ANSWER_TIMEOUT_MS} ms`));
   }
 
   /** Closes the link as soon as it has no unsettled message. */

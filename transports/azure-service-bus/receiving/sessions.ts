@@ -182,5 +182,5 @@ function requireLock(receiver: SessionReceiver): SessionReceiver {
 
 /** Creates an error whose `code` makes `classifyError` classify it as `lockLost`. */
 function lockLostError(): Error {
-  return Object.assign(new Error("the session lock is lost"), { code: "SessionLockLost" });
+  return Object.assign(new Error("the session lock was lost"), { code: "SessionLockLost" });
 }

@@ -40,9 +40,9 @@ export class Snapshot {
         context.emit({
           type: "warning",
           code: "transport",
-          message: `this run reads only the first ${snapshot.#remaining} messages of '${queue}', ` +
-            `because browsing all of them takes more than ${PEEK_TIMEOUT_MS} ms; run it again ` +
-            "for the rest",
+          message: `this run reads only the first ${snapshot.#remaining} messages in '${queue}', ` +
+            `because browsing the whole queue took more than ${PEEK_TIMEOUT_MS} ms; run again to ` +
+            "read the rest",
         });
         break;
       }

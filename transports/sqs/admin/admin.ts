@@ -54,7 +54,7 @@ export async function readQueueSize(
     SIZE_ATTRIBUTES,
   );
   if (!/^\d+$/.test(ready ?? "")) {
-    const message = `Cannot count '${queue}': the answer has no ${SIZE_ATTRIBUTES[0]}`;
+    const message = `Cannot count '${queue}': the response has no ${SIZE_ATTRIBUTES[0]}`;
     throw new BabelQueueError("unsupported", message);
   }
   const size = {
@@ -82,7 +82,8 @@ export async function* listQueues(
     const input = { MaxResults: 1_000, ...(NextToken === undefined ? {} : { NextToken }) };
     const page = await connection.call("ListQueues", input).catch((cause) => {
       if (!isDenied(cause)) throw connectionError("list the queues", cause);
-      const message = "Cannot list the queues: these credentials lack sqs:ListQueues";
+      const message =
+        "Cannot list the queues: these credentials need the permission sqs:ListQueues";
       throw new BabelQueueError("unsupported", message, { cause });
     });
     for (const url of page.QueueUrls ?? []) yield url.slice(url.lastIndexOf("/") + 1);

@@ -53,7 +53,7 @@ export async function diagnose(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${deadLetterQueue}' exists, with the longest retention`,
+          ok: `'${deadLetterQueue}' exists and has the maximum retention period`,
           needs,
         },
         () =>
@@ -69,7 +69,7 @@ export async function diagnose(
         {
           check: "retention",
           queue,
-          ok: `'${queue}' keeps a message for ${retentionSeconds} s, read or not`,
+          ok: `'${queue}' retains messages for ${retentionSeconds} s, received or not`,
           needs,
         },
         () => retentionFaults(queue, retentionSeconds, "messages", DEFAULT_RETENTION_SECONDS),
@@ -83,15 +83,14 @@ export async function diagnose(
         {
           check: "redriveTarget",
           queue,
-          ok:
-            `'${target}', to which the RedrivePolicy moves messages, exists with the longest retention`,
+          ok: `the RedrivePolicy's target '${target}' exists and has the maximum retention period`,
           needs,
         },
         () => deadLetterFaults(connection, target, { account }),
       ),
     );
   }
-  const ok = "the AWS SDK has noticed no difference between the clocks of SQS and of this machine";
+  const ok = "the AWS SDK has detected no clock skew between SQS and this machine";
   return findings.concat(
     await runCheck({ check: "clock", ok, needs }, () => {
       const { clock } = connection.context;
@@ -111,14 +110,14 @@ function retentionFaults(
   if (!/^\d+$/.test(seconds ?? "")) {
     return [notChecked(
       `the MessageRetentionPeriod of '${queue}', which the server does not report`,
-      "check the documentation of the server",
+      "check the server's documentation",
     )];
   }
   if (Number(seconds) >= minSeconds) return [];
   return [{
     level: "warning",
     message: `'${queue}' deletes ${contentsLabel} after ${seconds} s`,
-    cure: `set its MessageRetentionPeriod to ${MAX_RETENTION_SECONDS}, which is 14 days`,
+    cure: `set its MessageRetentionPeriod to ${MAX_RETENTION_SECONDS} (14 days)`,
   }];
 }
 

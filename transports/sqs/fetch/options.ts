@@ -52,16 +52,16 @@ export function resolveFetchOptions(options: SqsFetchOptions): ResolvedFetchOpti
   const resolved = resolveValidatedOptions(checkOptions(options, FETCH_OPTION_CHECKS));
   const { region, credentials } = resolved;
   const throwMissing = (option: string, reason: string): never => {
-    throw new BabelQueueError("invalid_option", `Cannot leave out option '${option}': ${reason}`);
+    throw new BabelQueueError("invalid_option", `Cannot omit option '${option}': ${reason}`);
   };
   if (region === undefined) {
     return throwMissing(
       "url",
-      "it sets the region, for instance sqs://eu-central-1",
+      "the URL must specify the region, for example sqs://eu-central-1",
     );
   }
   if (credentials === undefined) {
-    return throwMissing("credentials", "this transport reads no environment");
+    return throwMissing("credentials", "this transport does not read environment variables");
   }
   const domain = region.startsWith("cn-") ? "amazonaws.com.cn" : "amazonaws.com";
   return {

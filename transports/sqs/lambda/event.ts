@@ -64,11 +64,11 @@ export function readRecords(event: SqsEvent): readonly SqsRecord[] {
   const refuse = (reason: string): never => {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot handle the event, which is not an SQS event: ${reason}`,
+      `Cannot handle the event: it is not an SQS event (${reason})`,
     );
   };
   const { Records: records } = Object(event) as Partial<SqsEvent>;
-  if (!Array.isArray(records)) refuse("it has no array 'Records'");
+  if (!Array.isArray(records)) refuse("'Records' is missing or is not an array");
   for (const [index, record] of records!.entries()) {
     for (const name of ["messageId", "body", "eventSourceARN"]) {
       if (typeof Object(record)[name] !== "string") refuse(`Records[${index}] has no '${name}'`);

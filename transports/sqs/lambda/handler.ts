@@ -108,7 +108,7 @@ export function sqsLambda(
     signal: AbortSignal,
   ): Promise<SqsRecord[]> => {
     const transport: Partial<SqsTransport> = bq.transport;
-    if (transport.copyWaiting === undefined) throw new Error("that needs the transport sqs()");
+    if (transport.copyWaiting === undefined) throw new Error("the sqs() transport is required");
     await bq.connect({ signal });
     const wasCopied = await transport.copyWaiting(waiting, { signal });
     return waiting.filter((_, index) => wasCopied[index]).map(({ record }) => record);
@@ -122,7 +122,7 @@ export function sqsLambda(
   ): Promise<void> => {
     const { queue, account } = parseQueueArn(arn);
     const transport: Partial<SqsTransport> = bq.transport;
-    if (transport.redeliverAfter === undefined) throw new Error("that needs the transport sqs()");
+    if (transport.redeliverAfter === undefined) throw new Error("the sqs() transport is required");
     await bq.connect({ signal });
     await transport.redeliverAfter(queue, retries, { signal, account });
   };
@@ -141,9 +141,9 @@ export function sqsLambda(
       if (records.filter((record) => receiveCountOf(record) > maxAttempts).length > 1) {
         warnOnce(
           "promiseLimited",
-          `several messages of one event of '${queue}' were received more than ${maxAttempts} ` +
-            "times; if one of them crashes the function, SQS moves the others to the dead-letter " +
-            "queue with it: use small batches, and redrive the others",
+          `several messages in one batch from '${queue}' were received more than ${maxAttempts} ` +
+            "times; if one message is crashing the function, SQS moves the others to the " +
+            "dead-letter queue along with it, so use small batches and redrive the others",
           { exception: "lambdaCrash" },
         );
       }
@@ -160,7 +160,13 @@ export function sqsLambda(
       // Each call to SQS below must finish within 10 seconds, and in the first half of the reserve.
       const withDeadline = <T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> => {
         const timeoutMs = Math.min(cutoffMs + reservedMs / 2 - clock.elapsed(), 10_000);
-        return withTimeout(timeoutMs, clock, undefined, work, () => new Error("no answer in time"));
+        return withTimeout(
+          timeoutMs,
+          clock,
+          undefined,
+          work,
+          () => new Error("timed out waiting for a response"),
+        );
       };
       const unfinished = outcomes.flatMap(({ result, hasWaited }, index) =>
         !staysOnQueue(result) ? [] : [{
@@ -176,8 +182,9 @@ export function sqsLambda(
           : await withDeadline((signal) => copyRecords(waiting, signal)).catch((error) => {
             warnOnce(
               "returnRefused",
-              `messages of '${queue}' that are requeued without having failed cannot be copied, ` +
-                `so SQS may move them to the dead-letter queue: ${messageOf(error)}`,
+              `messages in '${queue}' were requeued without having failed, so SQS may move them ` +
+                "to the dead-letter queue; replacing them with fresh copies failed: " +
+                `${messageOf(error)}`,
             );
             return [];
           }),
@@ -193,8 +200,8 @@ export function sqsLambda(
       await withDeadline((signal) => delayRetries(arn, retries, signal)).catch((error) => {
         warnOnce(
           "delayCut",
-          `retries of '${queue}' wait for its visibility timeout, not for their ` +
-            `own delay: ${messageOf(error)}`,
+          `retry delays could not be applied on '${queue}', so retries wait for the queue's ` +
+            `visibility timeout instead: ${messageOf(error)}`,
         );
       });
     }

@@ -68,7 +68,7 @@ export async function redeliverAfter(
   const unconfirmed = entries.find(({ status }) => status !== "confirmed");
   if (unconfirmed === undefined) return;
   throw connectionError(
-    `delay messages of '${queue}'`,
-    unconfirmed.error ?? new Error("no answer in time"),
+    `delay messages in '${queue}'`,
+    unconfirmed.error ?? new Error("timed out waiting for a response"),
   );
 }

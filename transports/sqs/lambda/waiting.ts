@@ -65,9 +65,9 @@ export class WaitingRecords {
       // Warn only on the first read, and not each time that the cache is refreshed.
       if (fifo && count !== undefined && cached === undefined) {
         const message =
-          `messages of '${queue}' are reported to Lambda as failures although no handler ran, ` +
-          `and SQS moves them to the dead-letter queue after ${count} receives; keep the ` +
-          "maxReceiveCount of a FIFO queue high";
+          `messages from '${queue}' are being reported to Lambda as failures although no handler ` +
+          `ran, and SQS moves them to the dead-letter queue after ${count} receives; keep ` +
+          "maxReceiveCount high on a FIFO queue";
         connection.context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -57,9 +57,9 @@ export class Copies {
     if (!hasRoomForMark) {
       this.#warnOnce(
         "promiseLimited",
-        `a message of '${delivery.queue}' has ${MAX_ATTRIBUTES} attributes, so its copy cannot count ` +
-          "crashes: if it crashes its worker and is deferred, it is redelivered without a limit; " +
-          "send fewer headers",
+        `a message in '${delivery.queue}' already has the maximum of ${MAX_ATTRIBUTES} ` +
+          "attributes, so its copy has no room for a crash count; if the message crashes its " +
+          "worker and is deferred, it is redelivered forever, so send fewer headers",
         delivery.queue,
         "sqsAttributes",
       );
@@ -84,8 +84,9 @@ export class Copies {
     } catch (error) {
       this.#warnOnce(
         "returnRefused",
-        `a message of '${delivery.queue}' is near its maxReceiveCount without having failed, and ` +
-          `cannot be copied, so SQS may move it to the dead-letter queue: ${messageOf(error)}`,
+        `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount, so SQS ` +
+          "may move it to the dead-letter queue; replacing it with a fresh copy failed: " +
+          `${messageOf(error)}`,
         delivery.queue,
       );
       return false;
@@ -97,9 +98,9 @@ export class Copies {
     if (deliveriesLeft !== 1) return;
     this.#warnOnce(
       "promiseLimited",
-      `a message of '${queue}' is requeued with one receive left, because a FIFO queue cannot ` +
-        "take a copy; if it is then received with a message that crashes the worker, SQS moves " +
-        "both to the dead-letter queue",
+      `a message in '${queue}' is being requeued with only one receive left, because a FIFO ` +
+        "queue does not allow replacing it with a fresh copy; if it is next received together " +
+        "with a message that crashes the worker, SQS moves both to the dead-letter queue",
       queue,
       "sqsFifoReceives",
     );

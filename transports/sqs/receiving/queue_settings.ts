@@ -85,23 +85,22 @@ export function findLimitedGuarantees(
   if (ordersKeys && !fifo) {
     warnings.set(
       "sqsStandardOrder",
-      `'${queue}' is a standard queue, which keeps no order: messages with the same key run one ` +
-        "at a time, in the order in which they arrive; use a FIFO queue",
+      `'${queue}' is a standard queue, which does not preserve order: messages with the same key ` +
+        "run one at a time, but in the order they are received; use a FIFO queue",
     );
   }
   const risk =
-    "each pause or restart raises the receive count of the messages that a worker has prefetched " +
-    `from '${queue}'`;
+    `each worker pause or restart raises the receive count of messages prefetched from '${queue}'`;
   if (mayWait && settings === undefined) {
     warnings.set(
       "sqsPermissions",
-      `${risk}, and its maxReceiveCount cannot be read; allow sqs:GetQueueAttributes`,
+      `${risk}, and the queue's maxReceiveCount could not be read; allow sqs:GetQueueAttributes`,
     );
   } else if (mayWait && fifo && settings?.maxReceiveCount !== undefined) {
     warnings.set(
       "sqsFifoReceives",
-      `${risk}, and SQS moves them to the dead-letter queue after ${settings.maxReceiveCount}; ` +
-        "keep the maxReceiveCount of a FIFO queue high",
+      `${risk}, and SQS moves them to the dead-letter queue after ${settings.maxReceiveCount} ` +
+        "receives; keep maxReceiveCount high on a FIFO queue",
     );
   }
   return warnings;
@@ -116,11 +115,12 @@ export function redriveFaults(
   const limit = parseMaxReceiveCount(policy);
   if (limit !== undefined && limit > maxAttempts) return [];
   const message = limit === undefined
-    ? `'${queue}' has no RedrivePolicy: SQS redelivers a message that no worker can settle until ` +
-      "its retention ends"
-    : `the RedrivePolicy of '${queue}' moves a message after ${limit} receives, and a worker ` +
-      `needs ${maxAttempts} to dead-letter it`;
-  const cure = `set ${limit === undefined ? "one with " : ""}maxReceiveCount above ${maxAttempts}`;
+    ? `'${queue}' has no RedrivePolicy, so if no worker can settle a message, SQS redelivers it ` +
+      "until the retention period expires"
+    : `the RedrivePolicy of '${queue}' moves a message to the dead-letter queue after ${limit} ` +
+      `receives, but a worker needs ${maxAttempts} attempts to dead-letter it`;
+  const cure = `set ${limit === undefined ? "a RedrivePolicy with " : ""}maxReceiveCount ` +
+    `above ${maxAttempts}`;
   return [{ level: "warning", message, cure }];
 }
 
@@ -148,13 +148,13 @@ export async function checkDeadLetterQueue(
  *   own name for that queue, and it is probably the dead-letter queue that the user wants.
  */
 export function missingDeadLetterQueueFault(queue: string, redriveTarget?: string): Fault {
-  const message = `the dead-letter queue '${queue}' does not exist, or these credentials may not ` +
-    "see it: no dead letter can be written, and SQS redelivers the message";
+  const message = `the dead-letter queue '${queue}' does not exist or is not visible to these ` +
+    "credentials, so dead-lettering fails and SQS redelivers the message";
   const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on it";
   const cure = redriveTarget === undefined || redriveTarget === queue
     ? `create the queue, or if it exists, ${permissions}`
-    : `set deadLetter: "${redriveTarget}" to use the queue of the RedrivePolicy for all queues ` +
-      `of this client, or create '${queue}'; either way, ${permissions}`;
+    : `set deadLetter: "${redriveTarget}" to use the RedrivePolicy's target for all of this ` +
+      `client's queues, or create '${queue}'; either way, ${permissions}`;
   return { level: "error", message, cure };
 }
 

@@ -80,6 +80,6 @@ export class Receipts {
     // An entry with no error was never sent: either its lease expired or the signal aborted.
     const { error = new Error("the subscription is closed") } = entry;
     if (!isLeased() || errorKindOf(error) === "expired") return "expired";
-    throw connectionError(`${verb} a message of '${this.#queue}'`, error);
+    throw connectionError(`${verb} a message from '${this.#queue}'`, error);
   }
 }

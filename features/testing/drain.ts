@@ -86,7 +86,7 @@ export async function drain(bq: BabelQueue, options: DrainOptions = {}): Promise
   }
   if (errors.length === 1) throw errors[0];
   if (errors.length > 1) {
-    const summary = `${errors.length} handler calls failed; the first: ${messageOf(errors[0])}`;
+    const summary = `${errors.length} handler calls failed. First error: ${messageOf(errors[0])}`;
     throw new AggregateError(errors, `Cannot drain: ${summary}`);
   }
   return counts;

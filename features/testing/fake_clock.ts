@@ -104,7 +104,7 @@ export function fakeClock(startMs: number = 1_760_000_000_000): FakeClock {
     async advance(ms: number): Promise<void> {
       if (!(ms >= 0 && ms < Infinity)) {
         throw new RangeError(
-          `Cannot advance the clock by ${ms} ms: it must be a finite number of at least 0`,
+          `Cannot advance the clock by ${ms} ms: the duration must be a finite number, 0 or more`,
         );
       }
       const targetMs = nowMs + ms;

@@ -67,7 +67,7 @@ export async function inject(
   if (outcome === undefined) {
     throw new BabelQueueError(
       "publish_failed",
-      `Cannot inject into '${queue}': the transport gave no outcome`,
+      `Cannot inject a message into '${queue}': the transport's publish() returned no outcome`,
     );
   }
   if (outcome.status !== "confirmed") throw outcome.error;

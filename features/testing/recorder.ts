@@ -109,11 +109,12 @@ export function recorder(): Recorder {
     if (match !== undefined) return match;
     if (stopWaiting.signal.aborted) throw (stopWaiting.signal.reason as { error: unknown }).error;
     const eventDescription = typeof typeOrPredicate === "function"
-      ? "the event waited for"
-      : `an event '${typeOrPredicate}'`;
+      ? "an event that matches the predicate"
+      : `an event of type '${typeOrPredicate}'`;
     const latestEvents = events.slice(-20).map((event) => `\n  ${describeEvent(event)}`).join("");
     throw new Error(
-      `Cannot see ${eventDescription} within ${timeoutMs} ms; of ${events.length} events the last ones:${latestEvents}`,
+      `Cannot find ${eventDescription}: timed out after ${timeoutMs} ms. ` +
+        `Latest events (${events.length} recorded in total):${latestEvents}`,
     );
   };
   const ofType = <Type extends EventType>(type: Type): EventOf<Type>[] =>

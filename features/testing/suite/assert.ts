@@ -20,7 +20,7 @@ export function check(condition: unknown, expectation: string): asserts conditio
 export function equal(actual: unknown, expected: unknown, subject: string): void {
   if (isDeepEqual(actual, expected)) return;
   throw new SuiteError(
-    `Expected ${subject} to be ${formatValue(expected)}, but it is ${formatValue(actual)}`,
+    `Expected ${subject} to be ${formatValue(expected)}, but got ${formatValue(actual)}`,
   );
 }
 
@@ -33,7 +33,7 @@ export async function rejects(promise: Promise<unknown>, subject: string): Promi
     check(error instanceof Error, `${subject} rejects with an Error`);
     return error;
   }
-  throw new SuiteError(`Expected ${subject} to reject, but it gave ${formatValue(value)}`);
+  throw new SuiteError(`Expected ${subject} to reject, but it resolved with ${formatValue(value)}`);
 }
 
 function isDeepEqual(left: unknown, right: unknown): boolean {

@@ -30,19 +30,22 @@ export function withConformanceChecks(transport: Transport, expect: Expect): Tra
     policy: adaptedTransport.policy,
     async publish(queue, messages, options) {
       const outcomes = await transport.publish(queue, messages, options);
-      expect(outcomes?.length === messages.length, "publish() gives one outcome for each message");
+      expect(outcomes?.length === messages.length, "publish() returns one outcome per message");
       for (const outcome of outcomes) {
         expect(
           outcome?.status === "confirmed" ||
             (["failed", "uncertain"].includes(outcome?.status) && outcome.error instanceof Error),
-          "an outcome is confirmed, or is failed or uncertain and has an Error",
+          "each publish() outcome is 'confirmed', or is 'failed' or 'uncertain' with an Error",
         );
       }
       return outcomes;
     },
     async subscribe(queue, options) {
       const subscription = await adaptedTransport.subscribe(queue, options);
-      expect(subscription?.maxConcurrentReceives >= 1, "maxConcurrentReceives is at least 1");
+      expect(
+        subscription?.maxConcurrentReceives >= 1,
+        "the subscription's maxConcurrentReceives is at least 1",
+      );
       return withSubscriptionChecks(subscription, expect);
     },
   });
@@ -56,12 +59,16 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
     async receive(max, waitMs) {
       const startMs = systemClock.elapsed();
       const pendingReceive = subscription.receive(max, waitMs);
-      expect(pendingReceive instanceof Promise, "receive() gives a promise");
+      expect(pendingReceive instanceof Promise, "receive() returns a promise");
       const deliveries = await pendingReceive;
-      expect(Array.isArray(deliveries), "receive() gives an array");
+      expect(Array.isArray(deliveries), "receive() resolves with an array");
       for (const delivery of deliveries) {
-        expect(isDelivery(delivery), "a delivery has body, headers, counting and a valid lease");
-        expect(!seenDeliveries.has(delivery), "receive() gives a new object for each delivery");
+        expect(
+          isDelivery(delivery),
+          "a delivery has a Uint8Array 'body', 'headers' and 'counting' objects, " +
+            "and a 'leaseUntilMs' that is a number or absent",
+        );
+        expect(!seenDeliveries.has(delivery), "receive() returns a new object for each delivery");
         seenDeliveries.add(delivery);
       }
       const hasReturnedEarly = deliveries.length === 0 && waitMs > 0 &&
@@ -75,18 +82,24 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
       expect(
         promises?.length === batch.length &&
           promises.every((promise) => promise instanceof Promise),
-        "settle() gives one promise for each entry",
+        "settle() returns one promise per entry",
       );
       return promises.map(async (promise) => {
         const result = await promise;
-        expect(result === "settled" || result === "expired", "a settle is settled or expired");
+        expect(
+          result === "settled" || result === "expired",
+          "each promise from settle() resolves with 'settled' or 'expired'",
+        );
         return result;
       });
     },
     ...(subscription.extend && {
       async extend(delivery: Delivery) {
         const expiryMs = await subscription.extend!(delivery);
-        expect(expiryMs === null || Number.isFinite(expiryMs), "extend() gives a time or null");
+        expect(
+          expiryMs === null || Number.isFinite(expiryMs),
+          "extend() resolves with a time or null",
+        );
         return expiryMs;
       },
     }),

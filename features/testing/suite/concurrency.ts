@@ -44,19 +44,23 @@ async function receiveAndAckIds(
 ): Promise<string[]> {
   const ids: string[] = [];
   const readers = await Promise.all(queues.map((queue) => fixture.subscribe(queue)));
-  await waitForCount("messages are found", count, async () => {
-    for (const { subscription } of readers) {
-      // A broker that preserves order delivers only a few messages at a time, so keep receiving.
-      for (let deliveries; (deliveries = await subscription.receive(50, 50)).length > 0;) {
-        for (const delivery of deliveries) {
-          ids.push(JSON.parse(text(delivery.body)).meta.id);
-          await settleOne(subscription, delivery, { kind: "ack" });
+  await waitForCount(
+    "unhandled messages are received from the queue or its dead-letter queue",
+    count,
+    async () => {
+      for (const { subscription } of readers) {
+        // A broker that preserves order delivers only a few messages at a time, so keep receiving.
+        for (let deliveries; (deliveries = await subscription.receive(50, 50)).length > 0;) {
+          for (const delivery of deliveries) {
+            ids.push(JSON.parse(text(delivery.body)).meta.id);
+            await settleOne(subscription, delivery, { kind: "ack" });
+          }
+          if (ids.length >= count) return ids.length;
         }
-        if (ids.length >= count) return ids.length;
       }
-    }
-    return ids.length;
-  });
+      return ids.length;
+    },
+  );
   for (const { subscription } of readers) await subscription.close();
   return ids;
 }
@@ -83,7 +87,7 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client, { concurrency });
       await waitForCount("messages are handled", count, () => client.events.of("handled").length);
       await worker.stop();
-      equal(peakRunning, concurrency, "the most handlers at a time");
+      equal(peakRunning, concurrency, "the peak number of concurrent handlers");
     },
   },
   {
@@ -101,13 +105,17 @@ export const concurrencyTests: readonly SuiteTest[] = [
       });
       const workers = clients.map((client) => fixture.startWorker(client));
       await eventually(
-        "both workers poll",
+        "both workers start polling",
         () => clients.every(({ bq }) => bq.health().queues[0]?.lastPollAtMs != null),
       );
       const ids = await publishWithDistinctKeys(fixture.createClient(), count);
       await waitForCount("messages are handled", count, () => workerAndIdPairs.length);
       for (const worker of workers) await worker.stop();
-      equal(workerAndIdPairs.map(([, id]) => id).sort(), ids.sort(), "what was handled");
+      equal(
+        workerAndIdPairs.map(([, id]) => id).sort(),
+        ids.sort(),
+        "the ids of the handled messages",
+      );
       await fixture.expectEmpty();
     },
   },
@@ -130,11 +138,15 @@ export const concurrencyTests: readonly SuiteTest[] = [
       const countFinished = (): number =>
         client.events.of("handled").length + client.events.of("deadLettered").length;
       // Stop halfway, so that some messages are still queued and others are in flight.
-      await waitForCount("messages have ended", count / 2, countFinished);
+      await waitForCount("messages are handled or dead-lettered", count / 2, countFinished);
       await worker.stop();
       const queues = [fixture.queue, fixture.deadLetterQueue];
       const unhandledIds = await receiveAndAckIds(fixture, queues, count - handledIds.length);
-      equal([...handledIds, ...unhandledIds].sort(), ids.sort(), "handled, dead-lettered and left");
+      equal(
+        [...handledIds, ...unhandledIds].sort(),
+        ids.sort(),
+        "the ids of all handled, dead-lettered and still queued messages",
+      );
       for (const queue of queues) await fixture.expectEmpty(queue);
     },
   },

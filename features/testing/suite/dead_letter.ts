@@ -41,7 +41,11 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       const event = await client.events.waitFor("deadLettered");
       await worker.stop();
-      equal(event.deadLetterQueue, fixture.deadLetterQueue, "the queue that the event names");
+      equal(
+        event.deadLetterQueue,
+        fixture.deadLetterQueue,
+        "the 'deadLettered' event's deadLetterQueue",
+      );
 
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const recordJson = text(record!.body);
@@ -54,9 +58,12 @@ export const deadLetterTests: readonly SuiteTest[] = [
         original_queue: fixture.queue,
         attempts: maxAttempts,
         lang: "node",
-      }, "dead_letter");
+      }, "the dead_letter field (without failed_at)");
       const endMs = systemClock.now();
-      check(failed_at >= startMs && failed_at <= endMs, "failed_at is the time of the failure");
+      check(
+        failed_at >= startMs && failed_at <= endMs,
+        "dead_letter.failed_at is the time of the failure",
+      );
       const expectedEnvelope = envelope(fixture.queue, {
         id: meta.id,
         data: '{"n":12345678901234567890,"r":1.0,"s":"\\u00e9\\/"}',
@@ -65,7 +72,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
       });
       // The record is the original body with the new count, and `dead_letter` as its last field.
       const deadLetterSuffix = recordJson.slice(recordJson.indexOf(',"dead_letter":'));
-      equal(recordJson, expectedEnvelope.slice(0, -1) + deadLetterSuffix, "the record");
+      equal(recordJson, expectedEnvelope.slice(0, -1) + deadLetterSuffix, "the dead letter's body");
       await fixture.expectEmpty();
     },
   },
@@ -76,9 +83,17 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       // With dead-lettering off, some brokers still use their own (`native`) dead-letter queue.
       if (fixture.policy.exhaustedOff === "native") {
-        equal((await client.events.waitFor("deadLettered")).reason, "native", "the reason");
+        equal(
+          (await client.events.waitFor("deadLettered")).reason,
+          "native",
+          "the 'deadLettered' event's reason",
+        );
       } else {
-        equal((await client.events.waitFor("dropped")).reason, "failed", "the reason");
+        equal(
+          (await client.events.waitFor("dropped")).reason,
+          "failed",
+          "the 'dropped' event's reason",
+        );
       }
       await worker.stop();
       await fixture.expectEmpty();
@@ -94,10 +109,14 @@ export const deadLetterTests: readonly SuiteTest[] = [
         maxAttempts: 1,
       });
       const worker = fixture.startWorker(client);
-      equal((await client.events.waitFor("deadLettered")).deadLetterQueue, deadLetterQueue, "it");
+      equal(
+        (await client.events.waitFor("deadLettered")).deadLetterQueue,
+        deadLetterQueue,
+        "the 'deadLettered' event's deadLetterQueue",
+      );
       await worker.stop();
       const [record] = await fixture.receiveAndAck(deadLetterQueue, 1);
-      equal(JSON.parse(text(record!.body)).dead_letter.reason, "failed", "the reason");
+      equal(JSON.parse(text(record!.body)).dead_letter.reason, "failed", "dead_letter.reason");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   },
@@ -120,7 +139,7 @@ export const deadLetterTests: readonly SuiteTest[] = [
       const deadLetterWorker = fixture.startWorker(deadLetterClient);
       await deadLetterClient.events.waitFor("handled");
       await deadLetterWorker.stop();
-      equal(reason, "failed", "the reason that the handler sees");
+      equal(reason, "failed", "dead_letter.reason in the handler's ctx.envelope");
     },
   },
   {
@@ -131,14 +150,18 @@ export const deadLetterTests: readonly SuiteTest[] = [
       await fixture.harness.failWrites?.(true);
       const worker = fixture.startWorker(client);
       await client.events.waitFor("writeFailed");
-      equal(client.events.of("deadLettered").length, 0, "the number of records");
+      equal(
+        client.events.of("deadLettered").length,
+        0,
+        "the number of 'deadLettered' events while writes fail",
+      );
       await fixture.harness.failWrites?.(false);
       await client.events.waitFor("deadLettered");
       await worker.stop();
       equal(
         (await fixture.receiveAndAck(fixture.deadLetterQueue, 1)).length,
         1,
-        "the number of records",
+        "the number of dead letters once writes succeed again",
       );
       await fixture.expectEmpty();
     },

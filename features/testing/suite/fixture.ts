@@ -171,7 +171,8 @@ export class Fixture {
         if (deliveries.length > 0) deadlineMs = systemClock.elapsed() + TIMEOUT_MS;
         check(
           systemClock.elapsed() < deadlineMs,
-          `${count} messages come from '${queue}' within ${TIMEOUT_MS} ms; ${received.length} came`,
+          `queue '${queue}' delivers ${count} message(s), but it delivered ${received.length} ` +
+            `and then nothing for ${TIMEOUT_MS} ms`,
         );
       }
       return received;
@@ -201,7 +202,7 @@ export class Fixture {
     equal(
       deliveries.map(({ body }) => new TextDecoder().decode(body)),
       [],
-      `what is on '${queue}'`,
+      `the messages left on queue '${queue}'`,
     );
     await subscription.close();
   }
@@ -268,7 +269,7 @@ export async function withTimeout<T>(
   const cancelTimeout = new AbortController();
   // An abort resolves the sleep early, so the check fails only if the whole timeout has elapsed.
   const timeout = systemClock.sleep(timeoutMs, cancelTimeout.signal).then(() => {
-    check(cancelTimeout.signal.aborted, `${operation} ends within ${timeoutMs} ms`);
+    check(cancelTimeout.signal.aborted, `${operation} finishes within ${timeoutMs} ms`);
   });
   try {
     await Promise.race([promise, timeout]);

@@ -57,18 +57,18 @@ export const flowTests: readonly SuiteTest[] = [
       const runs = recordRuns(client, unblock.signal);
       const ids = await publishWithKeys(client, KEYS);
       fixture.startWorker(client);
-      await eventually("the handler has begun", () => runs.length === 1);
+      await eventually("the handler starts", () => runs.length === 1);
       client.bq.pause();
-      equal(client.bq.health().queues[0]?.state, "paused", "the state of the queue");
+      equal(client.bq.health().queues[0]?.state, "paused", "the queue's state after pause()");
       unblock.abort();
       await waitForHandled(client, 1);
-      check(!runs[0]!.signal.aborted, "a pause aborts no handler");
+      check(!runs[0]!.signal.aborted, "pause() does not abort the running handler");
       let runsAfterPause: HandlerContext[];
       // A worker that stays subscribed may keep messages, so it must resume to handle the rest.
       // Otherwise the messages go back to the broker, and a second worker must receive them.
       if (fixture.policy.staysWhenPaused) {
         await systemClock.sleep(fixture.features.quietMs);
-        equal(runs.length, 1, "the number of runs in the paused worker");
+        equal(runs.length, 1, "the number of handler calls in the paused worker");
         client.bq.resume();
         await waitForHandled(client, ids.length);
         runsAfterPause = runs.splice(1);
@@ -77,14 +77,14 @@ export const flowTests: readonly SuiteTest[] = [
         runsAfterPause = recordRuns(secondClient);
         fixture.startWorker(secondClient);
         await waitForHandled(secondClient, ids.length - 1);
-        equal(runs.length, 1, "the number of runs in the paused worker");
+        equal(runs.length, 1, "the number of handler calls in the paused worker");
       }
-      equal(sortedIds([...runs, ...runsAfterPause]), ids.sort(), "what was handled");
+      equal(sortedIds([...runs, ...runsAfterPause]), ids.sort(), "the ids of the handled messages");
       if (mayCountRequeues(fixture)) return;
       equal(
         runsAfterPause.map(({ attempt }) => attempt),
         runsAfterPause.map(() => 1),
-        "the attempts after the pause",
+        "the ctx.attempt values after the pause",
       );
     },
   },
@@ -97,12 +97,12 @@ export const flowTests: readonly SuiteTest[] = [
       const runs = recordRuns(client, unblock.signal);
       const ids = await publishWithKeys(client, ["first"]);
       const worker = fixture.startWorker(client, { concurrency });
-      await eventually("the handler has begun", () => runs.length === 1);
+      await eventually("the handler starts", () => runs.length === 1);
       client.bq.pause();
       ids.push(...await publishWithKeys(client, KEYS));
       // An in-memory broker confirms the publish before the worker has noticed the pause.
       await simulateWork(1);
-      equal(runs.length, 1, "the number of runs in the paused worker");
+      equal(runs.length, 1, "the number of handler calls in the paused worker");
       client.bq.resume();
       // Another message should be handled while the first handler is still blocked. But if the
       // broker orders by key, the worker may not resubscribe until that handler has finished.
@@ -110,7 +110,7 @@ export const flowTests: readonly SuiteTest[] = [
       unblock.abort();
       await waitForHandled(client, ids.length);
       await worker.stop();
-      equal(sortedIds(runs), ids.sort(), "what was handled");
+      equal(sortedIds(runs), ids.sort(), "the ids of the handled messages");
       equal(client.events.of("leaseLost").length, 0, "the number of lost leases");
     },
   },
@@ -140,9 +140,9 @@ export const flowTests: readonly SuiteTest[] = [
       equal(
         sortedIds([...seen.of("handled"), ...seen.of("deadLettered")]),
         ids.sort(),
-        "what ended",
+        "the ids of the handled and dead-lettered messages",
       );
-      equal(seen.of("paused")[0]?.reason, "circuitOpen", "the reason of the pause");
+      equal(seen.of("paused")[0]?.reason, "circuitOpen", "the 'paused' event's reason");
       equal(seen.of("resumed").length, 1, "the number of times that the circuit closed");
     },
   },
@@ -186,9 +186,17 @@ export const flowTests: readonly SuiteTest[] = [
       await client.events.waitFor("deadLettered");
       await waitForHandled(client, ids.length - 1);
       await worker.stop();
-      equal(failedAttempts, [1, 2].slice(0, maxAttempts), "the attempts of the failing item");
-      equal(sortedIds(client.events.of("deadLettered")), [failingId], "what was dead-lettered");
-      equal(sortedIds(runs), ids.filter((id) => id !== failingId).sort(), "what was handled");
+      equal(failedAttempts, [1, 2].slice(0, maxAttempts), "the failing item's ctx.attempt values");
+      equal(
+        sortedIds(client.events.of("deadLettered")),
+        [failingId],
+        "the ids of the dead-lettered messages",
+      );
+      equal(
+        sortedIds(runs),
+        ids.filter((id) => id !== failingId).sort(),
+        "the ids of the handled messages",
+      );
       const keyOf = (id: string): string => keys[ids.indexOf(id)]!;
       for (const { key, messageId } of runs) {
         if (carriesKeys && key !== undefined) equal(key, keyOf(messageId), "ctx.key");
@@ -196,7 +204,11 @@ export const flowTests: readonly SuiteTest[] = [
       for (const key of order === "none" ? [] : ["a", "b"]) {
         const isHandledWithKey = (id: string): boolean => id !== failingId && keyOf(id) === key;
         const idsInRunOrder = runs.map(({ messageId }) => messageId).filter(isHandledWithKey);
-        equal(idsInRunOrder, ids.filter(isHandledWithKey), `the order of key '${key}'`);
+        equal(
+          idsInRunOrder,
+          ids.filter(isHandledWithKey),
+          `the handling order of the messages with key '${key}'`,
+        );
       }
     },
   },
@@ -211,14 +223,18 @@ export const flowTests: readonly SuiteTest[] = [
       fixture.startWorker(client, {
         concurrency: { max: maxConcurrency, perKey: 1, key: ({ data }) => data["key"] },
       });
-      await eventually("the handler has begun", () => runs.length === 1);
+      await eventually("the handler starts", () => runs.length === 1);
       const freeIds = await publishWithKeys(client, KEYS);
       // One handler is blocked on "busy". With a second slot, another key must get through.
       if (maxConcurrency > 1) await waitForHandled(client, 1);
-      equal(runs.filter(({ key }) => key === "busy").length, 1, "the runs of the busy key");
+      equal(
+        runs.filter(({ key }) => key === "busy").length,
+        1,
+        "the number of handler calls for the key 'busy'",
+      );
       unblock.abort();
       await waitForHandled(client, busyIds.length + freeIds.length);
-      equal(sortedIds(runs), [...busyIds, ...freeIds].sort(), "what was handled");
+      equal(sortedIds(runs), [...busyIds, ...freeIds].sort(), "the ids of the handled messages");
       equal(runs.map(({ key }) => key).sort(), [...KEYS, "busy", "busy", "busy"].sort(), "ctx.key");
     },
   },

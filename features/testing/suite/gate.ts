@@ -29,12 +29,24 @@ export const gateTests: readonly SuiteTest[] = [
     async run(fixture) {
       const client = await setUpGatedMessage(fixture, { deadLetter: true });
       const worker = fixture.startWorker(client);
-      equal((await client.events.waitFor("deadLettered")).reason, "gated", "the reason");
+      equal(
+        (await client.events.waitFor("deadLettered")).reason,
+        "gated",
+        "the 'deadLettered' event's reason",
+      );
       await worker.stop();
-      equal(client.events.of("gated").map(({ version }) => version), ["2"], "the versions");
-      equal(client.events.of("poison").length, 0, "the number of bodies that were read");
+      equal(
+        client.events.of("gated").map(({ version }) => version),
+        ["2"],
+        "the versions in the 'gated' events",
+      );
+      equal(
+        client.events.of("poison").length,
+        0,
+        "the number of 'poison' events (the body must not be read)",
+      );
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
-      equal(record!.body, INVALID_BODY, "the record");
+      equal(record!.body, INVALID_BODY, "the dead letter's body");
       await fixture.expectEmpty();
     },
   },
@@ -49,13 +61,21 @@ export const gateTests: readonly SuiteTest[] = [
       // is left unsettled (`leave`), or is dropped.
       switch (fixture.policy.gatedOff) {
         case "native":
-          equal((await client.events.waitFor("deadLettered")).reason, "native", "the reason");
+          equal(
+            (await client.events.waitFor("deadLettered")).reason,
+            "native",
+            "the 'deadLettered' event's reason",
+          );
           break;
         case "leave":
           await client.events.waitFor("left");
           break;
         default:
-          equal((await client.events.waitFor("dropped")).reason, "gated", "the reason");
+          equal(
+            (await client.events.waitFor("dropped")).reason,
+            "gated",
+            "the 'dropped' event's reason",
+          );
       }
       await worker.stop();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -71,7 +91,7 @@ export const gateTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       await client.events.waitFor("handled");
       await worker.stop();
-      equal(client.events.of("gated").length, 0, "the number of messages that were gated");
+      equal(client.events.of("gated").length, 0, "the number of 'gated' events");
     },
   },
   {
@@ -84,10 +104,11 @@ export const gateTests: readonly SuiteTest[] = [
       equal(
         fixture.features.versionGate,
         fixture.capabilities.versionGate,
-        "the feature 'versionGate'",
+        "features.versionGate (which must match capabilities.versionGate)",
       );
-      if (fixture.capabilities.versionGate) equal(String(schemaVersion), "1", "the native version");
-      else equal(schemaVersion, undefined, "the native version");
+      if (fixture.capabilities.versionGate) {
+        equal(String(schemaVersion), "1", "the delivery's schemaVersion");
+      } else equal(schemaVersion, undefined, "the delivery's schemaVersion");
     },
   },
 ];

@@ -25,9 +25,9 @@ export const headerTests: readonly SuiteTest[] = [
       const expected = fixture.capabilities.headers
         ? { traceparent: TRACEPARENT, tenant: "größe 7" }
         : {};
-      equal(delivery!.headers, expected, "the headers");
-      equal(Object.getPrototypeOf(delivery!.headers), null, "the prototype of the headers");
-      check(!text(delivery!.body).includes(TRACEPARENT), "no header is inside the body");
+      equal(delivery!.headers, expected, "the delivery's headers");
+      equal(Object.getPrototypeOf(delivery!.headers), null, "the prototype of delivery.headers");
+      check(!text(delivery!.body).includes(TRACEPARENT), "headers are not written into the body");
     },
   },
   {
@@ -37,8 +37,8 @@ export const headerTests: readonly SuiteTest[] = [
       const body = bytes("any bytes: no header touches them");
       await bq.publishRaw(fixture.queue, body, { headers: { empty: "", "": "nameless" } });
       const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(delivery!.headers, {}, "the headers");
-      equal(delivery!.body, body, "the body");
+      equal(delivery!.headers, {}, "the delivery's headers");
+      equal(delivery!.body, body, "the delivery's body");
     },
   },
   {
@@ -68,7 +68,7 @@ export const headerTests: readonly SuiteTest[] = [
       equal(
         deliveries.map(({ headers }) => headers).sort(byTraceparent),
         expected.toSorted(byTraceparent),
-        "the headers",
+        "the headers of the messages published with 'from'",
       );
     },
   },
@@ -96,9 +96,13 @@ export const headerTests: readonly SuiteTest[] = [
       await worker.stop();
       const carriesHeaders = fixture.capabilities.headers;
       const expected = [carriesHeaders ? headers : {}, carriesHeaders];
-      equal(runs, runs.map(() => expected), "headers and replay of each delivery");
+      equal(runs, runs.map(() => expected), "[ctx.headers, ctx.replay] for each delivery");
       equal(runs.length, fixture.attempts(2), "the number of deliveries");
-      equal(effects.length, carriesHeaders ? 0 : runs.length, "the number of effects that ran");
+      equal(
+        effects.length,
+        carriesHeaders ? 0 : runs.length,
+        "the number of ctx.effect() callbacks that ran",
+      );
     },
   },
   {
@@ -116,7 +120,7 @@ export const headerTests: readonly SuiteTest[] = [
       await worker.stop();
       const expected = fixture.capabilities.headers ? { traceparent: TRACEPARENT } : {};
       for (const record of await fixture.receiveAndAck(fixture.deadLetterQueue, 2)) {
-        equal(record.headers, expected, "the headers of the record");
+        equal(record.headers, expected, "the dead letter's headers");
       }
     },
   },
@@ -136,8 +140,12 @@ export const headerTests: readonly SuiteTest[] = [
       await client.events.waitFor("handled");
       await worker.stop();
       const [followUp] = await fixture.receiveAndAck(nextQueue, 1);
-      equal(JSON.parse(text(followUp!.body)).trace_id, "trace-7", "its trace_id");
-      equal(followUp!.headers, {}, "its headers");
+      equal(
+        JSON.parse(text(followUp!.body)).trace_id,
+        "trace-7",
+        "the follow-up message's trace_id",
+      );
+      equal(followUp!.headers, {}, "the follow-up message's headers");
     },
   },
 ];

@@ -17,7 +17,11 @@ export const inspectTests: readonly SuiteTest[] = [
     title: "size() counts what waits, what is delayed and what is in flight, where it is offered",
     async run(fixture) {
       const transport = await fixture.openTransport();
-      equal(transport.size !== undefined, fixture.capabilities.size, "whether there is a size()");
+      equal(
+        transport.size !== undefined,
+        fixture.capabilities.size,
+        "the presence of size() (which must match capabilities.size)",
+      );
       if (!fixture.capabilities.size) return;
       const delayedCount = fixture.capabilities.publishDelay.kind === "native" ? 1 : 0;
       await transport.publish(fixture.queue, [
@@ -29,7 +33,7 @@ export const inspectTests: readonly SuiteTest[] = [
       ]);
       const waitForSize = (ready: number, delayed: number, inFlight: number): Promise<void> =>
         eventually(
-          `the queue has ${ready} ready, ${delayed} delayed, ${inFlight} in flight`,
+          `size() reports ${ready} ready, ${delayed} delayed and ${inFlight} in flight`,
           async () => {
             const size = await transport.size!(fixture.queue);
             return size.ready === ready && size.delayed === delayed && size.inFlight === inFlight;
@@ -50,29 +54,41 @@ export const inspectTests: readonly SuiteTest[] = [
     title: "peek() shows bodies and headers and removes nothing, where it is offered",
     async run(fixture) {
       const transport = await fixture.openTransport();
-      equal(transport.peek !== undefined, fixture.capabilities.peek, "whether there is a peek()");
+      equal(
+        transport.peek !== undefined,
+        fixture.capabilities.peek,
+        "the presence of peek() (which must match capabilities.peek)",
+      );
       if (!fixture.capabilities.peek) return;
       const bodies = Array.from({ length: 3 }, () => bytes(envelope(fixture.queue)));
       const headers = { tenant: "7" };
       await transport.publish(fixture.queue, bodies.map((body) => ({ body, headers })));
       let peekedMessages: Peeked[] = [];
-      await eventually("3 messages can be seen", async () => {
+      await eventually("peek() returns 3 messages", async () => {
         peekedMessages = await Array.fromAsync(transport.peek!(fixture.queue));
         return peekedMessages.length === 3;
       });
       const expectedBodies = bodies.map(text).sort();
-      equal(peekedMessages.map(({ body }) => text(body)).sort(), expectedBodies, "the bodies");
+      equal(
+        peekedMessages.map(({ body }) => text(body)).sort(),
+        expectedBodies,
+        "the peeked bodies",
+      );
       for (const message of peekedMessages) {
-        equal(message.state, "ready", "the state of a message that waits");
-        equal(message.headers, fixture.capabilities.headers ? headers : {}, "the headers");
+        equal(message.state, "ready", "a peeked message's state");
+        equal(
+          message.headers,
+          fixture.capabilities.headers ? headers : {},
+          "a peeked message's headers",
+        );
       }
       const firstTwo = await Array.fromAsync(transport.peek!(fixture.queue, { max: 2 }));
-      check(firstTwo.length === 2, "no more than 2 messages are shown when 2 were asked for");
+      check(firstTwo.length === 2, "peek() with max: 2 returns exactly 2 messages");
       const deliveries = await fixture.receiveAndAck(fixture.queue, 3);
       equal(
         deliveries.map(({ body }) => text(body)).sort(),
         expectedBodies,
-        "what can still be received",
+        "the bodies received after peek()",
       );
     },
   },

@@ -34,9 +34,12 @@ export const leaseTests: readonly SuiteTest[] = [
       const beforeMs = systemClock.now();
       const { leaseUntilMs } = (await take(1))[0]!;
       if (!fixture.capabilities.leases) {
-        return equal(leaseUntilMs, undefined, "leaseUntilMs of a delivery that nothing takes back");
+        return equal(leaseUntilMs, undefined, "leaseUntilMs on a transport without leases");
       }
-      check(leaseUntilMs !== undefined && leaseUntilMs > beforeMs, "the lease ends in the future");
+      check(
+        leaseUntilMs !== undefined && leaseUntilMs > beforeMs,
+        "the delivery's leaseUntilMs is in the future",
+      );
     },
   },
   {
@@ -49,7 +52,7 @@ export const leaseTests: readonly SuiteTest[] = [
         attempts.push(ctx.attempt);
         // Run past the original expiry, so that only an extension can keep the message.
         await systemClock.sleep(leaseMs + fixture.features.leaseMs / 2, ctx.signal);
-        check(!ctx.signal.aborted, "the lease is not lost");
+        check(!ctx.signal.aborted, "the handler does not lose its lease");
       });
       await client.bq.publish(URN, {});
       const secondClient = fixture.createClient(
@@ -62,15 +65,15 @@ export const leaseTests: readonly SuiteTest[] = [
         else attempts.push(ctx.attempt);
       });
       const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
-      await eventually("the first worker has it", () => attempts.length === 1);
+      await eventually("the first worker starts handling the message", () => attempts.length === 1);
       const secondWorker = fixture.startWorker(secondClient);
       await client.events.waitFor("handled");
       await worker.stop();
       // Send a marker message, to prove that the second worker can receive from this queue.
       await client.bq.publish(URN, { marker: true });
-      await eventually("the other worker gets a later message", () => hasSeenMarker);
+      await eventually("the second worker handles a later message", () => hasSeenMarker);
       await secondWorker.stop();
-      equal(attempts, [1], "the deliveries");
+      equal(attempts, [1], "the ctx.attempt values across both workers");
       await fixture.expectEmpty();
     },
   },
@@ -82,12 +85,19 @@ export const leaseTests: readonly SuiteTest[] = [
       const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       const [delivery] = await take(1);
       if (subscription.extend === undefined) return;
-      check(fixture.capabilities.leases, "only a transport with leases extends them");
+      check(fixture.capabilities.leases, "a transport with extend() declares capabilities.leases");
       await systemClock.sleep(WAIT_BEFORE_EXTEND_MS);
       const newEndMs = await subscription.extend(delivery!);
-      check(newEndMs !== null && newEndMs >= delivery!.leaseUntilMs!, "the lease ends later");
+      check(
+        newEndMs !== null && newEndMs >= delivery!.leaseUntilMs!,
+        "extend() returns an expiry no earlier than the delivery's leaseUntilMs",
+      );
       await settleOne(subscription, delivery!, { kind: "ack" });
-      equal(await subscription.extend(delivery!), null, "the lease of a settled delivery");
+      equal(
+        await subscription.extend(delivery!),
+        null,
+        "the result of extend() on a settled delivery",
+      );
     },
   },
   {
@@ -107,32 +117,32 @@ export const leaseTests: readonly SuiteTest[] = [
         // On some brokers, recovering an expired message increases `attempts` in its body.
         const attempts = recoveryCounts ? 1 : 0;
         const expectedBody = envelope(fixture.queue, { id, attempts });
-        equal(text(redelivery!.body), expectedBody, "the body that comes again");
+        equal(text(redelivery!.body), expectedBody, "the redelivered body");
         equal(
           await firstReader.subscription.extend?.(firstDelivery!) ?? null,
           null,
-          "the lease that has ended",
+          "the result of extend() on an expired lease",
         );
         equal(
           await settleOne(firstReader.subscription, firstDelivery!, { kind: "ack" }),
           "expired",
-          "the late answer",
+          "the result of an ack after the lease expired",
         );
         equal(
           await settleOne(secondReader.subscription, redelivery!, { kind: "ack" }),
           "settled",
-          "the answer",
+          "the result of acknowledging the redelivery",
         );
       } else {
         equal(
           (await secondReader.subscription.receive(1, quietMs)).length,
           0,
-          "what the other one gets",
+          "the number of messages that the second subscription received",
         );
         equal(
           await settleOne(firstReader.subscription, firstDelivery!, { kind: "ack" }),
           "settled",
-          "the answer",
+          "the result of acknowledging the delivery",
         );
       }
       await secondReader.subscription.close();
@@ -159,11 +169,11 @@ export const leaseTests: readonly SuiteTest[] = [
       await client.events.waitFor("leaseLost");
       await eventually("the message is handled again", () => abortedPerRun.length >= 2);
       await worker.stop();
-      equal(abortedPerRun, [true, false], "whether the signal of each delivery was aborted");
+      equal(abortedPerRun, [true, false], "ctx.signal.aborted for each delivery");
       equal(
         client.events.of("handled").length,
         1,
-        "the number of deliveries that count as handled",
+        "the number of 'handled' events",
       );
       await fixture.expectEmpty();
     },

@@ -57,7 +57,7 @@ async function checkInterruptedPublish(
     const statusesFromFirstFailure = statuses.slice(statuses.indexOf("failed"));
     check(
       !statusesFromFirstFailure.includes("confirmed"),
-      "no message overtakes a failed one of its ordering unit",
+      "an ordered publish() confirms no message that follows a failed message",
     );
   }
 
@@ -75,7 +75,10 @@ async function checkInterruptedPublish(
   while (awaitedNumbers.size > 0) {
     const [delivery] = await take(1);
     const { n } = JSON.parse(text(delivery!.body)).data;
-    check(statuses[n] !== "failed", "a message that has failed never arrives");
+    check(
+      statuses[n] !== "failed",
+      "a message that publish() reported as 'failed' is never delivered",
+    );
     awaitedNumbers.delete(n);
     await settleOne(subscription, delivery!, { kind: "ack" });
   }
@@ -95,7 +98,10 @@ export const lifeCycleTests: readonly SuiteTest[] = [
     async run(fixture) {
       const transport = fixture.transport();
       const pendingOpen = transport.open(TRANSPORT_CONTEXT).catch(() => {});
-      await withTimeout(Promise.all([transport.close(), pendingOpen]), "open() and close()");
+      await withTimeout(
+        Promise.all([transport.close(), pendingOpen]),
+        "each of the concurrent open() and close() calls",
+      );
       await rejects(
         transport.publish(fixture.queue, buildMessages(fixture, transport, 1)),
         "publish()",
@@ -112,7 +118,7 @@ export const lifeCycleTests: readonly SuiteTest[] = [
       await withTimeout(transport.close(), "the second close()");
       // The first call may resolve a few microtasks after the second.
       await simulateWork(0);
-      check(hasFirstFinished, "the first close() has ended when the second has");
+      check(hasFirstFinished, "the second close() waits for the first close() to finish");
       await firstClose;
     },
   },
@@ -125,7 +131,10 @@ export const lifeCycleTests: readonly SuiteTest[] = [
       await take(1);
       const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
       const pendingCloses = [transport.close(), transport.close({ signal: AbortSignal.abort() })];
-      await withTimeout(Promise.all([...pendingCloses, pendingReceive]), "both calls of close()");
+      await withTimeout(
+        Promise.all([...pendingCloses, pendingReceive]),
+        "each close() call and the pending receive()",
+      );
       await fixture.receiveAndAck(fixture.queue, 1);
     },
   },
@@ -136,10 +145,14 @@ export const lifeCycleTests: readonly SuiteTest[] = [
       const messages = buildMessages(fixture, transport, LARGE_PUBLISH_SIZE);
       const pendingOutcomes = transport.publish(fixture.queue, messages);
       const outcomes = await withTimeout(pendingOutcomes, "publish()", LARGE_PUBLISH_TIMEOUT_MS);
-      equal(outcomes.filter(({ status }) => status !== "confirmed"), [], "what was not confirmed");
+      equal(
+        outcomes.filter(({ status }) => status !== "confirmed"),
+        [],
+        "the unconfirmed publish() outcomes",
+      );
       if (transport.capabilities.order === "none") return;
       const [firstDelivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(firstDelivery!.body, messages[0]!.body, "the first message");
+      equal(firstDelivery!.body, messages[0]!.body, "the first delivery's body");
     },
   },
   {

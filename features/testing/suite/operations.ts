@@ -31,7 +31,7 @@ async function publishAndPeek(
     bodies.map((body) => ({ body: bytes(body), ...keyOption })),
   );
   let peeked: Peeked[] = [];
-  await eventually(`${bodies.length} messages can be seen`, async () => {
+  await eventually(`peek() returns ${bodies.length} messages`, async () => {
     peeked = await peek(transport, fixture.queue, { max: Infinity });
     return peeked.length === bodies.length;
   });
@@ -60,10 +60,10 @@ export const operationsTests: readonly SuiteTest[] = [
       const transport = await fixture.openTransport();
       const peeked = await publishAndPeek(fixture, transport, createEnvelopes(fixture, 4));
       for (const { key } of peeked.filter(({ key }) => key != null)) {
-        equal(typeof key === "string" ? key : text(key!), "shop-7", "the key");
+        equal(typeof key === "string" ? key : text(key!), "shop-7", "a peeked message's key");
       }
       const ids = peeked.flatMap(({ id }) => id ?? []);
-      equal(new Set(ids).size, ids.length, "the number of different ids");
+      equal(new Set(ids).size, ids.length, "the number of distinct ids that peek() returned");
       if (peeked[0]!.cursor === undefined) return;
       for (const readCount of [2, 4]) {
         const afterCursor = await peek(transport, fixture.queue, {
@@ -72,13 +72,13 @@ export const operationsTests: readonly SuiteTest[] = [
         equal(
           toTexts(afterCursor).sort(),
           toTexts(peeked.slice(readCount)).sort(),
-          `what follows ${readCount} messages`,
+          `the bodies that peek() returned after the cursor of message ${readCount}`,
         );
       }
       const cursorError = await peek(transport, fixture.queue, { after: "no cursor" }).catch(
         (error) => error,
       );
-      equal(cursorError.code, "invalid_option", "the answer to a text that is no cursor");
+      equal(cursorError.code, "invalid_option", "peek()'s error code for an invalid cursor");
     },
   },
   {
@@ -98,13 +98,17 @@ export const operationsTests: readonly SuiteTest[] = [
       await transport.publish(queue, [{ body: bytes(envelope(queue)) }]);
       let names: string[] = [];
       await eventually(
-        "the queue is listed",
+        "queues() lists the queue",
         async () => (names = (await listQueues(transport))!).includes(queue),
       );
       const namesWithPrefix = names.filter((name) =>
         name.startsWith(queue) && name !== fixture.deadLetterQueue
       );
-      equal(namesWithPrefix, [queue], "the names that begin with that of the queue");
+      equal(
+        namesWithPrefix,
+        [queue],
+        "the names from queues() that start with the test queue's name",
+      );
     },
   },
   {
@@ -120,24 +124,36 @@ export const operationsTests: readonly SuiteTest[] = [
       ];
       // `twin` is published twice, so `remove` must tell two identical bodies apart.
       const peeked = await publishAndPeek(fixture, transport, [twin, second, twin, fourth, fifth]);
-      equal(await transport.remove(fixture.queue, [peeked[4]!]), [true], "the first answer");
+      equal(
+        await transport.remove(fixture.queue, [peeked[4]!]),
+        [true],
+        "the result of remove() for a waiting message",
+      );
       equal(
         await transport.remove(fixture.queue, [peeked[2]!, peeked[4]!]),
         [true, false],
-        "the second answer",
+        "the result of remove() for a waiting message and an already removed message",
       );
       equal(
         await transport.remove(fixture.queue, [peeked[2]!]),
         [false],
-        "the answer for one that has a twin",
+        "the result of remove() for an already removed message whose duplicate is still queued",
       );
-      equal(toTexts(await peek(transport, fixture.queue)), [twin, second, fourth], "what is left");
+      equal(
+        toTexts(await peek(transport, fixture.queue)),
+        [twin, second, fourth],
+        "the bodies that peek() returned after remove()",
+      );
       const receivedBodies = toTexts(await fixture.receiveAndAck(fixture.queue, 3));
-      equal(receivedBodies.sort(), [twin, second, fourth].sort(), "what can still be received");
+      equal(
+        receivedBodies.sort(),
+        [twin, second, fourth].sort(),
+        "the bodies received after remove()",
+      );
       equal(
         await transport.remove(fixture.queue, [peeked[0]!]),
         [false],
-        "the answer for a received one",
+        "the result of remove() for an acknowledged message",
       );
     },
   },
@@ -153,11 +169,23 @@ export const operationsTests: readonly SuiteTest[] = [
       for await (const message of transport.peek!(fixture.queue, { max: Infinity })) {
         // Keep every third message, and remove the others while the peek is in progress.
         if (peekedBodies.push(text(message.body)) % 3 === 1) continue;
-        equal(await transport.remove(fixture.queue, [message]), [true], "the answer");
+        equal(
+          await transport.remove(fixture.queue, [message]),
+          [true],
+          "the result of remove() during a peek()",
+        );
       }
-      equal(peekedBodies, allBodies, "what the peek has shown");
+      equal(
+        peekedBodies,
+        allBodies,
+        "the bodies that peek() returned while messages were being removed",
+      );
       const keptBodies = allBodies.filter((_, index) => index % 3 === 0);
-      equal(toTexts(await peek(transport, fixture.queue)), keptBodies, "what is left");
+      equal(
+        toTexts(await peek(transport, fixture.queue)),
+        keptBodies,
+        "the bodies that peek() returned after remove()",
+      );
     },
   },
   {
@@ -172,13 +200,23 @@ export const operationsTests: readonly SuiteTest[] = [
         queues: [{ queue, deadLetterQueue }],
         maxAttempts: 3,
       });
-      check(findings.length > 0, "there is a finding, also for a check that has passed");
+      check(
+        findings.length > 0,
+        "diagnose() returns at least one finding, even if every check passes",
+      );
       // A finding is the result of one check. Its `cure` tells the operator how to fix the problem.
       for (const { level, check: name, message, cure } of findings) {
-        check(name !== "" && message !== "", "a finding has a name and a message");
-        check(level === "ok" || Boolean(cure), `'${message}' has a cure`);
+        check(name !== "" && message !== "", "each finding has a non-empty 'check' and 'message'");
+        check(
+          level === "ok" || Boolean(cure),
+          `the finding '${message}' has a 'cure', because its level is not 'ok'`,
+        );
       }
-      equal(toTexts(await fixture.receiveAndAck(queue, 1)), [body], "what can still be received");
+      equal(
+        toTexts(await fixture.receiveAndAck(queue, 1)),
+        [body],
+        "the bodies received after diagnose()",
+      );
     },
   },
 ];

@@ -57,12 +57,19 @@ async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]
   for (const { body } of await fixture.receiveAndAck(fixture.deadLetterQueue, bodies.length)) {
     const record = text(body);
     const { raw, raw_encoding, dead_letter } = JSON.parse(record);
-    equal(dead_letter.reason, "poison", "the reason");
-    equal(dead_letter.original_queue, fixture.queue, "original_queue");
-    equal(raw_encoding === undefined || raw_encoding === "base64", true, "a known raw_encoding");
+    equal(dead_letter.reason, "poison", "dead_letter.reason");
+    equal(dead_letter.original_queue, fixture.queue, "dead_letter.original_queue");
+    equal(
+      raw_encoding === undefined || raw_encoding === "base64",
+      true,
+      "the check that raw_encoding is absent or 'base64'",
+    );
     // A dead letter either wraps the body in `raw`, or is the body with `dead_letter` appended.
     const content = raw ?? record.slice(0, record.lastIndexOf(',"dead_letter":')) + "}";
-    check(unmatchedBodies.delete(content), `the record holds one of the bodies, once: ${record}`);
+    check(
+      unmatchedBodies.delete(content),
+      `each dead letter contains a different one of the published bodies, but got ${record}`,
+    );
   }
 }
 
@@ -102,15 +109,19 @@ function poisonTest(title: string, options: BabelQueueOptions): SuiteTest {
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
       await eventually(
-        `every poison message ends as '${route}' and the good one is handled`,
+        `every poison message takes the '${route}' route and the valid message is handled`,
         () => hasSettledAll(client, route, bodies.length) && handledCount > 0,
       );
       await worker.stop();
-      equal(handledCount, 1, "the number of messages that met the handler");
+      equal(handledCount, 1, "the number of messages that reached the handler");
       equal(client.events.of("unknown_urn").length, 0, "the number of unknown URNs");
       const attempts = route === "retry" ? MAX_ATTEMPTS : 1;
       if (route !== "leave") {
-        equal(client.events.of("poison").length, attempts * bodies.length, "the poison deliveries");
+        equal(
+          client.events.of("poison").length,
+          attempts * bodies.length,
+          "the number of 'poison' events",
+        );
         await fixture.expectEmpty();
       }
       if (route === "deadLetter") await expectDeadLetters(fixture, bodies);

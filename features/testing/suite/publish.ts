@@ -13,8 +13,8 @@ import type { SuiteTest } from "./test_function.ts";
 import { type Fixture, waitForCount } from "./fixture.ts";
 
 function expectErrorCode(error: Error, code: string, operation: string): void {
-  check(error instanceof BabelQueueError, `${operation} is refused with a BabelQueueError`);
-  equal(error.code, code, `the code of ${operation}`);
+  check(error instanceof BabelQueueError, `${operation} rejects with a BabelQueueError`);
+  equal(error.code, code, `the error code of ${operation}`);
 }
 
 /**
@@ -68,8 +68,8 @@ export const publishTests: readonly SuiteTest[] = [
       }));
       await bq.publishRaw(fixture.queue, body);
       const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(delivery!.body, body, "the body");
-      equal(delivery!.queue, fixture.queue, "the queue of the delivery");
+      equal(delivery!.body, body, "the delivery's body");
+      equal(delivery!.queue, fixture.queue, "the delivery's queue");
     },
   },
   {
@@ -90,7 +90,7 @@ export const publishTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       await client.events.waitFor("handled");
       await worker.stop();
-      check(receivedText === filler, "the handler gets the whole text");
+      check(receivedText === filler, "the handler receives the large payload unchanged");
     },
   },
   {
@@ -100,13 +100,16 @@ export const publishTests: readonly SuiteTest[] = [
       const body = Uint8Array.from({ length: 512 }, (_, index) => index & 0xff);
       const pendingPublish = bq.publishRaw(fixture.queue, body);
       if (!fixture.features.binaryBodies) {
-        const error = await rejects(pendingPublish, "a publish of bytes that are no text");
-        check(error instanceof BabelQueueError, "the error is a BabelQueueError");
+        const error = await rejects(pendingPublish, "a publish of a binary body");
+        check(
+          error instanceof BabelQueueError,
+          "a publish of a binary body rejects with a BabelQueueError",
+        );
         return await fixture.expectEmpty();
       }
       await pendingPublish;
       const [delivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(delivery!.body, body, "the body");
+      equal(delivery!.body, body, "the delivery's body");
     },
   },
   {
@@ -120,7 +123,11 @@ export const publishTests: readonly SuiteTest[] = [
         capabilities.order === "key" ? "one" : undefined,
       );
       if (capabilities.order === "none") handledNumbers.sort((left, right) => left - right);
-      equal(handledNumbers, Array.from({ length: count }, (_, n) => n), "what was handled");
+      equal(
+        handledNumbers,
+        Array.from({ length: count }, (_, n) => n),
+        "the sequence numbers of the handled messages",
+      );
     },
   },
   {
@@ -132,7 +139,7 @@ export const publishTests: readonly SuiteTest[] = [
       );
       const deliveries = await fixture.receiveAndAck(fixture.queue, 50);
       const arrivedIds = deliveries.map(({ body }) => JSON.parse(text(body)).meta.id);
-      equal(arrivedIds.sort(), ids.sort(), "the ids that arrived");
+      equal(arrivedIds.sort(), ids.sort(), "the ids of the received messages");
     },
   },
   {
@@ -144,7 +151,11 @@ export const publishTests: readonly SuiteTest[] = [
       const deliveries = await fixture.receiveAndAck(fixture.queue, 5);
       const messages = deliveries.map(({ body }) => JSON.parse(text(body)));
       const sortedMessages = messages.sort((left, right) => left.data.n - right.data.n);
-      equal(sortedMessages.map((message) => message.meta.id), ids, "the ids");
+      equal(
+        sortedMessages.map((message) => message.meta.id),
+        ids,
+        "the received ids, in publishMany()'s input order,",
+      );
     },
   },
   {
@@ -181,9 +192,12 @@ export const publishTests: readonly SuiteTest[] = [
         if (arrivedNames.at(-1) === "delayed") waitedMs = systemClock.elapsed() - sentAtMs;
         await settleOne(subscription, delivery!, { kind: "ack" });
       }
-      equal(arrivedNames.toSorted(), ["delayed", "ready"], "the messages");
-      if (mustOvertake) equal(arrivedNames[0], "ready", "the first message");
-      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass; ${waitedMs} ms passed`);
+      equal(arrivedNames.toSorted(), ["delayed", "ready"], "the names of the received messages");
+      if (mustOvertake) equal(arrivedNames[0], "ready", "the name of the first message received");
+      check(
+        waitedMs >= minWaitMs,
+        `the message is delayed by at least ${minWaitMs} ms, but it arrived after ${waitedMs} ms`,
+      );
     },
   },
   {
@@ -202,7 +216,11 @@ export const publishTests: readonly SuiteTest[] = [
         bq.publish(URN, {}, { delayMs: invalidDelayMs }),
         `a publish with a delay of ${invalidDelayMs} ms`,
       );
-      expectErrorCode(error, invalidDelayMs < 0 ? "invalid_option" : "unsupported", "that publish");
+      expectErrorCode(
+        error,
+        invalidDelayMs < 0 ? "invalid_option" : "unsupported",
+        "a publish with an out-of-range delay",
+      );
       await fixture.expectEmpty();
     },
   },
@@ -211,7 +229,10 @@ export const publishTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { bq } = fixture.createClient();
       await bq.connect();
-      await rejects(bq.publish(URN, {}, { signal: AbortSignal.abort() }), "the publish");
+      await rejects(
+        bq.publish(URN, {}, { signal: AbortSignal.abort() }),
+        "a publish with an aborted signal",
+      );
       await fixture.expectEmpty();
     },
   },
@@ -221,7 +242,11 @@ export const publishTests: readonly SuiteTest[] = [
       const { bq } = fixture.createClient();
       await bq.publish(URN, {});
       await bq.close();
-      expectErrorCode(await rejects(bq.publish(URN, {}), "the publish"), "closed", "the publish");
+      expectErrorCode(
+        await rejects(bq.publish(URN, {}), "publish() after close()"),
+        "closed",
+        "publish() after close()",
+      );
     },
   },
 ];

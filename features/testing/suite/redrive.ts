@@ -37,7 +37,10 @@ async function fillDeadLetterQueue(
 ): Promise<void> {
   const messages = bodies.map((body) => ({ body: bytes(body), headers }));
   const outcomes = await (await fixture.openTransport()).publish(fixture.deadLetterQueue, messages);
-  check(outcomes.every(({ status }) => status === "confirmed"), "every record is confirmed");
+  check(
+    outcomes.every(({ status }) => status === "confirmed"),
+    "every publish to the dead-letter queue is confirmed",
+  );
 }
 
 export const redriveTests: readonly SuiteTest[] = [
@@ -62,9 +65,16 @@ export const redriveTests: readonly SuiteTest[] = [
       const { items } = await redrive(client.bq, fixture.deadLetterQueue, { bypass: { keys } });
       const { headers: carriesHeaders } = fixture.capabilities;
       const results = items.map((item) => [item.messageId, item.to, item.redriven, item.bypassed]);
-      equal(results, [[id, fixture.queue, true, carriesHeaders]], "the items");
+      equal(
+        results,
+        [[id, fixture.queue, true, carriesHeaders]],
+        "[messageId, to, redriven, bypassed] for each redrive item",
+      );
       const secondWorker = fixture.startWorker(client);
-      await eventually("a second record", () => client.events.of("deadLettered").length === 2);
+      await eventually(
+        "the redriven message is dead-lettered again",
+        () => client.events.of("deadLettered").length === 2,
+      );
       await secondWorker.stop();
 
       const expectedCalls = (replay: boolean): unknown[] =>
@@ -72,11 +82,15 @@ export const redriveTests: readonly SuiteTest[] = [
       equal(
         calls,
         [...expectedCalls(false), ...expectedCalls(carriesHeaders)],
-        "attempt and replay of each delivery",
+        "[ctx.attempt, ctx.replay] for each delivery",
       );
       const [secondRecord] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { meta, dead_letter } = JSON.parse(text(secondRecord!.body));
-      equal([meta.id, dead_letter.attempts], [id, maxAttempts], "id and count of the record");
+      equal(
+        [meta.id, dead_letter.attempts],
+        [id, maxAttempts],
+        "the second dead letter's [meta.id, dead_letter.attempts]",
+      );
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   },
@@ -103,22 +117,24 @@ export const redriveTests: readonly SuiteTest[] = [
         equal(
           items.map(({ skipped = "moved" }) => skipped).sort(),
           [dryRun ? "dryRun" : "moved", "notSelected", "unreadable", "unreadable"],
-          "the items",
+          "the outcomes of the redrive items",
         );
       }
       const [movedMessage] = await fixture.receiveAndAck(fixture.queue, 1);
       equal(
         [text(movedMessage!.body), movedMessage!.headers],
         [messageBody(fixture, "moves"), traceHeaders],
-        "the message",
+        "the redriven message's [body, headers]",
       );
       const records = await fixture.receiveAndAck(deadLetterQueue, skippedBodies.length);
       equal(
         records.map(({ body }) => text(body)).sort(),
         skippedBodies.sort(),
-        "the restored bodies",
+        "the bodies left on the dead-letter queue",
       );
-      for (const { headers } of records) equal(headers, headersWithMarker, "the restored headers");
+      for (const { headers } of records) {
+        equal(headers, headersWithMarker, "a skipped dead letter's headers");
+      }
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(deadLetterQueue)]);
     },
   },
@@ -129,7 +145,11 @@ export const redriveTests: readonly SuiteTest[] = [
       const { queue, harness } = fixture;
       await harness.publishVersion?.(queue, bytes(deadLetterBody(fixture, "newer")), "2");
       const { items } = await redrive(await fixture.openTransport(), queue, { dryRun: true });
-      equal(items.map(({ skipped }) => skipped), ["unreadable"], "the items");
+      equal(
+        items.map(({ skipped }) => skipped),
+        ["unreadable"],
+        "the skip reasons of the redrive items",
+      );
     },
   },
   {
@@ -143,9 +163,13 @@ export const redriveTests: readonly SuiteTest[] = [
         transports.map((transport) => redrive(transport, fixture.deadLetterQueue, { rate: 50 })),
       );
       const reportedIds = results.flatMap(({ items }) => items.map(({ messageId }) => messageId));
-      equal(reportedIds.sort(), ids, "the ids that the runs report");
+      equal(reportedIds.sort(), ids, "the ids that the two redrives reported");
       const moved = await fixture.receiveAndAck(fixture.queue, ids.length);
-      equal(moved.map(({ body }) => JSON.parse(text(body)).meta.id).sort(), ids, "the moved ids");
+      equal(
+        moved.map(({ body }) => JSON.parse(text(body)).meta.id).sort(),
+        ids,
+        "the ids of the redriven messages",
+      );
       await Promise.all([fixture.expectEmpty(), fixture.expectEmpty(fixture.deadLetterQueue)]);
     },
   },

@@ -46,11 +46,11 @@ export const restartTests: readonly SuiteTest[] = [
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n }, key: `key-${n}` })),
       );
       const worker = fixture.startWorker(client, { concurrency: fixture.features.concurrency });
-      await eventually("some are handled", () => handledIds.size >= 3);
+      await eventually("at least 3 messages are handled", () => handledIds.size >= 3);
       await fixture.harness.restartBroker?.();
       for (let n = 0; n < 5; n++) ids.push(await publishUntilConfirmed(fixture, client));
       const areAllHandled = (): boolean => ids.every((id) => handledIds.has(id));
-      await eventually("all are handled", areAllHandled, RESTART_TIMEOUT_MS);
+      await eventually("every confirmed message is handled", areAllHandled, RESTART_TIMEOUT_MS);
       await worker.stop();
     },
   },
@@ -70,7 +70,7 @@ export const restartTests: readonly SuiteTest[] = [
       });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      await eventually("the handler has begun", () => startedRuns === 1);
+      await eventually("the handler starts", () => startedRuns === 1);
       await fixture.harness.restartBroker?.();
       unblock.abort();
       await client.events.waitFor("handled", { timeoutMs: RESTART_TIMEOUT_MS });

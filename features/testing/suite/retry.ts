@@ -61,9 +61,9 @@ export const retryTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       const { attempt, reason } = await client.events.waitFor("deadLettered");
       await worker.stop();
-      equal(attempts, [1, 2, 3].slice(0, maxAttempts), "ctx.attempt of the deliveries");
-      equal(attempt, maxAttempts, "the attempt at which it was dead-lettered");
-      equal(reason, "failed", "the reason");
+      equal(attempts, [1, 2, 3].slice(0, maxAttempts), "the ctx.attempt values");
+      equal(attempt, maxAttempts, "the 'deadLettered' event's attempt");
+      equal(reason, "failed", "the 'deadLettered' event's reason");
       equal(client.events.of("retried").length, maxAttempts - 1, "the number of retries");
       await fixture.expectEmpty();
     },
@@ -72,7 +72,7 @@ export const retryTests: readonly SuiteTest[] = [
     title: "a message that failed once is handled the second time, and is gone",
     async run(fixture) {
       const { attempts } = await runWithOneFailure(fixture, 0, new Error("fails once"));
-      equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
+      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
       await fixture.expectEmpty(fixture.deadLetterQueue);
     },
   },
@@ -84,9 +84,12 @@ export const retryTests: readonly SuiteTest[] = [
         fixture.delayMs,
         new Error("fails once"),
       );
-      equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
+      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
       const minWaitMs = minRetryWaitMs(fixture);
-      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass before the retry; ${waitedMs} ms passed`);
+      check(
+        waitedMs >= minWaitMs,
+        `the retry is delayed by at least ${minWaitMs} ms, but it ran after ${waitedMs} ms`,
+      );
     },
   },
   {
@@ -97,9 +100,12 @@ export const retryTests: readonly SuiteTest[] = [
         0,
         new RetryAfterError(fixture.delayMs),
       );
-      equal(attempts, [1, fixture.attempts(2)], "ctx.attempt of the deliveries");
+      equal(attempts, [1, fixture.attempts(2)], "the ctx.attempt values");
       const minWaitMs = minRetryWaitMs(fixture);
-      check(waitedMs >= minWaitMs, `${minWaitMs} ms pass before the retry; ${waitedMs} ms passed`);
+      check(
+        waitedMs >= minWaitMs,
+        `the retry is delayed by at least ${minWaitMs} ms, but it ran after ${waitedMs} ms`,
+      );
     },
   },
   {
@@ -118,7 +124,7 @@ export const retryTests: readonly SuiteTest[] = [
       equal(callCount, 1, "the number of deliveries");
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
-      equal(attempts, 1, "attempts");
+      equal(attempts, 1, "the dead letter's attempts field");
       equal(dead_letter.error, "never again", "dead_letter.error");
       await fixture.expectEmpty();
     },
@@ -138,14 +144,14 @@ export const retryTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       await client.events.waitFor("handled");
       await worker.stop();
-      equal(attemptsInBodies, [0, 0, 0], "attempts in the bodies");
+      equal(attemptsInBodies, [0, 0, 0], "ctx.envelope.attempts for each delivery");
       equal(client.events.of("deferred").length, 2, "the number of deferrals");
       equal(client.events.of("failed").length, 0, "the number of failures");
       const minWaitMs = minRetryWaitMs(fixture);
       const waitedMs = deliveryTimesMs[1]! - deliveryTimesMs[0]!;
       check(
         waitedMs >= minWaitMs,
-        `${minWaitMs} ms pass before it comes again; ${waitedMs} ms passed`,
+        `the message is deferred for at least ${minWaitMs} ms, but it ran after ${waitedMs} ms`,
       );
       await fixture.expectEmpty();
     },
@@ -163,7 +169,7 @@ export const retryTests: readonly SuiteTest[] = [
       const worker = fixture.startWorker(client);
       await client.events.waitFor("deadLettered");
       await worker.stop();
-      equal(attempts, [3], "ctx.attempt of the deliveries");
+      equal(attempts, [3], "the ctx.attempt values");
     },
   },
 ];

@@ -31,7 +31,11 @@ export const settleTests: readonly SuiteTest[] = [
     title: "an acknowledged message is gone",
     async run(fixture) {
       const { subscription, delivery } = await publishAndReceive(fixture);
-      equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled", "the answer");
+      equal(
+        await settleOne(subscription, delivery, { kind: "ack" }),
+        "settled",
+        "the result of acknowledging the delivery",
+      );
       await subscription.close();
       await fixture.expectEmpty();
     },
@@ -53,7 +57,7 @@ export const settleTests: readonly SuiteTest[] = [
         equal(
           await settleOne(subscription, delivery, settlement),
           "expired",
-          `a late ${settlement.kind}`,
+          `the result of settling an acknowledged delivery again with '${settlement.kind}'`,
         );
       }
       await subscription.close();
@@ -65,10 +69,14 @@ export const settleTests: readonly SuiteTest[] = [
     title: "a returned message comes again, unchanged",
     async run(fixture) {
       const { subscription, delivery, body } = await publishAndReceive(fixture);
-      equal(await settleOne(subscription, delivery, { kind: "return" }), "settled", "the answer");
+      equal(
+        await settleOne(subscription, delivery, { kind: "return" }),
+        "settled",
+        "the result of a 'return' settlement",
+      );
       await subscription.close();
       const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(redelivery!.body, body, "the body");
+      equal(redelivery!.body, body, "the redelivered body");
     },
   },
   {
@@ -77,8 +85,16 @@ export const settleTests: readonly SuiteTest[] = [
       const { subscription, delivery, take } = await publishAndReceive(fixture);
       await settleOne(subscription, delivery, { kind: "return" });
       const [redelivery] = await take(1);
-      equal(await settleOne(subscription, delivery, { kind: "ack" }), "expired", "the late answer");
-      equal(await settleOne(subscription, redelivery!, { kind: "ack" }), "settled", "the answer");
+      equal(
+        await settleOne(subscription, delivery, { kind: "ack" }),
+        "expired",
+        "the result of acknowledging a delivery that was already returned",
+      );
+      equal(
+        await settleOne(subscription, redelivery!, { kind: "ack" }),
+        "settled",
+        "the result of acknowledging the redelivery",
+      );
     },
   },
   {
@@ -89,9 +105,13 @@ export const settleTests: readonly SuiteTest[] = [
       await transport.publish(fixture.queue, [{ body: bytes(envelope(fixture.queue)) }]);
       const pendingAck = settleOne(subscription, delivery, { kind: "ack" });
       const pendingReceive = take(1);
-      equal(await pendingAck, "settled", "the answer");
+      equal(await pendingAck, "settled", "the result of acknowledging the first delivery");
       const [second] = await pendingReceive;
-      equal(await settleOne(subscription, second!, { kind: "ack" }), "settled", "the next answer");
+      equal(
+        await settleOne(subscription, second!, { kind: "ack" }),
+        "settled",
+        "the result of acknowledging the second delivery",
+      );
     },
   },
   {
@@ -108,7 +128,7 @@ export const settleTests: readonly SuiteTest[] = [
       });
       await subscription.close();
       const [deadLetter] = await fixture.receiveAndAck(queue, 1);
-      equal(text(deadLetter!.body), text(record), "the record");
+      equal(text(deadLetter!.body), text(record), "the dead letter's body");
       await fixture.expectEmpty();
     },
   },
@@ -120,7 +140,7 @@ export const settleTests: readonly SuiteTest[] = [
       const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       const [delivery] = await take(1);
       await transport.close();
-      await rejects(settleOne(subscription, delivery!, { kind: "ack" }), "settle()");
+      await rejects(settleOne(subscription, delivery!, { kind: "ack" }), "settle() after close()");
     },
   },
   {
@@ -128,13 +148,24 @@ export const settleTests: readonly SuiteTest[] = [
       "a delivery carries headers without a prototype, and a count only where the broker counts",
     async run(fixture) {
       const { delivery } = await publishAndReceive(fixture);
-      equal(Object.getPrototypeOf(delivery.headers), null, "the prototype of its headers");
-      equal(Object.keys(delivery.headers), [], "its foreign headers");
+      equal(Object.getPrototypeOf(delivery.headers), null, "the prototype of delivery.headers");
+      equal(
+        Object.keys(delivery.headers),
+        [],
+        "the header names of a message published without headers",
+      );
       // A transport can report earlier deliveries in three ways. `floor` is the broker's own count.
       const { replaces, floor, beside } = delivery.counting;
-      equal(Math.max(replaces ?? 0, floor ?? 0, beside ?? 0), 0, "its earlier deliveries");
+      equal(
+        Math.max(replaces ?? 0, floor ?? 0, beside ?? 0),
+        0,
+        "the highest count in a first delivery's 'counting'",
+      );
       if (!fixture.capabilities.nativeCount) {
-        check(floor === undefined, "a broker that does not count gives no count");
+        check(
+          floor === undefined,
+          "counting.floor is undefined unless capabilities.nativeCount is true",
+        );
       }
     },
   },

@@ -53,16 +53,16 @@ export const shutdownTests: readonly SuiteTest[] = [
         startedRuns++;
         await systemClock.sleep(TIMEOUT_MS, unblock.signal);
         await simulateWork(50);
-        check(!ctx.signal.aborted, "the first request to stop aborts no handler");
+        check(!ctx.signal.aborted, "a graceful stop does not abort the running handler");
         finishedRuns++;
       });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      await eventually("the handler has begun", () => startedRuns === 1);
+      await eventually("the handler starts", () => startedRuns === 1);
       const pendingStop = worker.stop();
       unblock.abort();
       await withTimeout(pendingStop, "run()");
-      equal(finishedRuns, 1, "the number of handlers that ended");
+      equal(finishedRuns, 1, "the number of handlers that finished");
       await fixture.expectEmpty();
     },
   },
@@ -71,12 +71,12 @@ export const shutdownTests: readonly SuiteTest[] = [
     async run(fixture) {
       const { client, body, signals } = await setUpStuckHandler(fixture, 500);
       const worker = fixture.startWorker(client);
-      await eventually("the handler has begun", () => signals.length === 1);
+      await eventually("the handler starts", () => signals.length === 1);
       await withTimeout(worker.stop(), "run()");
-      check(signals[0]!.aborted, "the deadline aborts the handler");
+      check(signals[0]!.aborted, "the handler is aborted when shutdownTimeoutMs expires");
       await client.bq.close();
       const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(redelivery!.body, body, "the body that comes again");
+      equal(redelivery!.body, body, "the redelivered body");
       await fixture.expectEmpty();
     },
   },
@@ -86,12 +86,12 @@ export const shutdownTests: readonly SuiteTest[] = [
       const { client, body, signals } = await setUpStuckHandler(fixture, 600_000);
       const forceStop = new AbortController();
       const worker = fixture.startWorker(client, { forceSignal: forceStop.signal });
-      await eventually("the handler has begun", () => signals.length === 1);
+      await eventually("the handler starts", () => signals.length === 1);
       forceStop.abort();
       await withTimeout(worker.ended, "run()");
       await withTimeout(client.bq.close(), "close()");
       const [redelivery] = await fixture.receiveAndAck(fixture.queue, 1);
-      equal(redelivery!.body, body, "the body that comes again");
+      equal(redelivery!.body, body, "the redelivered body");
     },
   },
   {
@@ -107,7 +107,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      await eventually("the handler has begun", () => startedRuns === 1);
+      await eventually("the handler starts", () => startedRuns === 1);
       const pendingClose = client.bq.close();
       unblock.abort();
       await withTimeout(pendingClose, "close()");
@@ -134,7 +134,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       });
       client.bq.handle(URN, () => {});
       const worker = fixture.startWorker(client);
-      await eventually("the worker receives", () => hasCalledReceive);
+      await eventually("the worker calls receive()", () => hasCalledReceive);
       await systemClock.sleep(IDLE_MS);
       await withTimeout(worker.stop(), "run()");
     },
@@ -159,7 +159,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       const firstWorker = fixture.startWorker(firstClient, {
         concurrency: fixture.features.concurrency,
       });
-      await eventually("some are handled", () => handledIds.length >= 10);
+      await eventually("at least 10 messages are handled", () => handledIds.length >= 10);
       await firstWorker.stop();
       await firstClient.bq.close();
       const nextClient = createClient();
@@ -168,7 +168,7 @@ export const shutdownTests: readonly SuiteTest[] = [
       });
       await waitForCount("messages are handled", count, () => handledIds.length);
       await nextWorker.stop();
-      equal(handledIds.sort(), ids.sort(), "what was handled");
+      equal(handledIds.sort(), ids.sort(), "the ids of the handled messages");
       await fixture.expectEmpty();
     },
   },

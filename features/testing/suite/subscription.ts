@@ -61,9 +61,13 @@ export const subscriptionTests: readonly SuiteTest[] = [
       equal(
         (await withTimeout(subscription.receive(1, 0), "receive()")).length,
         0,
-        "what came at once",
+        "the number of deliveries from an empty queue without a wait",
       );
-      equal((await withTimeout(subscription.receive(1, 300), "receive()")).length, 0, "what came");
+      equal(
+        (await withTimeout(subscription.receive(1, 300), "receive()")).length,
+        0,
+        "the number of deliveries from an empty queue after a wait",
+      );
     },
   },
   {
@@ -73,7 +77,7 @@ export const subscriptionTests: readonly SuiteTest[] = [
       const pendingReceive = reader.subscription.receive(5, 600_000);
       const [id] = await publishMessages(fixture, 1);
       const deliveries = await withTimeout(pendingReceive, "receive()");
-      equal(sortedIds(deliveries), [id], "what came");
+      equal(sortedIds(deliveries), [id], "the ids of the received messages");
     },
   },
   {
@@ -84,11 +88,14 @@ export const subscriptionTests: readonly SuiteTest[] = [
       const deliveries: { readonly body: Uint8Array }[] = [];
       while (deliveries.length < ids.length) {
         const batch = await withTimeout(subscription.receive(5, TIMEOUT_MS), "receive()");
-        check(batch.length > 0 && batch.length <= 5, "1 to 5 messages come, and none twice");
+        check(
+          batch.length > 0 && batch.length <= 5,
+          "receive() with a maximum of 5 returns 1 to 5 messages",
+        );
         for (const delivery of batch) await settleOne(subscription, delivery, { kind: "ack" });
         deliveries.push(...batch);
       }
-      equal(sortedIds(deliveries), ids.sort(), "what came");
+      equal(sortedIds(deliveries), ids.sort(), "the ids of the received messages");
     },
   },
   {
@@ -99,17 +106,20 @@ export const subscriptionTests: readonly SuiteTest[] = [
       receiving.abort();
       const deliveries = await withTimeout(pendingReceive, "receive()");
       equal(
-        (await withTimeout(subscription.receive(1, 600_000), "a later receive()")).length,
+        (await withTimeout(
+          subscription.receive(1, 600_000),
+          "a receive() called after the 'receiving' signal aborted",
+        )).length,
         0,
-        "it",
+        "the number of deliveries from a receive() called after the 'receiving' signal aborted",
       );
-      equal(deliveries.length, 0, "what came");
+      equal(deliveries.length, 0, "the number of deliveries from the aborted receive()");
       const [id] = await publishMessages(fixture, 1);
       await subscription.close();
       equal(
         sortedIds(await fixture.receiveAndAck(fixture.queue, 1)),
         [id],
-        "what the next worker gets",
+        "the ids that the next subscription received",
       );
     },
   },
@@ -129,7 +139,7 @@ export const subscriptionTests: readonly SuiteTest[] = [
       equal(
         sortedIds(remaining),
         ids.filter((id) => id !== ackedId).sort(),
-        "what the next worker gets",
+        "the ids that the next subscription received",
       );
     },
   },
@@ -139,7 +149,11 @@ export const subscriptionTests: readonly SuiteTest[] = [
       const { subscription } = await fixture.subscribe();
       const pendingReceive = subscription.receive(1, 600_000).catch(() => []);
       await withTimeout(subscription.close(), "close()");
-      equal((await withTimeout(pendingReceive, "receive()")).length, 0, "what came");
+      equal(
+        (await withTimeout(pendingReceive, "receive()")).length,
+        0,
+        "the number of deliveries from a receive() that close() interrupted",
+      );
     },
   },
   {
@@ -156,19 +170,19 @@ export const subscriptionTests: readonly SuiteTest[] = [
         const deliveries = await withTimeout(subscription.receive(1, TIMEOUT_MS), "receive()");
         if (deliveries.length === 0) break;
         receivedCount += deliveries.length;
-        check(receivedCount <= 3, "a snapshot of 3 messages gives no more than 3");
+        check(receivedCount <= 3, "a snapshot of 3 messages delivers at most 3");
         // Republish each message to the same queue. The snapshot must not deliver these copies.
         for (const delivery of deliveries) {
           await transport.publish(fixture.queue, [{ body: delivery.body, from: delivery }]);
           await settleOne(subscription, delivery, { kind: "ack" });
         }
       }
-      equal(receivedCount, 3, "the number of messages received");
+      equal(receivedCount, 3, "the number of messages that the snapshot delivered");
       await subscription.close();
       equal(
         (await fixture.receiveAndAck(fixture.queue, 3)).length,
         3,
-        "the number of messages afterwards",
+        "the number of messages received after the snapshot",
       );
     },
   },

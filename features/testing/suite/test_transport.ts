@@ -128,7 +128,9 @@ export function testTransport(
   const titles = new Set(TESTS.map(({ title }) => title));
   for (const title of Object.keys(resolvedFeatures.skip)) {
     if (titles.has(title)) continue;
-    throw new RangeError(`Cannot skip '${title}' of '${name}': the suite has no such test`);
+    throw new RangeError(
+      `Cannot skip '${title}' for transport '${name}': the suite has no such test`,
+    );
   }
   for (const { title, needs, run } of TESTS) {
     if (Object.hasOwn(resolvedFeatures.skip, title)) continue;

@@ -17,7 +17,11 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const client = fixture.createClient({ deadLetter: true, maxAttempts });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      equal((await client.events.waitFor("deadLettered")).reason, "unknown_urn", "the reason");
+      equal(
+        (await client.events.waitFor("deadLettered")).reason,
+        "unknown_urn",
+        "the 'deadLettered' event's reason",
+      );
       await worker.stop();
       equal(client.events.of("unknown_urn").length, maxAttempts, "the number of deliveries");
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
@@ -35,7 +39,11 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const client = fixture.createClient({ deadLetter: true, onUnknownUrn: "delete" });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      equal((await client.events.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      equal(
+        (await client.events.waitFor("dropped")).reason,
+        "unknown_urn",
+        "the 'dropped' event's reason",
+      );
       await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -62,10 +70,14 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       const secondWorker = fixture.startWorker(clientWithHandler);
       await clientWithHandler.events.waitFor("handled");
       await secondWorker.stop();
-      equal(idAndAttemptsPairs.map(([messageId]) => messageId), [id], "what was handled");
+      equal(
+        idAndAttemptsPairs.map(([messageId]) => messageId),
+        [id],
+        "the ids of the handled messages",
+      );
       // Unless releases are `unbounded`, each one uses an attempt, as a failure does.
       if (fixture.policy.release === "unbounded") {
-        equal(idAndAttemptsPairs[0]![1], 0, "attempts in the body, which a release does not count");
+        equal(idAndAttemptsPairs[0]![1], 0, "ctx.envelope.attempts after a release");
       }
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -98,7 +110,11 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       });
       await client.bq.publish(URN, {});
       const worker = fixture.startWorker(client);
-      equal((await client.events.waitFor("dropped")).reason, "unknown_urn", "the reason");
+      equal(
+        (await client.events.waitFor("dropped")).reason,
+        "unknown_urn",
+        "the 'dropped' event's reason",
+      );
       await worker.stop();
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);

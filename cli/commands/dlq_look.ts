@@ -93,7 +93,9 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
       const largest = result.groups.slice(0, max);
       if (largest[0] === undefined) return await reportNoMessages(queue, where);
       if (result.ungrouped > 0) {
-        out.note(`${counted(result.ungrouped)} with rarer causes could not be grouped.`);
+        out.note(
+          `Too many groups: ${counted(result.ungrouped)} with rarer causes could not be grouped.`,
+        );
       }
       if (out.json) {
         for (const row of largest) {
@@ -144,7 +146,7 @@ export function addDlqRead(dlq: CommandUnknownOpts, session: Session): void {
     });
 
   dlq.command("show")
-    .description("show one dead letter in full, selected by id or as the first match")
+    .description("show one dead letter in full: the one with the given id, or the first match")
     .argument("<queue>", "the dead-letter queue")
     .addArgument(idArgument())
     .option("--full", "do not truncate long data and errors on a terminal")

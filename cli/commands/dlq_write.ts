@@ -52,7 +52,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .option(
       "--bypass",
-      "mark the messages as a replay, so handlers skip only their ctx.effect calls",
+      "mark the messages as a replay: handlers run, and skip only their ctx.effect calls",
     )
     .addHelpText(
       "after",
@@ -70,9 +70,10 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       // The flag `--bypass` marks messages as a replay. The config's `bypass` keys sign that mark.
       const { bypass: signingOptions } = await session.config();
       const replayNote = signingOptions
-        ? "as a signed replay: handlers skip only their ctx.effect calls"
-        : "as an unsigned replay: handlers skip only their ctx.effect calls, or nothing if a " +
-          "replayGuard requires a signature (to sign, set the config's 'bypass' keys)";
+        ? "as a signed replay: handlers run, and skip only their ctx.effect calls"
+        : "as an unsigned replay: handlers run, and skip only their ctx.effect calls. " +
+          "If a replayGuard requires a signature, nothing is skipped " +
+          "(to sign the replay, set the config's 'bypass' keys)";
       await write(session, options, {
         id,
         details: bypass ? [replayNote] : [],

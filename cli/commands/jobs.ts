@@ -147,7 +147,7 @@ async function listActive(
     out.note({ text: LIST_INCOMPLETE, style: "yellow" });
     session.exitCode = EXIT.partly;
   } else if (result.mayLackStuck) {
-    out.note(`${MAY_MISS_STUCK_JOBS} To find it, add --state running`);
+    out.note(`${MAY_MISS_STUCK_JOBS} To find such jobs, add --state running`);
   } else if (result.jobs.length === 0) {
     out.note(
       `${
@@ -275,7 +275,9 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
   if (failedParts.length > 0) {
     out.line();
     const isTruncated = failedParts.length < (job.parts?.failed ?? 0);
-    const text = isTruncated ? `${number(failedParts.length)} of the failed parts` : "Failed parts";
+    const text = isTruncated
+      ? `Failed parts (only ${number(failedParts.length)} shown)`
+      : "Failed parts";
     out.line({ text, style: "bold" });
     out.table([...ID_COLUMNS, ...errorColumns(session, failedParts)], failedParts);
   }

@@ -19,8 +19,8 @@ import { maxOption, receiveOption, whereOption } from "../terminal/selection.ts"
 
 const GUESS_WARNING =
   "No companion store was specified, so bq looked for job records on the broker's own server. " +
-  "If the workers store their records elsewhere, pass --companion. Otherwise, a retry by id " +
-  "may rerun a job that has already completed.";
+  "If the workers store their records elsewhere, pass --companion. Without that flag, a retry " +
+  "by id may rerun a job that has already completed.";
 
 /** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {

@@ -146,7 +146,10 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
     .addOption(maxOption(`the maximum number to list (default: ${DEFAULT_PEEK_MAX})`))
     .addOption(revealOption())
     .addOption(receiveOption())
-    .option("--timers", "list only timers (delayed messages in the companion)")
+    .option(
+      "--timers",
+      "list only timers (delayed messages and retries that wait in the companion)",
+    )
     .addHelpText("after", examples("bq peek orders", "bq peek orders --where 'data.shop:7' --json"))
     .action(async (queue, options) => {
       const reveal = await createRevealer(session, options.reveal);

@@ -34,7 +34,7 @@ const WORDING = {
 
 /** Describes how long each kind of automatic pause lasts. `bq resume` cannot end these pauses. */
 const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
-  retryAfter: "until the retry time from a handler's RateLimitError (429)",
+  retryAfter: "until the retry time requested by a handler's RateLimitError (429)",
   circuitOpen: "until a successful probe closes its circuit breaker",
 };
 

@@ -25,7 +25,7 @@ export function addPublish(program: CommandUnknownOpts, session: Session): void 
     .option("-H, --header <name=value>", "a header; may be repeated", repeated)
     .option(
       "--delay <duration>",
-      "the delay before the first delivery: 5m, 2d, or seconds",
+      "the delay before the first delivery, such as 5m, 2d or a number of seconds",
       durationMs,
     )
     .option("--at <time>", "the time of the first delivery, such as 2030-01-31T09:00Z", instant)

@@ -170,7 +170,7 @@ function* compareAlternatives(
     ...(nextAlts.every((b) => oldAlts.some((a) => isSafeFor("consumers", a, b))) ? [] : CONSUMERS),
   ];
   if (sides.length > 0) {
-    yield undecided(path, "an anyOf or oneOf alternative has no compatible counterpart", sides);
+    yield undecided(path, "the old and new alternatives (anyOf or oneOf) do not all match", sides);
   }
 }
 

@@ -62,7 +62,10 @@ function verdictIfMarksInvalid(schema: JsonSchema): Verdict | undefined {
 
 function verdictFromConfig(config: Config): Verdict {
   if (Object.keys(config).length === 0) {
-    return { encrypted: null, why: "marked, but there is no config to check for a cipher" };
+    return {
+      encrypted: null,
+      why: "marked as sensitive, but there is no config to check for a cipher",
+    };
   }
   const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");
   // A `gdpr` plugin encrypts if it has a `publish` hook, which `encrypt: false` removes. Without
@@ -73,5 +76,5 @@ function verdictFromConfig(config: Config): Verdict {
   const why = plugin
     ? "gdpr() has 'encrypt: false'"
     : "the config has no 'cipher' and no gdpr() plugin";
-  return { encrypted: false, why: `marked, but ${why}` };
+  return { encrypted: false, why: `marked as sensitive, but ${why}` };
 }

@@ -12,7 +12,7 @@ const MAX_INSPECTED_VALUES = 50;
 const MAX_INSPECTED_CHARS = 100_000;
 
 /** Advice that `bq import` appends to its error if the file is such a dump. */
-export const FAILED_JOBS_HINT =
+export const FAILED_JOBS_HINT: string =
   "the file seems to contain rows from Laravel's 'failed_jobs' table. " +
   "Export only the 'payload' column, one value per line";
 

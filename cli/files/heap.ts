@@ -27,6 +27,5 @@ export function heapProblem(text: string): string | undefined {
   const flag = `--max-old-space-size=${Math.ceil(neededBytes / 2 ** 27) * 128}`;
   const envVariable = "Deno" in globalThis ? "DENO_V8_FLAGS" : "NODE_OPTIONS";
   return `the message (${Math.round(text.length / 1e6)} million characters) is too large for ` +
-    "this process's heap; " +
-    `set ${envVariable}=${flag}`;
+    `this process's heap; set ${envVariable}=${flag}`;
 }

@@ -83,9 +83,12 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
       "--companion <url>",
       "the store for timers, worker status and pauses; or set BQ_COMPANION",
     )
-    .option("--label <name[:colour]>", "a display name for the broker; or set BQ_LABEL")
+    .option(
+      "--label <name[:colour]>",
+      "the broker's name in plans and the inspector; or set BQ_LABEL",
+    )
     .option("--config <file>", "the config file (default: ./bq.config.ts)")
-    .option("--json", "print JSON; lists print one value per line")
+    .option("--json", "print JSON (one value per line for lists)")
     .option("--timeout <seconds>", "the connection timeout", positive, session.options.timeout)
     .exitOverride() // Throw a `CommanderError` instead of exiting the process.
     .showHelpAfterError("Add --help to see options and examples.")

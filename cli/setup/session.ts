@@ -272,7 +272,7 @@ export class Session {
       this.out.problem(
         "warning",
         `The URL has no ${noun}, so bq is using the ${noun} '${group}'. Each ${noun} sees ` +
-          `different messages: add ${noun}=NAME to the URL, with the ${noun} your workers use.`,
+          `different messages, so add ${noun}=NAME to the URL to select your workers' ${noun}.`,
       );
     }
     return transport;

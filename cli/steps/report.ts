@@ -96,7 +96,7 @@ function whyMissing({ plan, action }: Proposal): string {
   if (action === "retry") {
     return "had changed in the meantime, or another operator is holding their dead letters";
   }
-  return "had already left the queue, or a worker or another operator is holding them";
+  return "had already left the queue, or may be held by a worker or another operator";
 }
 
 /**

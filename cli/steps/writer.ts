@@ -50,7 +50,7 @@ export function rateOption(): Option<"--rate <count>", undefined, undefined, num
 
 /** Creates the `--keep` option. */
 export function keepOption(): Option<"--keep <file>"> {
-  return new Option("--keep <file>", "first append a copy to this file, for 'bq import'");
+  return new Option("--keep <file>", "append a copy to this file before dropping, for 'bq import'");
 }
 
 /** The command-specific part of a change. */

@@ -26,7 +26,7 @@ export function chartLines(minutes: readonly MinuteCount[], nowMs: number): Part
     return [
       [
         `${title}: ${number(sum(handled))} handled, ${number(sum(failed))} failed`,
-        { text: `; each bar is ${barDuration}, ending now`, style: "dim" },
+        { text: `; each bar covers ${barDuration}, and the last bar is now`, style: "dim" },
       ],
       sparkline("handled", handled, "green"),
       sparkline("failed", failed, "red"),

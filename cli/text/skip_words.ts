@@ -9,16 +9,16 @@ type Explanations = Readonly<Record<string, string>>;
 
 const EXPLANATIONS: Explanations = {
   unreadable: "not a valid envelope; export or drop them",
-  tooLarge: "the body exceeds the limits; export or drop them",
+  tooLarge: "their bodies exceed the client's limits; export or drop them",
   poison:
-    "a poison message is sent only if its envelope is complete and a filter selects it, such as " +
-    "reason:poison",
+    "a poison message is sent only if its envelope is complete and you select it with a filter " +
+    "such as reason:poison",
   noTarget: "they have no other queue to go to; pass --to",
   delayed: "their delay has not ended",
   inFlight: "a consumer is holding them",
   inCompanion:
-    "they are in a fair queue's backlog; 'bq timers run' returns them to the broker while no " +
-    "worker is running",
+    "they are in a fair queue's backlog; if no worker is running, 'bq timers run' returns " +
+    "them to the broker",
   unseen: "a worker or another operator is holding them, so bq cannot tell whether they match",
   cut:
     "the file's last line is incomplete; if a drop wrote the file, that message was not removed, " +
@@ -35,14 +35,14 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
   cancelled: "the job was cancelled",
   older: "the job has since failed again, and only its latest dead letter is retried",
   noRecord:
-    "not a job, or its record has expired; retry an expired job by its id, and raise the Jobs " +
-    "option 'keepFailedMs' to keep failed records longer",
+    "not a job, or its record has expired; you can still retry such a job by its id, and raise " +
+    "the Jobs option 'keepFailedMs' to keep failed jobs' records longer",
   otherJob: "the id now belongs to a job with a different queue or URN",
   otherGroup:
     "the job failed in another consumer group or subscription; connect with that group or " +
     "subscription",
-  orphan: "a part whose parent was cancelled, was restarted or has expired",
-  partsElsewhere: "a parent with failed parts outside the allowed queues",
+  orphan: "a job part whose parent job was cancelled, was restarted or has expired",
+  partsElsewhere: "a parent job with failed parts outside the allowed queues",
   poison: "the worker could not accept the message; inspect it before you redrive it",
   noTarget: "its queue is unknown or cannot be published to, such as a Service Bus subscription",
 };

@@ -152,7 +152,7 @@ export class BrokerConnection {
     assertSupported(connection);
     const opened = Promise.withResolvers<void>();
     const onOpen = (): void => {
-      const unsupportedError = unsupportedBrokerError("use the connection given", connection);
+      const unsupportedError = unsupportedBrokerError("use the supplied connection", connection);
       if (unsupportedError !== undefined) {
         opened.reject(unsupportedError);
         return this.#onAdoptedLost(unsupportedError);
@@ -168,7 +168,7 @@ export class BrokerConnection {
       if (reconnecting || condition === FORCED_CLOSE_CONDITION) return this.#onAdoptedLost(cause);
       const reason = messageOf(cause) || condition;
       const fatalError = new ConnectionError(
-        `Cannot reach the broker: ${reason}; the connection given does not reconnect`,
+        `Cannot reach the broker: ${reason}; the supplied connection will not reconnect`,
         { cause, fatal: true },
       );
       opened.reject(fatalError);
@@ -188,7 +188,9 @@ export class BrokerConnection {
     if (connection.is_open()) onOpen();
     try {
       await firstOf(opened.promise, signal, () => {
-        throw new ConnectionError("Cannot use the connection given: it did not open in time");
+        throw new ConnectionError(
+          "Cannot use the supplied connection: timed out waiting for it to open",
+        );
       });
     } catch (error) {
       this.#removeListeners();

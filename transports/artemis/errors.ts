@@ -36,12 +36,12 @@ interface Rule {
 }
 
 const CREDENTIALS_HINT =
-  "user and password belong in the URL, artemis://user:password@host:port, percent-encoded, or " +
-  "in the option 'credentials'";
+  "put the percent-encoded username and password in the URL (artemis://user:password@host:port), " +
+  "or set the option 'credentials'";
 
 const ANYCAST_HINT =
-  "an address that others use first becomes multicast where that is the default; " +
-  "declare it as anycast, with a queue of the same name, before anything uses it";
+  "if another client uses an address first, the broker may create it as multicast by default; " +
+  "declare the address as anycast, with a queue of the same name, before any client uses it";
 
 const appendHint = (hint: string) => (text: string): string => `${text}; ${hint}`;
 
@@ -79,8 +79,9 @@ const BROKER_RULES: readonly Rule[] = [
 /** Advice for each kind of TLS failure. */
 const TLS_HINTS = {
   certificate:
-    "give the certificate's authority as 'clientOptions.ca', or its name as 'clientOptions.servername'",
-  noTls: "it does not speak TLS there; artemis:// connects without TLS",
+    "set 'clientOptions.ca' to the certificate's CA, or 'clientOptions.servername' to the " +
+    "hostname in the certificate",
+  noTls: "the server does not speak TLS on this port; use artemis:// to connect without TLS",
 } as const;
 
 /** Rules for rhea's and the system's errors. Anchored, because a message may quote a host name. */
@@ -89,14 +90,14 @@ const CLIENT_RULES: readonly Rule[] = [
     kind: "handshake",
     field: "text",
     pattern: /^Invalid (?:AMQP )?protocol(?: header)?(?: for AMQP)?(?:: ([0-9a-f]+))?/,
-    says: (_, [, replyHex = ""]) => `it does not speak AMQP 1.0${describeReply(replyHex)}`,
+    says: (_, [, replyHex = ""]) => `the server does not speak AMQP 1.0${describeReply(replyHex)}`,
   },
   {
     kind: "fatal",
     field: "text",
     pattern: /^Unsupported AMQP version: (\S+)/,
     says: (_, [, version]) =>
-      `it speaks AMQP ${version} and not AMQP 1.0; RabbitMQ is the broker of @bq/rabbitmq`,
+      `the server speaks AMQP ${version}, not AMQP 1.0; for RabbitMQ, use @bq/rabbitmq`,
   },
   // Deno reports this if the process has no permission to use the network.
   { kind: "fatal", field: "text", pattern: /^(NotCapable|Requires net access)\b/ },
@@ -173,7 +174,7 @@ function describeReply(replyHex: string): string {
   const printableBytes = bytes.filter((byte) => byte >= 0x20 && byte < 0x7f);
   return printableBytes.length === 0
     ? ""
-    : `, it answered '${String.fromCharCode(...printableBytes)}'`;
+    : `; it responded with '${String.fromCharCode(...printableBytes)}'`;
 }
 
 function recordKind(error: ConnectionError, kind: ErrorKind): ConnectionError {

@@ -73,7 +73,7 @@ export function assertSupported(connection: RheaConnection): void {
     typeof on_transfer === "function" &&
     Number.isInteger(creditLimitOf(sender));
   if (isSupported) return;
-  const reason = `it lacks internals that the transport needs; use rhea ${TESTED_VERSION}`;
+  const reason = `it is missing internal APIs that the transport needs; use rhea ${TESTED_VERSION}`;
   throw new ConnectionError(`Cannot use this version of rhea: ${reason}`, { fatal: true });
 }
 

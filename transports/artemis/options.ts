@@ -133,7 +133,7 @@ const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOption
     const unmetRequirement = hosts.some(({ host }) => host === "")
       ? "a URL of the form artemis://host:port or artemis+ssl://host:port"
       : path !== "" || query.size > 0
-      ? "a URL that ends with the port; the queue is an option of BabelQueue"
+      ? "a URL with no path or query after the port; set the queue in the BabelQueue options"
       : undefined;
     if (unmetRequirement === undefined) return;
     // The message does not quote the URL, which may contain a password.
@@ -145,7 +145,7 @@ const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOption
   client(name, value) {
     const { create_session, is_open, on } = (value ?? {}) as Partial<AmqpConnection>;
     if ([create_session, is_open, on].some((member) => typeof member !== "function")) {
-      refuseOption(name, value, "a connection of rhea");
+      refuseOption(name, value, "a rhea connection");
     }
   },
   credentials: (_name, value) => void checkCredentials(value as CredentialsOption),
@@ -153,7 +153,11 @@ const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOption
   idleTimeoutMs: (name, value) => {
     duration(1)(name, value);
     if ((value as number) > MAX_IDLE_TIMEOUT_MS) {
-      refuseOption(name, value, `at most ${MAX_IDLE_TIMEOUT_MS} ms, since timers take 31 bits`);
+      refuseOption(
+        name,
+        value,
+        `at most ${MAX_IDLE_TIMEOUT_MS} ms, because timers are limited to 31 bits`,
+      );
     }
   },
   scheduler: flag,
@@ -184,8 +188,8 @@ export function resolveOptions(userOptions: ArtemisOptions): ResolvedOptions {
     const allowedNames = Object.keys(OPEN_FRAME_CHECKS).join(", ");
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot set option 'clientOptions.${tlsEntries[0][0]}': TLS is used with a URL of the form ` +
-        `artemis+ssl://host:port, and without TLS the options are ${allowedNames}`,
+      `Cannot set option 'clientOptions.${tlsEntries[0][0]}': TLS options require an ` +
+        `artemis+ssl:// URL; without TLS, the valid options are ${allowedNames}`,
     );
   }
   const [firstHost, ...others] = hosts.map(({ host, port }) => ({
@@ -213,6 +217,7 @@ function refuseOptionsWithClient(options: ArtemisOptions): void {
   if (conflict === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${conflict}' together with 'client': that connection is already configured`,
+    `Cannot set option '${conflict}' together with 'client': the supplied connection is already ` +
+      "configured",
   );
 }

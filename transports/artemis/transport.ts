@@ -237,7 +237,7 @@ function createCapabilities(scheduler: boolean): Capabilities {
     publishDelay: Object.freeze(
       scheduler ? { kind: "native" } : {
         kind: "none",
-        why: "`scheduler: false` says that the broker cannot delay a message",
+        why: "delayed messages are disabled by the option 'scheduler: false'",
       },
     ),
     order: "queue",

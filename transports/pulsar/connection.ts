@@ -109,7 +109,7 @@ export class Connections {
         // (403), a separate WebSocket proxy has no lookup (404), and a cluster redirects to the
         // topic's owner (307).
         if (status === FORBIDDEN || status === NOT_FOUND || status === TEMPORARY_REDIRECT) return;
-        const cause = deadline.aborted ? new Error("no answer in time") : error;
+        const cause = deadline.aborted ? new Error("timed out waiting for the broker") : error;
         throw connectionError("connect to Pulsar", cause, status === UNAUTHORIZED);
       }
     });

@@ -27,28 +27,30 @@ export const NOT_FOUND = 404;
 export const CONFLICT = 409;
 
 const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
-  [400, "it does not accept a parameter of the request"],
-  [UNAUTHORIZED, "it does not accept the token"],
-  [FORBIDDEN, "the token's role may not do that"],
+  [400, "a request parameter is invalid"],
+  [UNAUTHORIZED, "the token was not accepted"],
+  [FORBIDDEN, "the token's role does not have permission for this operation"],
   [NOT_FOUND, "the namespace or topic does not exist, or 'webSocketServiceEnabled' is off"],
   [
     CONFLICT,
-    "another client uses the topic or subscription exclusively, or a schema or a limit of the topic excludes this one",
+    "another client has exclusive use of the topic or subscription, or the topic's schema or " +
+    "limits do not allow this client",
   ],
-  [429, "it has too many requests"],
-  [503, "it is not available, or the topic is terminated or over its backlog quota"],
+  [429, "too many requests"],
+  [503, "the broker is unavailable, or the topic is terminated or over its backlog quota"],
 ]);
 
 /** With `quota`, the backlog quota's policy rejects publishes. With `quotaHold`, they wait. */
 type RefusalReason = "schema" | "quota" | "quotaHold" | "terminated" | "producers";
 
 const REFUSAL_MESSAGES: Readonly<Record<RefusalReason, string>> = {
-  schema: "the topic enforces a schema, and envelopes are published as plain bytes " +
-    "(policy 'schemaValidationEnforced')",
-  quota: "the backlog quota of the topic is exceeded",
-  quotaHold: "the backlog quota of the topic is exceeded, and its policy holds publishers back",
+  schema:
+    "the topic requires a schema (policy 'schemaValidationEnforced'), but this library publishes " +
+    "messages as plain bytes",
+  quota: "the topic's backlog quota is exceeded",
+  quotaHold: "the topic's backlog quota is exceeded, and the quota's policy makes publishers wait",
   terminated: "the topic is terminated",
-  producers: "the topic has its maximum number of producers, or an exclusive one",
+  producers: "the topic has reached its producer limit, or has an exclusive producer",
 };
 
 /** The broker answered a handshake or a request with an error status. */

@@ -188,7 +188,7 @@ const OPTION_CHECKS: { readonly [K in keyof Required<PulsarOptions>]: OptionChec
     >;
     const requiredMethods = [createProducer, subscribe, getPartitionsForTopic];
     if (requiredMethods.some((method) => typeof method !== "function")) {
-      refuseOption(name, value, "a client of pulsar-client");
+      refuseOption(name, value, "a Client from the pulsar-client package");
     }
   },
   clientOptions(name, value) {
@@ -239,7 +239,8 @@ function parseOrigin(option: string, value: unknown, ...schemes: readonly string
   ) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use option '${option}': it must be a URL of the form ${expectedForm}, which ends with the port`,
+      `Cannot use option '${option}': it must be a URL of the form ${expectedForm}, with no ` +
+        "username, path or query",
     );
   }
   const addresses = hosts.map(({ host, port }) =>
@@ -268,7 +269,11 @@ export function resolveOptions(userOptions: PulsarOptions): ResolvedOptions {
   const adminUrl = options.adminUrl && parseOrigin("adminUrl", options.adminUrl, "http", "https");
   const canSendHeaders = serverPlatform() !== undefined;
   if (options.tokenIn === "header" && !canSendHeaders) {
-    refuseOption("tokenIn", "header", "'query' on a platform whose WebSocket sends no headers");
+    refuseOption(
+      "tokenIn",
+      "header",
+      "'query', because this platform's WebSocket cannot send headers",
+    );
   }
   // Even with a native client, `peek` needs the WebSocket service, on the admin API's port.
   const socketUrl = usesNativeClient && adminUrl ? adminUrl.replace(/^http/, "ws") : url;
@@ -301,8 +306,8 @@ function checkNativeUrlOptions(options: PulsarOptions): void {
   if (options.clientOptions?.["serviceUrl"] === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    "Cannot use option 'clientOptions.serviceUrl' together with a pulsar:// URL: 'url' is the " +
-      "address",
+    "Cannot use option 'clientOptions.serviceUrl' together with a pulsar:// URL: the option " +
+      "'url' already sets the address",
   );
 }
 
@@ -316,7 +321,8 @@ function rejectConflicts(
   if (conflictingName === undefined) return;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot set option '${conflictingName}' together with ${nativeSetting}: it applies to WebSockets only`,
+    `Cannot set option '${conflictingName}' together with ${nativeSetting}: '${conflictingName}' ` +
+      "applies only to WebSocket connections",
   );
 }
 
@@ -331,5 +337,5 @@ export function findTlsWarning(options: ResolvedOptions): string | undefined {
   );
   if (ignoredOption === undefined) return undefined;
   const scheme = serviceUrl === undefined ? "wss" : "pulsar+ssl";
-  return `'clientOptions.${ignoredOption}' does not turn TLS on: use a ${scheme}:// URL`;
+  return `'clientOptions.${ignoredOption}' does not enable TLS; use a ${scheme}:// URL`;
 }

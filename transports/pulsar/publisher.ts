@@ -446,7 +446,7 @@ class TopicPublisher {
     this.#unsent.clear();
     for (const pending of unfinished) this.#unsent.add(pending);
     this.#partitionVerifier = undefined;
-    this.#connection.drop(new Error("the topic was deleted with its partitions"));
+    this.#connection.drop(new Error("the topic and its partitions were deleted"));
   }
 
   #setOutcome(id: number, error?: string): void {
@@ -485,7 +485,7 @@ class TopicPublisher {
     this.#silentCheckCount++;
     if (this.#silentCheckCount <= 2 * CHECKS_PER_KEEP_ALIVE) return;
     const { keepAliveMs } = this.#connections.options;
-    this.#connection.drop(new Error(`the broker was silent for ${2 * keepAliveMs} ms`));
+    this.#connection.drop(new Error(`the broker did not respond for ${2 * keepAliveMs} ms`));
   }
 
   /** `pulsar-client` waits forever to send to a partition that the topic no longer has. */

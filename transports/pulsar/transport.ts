@@ -144,8 +144,8 @@ export function pulsar(
     // A warning for the operator: what a message loses when a tool receives and republishes it.
     forLooks: {
       rewriteChanges:
-        "A copy keeps its properties and its key, but has a new message id, publish time and " +
-        "redelivery count, and no event time or ordering key.",
+        "A republished message keeps its properties and key, but gets a new message id, publish " +
+        "time and redelivery count, and loses its event time and ordering key.",
     },
     forTools: toolSupport(
       resolved,
@@ -193,8 +193,8 @@ function describeCapabilities({ subscriptionType, adminUrl }: ResolvedOptions): 
     publishDelay: Object.freeze(
       isShared(subscriptionType) ? { kind: "native" } : {
         kind: "none",
-        why: `a subscription of type ${subscriptionType} cannot delay messages; Shared and ` +
-          "KeyShared can (option 'subscriptionType')",
+        why: "only Shared and KeyShared subscriptions can delay messages, but the option " +
+          `'subscriptionType' is ${subscriptionType}`,
       },
     ),
     order: subscriptionType === "Shared" ? "none" : "key",
@@ -311,8 +311,8 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
     const activeType = await admin.activeType(topic).catch(() => undefined);
     if (activeType === undefined || activeType === options.subscriptionType) throw error;
     const reason =
-      `consumers of type ${activeType} use the subscription '${options.subscription}', ` +
-      `and the option 'subscriptionType' is ${options.subscriptionType}`;
+      `the subscription '${options.subscription}' already has consumers of type ${activeType}, ` +
+      `but the option 'subscriptionType' is ${options.subscriptionType}`;
     throw connectionError(`subscribe to '${book.queue}'`, new Error(reason), /* isFatal */ true);
   }
 }

@@ -56,7 +56,7 @@ export async function* browse(
   try {
     if (!receiver.isBrowsing) {
       const reason =
-        "the broker does not confirm that it sends copies, so browsing would remove messages";
+        "the broker did not confirm that it supports browsing, so peeking would remove messages";
       throw new BabelQueueError("unsupported", `Cannot peek at '${queue}': ${reason}`);
     }
     for (let remaining = max; remaining > 0;) {
@@ -66,7 +66,7 @@ export async function* browse(
       if (linkError !== undefined) throw connectionError(`peek at '${queue}'`, linkError);
       const page = arrivals.splice(0, remaining);
       if (page.length === 0 && !isDrained) {
-        throw connectionError(`peek at '${queue}'`, new Error("no answer came in time"));
+        throw connectionError(`peek at '${queue}'`, new Error("timed out waiting for the broker"));
       }
       // A broker that reads from disk may send a short page, so only an empty page marks the end.
       if (page.length === 0) return;
@@ -123,7 +123,7 @@ export async function countMessages(
     return { ready: 0, delayed: 0, inFlight: 0, ...(reportsMissing && { missing: true }) };
   }
   if (failure !== undefined || !counts.every((count) => typeof count === "number")) {
-    throw unsupportedError(action, new Error(failure ?? "its counts are not numbers"));
+    throw unsupportedError(action, new Error(failure ?? "the message counts are not numbers"));
   }
   const [total, delayed, inFlight] = counts as [number, number, number];
   return { ready: Math.max(0, total - delayed - inFlight), delayed, inFlight };

@@ -41,8 +41,8 @@ export function schedulerFaults(broker: BrokerConnection, usesScheduler: boolean
   if (!usesScheduler || broker.offeredCapabilities.includes(DELAY_CAPABILITY)) return [];
   return [{
     level: "warning",
-    message: "the broker does not offer to delay messages",
-    cure: "the option 'scheduler: false' makes the worker delay retries locally",
+    message: "the broker does not advertise support for delayed messages",
+    cure: "set the option 'scheduler: false' so that workers delay retries locally",
   }];
 }
 
@@ -53,7 +53,7 @@ export async function diagnose(
   usesScheduler: boolean,
   { queues, maxAttempts, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
-  const needs = "run the check on Artemis, as a user with the permission 'manage'";
+  const needs = "run the check against Artemis as a user with the 'manage' permission";
   const readAttribute = (attribute: string): Promise<unknown> =>
     queryOne(broker, clock, `read '${attribute}'`, { resource: "broker", attribute });
   const findings = [
@@ -66,11 +66,11 @@ export async function diagnose(
       () => schedulerFaults(broker, usesScheduler),
     ),
     ...await runCheck(
-      { check: "persistence", ok: "the broker writes messages to its disk", needs },
+      { check: "persistence", ok: "the broker persists messages to disk", needs },
       async () => {
         const isPersistent = await readAttribute("persistenceEnabled");
         if (typeof isPersistent !== "boolean") {
-          throw new Error("the broker does not report persistence-enabled");
+          throw new Error("the broker did not report its persistence-enabled setting");
         }
         if (isPersistent) return [];
         const message = "the broker keeps messages only in memory, so a restart loses them";
@@ -80,7 +80,7 @@ export async function diagnose(
     ...await runCheck(
       {
         check: "clock",
-        ok: "the clocks of the broker and of this machine agree",
+        ok: "this machine's clock matches the broker's",
         needs: `${needs}; older versions do not report their time`,
       },
       async () => {
@@ -96,7 +96,7 @@ export async function diagnose(
         {
           check: "deliveryLimit",
           queue,
-          ok: `'${queue}' allows all ${maxAttempts} attempts`,
+          ok: `the delivery limit of '${queue}' allows all ${maxAttempts} attempts`,
           needs,
         },
         async () =>
@@ -125,12 +125,12 @@ function limitFaults(queue: string, settings: AddressSettings, maxAttempts: numb
   const { maxDeliveryAttempts: limit = DEFAULT_DELIVERY_LIMIT, deadLetterAddress } = settings;
   if (limit < 0 || limit > maxAttempts) return [];
   const behavior = deadLetterAddress
-    ? `moves a message of '${queue}' to '${deadLetterAddress}'`
-    : `deletes a message of '${queue}'`;
+    ? `moves a message from '${queue}' to '${deadLetterAddress}'`
+    : `deletes a message from '${queue}'`;
   return [{
     level: deadLetterAddress ? "warning" : "error",
-    message:
-      `the broker ${behavior} after ${limit} deliveries, and a worker has maxAttempts ${maxAttempts}`,
+    message: `the broker ${behavior} after ${limit} deliveries, ` +
+      `but the worker's maxAttempts is ${maxAttempts}`,
     cure: `set max-delivery-attempts above ${maxAttempts}, or to -1`,
   }];
 }
@@ -153,7 +153,7 @@ async function queueFaults(
     if (shortNameTarget.divertedTo.length > 0) return faults;
     const message = shortNameProblem(queue, shortNameTarget);
     return [
-      { level: "error", message, cure: `use its full name, '${shortNameTarget.fullName}'` },
+      { level: "error", message, cure: `use the queue's full name, '${shortNameTarget.fullName}'` },
       ...faults,
     ];
   }
@@ -161,16 +161,17 @@ async function queueFaults(
   if (queueSettings !== undefined) return faults;
   const cannotAutoCreate = addressSettings.autoCreateQueues === false ||
     (addressSettings.autoCreateAddresses === false &&
-      await isMissing(broker, clock, `look for '${queue}'`, queue));
+      await isMissing(broker, clock, `look up '${queue}'`, queue));
   if (cannotAutoCreate) {
-    const message = `'${queue}' does not exist, and the broker does not create it`;
+    const message = `'${queue}' does not exist, and the broker will not create it automatically`;
     return [...faults, { level: "error", message, cure: "create it as a durable anycast queue" }];
   }
   return [
     ...faults,
     notChecked(
-      `whether a worker may create '${queue}', which does not exist yet`,
-      "create it now, or give the workers the permissions createAddress and createDurableQueue",
+      `whether workers have permission to create '${queue}', which does not exist yet`,
+      "create the queue now, or grant the workers the createAddress and createDurableQueue " +
+        "permissions",
     ),
   ];
 }

@@ -26,7 +26,9 @@ export function lossFaults(
   const readSetting = (name: string, fallback: unknown): string =>
     String((queueSettings === undefined ? fallback : queueSettings[name]) ?? "")
       .replace(/^null$/, "");
-  const recreateHint = queueSettings === undefined ? "" : ", and create the queue again without it";
+  const recreateHint = queueSettings === undefined
+    ? ""
+    : ", then recreate the queue without that setting";
 
   const policiesWhenFull = {
     "address-full-policy": address.addressFullMessagePolicy,
@@ -36,7 +38,7 @@ export function lossFaults(
   for (const [name, policy] of Object.entries(policiesWhenFull)) {
     if (policy !== "DROP") continue;
     const cure = `set ${name} to ${name === "address-full-policy" ? "PAGE or FAIL" : "FAIL"}`;
-    addFault("error", `confirms and drops new messages while '${queue}' is full`, cure);
+    addFault("error", `silently drops new messages while '${queue}' is full`, cure);
   }
   // This library sets no expiry on a message, so the broker applies the first of these that is set.
   const [expirySetting, delayMs] = Object.entries({
@@ -46,28 +48,33 @@ export function lossFaults(
   }).find(([, ms = -1]) => ms >= 0) ?? [];
   if (expirySetting !== undefined && !address.noExpiry) {
     const effect = address.expiryAddress
-      ? `moves messages of '${queue}' to '${address.expiryAddress}'`
-      : `deletes messages of '${queue}'`;
-    addFault("warning", `${effect} that wait for ${delayMs} ms`, `set ${expirySetting} to -1`);
+      ? `moves messages from '${queue}' to '${address.expiryAddress}'`
+      : `deletes messages from '${queue}'`;
+    addFault(
+      "warning",
+      `${effect} after they have waited ${delayMs} ms`,
+      `set ${expirySetting} to -1`,
+    );
   }
   const { autoDeleteQueuesMessageCount: maxDeleted = 0, autoDeleteQueues = true } = address;
   if (maxDeleted !== 0 && readSetting("autoDelete", autoDeleteQueues) === "true") {
     const contents = maxDeleted < 0 ? "all its messages" : `up to ${maxDeleted} messages`;
     const cure = `set auto-delete-queues-message-count to 0${recreateHint}`;
-    addFault("error", `deletes '${queue}' with ${contents} while it has no consumer`, cure);
+    addFault("error", `deletes '${queue}' and ${contents} when the queue has no consumers`, cure);
   }
   if (readSetting("purgeOnNoConsumers", address.defaultPurgeOnNoConsumers) === "true") {
     const cure = `turn off default-purge-on-no-consumers${recreateHint}`;
-    addFault("error", `deletes all messages of '${queue}' while it has no consumer`, cure);
+    addFault("error", `deletes all messages in '${queue}' when the queue has no consumers`, cure);
   }
   const ringSize = Number(readSetting("ringSize", address.defaultRingSize) || -1);
   if (ringSize >= 0) {
     const cure = `set default-ring-size to -1${recreateHint}`;
-    addFault("error", `keeps only the last ${ringSize} messages of '${queue}'`, cure);
+    addFault("error", `keeps only the last ${ringSize} messages in '${queue}'`, cure);
   }
   const key = readSetting("lastValueKey", address.defaultLastValueKey);
   if (key !== "" || readSetting("lastValue", address.defaultLastValueQueue) === "true") {
-    const effect = `keeps only the last message of '${queue}' for each '${key || "_AMQ_LVQ_NAME"}'`;
+    const effect = `keeps only the last message in '${queue}' ` +
+      `for each value of '${key || "_AMQ_LVQ_NAME"}'`;
     addFault(
       "warning",
       effect,
@@ -75,19 +82,24 @@ export function lossFaults(
     );
   }
   if (readSetting("durable", true) === "false") {
-    addFault("error", `deletes '${queue}' at a restart`, "create it again as a durable queue");
+    addFault("error", `deletes '${queue}' on restart`, "recreate the queue as durable");
   }
   if (readSetting("enabled", true) === "false") {
-    addFault("error", `confirms and drops messages, as '${queue}' is disabled`, "enable the queue");
+    addFault("error", `silently drops messages because '${queue}' is disabled`, "enable the queue");
   }
   const filter = readSetting("filter", "");
   if (filter !== "") {
     const effect =
-      `gives '${queue}' only the messages that match ${filter}, and confirms the others too`;
-    addFault("warning", effect, "remove the filter, or give the address a queue for the others");
+      `routes only messages that match ${filter} to '${queue}', but still confirms messages that ` +
+      "do not match";
+    addFault(
+      "warning",
+      effect,
+      "remove the filter, or add a queue to the address for the messages that do not match",
+    );
   }
   if ([address.configDeleteQueues, address.configDeleteAddresses].includes("FORCE")) {
-    const effect = `deletes '${queue}' with its messages when it is taken out of broker.xml`;
+    const effect = `deletes '${queue}' and its messages if the queue is removed from broker.xml`;
     addFault("warning", effect, "set config-delete-queues and config-delete-addresses to OFF");
   }
   return faults;

@@ -24,9 +24,11 @@ export function unsupportedBrokerError(
   { properties, options }: Pick<RheaConnection, "properties" | "options">,
 ): ConnectionError | undefined {
   const reason = /^rabbitmq/i.test(String(properties?.["product"]))
-    ? "it is RabbitMQ, where this transport would lose messages; use rabbitmq() of @bq/rabbitmq"
+    ? "the broker is RabbitMQ, on which this transport would lose messages; use rabbitmq() from " +
+      "@bq/rabbitmq"
     : SERVICE_BUS_HOST.test(options?.host ?? "")
-    ? "it is Azure Service Bus, whose locks this transport does not renew; use @bq/azure-service-bus"
+    ? "the broker is Azure Service Bus, whose message locks this transport does not renew; use " +
+      "@bq/azure-service-bus"
     : undefined;
   return reason === undefined
     ? undefined

@@ -60,16 +60,18 @@ const ANONYMOUS_USER = "anonymous";
 const REFUSED_PROPERTY = "amqp:connection-establishment-failed";
 
 /** The reasons to report if the connection ends without an error, during or after the dial. */
-const DIAL_ENDED_REASON = "it ended the connection without an answer";
-const LOST_REASON = "the connection is lost";
+const DIAL_ENDED_REASON = "the server closed the connection without responding";
+const LOST_REASON = "the connection was lost";
 
 const describeDial = ({ host, port }: Target): string => `connect to '${host}:${port}'`;
 
 /** Creates the error for a dial that timed out or was aborted before the broker responded. */
 export function unansweredDialError(target: Target): ConnectionError {
   // Silence does not prove that the peer speaks plaintext, so never suggest turning TLS off.
-  const hint = target.tls === undefined ? "; one that wants TLS may give none" : "";
-  return new ConnectionError(`Cannot ${describeDial(target)}: no answer in time${hint}`);
+  const hint = target.tls === undefined ? "; the broker may require TLS (artemis+ssl://)" : "";
+  return new ConnectionError(
+    `Cannot ${describeDial(target)}: timed out waiting for the broker${hint}`,
+  );
 }
 
 /** rhea's hook for creating the socket. `dial` supplies one so that it has access to the socket. */
@@ -204,7 +206,7 @@ async function destroyWhenSilent(socket: Socket, limitMs: number): Promise<void>
   const socketClosed = new AbortController();
   socket.once("close", () => socketClosed.abort());
   if (await untilSilent(systemClock, limitMs, () => socket.bytesRead, socketClosed.signal)) {
-    socket.destroy(new Error(`the broker was silent for ${limitMs} ms`));
+    socket.destroy(new Error(`the broker sent nothing for ${limitMs} ms`));
   }
 }
 

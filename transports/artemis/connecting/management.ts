@@ -53,7 +53,11 @@ export async function queryAll(
   if (connection.up && product !== ARTEMIS_PRODUCT) {
     throw unsupportedError(
       action,
-      new Error(product ? `it is '${product}'` : "it reports no product"),
+      new Error(
+        product
+          ? `the broker identifies itself as '${product}'`
+          : "the broker did not report a product name",
+      ),
     );
   }
   const session = connection.session();
@@ -62,7 +66,7 @@ export async function queryAll(
   const throwUnanswered = (): never => {
     throw connectionError(
       action,
-      disconnected.signal.reason ?? new Error("no answer came in time"),
+      disconnected.signal.reason ?? new Error("timed out waiting for the management API"),
     );
   };
   try {
@@ -130,7 +134,10 @@ function sendInOrder(
     };
     const onRefused = (): void =>
       reject(
-        unsupportedError(action, brokerError(sender.error ?? receiver.error, "it was refused")),
+        unsupportedError(
+          action,
+          brokerError(sender.error ?? receiver.error, "the broker refused the request"),
+        ),
       );
     receiver.on("receiver_open", sendNext);
     sender.on("sender_open", sendNext);
@@ -162,7 +169,8 @@ function parseReply(body: unknown): unknown {
 export function unsupportedError(action: string, cause: Error): BabelQueueError {
   return new BabelQueueError(
     "unsupported",
-    `Cannot ${action}: the broker does not answer as Artemis' management: ${cause.message}`,
+    `Cannot ${action}: the Artemis management API is unavailable or the request failed: ` +
+      cause.message,
     { cause },
   );
 }

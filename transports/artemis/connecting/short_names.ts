@@ -60,6 +60,6 @@ async function readDivertTargets(
 
 /** Explains why messages must not be sent to a short name. */
 export function shortNameProblem(queue: string, { settings }: ShortNameTarget): string {
-  return `the queue '${queue}' is on the address '${settings["address"]}', so Artemis does not ` +
-    `give it the messages that are sent to '${queue}'`;
+  return `the queue '${queue}' belongs to the address '${settings["address"]}', ` +
+    `so messages sent to '${queue}' do not reach it`;
 }

@@ -116,8 +116,8 @@ export class Topics {
     );
     if (shortNameTarget === undefined || shortNameTarget.divertedTo.length > 0) return undefined;
     return new ConnectionError(
-      `Cannot ${action}: ${shortNameProblem(queue, shortNameTarget)}; ` +
-        `use its full name, '${shortNameTarget.fullName}'`,
+      `Cannot ${action}: ${shortNameProblem(queue, shortNameTarget)}; use the queue's full name, ` +
+        `'${shortNameTarget.fullName}'`,
     );
   }
 
@@ -179,7 +179,8 @@ function reasonToRefuseQueue(queue: string, address: AddressInfo): string | unde
   const mayExist = hasQueue(address, queue) || address.queues.length >= MAX_QUEUES;
   if (mayExist || !address.isMulticastOnly) return undefined;
   const name = addressOf(queue);
-  return `the multicast address '${name}' has no such queue; check its name, or declare it`;
+  return `the multicast address '${name}' has no such queue; check the queue's name, ` +
+    "or declare the queue";
 }
 
 /** Refuses a topic's own address, whose messages would go to a queue that no subscriber reads. */
@@ -200,6 +201,6 @@ function reasonToRefuseAddress(
     (subscriptions.length > 0 && anycastQueues.length === 0);
   if (!isTopic) return undefined;
   const example = `'${name}::${sourceSubscription?.name ?? "<queue>"}'`;
-  return `it is a multicast address, and no subscriber would get the message; ` +
-    `name one of its queues as the target, as in ${example}`;
+  return "the target is a multicast address, and no subscriber would receive the message; " +
+    `send to one of its queues instead, as in ${example}`;
 }

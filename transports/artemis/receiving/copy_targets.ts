@@ -102,8 +102,8 @@ export class CopyTargets {
       type: "warning",
       code: "transport",
       message:
-        `${shortNameProblem(queue, shortNameTarget)}; this client sends its retries and timers ` +
-        `to '${fullName}' instead, but not its publishes: use that full name as the queue`,
+        `${shortNameProblem(queue, shortNameTarget)}; this client redirects retries and timers ` +
+        `to '${fullName}', but not ordinary publishes. Use that full name as the queue's name`,
     });
     return { name: fullName, settings };
   }

@@ -61,9 +61,9 @@ export class DeliveryLimits {
       code: "promiseLimited",
       exception: "artemisLargeMessage",
       message:
-        `a message of '${queue}' has ${bytes} bytes, and Artemis does not count the deliveries ` +
-        "of a large message: if it crashes its worker, it is redelivered without a limit; keep " +
-        "messages smaller",
+        `a message in '${queue}' is ${bytes} bytes, and Artemis does not count deliveries of ` +
+        "large messages. If this message crashes its worker, it will be redelivered " +
+        "indefinitely; keep messages smaller",
     });
   }
 
@@ -86,8 +86,9 @@ export class DeliveryLimits {
       code: "promiseLimited",
       exception: "artemisSingleDelivery",
       message:
-        `the broker allows one delivery of a message of '${queue}', so a crash takes all messages ` +
-        "of that worker off the queue: set max-delivery-attempts well above maxAttempts, or to -1",
+        `the broker delivers each message in '${queue}' only once, so if a worker crashes, all ` +
+        "of its in-flight messages are removed from the queue; set max-delivery-attempts well " +
+        "above maxAttempts, or to -1",
     });
   }
 }

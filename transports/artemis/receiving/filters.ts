@@ -76,9 +76,9 @@ export function checkPutBack(
   );
   if (lostField === undefined) return undefined;
   return new ConnectionError(
-    `Cannot put a message back on '${name}': the queue's filter reads ${lostField}, which a copy ` +
-      "loses, so Artemis would discard the copy; redrive all messages, or first move them to a " +
-      "queue without a filter",
+    `Cannot put a message back on '${name}': the queue's filter depends on ${lostField}, which ` +
+      "is lost when a message is republished, so Artemis would discard the message; redrive all " +
+      "messages, or first move them to a queue without a filter",
   );
 }
 
@@ -117,9 +117,10 @@ export class Filters {
       type: "warning",
       code: "promiseLimited",
       exception: "artemisFilter",
-      message: `the filter of '${queue}' reads ${fields}, which can change when a message is ` +
-        "retried, deferred or moved, and Artemis discards a copy that no longer matches: filter " +
-        "on a property of your own instead",
+      message:
+        `the filter on '${queue}' depends on ${fields}, which can change when a message is ` +
+        "retried, deferred or moved. Artemis discards a message that no longer matches; filter " +
+        "on one of your own properties instead",
     });
   }
 }

@@ -13,8 +13,8 @@ import type { Received } from "../wire/decode.ts";
 
 /** Tells the operator what changes when a tool puts a message back at the end of its queue. */
 export const REWRITE_CHANGES: string =
-  "A copy keeps its properties and the broker's record of its source, but its delivery count is " +
-  "reset.";
+  "A republished message keeps its properties and the broker's record of where it came from, but " +
+  "its delivery count is reset.";
 
 /**
  * The fields that are exported as plain values, because AMQP fixes their types. The expiry is left

@@ -98,7 +98,7 @@ export class Receiver {
     this.#unwatchConnection = connection.watch({ down: (error) => this.#onLost(error) });
     const onEndedByBroker = (): void => {
       const { error = this.#session.error } = this.#link;
-      const cause = brokerError(error, "the broker ended the link");
+      const cause = brokerError(error, "the broker closed the link");
       this.#onLost(connection.failure(action, cause));
     };
     this.#link.on("receiver_open", () => {

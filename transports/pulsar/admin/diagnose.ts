@@ -35,8 +35,9 @@ export async function diagnose(
   const { admin, options, clock } = setup;
   // `runCheck` reports `ok` if a check finds no fault, and the advice `needs` if it cannot run.
   const accessAdvice =
-    "set 'adminUrl' (admin_url= in the URL of a tool), and use a role that may read the namespace";
-  const okMessage = "the clocks of the broker and of this machine agree";
+    "set 'adminUrl' (or admin_url= in the broker URL), and use a role with read access to the " +
+    "namespace";
+  const okMessage = "this machine's clock matches the broker's";
   const findings = await runCheck(
     { check: "clock", ok: okMessage, needs: accessAdvice },
     async () => {
@@ -47,14 +48,15 @@ export async function diagnose(
   // The usual advice, to start a worker, does not help for a dead-letter topic: a worker subscribes
   // to that topic only when it writes its first dead letter.
   const deadLetterCure =
-    `create the subscription '${options.subscription}' on it, from the earliest position`;
+    `create the subscription '${options.subscription}' on the topic, starting at the earliest ` +
+    "position";
   const policies = new Policies(admin);
   for (const { queue, deadLetterQueue: dlq } of queues) {
     signal?.throwIfAborted();
     const missingTopicFault: Fault = {
       level: "warning",
-      message: `the topic of '${queue}' does not exist`,
-      cure: "check the name, the tenant and the namespace; start a worker before the first publish",
+      message: `the topic for '${queue}' does not exist`,
+      cure: "check the queue's name, tenant and namespace; start a worker before the first publish",
     };
     findings.push(
       ...await runCheck(
@@ -72,7 +74,8 @@ export async function diagnose(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${dlq}' has its subscription, or the broker allows both to be created`,
+          ok: `'${dlq}' has its subscription, or the broker allows the topic and subscription to ` +
+            "be created",
           needs: accessAdvice,
         },
         async () =>
@@ -84,7 +87,8 @@ export async function diagnose(
           check: "policies",
           queue,
           ok:
-            `no policy deletes the messages or the subscription of '${queue}', or of '${dlq}' if that exists`,
+            `no policy deletes messages or the subscription from '${queue}', or from '${dlq}' if ` +
+            "it exists",
           needs: accessAdvice,
         },
         async () => {
@@ -93,7 +97,7 @@ export async function diagnose(
             return [
               notChecked(
                 `the policies of '${queueTopic.name}', which does not exist`,
-                "start a worker once",
+                "start a worker once to create the topic",
               ),
             ];
           }
@@ -130,15 +134,15 @@ async function findTopicFaults(
       message: `'${topic.name}' has no subscription '${options.subscription}'; it has ${
         subscriptions.join(", ") || "none"
       }`,
-      cure: `use the subscription of the workers, or ${customCure ?? "start a worker once"}`,
+      cure: `use the same subscription as the workers, or ${customCure ?? "start a worker once"}`,
     });
   }
   const refusal = await admin.findProducerRefusal(topic, /* isConflict */ false, closing);
   if (refusal === undefined) return faults;
-  const message = `'${topic.name}' accepts no messages: ${refusal.message}`;
+  const message = `'${topic.name}' is not accepting messages: ${refusal.message}`;
   return [...faults, {
     level: "error",
     message,
-    cure: "consume the backlog or raise its quota; replace a terminated topic",
+    cure: "consume the backlog or raise the backlog quota; if the topic is terminated, replace it",
   }];
 }

@@ -50,8 +50,9 @@ export class Policies {
       faults.push({
         level: "warning",
         message:
-          `the broker deletes '${topic.name}' with its subscription while it is empty and unused, and may then discard new messages`,
-        cure: "set the mode of its inactive topic policy to delete_when_no_subscriptions",
+          `the broker deletes '${topic.name}' and its subscription when the topic is empty and ` +
+          "inactive, and may then discard new messages",
+        cure: "set the delete mode of the inactive topic policy to delete_when_no_subscriptions",
       });
     }
     return faults.concat(expiryFaults);
@@ -79,9 +80,10 @@ export class Policies {
       faults.push({
         level: "warning",
         message:
-          `the consumers of '${topic.name}' are of type ${activeType}, so the broker ignores every delay`,
-        cure:
-          `set 'subscriptionType' to ${activeType} in publishers and tools too, and delay with a companion`,
+          `the consumers of '${topic.name}' use the subscription type ${activeType}, so the ` +
+          "broker ignores all delays",
+        cure: `set 'subscriptionType' to ${activeType} in publishers and tools too, and use a ` +
+          "companion for delays",
       });
     }
     // Delayed messages stay unacknowledged, and so split the acknowledged messages into ranges. The
@@ -94,8 +96,9 @@ export class Policies {
         rangeCount > Number(max) && {
           level: "warning",
           message:
-            `'${topic.name}' has ${rangeCount} ranges of acknowledged messages between delayed or ` +
-            `unfinished ones, and the broker stores ${max}; it repeats the others when the topic moves`,
+            `'${topic.name}' has ${rangeCount} ranges of acknowledged messages between delayed ` +
+            `or unfinished messages, but the broker persists only ${max}; the remaining ranges ` +
+            "are redelivered if the topic moves to another broker",
           cure: `raise the broker's ${MAX_RANGES_SETTING}, or keep long delays in a companion`,
         }),
     );
@@ -107,7 +110,8 @@ export class Policies {
     return [{
       level: "warning",
       message:
-        `delayed delivery is turned off for '${topic.name}', so delayed messages and retries run at once`,
+        `delayed delivery is disabled for '${topic.name}', so delayed messages and retries run ` +
+        "immediately",
       cure: "enable delayed delivery for the topic, its namespace or the broker",
     }];
   }
@@ -120,8 +124,9 @@ export class Policies {
         Number(minutes) > 0 && {
           level: "error",
           message:
-            `the broker deletes a subscription of '${topic.name}' with its messages after ${minutes} min without a consumer`,
-          cure: "set the subscription expiration time of the namespace to 0",
+            `the broker deletes a subscription to '${topic.name}', including its messages, after ` +
+            `${minutes} min without a consumer`,
+          cure: "set the namespace's subscription expiration time to 0",
         },
     );
   }
@@ -142,19 +147,20 @@ export class Policies {
       ...await this.#checkSetting(
         namespacePolicies.autoTopicCreationOverride?.allowAutoTopicCreation,
         "allowAutoTopicCreation",
-        (allowed) => allowed === "false" && creationFault("the broker creates no topic"),
+        (allowed) => allowed === "false" && creationFault("automatic topic creation is disabled"),
       ),
       ...await this.#checkSetting(
         namespacePolicies.autoSubscriptionCreationOverride?.allowAutoSubscriptionCreation,
         "allowAutoSubscriptionCreation",
-        (allowed) => allowed === "false" && creationFault("the broker creates no subscription"),
+        (allowed) =>
+          allowed === "false" && creationFault("automatic subscription creation is disabled"),
       ),
       ...await this.#checkSetting(
         namespacePolicies.max_topics_per_namespace,
         "maxTopicsPerNamespace",
         (max) =>
           Number(max) > 0 && topicCount >= Number(max) &&
-          creationFault(`its namespace has the most topics that it may have, ${max}`),
+          creationFault(`its namespace has reached the limit of ${max} topics`),
       ),
     ];
   }
@@ -173,7 +179,7 @@ export class Policies {
       const value = namespaceValue ??
         (await this.#getCached<Record<string, unknown>>("brokers/configuration/runtime"))
           ?.[brokerSetting];
-      if (value === undefined) throw new Error("the broker does not report it");
+      if (value === undefined) throw new Error("the broker did not report this setting");
       const fault = toFault(String(value));
       return fault === false ? [] : [fault];
     } catch (error) {

@@ -67,7 +67,8 @@ export function toolSupport(
           ) {
             if (name === subscription || backlog === 0) continue;
             hints.push(
-              `'${queue}' has messages for another subscription: use subscription=${name}.`,
+              `'${queue}' has messages in another subscription. To select it, set ` +
+                `subscription=${name} in the broker URL.`,
             );
           }
         }

@@ -247,7 +247,7 @@ export class Admin {
       () => true,
       (error) => {
         if (toleratesConflict && statusOf(error) === 500) return false;
-        throw toAdminError(`write the properties of the subscription of '${topic.name}'`, error);
+        throw toAdminError(`update the subscription properties of '${topic.name}'`, error);
       },
     );
   }
@@ -439,8 +439,9 @@ export class Admin {
     const unknownCounts = waitingCount > 0 && allStats.some(mayUndercountInFlight)
       ? ["inFlight" as const]
       : [];
-    const limitation = "Pulsar counts a batch as one message, and a delayed message as ready " +
-      "until it has read it for a consumer";
+    const limitation =
+      "Pulsar counts a batch as one message, and counts a delayed message as ready until the " +
+      "broker has read it for a consumer";
     return {
       ready: waitingCount - delayed,
       delayed,
@@ -463,7 +464,8 @@ export class Admin {
   #warnOfUndercount({ name }: Topic): void {
     if (!this.#undercountedTopics.first(name)) return;
     this.#warn(
-      `'${name}' may have more messages than its count, as the broker counts a batch as one`,
+      `the message count for '${name}' may be too low, because the broker counts a batch as one ` +
+        "message",
     );
   }
 
@@ -471,8 +473,8 @@ export class Admin {
   async *peek(topic: Topic, max: number, after?: PeekCursor): AsyncIterable<Peeked> {
     const warnOfEarlyEnd = (): void =>
       this.#warn(
-        `browsing '${topic.name}' ends before its last entry; unless that is a marker of the ` +
-          "broker, messages are missing",
+        `browsing '${topic.name}' stopped before the topic's last entry; unless that entry is an ` +
+          "internal broker marker, some messages are missing from the result",
       );
     yield* this.#readMessages(await this.#listPartitions(topic), max, after, warnOfEarlyEnd);
   }
@@ -527,18 +529,20 @@ export class Admin {
     return [
       ttlSeconds > 0 &&
       warning(
-        `the broker drops messages of '${topic.name}' that wait for ${ttlSeconds} s (TTL)`,
-        "set its message TTL to 0",
+        `the broker drops messages from '${topic.name}' after they have waited ${ttlSeconds} s ` +
+          "(message TTL)",
+        "set the topic's message TTL to 0",
       ),
       evictsBacklog &&
       warning(
-        `the broker drops the oldest messages of '${topic.name}' at its backlog quota`,
-        "set the policy of the quota to producer_exception",
+        `the broker drops the oldest messages from '${topic.name}' when the backlog quota is ` +
+          "reached",
+        "set the backlog quota's policy to producer_exception",
       ),
       compactionThreshold > 0 && warning(
-        `'${topic.name}' is compacted: the worker reads every message, but a retry copy replaces ` +
-          "a newer message of its key in the compacted view",
-        "set its compaction threshold to 0",
+        `'${topic.name}' is compacted: the worker still reads every message, but in the ` +
+          "compacted view a retry replaces any newer message with the same key",
+        "set the topic's compaction threshold to 0",
       ),
     ].filter((fault) => fault !== false);
   }

@@ -26,9 +26,9 @@ export class ExpiryWarnings {
     const topicName = withoutPartition(topic.name);
     if (!this.#warnedTopics.first(topicName)) return;
     const message =
-      `at least ${expiredCount} of the messages of '${topicName}' have expired before ` +
-      `the subscription '${this.#subscription}' acknowledged them; unless an operator expired ` +
-      "them, a message TTL drops waiting and delayed messages: set the TTL of the topic to 0";
+      `at least ${expiredCount} of the messages in '${topicName}' expired before the ` +
+      `subscription '${this.#subscription}' acknowledged them. Unless an operator expired them, ` +
+      "a message TTL is dropping waiting and delayed messages; set the topic's TTL to 0";
     this.#context.emit({ type: "warning", code: "retention", message });
   }
 }

@@ -37,7 +37,8 @@ export async function getToken(
   if (username === undefined && /^[!-~]+$/.test(token)) return token;
   // A function may return a valid token next time, so only a fixed token or a `username` is fatal.
   throw new ConnectionError(
-    "Cannot use 'credentials': Pulsar takes a token of visible ASCII characters as 'password', and no 'username'",
+    "Cannot use 'credentials': for Pulsar, 'password' must be a token of visible ASCII " +
+      "characters, and 'username' must not be set",
     { fatal: typeof credentials !== "function" || username !== undefined },
   );
 }
@@ -144,7 +145,7 @@ async function fetchWithRedirects(
     }
     const redirectUrl = new URL(headers.get("location") ?? "", url);
     if (redirectUrl.protocol !== url.protocol && redirectUrl.protocol !== "https:") {
-      throw new Error(`the broker redirects to ${redirectUrl.origin}, which has no TLS`);
+      throw new Error(`the broker redirected to ${redirectUrl.origin}, which does not use TLS`);
     }
     url = redirectUrl;
   }

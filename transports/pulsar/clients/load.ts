@@ -21,8 +21,8 @@ const CREDENTIALS_TIMEOUT_MS = 5_000;
 
 /** The warning to emit when a `credentials` function is used with the native client. */
 export const KEEPS_PROCESS_ALIVE_WARNING: string =
-  `'${PACKAGE}' keeps a reference to a 'credentials' function, and so keeps the process alive ` +
-  "after close(); end it with process.exit(), or use a ws:// URL";
+  `'${PACKAGE}' holds a reference to the 'credentials' function, which keeps the process alive ` +
+  "after close(); call process.exit(), or use a ws:// URL";
 
 /** A client that the transport created and must close, unlike a client that the user passed in. */
 export interface OwnedClient extends PulsarClient {
@@ -65,7 +65,8 @@ export async function loadClient(
 ): Promise<OwnedClient> {
   const { default: addon } = await importClient(PACKAGE, () => importAddon(PACKAGE), "1.17")
     .catch((error: Error) => {
-      const alternative = "the WebSocket service at ws://host:8080 needs no package";
+      const alternative =
+        "alternatively, use the WebSocket service (ws://host:8080), which needs no package";
       throw new ConnectionError(`${error.message}; ${alternative}`, {
         fatal: true,
         cause: error.cause,
@@ -85,7 +86,7 @@ export async function loadClient(
       serviceUrl: options.serviceUrl,
     });
   } catch (cause) {
-    const message = `Cannot make the client '${PACKAGE}': ${messageOf(cause)}`;
+    const message = `Cannot create the '${PACKAGE}' client: ${messageOf(cause)}`;
     throw new ConnectionError(message, { fatal: true, cause });
   }
 }

@@ -80,8 +80,9 @@ export class OutageWatch {
     this.#failedChecksSinceLookup = 0;
     if (this.#failedChecks < FAILED_CHECKS_FOR_OUTAGE || this.#hasWarned) return;
     this.#hasWarned = true;
-    const message = `the client has lost its connection to some or all partitions of ` +
-      `'${topic.name}'; it keeps reconnecting, and the worker goes on with those that it can reach`;
+    const message =
+      `the client lost its connection to some or all partitions of '${topic.name}' and is ` +
+      "reconnecting; the worker continues to consume from any reachable partitions";
     context.emit({ type: "warning", code: "transport", message });
   }
 }

@@ -154,5 +154,5 @@ export class Socket implements Endpoint {
 }
 
 function handshakeError(status: number): StatusError {
-  return new StatusError(status, "it refuses the WebSocket");
+  return new StatusError(status, "the WebSocket handshake was rejected");
 }

@@ -184,10 +184,11 @@ export class StallWatch {
       return arrived(received);
     }
     if (!this.#nullValueWarning.first()) return;
-    const message = `the WebSocket service cannot deliver a message of '${topic.name}', probably ` +
-      "one with a null value; the worker skips it, but it stays in the backlog and delays each " +
+    const message =
+      `the WebSocket service cannot deliver a message from '${topic.name}', probably because its ` +
+      "value is null. The worker skips the message, but it stays in the backlog and delays each " +
       "new consumer. To remove it, run a worker with a pulsar:// URL or the option 'client', or " +
-      "'pulsar-admin topics skip' when it is the oldest message of its partition";
+      "run 'pulsar-admin topics skip' once it is the oldest message in its partition";
     context.emit({ type: "warning", code: "nullValue", message });
   }
 }

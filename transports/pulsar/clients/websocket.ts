@@ -88,7 +88,7 @@ export class WebSocketAdapter implements Adapter {
         // An error can overtake confirmations, so only `context`, the id that was sent with the
         // message, shows which message an answer belongs to.
         if (typeof context !== "string") {
-          throw new Error(`an answer identifies no message: ${error}`);
+          throw new Error(`the broker's response did not identify a message: ${error}`);
         }
         const receipt = typeof messageId === "string" ? readReceipt(messageId) : undefined;
         onAnswer(Number(context), error, receipt);
@@ -154,9 +154,11 @@ export class WebSocketAdapter implements Adapter {
       type: "warning",
       code: "promiseLimited",
       exception: "pulsarNullValue",
-      message: `no message of '${name}' arrives, and the worker cannot tell whether the topic is ` +
-        "empty or a message with a null value blocks its consumer; give it access to the admin " +
-        `API ('adminUrl'), or use the native client: ${messageOf(error)}`,
+      message:
+        `no messages are arriving from '${name}', and the worker cannot tell whether the topic ` +
+        "is empty or a message with a null value is blocking the consumer. Give the worker " +
+        "access to the admin API ('adminUrl'), or use the native client. " +
+        `Cause: ${messageOf(error)}`,
     });
   }
 
@@ -228,7 +230,7 @@ class WebSocketConsumer implements Consumer {
       if (!this.#isResponsive) await this.#clock.sleep(intervalMs / 10, this.closed);
       if (this.closed.aborted) return;
       if (!this.#isResponsive) {
-        return lost(new Error(`the broker was silent for ${intervalMs} ms`));
+        return lost(new Error(`the broker sent nothing for ${intervalMs} ms`));
       }
       this.#isResponsive = false;
       void this.roundTrip();

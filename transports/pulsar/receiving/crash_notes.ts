@@ -181,8 +181,9 @@ export class CrashNotes {
     }
     this.#closed.abort(new Error("the transport is closed"));
     if (!this.#mayHaveStoredName) return;
-    const message = "the admin API has not confirmed that the name of this worker is removed " +
-      `from the subscription of '${this.#topic.name}', so its stop may count as a crash`;
+    const message =
+      "the admin API did not confirm that this worker was unregistered from the subscription to " +
+      `'${this.#topic.name}', so this shutdown may be counted as a crash`;
     this.#context.emit({ type: "warning", code: "transport", message });
   }
 
@@ -307,9 +308,9 @@ export class CrashNotes {
         this.#mayHaveStoredName = this.#mayHaveStoredList = false;
         if (!this.#crashLoopWarning.first()) return;
         const message =
-          `a message of '${this.#topic.name}' that crashes its worker is redelivered without a ` +
-          "limit, because the worker cannot store crash counts in the properties of the " +
-          `subscription: ${messageOf(error)}`;
+          `if a message in '${this.#topic.name}' crashes its worker, it will be redelivered ` +
+          "indefinitely, because the worker cannot store crash counts in the subscription's " +
+          `properties: ${messageOf(error)}`;
         this.#context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -39,8 +39,9 @@ export class OtherSubscriptions {
     );
     if (others.length === 0) return void this.#stateByQueue.set(queue, "alone");
     const quotedNames = others.map((name) => `'${name}'`).join(", ");
-    const problem = `the topic of '${queue}' has other subscriptions (${quotedNames}), ` +
-      "which would get each released message again";
+    const problem =
+      `the topic for '${queue}' has other subscriptions (${quotedNames}), which would receive a ` +
+      "duplicate of each message that fair scheduling republishes";
     if (state === undefined) {
       throw new BabelQueueError(
         "invalid_option",
@@ -49,7 +50,8 @@ export class OtherSubscriptions {
     }
     this.#stateByQueue.set(queue, "warned");
     const message =
-      `${problem}; remove the option 'concurrency.fair', or this worker will fail at its next start`;
+      `${problem}; remove the option 'concurrency.fair', or this worker will fail the next time ` +
+      "it starts";
     this.#context.emit({ type: "warning", code: "setting", message });
   }
 }

@@ -95,9 +95,9 @@ export class PartitionWatch {
   async #prepareNewTopic(): Promise<void> {
     const { notes, connections: { context } } = this.#setup;
     const message =
-      `the topic of '${this.#book.queue}' was deleted with its ${this.#subscribedCount} ` +
-      "partitions; the worker subscribes to the new topic of that name, and does not read what " +
-      "other clients still write to the old partitions";
+      `the topic for '${this.#book.queue}' and its ${this.#subscribedCount} partitions were ` +
+      "deleted; the worker is subscribing to a new topic with the same name, and will not read " +
+      "messages that other clients still write to the old partitions";
     context.emit({ type: "warning", code: "topic", message });
     notes.topicReplaced();
     // Ignore a failure here. The worker reports it when it resubscribes.

@@ -30,26 +30,29 @@ export class QueueWarnings {
   batchesMayRepeat(): void {
     this.#warnOnce(
       "pulsarBatches",
-      `'${this.#queue}' has batches of another publisher: when a worker of an ordered type stops ` +
-        "inside one, the next process handles the whole batch again; publish without batches",
+      `another publisher sends batches to '${this.#queue}'. If a worker on an ordered ` +
+        "subscription stops partway through a batch, the next process handles the whole batch " +
+        "again; disable batching in that publisher",
     );
   }
 
   deliveredTwice(type: PulsarSubscriptionType): void {
-    const extraCause = type === "KeyShared" ? ", and Pulsar 4.0 now and then on Key_Shared" : "";
+    const extraCause = type === "KeyShared" ? ", and occasionally on Key_Shared in Pulsar 4.0" : "";
     this.#warnOnce(
       "pulsarRepeats",
-      `the broker has sent a message of '${this.#queue}' twice, so it runs twice; it does that ` +
-        "when the topic moves or its cursor is reset, when a WebSocket of another topic closes " +
-        `just as that topic moves or is deleted${extraCause}; make the handler idempotent`,
+      `the broker delivered a message from '${this.#queue}' twice, so the handler runs twice. ` +
+        "This happens when the topic moves or its cursor is reset, or when another topic's " +
+        `WebSocket closes just as that topic moves or is deleted${extraCause}; make the handler ` +
+        "idempotent",
     );
   }
 
   /** Exclusive and Failover ignore delays, and the publisher may not know the type in advance. */
   delayIgnored(type: PulsarSubscriptionType): void {
     if (!this.#warned.first(`delay ${this.#queue}`)) return;
-    const message = `a message of '${this.#queue}' has a delay, which the broker ignores on a ` +
-      `subscription of type ${type}; use Shared or KeyShared, or give the publisher this ` +
+    const message =
+      `a message in '${this.#queue}' has a delay, but the broker ignores delays on ${type} ` +
+      "subscriptions; use Shared or KeyShared, or configure the publisher with the same " +
       "'subscriptionType' and a companion";
     this.#context.emit({ type: "warning", code: "delayCut", message });
   }
@@ -57,17 +60,17 @@ export class QueueWarnings {
   requeuedMayBeOvertaken(error: unknown): void {
     this.#warnOnce(
       "pulsarSharedOrder",
-      `later messages of '${this.#queue}' can overtake those that the worker has requeued, ` +
-        `because it cannot confirm that its last consumer is gone: ${messageOf(error)}`,
+      `later messages in '${this.#queue}' may overtake requeued messages, because the worker ` +
+        `cannot confirm that its previous consumer has disconnected: ${messageOf(error)}`,
     );
   }
 
   stuckKeys(error: unknown): void {
     this.#warnOnce(
       "pulsarStuckKeys",
-      `messages of '${this.#queue}' can wait unnoticed until the next publish, because Pulsar ` +
-        "4.0 sometimes stops delivering on Key_Shared, and the worker cannot read the statistics " +
-        `that show it: ${messageOf(error)}`,
+      `messages in '${this.#queue}' may be stuck until the next publish: Pulsar 4.0 sometimes ` +
+        "stops delivering on Key_Shared, and the worker cannot read the topic statistics " +
+        `needed to detect this. Cause: ${messageOf(error)}`,
     );
   }
 

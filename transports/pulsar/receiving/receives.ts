@@ -120,9 +120,9 @@ export class Receives {
       // The native client has no ping, so messages may still be in transit after its `roundTrip`.
       if (this.#setup.usesNativeClient && this.#remainingInSnapshot > this.#skippedCount) {
         const message =
-          `this run misses ${this.#remainingInSnapshot - this.#skippedCount} of the messages of ` +
-          `'${this.#book.queue}', because they did not arrive in time; unless another receiver ` +
-          "has them, run it again";
+          `this run missed ${this.#remainingInSnapshot - this.#skippedCount} of the messages in ` +
+          `'${this.#book.queue}' because they did not arrive in time; run it again, unless ` +
+          "another consumer has received them";
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
       // Makes the pending receives return no messages.
@@ -176,7 +176,7 @@ export class Receives {
         await firstOf(consumer.unstall?.() ?? Promise.resolve(false), stopped, () => false));
       if (!mayKeepWaiting()) return [];
       if (consumer !== this.#connection.current) {
-        throw connectionError(this.#setup.action, new Error("the consumer was lost"));
+        throw connectionError(this.#setup.action, new Error("the consumer was disconnected"));
       }
       const lateDeliveries = this.#buffer.take(max);
       if (lateDeliveries.length > 0) return lateDeliveries;

@@ -108,7 +108,7 @@ export class Requeues {
   #rewindKeyTo(received: PulsarReceived, redelivery?: PulsarReceived): boolean {
     const lengthBefore = this.#buffer.length;
     const laterOfKey = new Set(this.#buffer.rewindKey(received, redelivery));
-    const cause = new Error("an earlier message of its key was requeued");
+    const cause = new Error("an earlier message with the same key was requeued");
     if (laterOfKey.size > 0) this.#book.lose(cause, (arrival) => laterOfKey.has(arrival.received));
     return this.#buffer.length > lengthBefore;
   }

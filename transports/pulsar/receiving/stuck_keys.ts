@@ -47,8 +47,10 @@ export async function watchStuckKeys(
     if (fingerprints.some((fingerprint) => previousFingerprints.includes(fingerprint))) break;
     previousFingerprints = fingerprints;
   }
-  const message = `the broker holds back messages of '${queue}' although all consumers are idle, ` +
-    "which is a known fault of Key_Shared in Pulsar 4.0; the worker subscribes again to release them";
+  const message =
+    `the broker has stopped delivering messages from '${queue}' although all consumers are idle, ` +
+    "which is a known Key_Shared bug in Pulsar 4.0; the worker is resubscribing to resume " +
+    "delivery";
   context.emit({ type: "warning", code: "transport", message });
   recall();
 }

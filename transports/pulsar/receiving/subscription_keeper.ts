@@ -80,8 +80,9 @@ export class SubscriptionKeeper {
     await this.#createSubscription(queue);
     // If the admin API could not answer, the subscription may have existed, so report no deletion.
     if (exists === undefined) return;
-    const message = `the dead-letter queue '${queue}' or its subscription was deleted; the ` +
-      "worker has created the subscription again";
+    const message =
+      `the dead-letter queue '${queue}' or its subscription was deleted; the worker has ` +
+      "recreated the subscription";
     this.#connections.context.emit({ type: "warning", code: "noSubscription", message });
   }
 
@@ -128,8 +129,9 @@ export class SubscriptionKeeper {
       if (statusOf(error) === CONFLICT) return;
       if (statusOf(error) !== FORBIDDEN) throw error;
       this.#forbiddenQueues.add(queue);
-      const message = `the role may not subscribe to '${queue}'; the broker drops its dead ` +
-        "letters unless it has a subscription or a retention policy";
+      const message =
+        `this client's role does not have permission to subscribe to '${queue}'; the broker will ` +
+        "drop dead letters unless that topic has a subscription or a retention policy";
       context.emit({ type: "warning", code: "retention", message });
     } finally {
       await connection.close(this.#subscriptionEnded);

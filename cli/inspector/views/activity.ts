@@ -49,7 +49,8 @@ export function activity(
       <tbody>${urns.map((urnStats) => urnRow(site, queue, urnStats))}</tbody>
     </table>
   `;
-  const emptyNotice = html`<p class="none quiet">No worker has reported a finished handler.</p>`;
+  const emptyNotice =
+    html`<p class="none quiet">No running worker has reported a handled or failed message.</p>`;
   return html`
     <div class="card activity">
       <div id="hour" data-live>${chart}</div>

@@ -157,7 +157,7 @@ function runningPlanNotices(site: Site): Html[] {
       <p class="notice">
         <span>
           Running: ${actionOf({ plan, retryOf })} in ${displayText(plan.queue)},
-          ${formatCount(progress?.done)} of ${formatCount(plan.count)}.
+          ${formatCount(progress?.done)} of ${formatCount(plan.count)} done.
         </span>
         <a href="${site.link("job", { id })}">Show progress</a>
       </p>
@@ -210,7 +210,7 @@ export function browseConsentPrompt(
   `;
   return emptyState(
     "eye",
-    "On this broker, messages must be received to be browsed",
+    "On this broker, browsing requires receiving the messages",
     sideEffects,
     form,
   );

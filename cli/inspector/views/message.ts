@@ -53,9 +53,10 @@ export function messageDetails(
 ): Html {
   const { ref, data, body, traceId } = message;
   const cutNotice = html`
-    <p class="foot">Only the start is shown. Download the message to see all ${formatSize(
-      body.length,
-    )}.</p>
+    <p
+      class="foot">Only the start of this ${formatSize(
+        body.length,
+      )} message is shown. Download the message to see the rest.</p>
   `;
   const json = data && formatData(withExactNumbers(data, body), MAX_CODE_CHARS, 2);
   const bytes = formatBytes(body);

@@ -43,7 +43,7 @@ const FATE_LABELS: Readonly<Record<Fate["state"], string>> = {
   waiting: "still waiting",
   running: "running",
   gone: "gone from the queue",
-  unknown: "status unknown",
+  unknown: "unknown",
 };
 
 /**
@@ -359,7 +359,7 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
-    html`<p class="foot">The search was incomplete. Select an id to search for that message.</p>`;
+    html`<p class="foot">The search was incomplete. Click an id to search for that message.</p>`;
   return html`
     <section class="card">
       <div class="toolbar">

@@ -121,7 +121,7 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
   }
   if (!timers) return undefined;
   const nextDueClause = nextDueAtMs === undefined
-    ? "all are parked because they could not be published"
+    ? "every timer is parked because it could not be published"
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">
@@ -204,7 +204,7 @@ function toolbar(
 
 /** Renders a group's error, in which ids and numbers are replaced by `<name>` placeholders. */
 function renderCause({ error, reason }: Pick<Group, "error" | "reason">): Html {
-  const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error was recorded";
+  const fallback = reason === "unknown_urn" ? "No handler for this URN" : "No error is recorded";
   const parts = displayText(redact(error) || fallback, 300).split(/(<[a-z]{1,8}>)/);
   // `split` puts the captured placeholders at odd indexes.
   return html`${parts.map((part, index) => index % 2 === 0 ? part : html`<var>${part}</var>`)}`;
@@ -351,7 +351,7 @@ function selectionActions(site: Site, { queue, timers }: MessageLocation): Html 
       timers,
       picked: true,
     })}">
-      <p class="quiet">Select rows to act on specific messages.</p>
+      <p class="quiet">To act on specific messages, select their rows.</p>
       <button class="button" name="action" value="${action}">${icon(
         timers ? "play" : "redrive",
       )}${text}</button>

@@ -40,11 +40,9 @@ export async function fanOutWarnings(
   if (foreignTargets.length === 0) return [];
   return [
     `'${dlq}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
-    `${
-      foreignTargets.map((target) => `'${target}'`).join(", ")
-    }. If an exchange or a topic routed them ` +
-    `to '${owner}', another service will run them again and '${owner}' will not get them. ` +
-    `In that case, name '${owner}' as the target.`,
+    `${foreignTargets.map((target) => `'${target}'`).join(", ")}. If the messages reached ` +
+    `'${owner}' through an exchange or a topic, another service will run them again and ` +
+    `'${owner}' will not get them. In that case, specify '${owner}' as the target.`,
   ];
 }
 

@@ -250,7 +250,7 @@ function buildWarnings(
   { workers, overlappingPauses, knownQueues }: PauseState,
 ): string[] {
   const suggestion = queue === null ? undefined : nearest(queue, knownQueues);
-  const noWorkerText = `No worker with this companion consumes ${
+  const noWorkerText = `No worker that uses this companion is consuming ${
     queue === null ? "any queue" : `'${queue}'`
   }.${suggestion === undefined ? "" : ` The nearest name is '${suggestion}'.`}`;
   const noWorkerWarning = action === "pause"

@@ -101,7 +101,7 @@ export async function planRetryJobs(
   const filter = compileFilter(where, requireClient(bq).internals.clock.now());
   checkSelection(checkedOptions, filter);
   const records = new Records(await linkOf(bq));
-  assertMayBrowse(bq, "the dead letters of jobs", browseOptions.receive);
+  assertMayBrowse(bq, "the jobs' dead letters", browseOptions.receive);
   const matchesUrn = createUrnMatcher(urn);
   const matchesIdAndUrn = (job: Pick<Letter, "id" | "urn">): boolean =>
     (id ?? job.id) === job.id && matchesUrn(job.urn);
@@ -216,16 +216,16 @@ async function findQueuesInRecords(
     : `job '${id}' has no record`;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot find the jobs' dead letters: ${reason}, and '${bq.transport.name}' cannot list its ` +
-      "queues; specify the queue with --queue or the option 'queue'",
+    `Cannot find the jobs' dead letters: ${reason}, and '${bq.transport.name}' cannot list ` +
+      "queues here; specify the queue with --queue or the option 'queue'",
   );
 }
 
 function noQueueListWarning({ transport }: BabelQueue): string {
-  return `'${transport.name}' cannot list its queues, so only queues with failed or waiting jobs ` +
-    "were searched. A failed job's record expires after the Jobs option 'keepFailedMs'. To " +
-    "find the dead letter of an expired job, specify the queue with --queue or the option " +
-    "'queue'.";
+  return `'${transport.name}' cannot list queues here, so only queues with failed or waiting ` +
+    "jobs were searched. A failed job's record expires after 'keepFailedMs' (an option of " +
+    "Jobs). To find the dead letter of a job whose record has expired, specify the queue with " +
+    "--queue or the option 'queue'.";
 }
 
 /** Warns if the job that the user named cannot be retried, or has no record. */
@@ -237,7 +237,7 @@ function namedJobWarnings(
   const retry = [...taken.values()].find(({ letter }) => letter.id === id);
   if (retry !== undefined && retry.record === undefined) {
     return [
-      `'${id}' has no job record, so it may have succeeded since it failed. To keep the ` +
+      `'${id}' has no job record, so the job may already have succeeded. To keep the ` +
       "records of failed jobs longer, raise the Jobs option 'keepFailedMs'. If the message is " +
       "not a job, use 'bq dlq redrive' instead.",
     ];
@@ -307,8 +307,8 @@ function choiceNotes({ taken, skipped }: RetryChoice): string[] {
   const spentCount = [...taken.values()].filter(({ isLeftover: isSpent }) => isSpent).length;
   if (spentCount > 0) {
     notes.push(
-      `An earlier retry already covered ${spentCount} of the plan's dead letters, which will ` +
-        "only be removed.",
+      `${spentCount} of the plan's dead letters ${spentCount === 1 ? "was" : "were"} already ` +
+        "retried, and will be removed without another retry.",
     );
   }
   if (skipped.size > 0) {

@@ -271,8 +271,8 @@ export class Review {
     }
     if (this.#ungroupedCount === 0) return warnings;
     const ungroupedWarning =
-      `The ${noun} that failed is not recorded for ${this.#ungroupedCount} of the plan's ` +
-      `messages, so every ${noun} on their topic will run them.`;
+      `For ${this.#ungroupedCount} of the plan's messages, there is no record of which ${noun} ` +
+      `they failed in, so every ${noun} on their topic will run them.`;
     return [...warnings, ungroupedWarning];
   }
 

@@ -472,8 +472,10 @@ export function describeSideEffects(
   const notes = [lookCost(bq)];
   if (liveCount > 0) {
     notes.push(
-      "This is a work queue, and the plan includes messages that are not dead letters and are " +
-        `still waiting for a worker (${liveCount}).`,
+      `This is a work queue: ${liveCount} of the plan's messages ` +
+        (liveCount === 1
+          ? "is not a dead letter, and is still waiting for a worker."
+          : "are not dead letters, and are still waiting for a worker."),
     );
   }
   if (receivedQueue !== undefined && removesInPlace(bq.transport)) {

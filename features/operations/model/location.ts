@@ -35,7 +35,8 @@ export function locationOf(bq: BabelQueue): Location {
   const settingTexts = Object.entries(settings).map(([name, value]) =>
     `${name} ${value || "''"}${groups?.isAssumed && name === groups.noun ? " (the default)" : ""}`
   );
-  const text = [`${broker} at ${host ?? "the host of its client"}`, ...settingTexts].join(", ");
+  const text = [`${broker} at ${host ?? "the host configured in its client"}`, ...settingTexts]
+    .join(", ");
   return { broker, host, settings, text };
 }
 

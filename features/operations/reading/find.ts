@@ -226,7 +226,7 @@ class Search {
             kind,
             queue,
             reason: "needsReceive",
-            text: "this broker can browse messages only by receiving them",
+            text: "browsing would require receiving the messages",
           });
           await this.#scanFairBacklog(queue);
           continue;

@@ -52,7 +52,7 @@ export async function resolveQueues(
   if (requested === undefined && transport.queues === undefined) {
     const explanation = transport.name === "rabbitmq"
       ? "needs 'managementUrl' (management_url= in the URL) to list queues; set that option, or"
-      : "does not support listing queues;";
+      : "cannot list queues here;";
     const message =
       `Cannot list the queues: '${transport.name}' ${explanation} specify the queue names`;
     throw new BabelQueueError("unsupported", message);

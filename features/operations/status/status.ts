@@ -367,8 +367,8 @@ function detectCrashLoop(
 function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, unhandledUrns(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
     label: "no handler",
-    reason: `The workers have been releasing messages of ${what}, because they have no handler ` +
-      "for that URN.",
+    reason: `The workers have been releasing messages with the URN ${what}, because they have ` +
+      "no handler for that URN.",
     cure: "Deploy a worker that handles this URN, or correct its spelling in the publisher.",
   }));
 }
@@ -376,7 +376,8 @@ function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueSta
 function detectDeferredUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, deferredUrns(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
     label: "only deferring",
-    reason: `The workers have been deferring messages of ${what}, and have handled none of them.`,
+    reason: `The workers have been deferring messages with the URN ${what}, and have handled ` +
+      "none of them.",
     cure: "Check what the URN's handler is waiting for. The 'deferred' event contains the error " +
       "that the handler throws.",
   }));
@@ -462,7 +463,7 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
     state,
     condition: "scheduleLate",
     label: "schedule late",
-    reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no instance has stored the next tick.`,
+    reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no process has stored the next tick.`,
     cure: "Declare each schedule in a long-running process, or remove the schedule with " +
       "'bq schedules remove'.",
   };

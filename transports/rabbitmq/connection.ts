@@ -190,7 +190,9 @@ export class BrokerConnection {
     const roundTrip = connection.createChannel().then((channel) => channel.close());
     await sleep(this.#options.clock, PROBE_TIMEOUT_MS, roundTrip.finally(() => hasFinished = true));
     if (hasFinished || this.blockedReason !== undefined || connection !== this.connection) return;
-    this.#supervised.drop(new Error("the broker did not respond after this process was suspended"));
+    this.#supervised.drop(
+      new Error("the broker did not respond after this process had been suspended or blocked"),
+    );
     await roundTrip.catch(() => {});
   }
 

@@ -38,7 +38,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   {
     pattern: /limit .*reached|limit \(|reached (the )?maximum/,
     fatal: false,
-    hint: "the broker currently has too many connections, channels, consumers or queues",
+    hint: "a limit on connections, channels, consumers or queues has been reached",
   },
   // A TLS connection broke, or the peer had an internal error. The next connection may work.
   { pattern: /ERR_SSL_\w*(UNEXPECTED_EOF|BAD_RECORD_MAC|INTERNAL_ERROR)/, fatal: false },

@@ -639,9 +639,9 @@ export class RabbitmqSource implements Source<Arrival> {
 
   #warnOfRefusedCopy(error: Error): void {
     if (!this.#emittedWarnings.first("returnRefused")) return;
-    const message =
-      `the worker could not republish a message to '${this.#book.queue}' to requeue ` +
-      `it without raising its delivery count, and will try again: ${error.message}`;
+    const message = `the worker could not requeue a message on '${this.#book.queue}' by ` +
+      "republishing it (which avoids raising its delivery count), and will try again: " +
+      error.message;
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

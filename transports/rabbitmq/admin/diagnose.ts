@@ -54,7 +54,7 @@ export async function diagnose(
   const missingQueueFault = (queue: string): Fault => ({
     level: mayDeclare ? "warning" : "error",
     message: `the queue '${queue}' does not exist${
-      mayDeclare ? " yet" : ", and the 'queues' option prevents declaring it"
+      mayDeclare ? " yet" : ", and the 'queues' option disables automatic declaration"
     }`,
     cure: mayDeclare
       ? "check the queue's name and the virtual host; the queue is declared on first use"

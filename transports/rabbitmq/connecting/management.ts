@@ -147,7 +147,10 @@ export class Management {
       );
     if (status === 404) return undefined;
     if (status === 401 || status === 403) {
-      throw this.#unsupported(action, "denied access; the user needs the 'management' tag");
+      throw this.#unsupported(
+        action,
+        "denied access; the user needs a valid password and the 'management' tag",
+      );
     }
     if (!acceptedStatuses.includes(status)) throw requestError(`responded with status ${status}`);
     try {

@@ -32,11 +32,11 @@ export function byteLimitFault(
   if (limit === Infinity) return undefined;
   const consequence = configuredArgs["x-queue-type"] === "classic"
     ? "is lost"
-    : "arrives at least three to six minutes late, and is missing from the counts until then";
+    : "arrives three to six minutes late or more, and is missing from message counts until then";
   return {
     level: "warning",
     message: `'${queue}' rejects publishes at its max-length-bytes of ${limit}, so a delayed ` +
       `retry that becomes due while the queue is full ${consequence}`,
-    cure: "configure the workers with a companion, which stores delayed retries instead",
+    cure: "configure the workers with a companion store, which then holds the delayed retries",
   };
 }

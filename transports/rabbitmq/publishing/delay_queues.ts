@@ -199,7 +199,7 @@ export class DelayQueueChoice {
   #classicFallback(name: string): ChosenDelayQueue {
     const { why } = this.#obstacles.findLast((obstacle) => obstacle.name === this.#quorumName)!;
     const risk = `the quorum queue '${this.#quorumName}' cannot be used: ${why}; ` +
-      `using the delay queue '${name}' instead, which as a classic queue ${LOSS_WARNING}`;
+      `using the delay queue '${name}' instead; as a classic queue, it ${LOSS_WARNING}`;
     return { name, risk };
   }
 

@@ -169,7 +169,7 @@ function checkNestingAndPortability(
   }
   throw new BabelQueueError(
     "invalid_data",
-    `Cannot encode ${pointer || "the envelope"}: it nests deeper than ${maxLevels} containers`,
+    `Cannot encode ${pointer || "the envelope"}: it nests deeper than ${maxLevels} levels`,
   );
 }
 
@@ -296,7 +296,7 @@ function checkEveryValue(root: unknown, pointer: string): boolean {
   const refuseOpaque = (value: object): void => {
     const className = opaqueClassName(value);
     if (className === undefined) return;
-    refuse(`JSON has no form of ${indefiniteArticle(className)} ${className}`);
+    refuse(`JSON cannot represent ${indefiniteArticle(className)} ${className}`);
   };
 
   const visit = (original: unknown, key: string, inArray: boolean): void => {

@@ -247,8 +247,7 @@ export function assertFair(
   }
   if (!hasCompanion) {
     throwFairnessError(
-      "a fair queue stores its backlog in a companion; set the option " +
-        "'companion'",
+      "a fair queue stores its backlog in a companion; set the option 'companion'",
     );
   }
 }
@@ -307,8 +306,7 @@ function parseConcurrency(option: number | ConcurrencyOptions): Partial<Flow> {
   }
   if (fair && byKey.perKey === 1) {
     throwFairnessError(
-      "'perKey: 1' runs each key's messages in order, but a fair queue would " +
-        "reorder them",
+      "'perKey: 1' runs each key's messages in order, but a fair queue would reorder them",
     );
   }
   // Without `max`, leave room for ten keys to run at their full limit.

@@ -129,7 +129,7 @@ const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
       refuseOption(
         name,
         value,
-        "an array of queue names, or an object of queue names and concurrencies",
+        "an array of queue names, or an object that maps queue names to their concurrency",
       );
     }
   },

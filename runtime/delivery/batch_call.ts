@@ -271,7 +271,10 @@ export class BatchCall {
       fail(error = new Error("the batch handler failed this item")): void {
         if (!hasHandlerFinished) return void errors.set(arrival, error);
         const detail = "the batch handler has finished, so the message is already settled";
-        throw new BabelQueueError("closed", `Cannot fail '${arrival.ctx.messageId}': ${detail}`);
+        throw new BabelQueueError(
+          "closed",
+          `Cannot mark message '${arrival.ctx.messageId}' as failed: ${detail}`,
+        );
       },
     }));
     let batchSignal: AbortSignal | undefined;

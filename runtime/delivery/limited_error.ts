@@ -12,6 +12,6 @@ export class LimitedError extends DeferError {
   static override readonly bqName: string = "LimitedError";
 
   constructor(delayMs: number) {
-    super(delayMs, "the message is waiting for a rate or concurrency limit");
+    super(delayMs, "the message is waiting for a rate limit");
   }
 }

@@ -141,8 +141,8 @@ export class LimitWaits {
   #warnOfCountReset(): void {
     const { queue, warned: emittedWarnings, hub } = this.#env;
     const message = `a redelivered message from '${queue}' is being delayed in the companion ` +
-      "until its key is available, which resets the broker's delivery count. If the message " +
-      "crashes its worker, it may never be dead-lettered";
+      "because of its key's rate limit. This resets the broker's delivery count, so if the " +
+      "message crashes its worker, it may never be dead-lettered";
     if (emittedWarnings.has(message)) return;
     emittedWarnings.add(message);
     // A listener may stop the worker, which must not happen while it places a delivery.

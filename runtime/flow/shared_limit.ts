@@ -164,8 +164,7 @@ export class SharedLimit {
       );
       if (![taken, left, waitMs].every((value) => Number.isFinite(value) && value >= 0)) {
         throw new TypeError(
-          "take() must return non-negative numbers for 'taken', 'left' and " +
-            "'waitMs'",
+          "take() must return non-negative numbers for 'taken', 'left' and 'waitMs'",
         );
       }
       this.#isStoreAnswering = true;

@@ -128,7 +128,7 @@ export class PublishDeadline {
   #describeCause(): string {
     if (this.#callerSignal?.aborted) return "the publish was cancelled";
     if (this.#isClientClosed) {
-      return "the client was closed first; await the publish before closing the client";
+      return "the client was closed during the publish; await the publish before calling close()";
     }
     return `no confirmation within ${this.#timeoutMs} ms`;
   }

@@ -50,8 +50,8 @@ export class PublishWarnings {
     if (!ignoredOption) return;
     this.#hasWarnedOfItemOptions = true;
     const message =
-      `'${ignoredOption}' has no effect on a single publishMany() item, because the items are ` +
-      "sent together; pass it in the second argument";
+      `'${ignoredOption}' has no effect on an individual publishMany() item, because the ` +
+      "items are sent together; pass it in the second argument";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "optionIgnored", message });
   }
 

@@ -39,7 +39,7 @@ export function smallerSettlement(
 /** Returns the text of the `tooLarge` warning: what was rejected, and where the message goes. */
 export function tooLargeText(error: unknown, replacement: Settlement | undefined): string {
   const consequence = replacement === undefined
-    ? "the message stays on its queue until that limit is raised"
+    ? "the message stays on its queue until the size limit is raised"
     : replacement.kind === "deadLetter"
     ? `the original message goes unchanged to '${replacement.queue}'`
     : "the message goes to the broker's own dead-letter queue";

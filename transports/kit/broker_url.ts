@@ -102,8 +102,7 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
       return decodeURIComponent(part);
     } catch {
       return refuse(
-        `the URL's ${partName} is not valid percent-encoded UTF-8; write a literal ` +
-          "'%' as %25",
+        `the URL's ${partName} is not valid percent-encoded UTF-8; write a literal '%' as %25`,
       );
     }
   };

@@ -235,9 +235,8 @@ export class PublishWindow<Message> {
   #cancel(call: PublishCall<Message>): void {
     const { closed, obstacleOf } = this.#options;
     const closedCause = closed.aborted ? new Error("the transport is closed") : undefined;
-    const causeIfSent = closedCause ?? new Error("timed out waiting for a response");
-    const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ??
-      new Error("its time is over");
+    const causeIfSent = closedCause ?? new Error("no answer in time");
+    const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? new Error("its time is over");
     // Ending a message normally fails the later ones with the same error. Here each message gets
     // its own cause, so leave `#failLaterMessages` an empty map with nothing to visit.
     call.units = new Map();

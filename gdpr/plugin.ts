@@ -275,8 +275,8 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
         "or names with '.' or '[]'. " +
         "Mark the outer list or object instead, or rename the field";
     case "below":
-      return `The schema of '${urn}' marks '${path}' as sensitive inside another marked field. ` +
-        "Because other SDKs cannot decrypt nested marks, remove one of the two marks";
+      return `The schema of '${urn}' marks '${path}' as sensitive inside another sensitive ` +
+        "field, and other SDKs cannot decrypt such nested fields. Remove one of the two marks";
   }
 }
 

@@ -39,7 +39,7 @@ export function toColumns(queue: string, details: OutboxDetails): DetailColumns 
   const isBinary = isBytes(key);
   if (isBinary && key.length > MAX_INDEXED_LENGTH) throwTooLong(queue, "key", key.length, "bytes");
   const encodedKey = isBinary ? toBase64Text(key) : key ?? null;
-  for (const [field, text] of [["queue", queue], ["key", encodedKey ?? ""]] as const) {
+  for (const [field, text] of [["queue name", queue], ["key", encodedKey ?? ""]] as const) {
     if (text.length > MAX_INDEXED_LENGTH) throwTooLong(queue, field, text.length, "characters");
   }
   return {

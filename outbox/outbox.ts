@@ -188,7 +188,7 @@ export class Outbox {
       type: "warning",
       code: "outboxLateWrite",
       message: "a synchronous transaction committed before its outbox message had passed " +
-        "schema validation and plugins, so a crash at that point can lose the message; " +
+        "schema validation and plugins, so a crash at that point could have lost the message; " +
         "await the publish inside sqliteExecutor(database).transaction()",
     });
   }

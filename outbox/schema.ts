@@ -60,7 +60,8 @@ export function resolveTableName(
   if (table.length > MAX_TABLE_NAME_LENGTH) {
     throw new BabelQueueError(
       "invalid_option",
-      `Cannot use table '${table}': the name has ${table.length} characters, the maximum is ${MAX_TABLE_NAME_LENGTH}`,
+      `Cannot use table '${table}': the name has ${table.length} characters, ` +
+        `but the maximum is ${MAX_TABLE_NAME_LENGTH}`,
     );
   }
   // No reserved word contains "outbox", so such names can stay unquoted in the printed schema.

@@ -50,8 +50,8 @@ export function timedStore(
       : firstOf(response, abandonSignal, () => {
         response.then(onLateResult).catch(() => {});
         throw new ConnectionError(
-          `Cannot ${verb} rows of '${table}': the database did not respond before ` +
-            "the forced stop's deadline",
+          `Cannot ${verb} rows of '${table}': the database did not respond in time ` +
+            "while the relay was being forced to stop",
         );
       });
     for (

@@ -133,7 +133,9 @@ function readRegistry(fs: FileSystem, path: string): ReadonlyMap<string, string>
     const file = schemaPath.replaceAll("\\", "/").replace(/^\.\//, "");
     const firstFile = filesByUrn.get(urn) ?? file;
     if (firstFile !== file) {
-      fail(`'${urn}' is listed twice: with '${firstFile}', and with '${file}' in ${location}`);
+      fail(
+        `${location} maps '${urn}' to '${file}', but an earlier entry maps it to '${firstFile}'`,
+      );
     }
     filesByUrn.set(urn, file);
   }

@@ -57,7 +57,8 @@ function describeOpaqueType(type: string, path: string): string {
     const advice = path === ""
       ? `use an object, or set '${MARK}' to false if it has no personal data`
       : `set '${MARK}' to true or false on the field itself`;
-    return `${subject}, whose function may hide a schema with sensitive fields; ${advice}`;
+    return `${subject}, so its validation function may call a schema ` +
+      `whose encryption marks cannot be detected; ${advice}`;
   }
   const advice = type === "map" || type === "set"
     ? `publish an array, and transform it into a ${type}`

@@ -365,7 +365,9 @@ function createListSubscription(
     for (const later of deliveries.slice(index + 1)) {
       if (later.orderingUnit !== orderingUnit || !unsettled.delete(later)) continue;
       results[indexByDelivery.get(later)!] = result;
-      if (!unreceived.delete(later)) lost(later, new Error("an earlier message of its key failed"));
+      if (!unreceived.delete(later)) {
+        lost(later, new Error("an earlier message with the same key failed"));
+      }
     }
   };
   return {

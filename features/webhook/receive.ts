@@ -121,12 +121,12 @@ export async function receiveWebhook(
     checkOptions(options, OPTION_CHECKS);
   const keys = readSecrets(secret);
   if (typeof replayCache?.claim !== "function") {
-    refuseOption("replayCache", replayCache, "a store of @bq/core/idempotency");
+    refuseOption("replayCache", replayCache, "a store from @bq/core/idempotency");
   }
   bq.internals.assertPushable?.();
   if (request.bodyUsed) {
-    const message =
-      "Cannot verify the request: its body has already been read; pass request.clone()";
+    const message = "Cannot verify the request: its body has already been read; " +
+      "call request.clone() before reading the body, and pass the clone";
     throw new BabelQueueError("invalid_option", message);
   }
 
@@ -148,7 +148,8 @@ export async function receiveWebhook(
   if (skewMs > toleranceMs) {
     return refuse(
       401,
-      `the timestamp is ${skewMs} ms off the receiver's clock; the limit is ${toleranceMs} ms`,
+      `the timestamp differs from the receiver's clock by ${skewMs} ms; ` +
+        `the limit is ${toleranceMs} ms`,
     );
   }
   // A timestamp is accepted for `toleranceMs` on either side, so the cache must remember the

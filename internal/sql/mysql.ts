@@ -113,7 +113,7 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
  */
 export function mysqlRunner(client: MysqlConnection): SqlRunner {
   if (usesCallbackApi(client)) {
-    refuseClient("'mysql2/promise' connection", "pass the result of connection.promise()");
+    refuseClient("'mysql2/promise' connection", "call its promise() method and pass the result");
   }
   // Values always go in a prepared statement, because the safety of client-side escaping depends
   // on the server's SQL mode.

@@ -51,8 +51,8 @@ export async function queryStoreRows(
   if (!rows) {
     refuseTransaction(
       "read the result of a statement",
-      "the client did not return rows in a supported format. The statement may still have run; " +
-        "roll back to undo it",
+      "the client did not return rows in a supported format. The statement may still have run, " +
+        "and only a rollback can undo it",
     );
   }
   const returnedNames = Object.keys(rows[0] ?? {});

@@ -49,14 +49,17 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
   ],
   [
     /\bWRONGTYPE\b/,
-    "the key holds other data, such as a Redis Stream of Symfony Messenger, and this library " +
-    "keeps a queue in a list; the command TYPE shows which; use another name or prefix",
+    "the key holds other data, such as Symfony Messenger's Redis Stream, but this library " +
+    "stores queues as lists; check the key with TYPE, and use another name or prefix",
   ],
   [
     /unknown redis command|unknown command .B?LMOVE/i,
     "this library needs Redis 6.2 or newer, with none of its commands disabled",
   ],
-  [/cluster support disabled/, "the server is not a Redis Cluster; pass its address as 'url'"],
+  [
+    /cluster support disabled/,
+    "the server is not a Redis Cluster; pass its address as 'url', without the option 'cluster'",
+  ],
   [
     /^the Sentinel at .*\b(NOAUTH|WRONGPASS)\b/,
     "set the Sentinel credentials in 'clientOptions.sentinelPassword' and 'sentinelUsername'",

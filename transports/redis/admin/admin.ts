@@ -127,8 +127,8 @@ export class ServerChecks {
       if (!hasMessages) continue;
       return this.#warn(
         "foreignPrefix",
-        `'${queue}' has messages under the key '${key}', which this worker does not read because ` +
-          "it uses a different key layout: move the messages with " +
+        `'${queue}' has messages under the key '${key}', which belongs to a layout that ` +
+          "this worker does not read: move the messages with " +
           `transport.moveFromOtherLayout('${queue}'), or set ${settings} to consume them`,
       );
     }

@@ -32,7 +32,8 @@ export function toolSupport(
           const urlQuery = urlQueryToReach(storedQueue, queue);
           if (urlQuery) {
             hints.add(
-              `'${queue}' has messages in another layout or under another prefix: use ${urlQuery}.`,
+              `'${queue}' has messages in another layout or under another prefix: ` +
+                `use ${urlQuery} in the URL.`,
             );
           }
         }

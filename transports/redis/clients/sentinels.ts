@@ -108,7 +108,7 @@ export class Sentinels {
       try {
         const reply = await this.#sendCommand(sentinel, "GET-MASTER-ADDR-BY-NAME");
         if (!Array.isArray(reply)) {
-          throw new Error(`no master is named '${name}'; check 'clientOptions.name'`);
+          throw new Error(`unknown master name '${name}'; check 'clientOptions.name'`);
         }
         return [
           sentinel,

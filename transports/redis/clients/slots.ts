@@ -20,9 +20,8 @@ export function assertOneSlot(queue: string, keys: readonly string[]): void {
   throw new BabelQueueError(
     "invalid_option",
     `Cannot use queue '${queue}' on a Redis Cluster: key '${firstKey}' is in slot ${slot}, ` +
-      `'${keyInOtherSlot}' in slot ${
-        slotOf(keyInOtherSlot)
-      }; a hash tag keeps them together: name the queue '{${queue}}'`,
+      `but '${keyInOtherSlot}' is in slot ${slotOf(keyInOtherSlot)}; to keep the keys in one ` +
+      `slot, use a hash tag: name the queue '{${queue}}'`,
   );
 }
 

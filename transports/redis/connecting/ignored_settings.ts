@@ -57,7 +57,7 @@ function ignoredWithClient(clientOptions: Settings, client: object): string[] {
   );
   const warnings = noEffectWarning(
     names,
-    "when 'client' is set: set it where you create the client",
+    "when you pass 'client': configure that client when you create it",
   );
   if (losesKeyPrefix(client)) {
     warnings.push(

@@ -91,8 +91,8 @@ export function legacyPublishLayout(hasLeases: boolean): PublishLayout {
     headers: true,
     publishDelay: Object.freeze({
       kind: "none",
-      why: "the legacy layout cannot delay a message; the zset layout can, `layout: 'zset'`, " +
-        "if the workers switch to it too",
+      why: "the legacy layout cannot delay a message (the zset layout can: " +
+        "set `layout: 'zset'` here and in the workers)",
     }),
     order: "queue",
     keys: false,

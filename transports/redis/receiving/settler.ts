@@ -198,7 +198,7 @@ async function findExceededLimit(
       ? Number(replyText(reply[1] as RedisReply))
       : Infinity;
     if (bytes > limit) {
-      return `its size of ${bytes} bytes exceeds the server's limit of ${limit} ('${setting}')`;
+      return `its size of ${bytes} bytes exceeds the server's limit of ${limit} bytes ('${setting}')`;
     }
   }
   return undefined;

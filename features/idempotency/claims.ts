@@ -91,7 +91,8 @@ export async function runWithClaim(
   if (claimResult.kind === "done") return void orUndefined(() => onDuplicate(ctx));
   if (claimResult.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(claimResult.forMs), deferMs));
-    const message = `Cannot handle message '${id}' now: another delivery of it holds the claim`;
+    const message = `Cannot handle message '${id}' now: ` +
+      "another delivery of the same message holds the idempotency claim";
     throw new ClaimedError(delayMs, message, { leaseMs, leftMs: claimResult.forMs });
   }
   if (claimResult === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {

@@ -250,7 +250,8 @@ export class JobWorker {
       if (codeOf(error) === "non_retriable") throw error;
       if (this.#warnedUrns.has(ctx.urn)) return undefined;
       this.#warnedUrns.set(ctx.urn, true);
-      const message = `${messageOf(error)}; '${ctx.urn}' jobs will complete without a result`;
+      const message = `${messageOf(error)}; '${ctx.urn}' jobs that return such a value ` +
+        "complete without a result";
       ctx.emit({ level: "warn", type: "warning", code: "resultIgnored", message });
       return undefined;
     }

@@ -144,7 +144,7 @@ class WindowTable {
     }
     throw new ConnectionError(
       `Cannot write a rate limit to '${this.#tableName.table}': ` +
-        `its row changed between the read and the write on ${MAX_TRIES} consecutive tries`,
+        `on ${MAX_TRIES} consecutive tries, its row did not match what had just been read`,
     );
   }
 

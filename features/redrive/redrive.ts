@@ -106,7 +106,7 @@ export async function redrive(
   if (counts.unacknowledged > 0) {
     source.warn(
       `${counts.unacknowledged} of the messages from '${deadLetterQueue}' may have been ` +
-        "duplicated: another redrive also took them, or their lease expired",
+        "duplicated: another operation also took them, or their lease expired",
     );
   }
   return result;
@@ -127,8 +127,8 @@ async function lockQueue(
   } catch (error) {
     if (select !== undefined || dryRun || stop.aborted) throw error;
     source.warn(
-      "this redrive could not lock the queue and is continuing anyway, so it and another " +
-        `operator may miss messages: ${messageOf(error)}`,
+      "this redrive could not lock the queue and is continuing anyway, so if another operator " +
+        `is working on the queue, both of you may miss messages: ${messageOf(error)}`,
     );
   }
 }

@@ -251,7 +251,7 @@ export class Source {
         }
         if (readyCount === Infinity || this.#stop.aborted) return;
         return this.warn(
-          `stopped after ${receivedCount} of ${limit} messages from '${this.queue}', because ` +
+          `stopped reading '${this.queue}' after ${receivedCount} of ${limit} messages, because ` +
             `no more arrived within ${IDLE_TIMEOUT_MS} ms; ` +
             "run the operation again, unless another consumer has the remaining messages",
         );

@@ -394,7 +394,7 @@ export class UnsentError extends Error {
  */
 export class InDoubtError extends Error {
   constructor(cause: unknown) {
-    super("the record may be written", { cause });
+    super("the record may have been written", { cause });
   }
 }
 

@@ -228,7 +228,7 @@ const checkCompression: OptionCheck = (name, value) => {
     refuseOption(
       name,
       value,
-      "a different codec, because this runtime does not support zstd (Node does since 22.15)",
+      "a different codec, because this runtime does not support zstd (Node added it in 22.15)",
     );
   }
 };

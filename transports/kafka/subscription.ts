@@ -370,10 +370,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
    * back too. Contract: K14.
    */
   forget(received: ReceivedBatch): void {
-    const unitName = this.ordered ? "partition" : "key";
+    const sameUnit = this.ordered ? "in the same partition" : "with the same key";
     this.#revokeDeliveries(
       laterOfUnit(received),
-      `an earlier record with the same ${unitName} is being redelivered`,
+      `an earlier record ${sameUnit} is being redelivered`,
     );
     this.buffer.rewind(received);
   }

@@ -264,8 +264,8 @@ function workTopicFaults(topic: string, configs: ReadonlyMap<string, string>): T
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
     `the topic '${topic}' expires records ${retentionMs} ms after the producer's timestamp, ` +
-    "which is the message's creation time: if an older message is republished, Kafka confirms " +
-    "the write and then deletes the message";
+    "which is the message's creation time: if a message older than that is republished, Kafka " +
+    "confirms the write and then deletes the message";
   return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 
@@ -280,7 +280,7 @@ function tierFaults(
   if (timestampType !== undefined && timestampType !== "LogAppendTime") {
     const message =
       `the topic '${topic}' uses the producer's timestamps: delays count from the timestamp, so ` +
-      "a message with an old timestamp skips its delay";
+      "a message with an old timestamp can skip its delay";
     faults.push({
       topic,
       code: "createTime",
@@ -291,8 +291,8 @@ function tierFaults(
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (retentionMs >= 0 && retentionMs <= longestDelayMs) {
     const message =
-      `the topic '${topic}' keeps records for only ${retentionMs} ms, which does not exceed the ` +
-      `longest retry tier's delay of ${longestDelayMs} ms`;
+      `the topic '${topic}' keeps records for only ${retentionMs} ms, but its retention must ` +
+      `exceed the longest retry delay (${longestDelayMs} ms)`;
     faults.push({ topic, code: "retention", message, cure: "raise retention.ms" });
   }
   return faults;

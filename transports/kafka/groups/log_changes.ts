@@ -49,8 +49,8 @@ export class LogChanges {
     if (this.#idsByTopic.get(topic)?.size === 1) {
       this.#warn(
         `${problem}, which suggests that the log was truncated. The group is resuming at the ` +
-          "end, and skips any records written since the truncation; to read them, stop the " +
-          "workers and reset the group's offset",
+          "end, which skips any records already written since the truncation; to read them, stop " +
+          "the workers and reset the group's offset",
       );
       return high;
     }

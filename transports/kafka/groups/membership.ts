@@ -360,7 +360,7 @@ export class Membership {
       const when = ended.aborted
         ? "before the consumer closed"
         : `within ${RESPONSE_TIMEOUT_MS} ms`;
-      return new Error(`the broker did not respond to a commit ${when}`);
+      return new Error(`the commit request got no response ${when}`);
     };
     await withTimeout(RESPONSE_TIMEOUT_MS, this.#clock, ended, () => commit, timeoutError);
   }

@@ -68,7 +68,7 @@ const ZSTD: Codec = {
 
 function requireZstd(): Pick<typeof zlib, "zstdCompressSync" | "zstdDecompressSync"> {
   if (HAS_ZSTD) return zlib;
-  throw new Error("this runtime does not support zstd (Node does since 22.15)");
+  throw new Error("this runtime does not support zstd (Node added it in 22.15)");
 }
 
 /** Wraps `decompress` so that its errors name the codec. A WebAssembly error gives no reason. */

@@ -223,6 +223,6 @@ function rethrowAsNonRetriable(error: unknown): never {
 
 /** An error whose `type` makes kafkajs rejoin its group. */
 class JoinAgainError extends Error {
-  override readonly message: string = "the member has not finished joining its group";
+  override readonly message: string = "the consumer has not finished joining its group";
   readonly type: string = "REBALANCE_IN_PROGRESS";
 }

@@ -65,8 +65,8 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
       for (const delivery of deliveries) {
         expect(
           isDelivery(delivery),
-          "a delivery has a Uint8Array 'body', 'headers' and 'counting' objects, " +
-            "and a 'leaseUntilMs' that is a number or absent",
+          "a delivery's 'body' is a Uint8Array, its 'headers' and 'counting' are objects, " +
+            "and its 'leaseUntilMs' is absent or a number other than NaN",
         );
         expect(!seenDeliveries.has(delivery), "receive() returns a new object for each delivery");
         seenDeliveries.add(delivery);
@@ -98,7 +98,7 @@ function withSubscriptionChecks(subscription: Subscription, expect: Expect): Sub
         const expiryMs = await subscription.extend!(delivery);
         expect(
           expiryMs === null || Number.isFinite(expiryMs),
-          "extend() resolves with a time or null",
+          "extend() resolves with a finite timestamp or null",
         );
         return expiryMs;
       },

@@ -57,7 +57,7 @@ async function checkInterruptedPublish(
     const statusesFromFirstFailure = statuses.slice(statuses.indexOf("failed"));
     check(
       !statusesFromFirstFailure.includes("confirmed"),
-      "an ordered publish() confirms no message that follows a failed message",
+      "once a message in an ordered publish() fails, no later message is confirmed",
     );
   }
 
@@ -104,7 +104,7 @@ export const lifeCycleTests: readonly SuiteTest[] = [
       );
       await rejects(
         transport.publish(fixture.queue, buildMessages(fixture, transport, 1)),
-        "publish()",
+        "publish() on a closed transport",
       );
     },
   },
@@ -133,7 +133,7 @@ export const lifeCycleTests: readonly SuiteTest[] = [
       const pendingCloses = [transport.close(), transport.close({ signal: AbortSignal.abort() })];
       await withTimeout(
         Promise.all([...pendingCloses, pendingReceive]),
-        "each close() call and the pending receive()",
+        "every pending close() and receive() call",
       );
       await fixture.receiveAndAck(fixture.queue, 1);
     },

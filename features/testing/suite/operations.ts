@@ -72,7 +72,7 @@ export const operationsTests: readonly SuiteTest[] = [
         equal(
           toTexts(afterCursor).sort(),
           toTexts(peeked.slice(readCount)).sort(),
-          `the bodies that peek() returned after the cursor of message ${readCount}`,
+          `the bodies that peek() returned when resuming after message ${readCount}`,
         );
       }
       const cursorError = await peek(transport, fixture.queue, { after: "no cursor" }).catch(
@@ -107,7 +107,7 @@ export const operationsTests: readonly SuiteTest[] = [
       equal(
         namesWithPrefix,
         [queue],
-        "the names from queues() that start with the test queue's name",
+        "the queues() entries that start with the test queue's name",
       );
     },
   },

@@ -62,13 +62,13 @@ async function expectDeadLetters(fixture: Fixture, bodies: readonly Uint8Array[]
     equal(
       raw_encoding === undefined || raw_encoding === "base64",
       true,
-      "the check that raw_encoding is absent or 'base64'",
+      "the condition \"raw_encoding is absent or 'base64'\"",
     );
     // A dead letter either wraps the body in `raw`, or is the body with `dead_letter` appended.
     const content = raw ?? record.slice(0, record.lastIndexOf(',"dead_letter":')) + "}";
     check(
       unmatchedBodies.delete(content),
-      `each dead letter contains a different one of the published bodies, but got ${record}`,
+      `each dead letter contains a published body, with no duplicates, but got ${record}`,
     );
   }
 }

@@ -51,10 +51,10 @@ export const publishTests: readonly SuiteTest[] = [
       const message = JSON.parse(text(delivery!.body));
       equal(message.meta.id, id, "meta.id");
       equal(message.meta.queue, fixture.queue, "meta.queue");
-      equal(message.job, URN, "job");
-      equal(message.trace_id, "trace-7", "trace_id");
-      equal(message.data, data, "data");
-      equal(message.attempts, 0, "attempts");
+      equal(message.job, URN, "the envelope's job field");
+      equal(message.trace_id, "trace-7", "the envelope's trace_id field");
+      equal(message.data, data, "the envelope's data field");
+      equal(message.attempts, 0, "the envelope's attempts field");
     },
   },
   {
@@ -154,7 +154,7 @@ export const publishTests: readonly SuiteTest[] = [
       equal(
         sortedMessages.map((message) => message.meta.id),
         ids,
-        "the received ids, in publishMany()'s input order,",
+        "the received ids (sorted into publishMany()'s input order)",
       );
     },
   },

@@ -88,7 +88,7 @@ export const settleTests: readonly SuiteTest[] = [
       equal(
         await settleOne(subscription, delivery, { kind: "ack" }),
         "expired",
-        "the result of acknowledging a delivery that was already returned",
+        "the result of acknowledging a delivery that was already returned to the queue",
       );
       equal(
         await settleOne(subscription, redelivery!, { kind: "ack" }),
@@ -159,7 +159,7 @@ export const settleTests: readonly SuiteTest[] = [
       equal(
         Math.max(replaces ?? 0, floor ?? 0, beside ?? 0),
         0,
-        "the highest count in a first delivery's 'counting'",
+        "the number of earlier deliveries that delivery.counting reports for a new message",
       );
       if (!fixture.capabilities.nativeCount) {
         check(

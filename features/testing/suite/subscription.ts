@@ -61,12 +61,12 @@ export const subscriptionTests: readonly SuiteTest[] = [
       equal(
         (await withTimeout(subscription.receive(1, 0), "receive()")).length,
         0,
-        "the number of deliveries from an empty queue without a wait",
+        "the number of deliveries from a non-blocking receive() on an empty queue",
       );
       equal(
         (await withTimeout(subscription.receive(1, 300), "receive()")).length,
         0,
-        "the number of deliveries from an empty queue after a wait",
+        "the number of deliveries from a blocking receive() on an empty queue",
       );
     },
   },

@@ -26,7 +26,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       equal(client.events.of("unknown_urn").length, maxAttempts, "the number of deliveries");
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
-      equal(attempts, maxAttempts, "attempts");
+      equal(attempts, maxAttempts, "the dead letter's attempts field");
       equal(dead_letter.attempts, maxAttempts, "dead_letter.attempts");
       equal(dead_letter.reason, "unknown_urn", "dead_letter.reason");
       equal(dead_letter.exception, "UnknownUrnError", "dead_letter.exception");
@@ -77,7 +77,11 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       );
       // Unless releases are `unbounded`, each one uses an attempt, as a failure does.
       if (fixture.policy.release === "unbounded") {
-        equal(idAndAttemptsPairs[0]![1], 0, "ctx.envelope.attempts after a release");
+        equal(
+          idAndAttemptsPairs[0]![1],
+          0,
+          "ctx.envelope.attempts (which a release must not increase)",
+        );
       }
       await fixture.expectEmpty();
       await fixture.expectEmpty(fixture.deadLetterQueue);
@@ -93,7 +97,7 @@ export const unknownUrnTests: readonly SuiteTest[] = [
       await worker.stop();
       const [record] = await fixture.receiveAndAck(fixture.deadLetterQueue, 1);
       const { attempts, dead_letter } = JSON.parse(text(record!.body));
-      equal(attempts, 0, "attempts");
+      equal(attempts, 0, "the dead letter's attempts field");
       equal(dead_letter.attempts, 0, "dead_letter.attempts");
       equal(dead_letter.reason, "unknown_urn", "dead_letter.reason");
       equal(dead_letter.error, null, "dead_letter.error");

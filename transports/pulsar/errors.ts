@@ -27,9 +27,9 @@ export const NOT_FOUND = 404;
 export const CONFLICT = 409;
 
 const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
-  [400, "a request parameter is invalid"],
-  [UNAUTHORIZED, "the token was not accepted"],
-  [FORBIDDEN, "the token's role does not have permission for this operation"],
+  [400, "it does not accept a parameter of the request"],
+  [UNAUTHORIZED, "it does not accept the token"],
+  [FORBIDDEN, "the token's role may not do that"],
   [NOT_FOUND, "the namespace or topic does not exist, or 'webSocketServiceEnabled' is off"],
   [
     CONFLICT,

@@ -81,7 +81,7 @@ export async function diagnose(
       {
         check: "clock",
         ok: "this machine's clock matches the broker's",
-        needs: `${needs}; older versions do not report their time`,
+        needs: `${needs}; older Artemis versions do not report the time`,
       },
       async () => {
         const sentAtMs = clock.now();
@@ -103,14 +103,19 @@ export async function diagnose(
           limitFaults(queue, await readAddressSettings(broker, clock, queue), maxAttempts),
       ),
       ...await runCheck(
-        { check: "queue", queue, ok: `'${queue}' exists and keeps its messages`, needs },
+        {
+          check: "queue",
+          queue,
+          ok: `'${queue}' exists and is not set to discard messages`,
+          needs,
+        },
         () => queueFaults(broker, clock, queue),
       ),
       ...await runCheck(
         {
           check: "deadLetterQueue",
           queue,
-          ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
+          ok: `'${deadLetterQueue}' exists and is not set to discard dead letters`,
           needs,
         },
         () => queueFaults(broker, clock, deadLetterQueue),

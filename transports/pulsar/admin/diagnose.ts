@@ -35,8 +35,8 @@ export async function diagnose(
   const { admin, options, clock } = setup;
   // `runCheck` reports `ok` if a check finds no fault, and the advice `needs` if it cannot run.
   const accessAdvice =
-    "set 'adminUrl' (or admin_url= in the broker URL), and use a role with read access to the " +
-    "namespace";
+    "set 'adminUrl' (for the CLI, admin_url= in the broker URL), and use a role with read " +
+    "access to the namespace";
   const okMessage = "this machine's clock matches the broker's";
   const findings = await runCheck(
     { check: "clock", ok: okMessage, needs: accessAdvice },
@@ -131,9 +131,8 @@ async function findTopicFaults(
   } else if (!subscriptions.includes(options.subscription)) {
     faults.push({
       level: "warning",
-      message: `'${topic.name}' has no subscription '${options.subscription}'; it has ${
-        subscriptions.join(", ") || "none"
-      }`,
+      message: `'${topic.name}' has no subscription '${options.subscription}' ` +
+        `(existing subscriptions: ${subscriptions.join(", ") || "none"})`,
       cure: `use the same subscription as the workers, or ${customCure ?? "start a worker once"}`,
     });
   }

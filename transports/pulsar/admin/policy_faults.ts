@@ -83,7 +83,7 @@ export class Policies {
           `the consumers of '${topic.name}' use the subscription type ${activeType}, so the ` +
           "broker ignores all delays",
         cure: `set 'subscriptionType' to ${activeType} in publishers and tools too, and use a ` +
-          "companion for delays",
+          "companion store for delays",
       });
     }
     // Delayed messages stay unacknowledged, and so split the acknowledged messages into ranges. The
@@ -97,9 +97,10 @@ export class Policies {
           level: "warning",
           message:
             `'${topic.name}' has ${rangeCount} ranges of acknowledged messages between delayed ` +
-            `or unfinished messages, but the broker persists only ${max}; the remaining ranges ` +
-            "are redelivered if the topic moves to another broker",
-          cure: `raise the broker's ${MAX_RANGES_SETTING}, or keep long delays in a companion`,
+            `or unfinished messages, but the broker persists only ${max}; messages in the ` +
+            "remaining ranges are redelivered if the topic moves to another broker",
+          cure:
+            `raise the broker's ${MAX_RANGES_SETTING}, or use a companion store for long delays`,
         }),
     );
   }

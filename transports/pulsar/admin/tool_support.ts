@@ -68,7 +68,7 @@ export function toolSupport(
             if (name === subscription || backlog === 0) continue;
             hints.push(
               `'${queue}' has messages in another subscription. To select it, set ` +
-                `subscription=${name} in the broker URL.`,
+                `subscription=${name} in the CLI's broker URL, or set the option 'subscription'.`,
             );
           }
         }

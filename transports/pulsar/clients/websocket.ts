@@ -167,7 +167,7 @@ export class WebSocketAdapter implements Adapter {
     const message = `the broker closed the consumer of '${topic.name}', probably because another ` +
       "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
     this.#context.emit({ type: "warning", code: "batches", message });
-    lost(new Error("the consumer has stopped inside the WebSocket service"));
+    lost(new Error("the WebSocket service's internal consumer stopped"));
   }
 }
 

@@ -53,7 +53,7 @@ export class QueueWarnings {
     const message =
       `a message in '${this.#queue}' has a delay, but the broker ignores delays on ${type} ` +
       "subscriptions; use Shared or KeyShared, or configure the publisher with the same " +
-      "'subscriptionType' and a companion";
+      "'subscriptionType' and a companion store";
     this.#context.emit({ type: "warning", code: "delayCut", message });
   }
 

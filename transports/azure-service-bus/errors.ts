@@ -63,9 +63,7 @@ function extractErrorCode(thrown: unknown): string {
 export function describeError(error: unknown): string {
   const text = messageOf(lastAttemptError(error));
   const isSessionMismatch = classifyError(error) === "notAllowed" && /session/i.test(text);
-  return isSessionMismatch
-    ? `${text} (the option 'sessions' must match the entity's session setting)`
-    : text;
+  return isSessionMismatch ? `${text} (option 'sessions' must match the entity)` : text;
 }
 
 /**

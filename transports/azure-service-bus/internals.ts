@@ -139,7 +139,8 @@ interface ConnectionContext {
  */
 function requireMembers(...members: readonly unknown[]): void {
   if (!members.includes(undefined)) return;
-  const reason = `its SDK version is not supported; use @azure/service-bus ${TESTED_VERSION}`;
+  const reason =
+    `its SDK version appears to be unsupported; use @azure/service-bus ${TESTED_VERSION}`;
   throw new ConnectionError(`Cannot use the client: ${reason}`, { fatal: true });
 }
 

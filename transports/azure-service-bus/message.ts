@@ -152,7 +152,7 @@ function toEnqueueTime(
   if (dueMs <= MAX_TIME_MS) return new Date(dueMs);
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish to '${queue}': a delay of ${delayMs} ms would end after the year 9999`,
+    `Cannot publish to '${queue}': delay ${delayMs} ms ends too late, limit the year 9999`,
   );
 }
 

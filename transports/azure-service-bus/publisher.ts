@@ -259,7 +259,7 @@ export class Publisher {
       // If the service refuses a link, it opens it without a size limit and then detaches it. Wait
       // for the detach, which aborts `lifetime` with the real error.
       await this.#context.clock.sleep(ANSWER_TIMEOUT_MS, abortSignal);
-      throw new Error("the link has no size limit");
+      throw new Error("Service Bus reported no maximum message size for the sender link");
     } catch (error) {
       lifetime.abort(error);
       throw abortSignal.reason;

@@ -95,7 +95,7 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
 
 /** Returns the publish delay that a queue supports, and what to use beyond it. Contract: S4. */
 export function publishDelayOf(isFifo: boolean): PublishDelay {
-  const why = "a FIFO queue cannot delay individual messages; set DelaySeconds on the queue";
+  const why = "a FIFO queue cannot delay a single message; set DelaySeconds of the queue";
   const hint =
     "use EventBridge Scheduler, or throw a RetryAfterError of up to 12 hours in the handler";
   return isFifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };

@@ -34,7 +34,7 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
     addFault("error", message, "turn off AutoDeleteOnIdle");
   }
   if (readSetting("EnableExpress") === "true") {
-    const message = `'${entity}' confirms messages before they are written to disk`;
+    const message = `'${entity}' confirms messages while they are still only in memory`;
     addFault("warning", message, "turn off EnableExpress");
   }
   const forwardTarget = readSetting("ForwardTo");

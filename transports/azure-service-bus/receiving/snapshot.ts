@@ -41,7 +41,7 @@ export class Snapshot {
           type: "warning",
           code: "transport",
           message: `this run reads only the first ${snapshot.#remaining} messages in '${queue}', ` +
-            `because browsing the whole queue took more than ${PEEK_TIMEOUT_MS} ms; run again to ` +
+            `because browsing the queue timed out after ${PEEK_TIMEOUT_MS} ms; run again to ` +
             "read the rest",
         });
         break;

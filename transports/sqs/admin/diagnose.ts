@@ -69,7 +69,8 @@ export async function diagnose(
         {
           check: "retention",
           queue,
-          ok: `'${queue}' retains messages for ${retentionSeconds} s, received or not`,
+          ok: `'${queue}' retains messages for ${retentionSeconds} s, whether or not they have ` +
+            "been received",
           needs,
         },
         () => retentionFaults(queue, retentionSeconds, "messages", DEFAULT_RETENTION_SECONDS),

@@ -66,7 +66,7 @@ function findCredentialsProblem(credentials: unknown): string | undefined {
   // The token is optional, so its default is a placeholder that passes the checks.
   const { accessKeyId, secretAccessKey, sessionToken = "-" } = Object(credentials);
   for (const [name, value] of Object.entries({ accessKeyId, secretAccessKey, sessionToken })) {
-    const rule = `'${name}' must be a non-empty string without line breaks`;
+    const rule = `'${name}' has to be a string that is not empty and has no line break`;
     if (typeof value !== "string" || !/^.+$/.test(value)) return rule;
     // Catch copy-and-paste mistakes, such as a surrounding space or quote, which no AWS key has.
     const strayCharacterHint = slipOf(value);

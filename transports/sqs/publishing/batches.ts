@@ -190,7 +190,7 @@ export class RequestBatcher<Action extends BatchAction> {
         // An entry has no HTTP status, so supply one: 500 is retryable, and 400 blames the sender.
         entry.error = serviceError(Code, Message, SenderFault === false ? 500 : 400);
       } else if (response.Successful?.some(isThisEntry)) entry.status = "confirmed";
-      else entry.error = new Error("the answer does not list the message");
+      else entry.error = new Error("the batch response from SQS has no result for this message");
     });
   }
 }

@@ -57,9 +57,10 @@ export class Copies {
     if (!hasRoomForMark) {
       this.#warnOnce(
         "promiseLimited",
-        `a message in '${delivery.queue}' already has the maximum of ${MAX_ATTRIBUTES} ` +
-          "attributes, so its copy has no room for a crash count; if the message crashes its " +
-          "worker and is deferred, it is redelivered forever, so send fewer headers",
+        `a message in '${delivery.queue}' is being replaced with a fresh copy, but already has ` +
+          `the maximum of ${MAX_ATTRIBUTES} attributes, so the copy cannot record a crash count; ` +
+          "if the message crashes its worker and is deferred, it is redelivered forever; send " +
+          "fewer headers",
         delivery.queue,
         "sqsAttributes",
       );

@@ -284,7 +284,11 @@ const OPTION_CHECKS: Record<Exclude<keyof RabbitmqOptions, keyof DeprecatedOptio
       for (const url of Array.isArray(value) ? value : [value]) text(name, url);
       for (const [key, queryValue] of parseClusterUrl(value as string | string[], name).query) {
         if (Object.hasOwn(OPTION_CHECKS, key)) {
-          refuseOption(`${name} ${key}`, queryValue, "given as an option, not in the URL");
+          throw new BabelQueueError(
+            "invalid_option",
+            `Cannot use option '${name}': '${key}' cannot be set in the URL's query. Pass ` +
+              `'${key}' as a separate option instead`,
+          );
         }
         if (NUMERIC_QUERY_KEYS.has(key) && !/^[0-9]+$/.test(queryValue)) {
           refuseOption(`${name} ${key}`, queryValue, "a whole number");

@@ -457,8 +457,9 @@ export class RabbitmqSource implements Source<Arrival> {
     if (count < deadLetterAt || brokerLimit === Infinity) return suspectDelivery;
     const { messageId = "" } = message.properties;
     const warning = `message '${messageId}' on '${queue}' was delivered ${count} times and never ` +
-      "acknowledged; a quorum queue with no dead-letter exchange deletes the message at the " +
-      "delivery limit; set the 'deadLetter' option to keep it as a dead letter";
+      "acknowledged. At the delivery limit, a quorum queue with no dead-letter exchange " +
+      "deletes the message. To keep such messages as dead letters, set the 'deadLetter' " +
+      "option";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: warning });
     return suspectDelivery;
   }
@@ -632,16 +633,18 @@ export class RabbitmqSource implements Source<Arrival> {
 
   #warnOfLocalDelay(error: NoDelayError): void {
     if (!this.#emittedWarnings.first("delayFallback")) return;
-    const message = `retries for '${this.#book.queue}' wait in the worker instead of the broker, ` +
-      `for at most ${MAX_LOCAL_DELAY_MS} ms: ${error.message}`;
+    const message =
+      `the broker cannot delay retries for '${this.#book.queue}', so they wait in the ` +
+      `worker instead, for at most ${MAX_LOCAL_DELAY_MS} ms. ${error.message}`;
     this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
   }
 
   #warnOfRefusedCopy(error: Error): void {
     if (!this.#emittedWarnings.first("returnRefused")) return;
-    const message = `the worker could not requeue a message on '${this.#book.queue}' by ` +
-      "republishing it (which avoids raising its delivery count), and will try again: " +
-      error.message;
+    const message =
+      `the worker could not requeue a message on '${this.#book.queue}' by republishing it: ` +
+      `${error.message}. The worker will try again, because republishing avoids raising ` +
+      "the message's delivery count";
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

@@ -49,8 +49,9 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
   ],
   [
     /\bWRONGTYPE\b/,
-    "the key holds other data, such as Symfony Messenger's Redis Stream, but this library " +
-    "stores queues as lists; check the key with TYPE, and use another name or prefix",
+    "this library stores queues as lists, but the key holds another type of data, such " +
+    "as a Redis Stream from Symfony Messenger. Check the key with TYPE, and use another " +
+    "name or prefix for the queue",
   ],
   [
     /unknown redis command|unknown command .B?LMOVE/i,

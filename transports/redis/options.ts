@@ -279,9 +279,9 @@ export function resolveOptions(userOptions: RedisOptions): ResolvedOptions {
   if (options.client !== undefined && options.minReplicas) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use the options 'client' and 'minReplicas' together: the client you pass may " +
-        "reconnect between a write and its WAIT command; " +
-        "use 'url', 'cluster' or 'clientOptions' instead",
+      "Cannot use the options 'client' and 'minReplicas' together: replicas must confirm a " +
+        "write (WAIT) on the connection that sent it, but the client you pass may reconnect " +
+        "in between. Replace 'client' with 'url', 'cluster' or 'clientOptions'",
     );
   }
   const { credentialsRefreshMs = 60_000 } = options;

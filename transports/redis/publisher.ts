@@ -120,9 +120,10 @@ export function createPublisher(
     const fault = countFaultOf(body, queue);
     if (fault === undefined) return;
     queuesWarnedOfUncountable.add(queue);
-    const message = `a message published to '${queue}' ${fault.problem}, so a Laravel worker can ` +
-      "silently lose it, and this library's workers dead-letter it; " +
-      `send valid JSON with "attempts":0`;
+    const message =
+      `a message published to '${queue}' ${fault.problem}, so workers cannot count its ` +
+      "attempts. A Laravel worker can silently lose such a message, and this library's " +
+      `workers dead-letter it. Send valid JSON with "attempts":0`;
     context.emit({ type: "warning", code: "uncountable", message });
   }
 

@@ -85,7 +85,7 @@ export async function diagnose(
           if (await admin.describe(dlq) !== undefined) return [];
           if (!mayDeclare) return [missingQueueFault(dlq)];
           return [notChecked(
-            `the policy of '${dlq}' and whether workers may declare that queue, because it does ` +
+            `the policy of '${dlq}' and whether workers may declare that queue. The queue does ` +
               "not exist yet",
             "declare the queue now, or give the workers the 'configure' permission on it",
           )];
@@ -171,10 +171,11 @@ export async function diagnose(
     check: "deliveryLimit",
     unchecked: true,
     message:
-      `a quorum queue's delivery limit cannot be read over AMQP; a worker ${giveUpClause}, ` +
-      "but if the limit is lower, the broker deletes the message first",
-    cure: "if a policy sets 'delivery-limit', set 'x-delivery-limit' to the same value in the " +
-      "'arguments' option",
+      `a quorum queue's delivery limit cannot be read over AMQP. A worker ${giveUpClause}. ` +
+      "If the queue's limit is lower than that, the broker deletes the message before the " +
+      "worker gives up",
+    cure: "if a policy sets 'delivery-limit', tell the workers the limit: set " +
+      "'x-delivery-limit' to the same value in the 'arguments' option",
   }];
 }
 

@@ -106,8 +106,8 @@ export function policyFaults(
         deadLetterExchange === undefined ? "error" : "warning",
         `the broker ${discards} a message in '${name}' at the queue's delivery-limit of ` +
           `${limit}, but a worker gives up on a message only after ${counts.giveUpAt} deliveries`,
-        "raise the delivery-limit to 20, or set 'x-delivery-limit' in the 'arguments' option to " +
-          "the queue's limit",
+        "raise the delivery-limit to 20, or make workers give up sooner: set " +
+          "'x-delivery-limit' in the 'arguments' option to the queue's limit",
       );
     }
   }

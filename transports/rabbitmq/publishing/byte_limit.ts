@@ -32,7 +32,7 @@ export function byteLimitFault(
   if (limit === Infinity) return undefined;
   const consequence = configuredArgs["x-queue-type"] === "classic"
     ? "is lost"
-    : "arrives three to six minutes late or more, and is missing from message counts until then";
+    : "is three to six minutes late, or more. Message counts omit the retry until it arrives";
   return {
     level: "warning",
     message: `'${queue}' rejects publishes at its max-length-bytes of ${limit}, so a delayed ` +

@@ -119,8 +119,10 @@ export class DelayQueueChoice {
       if (isDown) continue;
       const kind = await this.#ensure(name, "classic");
       if (kind !== undefined) {
-        const risk = "the 'arguments' option sets 'x-queue-type' to classic, so the delay queue " +
-          `'${name}' ${LOSS_WARNING}; omit 'x-queue-type', or set it to quorum`;
+        const risk =
+          "the 'arguments' option sets 'x-queue-type' to classic, which also applies to the " +
+          `delay queue '${name}'. A classic delay queue ${LOSS_WARNING}. To avoid this, omit ` +
+          "'x-queue-type', or set it to quorum";
         return { name, risk };
       }
       // If the broker refused this declaration, it would refuse the other names too.
@@ -177,9 +179,10 @@ export class DelayQueueChoice {
     if (kind === "quorum") return { name };
     const isWorkQueueClassic = await this.#probeForClassicWorkQueue();
     if (!isWorkQueueClassic) return undefined;
-    const risk = `reusing the existing delay queue '${name}'; if it is a classic queue, it ` +
-      `${LOSS_WARNING}; delete it once it is empty, so that the quorum queue ` +
-      `'${this.#quorumName}' replaces it`;
+    const risk =
+      `reusing the existing delay queue '${name}', which may be a classic queue. A classic ` +
+      `delay queue ${LOSS_WARNING}. To switch to the quorum queue '${this.#quorumName}', ` +
+      `wait until '${name}' is empty and then delete it`;
     return { name, risk };
   }
 
@@ -198,8 +201,9 @@ export class DelayQueueChoice {
 
   #classicFallback(name: string): ChosenDelayQueue {
     const { why } = this.#obstacles.findLast((obstacle) => obstacle.name === this.#quorumName)!;
-    const risk = `the quorum queue '${this.#quorumName}' cannot be used: ${why}; ` +
-      `using the delay queue '${name}' instead; as a classic queue, it ${LOSS_WARNING}`;
+    const risk = `the quorum queue '${this.#quorumName}' cannot be used: ${why}. Delayed ` +
+      `messages wait in '${name}' instead. As a classic queue, '${name}' ` +
+      LOSS_WARNING;
     return { name, risk };
   }
 

@@ -35,6 +35,7 @@ export function handlerTimeoutOn(version: string | undefined, timeoutMs: number)
 /** Appends advice to the reason for a lost channel, if the timeout caused the loss. */
 export function withTimeoutHint(reason: string): string {
   if (!CONSUMER_TIMEOUT_ERROR.test(reason)) return reason;
-  return `${reason}; the message is redelivered without counting as an attempt, so set the ` +
-    "broker's 'consumer_timeout' higher than the handler's 'timeoutMs'";
+  return `${reason}. The broker redelivers the message, and the redelivery does not count as ` +
+    "an attempt. To make a slow handler time out first, set the broker's " +
+    "'consumer_timeout' higher than the handler's 'timeoutMs'";
 }

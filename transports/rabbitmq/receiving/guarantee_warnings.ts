@@ -21,10 +21,10 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`order ${queue}`)) return;
     this.#warn(
       "rabbitmqQuorumOrder",
-      `messages with the same key can be reordered on the quorum queue '${queue}' if pauses or ` +
-        "restarts repeatedly requeue prefetched messages: the broker puts them after messages " +
-        `that were requeued earlier, and after ${maxRequeues} requeues the worker republishes ` +
-        "them to the end of the queue",
+      `messages with the same key can be reordered on the quorum queue '${queue}' if ` +
+        "pauses or restarts repeatedly requeue prefetched messages. The broker puts a " +
+        `requeued message after those that were requeued earlier. After ${maxRequeues} ` +
+        "requeues, the worker republishes the message to the end of the queue",
     );
   }
 
@@ -60,9 +60,10 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
-      `the 'fair' option overrides the fixed prefetch by replacing the consumer of '${queue}'; ` +
-        "if the queue has auto-delete, which the worker cannot check, replacing the consumer " +
-        "deletes the queue and its messages",
+      "the 'fair' option raises the prefetch that you set, and to do so the worker must " +
+        `replace its consumer on '${queue}'. If the queue has auto-delete, replacing the ` +
+        "consumer deletes the queue and its messages. The worker cannot check this, so make " +
+        "sure that auto-delete is off",
     );
   }
 
@@ -74,9 +75,9 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`new ${queue}`)) return;
     this.#warn(
       "rabbitmqNewQueue",
-      `the connection was lost just after '${queue}' was declared; if that created a quorum ` +
-        "queue and the broker was killed, check the queue: it may have lost its messages and " +
-        "may no longer respond",
+      `the connection was lost just after '${queue}' was declared. If the broker was ` +
+        "killed just after creating a quorum queue, that queue may have lost its messages " +
+        "and may no longer respond. Check the queue on the broker",
     );
   }
 
@@ -92,9 +93,10 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`message ${queue}`) || !isUncounted) return;
     this.#warn(
       "rabbitmqCrashLoop",
-      `the first message received from '${queue}' is a redelivery; a classic queue does not ` +
-        "count deliveries, so a message that crashes its worker is redelivered forever; use a " +
-        "quorum queue or a companion",
+      `the first message received from '${queue}' is a redelivery, so it may have crashed ` +
+        "an earlier worker. A classic queue does not count deliveries, so a message that " +
+        "crashes its worker is redelivered forever. To dead-letter such messages, use a " +
+        "quorum queue or a companion store",
     );
   }
 

@@ -103,8 +103,9 @@ export class ServerChecks {
     if (!/^connected_slaves:[1-9]/m.test(info ?? "")) return;
     this.#warn(
       "promiseLimited",
-      "the server confirms a publish before its replicas have the message, so a failover can " +
-        "lose confirmed messages: set 'minReplicas' for publishers and workers",
+      "the server confirms a publish before its replicas have the message, so a failover " +
+        "can lose confirmed messages. To wait for the replicas, set 'minReplicas' for " +
+        "publishers and workers",
       "redisFailover",
     );
   }
@@ -127,9 +128,9 @@ export class ServerChecks {
       if (!hasMessages) continue;
       return this.#warn(
         "foreignPrefix",
-        `'${queue}' has messages under the key '${key}', which belongs to a layout that ` +
-          "this worker does not read: move the messages with " +
-          `transport.moveFromOtherLayout('${queue}'), or set ${settings} to consume them`,
+        `'${queue}' has messages under the key '${key}', which belongs to a layout that this ` +
+          "worker does not read. To consume these messages, either move them with " +
+          `transport.moveFromOtherLayout('${queue}') or set ${settings}`,
       );
     }
   }

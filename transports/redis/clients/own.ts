@@ -193,8 +193,9 @@ class Clients implements OwnClientFactory {
     const { sentinels, name, natMap } = options;
     if (!sentinels?.length || !name || options.role === "slave") return undefined;
     if (options.tls && !options.enableTLSForSentinelMode) {
-      const message = "the connection to the master does not use TLS: with Sentinels, also set " +
-        "'clientOptions.enableTLSForSentinelMode'";
+      const message =
+        "the connection to the master does not use TLS, although TLS is configured. With " +
+        "Sentinels, you must also set 'clientOptions.enableTLSForSentinelMode'";
       this.#context.emit({ type: "warning", code: "setting", message });
     }
     const sharedOptions = omitUndefined({

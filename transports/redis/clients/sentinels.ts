@@ -239,9 +239,9 @@ export class Sentinels {
       type: "warning",
       code: "setting",
       message: "Cannot subscribe to failover events from the Sentinel at " +
-        `${formatAddress(sentinel)}: ${messageOf(error)}; a planned failover can lose a few ` +
-        "seconds of published messages until you grant the Sentinel user +subscribe " +
-        "and allchannels",
+        `${formatAddress(sentinel)}: ${messageOf(error)}. Without these events, a planned ` +
+        "failover can lose a few seconds of published messages. To allow the subscription, " +
+        "grant the Sentinel user +subscribe and allchannels",
     });
   }
 }

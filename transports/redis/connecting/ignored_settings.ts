@@ -15,7 +15,8 @@ type Settings = Readonly<Record<string, unknown>>;
 
 const URL_ADVICE = "set it in the option 'url', as in redis://user:password@host:6379/3";
 const TLS_ADVICE = "use a rediss:// URL, and 'clientOptions.tls' for certificates";
-const DRAIN_FIRST_ADVICE = "this changes the key names, so let the queues and timers drain first";
+const DRAIN_FIRST_ADVICE = "let the queues and timers drain first, because their keys will change";
+const PREFIX_ADVICE = `${DRAIN_FIRST_ADVICE}. Then set 'clientOptions.keyPrefix' instead`;
 
 /** Returns the warning messages for all settings that have no effect. */
 export function ignoredSettings(options: ResolvedOptions): string[] {
@@ -61,8 +62,9 @@ function ignoredWithClient(clientOptions: Settings, client: object): string[] {
   );
   if (losesKeyPrefix(client)) {
     warnings.push(
-      "the client you passed does not apply its 'keyPrefix' to this library's keys: " +
-        `use 'url' and 'clientOptions.keyPrefix' instead; ${DRAIN_FIRST_ADVICE}`,
+      "the client you passed does not apply its 'keyPrefix' to this library's keys. To " +
+        `prefix those keys, ${DRAIN_FIRST_ADVICE}. Then replace 'client' with 'url' and ` +
+        "'clientOptions.keyPrefix'",
     );
   }
   return warnings;
@@ -89,12 +91,16 @@ function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptio
     nodes.every((node) => conflicts(clientOptions[name], { port: 6379, ...node }[name]))
   );
   const warnings = noEffectWarning(names, "on a cluster: set it in the node URLs");
-  const prefixAdvice = `set 'clientOptions.keyPrefix'; ${DRAIN_FIRST_ADVICE}`;
   if (nodes.some((node) => conflicts(node["keyPrefix"], clientOptions["keyPrefix"]))) {
-    warnings.push(`'keyPrefix' has no effect in a cluster URL: ${prefixAdvice}`);
+    warnings.push(
+      `'keyPrefix' has no effect in a cluster URL. To prefix the keys, ${PREFIX_ADVICE}`,
+    );
   }
   if ([clientOptions, ...nodes].some(({ db }) => conflicts(db, 0))) {
-    warnings.push(`a database ('db') other than 0 has no effect on a cluster: ${prefixAdvice}`);
+    warnings.push(
+      "a database ('db') other than 0 has no effect on a cluster. To keep your keys " +
+        `separate with a prefix, ${PREFIX_ADVICE}`,
+    );
   }
   if (!clientOptions["tls"] && !nodes[0]!["tls"] && nodes.some(({ tls }) => tls)) {
     warnings.push(
@@ -126,7 +132,7 @@ function ignoredByIoredis(clientOptions: Settings, inEffect: Settings): string[]
       "prefix",
       clientOptions["prefix"],
       inEffect["keyPrefix"],
-      `set 'clientOptions.keyPrefix'; ${DRAIN_FIRST_ADVICE}`,
+      `to prefix the keys, ${PREFIX_ADVICE}`,
     ],
     [
       "redisOptions",

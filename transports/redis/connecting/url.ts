@@ -104,7 +104,11 @@ export function readUrl(
       clientOptions[key] = value !== "" && parseBoolean(label, value);
     } else if (OTHER_CLIENT_KEYS.some((pattern) => pattern.test(key))) unusedKeys.push(key);
     else if (isTransportOption(key)) {
-      refuseOption(label, value, "given as an option, not in the URL");
+      throw new BabelQueueError(
+        "invalid_option",
+        `Cannot use option '${optionName}': '${key}' cannot be set in the URL's query. Pass ` +
+          `'${key}' as a separate option instead`,
+      );
     } else {
       throw new BabelQueueError(
         "invalid_option",

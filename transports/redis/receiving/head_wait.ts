@@ -140,7 +140,10 @@ export class HeadWait {
       if (!COMMAND_FORBIDDEN.test(messageOf(error))) throw error;
       // The server logs every refusal, so do not try again.
       this.close();
-      this.#blocking.warn(asError(error), "it is restarted with permission to run BLMOVE");
+      this.#blocking.warn(
+        asError(error),
+        "you allow the Redis user to run BLMOVE and restart the worker",
+      );
       return null;
     }
   }

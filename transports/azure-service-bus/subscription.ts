@@ -218,7 +218,8 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
       if (snapshot?.remaining && this.#inbox.isEmpty && !stopped.aborted) {
         const message =
           `this run missed ${snapshot.remaining} of the messages in '${queue}', because they did ` +
-          "not arrive in time; run again, unless another receiver has taken them";
+          "not arrive in time. Another receiver may have taken them; if not, run again to read " +
+          "them";
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
     } catch (error) {
@@ -438,9 +439,9 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     } catch (error) {
       warnOnce(
         "returnRefused",
-        `a message in '${queue}' has not failed but is close to MaxDeliveryCount, so Service Bus ` +
-          `may move it to '${queue}/$deadletterqueue'; replacing it with a fresh copy failed: ` +
-          `${messageOf(error)}`,
+        `a message in '${queue}' has not failed but is close to MaxDeliveryCount. The worker ` +
+          "could not replace it with a fresh copy to reset its delivery count, so Service Bus " +
+          `may move the message to '${queue}/$deadletterqueue'. Cause: ${messageOf(error)}`,
       );
       return false;
     }

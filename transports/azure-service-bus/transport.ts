@@ -348,8 +348,9 @@ class OpenBus {
         queue,
         "promiseLimited",
         "each worker pause or restart can raise the delivery count of messages prefetched from " +
-          `'${queue}', and Service Bus moves messages that reach MaxDeliveryCount to ` +
-          `'${queue}/$deadletterqueue'; keep MaxDeliveryCount high`,
+          `'${queue}'. At MaxDeliveryCount, Service Bus moves a message to ` +
+          `'${queue}/$deadletterqueue' even if it never failed. Keep MaxDeliveryCount high to ` +
+          "leave room for these extra deliveries",
         "serviceBusDeliveries",
       );
     }
@@ -358,8 +359,8 @@ class OpenBus {
         queue,
         "promiseLimited",
         "Service Bus might not count a delivery when a worker crashes while holding a session, " +
-          `so a message in '${queue}' that crashes its worker can be redelivered forever; ` +
-          "monitor worker restarts",
+          `so a message in '${queue}' that crashes its worker can be redelivered forever. ` +
+          "Monitor worker restarts to detect such a crash loop",
         "serviceBusCrashLoop",
       );
     }

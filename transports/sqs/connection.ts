@@ -123,7 +123,8 @@ export class RequestSender {
         `Cannot find queue '${queue}': give its name, '${
           queue.split(/[/:]/).at(-1)
         }', not its URL ` +
-          "or ARN; the option 'prefix' takes the URL up to the account",
+          "or ARN. To specify the account, set the option 'prefix' to the queue's URL without " +
+          "the queue name",
         { fatal: true },
       );
     }
@@ -169,7 +170,8 @@ export class RequestSender {
         const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
         const isRefused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
         const hint = isMissingQueue(cause)
-          ? "; if it exists, allow sqs:GetQueueUrl or set 'prefix'"
+          ? ". If the queue exists, allow sqs:GetQueueUrl, or set the option 'prefix' to skip " +
+            "this lookup"
           : "";
         throw new UnsentError(message + hint, { cause, fatal: fatal || isRefused });
       },

@@ -51,9 +51,9 @@ const SHORT_POLL_INTERVAL_MS = 250;
 const MAX_EXTRA_SKIPS = 100;
 const SKIPPED_VISIBILITY_SECONDS = 900;
 const FIFO_THROTTLED_HINT =
-  "each message on a FIFO queue takes one receive request, and SQS allows 300 per second unless " +
-  "high throughput is enabled: set the queue's DeduplicationScope to messageGroup and its " +
-  "FifoThroughputLimit to perMessageGroupId";
+  "each message on a FIFO queue takes one receive request, and SQS allows 300 requests per " +
+  "second by default. To enable high throughput, set the queue's DeduplicationScope to " +
+  "messageGroup and its FifoThroughputLimit to perMessageGroupId";
 /** Even a long poll can miss messages, so a snapshot ends after this many empty polls in a row. */
 const MAX_EMPTY_SNAPSHOT_POLLS = 2;
 const RECEIVE_COUNT = "ApproximateReceiveCount";

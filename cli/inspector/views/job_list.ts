@@ -74,7 +74,7 @@ export function jobsPage(
     )}
     ${pager}
     ${mayLackStuck &&
-      html`<p class="quiet">${MAY_MISS_STUCK_JOBS} To find it, choose <a href="${runningUrl}">Running</a>.</p>`}
+      html`<p class="quiet">${MAY_MISS_STUCK_JOBS} To find such a job, choose <a href="${runningUrl}">Running</a>.</p>`}
   `;
   return jobsLayout(site, content, { urn }, { everyMs: isComplete ? 5_000 : 30_000 });
 }
@@ -116,8 +116,8 @@ export function jobSearchPage(
 
 /** Renders the page for a client that has no companion, and therefore no jobs. */
 export function jobsWithoutCompanion(site: Site): Html {
-  const text = "Jobs are recorded in a companion store, but this inspector has none. " +
-    "Configure its client with the same companion as your workers.";
+  const text = "Jobs are recorded in a companion store, but this inspector has no companion. " +
+    "To see jobs, give the inspector's client the same companion as your workers.";
   return jobsLayout(site, emptyState("inbox", "No companion", text));
 }
 

@@ -13,8 +13,8 @@ import { formatLocation, layout, warningList } from "./layout.ts";
 const VERB_AND_EFFECT = {
   pause: [
     "Pause",
-    "Workers will not start new handlers until you resume, even if they restart. Handlers that " +
-    "are already running will finish.",
+    "Workers will not start new handlers until you resume. The pause stays in effect even if a " +
+    "worker restarts. Handlers that are already running will finish.",
   ],
   resume: ["Resume", "Workers will start handling messages again."],
 } as const;

@@ -55,8 +55,9 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
 
 /** Renders the notice that replaces the list if the client has no companion. */
 export function noCompanion(): Html {
-  const text = "Workers report their status to a companion store, but this inspector has none. " +
-    "Start the inspector with --companion, or set the 'companion' option on its client.";
+  const text = "Workers report their status to a companion store, but this inspector has no " +
+    "companion. Start the inspector with --companion, or set the 'companion' option on the " +
+    "inspector's client.";
   return emptyState("eye", "Cannot list the workers", text);
 }
 
@@ -80,7 +81,8 @@ export function workList(
     "No workers are reporting to this companion",
     withCompanionHint(
       site,
-      "A worker appears here when its client's 'companion' option points to the same store.",
+      "A worker appears here when its 'companion' option points to the same store as this " +
+        "inspector's.",
     ),
   );
   const summary = pauseOfAll === null

@@ -90,9 +90,9 @@ export class Counts {
       if (size) return size;
     }
     const limitation =
-      `a backlog is counted only every ${BACKLOG_INTERVAL_MS / 1_000} s and only up to ` +
-      `${MAX_BACKLOG_READY} messages, because Service Bus has not reported its own counts ` +
-      "(reading them requires the Manage right and HTTPS access)";
+      "Service Bus has not reported its own counts (reading them requires the Manage right and " +
+      `HTTPS access), so a backlog is counted only every ${BACKLOG_INTERVAL_MS / 1_000} s and ` +
+      `only up to ${MAX_BACKLOG_READY} messages`;
     const shortCount = await this.countByPeeking(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
     const hasReachedEnd =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;

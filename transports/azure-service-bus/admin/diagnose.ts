@@ -124,7 +124,7 @@ async function checkEntitySettings(
   }
   if (topic === undefined) return faults;
   const subject =
-    `the subscription rules of '${queue}'; Service Bus drops messages that match none of a ` +
-    "subscription's rules";
+    `the subscription rules of '${queue}'. If a message matches none of these rules, Service Bus ` +
+    "does not deliver it to the subscription";
   return [...faults, notChecked(subject, "check the subscription's filters in the Azure portal")];
 }

@@ -34,7 +34,8 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
     addFault("error", message, "turn off AutoDeleteOnIdle");
   }
   if (readSetting("EnableExpress") === "true") {
-    const message = `'${entity}' confirms messages while they are still only in memory`;
+    const message = `'${entity}' confirms messages while they are still only in memory, so a ` +
+      "confirmed message can be lost";
     addFault("warning", message, "turn off EnableExpress");
   }
   const forwardTarget = readSetting("ForwardTo");

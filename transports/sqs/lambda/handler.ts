@@ -142,8 +142,9 @@ export function sqsLambda(
         warnOnce(
           "promiseLimited",
           `several messages in one batch from '${queue}' were received more than ${maxAttempts} ` +
-            "times; if one message is crashing the function, SQS moves the others to the " +
-            "dead-letter queue along with it, so use small batches and redrive the others",
+            "times. If one message is crashing the function, SQS moves the rest of its batch to " +
+            "the dead-letter queue too. Use small batches so that a crash affects fewer " +
+            "messages, and redrive the healthy messages from the dead-letter queue",
           { exception: "lambdaCrash" },
         );
       }
@@ -182,9 +183,9 @@ export function sqsLambda(
           : await withDeadline((signal) => copyRecords(waiting, signal)).catch((error) => {
             warnOnce(
               "returnRefused",
-              `messages in '${queue}' were requeued without having failed, so SQS may move them ` +
-                "to the dead-letter queue; replacing them with fresh copies failed: " +
-                `${messageOf(error)}`,
+              `messages in '${queue}' were requeued without having failed. They could not be ` +
+                "replaced with fresh copies to reset their receive counts, so SQS may move them " +
+                `to the dead-letter queue. Cause: ${messageOf(error)}`,
             );
             return [];
           }),

@@ -66,8 +66,8 @@ export class WaitingRecords {
       if (fifo && count !== undefined && cached === undefined) {
         const message =
           `messages from '${queue}' are being reported to Lambda as failures although no handler ` +
-          `ran, and SQS moves them to the dead-letter queue after ${count} receives; keep ` +
-          "maxReceiveCount high on a FIFO queue";
+          `ran. After ${count} receives, SQS moves such messages to the dead-letter queue. On a ` +
+          "FIFO queue, keep maxReceiveCount high to leave room for these extra receives";
         connection.context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -58,9 +58,9 @@ export class Copies {
       this.#warnOnce(
         "promiseLimited",
         `a message in '${delivery.queue}' is being replaced with a fresh copy, but already has ` +
-          `the maximum of ${MAX_ATTRIBUTES} attributes, so the copy cannot record a crash count; ` +
-          "if the message crashes its worker and is deferred, it is redelivered forever; send " +
-          "fewer headers",
+          `the maximum of ${MAX_ATTRIBUTES} attributes, so the copy cannot record a crash count. ` +
+          "If the message crashes its worker and is also deferred, it is redelivered forever. " +
+          "Send fewer headers to leave room for the crash count",
         delivery.queue,
         "sqsAttributes",
       );
@@ -85,9 +85,9 @@ export class Copies {
     } catch (error) {
       this.#warnOnce(
         "returnRefused",
-        `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount, so SQS ` +
-          "may move it to the dead-letter queue; replacing it with a fresh copy failed: " +
-          `${messageOf(error)}`,
+        `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount. The ` +
+          "worker could not replace it with a fresh copy to reset its receive count, so SQS may " +
+          `move the message to the dead-letter queue. Cause: ${messageOf(error)}`,
         delivery.queue,
       );
       return false;
@@ -99,9 +99,10 @@ export class Copies {
     if (deliveriesLeft !== 1) return;
     this.#warnOnce(
       "promiseLimited",
-      `a message in '${queue}' is being requeued with only one receive left, because a FIFO ` +
-        "queue does not allow replacing it with a fresh copy; if it is next received together " +
-        "with a message that crashes the worker, SQS moves both to the dead-letter queue",
+      `a message in '${queue}' is being requeued with only one receive left. On a FIFO queue, ` +
+        "the worker cannot reset the receive count with a fresh copy. If this message is next " +
+        "received together with a message that crashes the worker, SQS moves both to the " +
+        "dead-letter queue",
       queue,
       "sqsFifoReceives",
     );

@@ -85,8 +85,9 @@ export function findLimitedGuarantees(
   if (ordersKeys && !fifo) {
     warnings.set(
       "sqsStandardOrder",
-      `'${queue}' is a standard queue, which does not preserve order: messages with the same key ` +
-        "run one at a time, but in the order they are received; use a FIFO queue",
+      `'${queue}' is a standard queue, which does not preserve order. Messages with the same key ` +
+        "run one at a time, but not necessarily in the order they were published. To preserve " +
+        "that order, use a FIFO queue",
     );
   }
   const risk =
@@ -94,13 +95,16 @@ export function findLimitedGuarantees(
   if (mayWait && settings === undefined) {
     warnings.set(
       "sqsPermissions",
-      `${risk}, and the queue's maxReceiveCount could not be read; allow sqs:GetQueueAttributes`,
+      `${risk}. The worker could not read the queue's maxReceiveCount, so SQS may move these ` +
+        "messages to the dead-letter queue even if they never failed. Allow " +
+        "sqs:GetQueueAttributes, so that the worker can read the limit",
     );
   } else if (mayWait && fifo && settings?.maxReceiveCount !== undefined) {
     warnings.set(
       "sqsFifoReceives",
-      `${risk}, and SQS moves them to the dead-letter queue after ${settings.maxReceiveCount} ` +
-        "receives; keep maxReceiveCount high on a FIFO queue",
+      `${risk}. After ${settings.maxReceiveCount} receives, SQS moves a message to the ` +
+        "dead-letter queue even if it never failed. On a FIFO queue, keep maxReceiveCount high " +
+        "to leave room for these extra receives",
     );
   }
   return warnings;
@@ -115,10 +119,11 @@ export function redriveFaults(
   const limit = parseMaxReceiveCount(policy);
   if (limit !== undefined && limit > maxAttempts) return [];
   const message = limit === undefined
-    ? `'${queue}' has no RedrivePolicy, so if no worker can settle a message, SQS redelivers it ` +
-      "until the retention period expires"
+    ? `'${queue}' has no RedrivePolicy, so a message that no worker can acknowledge or ` +
+      "dead-letter is redelivered until the retention period expires"
     : `the RedrivePolicy of '${queue}' moves a message to the dead-letter queue after ${limit} ` +
-      `receives, but a worker needs ${maxAttempts} attempts to dead-letter it`;
+      "receives, so SQS may move the message before the worker dead-letters it (maxAttempts is " +
+      `${maxAttempts})`;
   const cure = `set ${limit === undefined ? "a RedrivePolicy with " : ""}maxReceiveCount ` +
     `above ${maxAttempts}`;
   return [{ level: "warning", message, cure }];
@@ -150,11 +155,12 @@ export async function checkDeadLetterQueue(
 export function missingDeadLetterQueueFault(queue: string, redriveTarget?: string): Fault {
   const message = `the dead-letter queue '${queue}' does not exist or is not visible to these ` +
     "credentials, so dead-lettering fails and SQS redelivers the message";
-  const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on it";
+  const permissions = "allow sqs:SendMessage and sqs:GetQueueAttributes on the dead-letter queue";
   const cure = redriveTarget === undefined || redriveTarget === queue
     ? `create the queue, or if it exists, ${permissions}`
-    : `set deadLetter: "${redriveTarget}" to use the RedrivePolicy's target for all of this ` +
-      `client's queues, or create '${queue}'; either way, ${permissions}`;
+    : `create '${queue}', or set deadLetter: "${redriveTarget}" to use the RedrivePolicy's ` +
+      "target instead (this option applies to all of this client's queues). In both cases, " +
+      permissions;
   return { level: "error", message, cure };
 }
 

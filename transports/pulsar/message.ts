@@ -114,6 +114,15 @@ export function toMessage(
   return { payload: body, properties, key, deliverAfterMs };
 }
 
+/**
+ * Copies a received message for immediate delivery. The copy has no `bq-delay`, because `toPeeked`
+ * would count that delay again from the copy's publish time.
+ */
+export function toUndelayedCopy({ payload, properties, key }: PulsarReceived): PulsarOutgoing {
+  const { [DELAY_PROPERTY]: _delay, ...otherProperties } = properties;
+  return { payload, properties: otherProperties, key, deliverAfterMs: undefined };
+}
+
 /** The subscription that a copy is meant for. */
 export interface Addressee {
   /** The full name of the topic, without a partition number. */

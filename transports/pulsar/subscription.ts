@@ -67,6 +67,7 @@ import {
   type PulsarReceived,
   toDelivery,
   toMessage,
+  toUndelayedCopy,
 } from "./message.ts";
 import { isShared, withoutPartition } from "./policy.ts";
 import type { Publisher } from "./publisher.ts";
@@ -183,7 +184,7 @@ export class PulsarSource implements Source<Arrival> {
       ended,
       this.ordered ? undefined : (remainingMessages, signal) => {
         const copies = remainingMessages.map((received) =>
-          this.#addressToSelf({ ...received, deliverAfterMs: undefined })
+          this.#addressToSelf(toUndelayedCopy(received))
         );
         return publisher.publish(queue, copies, signal);
       },
@@ -478,7 +479,7 @@ export class PulsarSource implements Source<Arrival> {
       copy: (messages) =>
         publisher.publish(
           queue,
-          messages.map((message) => this.#addressToSelf({ ...message, deliverAfterMs: undefined })),
+          messages.map((message) => this.#addressToSelf(toUndelayedCopy(message))),
           ended,
         ),
       acknowledge: (received) => this.#acknowledge(received),

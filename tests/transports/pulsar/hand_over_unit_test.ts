@@ -8,7 +8,11 @@
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import type { PublishOutcome } from "@bq/core/transport";
-import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
+import {
+  type PulsarReceived,
+  toPeeked,
+  toUndelayedCopy,
+} from "../../../transports/pulsar/message.ts";
 import { HandOver, type HandOverSetup } from "../../../transports/pulsar/receiving/hand_over.ts";
 import { ReceiveBuffer } from "../../../transports/pulsar/receiving/receive_buffer.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -74,4 +78,14 @@ test("the originals of a consumer that is lost meanwhile are left to the broker"
     return Promise.resolve([CONFIRMED]);
   };
   assert.deepEqual(await outcomeOf(3, () => ({ connection, copy })), [0, 0]);
+});
+
+test("the copy of a message whose delay is over is ready, and keeps everything else", () => {
+  const payload = Uint8Array.of(1);
+  const kept = { "bq-attempts": "2", tenant: "acme" };
+  const properties = { ...kept, "bq-delay": "60000" };
+  const original: PulsarReceived = { id: 1, redeliveryCount: 0, payload, properties, key: "k" };
+  const copy = toUndelayedCopy(original);
+  assert.deepEqual(copy, { payload, properties: kept, key: "k", deliverAfterMs: undefined });
+  assert.equal(toPeeked({ ...original, ...copy }, 0).state, "ready");
 });

@@ -270,6 +270,8 @@ async function warnAboutTopics(state: OpenState, queue: string): Promise<void> {
     checkedQueues: checked,
   } = state;
   if (!checked.first(queue)) return;
+  // A worker on a dead-letter topic makes no request for settings unless it has tiers to check.
+  if (retryTiersMs.length === 0 && (prefix + queue).endsWith(".dlq")) return;
   const topicOptions = { retryTiersMs, prefix, deadLetter: false };
   // Errors are ignored, because a worker does not need permission to read topic settings.
   const findings = await checkTopicsWith(connection.client, [queue], topicOptions).catch(() => []);

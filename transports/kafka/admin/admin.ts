@@ -206,8 +206,9 @@ export async function findTopicFaults(
   options: TopicOptions & { readonly deadLetter?: boolean },
 ): Promise<TopicFault[]> {
   const { retryTiersMs = [], deadLetter = true, prefix = "" } = options;
-  const requiredTopics = queues.flatMap((queue) => topicsFor(queue, options))
-    .filter(({ topic }) => deadLetter || !topic.endsWith(".dlq"))
+  // A queue's dead-letter topic is its last. The work topic's name may end in `.dlq` too.
+  const requiredTopics = queues
+    .flatMap((queue) => topicsFor(queue, options).slice(0, deadLetter ? undefined : -1))
     .map(({ topic }) => topic);
   const [partitionCounts, configs] = await whenReady(systemClock, async () => {
     const counts = await client.partitions(requiredTopics);

@@ -24,7 +24,7 @@ import { B0 } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 import { fresh } from "../fixture.ts";
-import { createMissing } from "../../../../transports/kafka/admin/admin.ts";
+import { checkTopicsWith, createMissing } from "../../../../transports/kafka/admin/admin.ts";
 import type { KafkaConfig } from "kafkajs";
 
 const ignore = await absentKafka();
@@ -151,6 +151,16 @@ test(
     }),
   { ignore },
 );
+
+test("'deadLetter: false' still checks a work topic whose name ends in .dlq", async () => {
+  const client = { partitions: () => Promise.resolve(new Map()) } as unknown as KafkaClient;
+  const options = { retryTiersMs: [5_000], deadLetter: false };
+  const findings = await checkTopicsWith(client, ["shop", "shop.dlq"], options);
+  assert.deepEqual(
+    findings.map(({ topic }) => topic),
+    ["shop", "shop.retry.1", "shop.dlq", "shop.dlq.retry.1"],
+  );
+});
 
 test("createTopics() waits until the broker knows of what it made", async () => {
   const notYet = Object.assign(new Error("no leader"), { type: "LEADER_NOT_AVAILABLE" });

@@ -16,7 +16,7 @@ import { backOffMs, firstOf } from "../../internal/util/timeouts.ts";
 /** The cap on the default backoff between two dials. */
 const MAX_RECONNECT_DELAY_MS = 2_000;
 
-/** A state change of a supervised connection. Each reconnect loop counts its own `failures`. */
+/** A state change of a supervised connection. `failures` restarts at 1 in each outage. */
 export type ConnectionStateEvent =
   | { readonly code: "up" }
   | { readonly code: "lost"; readonly error: Error }
@@ -117,7 +117,7 @@ export class SupervisedConnection<Connection> {
     this.open().catch((error) => {
       if (signal.aborted) return;
       this.#emit({ code: "dialFailed", error: asError(error), failures: 1 });
-      void this.#reconnectLoop();
+      void this.#reconnectLoop(1);
     });
   }
 
@@ -185,7 +185,8 @@ export class SupervisedConnection<Connection> {
     for (const watcher of [...this.#watchers]) watcher(event);
   }
 
-  async #reconnectLoop(): Promise<void> {
+  /** @param earlierFailures Failed dials already reported. They do not lengthen the backoff. */
+  async #reconnectLoop(earlierFailures: number = 0): Promise<void> {
     const { clock, random, reconnectDelayMs: computeDelayMs = reconnectDelayMs } = this.#options;
     const { signal } = this.#closeController;
     const loopId = ++this.#latestLoopId;
@@ -200,7 +201,12 @@ export class SupervisedConnection<Connection> {
         await this.open();
       } catch (error) {
         failures++;
-        if (!signal.aborted) this.#emit({ code: "dialFailed", error: asError(error), failures });
+        if (signal.aborted) return;
+        this.#emit({
+          code: "dialFailed",
+          error: asError(error),
+          failures: earlierFailures + failures,
+        });
       }
     }
   }

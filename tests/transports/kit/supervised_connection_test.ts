@@ -219,6 +219,23 @@ test("start() reports a failed first dial and dials again", async () => {
   assert.deepEqual([kept.current, events], ["second", ["dialFailed", "up"]]);
 });
 
+test("the failed dials after start() are numbered consecutively", async () => {
+  const { clock, dials, kept } = scenario();
+  const failures: number[] = [];
+  const waitsMs: number[] = [];
+  kept.watch((event) => event?.code === "dialFailed" && failures.push(event.failures));
+  kept.start();
+  for (const index of [0, 1, 2]) {
+    dials[index]!.fail(new Error("refused"));
+    await turns();
+    waitsMs.push(clock.sleeping[0]!.ms);
+    clock.sleeping[0]!.end();
+    await turns();
+  }
+  kept.close();
+  assert.deepEqual({ failures, waitsMs }, { failures: [1, 2, 3], waitsMs: [50, 100, 200] });
+});
+
 test("a watcher hears of each change after the transport, until it is removed", async () => {
   const { dials, events, kept } = scenario();
   const unwatch = kept.watch((event) => events.push(`watched ${event?.code}`));

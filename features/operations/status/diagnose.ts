@@ -9,10 +9,12 @@
  */
 
 import { BabelQueueError, ConnectionError } from "../../../core/errors.ts";
-import { messageOf } from "../../../core/thrown.ts";
+import { asError, messageOf } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { abortSignal, checkOptions } from "../../../internal/util/option_checks.ts";
+import { permissionError } from "../../../internal/util/permission.ts";
 import { withTimeout } from "../../../internal/util/timeouts.ts";
+import { tlsFailure } from "../../../transports/kit/mod.ts";
 import type { Finding } from "../../../transports/kit/transport.ts";
 import { companionAdmin, linkOf } from "../../companion/admin.ts";
 import { hasParkedTimers } from "../../companion/timers/waiting_timers.ts";
@@ -32,6 +34,11 @@ const CHECK_BY_STATE: Partial<Record<QueueState, string>> = {
 /** Matches the errors with which brokers refuse a login. */
 const LOGIN_ERROR =
   /auth|log ?in|password|credential|access|denied|permission|sasl|token|WRONGPASS/i;
+/** Matches other faults, whose messages may quote text that `LOGIN_ERROR` also matches. */
+const OTHER_FAULT =
+  /does not speak|SSL routines|vhost \S+ not found|^Cannot load |: programming error: /;
+/** Matches a URL or a `host:port`, because a host may have a name such as `auth-broker`. */
+const ADDRESS = /\w+:\/\/\S+|[\w.-]+:\d+/g;
 
 /**
  * Checks the connection, the broker's setup, the dead letters and the status of each queue. It
@@ -130,7 +137,7 @@ async function checkConnection(bq: BabelQueue, stop: AbortSignal | undefined): P
   } catch (error) {
     stop?.throwIfAborted();
     const message = toSentence(error);
-    if (error instanceof ConnectionError && error.fatal && LOGIN_ERROR.test(message)) {
+    if (isLoginRefusal(error)) {
       const cure = "Check the user, the password and the user's permissions.";
       return { level: "error", check: "login", message, cure };
     }
@@ -138,6 +145,14 @@ async function checkConnection(bq: BabelQueue, stop: AbortSignal | undefined): P
       "Check that the broker is running, and check the URL's host, port and TLS settings.";
     return { level: "error", check: "connection", message, cure };
   }
+}
+
+/** TLS and Deno errors are ruled out first, because they mention an "authority" or "net access". */
+function isLoginRefusal(error: unknown): boolean {
+  if (!(error instanceof ConnectionError) || !error.fatal) return false;
+  if (tlsFailure(error) || tlsFailure(asError(error.cause))) return false;
+  if (permissionError("connect", error) || OTHER_FAULT.test(error.message)) return false;
+  return LOGIN_ERROR.test(error.message.replace(ADDRESS, ""));
 }
 
 function checkQueue(stats: QueueWithStatus, canSeeWorkers: boolean): Finding[] {

@@ -108,9 +108,10 @@ const NO_COMMON_ASSIGNER_ERRORS: ReadonlySet<string> = new Set(["INCONSISTENT_GR
  * assigns only the topics that the leader itself subscribes to.
  */
 const ASSIGNER_HINT =
-  "; every member of the group must offer the assigner 'range' or 'roundrobin'. By default, " +
-  "kafkajs (which the official Node SDK uses) offers neither: set 'partitionAssigners' on " +
-  "those consumers as shown in docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
+  "; every member of the group must offer the partition assigner 'range' or 'roundrobin'. By " +
+  "default, kafkajs (which the official Node SDK uses) offers neither. Set " +
+  "'partitionAssigners' on the group's kafkajs consumers, as shown in " +
+  "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
 
 const MAX_CAUSE_DEPTH = 8;
 

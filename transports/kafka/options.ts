@@ -358,8 +358,9 @@ function findTlsWarning(
 ): string | undefined {
   const { ssl, tls }: KafkaClientOptions & { tls?: unknown } = { ...urlOptions, ...clientOptions };
   if (urlOptions.ssl && !ssl) {
-    return "the connection does not use TLS, because 'clientOptions.ssl' overrides the URL's ssl " +
-      "setting, even when the option is undefined; remove the option, or set it to true";
+    return "the connection does not use TLS although the URL enables it, because " +
+      "'clientOptions.ssl' overrides the URL, even when set to undefined. To use TLS, remove " +
+      "'clientOptions.ssl' or set it to true";
   }
   const agreesWithSsl = tls === ssl || (tls === true && Boolean(ssl));
   if (!tls || agreesWithSsl) return undefined;

@@ -421,10 +421,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     const outOfOrderSetting = this.ordered ? "batches" : `'order: "key"'`;
     this.#warnOnce(
       "kafkaMixedGroup",
-      `the group '${groupId}' has members whose client id is not '${CLIENT_ID}', so they may use ` +
-        `another SDK. With ${outOfOrderSetting}, another SDK that takes over a partition of ` +
-        `'${this.queue}' repeats settled records; in a mixed group, order by partition and do ` +
-        "not use batches",
+      `the group '${groupId}' has members that may use another SDK, because their client id is ` +
+        `not '${CLIENT_ID}'. This worker uses ${outOfOrderSetting}, so it can settle records out ` +
+        `of order. If another SDK takes over a partition of '${this.queue}', that SDK repeats ` +
+        "those records. To avoid repeats, order by partition and do not use batches",
     );
   }
 
@@ -439,11 +439,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
       if (this.ordered || this.#commitWindow <= MAX_COMMIT_WINDOW_FOR_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
-        `${repeatWarning}: the commit metadata can track settled records only if the handlers ` +
-          `take at most ${MAX_COMMIT_WINDOW_FOR_NOTE / 2} records at a time`,
+        `${repeatWarning}, because the commit metadata may be too small to list all settled ` +
+          "records. To avoid repeats, keep 'concurrency' (times the batch size, if any) at " +
+          `${MAX_COMMIT_WINDOW_FOR_NOTE / 2} or less`,
       );
     }
-    const reason = "the given client has no commits() method";
+    const reason = "the given client has no commits() method, which the worker needs to track " +
+      "settled records and crashes";
     if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${reason}`);
     if (this.#book.options.deadLetterQueue !== undefined) {
       warn(

@@ -90,8 +90,8 @@ export function lossFaults(
   const filter = readSetting("filter", "");
   if (filter !== "") {
     const effect =
-      `routes only messages that match ${filter} to '${queue}', but still confirms messages that ` +
-      "do not match";
+      `routes only messages that match the filter ${filter} to '${queue}'. Other messages ` +
+      "never reach the queue, although the broker confirms them to the publisher";
     addFault(
       "warning",
       effect,

@@ -102,8 +102,9 @@ export class CopyTargets {
       type: "warning",
       code: "transport",
       message:
-        `${shortNameProblem(queue, shortNameTarget)}; this client redirects retries and timers ` +
-        `to '${fullName}', but not ordinary publishes. Use that full name as the queue's name`,
+        `${shortNameProblem(queue, shortNameTarget)}. This client redirects retries and timers ` +
+        `to the queue's full name, '${fullName}', but does not redirect ordinary publishes. ` +
+        "Use the full name everywhere so that those publishes reach the queue too",
     });
     return { name: fullName, settings };
   }

@@ -62,8 +62,8 @@ export class DeliveryLimits {
       exception: "artemisLargeMessage",
       message:
         `a message in '${queue}' is ${bytes} bytes, and Artemis does not count deliveries of ` +
-        "large messages. If this message crashes its worker, it will be redelivered " +
-        "indefinitely; keep messages smaller",
+        "large messages. If this message keeps crashing its worker, the broker will redeliver " +
+        "the message indefinitely. Keep messages smaller so that their deliveries are counted",
     });
   }
 

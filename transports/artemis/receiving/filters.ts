@@ -77,8 +77,9 @@ export function checkPutBack(
   if (lostField === undefined) return undefined;
   return new ConnectionError(
     `Cannot put a message back on '${name}': the queue's filter depends on ${lostField}, which ` +
-      "is lost when a message is republished, so Artemis would discard the message; redrive all " +
-      "messages, or first move them to a queue without a filter",
+      "a republished message no longer has, so Artemis would discard the message. Redrive all " +
+      "messages so that none has to be put back, or move the messages to a queue without a " +
+      "filter and redrive from there",
   );
 }
 
@@ -119,8 +120,8 @@ export class Filters {
       exception: "artemisFilter",
       message:
         `the filter on '${queue}' depends on ${fields}, which can change when a message is ` +
-        "retried, deferred or moved. Artemis discards a message that no longer matches; filter " +
-        "on one of your own properties instead",
+        "retried, deferred or moved. If the message then no longer matches the filter, Artemis " +
+        "discards it. Filter on one of your own properties instead",
     });
   }
 }

@@ -265,8 +265,9 @@ function workTopicFaults(topic: string, configs: ReadonlyMap<string, string>): T
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
     `the topic '${topic}' expires records ${retentionMs} ms after the producer's timestamp, ` +
-    "which is the message's creation time: if a message older than that is republished, Kafka " +
-    "confirms the write and then deletes the message";
+    "which is the message's creation time. If a message is republished more than " +
+    `${retentionMs} ms after its creation, Kafka confirms the write and then deletes the ` +
+    "message";
   return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 
@@ -280,8 +281,9 @@ function tierFaults(
   const timestampType = configs.get("message.timestamp.type");
   if (timestampType !== undefined && timestampType !== "LogAppendTime") {
     const message =
-      `the topic '${topic}' uses the producer's timestamps: delays count from the timestamp, so ` +
-      "a message with an old timestamp can skip its delay";
+      `the topic '${topic}' uses the producer's timestamps instead of the broker's. A delay is ` +
+      "measured from the record's timestamp, so a message with an old timestamp can skip its " +
+      "delay";
     faults.push({
       topic,
       code: "createTime",

@@ -76,10 +76,10 @@ export async function diagnose(
     check: "offsets",
     ...notChecked(
       `the broker's offsets.retention.minutes. If no member of the group '${groupId}' reads a ` +
-        "topic for that long, Kafka deletes the group's offsets for the topic, even while " +
-        "workers run on other topics. Every message still in the topic then runs again. Dead " +
-        "letters removed by this library stay removed, but dead letters removed by another SDK " +
-        "or by release 0.12.0 or earlier can reappear",
+        "topic for that many minutes, Kafka deletes the group's offsets for the topic, even " +
+        "while workers run on other topics. Every message still in the topic is then handled " +
+        "again. Dead letters removed by this library stay removed, but dead letters removed by " +
+        "another SDK, or by this library up to release 0.12.0, can reappear",
       "keep offsets.retention.minutes at least as long as the retention of the work topics and " +
         "retry tiers; both default to 7 days",
     ),
@@ -136,7 +136,8 @@ async function checkForExtraTier(client: KafkaClient, topic: string): Promise<Fa
     message:
       `the topic '${topic}' exists, but this client is not configured with that retry tier, so ` +
       "it does not see the topic's messages",
-    cure: "use the same retry tiers in every program: 'retryTiersMs', or tiers= in a tool's URL",
+    cure: "configure the same retry tiers in every program, with the option 'retryTiersMs' or " +
+      "with tiers= in the broker URL",
   }];
 }
 

@@ -38,8 +38,9 @@ export class LogChanges {
     const label = `partition ${partition} of '${topic}'`;
     if (offset < low) {
       this.#warn(
-        `Kafka deleted offsets ${offset} to ${low - 1n} of ${label} before the group read them; ` +
-          "raise the topic's 'retention.ms' and 'retention.bytes', or run more workers",
+        `Kafka deleted offsets ${offset} to ${low - 1n} of ${label} before the group read ` +
+          "them, so these records are lost. To prevent further losses, raise the topic's " +
+          "'retention.ms' and 'retention.bytes', or run more workers",
       );
       return low;
     }
@@ -49,8 +50,8 @@ export class LogChanges {
     if (this.#idsByTopic.get(topic)?.size === 1) {
       this.#warn(
         `${problem}, which suggests that the log was truncated. The group is resuming at the ` +
-          "end, which skips any records already written since the truncation; to read them, stop " +
-          "the workers and reset the group's offset",
+          "end of the log, so it skips any records already written since the truncation. To read " +
+          "the skipped records, stop the workers and then reset the group's offset",
       );
       return high;
     }

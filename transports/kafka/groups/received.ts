@@ -463,7 +463,8 @@ export class ReceivedRecords {
     this.#forgetLog(state, first.offset);
     this.#events.warnOfTopicChange?.(
       `partition ${partition} of '${topic}' restarted at offset ${first.offset}, below the ` +
-        `worker's position ${position}: the worker will consume all of the partition's records`,
+        `worker's position ${position}, probably because the topic was recreated. The worker ` +
+        "will consume all of the partition's records",
     );
   }
 

@@ -208,8 +208,9 @@ export class Reinjections {
   async #watchForReinjector(queue: string, signal: AbortSignal): Promise<void> {
     const { broker, context } = this.#setup;
     const message = `no re-injector was found for the retry tiers of '${queue}' in the group ` +
-      `'${broker.reinjectGroupId}': retried and delayed messages will wait until a re-injector ` +
-      "runs; start a RetryReinjector, or remove 'reinject: false'";
+      `'${broker.reinjectGroupId}'. Retried and delayed messages wait in those tiers until a ` +
+      "re-injector moves them back to the queue. Start a RetryReinjector, or remove 'reinject: " +
+      "false' so that this worker runs its own re-injector";
     for (let wasServed = true;;) {
       // The first wait gives a re-injector that starts together with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);

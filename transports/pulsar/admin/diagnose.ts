@@ -56,7 +56,8 @@ export async function diagnose(
     const missingTopicFault: Fault = {
       level: "warning",
       message: `the topic for '${queue}' does not exist`,
-      cure: "check the queue's name, tenant and namespace; start a worker before the first publish",
+      cure: "check the queue's name, tenant and namespace. If they are correct, start a worker " +
+        "before the first publish, so that the topic and its subscription are created",
     };
     findings.push(
       ...await runCheck(
@@ -142,6 +143,7 @@ async function findTopicFaults(
   return [...faults, {
     level: "error",
     message,
-    cure: "consume the backlog or raise the backlog quota; if the topic is terminated, replace it",
+    cure: "if the backlog quota is exceeded, consume the backlog or raise the quota; if the " +
+      "topic is terminated, replace the topic",
   }];
 }

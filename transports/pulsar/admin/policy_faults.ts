@@ -51,7 +51,8 @@ export class Policies {
         level: "warning",
         message:
           `the broker deletes '${topic.name}' and its subscription when the topic is empty and ` +
-          "inactive, and may then discard new messages",
+          "inactive. Without the subscription, messages that are published later may be " +
+          "discarded",
         cure: "set the delete mode of the inactive topic policy to delete_when_no_subscriptions",
       });
     }
@@ -80,10 +81,12 @@ export class Policies {
       faults.push({
         level: "warning",
         message:
-          `the consumers of '${topic.name}' use the subscription type ${activeType}, so the ` +
-          "broker ignores all delays",
-        cure: `set 'subscriptionType' to ${activeType} in publishers and tools too, and use a ` +
-          "companion store for delays",
+          `the consumers of '${topic.name}' use the subscription type ${activeType}, on which ` +
+          `the broker ignores delays. This client is configured for ${type} and leaves delays ` +
+          "to the broker, so its delayed messages run immediately",
+        cure: "give publishers and tools a companion store, and set their 'subscriptionType' to " +
+          `${activeType} so that they keep delayed messages in that store instead of relying on ` +
+          "the broker",
       });
     }
     // Delayed messages stay unacknowledged, and so split the acknowledged messages into ranges. The
@@ -96,9 +99,10 @@ export class Policies {
         rangeCount > Number(max) && {
           level: "warning",
           message:
-            `'${topic.name}' has ${rangeCount} ranges of acknowledged messages between delayed ` +
-            `or unfinished messages, but the broker persists only ${max}; messages in the ` +
-            "remaining ranges are redelivered if the topic moves to another broker",
+            `delayed or unfinished messages split the acknowledged messages of '${topic.name}' ` +
+            `into ${rangeCount} ranges, but the broker persists only ${max} ranges. If the ` +
+            "topic moves to another broker, the acknowledged messages in the remaining ranges " +
+            "are delivered again",
           cure:
             `raise the broker's ${MAX_RANGES_SETTING}, or use a companion store for long delays`,
         }),
@@ -186,7 +190,8 @@ export class Policies {
     } catch (error) {
       const cure = brokerSetting === MAX_RANGES_SETTING
         ? "run the check as a superuser"
-        : "set that policy on the namespace, or run the check as a superuser";
+        : "run the check as a superuser, who can read the broker's settings, or override this " +
+          "setting with a namespace policy";
       return [notChecked(`the broker's ${brokerSetting}; ${messageOf(error)}`, cure)];
     }
   }

@@ -473,8 +473,9 @@ export class Admin {
   async *peek(topic: Topic, max: number, after?: PeekCursor): AsyncIterable<Peeked> {
     const warnOfEarlyEnd = (): void =>
       this.#warn(
-        `browsing '${topic.name}' stopped before the topic's last entry; unless that entry is an ` +
-          "internal broker marker, some messages are missing from the result",
+        `browsing '${topic.name}' stopped before the topic's last entry. Some messages are ` +
+          "therefore missing from the result, unless the last entry is only an internal broker " +
+          "marker",
       );
     yield* this.#readMessages(await this.#listPartitions(topic), max, after, warnOfEarlyEnd);
   }
@@ -540,8 +541,9 @@ export class Admin {
         "set the backlog quota's policy to producer_exception",
       ),
       compactionThreshold > 0 && warning(
-        `'${topic.name}' is compacted: the worker still reads every message, but in the ` +
-          "compacted view a retry replaces any newer message with the same key",
+        `'${topic.name}' is compacted. The worker still reads every message, but a retry is ` +
+          "republished with its original key, so readers of the compacted view see the retry " +
+          "instead of any newer message with that key",
         "set the topic's compaction threshold to 0",
       ),
     ].filter((fault) => fault !== false);

@@ -27,8 +27,9 @@ export class ExpiryWarnings {
     if (!this.#warnedTopics.first(topicName)) return;
     const message =
       `at least ${expiredCount} of the messages in '${topicName}' expired before the ` +
-      `subscription '${this.#subscription}' acknowledged them. Unless an operator expired them, ` +
-      "a message TTL is dropping waiting and delayed messages; set the topic's TTL to 0";
+      `subscription '${this.#subscription}' acknowledged them. Unless an operator expired the ` +
+      "messages manually, the cause is a message TTL, which drops both waiting and delayed " +
+      "messages. To prevent further losses, set the topic's message TTL to 0";
     this.#context.emit({ type: "warning", code: "retention", message });
   }
 }

@@ -21,8 +21,9 @@ const CREDENTIALS_TIMEOUT_MS = 5_000;
 
 /** The warning to emit when a `credentials` function is used with the native client. */
 export const KEEPS_PROCESS_ALIVE_WARNING: string =
-  `'${PACKAGE}' holds a reference to the 'credentials' function, which keeps the process alive ` +
-  "after close(); call process.exit(), or use a ws:// URL";
+  `the process will not exit by itself after close(), because the package '${PACKAGE}' holds a ` +
+  "reference to the 'credentials' function. Call process.exit() after close(), or use a ws:// " +
+  "URL, which does not need the package";
 
 /** A client that the transport created and must close, unlike a client that the user passed in. */
 export interface OwnedClient extends PulsarClient {

@@ -185,10 +185,11 @@ export class StallWatch {
     }
     if (!this.#nullValueWarning.first()) return;
     const message =
-      `the WebSocket service cannot deliver a message from '${topic.name}', probably because its ` +
-      "value is null. The worker skips the message, but it stays in the backlog and delays each " +
-      "new consumer. To remove it, run a worker with a pulsar:// URL or the option 'client', or " +
-      "run 'pulsar-admin topics skip' once it is the oldest message in its partition";
+      `the WebSocket service cannot deliver a message from '${topic.name}', probably because ` +
+      "the message's value is null. The worker skips the message, which stays in the backlog " +
+      "and delays each new consumer. To remove the message, run a worker with the native " +
+      "client (a pulsar:// URL or the option 'client'). Alternatively, wait until the message " +
+      "is the oldest in its partition, and then run 'pulsar-admin topics skip'";
     context.emit({ type: "warning", code: "nullValue", message });
   }
 }

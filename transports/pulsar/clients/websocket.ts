@@ -155,10 +155,10 @@ export class WebSocketAdapter implements Adapter {
       code: "promiseLimited",
       exception: "pulsarNullValue",
       message:
-        `no messages are arriving from '${name}', and the worker cannot tell whether the topic ` +
-        "is empty or a message with a null value is blocking the consumer. Give the worker " +
-        "access to the admin API ('adminUrl'), or use the native client. " +
-        `Cause: ${messageOf(error)}`,
+        `no messages are arriving from '${name}'. Either the topic is empty, or a message with ` +
+        "a null value is blocking the consumer. To tell which, the worker needs access to the " +
+        "admin API ('adminUrl'). Provide that access, or use the native client, which null " +
+        `values do not block. Reading the topic statistics failed: ${messageOf(error)}`,
     });
   }
 

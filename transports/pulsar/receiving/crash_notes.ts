@@ -308,9 +308,9 @@ export class CrashNotes {
         this.#mayHaveStoredName = this.#mayHaveStoredList = false;
         if (!this.#crashLoopWarning.first()) return;
         const message =
-          `if a message in '${this.#topic.name}' crashes its worker, it will be redelivered ` +
-          "indefinitely, because the worker cannot store crash counts in the subscription's " +
-          `properties: ${messageOf(error)}`;
+          "the worker cannot store crash counts in the subscription's properties, so a message " +
+          `in '${this.#topic.name}' that keeps crashing its worker will be redelivered ` +
+          `indefinitely. Cause: ${messageOf(error)}`;
         this.#context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -41,9 +41,9 @@ export class QueueWarnings {
     this.#warnOnce(
       "pulsarRepeats",
       `the broker delivered a message from '${this.#queue}' twice, so the handler runs twice. ` +
-        "This happens when the topic moves or its cursor is reset, or when another topic's " +
-        `WebSocket closes just as that topic moves or is deleted${extraCause}; make the handler ` +
-        "idempotent",
+        "Pulsar repeats messages when a topic moves to another broker or its cursor is " +
+        `reset${extraCause}. Repeats can also occur if a different topic moves or is deleted ` +
+        "just as its WebSocket closes. Make the handler idempotent so that repeats are harmless",
     );
   }
 
@@ -52,8 +52,9 @@ export class QueueWarnings {
     if (!this.#warned.first(`delay ${this.#queue}`)) return;
     const message =
       `a message in '${this.#queue}' has a delay, but the broker ignores delays on ${type} ` +
-      "subscriptions; use Shared or KeyShared, or configure the publisher with the same " +
-      "'subscriptionType' and a companion store";
+      "subscriptions. To make delays work, use a Shared or KeyShared subscription. " +
+      "Alternatively, give the publisher a companion store and set the publisher's " +
+      `'subscriptionType' to ${type}, so that delayed messages wait in that store`;
     this.#context.emit({ type: "warning", code: "delayCut", message });
   }
 
@@ -68,9 +69,10 @@ export class QueueWarnings {
   stuckKeys(error: unknown): void {
     this.#warnOnce(
       "pulsarStuckKeys",
-      `messages in '${this.#queue}' may be stuck until the next publish: Pulsar 4.0 sometimes ` +
-        "stops delivering on Key_Shared, and the worker cannot read the topic statistics " +
-        `needed to detect this. Cause: ${messageOf(error)}`,
+      "Pulsar 4.0 sometimes stops delivering on Key_Shared subscriptions, and the worker " +
+        "cannot read the topic statistics needed to detect this. As a result, messages in " +
+        `'${this.#queue}' may be stuck until the next publish. Reading the statistics failed: ` +
+        `${messageOf(error)}`,
     );
   }
 

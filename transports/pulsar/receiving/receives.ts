@@ -120,9 +120,9 @@ export class Receives {
       // The native client has no ping, so messages may still be in transit after its `roundTrip`.
       if (this.#setup.usesNativeClient && this.#remainingInSnapshot > this.#skippedCount) {
         const message =
-          `this run missed ${this.#remainingInSnapshot - this.#skippedCount} of the messages in ` +
-          `'${this.#book.queue}' because they did not arrive in time; run it again, unless ` +
-          "another consumer has received them";
+          `this run missed ${this.#remainingInSnapshot - this.#skippedCount} of the messages ` +
+          `in '${this.#book.queue}' because they did not arrive in time. Unless another ` +
+          "consumer has received these messages, repeat the run to process them";
         this.#setup.context.emit({ type: "warning", code: "transport", message });
       }
       // Makes the pending receives return no messages.

@@ -130,8 +130,9 @@ export class SubscriptionKeeper {
       if (statusOf(error) !== FORBIDDEN) throw error;
       this.#forbiddenQueues.add(queue);
       const message =
-        `this client's role does not have permission to subscribe to '${queue}'; the broker will ` +
-        "drop dead letters unless that topic has a subscription or a retention policy";
+        `this client's role does not have permission to subscribe to '${queue}', so the worker ` +
+        "cannot make sure that the topic has a subscription. If the topic has neither a " +
+        "subscription nor a retention policy, the broker will drop the dead letters sent to it";
       context.emit({ type: "warning", code: "retention", message });
     } finally {
       await connection.close(this.#subscriptionEnded);

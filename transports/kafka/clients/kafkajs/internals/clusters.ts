@@ -18,9 +18,10 @@ import { commitWithRetention } from "./commits.ts";
 
 /** The warning about a client for which {@linkcode hasInternals} is false. */
 export const UNTESTED_CLIENT_WARNING: string =
-  "the given client's internals differ from kafkajs 2.2.4, the tested version, so the transport " +
-  "leaves record decoding to the client: checksums are not verified, a rebalance can repeat " +
-  "records, removed dead letters reappear when their offsets expire, and peek() is unavailable";
+  "the given client's internals differ from those of kafkajs 2.2.4, the tested version, so the " +
+  "transport cannot patch the client. As a result, checksums are not verified, a rebalance can " +
+  "repeat records, removed dead letters reappear when their offsets expire, and peek() is " +
+  "unavailable";
 
 const CREATE_CLUSTER = "private:Kafka:createCluster";
 const hasInternalsCache: WeakMap<KafkajsLike, boolean> = new WeakMap();

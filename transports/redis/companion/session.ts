@@ -59,9 +59,15 @@ export class Session {
    * refusals, such as those during a failover.
    *
    * @param mustConfirm True for a write that waits for `minReplicas` replicas.
-   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
+   * @param addsToCounts True for a write that would count twice if its caller repeated it.
+   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
    */
-  async run(call: ScriptCall, signal: AbortSignal, mustConfirm: boolean): Promise<RedisReply> {
+  async run(
+    call: ScriptCall,
+    signal: AbortSignal,
+    mustConfirm: boolean,
+    addsToCounts: boolean,
+  ): Promise<RedisReply> {
     const { signal: callSignal, end: detachSignals } = firstOf([signal, this.#closing.signal]);
     try {
       for (let lastRefusal: unknown;; await sleep(systemClock, RETRY_DELAY_MS, callSignal)) {
@@ -78,7 +84,7 @@ export class Session {
             throw new Error("the server did not respond");
           });
         } catch (error) {
-          if (mustConfirm && mayHaveRun(error)) {
+          if ((mustConfirm || addsToCounts) && mayHaveRun(error)) {
             throw new PublishUncertainError(messageOf(error), { cause: error });
           }
           if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));

@@ -54,12 +54,14 @@ export abstract class ScriptStore implements CompanionStore {
 
   /**
    * @param mustConfirm True for a write whose caller must know whether it was applied.
-   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
+   * @param addsToCounts True for a write that would count twice if its caller repeated it.
+   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
    */
   protected abstract run(
     call: ScriptCall,
     signal: AbortSignal,
     mustConfirm?: boolean,
+    addsToCounts?: boolean,
   ): Promise<RedisReply>;
 
   async now(signal: AbortSignal): Promise<number> {
@@ -208,7 +210,8 @@ export abstract class ScriptStore implements CompanionStore {
       ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
       ...counts.flatMap(({ minuteMs, handled, failed }) => [minuteMs, handled, failed]),
     ].map(String);
-    return (await this.#runList({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
+    const call = { script: scripts.REPORT, keys, args };
+    return (await this.#runList(call, signal, counts.length > 0)).map(replyText);
   }
 
   async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {
@@ -248,7 +251,9 @@ export abstract class ScriptStore implements CompanionStore {
     if (changes.length === 0) return [];
     const keys = changes.map(({ key }) => this.keys.counter(key));
     const args = [`${KEPT_MS + GRACE_MS}`, ...changes.map(({ by }) => `${by ?? ""}`)];
-    return (await this.#runList({ script: scripts.CHANGE, keys, args }, signal)).map(Number);
+    const call = { script: scripts.CHANGE, keys, args };
+    const addsToCounts = changes.some(({ by }) => by !== null && by !== 0);
+    return (await this.#runList(call, signal, addsToCounts)).map(Number);
   }
 
   /** Gives timers a new due time, or removes them if `newDueAt` is "". */
@@ -302,8 +307,12 @@ export abstract class ScriptStore implements CompanionStore {
       .map(replyText);
   }
 
-  #runList(call: ScriptCall, signal: AbortSignal): Promise<readonly RedisReply[]> {
-    return this.run(call, signal) as Promise<readonly RedisReply[]>;
+  #runList(
+    call: ScriptCall,
+    signal: AbortSignal,
+    addsToCounts: boolean = false,
+  ): Promise<readonly RedisReply[]> {
+    return this.run(call, signal, false, addsToCounts) as Promise<readonly RedisReply[]>;
   }
 }
 

@@ -75,8 +75,9 @@ export class RedisCompanionStore extends ScriptStore {
     call: ScriptCall,
     signal: AbortSignal,
     mustConfirm: boolean = false,
+    addsToCounts: boolean = false,
   ): Promise<RedisReply> {
-    return this.#ensureSession().run(call, signal, mustConfirm);
+    return this.#ensureSession().run(call, signal, mustConfirm, addsToCounts);
   }
 
   #ensureSession(): Session {

@@ -49,19 +49,21 @@ export class HttpCompanionStore extends ScriptStore {
    * retries until the signal aborts.
    *
    * @param mustConfirm True for a write whose caller must know whether it was applied.
-   * @throws {PublishUncertainError} if such a write failed, but may have been applied.
+   * @param addsToCounts True for a write that would count twice if its caller repeated it.
+   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
    */
   protected async run(
     call: ScriptCall,
     signal: AbortSignal,
     mustConfirm: boolean = false,
+    addsToCounts: boolean = false,
   ): Promise<RedisReply> {
     let lastFailure: unknown = "the call timed out or was aborted";
     for (let attempt = 1; !signal.aborted; attempt++) {
       try {
         return await this.#sendOnce(call, signal);
       } catch (error) {
-        if (mustConfirm && mayHaveRun(error)) {
+        if ((mustConfirm || addsToCounts) && mayHaveRun(error)) {
           throw new PublishUncertainError(messageOf(error), { cause: error });
         }
         if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));

@@ -7,6 +7,7 @@
  */
 
 import assert from "node:assert/strict";
+import { PublishUncertainError } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, SECOND, start, URN, withFixture } from "./fixture.ts";
@@ -108,3 +109,27 @@ test("messages that need no timer cost no call", () =>
     await seen.waitFor(() => seen.of("handled").length === 100);
     assert.deepEqual(calls, []);
   }));
+
+for (
+  const { outcome, error, isApplied } of [
+    { outcome: "was refused", error: new Error("down"), isApplied: false },
+    { outcome: "lost its reply", error: new PublishUncertainError("no reply"), isApplied: true },
+  ]
+) {
+  test(`a message is counted once after a report that ${outcome}`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+      const { bq } = client();
+      bq.handle(URN, () => {});
+      await start(bq, clock);
+      const report = store.report;
+      store.report = async (...args) => {
+        store.report = report;
+        if (isApplied) await store.report(...args);
+        throw error;
+      };
+      await bq.publish(URN, {});
+      await clock.advance(6 * SECOND);
+      const minutes = await (await companionAdmin(bq)).minutes("default");
+      assert.deepEqual(minutes.map(({ handled }) => handled), [1]);
+    }));
+}

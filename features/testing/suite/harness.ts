@@ -100,7 +100,7 @@ export interface SuiteFeatures {
   readonly concurrency?: number;
   /**
    * The lease duration that the lease tests request. Keep it short, but not below the broker's
-   * minimum. The test in which a handler outlasts its lease requests at least 8 s.
+   * minimum. The tests that extend a lease request at least 8 s.
    *
    * @default {1000}
    */

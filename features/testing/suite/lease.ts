@@ -16,10 +16,10 @@ import { settleOne } from "../settle_one.ts";
 /** Workers extend a lease halfway through, so this lease survives a 3 s stall of the process. */
 const MIN_SAFE_LEASE_MS = 8_000;
 
-/** The wait before a test extends a lease. It must exceed any rounding of the expiry time. */
-const WAIT_BEFORE_EXTEND_MS = 50;
+/** The wait before each call of `extend`. */
+const WAIT_BEFORE_EXTEND_MS = 200;
 
-/** Returns the lease duration for the test in which a worker must not lose its lease. */
+/** Returns the lease duration for the tests in which a lease must not be lost. */
 function safeLeaseMs({ capabilities, features }: Fixture): number {
   return Math.max(features.leaseMs, capabilities.leases ? MIN_SAFE_LEASE_MS : 0);
 }
@@ -80,17 +80,27 @@ export const leaseTests: readonly SuiteTest[] = [
   {
     title: "extend() moves the end of the lease, where leases can be extended",
     async run(fixture) {
-      const transport = await fixture.openTransport();
+      const transport = await fixture.openTransport({ leaseMs: safeLeaseMs(fixture) });
       await inject(transport, fixture.queue, envelope(fixture.queue));
       const { subscription, take } = await fixture.subscribe(fixture.queue, { transport });
       const [delivery] = await take(1);
       if (subscription.extend === undefined) return;
       check(fixture.capabilities.leases, "a transport with extend() declares capabilities.leases");
+      const firstEndMs = delivery!.leaseUntilMs!;
       await systemClock.sleep(WAIT_BEFORE_EXTEND_MS);
-      const newEndMs = await subscription.extend(delivery!);
+      let newEndMs = await subscription.extend(delivery!);
       check(
-        newEndMs !== null && newEndMs >= delivery!.leaseUntilMs!,
+        newEndMs !== null && newEndMs >= firstEndMs,
         "extend() returns an expiry no earlier than the delivery's leaseUntilMs",
+      );
+      // A transport may round the expiry, or skip an early extension, so retry until the lease ends.
+      while (newEndMs !== null && newEndMs <= firstEndMs && systemClock.now() < firstEndMs) {
+        await systemClock.sleep(WAIT_BEFORE_EXTEND_MS);
+        newEndMs = await subscription.extend(delivery!);
+      }
+      check(
+        newEndMs !== null && newEndMs > firstEndMs,
+        "extend() returns a later expiry before the lease ends",
       );
       await settleOne(subscription, delivery!, { kind: "ack" });
       equal(

@@ -11,6 +11,7 @@ import { memory } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import { Fixture } from "../../../features/testing/suite/fixture.ts";
 import { DEFAULT_FEATURES } from "../../../features/testing/suite/harness.ts";
+import { leaseTests } from "../../../features/testing/suite/lease.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const DELIVERY: Delivery = { queue: "shop", body: new Uint8Array(), headers: {}, counting: {} };
@@ -95,4 +96,32 @@ test("the suite finds a publish with a wrong outcome", async () => {
     const publish = (fixture: Fixture) => fixture.transport().publish("shop", [DELIVERY]);
     await assertFound({ publish: answering(answer) }, publish, /outcome/);
   }
+});
+
+/** Runs the suite's test of `extend` on a subscription that returns these expiries, then null. */
+async function runExtendTest(leaseUntilMs: number, expiries: number[]): Promise<void> {
+  const subscribe = answering({
+    maxConcurrentReceives: 1,
+    receive: answering([{ ...DELIVERY, leaseUntilMs }]),
+    extend: () => Promise.resolve(expiries.shift() ?? null),
+    settle: () => [Promise.resolve("settled")],
+    close() {},
+  });
+  const transport = () => Object.assign(memory(), { subscribe });
+  const fixture = new Fixture({ transport, queue: () => "shop" }, DEFAULT_FEATURES, "shop");
+  try {
+    await leaseTests.find(({ title }) => title.startsWith("extend() moves"))!.run(fixture);
+  } finally {
+    await fixture.close();
+  }
+}
+
+test("the suite finds an extend that returns the old expiry until the lease ends", async () => {
+  const endMs = Date.now();
+  await assert.rejects(runExtendTest(endMs, [endMs]), { message: /a later expiry/ });
+});
+
+test("the suite accepts an extend that rounds the expiry", async () => {
+  const endMs = Date.now() + 3_600_000;
+  await runExtendTest(endMs, [endMs, endMs + 1_000]);
 });

@@ -98,6 +98,12 @@ test("an error with members of its own, and bytes, are refused at the first leve
   }
 });
 
+test("an error with added fields is written as those fields below the first level of data", () => {
+  const error = Object.assign(new Error("lost"), { code: "ENOENT" });
+  const text = EnvelopeCodec.encode(EnvelopeCodec.make(URN, { result: { error } }));
+  assert.deepEqual(JSON.parse(text).data, { result: { error: { code: "ENOENT" } } });
+});
+
 test("objects of other classes, those with a toJSON, and empty ones are written as ever", () => {
   class Money {
     amount = 1;

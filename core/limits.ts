@@ -89,14 +89,14 @@ export function countValuesAndDepth(
 }
 
 /**
- * Returns true if a body has more values than `limits.maxValues`, or than the default if unset. A
- * body of at least twice that many bytes also returns true if it nests deeper than `MAX_NESTING`.
+ * Returns true if a body has more values than `limits.maxValues`, or than the default if unset.
  *
  * @internal Exported for the packages of this library.
  */
 export function hasTooManyValues(body: Uint8Array, limits?: BodyLimits): boolean {
   const maxValues = limits?.maxValues ?? DEFAULT_LIMITS.maxValues;
-  return findExceededLimit(body, { ...DEFAULT_LIMITS, maxValues, maxBytes: Infinity }) !== null;
+  return body.length >= 2 * maxValues &&
+    countValuesAndDepth(body, maxValues, Infinity).values > maxValues;
 }
 
 /** Returns the index of the quote that closes the string at `index`, or the body's length. */

@@ -9,7 +9,8 @@
 import assert from "node:assert/strict";
 import fc from "fast-check";
 import { poisonBlock, poisonRecord } from "@bq/core/codec";
-import { DEFAULT_LIMITS, findExceededLimit } from "../../core/limits.ts";
+import { countFaultOf } from "../../core/body_count.ts";
+import { DEFAULT_LIMITS, findExceededLimit, hasTooManyValues } from "../../core/limits.ts";
 import { everyPiece } from "../../core/pieces.ts";
 import { projectionOf } from "../../core/projection.ts";
 import { hasLoneSurrogateEscape } from "../../core/surrogates.ts";
@@ -90,4 +91,13 @@ test("the poison record of a large body keeps every byte", () => {
 test("a body with too many values is not parsed for its projection", () => {
   const data = `{"list":[${"0,".repeat(DEFAULT_LIMITS.maxValues)}0]}`;
   assert.equal(projectionOf(encodeUtf8(`{"job":"a","data":${data}}`)), null);
+});
+
+test("deep nesting in a large body is not mistaken for too many values", () => {
+  const padding = "x".repeat(2 * DEFAULT_LIMITS.maxValues);
+  const body = encodeUtf8(`{"a":${"[".repeat(1_001)}${"]".repeat(1_001)},"b":"${padding}"}`);
+  assert.equal(hasTooManyValues(body), false);
+  assert.equal(hasTooManyValues(body, { maxValues: 1_003 }), false);
+  assert.equal(hasTooManyValues(body, { maxValues: 1_002 }), true);
+  assert.match(countFaultOf(body, "orders")?.problem ?? "", /too much nesting/);
 });

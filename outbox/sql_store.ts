@@ -21,6 +21,7 @@ import {
   text,
 } from "../internal/util/option_checks.ts";
 import { withConflictRetries } from "../internal/sql/conflicts.ts";
+import { type MigrationAdvice, withMigrationAdvice } from "../internal/sql/missing_table.ts";
 import type { SqlDialect, SqlRow, SqlRunner } from "../internal/sql/mod.ts";
 import { queryStoreRows } from "../internal/sql/names.ts";
 import { MAX_BATCH_BYTES } from "./batch_bytes.ts";
@@ -105,6 +106,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #dialectName: SqlDialect;
   readonly #dialect: Dialect;
   readonly #tableName: TableName;
+  readonly #migrationAdvice: MigrationAdvice;
   readonly #prefixes: ChangePrefixes;
   /** Undefined for a store that only writes, since each write is given its own transaction. */
   readonly #runner: SqlRunner | undefined;
@@ -148,6 +150,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     this.#dialectName = kind;
     this.#dialect = DIALECTS[kind];
     this.#tableName = resolveTableName(kind, options);
+    this.#migrationAdvice = {
+      table: this.#tableName.table,
+      call: `migrate(${runner === undefined ? "client" : ""}) on the outbox store`,
+    };
     this.#runner = runner;
     this.#retentionMs = keepPublishedMs;
     this.#isNotifyEnabled = notify && kind === "postgres";
@@ -170,7 +176,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   /** The runner, with retries after a deadlock or a serialization failure. */
   get #db(): SqlRunner {
-    return withConflictRetries(this.#requiredRunner);
+    return this.#withAdvice(withConflictRetries(this.#requiredRunner));
+  }
+
+  #withAdvice(runner: SqlRunner): SqlRunner {
+    return withMigrationAdvice(runner, this.#migrationAdvice);
   }
 
   get #requiredRunner(): SqlRunner {
@@ -190,7 +200,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async migrate(client?: unknown): Promise<void> {
     const runner = client === undefined
-      ? this.#db
+      ? withConflictRetries(this.#requiredRunner)
       : batchClientRunner(this.#dialectName, client) ?? toRunner(this.#dialectName, client);
     await migrate(runner, this.#tableName);
   }
@@ -214,7 +224,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): Promise<string> {
     const target = transaction instanceof Reservation
       ? transaction
-      : toRunner(this.#dialectName, transaction);
+      : this.#withAdvice(toRunner(this.#dialectName, transaction));
     const { expressions, values } = buildRowValues(this.#dialectName, encoded, queue, details);
     if (target instanceof Reservation) {
       return await target.fill(WRITTEN_COLUMNS, expressions, values);
@@ -272,7 +282,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   ): OutboxReservation | undefined {
     if (this.#dialectName !== "sqlite" || !mayBeSynchronous(transaction)) return undefined;
     const { key } = toColumns(queue, details);
-    const runner = toRunner(this.#dialectName, transaction);
+    const runner = this.#withAdvice(toRunner(this.#dialectName, transaction));
     return new Reservation(runner, transaction, this.#tableName.quoted, [queue, key]);
   }
 
@@ -504,7 +514,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   async #changeParked(statementPrefix: string, ids: readonly string[]): Promise<number> {
     // Do not retry conflicts on MySQL. If the caller has begun a transaction, a deadlock rolls it
     // back, and the retried statement would then be committed on its own.
-    const db = this.#dialectName === "mysql" ? this.#requiredRunner : this.#db;
+    const db = this.#dialectName === "mysql" ? this.#withAdvice(this.#requiredRunner) : this.#db;
     let count = 0;
     for (let offset = 0; offset < ids.length; offset += CHUNK_ROWS) {
       const inChunk = this.#dialect.idIn(ids.slice(offset, offset + CHUNK_ROWS));

@@ -15,6 +15,11 @@ import {
   type SqlTransaction,
   type SqlValue,
 } from "../../internal/sql/executor.ts";
+import {
+  adviseMigration,
+  type MigrationAdvice,
+  withMigrationAdvice,
+} from "../../internal/sql/missing_table.ts";
 import { queryStoreRows } from "../../internal/sql/names.ts";
 import {
   checkStoreTable,
@@ -135,11 +140,13 @@ class TableStore<Client> implements SqlStore<Client> {
   readonly #db: SqlRunner;
   readonly #sql: Statements;
   readonly #tableName: TableName;
+  readonly #migrationAdvice: MigrationAdvice;
   readonly #batches: SqlBatches;
 
   constructor(executor: SqlExecutor<Client>, name: TableName) {
     this.executor = executor;
-    this.#db = withConflictRetries(executor);
+    this.#migrationAdvice = { table: name.table, call: "migrate() on the idempotency store" };
+    this.#db = withMigrationAdvice(withConflictRetries(executor), this.#migrationAdvice);
     this.#tableName = name;
     this.#sql = buildStatements(name, executor.dialect);
     this.#batches = new SqlBatches(executor, this.#sql);
@@ -255,7 +262,13 @@ class TableStore<Client> implements SqlStore<Client> {
     if (typeof tx?.execute !== "function") {
       refuseTransaction(action, "the transaction is neither that of an executor nor a runner");
     }
-    const updatedRows: unknown = await tx.execute(this.#sql.complete(hasTtl), values);
+    let updatedRows: unknown;
+    try {
+      updatedRows = await tx.execute(this.#sql.complete(hasTtl), values);
+    } catch (error) {
+      adviseMigration(error, this.#migrationAdvice);
+      throw error;
+    }
     // Without a row count, every claim would seem to be lost, so fail instead.
     if (typeof updatedRows === "object") {
       refuseTransaction(action, "'execute' of the transaction returns no number of rows");

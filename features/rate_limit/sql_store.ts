@@ -16,7 +16,8 @@ import { uuid } from "../../core/uuid.ts";
 import type { RateLimitGrant, RateLimitStore } from "../../runtime/api/rate_limit_store.ts";
 import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
 import { runMigration, type SqlExecutor } from "../../internal/sql/executor.ts";
-import { warnIfReadOnly } from "../../internal/sql/failover.ts";
+import { rethrowAfter, warnIfReadOnly } from "../../internal/sql/failover.ts";
+import { adviseMigration } from "../../internal/sql/missing_table.ts";
 import { queryStoreRows } from "../../internal/sql/names.ts";
 import {
   checkStoreTable,
@@ -92,11 +93,15 @@ export function sqlRateLimitStore(
   executor: SqlExecutor,
   options: SqlRateLimitStoreOptions = {},
 ): SqlRateLimitStore {
-  const table = new WindowTable(executor, checkStoreTable(executor, options, DEFAULT_TABLE));
+  const tableName = checkStoreTable(executor, options, DEFAULT_TABLE);
+  const table = new WindowTable(executor, tableName);
+  const adviseAndRethrow = rethrowAfter((error) =>
+    adviseMigration(error, { table: tableName.table, call: "migrate() on the rate limit store" })
+  );
   return {
-    ...createStore((name, step, signal) => table.apply(name, step, signal)),
+    ...createStore((name, step, signal) => table.apply(name, step, signal).catch(adviseAndRethrow)),
     migrate: () => table.migrate(),
-    purge: () => table.purge(),
+    purge: () => table.purge().catch(adviseAndRethrow),
   };
 }
 

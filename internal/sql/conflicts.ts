@@ -37,7 +37,7 @@ export function isConflict(error: unknown): boolean {
 }
 
 /** Lists the values that may be the database's error code. Clients keep it in different places. */
-function listPossibleCodes(error: unknown): unknown[] {
+export function listPossibleCodes(error: unknown): unknown[] {
   // Drizzle keeps the database's error in `cause`, and Sequelize in `original`.
   const wrappedError = orUndefined(() => Object(error).cause ?? Object(error).original);
   return [sqlCodeOf(error), sqlCodeOf(wrappedError), orUndefined(() => readPrismaSqlState(error))];

@@ -5,13 +5,16 @@
  * @module
  */
 
-import { codeOf, orUndefined } from "../../core/thrown.ts";
+import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 
 const READ_ONLY_CODES: ReadonlySet<unknown> = new Set([
   "25006", // PostgreSQL's `read_only_sql_transaction`. The others are from MySQL and MariaDB.
   "ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION",
   "ER_READ_ONLY_MODE",
 ]);
+
+/** PostgreSQL's SQLSTATE for a table that does not exist. */
+export const UNDEFINED_TABLE = "42P01";
 
 /** Caps the backoff after a read-only error, because the next attempt may reach the new primary. */
 export const MAX_READ_ONLY_WAIT_MS = 2_000;
@@ -23,6 +26,14 @@ export const MAX_READ_ONLY_WAIT_MS = 2_000;
 export function sqlCodeOf(error: unknown): unknown {
   const code = codeOf(error);
   return code === "ERR_POSTGRES_SERVER_ERROR" ? Object(error).errno : code;
+}
+
+/** Returns true if a statement failed because its table does not exist. */
+export function isMissingTable(error: unknown): boolean {
+  const code = sqlCodeOf(error);
+  // SQLite uses one code for most errors, so its error is recognized by the message.
+  return code === UNDEFINED_TABLE || code === "ER_NO_SUCH_TABLE" ||
+    messageOf(error).includes("no such table");
 }
 
 /** Returns true if a statement failed because PostgreSQL, MySQL or MariaDB is read-only. */

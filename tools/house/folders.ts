@@ -200,6 +200,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "conflicts.ts",
     "executor.ts",
     "failover.ts",
+    "missing_table.ts",
     "names.ts",
     "placeholders.ts",
     "store_table.ts",

@@ -15,10 +15,11 @@ import {
   type SqlExecutor,
   type SqlRunner,
 } from "../../../internal/sql/executor.ts";
+import { adviseMigration } from "../../../internal/sql/missing_table.ts";
 import type { TableName } from "../../../internal/sql/store_table.ts";
+import { isMissingTable } from "../../../internal/util/sql_errors.ts";
 import { firstOf, sleep } from "../../../internal/util/timeouts.ts";
 import { isWorkerd } from "../../../internal/util/workerd.ts";
-import { isMissingTable } from "./sql_faults.ts";
 import { createTables } from "./sql_tables.ts";
 import { CALL_TIMEOUT_MS } from "../store/store_calls.ts";
 
@@ -92,6 +93,10 @@ export class SqlCalls {
           needsTables = true;
           continue;
         }
+        adviseMigration(error, {
+          table: this.#tableName.table,
+          call: "migrate() on the companion",
+        });
         if (!isRetryable(error)) throw error;
         await sleep(systemClock, systemRandom() * Math.min(2 ** tries, MAX_BACKOFF_MS), signal);
         if (signal.aborted) throw error;

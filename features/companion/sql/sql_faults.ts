@@ -5,10 +5,9 @@
  */
 
 import { messageOf } from "../../../core/thrown.ts";
-import { sqlCodeOf } from "../../../internal/util/sql_errors.ts";
+import { isMissingTable, sqlCodeOf } from "../../../internal/util/sql_errors.ts";
 
 /** Error codes of PostgreSQL (SQLSTATE) and MySQL (`ER_…`). */
-const NO_TABLE_CODES: readonly unknown[] = ["42P01", "ER_NO_SUCH_TABLE"];
 const SETUP_ERROR_CODES: readonly unknown[] = [
   // A column, a schema or a database is missing.
   ...["42703", "3F000", "3D000", "ER_BAD_FIELD_ERROR", "ER_BAD_DB_ERROR"],
@@ -19,12 +18,6 @@ const SETUP_ERROR_CODES: readonly unknown[] = [
 ];
 /** SQLite uses one code for most errors, so they are recognized by their message. */
 const SQLITE_SETUP_ERROR = /no such column|has no column|unknown database|readonly database/;
-
-/** Returns true if a statement failed because its table does not exist. */
-export function isMissingTable(error: unknown): boolean {
-  return NO_TABLE_CODES.includes(sqlCodeOf(error)) ||
-    messageOf(error).includes("no such table");
-}
 
 /** Returns true if the database is up, but refused a statement because of how it is set up. */
 export function isSetupError(error: unknown): boolean {

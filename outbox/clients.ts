@@ -73,8 +73,10 @@ export function toRunner(dialect: SqlDialect, client: unknown): SqlRunner {
   }
   return refuseTransaction(
     "use the transaction or client for the outbox",
-    `it is not a ${dialect} client, transaction or runner` +
-      (dialect === "sqlite" ? " (for Drizzle on SQLite, pass the database's '$client')" : ""),
+    client === undefined || client === null
+      ? `it is ${client}, but must be a ${dialect} client, transaction or runner`
+      : `it is not a ${dialect} client, transaction or runner` +
+        (dialect === "sqlite" ? " (for Drizzle on SQLite, pass the database's '$client')" : ""),
   );
 }
 

@@ -11,7 +11,7 @@ import { BabelQueueError } from "../core/errors.ts";
 import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
-import { type MessageDefinition, queueOf } from "../runtime/api/message.ts";
+import { isDefinition, type MessageDefinition, queueOf } from "../runtime/api/message.ts";
 import type { PublishOptions } from "../runtime/api/publish_options.ts";
 import { Neighbours } from "./neighbours.ts";
 import type {
@@ -101,6 +101,10 @@ export class Outbox {
     data: unknown,
     options: PublishOptions | undefined,
   ): Promise<string> {
+    // A custom store may take any value as its transaction, so check the message first.
+    if (!isMessage(message) && isMessage(transaction)) {
+      throw missingTransactionError("publish(transaction, message, data)");
+    }
     let hasSaveStarted = false;
     let reservation: OutboxReservation | undefined;
     const messageIdPromise = this.#bq.internals.publishInto(
@@ -151,6 +155,13 @@ export class Outbox {
         "unsupported",
         "Cannot create a statement: the store does not generate SQL; " +
           "use postgresStore, mysqlStore or sqliteStore",
+      );
+    }
+    if (!isMessage(message) && isMessage(data)) {
+      throw new BabelQueueError(
+        "invalid_option",
+        "Cannot create a statement: outbox.statement() takes no transaction; " +
+          "call outbox.statement(message, data)",
       );
     }
     // Plugins decide how often the callback runs, so check afterwards that it ran exactly once.
@@ -207,6 +218,9 @@ export class Outbox {
     envelope: Envelope,
     details: OutboxDetails = {},
   ): Promise<string> {
+    if (envelope === undefined && typeof Object(transaction).job === "string") {
+      throw missingTransactionError("write(transaction, envelope)");
+    }
     const encoded = EnvelopeCodec.encode(envelope);
     const queue: unknown = envelope.meta?.queue;
     const queueName = typeof queue === "string" && queue !== "" ? queue : "default";
@@ -221,6 +235,20 @@ export class Outbox {
   ): Promise<string> {
     return this.#store.save(encoded, queue, omitUndefined(details), transaction);
   }
+}
+
+/** Returns true for a value that could be a URN or a message definition. */
+function isMessage(value: unknown): boolean {
+  return typeof value === "string" || isDefinition(value);
+}
+
+/** The code is `invalid_envelope`, as for any other call whose second argument is not a message. */
+function missingTransactionError(signature: string): BabelQueueError {
+  return new BabelQueueError(
+    "invalid_envelope",
+    "Cannot write to the outbox: the first argument must be your open database transaction, " +
+      `but it is the message; call outbox.${signature}`,
+  );
 }
 
 function omitUndefined({ key, headers, delayMs }: AllowUndefined<OutboxDetails>): OutboxDetails {

@@ -238,6 +238,24 @@ export class NonRetriableError extends BabelQueueError {
   }
 }
 
+/** Validates the delay of a `RetryAfterError` or `DeferError`. `action` follows "Cannot". */
+function checkDelay(action: string, delayMs: unknown): void {
+  if (typeof delayMs === "number" && delayMs >= 0 && delayMs < Infinity) return;
+  const problem = typeof delayMs === "number"
+    ? `${delayMs} ms: the delay must be a finite number of at least 0`
+    : `${describeNonNumber(delayMs)}: the delay must be a number of milliseconds`;
+  // A string is often a header's value, and `Number(header)` would wait 1,000 times too briefly.
+  const hint = typeof delayMs === "string" ? " (a Retry-After header is in seconds)" : "";
+  throw new BabelQueueError("invalid_option", `Cannot ${action} ${problem}${hint}`);
+}
+
+function describeNonNumber(value: unknown): string {
+  if (typeof value === "string") return `the string '${value}'`;
+  if (value === undefined || value === null) return String(value);
+  if (value instanceof Date) return "a Date";
+  return typeof value === "object" ? "an object" : `a ${typeof value}`;
+}
+
 /**
  * Throw it from a handler to set the delay before the next attempt. It counts as a failed attempt.
  */
@@ -265,13 +283,7 @@ export class RetryAfterError extends BabelQueueError {
   constructor(delayMs: number, message: string = "retry later", options?: ErrorOptions) {
     super("retry_after", message, options);
     this.name = "RetryAfterError";
-    if (typeof delayMs !== "number" || !(delayMs >= 0 && delayMs < Infinity)) {
-      throw new BabelQueueError(
-        "invalid_option",
-        `Cannot retry after ${String(delayMs)} ms: the delay must be a finite number ` +
-          `of at least 0${typeof delayMs === "string" ? ", not a string" : ""}`,
-      );
-    }
+    checkDelay("retry after", delayMs);
     this.delayMs = delayMs;
   }
 }
@@ -304,13 +316,7 @@ export class DeferError extends BabelQueueError {
   constructor(delayMs: number, message: string = "not now", options?: ErrorOptions) {
     super("deferred", message, options);
     this.name = "DeferError";
-    if (typeof delayMs !== "number" || !(delayMs >= 0 && delayMs < Infinity)) {
-      throw new BabelQueueError(
-        "invalid_option",
-        `Cannot defer for ${String(delayMs)} ms: the delay must be a finite number ` +
-          `of at least 0${typeof delayMs === "string" ? ", not a string" : ""}`,
-      );
-    }
+    checkDelay("defer for", delayMs);
     this.delayMs = delayMs;
   }
 }

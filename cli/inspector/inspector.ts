@@ -5,7 +5,7 @@
  * @module
  */
 
-import type { BabelQueue } from "@bq/core";
+import { type BabelQueue, BabelQueueError } from "@bq/core";
 import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { HTTPException } from "hono/http-exception";
@@ -43,7 +43,8 @@ const MAX_FORM_BYTES = 2 ** 20;
  *
  * @param bq The client whose broker is shown. The inspector does not close it.
  * @param options Access control and permissions.
- * @returns The handler. It rejects only when `authorize` throws.
+ * @returns The handler. It rejects only when `authorize` throws, or if its argument is not a Fetch
+ *   API `Request`.
  * @throws {BabelQueueError} `invalid_option` if `authorize` is missing or an option is invalid.
  */
 export function inspector(
@@ -58,6 +59,7 @@ export function createHandler(site: Site): (request: Request) => Promise<Respons
   const app = createApp(site);
   const hosts = (site.options.hosts ?? []).map((name) => name.toLowerCase());
   return async (request) => {
+    checkRequest(request);
     if (!isKnownHost(request, hosts)) {
       return plainTextError(
         403,
@@ -76,6 +78,16 @@ export function createHandler(site: Site): (request: Request) => Promise<Respons
     if (verdict !== true) return plainTextError(403, "Cannot open the inspector: access is denied");
     return withSecurityHeaders(await app.fetch(request));
   };
+}
+
+/** Rejects a web framework's own request object, such as Hono's `c.req` or Express's `req`. */
+function checkRequest(request: Partial<Request> | undefined): void {
+  if (typeof request?.headers?.get === "function") return;
+  throw new BabelQueueError(
+    "invalid_option",
+    "Cannot open the inspector: the request is not a Fetch API Request. In Hono, pass c.req.raw. " +
+      "In Express or node:http, wrap the handler in getRequestListener() from '@hono/node-server'",
+  );
 }
 
 function createApp(site: Site): Hono {

@@ -5,6 +5,7 @@
  */
 
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import { refuseRequest } from "../../internal/util/fetch_request.ts";
 import {
   checkOptions,
   duration,
@@ -152,7 +153,10 @@ export function monitor(
       metrics.text();
   }
 
-  return async ({ method, url }) => {
+  return async (request) => {
+    // Hono's `c.req` passes, because it has the method and the full URL. Node's has only a path.
+    if (!URL.canParse(request?.url)) refuseRequest("serve the probes and metrics");
+    const { method, url } = request;
     const route = /\/(live|ready|metrics)\/?$/.exec(new URL(url).pathname)?.[1];
     if (route === undefined) return respond(404, "Not found. Use /live, /ready or /metrics\n");
     if (method !== "GET" && method !== "HEAD") return respond(405, "", { allow: "GET, HEAD" });

@@ -9,6 +9,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import { refuseRequest } from "../../internal/util/fetch_request.ts";
 import {
   checkOptions,
   duration,
@@ -91,10 +92,11 @@ const OPTION_CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
  * `{ error }` with status 400, 401, 405, 409 or 413.
  *
  * @param bq The client with the handlers.
- * @param request The request, with its body unread.
+ * @param request A Fetch API `Request`, with its body unread. In Hono, pass `c.req.raw`.
  * @param options The secret, the replay cache and the limits.
  * @returns The response for the sender.
- * @throws {BabelQueueError} `invalid_option` for an invalid option, or if the body is already read.
+ * @throws {BabelQueueError} `invalid_option` for an invalid option, if `request` is not a
+ *   `Request`, or if its body is already read.
  * @throws the error of the replay cache or of the request's stream; no handler has run.
  *
  * @example Refuse a request without a signature
@@ -124,6 +126,7 @@ export async function receiveWebhook(
     refuseOption("replayCache", replayCache, "a store from @bq/core/idempotency");
   }
   bq.internals.assertPushable?.();
+  if (!isUsableRequest(request)) refuseRequest("receive the webhook");
   if (request.bodyUsed) {
     const message = "Cannot verify the request: its body has already been read; " +
       "call request.clone() before reading the body, and pass the clone";
@@ -184,6 +187,18 @@ export async function receiveWebhook(
     (index, cause) => rejectionCauses[index] = cause,
   );
   return toResponse(bq, results, rejectionCauses);
+}
+
+/**
+ * Returns true if the request has the members that `receiveWebhook` reads. `instanceof` would
+ * reject the `Request` classes of other realms and of polyfills.
+ */
+function isUsableRequest(request: Partial<Request> | undefined): boolean {
+  if (typeof request?.method !== "string") return false;
+  // Any other method is answered with 405, without reading the headers or the body.
+  if (request.method !== "POST") return true;
+  const { headers, body } = request;
+  return typeof headers?.get === "function" && (!body || typeof body.getReader === "function");
 }
 
 function refuse(status: number, reason: string, headers: Record<string, string> = {}): Response {

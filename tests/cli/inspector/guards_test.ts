@@ -28,6 +28,18 @@ test("inspector() needs authorize, and refuses a wrong option by its name", () =
   }
 });
 
+test("the handler says what to pass instead of a framework's request", async () => {
+  const handler = inspector(new BabelQueue(memory()), { authorize: () => true });
+  const honoRequest = { method: "GET", url: "http://localhost/" };
+  const expressRequest = { method: "GET", url: "/", headers: { host: "localhost" } };
+  for (const request of [honoRequest, expressRequest]) {
+    await assert.rejects(handler(request as Request), {
+      code: "invalid_option",
+      message: /pass c\.req\.raw.*getRequestListener\(\)/,
+    });
+  }
+});
+
 test("only true from authorize lets a request in, on every path", async () => {
   for (
     const verdict of [false, undefined, null, "yes", 1, { status: 200 }, Promise.resolve(false)]

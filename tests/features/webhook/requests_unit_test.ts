@@ -1,0 +1,60 @@
+/**
+ * Tests which request objects `receiveWebhook` and `monitor` accept.
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import { monitor } from "@bq/core";
+import { InMemoryStore } from "@bq/core/idempotency";
+import { receiveWebhook, signWebhook } from "@bq/core/webhook";
+import { Hono } from "hono";
+import { B0, U } from "../../contract/vectors.ts";
+import { NOW_MS, withClient } from "../../fixtures/client.ts";
+import { test } from "../../fixtures/harness.ts";
+
+const secret = btoa("the secret of these tests");
+const REFUSAL = { code: "invalid_option", message: /pass c\.req\.raw.*getRequestListener\(\)/ };
+/** The members of Express's `req`, after a body parser has run. */
+const EXPRESS_REQUEST = { method: "POST", url: "/live", headers: { host: "localhost" }, body: {} };
+
+async function honoContext(method: string): Promise<{ req: unknown }> {
+  const { promise, resolve } = Promise.withResolvers<{ req: unknown }>();
+  const app = new Hono().all("*", (c) => {
+    resolve(c);
+    return c.body(null);
+  });
+  await app.request("/live", { method });
+  return await promise;
+}
+
+test("receiveWebhook says what to pass instead of a framework's request", () =>
+  withClient({}, async ({ bq }) => {
+    const options = { secret, replayCache: new InMemoryStore() };
+    const context = await honoContext("POST");
+    const withParsedBody = { ...EXPRESS_REQUEST, headers: new Headers() };
+    for (const request of [context, context.req, EXPRESS_REQUEST, withParsedBody, undefined]) {
+      await assert.rejects(receiveWebhook(bq, request as Request, options), REFUSAL);
+    }
+  }));
+
+test("receiveWebhook accepts an object that has the members of a Request", () =>
+  withClient({}, async ({ bq }) => {
+    bq.handle(U, () => {});
+    const headers = new Headers(await signWebhook(B0, { secret, nowMs: NOW_MS }));
+    const request = { method: "POST", headers, body: new Response(B0).body } as Request;
+    const options = { secret, replayCache: new InMemoryStore() };
+    assert.equal((await receiveWebhook(bq, request, options)).status, 200);
+    assert.equal((await receiveWebhook(bq, { method: "GET" } as Request, options)).status, 405);
+  }));
+
+test("monitor accepts Hono's c.req, and says what to pass instead of a request with no full URL", () =>
+  withClient({}, async ({ bq }) => {
+    const handler = monitor(bq);
+    const context = await honoContext("GET");
+    assert.equal((await handler(context.req as Request)).status, 200);
+    for (const request of [context, EXPRESS_REQUEST, undefined] as unknown[]) {
+      await assert.rejects(handler(request as Request), REFUSAL);
+    }
+  }));

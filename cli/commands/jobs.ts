@@ -46,6 +46,7 @@ import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { locationJson, locationLine } from "../steps/broker_location.ts";
 import { shellFilter, shellWord } from "../text/shell.ts";
+import { oneLineError } from "../text/one_line.ts";
 import { age, due, number, utc } from "../text/words.ts";
 import { checkCanAsk, dryRunOption, type WriterOptions, yesOption } from "../steps/writer.ts";
 import { MAX_TTY_ROWS } from "./dlq_look.ts";
@@ -226,18 +227,21 @@ function progressColumns(jobs: readonly JobDetails[]): readonly Column<JobDetail
 }
 
 function formatError(out: Session["out"], { error }: JobDetails): string | undefined {
-  return error && out.redact(`${error.name}: ${error.message}`);
+  return error && out.redact(oneLineError(`${error.name}: ${error.message}`));
 }
 
 /** A terminal truncates long cells, so there the error's message comes before its class name. */
 function errorColumns({ out, io }: Session, jobs: readonly JobDetails[]): Column<JobDetails>[] {
   const cell = (job: JobDetails): string =>
     io.stdout.isTTY && job.error?.message
-      ? `${out.redact(job.error.message)} (${out.redact(job.error.name)})`
+      ? `${out.redact(oneLineError(job.error.message))} (${out.redact(job.error.name)})`
       : formatError(out, job) ?? "";
   const errorColumn = { title: "ERROR", cell };
   if (!jobs.some(({ cause }) => cause)) return [errorColumn];
-  return [errorColumn, { title: "CAUSE", cell: ({ cause = "" }) => out.redact(cause) }];
+  return [errorColumn, {
+    title: "CAUSE",
+    cell: ({ cause = "" }) => out.redact(oneLineError(cause)),
+  }];
 }
 
 async function requireJob(
@@ -267,7 +271,7 @@ function printJob(session: Session, bq: BabelQueue, job: JobDetails): void {
     Parts: partCounts(job),
     "Part of": job.parentId,
     Error: formatError(out, job),
-    Cause: job.cause && out.redact(job.cause),
+    Cause: job.cause && out.redact(oneLineError(job.cause)),
   });
   for (const [name, value] of fields) {
     if (value) out.line({ text: name.padEnd(10), style: "bold" }, value);

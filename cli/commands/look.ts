@@ -35,6 +35,7 @@ import {
 import type { Session } from "../setup/session.ts";
 import { withCompanionHint } from "../text/companion_hint.ts";
 import { explainEmpty } from "../steps/broker_location.ts";
+import { oneLineError } from "../text/one_line.ts";
 import { counted, due, duration, moment, number, runTime } from "../text/words.ts";
 import { type Snapshot, watchStats } from "./stats_watch.ts";
 import { formatStatus } from "./workers.ts";
@@ -234,8 +235,8 @@ function printUrns(out: Output, { queue, urns }: Row): void {
     if (lastError === undefined) continue;
     const { message, cause, atMs, messageId } = lastError;
     out.line(`Last error for ${urn}, at ${moment(atMs)}, message ${messageId || "-"}:`);
-    out.line("  ", { text: out.redact(message), style: "red" });
-    if (cause) out.line("  Caused by: ", { text: out.redact(cause), style: "red" });
+    out.line("  ", { text: out.redact(oneLineError(message)), style: "red" });
+    if (cause) out.line("  Caused by: ", { text: out.redact(oneLineError(cause)), style: "red" });
   }
 }
 

@@ -9,7 +9,7 @@ import { type FoundMessage, lookCost, type Plan } from "@bq/core/operations";
 import type { Session } from "../setup/session.ts";
 import { nameOf } from "../terminal/messages.ts";
 import type { Output, Part } from "../terminal/output.ts";
-import { withoutFrames } from "../text/frames.ts";
+import { oneLineError } from "../text/one_line.ts";
 import { cut, printable } from "../text/printable.ts";
 import { whySkipped } from "../text/skip_words.ts";
 import { counted, number, targetStatus } from "../text/words.ts";
@@ -91,7 +91,7 @@ function formatPlanLines(
   const truncateOnTerminal = (text: string): string =>
     isTerminal ? cut(printable(text.slice(0, 500)), 100) : text;
   const formatError = ({ deadLetter }: FoundMessage): string =>
-    out.redact(withoutFrames(deadLetter?.error ?? ""));
+    out.redact(oneLineError(deadLetter?.error ?? ""));
   return [
     {
       text: `Plan: ${VERBS[action].ask.toLowerCase()} ${counted(count, noun)}${sourceSuffix}`,

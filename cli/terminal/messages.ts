@@ -8,7 +8,7 @@ import type { JsonObject } from "@bq/core";
 import type { FoundMessage, FoundTimer } from "@bq/core/operations";
 import { isBytes, toBase64Text } from "@bq/core/transport";
 import { withExactNumbers } from "../text/exact_numbers.ts";
-import { withoutFrames } from "../text/frames.ts";
+import { oneLineError } from "../text/one_line.ts";
 import type { Column, Output } from "./output.ts";
 import { jsonText } from "../text/printable.ts";
 import { maskEncryptedText, redact, type Reveal } from "../text/secrets.ts";
@@ -71,7 +71,7 @@ const DATA: Column<PrintableMessage> = {
 const ERROR: Column<PrintableMessage> = {
   title: "ERROR",
   cell: ({ deadLetter, problem }) =>
-    withoutFrames(deadLetter?.error || deadLetter?.reason || problem || "-"),
+    oneLineError(deadLetter?.error || deadLetter?.reason || problem || "-"),
   redacted: true,
 };
 const STATE: Column<PrintableMessage> = {

@@ -53,8 +53,9 @@ export interface RegistryProvider extends SchemaProvider {
  */
 // Unlike other SDKs, this one rejects incomplete and conflicting entries. Contract: C289.
 export function directoryProvider(path: string): RegistryProvider {
-  const fs = loadBuiltin<FileSystem>("node:fs", path);
-  const { dirname, resolve } = loadBuiltin<PathModule>("node:path", path);
+  const label = `the registry '${path}'`;
+  const fs = loadBuiltin<FileSystem>("node:fs", label);
+  const { dirname, resolve } = loadBuiltin<PathModule>("node:path", label);
   const filesByUrn = readRegistry(fs, path);
   const folder = resolve(dirname(path));
   const cache = new Map<string, JsonSchema>();
@@ -85,14 +86,15 @@ export function directoryProvider(path: string): RegistryProvider {
  */
 export function schemaFile(path: string): JsonSchema {
   return readBundledSchema(
-    loadBuiltin<PathModule>("node:path", path).resolve(path),
+    loadBuiltin<PathModule>("node:path", `the schema file '${path}'`).resolve(path),
     (filePath) => `'${filePath}'`,
   );
 }
 
 function readBundledSchema(path: string, describeFile: (path: string) => string): JsonSchema {
-  const fs = loadBuiltin<FileSystem>("node:fs", path);
-  const { dirname, resolve } = loadBuiltin<PathModule>("node:path", path);
+  const label = `the schema file '${path}'`;
+  const fs = loadBuiltin<FileSystem>("node:fs", label);
+  const { dirname, resolve } = loadBuiltin<PathModule>("node:path", label);
   const findFile = (referringPath: string, address: string): string | undefined => {
     const candidate = resolve(dirname(referringPath), address);
     // Deno throws for a path that the program may not read.
@@ -158,7 +160,7 @@ function readText(fs: FileSystem, path: string, label: string): string {
 }
 
 /** Loads a Node module without an `import`, which would break platforms that do not have it. */
-function loadBuiltin<T>(specifier: string, pathForError: string): T {
+function loadBuiltin<T>(specifier: string, label: string): T {
   const { process } = globalThis as {
     process?: { getBuiltinModule?(name: string): T | undefined };
   };
@@ -166,7 +168,7 @@ function loadBuiltin<T>(specifier: string, pathForError: string): T {
   if (builtin !== undefined) return builtin;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot read the registry '${pathForError}': this platform has no file system; ` +
+    `Cannot read ${label}: this platform has no file system; ` +
       "use mapProvider instead",
   );
 }

@@ -9,8 +9,9 @@
 import type { ClaimResult } from "./store.ts";
 
 export const FULL_WARNING: string =
-  "the idempotency store's Redis server is full, and new records are pushing it beyond its " +
-  "maxmemory; set or shorten 'ttlMs' and delete old records, or give the server more memory";
+  "the idempotency store's Redis server is full, and new records are pushing the server beyond " +
+  "its maxmemory. Either give the server more memory, or set or shorten 'ttlMs' so that new " +
+  "records expire sooner, and then delete old records";
 
 /**
  * A store cannot emit events. To warn, it returns this object as the result of a successful claim,

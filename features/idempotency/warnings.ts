@@ -15,23 +15,26 @@ const warnedRuns: WeakSet<object> = new WeakSet();
 /** Warns that a handler returned normally after its signal had aborted. */
 export function warnOfIgnoredAbort(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' was marked as handled because its handler returned ` +
-    "normally after ctx.signal aborted. Any work that the handler skipped will not be retried; " +
-    "call ctx.signal.throwIfAborted() where the handler stops early or catches errors";
+    "normally after ctx.signal aborted. Any work that the handler skipped will not be retried. " +
+    "To make an aborted attempt fail instead, call ctx.signal.throwIfAborted() where the handler " +
+    "stops early or catches errors";
   warnOncePerRun(ctx, "abortIgnored", message);
 }
 
 /** Warns that a run failed or was aborted after its transaction had written the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
-    "handled, so unfinished work after the transaction will not be retried; " +
-    "give the 'idempotent' plugin a store with a different 'table'";
+    "handled, so unfinished work after the transaction will not be retried. To have such work " +
+    "retried, give the 'idempotent' plugin its own store, with a different 'table' than the " +
+    "store of 'withTransaction'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 
 /** Warns that two transactions for one message share a table, which holds only one mark for it. */
 export function warnOfSecondTransaction(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' reached 'withTransaction' twice, but only one call ` +
-    "can commit; use one transaction, or give each step a store with its own 'table'";
+    "can commit, because a table marks each message as handled only once. Combine the steps into " +
+    "one transaction, or give each step a store with its own 'table'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 

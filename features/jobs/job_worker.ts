@@ -333,8 +333,9 @@ async function tryStoreResult(ctx: MessageContext, run: JobRun): Promise<boolean
 /** Warns of progress after an abort. It is stored anyway: it may be a checkpoint in `finally`. */
 function warnOfLateProgress(ctx: MessageContext): void {
   const message = `Job '${ctx.messageId}' reported progress after ctx.signal aborted, and then ` +
-    "returned, so an attempt that resumes from ctx.lastProgress may skip work; " +
-    "call ctx.signal.throwIfAborted() before ctx.progress()";
+    "returned. That progress may include work that was not done, so an attempt that resumes from " +
+    "ctx.lastProgress may skip work. To prevent this, call ctx.signal.throwIfAborted() before " +
+    "ctx.progress()";
   ctx.emit({ level: "warn", type: "warning", code: "abortIgnored", message });
 }
 

@@ -260,11 +260,13 @@ export class JobPublisher {
         if (isDuplicate) return id;
         const existingPartCount = group?.total ?? 0;
         const remedy = restart === "finished"
-          ? `, some of which are not stored; publish it again with those ${existingPartCount} parts`
+          ? ", some of which are not stored. To store the missing parts, publish the job " +
+            `again with its original ${existingPartCount} parts`
           : "";
         const reason = existingPartCount === 0
           ? "that id belongs to an unfinished job without parts"
-          : `it is already waiting for ${existingPartCount} parts${remedy}`;
+          : `an unfinished job with that id is already waiting for ${existingPartCount} ` +
+            `parts${remedy}`;
         throw new BabelQueueError(
           "invalid_option",
           `Cannot publish job '${id}' with ${after.length} parts: ${reason}`,
@@ -345,7 +347,8 @@ export class JobPublisher {
     if (!this.#hasWarnedOfDefaultQueue) return;
     const message =
       `a job is being published to '${parentQueue}', but its parts go to the default queue ` +
-      `'${defaultQueue}'; set 'queue' on each part`;
+      `'${defaultQueue}', because parts do not inherit the job's queue. To choose their queue, ` +
+      "set 'queue' on each part";
     this.#client.emit({ level: "warn", type: "warning", code: "partsOnDefaultQueue", message });
   }
 
@@ -467,8 +470,8 @@ function shouldStart(
   if (restart && state === "cancelled") {
     throw new BabelQueueError(
       "job_cancelled",
-      `Cannot publish job '${prepared.id}' again yet: it was cancelled, but no worker has ` +
-        "discarded its message so far; use another id",
+      `Cannot publish job '${prepared.id}' again yet: the job was cancelled, and its id stays in ` +
+        "use until a worker discards the job's message. To publish now, use another id",
     );
   }
   if (urn === undefined || urn === urnOf(prepared)) {

@@ -50,9 +50,10 @@ export class GroupWarnings {
     this.#hasWarnedOfSkipped = true;
     source.warn(
       `this redrive is skipping dead letters from a ${noun} other than '${ownGroup}', and ` +
-        `republishing them to the end of '${source.queue}'. That ${noun} will see each of them ` +
-        `twice, and its redrive would run them twice. Connect as the ${noun} in which they ` +
-        `failed, and give each ${noun} its own 'deadLetter.queue'`,
+        `republishing them to the end of '${source.queue}'. That ${noun} will see both the ` +
+        `originals and the copies, so a redrive as that ${noun} would run each message twice. To ` +
+        `redrive these dead letters, connect as the ${noun} in which they failed. To prevent ` +
+        `such copies, give each ${noun} its own 'deadLetter.queue'`,
     );
   }
 }

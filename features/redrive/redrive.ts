@@ -127,8 +127,8 @@ async function lockQueue(
   } catch (error) {
     if (select !== undefined || dryRun || stop.aborted) throw error;
     source.warn(
-      "this redrive could not lock the queue and is continuing anyway, so if another operator " +
-        `is working on the queue, both of you may miss messages: ${messageOf(error)}`,
+      `this redrive could not lock the queue (${messageOf(error)}), and is continuing without ` +
+        "the lock. If another operator is working on the queue, both of you may miss messages",
     );
   }
 }

@@ -252,8 +252,8 @@ export class Source {
         if (readyCount === Infinity || this.#stop.aborted) return;
         return this.warn(
           `stopped reading '${this.queue}' after ${receivedCount} of ${limit} messages, because ` +
-            `no more arrived within ${IDLE_TIMEOUT_MS} ms; ` +
-            "run the operation again, unless another consumer has the remaining messages",
+            `no more arrived within ${IDLE_TIMEOUT_MS} ms. Another consumer may have the ` +
+            "remaining messages. If not, run the operation again to read them",
         );
       }
       receivedCount += batch.length;

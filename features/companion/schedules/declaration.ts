@@ -219,9 +219,9 @@ export class Declaration {
 
   #warnOfSkew(afterMs: number): void {
     const message =
-      `the schedule '${this.name}' will not run until ${new Date(afterMs).toJSON()}, ` +
-      "because it was stored by an instance whose clock was ahead of this machine's; " +
-      "call `unschedule`, and then restart your workers";
+      `the schedule '${this.name}' was stored by an instance whose clock was ahead of this ` +
+      `machine's, so the schedule will not run until ${new Date(afterMs).toJSON()}. To restart ` +
+      "the schedule from the current time, call `unschedule`, and then restart your workers";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "companionClock", message });
   }
 
@@ -233,10 +233,10 @@ export class Declaration {
       queue !== (this.#schedule.options.queue ?? this.#client.queue);
     if (this.#hasWarned || (!isUnrelated && nowMs - this.#disagreesSinceMs < MAX_DEPLOY_MS)) return;
     this.#hasWarned = true;
-    const message = `another instance declares the schedule '${this.name}' differently ` +
-      `(URN '${urn}', queue '${queue}'). Only the latest declaration runs, so give each ` +
-      "schedule a unique name. This conflict also occurs, and runs are skipped, if a rule's " +
-      "`nextRun` depends on anything other than its argument";
+    const message = `another instance declares the schedule '${this.name}' differently (URN ` +
+      `'${urn}', queue '${queue}'), and only the latest declaration runs. If these are separate ` +
+      "schedules, give each a unique name. Otherwise, check that the rule's `nextRun` depends " +
+      "only on its argument: a result that varies also causes this warning, and runs are skipped";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 

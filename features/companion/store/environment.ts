@@ -120,8 +120,8 @@ export class DeploymentChecks {
       message:
         `The companion's store was used with '${names.sort().join("' and '")}' in the last day. ` +
         "If these are different brokers, they receive each other's timers and pauses.",
-      cure: "Give each broker its own 'keyPrefix' or 'table', " +
-        "or, if they are the same broker, use the same address everywhere.",
+      cure: "If they are different brokers, give each broker's companion its own 'keyPrefix' or " +
+        "'table'. If they are the same broker, use the same address everywhere.",
     }];
   }
 

@@ -40,9 +40,10 @@ export async function fanOutWarnings(
   if (foreignTargets.length === 0) return [];
   return [
     `'${dlq}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
-    `${foreignTargets.map((target) => `'${target}'`).join(", ")}. If the messages reached ` +
-    `'${owner}' through an exchange or a topic, another service will run them again and ` +
-    `'${owner}' will not get them. In that case, specify '${owner}' as the target.`,
+    `${foreignTargets.map((target) => `'${target}'`).join(", ")}. If the messages originally ` +
+    `reached '${owner}' through an exchange or a topic, this plan will make another service run ` +
+    `them again, and '${owner}' will not get them back. In that case, specify '${owner}' as ` +
+    "the target.",
   ];
 }
 

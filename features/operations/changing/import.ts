@@ -200,8 +200,9 @@ export async function planImport(
     // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
     // Reaching this point therefore means that the input has become shorter.
     const message =
-      `Cannot import ${count} messages: the input had only ${readCount} when it was read ` +
-      "again; the input must return the same lines for the plan and for the import";
+      `Cannot import ${count} messages: the input had only ${readCount} when it was read again. ` +
+      "The input is read once for the plan and again for the import, and must return the same " +
+      "lines both times";
     throw new BabelQueueError("invalid_option", message);
   });
   const findings = await review.result(count);
@@ -264,8 +265,8 @@ async function* readMessages(
     const line = readLine(text, bq.internals.limits, refuse);
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
       refuse(
-        "the entry is a timer, which needs a companion; name the companion of the workers, or " +
-          "remove 'dueAtMs' to send the message now",
+        "the entry is a timer, and timers are stored in a companion, but none is configured. " +
+          "Either name the companion of the workers, or remove 'dueAtMs' to send the message now",
       );
     }
     const queue = target ?? line.queue;

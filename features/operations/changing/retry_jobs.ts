@@ -222,10 +222,10 @@ async function findQueuesInRecords(
 }
 
 function noQueueListWarning({ transport }: BabelQueue): string {
-  return `'${transport.name}' cannot list queues here, so only queues with failed or waiting ` +
-    "jobs were searched. A failed job's record expires after 'keepFailedMs' (an option of " +
-    "Jobs). To find the dead letter of a job whose record has expired, specify the queue with " +
-    "--queue or the option 'queue'.";
+  return `'${transport.name}' cannot list queues here, so only queues with records of failed or ` +
+    "waiting jobs were searched. A failed job's record expires after 'keepFailedMs' (an option " +
+    "of Jobs), so the dead letters of older jobs may have been missed. To find those dead " +
+    "letters, specify the queue with --queue or the option 'queue'.";
 }
 
 /** Warns if the job that the user named cannot be retried, or has no record. */
@@ -237,9 +237,9 @@ function namedJobWarnings(
   const retry = [...taken.values()].find(({ letter }) => letter.id === id);
   if (retry !== undefined && retry.record === undefined) {
     return [
-      `'${id}' has no job record, so the job may already have succeeded. To keep the ` +
-      "records of failed jobs longer, raise the Jobs option 'keepFailedMs'. If the message is " +
-      "not a job, use 'bq dlq redrive' instead.",
+      `'${id}' has no job record, so its state is unknown, and the job may already have ` +
+      "succeeded. If the message is not a job, use 'bq dlq redrive' instead. To keep the " +
+      "records of failed jobs longer in future, raise the Jobs option 'keepFailedMs'.",
     ];
   }
   if (record !== undefined && record.state !== "failed") {
@@ -249,9 +249,9 @@ function namedJobWarnings(
   return [
     record === undefined
       ? `No matching job or dead letter has the id '${id}'.`
-      : `Job '${id}' has no dead letter, so it stays failed. The job's data is lost if the ` +
-        "dead letter was dropped, or if the worker does not set 'deadLetter'. Publish the " +
-        "job again.",
+      : `Job '${id}' has no dead letter to retry, so the job stays failed. If the dead letter ` +
+        "was dropped, or the worker does not set 'deadLetter', the job's data is lost. Publish " +
+        "the job again to run it.",
   ];
 }
 
@@ -297,8 +297,8 @@ function parentWarnings({ taken, recordsById }: RetryChoice): string[] {
   );
   if (omittedParentIds.length === 0) return [];
   return [
-    `The plan retries parts but not their failed parent jobs (${omittedParentIds.length}, such ` +
-    `as '${omittedParentIds[0]}'). The parents stay failed until you retry them too.`,
+    `The plan retries parts of jobs, but omits ${omittedParentIds.length} of their failed parent ` +
+    `jobs, such as '${omittedParentIds[0]}'. The parents stay failed until you retry them too.`,
   ];
 }
 

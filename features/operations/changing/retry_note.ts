@@ -11,9 +11,9 @@ import { tryOptionalQuery } from "../model/location.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
 const JOBS_NOTE =
-  "Some of these messages are jobs. A redrive runs them regardless of their state, and failed " +
-  "jobs stay 'failed' until they start. 'bq jobs retry' runs only failed jobs, and marks them " +
-  "as 'waiting' immediately.";
+  "Some of these messages are jobs. A redrive runs jobs regardless of their state, and a failed " +
+  "job keeps the state 'failed' until it starts. To run only the failed jobs, and mark them as " +
+  "'waiting' immediately, use 'bq jobs retry' instead.";
 
 /** Returns the note if a moved message is a job. The note is optional, so lookups may fail. */
 export async function retryNotes(

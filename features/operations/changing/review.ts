@@ -205,8 +205,8 @@ export class Review {
       const groupText = noun === undefined ? "" : ` in the ${noun} '${group ?? ownGroup}'`;
       const hint = group === undefined
         ? await survey.hintFor(target)
-        : ` If that ${noun} no longer exists, no other ${noun} will handle its messages; ` +
-          "send them to every group instead.";
+        : ` If that ${noun} no longer exists, these messages will never be handled, because they ` +
+          `are addressed only to that ${noun}. In that case, send them to every group instead.`;
       warnings.push(`No running worker was found on '${target}'${groupText}.${hint}`);
       this.#noWorkerWarnings.push(warnings.at(-1)!);
     }
@@ -232,8 +232,9 @@ export class Review {
     throw new BabelQueueError(
       "invalid_option",
       `Cannot send messages from '${source}' to '${target}': the target's workers use a ` +
-        `different layout or prefix, and would never see the messages; use ${workerSettings} in ` +
-        `the URL, and '${expectedDlq}' as the dead-letter queue's name`,
+        "different layout or prefix than this client, and would never see the messages. To match " +
+        `the workers, use ${workerSettings} in the URL, and specify '${expectedDlq}' as the ` +
+        "dead-letter queue",
     );
   }
 
@@ -250,23 +251,25 @@ export class Review {
         "invalid_option",
         `Cannot resend messages from '${source}' as the default ${noun} '${ownGroup}': the ` +
           `${noun} '${group}' has already taken ${count} of these messages off that queue, so ` +
-          `they would run twice; use ${noun}=${group} in the URL`,
+          `they would run twice. To see only the messages that '${group}' has not taken yet, use ` +
+          `${noun}=${group} in the URL`,
       );
     }
     const warnings = [...this.#foreignCounts].map(([group, count]) => {
       const readPastCount = this.#readPastCounts.get(group);
       const risk = readPastCount === undefined
-        ? `The messages stay on '${source}' for '${group}', so a redrive by that ${noun} ` +
-          "would run them twice"
+        ? `Each ${noun} has its own position in '${source}', so a later redrive as '${group}' ` +
+          "would run these messages a second time"
         : `'${group}' has already taken ${readPastCount} of them off '${source}', so they may run twice`;
       return `${count} of the plan's messages failed in the ${noun} '${group}', but this client ` +
-        `reads as '${ownGroup}'. ${risk}. Use ${noun}=${group} in the URL.`;
+        `reads as '${ownGroup}'. ${risk}. To read as '${group}' instead, use ${noun}=${group} in ` +
+        "the URL.";
     });
     if (this.#republishesForeign) {
       warnings.push(
         `Another ${noun}'s dead letters are ahead of the plan's messages, and will be ` +
-          `republished to the end of '${source}'. That ${noun} will then see each of them twice, ` +
-          "and its redrive would run them twice.",
+          `republished to the end of '${source}'. That ${noun} will then see both the originals ` +
+          `and the copies, so a redrive as that ${noun} would run each message twice.`,
       );
     }
     if (this.#ungroupedCount === 0) return warnings;

@@ -342,9 +342,9 @@ async function hiddenDelayedWarnings(
   const count = isDeadLetterQueue(bq, queue) ? 0 : await countHiddenDelayed(bq, queue, signal);
   if (count === 0) return [];
   return [
-    `This drop skips the delayed messages and retries of '${queue}' that the broker hides ` +
-    `(currently ${count}). Pause the queue's workers, and drop again when those messages are ` +
-    "due.",
+    `The broker hides delayed messages and retries of '${queue}' (currently ${count}) until they ` +
+    "are due, so this drop skips them. To drop them too, pause the queue's workers, wait until " +
+    "the messages are due, and then drop again.",
   ];
 }
 
@@ -480,9 +480,9 @@ export function describeSideEffects(
   }
   if (receivedQueue !== undefined && removesInPlace(bq.transport)) {
     notes.push(
-      "The plan has too many scattered messages to remove one by one, so the other messages " +
-        "are republished to the end of the queue, in order. An interruption or a new dead letter " +
-        "changes that order.",
+      "The plan has too many scattered messages to remove one by one, so the messages that stay " +
+        "are republished to the end of the queue. They keep their order, unless the operation is " +
+        "interrupted or a new dead letter arrives.",
     );
   } else if (receivedQueue !== undefined && mayRequeueHead(bq, receivedQueue)) {
     notes.push(

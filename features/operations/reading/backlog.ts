@@ -45,7 +45,8 @@ export async function* readLineEntries(
     if (onUnread === undefined || codeOf(error) !== "connection") throw error;
     const reason = asError(error).message;
     onUnread(
-      `If '${queue}' is a fair queue, its backlog in the companion is not included. ${reason}`,
+      `${reason}. If '${queue}' is a fair queue, its backlog is stored in the companion, so ` +
+        "messages from that backlog may be missing from this result.",
     );
   }
 }

@@ -13,12 +13,14 @@ import { warn } from "./backlog.ts";
 /** Maximum number of exported messages that are checked for a job record. Later ones are not. */
 const MAX_JOB_LOOKUPS = 500;
 
-const REMEDY = "to move a queue, keep the same companion, or copy the companion's whole store";
-const JOB_TEXT = "the export contains jobs but not their records, so with a different companion, " +
-  "cancelled jobs would run and parent jobs would wait until their deadline; " +
+const REMEDY = "If you are moving a queue, keep the same companion, or copy the companion's " +
+  "whole store";
+const JOB_TEXT = "the export contains jobs, but their records stay in the companion. If you " +
+  "import the jobs with a different companion, cancelled jobs will run, and parent jobs will " +
+  `wait until their deadline. ${REMEDY}`;
+const SCHEDULE_TEXT = "the export contains a schedule's next tick, but the schedule stays in the " +
+  "companion. If you import the tick with a different companion, the tick will run twice. " +
   REMEDY;
-const SCHEDULE_TEXT = "the export contains a schedule's next tick but not the schedule, so with " +
-  `a different companion, that tick would run twice; ${REMEDY}`;
 
 /** Tracks whether the messages of one export depend on state that stays in the companion. */
 export class LeftBehind {

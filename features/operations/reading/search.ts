@@ -170,7 +170,7 @@ async function warnAboutDelayed(
     if (count) {
       warn(
         bq,
-        `the export omits the delayed messages of '${queue}' ${location} (currently ${count})`,
+        `the export omits the delayed messages ${location} (currently ${count} for '${queue}')`,
       );
     }
   };

@@ -288,8 +288,8 @@ export class Receivers {
     if (maxConcurrentReceives >= 1) return;
     // Without this check the worker would never receive, and would not say why.
     throw new ConnectionError(
-      `Cannot subscribe to '${queue}': the transport's maxConcurrentReceives must be at least ` +
-        `1, but is ${maxConcurrentReceives}`,
+      `Cannot subscribe to '${queue}': the transport set maxConcurrentReceives ` +
+        `${maxConcurrentReceives}, but the value must be at least 1`,
       { fatal: true },
     );
   }

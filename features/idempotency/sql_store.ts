@@ -260,7 +260,7 @@ class TableStore<Client> implements SqlStore<Client> {
     const values = [...(hasTtl ? [ttlMs] : []), await toRowKey(id), token];
     const action = `mark message '${id}'`;
     if (typeof tx?.execute !== "function") {
-      refuseTransaction(action, "the transaction is neither that of an executor nor a runner");
+      refuseTransaction(action, "the given transaction has no execute() method");
     }
     let updatedRows: unknown;
     try {
@@ -271,7 +271,7 @@ class TableStore<Client> implements SqlStore<Client> {
     }
     // Without a row count, every claim would seem to be lost, so fail instead.
     if (typeof updatedRows === "object") {
-      refuseTransaction(action, "'execute' of the transaction returns no number of rows");
+      refuseTransaction(action, "the transaction's execute() did not return a row count");
     }
     return Number(updatedRows) > 0;
   }

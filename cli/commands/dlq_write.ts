@@ -71,9 +71,9 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       const { bypass: signingOptions } = await session.config();
       const replayNote = signingOptions
         ? "as a signed replay: handlers run, and skip only their ctx.effect calls"
-        : "as an unsigned replay: handlers run, and skip only their ctx.effect calls. " +
-          "If a replayGuard requires a signature, nothing is skipped " +
-          "(to sign the replay, set the config's 'bypass' keys)";
+        : "as an unsigned replay: handlers run, and skip only their ctx.effect calls. If the " +
+          "workers' replayGuard requires a signature, those calls run too. To sign the replay, " +
+          "set 'bypass.keys' in the config";
       await write(session, options, {
         id,
         details: bypass ? [replayNote] : [],

@@ -18,9 +18,9 @@ import { EXIT, UsageError } from "../terminal/exit.ts";
 import { maxOption, receiveOption, whereOption } from "../terminal/selection.ts";
 
 const GUESS_WARNING =
-  "No companion store was specified, so bq looked for job records on the broker's own server. " +
-  "If the workers store their records elsewhere, pass --companion. Without that flag, a retry " +
-  "by id may rerun a job that has already completed.";
+  "No companion store was specified, so bq looked for job records on the broker's own server. If " +
+  "the workers store their records elsewhere, a retry by id may rerun a job that has already " +
+  "completed. In that case, pass --companion to specify the workers' store.";
 
 /** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {

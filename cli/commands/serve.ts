@@ -42,8 +42,9 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
       if (options.host && !LOOPBACK_HOST.test(options.host)) {
         session.out.problem(
           "warning",
-          `On ${options.host}, the token and the messages cross the network unencrypted. ` +
-            "Listen on loopback, and connect through 'ssh -L' or a TLS proxy on this machine.",
+          `The inspector listens on ${options.host}, so its token and your messages cross the ` +
+            "network unencrypted. To protect them, listen on loopback instead, and connect " +
+            "through 'ssh -L' or a TLS proxy on this machine.",
         );
       }
       const metricsToken = readMetricsToken(session);
@@ -58,7 +59,7 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         session.out.problem(
           "warning",
           `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
-            "and any queues known to a companion. Pass the queue names, for example " +
+            "and any queues known to a companion. To cover other queues, pass their names, as in " +
             `'${session.name} serve orders mail'.`,
         );
       }

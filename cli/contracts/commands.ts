@@ -109,8 +109,8 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
         return out.note(`No change breaks ${only ?? "producers or consumers"}.`);
       }
       out.note(
-        "Deploy the affected side (producers or consumers) first, " +
-          "or give the changed message a new URN.",
+        "Before you release the new schema, update and deploy the affected producers or " +
+          "consumers. Alternatively, give the changed message type a new URN.",
       );
       session.exitCode = EXIT.failed;
     });

@@ -200,8 +200,9 @@ export function assertStaysEncrypted(before: JsonObject, after: JsonObject): voi
   const visit = (oldValue: unknown, newValue: unknown, path: string): void => {
     if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
       throw new Error(
-        `Cannot change ${path}: the value is encrypted, and the config has no 'cipher'. ` +
-          "If the value only looks encrypted, pass --not-encrypted",
+        `Cannot change ${path}: the value is encrypted, and the config has no 'cipher' to ` +
+          "encrypt the new value. If the current value is plain text that only looks encrypted, " +
+          "pass --not-encrypted",
       );
     }
     if (!isContainer(oldValue)) return;

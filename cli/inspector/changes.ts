@@ -74,8 +74,9 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
   if (typeof stored === "string" && stored !== shown) {
     if (edited === shown) return stored;
     refuse(
-      `${path} is encrypted, and a new value would be stored unencrypted; if the field only ` +
-        "looks encrypted, use 'bq dlq edit --not-encrypted'",
+      `${path} is encrypted, and the inspector would store a new value unencrypted. If the ` +
+        "current value is plain text that only looks encrypted, use " +
+        "'bq dlq edit --not-encrypted' instead",
     );
   }
   if (typeof edited === "object" && edited !== null) {
@@ -94,7 +95,10 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
   }
   // This mask has no ciphertext to restore, so storing it would write the literal text.
   if (edited === MASK && stored !== MASK) {
-    refuse(`${path} is the placeholder for an encrypted field, not a real value`);
+    refuse(
+      `${path} contains the placeholder that is shown for encrypted fields, and the ` +
+        "placeholder cannot be stored as a value",
+    );
   }
   return edited;
 }

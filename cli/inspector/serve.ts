@@ -175,8 +175,8 @@ function createMetricsHandler(
     if (!token || !matchesSecret(bearerToken ?? "", token)) {
       return plainTextError(
         401,
-        "Cannot serve metrics: the request is not authorized; start 'bq serve' with " +
-          "BQ_METRICS_TOKEN set, and send its value as a bearer token",
+        "Cannot serve metrics: the request is not authorized. Start 'bq serve' with " +
+          "BQ_METRICS_TOKEN set, then send that variable's value as a bearer token",
         { "www-authenticate": "Bearer" },
       );
     }

@@ -29,8 +29,8 @@ export async function warnOfMissingKey(
   session.out.problem(
     "warning",
     `'${urn}' has fields marked for encryption, but they are not encrypted because the config ` +
-      "has no key. Add 'cipher' to the config. If the workers cannot decrypt yet, first follow " +
-      "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued",
+      "has no key. First make sure that the workers can decrypt these fields, then add 'cipher' " +
+      "to the config. See docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued",
   );
 }
 

@@ -233,11 +233,13 @@ export class Session {
     // Otherwise the variable's broker is unknown, so warn if `--url` or `--config` suggests a
     // mismatch. A companion with the same URL as the broker cannot be a mismatch.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
-    const remedy = "Unset BQ_COMPANION, or pass --companion to confirm that you want it.";
+    const remedy = "If BQ_COMPANION names the right store, pass its URL with --companion to " +
+      "confirm. Otherwise, unset BQ_COMPANION.";
     if (await differsFromConfigBroker()) {
       warn(
-        "Using BQ_COMPANION, although --url points to a different broker than the config does. " +
-          remedy,
+        "--url points to a different broker than the config does, but BQ_COMPANION still " +
+          "applies. This command may therefore read or change another broker's timers, jobs and " +
+          `pauses. ${remedy}`,
       );
     } else if (configFile && config.options?.companion) {
       warn(`BQ_COMPANION overrides the companion in '${configFile}'. ${remedy}`);

@@ -73,9 +73,9 @@ function checkFilterIsIntact({ io, out }: Session, filter: string): void {
   if (/^[-!]?(age|attempts|due)$/i.test(filter) && !io.stdout.isTTY) {
     const example = shellWord(`${filter}>${/attempts/i.test(filter) ? "3" : "30d"}`);
     const wordSearchExample = shellFilter(filter.replace(/\w+/, '"$&"'));
-    const advice = "the shell may have treated '>' as a redirect and dropped the rest. " +
-      `Quote the filter, as in ${example}. To search for the word itself, write ` +
-      wordSearchExample;
+    const advice = "the shell may have treated '>' as a redirect and dropped the rest of the " +
+      `filter. To prevent that, quote the filter, as in ${example}. If you meant to search for ` +
+      `this word, write ${wordSearchExample}`;
     // A negated name, which starts with `-` or `!`, only gets a warning.
     if (/^\w/.test(filter)) throw new UsageError(`Cannot use the filter '${filter}': ${advice}`);
     out.problem("warning", `The filter arrived as just '${filter}': ${advice}`);

@@ -24,8 +24,8 @@ export const SEARCH_CUT = "Incomplete: there are more records than one request c
 
 /** Shown when the next page of a search must skip records that have the same timestamp. */
 export const SEARCH_SKIPS: string =
-  "Other queues have too many records with the same timestamp. The search skips the remaining " +
-  "records with that timestamp, so it may miss a job.";
+  "Too many job records of other queues have the same expiry time. The next page skips the " +
+  "remaining records with that expiry time, so the search may miss a job.";
 
 /** Shown when older records went unread, so the list of active jobs may miss a hung job. */
 export const MAY_MISS_STUCK_JOBS =
@@ -38,8 +38,8 @@ export const MAY_MISS_OLD_JOBS: string =
 
 /** Explains why old failures are missing from a list. The caller completes the sentence. */
 export const FAILURES_EXPIRE: string =
-  "A failed job's record expires after the workers' keepFailedMs (one hour by default). Older " +
-  "failures are in the dead letters";
+  "A failed job is listed only until its record expires (the workers' keepFailedMs option, one " +
+  "hour by default). To find older failures, list the dead letters";
 
 /** Reports that a search found nothing. `isOnlyPage` is false if there are other pages. */
 export function noneFound(
@@ -63,8 +63,8 @@ export const LIST_INCOMPLETE: string =
 
 /** The likely reason why a job id was not found. */
 export const NO_RECORD: string =
-  "it has no record in these queues; a finished job's record expires after one hour by default " +
-  "(keepMs, keepFailedMs)";
+  "it has no record in these queues. If the job has finished, its record may have expired (after " +
+  "one hour by default; see the Jobs options keepMs and keepFailedMs)";
 
 /** Returns true if the job has not finished, and so can be cancelled. */
 export function isUnfinished({ state }: FoundJob): boolean {

@@ -17,12 +17,12 @@ const EXPLANATIONS: Explanations = {
   delayed: "their delay has not ended",
   inFlight: "a consumer is holding them",
   inCompanion:
-    "they are in a fair queue's backlog; if no worker is running, 'bq timers run' returns " +
-    "them to the broker",
+    "they are in a fair queue's backlog in the companion, not on the broker. If no worker is " +
+    "running, use 'bq timers run' to return them to the broker",
   unseen: "a worker or another operator is holding them, so bq cannot tell whether they match",
   cut:
-    "the file's last line is incomplete; if a drop wrote the file, that message was not removed, " +
-    "but if the file is a copy, more messages may be missing",
+    "the file's last line is incomplete. If an interrupted drop wrote the file, the message on " +
+    "that line was not dropped. If the file is an incomplete copy, more messages may be missing",
 };
 
 /** A job retry has additional reasons, and rewords some: it has no `--to` option, for example. */
@@ -35,16 +35,18 @@ const JOB_RETRY_EXPLANATIONS: Explanations = {
   cancelled: "the job was cancelled",
   older: "the job has since failed again, and only its latest dead letter is retried",
   noRecord:
-    "not a job, or its record has expired; you can still retry such a job by its id, and raise " +
-    "the Jobs option 'keepFailedMs' to keep failed jobs' records longer",
+    "the message is not a job, or the job's record has expired. To retry a job whose record has " +
+    "expired, specify its id. To keep future records longer, raise the Jobs option " +
+    "'keepFailedMs'",
   otherJob: "the id now belongs to a job with a different queue or URN",
   otherGroup:
-    "the job failed in another consumer group or subscription; connect with that group or " +
-    "subscription",
+    "the job failed in another consumer group or subscription; to retry the job, connect with " +
+    "that group or subscription",
   orphan: "a job part whose parent job was cancelled, was restarted or has expired",
   partsElsewhere: "a parent job with failed parts outside the allowed queues",
   poison: "the worker could not accept the message; inspect it before you redrive it",
-  noTarget: "its queue is unknown or cannot be published to, such as a Service Bus subscription",
+  noTarget: "the job's queue is unknown, or is a destination that cannot be published to, such " +
+    "as a Service Bus subscription",
 };
 
 /** Returns the skip reason, followed by its explanation in parentheses if there is one. */

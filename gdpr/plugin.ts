@@ -266,8 +266,9 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
   const { path } = mark;
   switch (mark.kind) {
     case "unfollowed":
-      return `The schema of '${urn}' marks '${path}' as sensitive under '${mark.keyword}', ` +
-        "which other SDKs do not follow, so they neither encrypt nor decrypt the field. " +
+      return `The schema of '${urn}' marks '${path}' as sensitive, but the mark is nested ` +
+        `under '${mark.keyword}', where other SDKs do not look for marks. Those SDKs will ` +
+        `neither encrypt nor decrypt '${path}'. ` +
         adviceFor(mark);
     case "clear":
       return `The schema of '${urn}' marks '${path}' as sensitive. This library encrypts the ` +
@@ -283,9 +284,9 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
 /** Explains how to move a mark so that other SDKs find it through `properties` and `items`. */
 function adviceFor({ keyword, atRoot }: UnfollowedMark): string {
   if (atRoot) return `To share the message with other SDKs, ${ROOT_MARK_ADVICE}`;
-  const markToOuterField = `the mark to the field that has '${keyword}'`;
+  const moveAdvice = `move the mark up to the outer field that contains '${keyword}'`;
   return REFERENCE_KEYWORDS.includes(keyword)
-    ? "Inline the referenced schema (such as a nested pydantic model), " +
-      `or move ${markToOuterField}`
-    : `Move ${markToOuterField}`;
+    ? "To make the mark visible to them, inline the referenced schema (such as a nested " +
+      `pydantic model), or ${moveAdvice}`
+    : `To make the mark visible to them, ${moveAdvice}`;
 }

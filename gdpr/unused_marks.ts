@@ -96,9 +96,10 @@ export class UnusedMarks {
     this.#checkedShapes.set(field.place, checkedShapes.add(`${shape} ${urn}`));
     if (!isUndeclaredShape(shape, field, graph) || !this.#warnOnce.first(`shape ${urn}`)) return;
     void this.#warn(
-      `The field '${pathOf(field)}' of '${urn}' is published unencrypted, because the schema's ` +
-        `encryption marks do not apply to a value of type '${shape}'. If the schema converts ` +
-        "the value, as z.preprocess does, publish the converted value",
+      `The field '${pathOf(field)}' of '${urn}' is published unencrypted, because its value ` +
+        `has the type '${shape}' and the schema's encryption marks apply only to other types. ` +
+        "If the schema converts the value (for example with z.preprocess), convert the value " +
+        "yourself before you publish it",
     );
   }
 

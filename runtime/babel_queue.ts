@@ -541,9 +541,9 @@ export class BabelQueue implements AsyncDisposable {
     const { urn, retry: { baseMs = 0, maxMs: handlerMaxMs } = {} } = this.#router.add(...args);
     const { maxMs: clientMaxMs } = this.#options.retry;
     if (handlerMaxMs === undefined && clientMaxMs > 0 && baseMs > clientMaxMs) {
-      const message = `the handler for '${urn}' has a retry.baseMs of ${baseMs}, which is ` +
-        `capped at the client's retry.maxMs of ${clientMaxMs}; set the handler's own ` +
-        "retry.maxMs, or 'maxMs: 0' for no cap";
+      const message = `the handler for '${urn}' has a retry.baseMs of ${baseMs}, but the ` +
+        `client's retry.maxMs caps its delays at ${clientMaxMs} ms. To allow longer delays, ` +
+        "give the handler its own retry.maxMs (0 means no cap)";
       this.#hub.emit({ level: "warn", type: "warning", code: "delayCut", message });
     }
     // `args` is `[message, handler, options, …]`. If the options or the definition name a queue, a

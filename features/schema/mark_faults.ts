@@ -89,8 +89,8 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
     if (isReference && graph.references.resolve(schema, value) === undefined) {
       const text =
         `the reference '${value}' ${location} cannot be resolved, so the fields to encrypt are ` +
-        `unknown; add the target to the schema, or set '${MARK}' to true or false ` +
-        "next to the reference";
+        `unknown. Add the referenced definition to the schema. Alternatively, set '${MARK}' ` +
+        "next to the reference: true encrypts the whole value, and false leaves it unencrypted";
       yield { kind: "unresolved", text };
     }
   }
@@ -137,8 +137,8 @@ export interface UnfollowedMark {
 
 /** How to fix an {@linkcode UnfollowedMark} whose keyword is on the root. */
 export const ROOT_MARK_ADVICE: string =
-  "make the root a single object and mark its fields before any transform " +
-  "(optional fields can replace a union)";
+  "make the schema's root a single object, with optional fields in place of a union, and mark " +
+  "its fields before any transform";
 
 /** A mark that other SDKs handle differently from this library. */
 export type ForeignMark =

@@ -55,10 +55,10 @@ function describeOpaqueType(type: string, path: string): string {
   const subject = `'${path || "<root>"}' has the type '${type}'`;
   if (type === "custom") {
     const advice = path === ""
-      ? `use an object, or set '${MARK}' to false if it has no personal data`
-      : `set '${MARK}' to true or false on the field itself`;
-    return `${subject}, so its validation function may call a schema ` +
-      `whose encryption marks cannot be detected; ${advice}`;
+      ? `Use an object schema, or set '${MARK}' to false if the payload has no personal data`
+      : `Set '${MARK}' on the field itself: true to encrypt it, false if it has no personal data`;
+    return `${subject}, whose validation function may call another schema. Encryption marks in ` +
+      `that schema cannot be detected, so personal data could stay unencrypted. ${advice}`;
   }
   const advice = type === "map" || type === "set"
     ? `publish an array, and transform it into a ${type}`

@@ -106,8 +106,9 @@ export function parseSchema(schema: unknown, label: string): JsonSchema {
   if (!isObject(parsed)) fail("it is not a JSON object");
   if (isValidator(parsed) || isValidator(parsed["schema"])) {
     fail(
-      "it is a validator or a message definition, not a JSON Schema; use definitionProvider. " +
-        "For a single schema, use await definitionProvider([definition]).schemaFor(definition.urn)",
+      "it is a validator or a message definition, not a JSON Schema. Pass message definitions " +
+        "to definitionProvider instead. To get one definition's JSON Schema, use await " +
+        "definitionProvider([definition]).schemaFor(definition.urn)",
     );
   }
   if (typeof schema === "string" && hasLostKey(MARK, schema, parsed)) {

@@ -136,12 +136,12 @@ export function jsonSchemaOf(definition: MessageDefinition<unknown, unknown>): J
   const portableSchema = candidates.find((schema) => findUnfollowedMark(schema) === undefined);
   if (portableSchema !== undefined) return portableSchema;
   const { path, keyword, atRoot } = findUnfollowedMark(candidates[0])!;
+  const advice = atRoot ? ROOT_MARK_ADVICE : `mark the outer field that contains '${keyword}'`;
   refuseExport(
     definition.urn,
-    `the '${MARK}' mark at '${path}' is under '${keyword}', where other SDKs cannot find it; ` +
-      `${
-        atRoot ? ROOT_MARK_ADVICE : "mark the outer field"
-      }, or use definitionProvider, which can find the mark`,
+    `the '${MARK}' mark at '${path}' is nested under '${keyword}', where other SDKs cannot ` +
+      `find it. To share the schema with other SDKs, ${advice}. If only this library needs the ` +
+      "schema, use definitionProvider instead, which can find the mark",
   );
 }
 

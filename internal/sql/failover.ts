@@ -14,9 +14,9 @@ import { isReadOnly } from "../util/sql_errors.ts";
 
 /** Explains the likely cause of a read-only error, and how to fix it. */
 export const FAILOVER_ADVICE: string =
-  "the database is read-only, so it may be the old primary after a failover. Pools from 'pg', " +
-  "'mysql2' and 'postgres' 4 reconnect automatically; with any other client, restart the " +
-  "process or close the client's connections";
+  "the database is read-only, so it may be the old primary after a failover. Pools from the " +
+  "packages 'pg', 'mysql2' and 'postgres' (version 4) reconnect automatically. With any other " +
+  "client, restart the process or close the client's connections so that it reconnects";
 
 /** Minimum time between two renewals of a pool, in case the server stays read-only. */
 const RENEWAL_INTERVAL_MS = 1_000;

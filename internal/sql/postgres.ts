@@ -158,8 +158,8 @@ function checkExecuted(result: PostgresRows): PostgresRows {
   throw new BabelQueueError(
     "invalid_option",
     "Cannot run a statement: the client's unsafe() returned a SQL fragment instead of running " +
-      "it, as Neon's HTTP client does. For an outbox, pass neon(url) directly to postgresStore " +
-      "and write with outbox.statement()",
+      "the statement. Neon's HTTP client behaves this way. To use that client for an outbox, " +
+      "pass neon(url) directly to postgresStore and write with outbox.statement()",
   );
 }
 

@@ -62,7 +62,8 @@ export class HeldConnection {
     if (!(pool.options.max_pipeline > 0)) {
       throw new BabelQueueError(
         "invalid_option",
-        "Cannot begin a transaction: 'postgres' 3 needs a 'max_pipeline' above 0; remove that option",
+        "Cannot begin a transaction: version 3 of the 'postgres' package needs a " +
+          "'max_pipeline' above 0; remove that option to use its default",
       );
     }
     let heldConnection: HeldConnection | undefined;

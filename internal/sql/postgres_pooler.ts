@@ -35,9 +35,11 @@ export function warnOfShortPipeline(client: object): void {
   if (maxPipeline !== 1 || isPostgres4(client) || warnedClients.has(client)) return;
   warnedClients.add(client);
   console.warn(
-    "BabelQueue: with 'max_pipeline: 1', your own transactions on 'postgres' 3 are at risk: sql.begin() can " +
-      "leave one open in the pool, and later writes on that connection are lost. Remove the option; behind a " +
-      "pooler, use 'postgres' 4 or 'pg' (docs/brokers/hosted.md, 'Behind a pooler')",
+    "BabelQueue: 'max_pipeline: 1' is unsafe with version 3 of the 'postgres' package. Your " +
+      "own sql.begin() calls can leave a transaction open on a pooled connection, and later " +
+      "writes on that connection are lost. Remove the option. If you need it for a pooler, " +
+      "switch to version 4 or to the 'pg' package instead " +
+      "(docs/brokers/hosted.md, 'Behind a pooler')",
   );
 }
 

@@ -273,8 +273,8 @@ export function obstacleToFairness(
 export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
   throwFairnessError(
-    "a webhook or Lambda only receives pushed messages and cannot read the backlog; pass the " +
-      "option to run() instead",
+    "a webhook or Lambda only receives pushed messages, so it cannot read a fair queue's " +
+      "backlog. Remove the option here, or consume the queue with run() instead",
   );
 }
 

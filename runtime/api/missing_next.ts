@@ -39,8 +39,8 @@ export function watchMiddlewareForMissingNext(
     shouldWarn = false;
     const message =
       `${label} has no 'next' parameter, so messages are acknowledged without running their ` +
-      "handler. Accept (ctx, next) and return next(), or, if it is an event listener, pass it " +
-      "as 'onEvent'";
+      "handler. Declare the parameters (ctx, next) and return next(). If the function is meant " +
+      "to be an event listener, pass it as 'onEvent' instead";
     emit({ level: "warn", type: "warning", code: "handlerSkipped", message });
   };
   return (ctx, next) => {

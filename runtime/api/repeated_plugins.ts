@@ -70,9 +70,9 @@ export function repeatCheck<Setup>({ factory, setup, watch }: RepeatCheck<Setup>
     const warnOnce: ReportHarm = (harm) => {
       if (factoryEntry.hasWarned) return;
       factoryEntry.hasWarned = true;
-      const message = `${factory}() was added to this client twice, so ${harm}. ` +
-        "Add it once, in the function that creates the client: " +
-        "Next.js and hot reloading run a module more than once";
+      const message = `${factory}() was added to this client twice, so ${harm}. This can ` +
+        "happen when Next.js or hot reloading runs a module more than once. Add the plugin " +
+        "only once, in the function that creates the client";
       emit({ level: "warn", type: "warning", code: "pluginRepeated", message });
     };
     return {

@@ -34,8 +34,8 @@ export class KeyWatch {
     if (misses === MISSES_BEFORE_WARNING) {
       this.#warn(
         `'${option}' returned undefined for all ${misses} messages so far, so the limit has no ` +
-          "effect; check the field name that it reads, or return null for a message without a " +
-          "key",
+          "effect. Check that the function reads the right field. If a message is meant to " +
+          "have no key, return null instead",
       );
     }
     return normalizeComputedKey(key, message, option);

@@ -29,7 +29,8 @@ const MAX_REMEMBERED_WARNINGS = 10_000;
 
 /** Appended to the warnings about a delay that was shortened or skipped. */
 const COMPANION_HINT =
-  "; set the option 'companion' to allow any delay, except for messages that must stay in order";
+  ". To allow delays of any length, set the option 'companion' (this does not help messages " +
+  "that must stay in order)";
 
 type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof EventSubject> : never;
 
@@ -200,9 +201,10 @@ export class Reporter {
     const job: unknown = orUndefined(() => JSON.parse(textOf(body) ?? ""));
     if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
     const text = `native Laravel jobs on '${queue}' have no handler in this worker and are ` +
-      `being ${fate}. Give this worker its own queue, or set onUnknownUrn: "release". Note that ` +
-      "a BabelQueue message that Laravel delayed on Redis, with ->delay() or later(), also " +
-      "arrives as a native job, and no worker can run it; see the guide 'Other languages'";
+      `being ${fate}. To leave them for Laravel's workers, give this worker its own queue, or ` +
+      `set onUnknownUrn: "release". On Redis, Laravel also turns a BabelQueue message into a ` +
+      "native job if you delay the message with ->delay() or later(). No worker can run such a " +
+      "job; see the guide 'Other languages'";
     this.#warnOnce("laravelJob", text, active);
   }
 
@@ -225,16 +227,17 @@ export class Reporter {
       );
     }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
-    const text = `waiting messages from '${queue}' are on their last allowed delivery and ` +
-      "cannot be republished, so a crash now would dead-letter them all; set the broker's " +
-      "delivery limit to maxAttempts + 2 or more";
+    const text = `messages from '${queue}' that are waiting in this worker are on their last ` +
+      "allowed delivery and cannot be republished. If the worker crashes now, they will all be " +
+      "dead-lettered. To prevent this in future, set the broker's delivery limit to " +
+      "maxAttempts + 2 or more";
     this.#warnOnce("promiseLimited", text, active, { exception: "lastDelivery" });
   }
 
   /** Warns once per queue that a suspect cannot have the process to itself. */
   warnOfSharedProcess(active: ActiveDelivery): void {
     const text = "this message could be dead-lettered if a message from another queue crashes " +
-      "the process; run each queue in its own process";
+      "the process. To prevent this, run each queue in its own process";
     this.#warnOnce("promiseLimited", text, active, { exception: "sharedProcess" });
   }
 
@@ -310,8 +313,9 @@ export class Reporter {
   warnOfTooManyKeptRetries(active: ActiveDelivery): void {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`full ${queue}`)) return;
-    const text = `'${queue}' is too full to accept retries, and the worker cannot hold any more ` +
-      "of them, so other messages will run late; raise the queue's size limit";
+    const text = `'${queue}' is too full to accept retries, so they are waiting in the worker. ` +
+      "The worker cannot hold any more retries, so other messages will run late. Raise the " +
+      "queue's size limit";
     this.warn("localDelayLimit", text, active);
   }
 
@@ -319,7 +323,8 @@ export class Reporter {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`kept ${queue}`)) return;
     const text = `'${queue}' is too full to accept a retry, and the worker cannot hold the ` +
-      "message any longer, so it is requeued unchanged; raise the queue's size limit";
+      "message any longer. The original message is requeued instead, without the retry's delay " +
+      "or new attempt count. Raise the queue's size limit";
     this.warn("delayCut", text, active);
   }
 

@@ -51,9 +51,10 @@ export function startWarnings(
   }
   for (const queue of queues) {
     if (!isDeadLetterQueue(queue, options, policy)) continue;
-    const text = `'${queue}' is named like a dead-letter queue: a message that fails here ` +
-      `goes to '${policy.deadLetterQueue(queue, options.deadLetterSuffix)}' ` +
-      "and loses its earlier dead_letter field";
+    const text = `this worker consumes '${queue}', which is named like a dead-letter queue. A ` +
+      "message that fails again here goes to " +
+      `'${policy.deadLetterQueue(queue, options.deadLetterSuffix)}' and loses its earlier ` +
+      "dead_letter field";
     warnings.push(["deadLetterWorker", text]);
   }
   return warnings;

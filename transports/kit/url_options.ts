@@ -33,8 +33,8 @@ export function optionsOfUrl<Options extends object>(
   // URL now, because the errors below quote query keys and would leak the end of the password.
   if (query.includes("@") && !baseUrl.includes("@")) {
     throwInvalidUrl(
-      "an unescaped '?' ends the URL's host; write '?' in a password as %3F, and " +
-        "'@' in the query as %40",
+      "the URL has an '@' after a '?', which is ambiguous. If the '?' is part of a password, " +
+        "write it as %3F. If the '@' is part of the query, write it as %40",
     );
   }
   if (query.includes("#")) throwInvalidUrl("an unescaped '#' ends the query; write it as %23");

@@ -139,8 +139,7 @@ function chooseKey({ key, recordOf }: Outgoing, target: PublishTarget): string |
   if (recordOf !== undefined) return fallbackKey;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish to '${queue}': the key has ${keyString.length} characters, but must have ` +
-      `1 to ${MAX_ID_LENGTH}`,
+    `Cannot publish to '${queue}': the key has ${keyString.length} characters, limit 1 to ${MAX_ID_LENGTH}`,
   );
 }
 
@@ -153,8 +152,7 @@ function toEnqueueTime(
   if (dueMs <= MAX_TIME_MS) return new Date(dueMs);
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish to '${queue}': a delay of ${delayMs} ms would end after the year 9999, ` +
-      "which is the limit",
+    `Cannot publish to '${queue}': delay ${delayMs} ms ends too late, limit the year 9999`,
   );
 }
 

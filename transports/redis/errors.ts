@@ -49,9 +49,8 @@ const ADVICE_BY_PATTERN: readonly (readonly [answer: RegExp, hint: string])[] = 
   ],
   [
     /\bWRONGTYPE\b/,
-    "this library stores queues as lists, but the key holds another type of data, such " +
-    "as a Redis Stream from Symfony Messenger. Check the key with TYPE, and use another " +
-    "name or prefix for the queue",
+    "the key holds other data, such as a Redis Stream of Symfony Messenger, and this library " +
+    "keeps a queue in a list; the command TYPE shows which; use another name or prefix",
   ],
   [
     /unknown redis command|unknown command .B?LMOVE/i,

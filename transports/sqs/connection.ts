@@ -123,8 +123,7 @@ export class RequestSender {
         `Cannot find queue '${queue}': give its name, '${
           queue.split(/[/:]/).at(-1)
         }', not its URL ` +
-          "or ARN. To specify the account, set the option 'prefix' to the queue's URL without " +
-          "the queue name",
+          "or ARN; the option 'prefix' takes the URL up to the account",
         { fatal: true },
       );
     }
@@ -170,8 +169,7 @@ export class RequestSender {
         const { message, fatal } = connectionError(`find queue '${queue}'`, cause);
         const isRefused = errorKindOf(cause) === "refused" && !(cause instanceof StaleTokenError);
         const hint = isMissingQueue(cause)
-          ? ". If the queue exists, allow sqs:GetQueueUrl, or set the option 'prefix' to skip " +
-            "this lookup"
+          ? "; if it exists, allow sqs:GetQueueUrl or set 'prefix'"
           : "";
         throw new UnsentError(message + hint, { cause, fatal: fatal || isRefused });
       },

@@ -222,7 +222,7 @@ export function oversizedOutcome(queue: string, bytes: number, limit: number): P
   return tooLargeOutcome(
     `publish to '${queue}'`,
     `message and attributes take ${bytes} bytes, limit ${limit}; ` +
-      "store large data in S3 and publish a reference to it instead",
+      "store large data in S3 and publish its address",
   );
 }
 

@@ -95,10 +95,9 @@ export function sqsCapabilities({ fifo }: { readonly fifo: boolean }): Capabilit
 
 /** Returns the publish delay that a queue supports, and what to use beyond it. Contract: S4. */
 export function publishDelayOf(isFifo: boolean): PublishDelay {
-  const why = "a FIFO queue cannot delay a single message (to delay all of its messages instead, " +
-    "set the queue's DelaySeconds)";
-  const hint = "for a longer delay, use EventBridge Scheduler, or have the handler throw a " +
-    "RetryAfterError, which can postpone the message by up to 12 hours";
+  const why = "a FIFO queue cannot delay a single message; set DelaySeconds of the queue";
+  const hint =
+    "use EventBridge Scheduler, or throw a RetryAfterError of up to 12 hours in the handler";
   return isFifo ? { kind: "none", why } : { kind: "native", maxMs: MAX_DELAY_MS, hint };
 }
 

@@ -81,8 +81,8 @@ export function workList(
     "No workers are reporting to this companion",
     withCompanionHint(
       site,
-      "A worker appears here when its 'companion' option points to the same store as this " +
-        "inspector's.",
+      "A worker appears here when its client's 'companion' option points to the store that " +
+        "this inspector uses.",
     ),
   );
   const summary = pauseOfAll === null

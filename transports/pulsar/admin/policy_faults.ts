@@ -103,8 +103,7 @@ export class Policies {
             `into ${rangeCount} ranges, but the broker persists only ${max} ranges. If the ` +
             "topic moves to another broker, the acknowledged messages in the remaining ranges " +
             "are delivered again",
-          cure:
-            `raise the broker's ${MAX_RANGES_SETTING}, or use a companion store for long delays`,
+          cure: `raise the broker's ${MAX_RANGES_SETTING}`,
         }),
     );
   }

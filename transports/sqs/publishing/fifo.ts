@@ -89,7 +89,9 @@ function keyToGroup(queue: string, key: string | Uint8Array): string {
   if (isFifoId(id)) return id;
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot publish to '${queue}': key '${id.slice(0, 40)}' (${id.length} characters) is not a ` +
-      "valid message group id, which must be 1 to 128 ASCII letters, digits or punctuation marks",
+    `Cannot publish to '${queue}': key '${
+      id.slice(0, 40)
+    }' of ${id.length} characters cannot be a ` +
+      "message group, which is 1 to 128 letters, digits and punctuation of ASCII",
   );
 }

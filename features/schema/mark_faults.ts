@@ -90,7 +90,8 @@ function* faultsAt(graph: MarkGraph, schema: JsonSchema, location: string): Gene
       const text =
         `the reference '${value}' ${location} cannot be resolved, so the fields to encrypt are ` +
         `unknown. Add the referenced definition to the schema. Alternatively, set '${MARK}' ` +
-        "next to the reference: true encrypts the whole value, and false leaves it unencrypted";
+        "next to the reference: true (not allowed at the root) encrypts the whole value, and " +
+        "false leaves it unencrypted";
       yield { kind: "unresolved", text };
     }
   }

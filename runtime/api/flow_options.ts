@@ -274,7 +274,8 @@ export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
   throwFairnessError(
     "a webhook or Lambda only receives pushed messages, so it cannot read a fair queue's " +
-      "backlog. Remove the option here, or consume the queue with run() instead",
+      "backlog. Remove the option from the client. If a worker needs the option, pass it to " +
+      "run() instead",
   );
 }
 

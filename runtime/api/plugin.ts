@@ -316,9 +316,8 @@ export function attachPlugin(
   const warnOrRethrow = (error: unknown): void => {
     if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
     const message = `the 'attach' method of the plugin '${plugin.name}' failed: use() called ` +
-      "it as a hook and passed the client, but the client has no property " +
-      `'${missingProperty}'. If the method is not meant to be the 'attach' hook, rename the ` +
-      "method";
+      `it as a hook, and the hook's argument has no '${missingProperty}' property. If the ` +
+      "method is not meant to be the 'attach' hook, rename the method";
     console.warn(`BabelQueue: ${message}`);
   };
   try {

@@ -52,7 +52,7 @@ export function startWarnings(
   for (const queue of queues) {
     if (!isDeadLetterQueue(queue, options, policy)) continue;
     const text = `this worker consumes '${queue}', which is named like a dead-letter queue. A ` +
-      "message that fails again here goes to " +
+      "message that fails here goes to " +
       `'${policy.deadLetterQueue(queue, options.deadLetterSuffix)}' and loses its earlier ` +
       "dead_letter field";
     warnings.push(["deadLetterWorker", text]);

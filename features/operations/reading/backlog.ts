@@ -45,8 +45,8 @@ export async function* readLineEntries(
     if (onUnread === undefined || codeOf(error) !== "connection") throw error;
     const reason = asError(error).message;
     onUnread(
-      `${reason}. If '${queue}' is a fair queue, its backlog is stored in the companion, so ` +
-        "messages from that backlog may be missing from this result.",
+      `If '${queue}' is a fair queue, this result may be missing messages from its backlog, ` +
+        `which is stored in the companion. ${reason}`,
     );
   }
 }

@@ -184,11 +184,11 @@ export function serviceBus(
   const forTools = { location: () => ({ host, settings: {} }) };
   // Operator tools show these two texts as warnings. `forLooks` describes browsing to those tools.
   const rewriteChanges =
-    "A copy keeps the original's properties and session, but gets a new message id and enqueued " +
-    "time, and its delivery count and time to live are reset.";
+    "A republished message keeps its properties and session, but gets a new message id and " +
+    "enqueued time, and its delivery count and time to live are reset.";
   const caution =
-    "A message sent to a topic reaches all its subscriptions, even if it is redriven from only " +
-    "one.";
+    "A message that is redriven to a topic reaches all the topic's subscriptions, even if the " +
+    "message came from only one subscription.";
   return defineTransport(
     driver,
     () => ({ forTools, forLooks: { rewriteChanges, caution } }),

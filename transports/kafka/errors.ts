@@ -232,9 +232,9 @@ export function isInvalidOptionError(error: unknown): boolean {
 }
 
 const TLS_HINTS = {
-  certificate:
-    "the certificate is not trusted: set 'ca' to its certificate authority or 'servername' to " +
-    "its host name, in 'clientOptions.ssl' or in your own client's TLS options",
+  certificate: "the certificate is not trusted. In 'clientOptions.ssl' (or your own client's TLS " +
+    "options), set 'ca' to the CA certificate. If the host name does not match, set " +
+    "'servername' to the name on the certificate",
   noTls: "the port does not speak TLS",
 } as const;
 

@@ -285,7 +285,8 @@ export function resolveOptions(userOptions: KafkaOptions): ResolvedOptions {
   if (reinject && !hasTiers) {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use option 'reinject': no retry tiers are configured; set 'retryTiersMs'",
+      "Cannot use option 'reinject': no retry tiers (topics where retries wait) are " +
+        "configured, so there is nothing to move back to the queue; set 'retryTiersMs'",
     );
   }
   const { commit = "background", order = "partition" } = options;

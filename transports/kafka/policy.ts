@@ -39,8 +39,9 @@ export function kafkaPolicy(options: KafkaPolicyOptions): SettlementPolicy {
     originalQueue: "received",
     retry: options.tiers ? "possible" : "impossible",
     ...(options.tiers ? {} : {
-      retryHint: "set 'retryTiersMs' (for example to DEFAULT_RETRY_TIERS_MS), set 'maxAttempts' " +
-        "to 1, or give the client a 'companion'",
+      retryHint: "a retry needs a place to wait. Set 'retryTiersMs' (for example to " +
+        "DEFAULT_RETRY_TIERS_MS) to use retry topics, or give the client a 'companion' (a store " +
+        "alongside the broker). To turn retries off, set 'maxAttempts' to 1",
     }),
     retryDelay: Object.freeze({
       kind: "tiers",

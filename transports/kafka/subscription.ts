@@ -422,9 +422,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     this.#warnOnce(
       "kafkaMixedGroup",
       `the group '${groupId}' has members that may use another SDK, because their client id is ` +
-        `not '${CLIENT_ID}'. This worker uses ${outOfOrderSetting}, so it can settle records out ` +
-        `of order. If another SDK takes over a partition of '${this.queue}', that SDK repeats ` +
-        "those records. To avoid repeats, order by partition and do not use batches",
+        `not '${CLIENT_ID}'. This worker uses ${outOfOrderSetting}, so it can finish records out ` +
+        "of order, ahead of the committed offset. If another SDK takes over a partition of " +
+        `'${this.queue}', that SDK repeats those records. To avoid repeats, order by partition ` +
+        "and do not use batches",
     );
   }
 
@@ -439,9 +440,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
       if (this.ordered || this.#commitWindow <= MAX_COMMIT_WINDOW_FOR_NOTE) return;
       return warn(
         "kafkaCommitMetadata",
-        `${repeatWarning}, because the commit metadata may be too small to list all settled ` +
-          "records. To avoid repeats, keep 'concurrency' (times the batch size, if any) at " +
-          `${MAX_COMMIT_WINDOW_FOR_NOTE / 2} or less`,
+        `${repeatWarning}. The worker lists the records that finished out of order in Kafka's ` +
+          "commit metadata, which may be too small for the whole list. To avoid repeats, keep " +
+          `'concurrency' (times the batch size, if any) at ${MAX_COMMIT_WINDOW_FOR_NOTE / 2} or ` +
+          "less",
       );
     }
     const reason = "the given client has no commits() method, which the worker needs to track " +

@@ -137,7 +137,8 @@ export function kafka(
   return defineTransport(driver, (getOpenState) => ({
     // Tells tools that browse a queue what changes when they rewrite a message.
     forLooks: {
-      rewriteChanges: "A copy keeps its key and headers, but has a new offset and timestamp.",
+      rewriteChanges:
+        "A republished message keeps its key and headers, but has a new offset and timestamp.",
     },
     forTools: toolSupport(
       resolved,

@@ -50,10 +50,11 @@ import { createToolSupport } from "./admin/tool_support.ts";
 
 /** Browsing a queue receives and republishes its messages. This tells users what that changes. */
 const BROWSING_SIDE_EFFECTS: string =
-  "A copy keeps the original's attributes and message group, but gets a new message id, sent " +
-  "time and receive count, and loses the X-Ray header. If there is room, a dead letter's " +
-  `source queue is saved in the attribute '${SOURCE_QUEUE_ATTRIBUTE}', so that 'bq' can ` +
-  "redrive the copy. The AWS console can redrive the copy only to a queue that you choose.";
+  "A republished message keeps its attributes and message group, but gets a new message id, " +
+  "sent time and receive count, and loses the X-Ray header. SQS also forgets a dead letter's " +
+  "source queue, so the AWS console can no longer redrive the message to its source: you must " +
+  "name a destination. For redrives with 'bq', the source is saved in the attribute " +
+  `'${SOURCE_QUEUE_ATTRIBUTE}', unless the message is too large or has too many attributes.`;
 
 /** The visibility timeout to use if neither the options nor the queue provide one. */
 const DEFAULT_VISIBILITY_SECONDS = 30;

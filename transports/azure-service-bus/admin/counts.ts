@@ -91,8 +91,8 @@ export class Counts {
     }
     const limitation =
       "Service Bus has not reported its own counts (reading them requires the Manage right and " +
-      `HTTPS access), so a backlog is counted only every ${BACKLOG_INTERVAL_MS / 1_000} s and ` +
-      `only up to ${MAX_BACKLOG_READY} messages`;
+      "HTTPS access), so messages are counted by peeking. A long queue is counted only every " +
+      `${BACKLOG_INTERVAL_MS / 1_000} s and only up to ${MAX_BACKLOG_READY} messages`;
     const shortCount = await this.countByPeeking(entity, /* withGaps */ true, SHORT_PEEK_MESSAGES);
     const hasReachedEnd =
       shortCount.ready + shortCount.delayed + shortCount.inFlight < SHORT_PEEK_MESSAGES;

@@ -24,7 +24,7 @@ export function entityFaults(entity: string, descriptionXml: string): Fault[] {
     addFault(
       "warning",
       `Service Bus ${expiryAction} when they expire (DefaultMessageTimeToLive is ${ttl})`,
-      "set DefaultMessageTimeToLive to the tier's maximum, and turn on " +
+      "set DefaultMessageTimeToLive to the maximum for your pricing tier, and turn on " +
         "DeadLetteringOnMessageExpiration",
     );
   }

@@ -264,10 +264,10 @@ function workTopicFaults(topic: string, configs: ReadonlyMap<string, string>): T
   const retentionMs = Number(configs.get("retention.ms") ?? -1);
   if (configs.get("message.timestamp.type") !== "CreateTime" || retentionMs < 0) return [];
   const message =
-    `the topic '${topic}' expires records ${retentionMs} ms after the producer's timestamp, ` +
-    "which is the message's creation time. If a message is republished more than " +
-    `${retentionMs} ms after its creation, Kafka confirms the write and then deletes the ` +
-    "message";
+    `the topic '${topic}' counts its retention (${retentionMs} ms) from a message's creation ` +
+    "time, which is the producer's timestamp, instead of from the time of the write. If a " +
+    "message older than the retention is republished, Kafka confirms the write and then " +
+    "deletes the message";
   return [{ topic, code: "createTime", message, cure: "set message.timestamp.type=LogAppendTime" }];
 }
 

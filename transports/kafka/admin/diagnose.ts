@@ -78,8 +78,8 @@ export async function diagnose(
       `the broker's offsets.retention.minutes. If no member of the group '${groupId}' reads a ` +
         "topic for that many minutes, Kafka deletes the group's offsets for the topic, even " +
         "while workers run on other topics. Every message still in the topic is then handled " +
-        "again. Dead letters removed by this library stay removed, but dead letters removed by " +
-        "another SDK, or by this library up to release 0.12.0, can reappear",
+        "again, and some removed dead letters can reappear (see " +
+        "docs/brokers/kafka.md#removed-dead-letters)",
       "keep offsets.retention.minutes at least as long as the retention of the work topics and " +
         "retry tiers; both default to 7 days",
     ),
@@ -134,8 +134,9 @@ async function checkForExtraTier(client: KafkaClient, topic: string): Promise<Fa
   return [{
     level: "warning",
     message:
-      `the topic '${topic}' exists, but this client is not configured with that retry tier, so ` +
-      "it does not see the topic's messages",
+      `the topic '${topic}' is a retry tier (a topic where retried and delayed messages wait), ` +
+      "but this client is configured with fewer tiers, so the client does not see the topic's " +
+      "messages",
     cure: "configure the same retry tiers in every program, with the option 'retryTiersMs' or " +
       "with tiers= in the broker URL",
   }];

@@ -101,7 +101,7 @@ export function explainUnassignedTopics(
   option: "groupId" | "reinjectGroupId",
 ): string {
   return `the leader of the group '${groupId}' did not assign '${topics.join("', '")}' to any ` +
-    "member, probably because the leader is another service without the Describe permission on " +
-    "the topic; grant Describe to every member of the group, or give each service its own " +
-    `'${option}'`;
+    "member. The leader is probably another service that cannot see the topic, because that " +
+    "service does not have the Describe permission. Grant Describe on the topic to every member " +
+    `of the group, or give each service its own '${option}'`;
 }

@@ -71,9 +71,9 @@ export class NoteKeeper implements NoteKeeping {
     if (this.maxLength === MAX_NOTE_LENGTH) {
       const message =
         `the broker rejected ${longestLength} bytes of commit metadata for '${topic}' as too ` +
-        "large. The worker tracks settled records and crashes in this metadata, so a shutdown " +
-        "or a rebalance can now repeat records, and crashes may not be counted. Raise the " +
-        `broker's 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
+        "large. The worker uses this metadata to list finished records and to count crashes. " +
+        "With less room, a shutdown or a rebalance can repeat records, and crashes may not be " +
+        `counted. Raise the broker's 'offset.metadata.max.bytes' to ${MAX_NOTE_LENGTH}`;
       context.emit({
         type: "warning",
         code: "promiseLimited",

@@ -207,10 +207,11 @@ export class Reinjections {
   /** Polls the re-injectors' group, and warns once each time that the queue becomes unserved. */
   async #watchForReinjector(queue: string, signal: AbortSignal): Promise<void> {
     const { broker, context } = this.#setup;
-    const message = `no re-injector was found for the retry tiers of '${queue}' in the group ` +
-      `'${broker.reinjectGroupId}'. Retried and delayed messages wait in those tiers until a ` +
-      "re-injector moves them back to the queue. Start a RetryReinjector, or remove 'reinject: " +
-      "false' so that this worker runs its own re-injector";
+    const message =
+      `retried and delayed messages of '${queue}' wait in retry topics until a re-injector ` +
+      "moves them back to the queue, but no re-injector was found in the group " +
+      `'${broker.reinjectGroupId}'. Start a RetryReinjector, or remove 'reinject: false' so that ` +
+      "this worker runs its own re-injector";
     for (let wasServed = true;;) {
       // The first wait gives a re-injector that starts together with the worker time to join.
       await context.clock.sleep(broker.sessionTimeoutMs, signal);

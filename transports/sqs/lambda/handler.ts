@@ -141,9 +141,10 @@ export function sqsLambda(
       if (records.filter((record) => receiveCountOf(record) > maxAttempts).length > 1) {
         warnOnce(
           "promiseLimited",
-          `several messages in one batch from '${queue}' were received more than ${maxAttempts} ` +
-            "times. If one message is crashing the function, SQS moves the rest of its batch to " +
-            "the dead-letter queue too. Use small batches so that a crash affects fewer " +
+          `several messages in one batch from '${queue}' were received more than ` +
+            `${maxAttempts} times, which suggests that the function is crashing. A crash fails ` +
+            "the whole batch, so if one message causes the crashes, SQS moves the rest of its " +
+            "batch to the dead-letter queue too. Use small batches so that a crash affects fewer " +
             "messages, and redrive the healthy messages from the dead-letter queue",
           { exception: "lambdaCrash" },
         );

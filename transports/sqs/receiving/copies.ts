@@ -57,9 +57,10 @@ export class Copies {
     if (!hasRoomForMark) {
       this.#warnOnce(
         "promiseLimited",
-        `a message in '${delivery.queue}' is being replaced with a fresh copy, but already has ` +
-          `the maximum of ${MAX_ATTRIBUTES} attributes, so the copy cannot record a crash count. ` +
-          "If the message crashes its worker and is also deferred, it is redelivered forever. " +
+        `a message in '${delivery.queue}' is being replaced with a fresh copy to reset its ` +
+          "receive count. The copy cannot record how often the message has crashed a worker, " +
+          `because the message already has the maximum of ${MAX_ATTRIBUTES} attributes. A ` +
+          "message that crashes its worker and is also deferred is then redelivered forever. " +
           "Send fewer headers to leave room for the crash count",
         delivery.queue,
         "sqsAttributes",
@@ -85,9 +86,10 @@ export class Copies {
     } catch (error) {
       this.#warnOnce(
         "returnRefused",
-        `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount. The ` +
-          "worker could not replace it with a fresh copy to reset its receive count, so SQS may " +
-          `move the message to the dead-letter queue. Cause: ${messageOf(error)}`,
+        `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount, ` +
+          "because every requeue costs a receive. The worker could not replace the message with " +
+          "a fresh copy to reset its receive count, so SQS may move the message to the " +
+          `dead-letter queue. Cause: ${messageOf(error)}`,
         delivery.queue,
       );
       return false;

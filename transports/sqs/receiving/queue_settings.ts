@@ -95,9 +95,10 @@ export function findLimitedGuarantees(
   if (mayWait && settings === undefined) {
     warnings.set(
       "sqsPermissions",
-      `${risk}. The worker could not read the queue's maxReceiveCount, so SQS may move these ` +
-        "messages to the dead-letter queue even if they never failed. Allow " +
-        "sqs:GetQueueAttributes, so that the worker can read the limit",
+      `${risk}. The worker could not read the queue's maxReceiveCount, so it cannot tell when ` +
+        "a message nears that limit. SQS may therefore move these messages to the dead-letter " +
+        "queue even if they never failed. Allow sqs:GetQueueAttributes, so that the worker can " +
+        "read the limit",
     );
   } else if (mayWait && fifo && settings?.maxReceiveCount !== undefined) {
     warnings.set(

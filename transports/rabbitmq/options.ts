@@ -373,7 +373,8 @@ export function resolveOptions(userOptions: RabbitmqOptions): ResolvedOptions {
   if (delay === "queues" && queues === "leave") {
     throw new BabelQueueError(
       "invalid_option",
-      "Cannot use option 'delay: \"queues\"' with 'queues: \"leave\"': delay queues have to be declared",
+      `Cannot use option 'delay: "queues"' with 'queues: "leave"': delay queues have to be ` +
+        'declared, but "leave" turns off declaring queues',
     );
   }
   const defaultLogin = options.credentials === undefined ? "guest:guest@" : "";

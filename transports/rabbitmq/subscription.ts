@@ -643,8 +643,8 @@ export class RabbitmqSource implements Source<Arrival> {
     if (!this.#emittedWarnings.first("returnRefused")) return;
     const message =
       `the worker could not requeue a message on '${this.#book.queue}' by republishing it: ` +
-      `${error.message}. The worker will try again, because republishing avoids raising ` +
-      "the message's delivery count";
+      `${error.message}. The worker will try again. It republishes because an ordinary requeue ` +
+      "would bring the message closer to the queue's delivery limit";
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

@@ -85,7 +85,7 @@ export async function diagnose(
           if (await admin.describe(dlq) !== undefined) return [];
           if (!mayDeclare) return [missingQueueFault(dlq)];
           return [notChecked(
-            `the policy of '${dlq}' and whether workers may declare that queue. The queue does ` +
+            `the policy of '${dlq}' and whether workers may declare that queue, because it does ` +
               "not exist yet",
             "declare the queue now, or give the workers the 'configure' permission on it",
           )];
@@ -165,15 +165,14 @@ export async function diagnose(
   if (args["x-queue-type"] !== "quorum" || args["x-delivery-limit"] !== undefined) {
     return findings;
   }
-  const giveUpClause = `gives up on a message after ${counts.giveUpAt} deliveries`;
   return [...findings, {
     level: "warning",
     check: "deliveryLimit",
     unchecked: true,
     message:
-      `a quorum queue's delivery limit cannot be read over AMQP. A worker ${giveUpClause}. ` +
-      "If the queue's limit is lower than that, the broker deletes the message before the " +
-      "worker gives up",
+      "a quorum queue's delivery limit cannot be read over AMQP, so it may be lower than the " +
+      `workers assume. A worker gives up on a message after ${counts.giveUpAt} deliveries. If ` +
+      "the limit is lower than that, the broker deletes the message before the worker gives up",
     cure: "if a policy sets 'delivery-limit', tell the workers the limit: set " +
       "'x-delivery-limit' to the same value in the 'arguments' option",
   }];

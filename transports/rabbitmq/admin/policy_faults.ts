@@ -75,8 +75,8 @@ export function policyFaults(
       "warning",
       `a message-ttl of ${effectiveLimit("message-ttl")} ms cuts short the delay of ` +
         `${delayOfQueue(name)} ms in '${name}', so its messages run early`,
-      "exclude delay queues from the policy that sets 'message-ttl'; their own 'x-message-ttl' " +
-        "must equal the delay in their name",
+      "exclude delay queues from the policy that sets 'message-ttl'. Each delay queue's own " +
+        "'x-message-ttl' must equal the delay in the queue's name",
     );
   }
   // A queue that rejects publishes at its length limit keeps its oldest messages. Queue types
@@ -106,8 +106,8 @@ export function policyFaults(
         deadLetterExchange === undefined ? "error" : "warning",
         `the broker ${discards} a message in '${name}' at the queue's delivery-limit of ` +
           `${limit}, but a worker gives up on a message only after ${counts.giveUpAt} deliveries`,
-        "raise the delivery-limit to 20, or make workers give up sooner: set " +
-          "'x-delivery-limit' in the 'arguments' option to the queue's limit",
+        "raise the delivery-limit to 20, or tell the workers the queue's limit so that they give " +
+          "up sooner: set 'x-delivery-limit' to that limit in the 'arguments' option",
       );
     }
   }

@@ -32,11 +32,12 @@ export function byteLimitFault(
   if (limit === Infinity) return undefined;
   const consequence = configuredArgs["x-queue-type"] === "classic"
     ? "is lost"
-    : "is three to six minutes late, or more. Message counts omit the retry until it arrives";
+    : "arrives three to six minutes late, or later. Until then, message counts omit the retry";
   return {
     level: "warning",
     message: `'${queue}' rejects publishes at its max-length-bytes of ${limit}, so a delayed ` +
       `retry that becomes due while the queue is full ${consequence}`,
-    cure: "configure the workers with a companion store, which then holds the delayed retries",
+    cure: "set the workers' 'companion' option, so that delayed retries wait in a store outside " +
+      "the broker",
   };
 }

@@ -36,6 +36,6 @@ export function handlerTimeoutOn(version: string | undefined, timeoutMs: number)
 export function withTimeoutHint(reason: string): string {
   if (!CONSUMER_TIMEOUT_ERROR.test(reason)) return reason;
   return `${reason}. The broker redelivers the message, and the redelivery does not count as ` +
-    "an attempt. To make a slow handler time out first, set the broker's " +
-    "'consumer_timeout' higher than the handler's 'timeoutMs'";
+    "an attempt. So that a slow handler times out before the broker takes its message back, set " +
+    "the broker's 'consumer_timeout' higher than the handler's 'timeoutMs'";
 }

@@ -22,9 +22,9 @@ export class GuaranteeWarnings {
     this.#warn(
       "rabbitmqQuorumOrder",
       `messages with the same key can be reordered on the quorum queue '${queue}' if ` +
-        "pauses or restarts repeatedly requeue prefetched messages. The broker puts a " +
-        `requeued message after those that were requeued earlier. After ${maxRequeues} ` +
-        "requeues, the worker republishes the message to the end of the queue",
+        "pauses or restarts repeatedly requeue prefetched messages. A requeued message can lose " +
+        "its position in two ways: the broker puts it after messages that were requeued earlier, " +
+        `and after ${maxRequeues} requeues the worker republishes it to the end of the queue`,
     );
   }
 
@@ -60,10 +60,10 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
-      "the 'fair' option raises the prefetch that you set, and to do so the worker must " +
-        `replace its consumer on '${queue}'. If the queue has auto-delete, replacing the ` +
-        "consumer deletes the queue and its messages. The worker cannot check this, so make " +
-        "sure that auto-delete is off",
+      `'${queue}' and its messages can be deleted if the queue has auto-delete, which the worker ` +
+        "cannot check. The 'fair' option raises the prefetch that you set, and to do so the " +
+        "worker must cancel and replace its consumer, which triggers auto-delete. Make sure that " +
+        "auto-delete is off",
     );
   }
 
@@ -75,9 +75,9 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`new ${queue}`)) return;
     this.#warn(
       "rabbitmqNewQueue",
-      `the connection was lost just after '${queue}' was declared. If the broker was ` +
-        "killed just after creating a quorum queue, that queue may have lost its messages " +
-        "and may no longer respond. Check the queue on the broker",
+      `the connection was lost just after '${queue}' was declared. If this is a new quorum ` +
+        "queue and the broker was killed, the queue may not have been saved to disk yet, so it " +
+        "may have lost its messages and may no longer respond. Check the queue on the broker",
     );
   }
 
@@ -96,7 +96,8 @@ export class GuaranteeWarnings {
       `the first message received from '${queue}' is a redelivery, so it may have crashed ` +
         "an earlier worker. A classic queue does not count deliveries, so a message that " +
         "crashes its worker is redelivered forever. To dead-letter such messages, use a " +
-        "quorum queue or a companion store",
+        "quorum queue, or set the 'companion' option to count crashes in a store outside the " +
+        "broker",
     );
   }
 

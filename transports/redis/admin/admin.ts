@@ -128,9 +128,9 @@ export class ServerChecks {
       if (!hasMessages) continue;
       return this.#warn(
         "foreignPrefix",
-        `'${queue}' has messages under the key '${key}', which belongs to a layout that this ` +
-          "worker does not read. To consume these messages, either move them with " +
-          `transport.moveFromOtherLayout('${queue}') or set ${settings}`,
+        `'${queue}' has messages under the key '${key}', but this worker uses a different layout ` +
+          "of Redis keys and does not read that key. To consume these messages, either move them " +
+          `with transport.moveFromOtherLayout('${queue}') or set ${settings}`,
       );
     }
   }

@@ -151,7 +151,7 @@ async function checkVersion(
   return [{
     level: "error",
     message: "the server does not support LMOVE, which workers need for the legacy layout",
-    cure: "use Redis 6.2 or newer, or layout=zset in all services",
+    cure: "upgrade to Redis 6.2 or newer, or switch all services to layout=zset",
   }];
 }
 

@@ -15,8 +15,9 @@ type Settings = Readonly<Record<string, unknown>>;
 
 const URL_ADVICE = "set it in the option 'url', as in redis://user:password@host:6379/3";
 const TLS_ADVICE = "use a rediss:// URL, and 'clientOptions.tls' for certificates";
-const DRAIN_FIRST_ADVICE = "let the queues and timers drain first, because their keys will change";
-const PREFIX_ADVICE = `${DRAIN_FIRST_ADVICE}. Then set 'clientOptions.keyPrefix' instead`;
+const DRAIN_FIRST_ADVICE = "Adding a prefix changes the key names, so first let the queues and " +
+  "delayed messages drain";
+const PREFIX_ADVICE = `set 'clientOptions.keyPrefix' instead. ${DRAIN_FIRST_ADVICE}`;
 
 /** Returns the warning messages for all settings that have no effect. */
 export function ignoredSettings(options: ResolvedOptions): string[] {
@@ -63,8 +64,8 @@ function ignoredWithClient(clientOptions: Settings, client: object): string[] {
   if (losesKeyPrefix(client)) {
     warnings.push(
       "the client you passed does not apply its 'keyPrefix' to this library's keys. To " +
-        `prefix those keys, ${DRAIN_FIRST_ADVICE}. Then replace 'client' with 'url' and ` +
-        "'clientOptions.keyPrefix'",
+        "prefix those keys, replace 'client' with 'url' and 'clientOptions.keyPrefix'. " +
+        DRAIN_FIRST_ADVICE,
     );
   }
   return warnings;
@@ -99,7 +100,7 @@ function ignoredWithCluster(clientOptions: Settings, nodes: readonly ServerOptio
   if ([clientOptions, ...nodes].some(({ db }) => conflicts(db, 0))) {
     warnings.push(
       "a database ('db') other than 0 has no effect on a cluster. To keep your keys " +
-        `separate with a prefix, ${PREFIX_ADVICE}`,
+        `separate, ${PREFIX_ADVICE}`,
     );
   }
   if (!clientOptions["tls"] && !nodes[0]!["tls"] && nodes.some(({ tls }) => tls)) {

@@ -61,7 +61,7 @@ export function resolveHttpOptions(
     layout: oneOf("legacy", "zset"),
     prefix: (name, value) => {
       if (typeof value !== "string" || userOptions.layout !== "zset") {
-        refuseOption(name, value, "a string, and 'layout' must be zset");
+        refuseOption(name, value, "a string, and it requires layout: 'zset'");
       }
       namePart(name, value);
     },

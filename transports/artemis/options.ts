@@ -156,7 +156,7 @@ const OPTION_CHECKS: Record<Exclude<keyof ArtemisOptions, keyof DeprecatedOption
       refuseOption(
         name,
         value,
-        `at most ${MAX_IDLE_TIMEOUT_MS} ms, because timers are limited to 31 bits`,
+        `at most ${MAX_IDLE_TIMEOUT_MS} ms, because more would overflow a JavaScript timer`,
       );
     }
   },

@@ -40,7 +40,7 @@ export function activity(
     <table class="rows urns">
       <thead>
         <tr>
-          <th>URN and last error, since the workers started</th>
+          <th>URN and last error (statistics since the workers started)</th>
           <th class="number">Handled</th>
           <th class="number">Failed</th>
           <th class="number">Typical time</th>

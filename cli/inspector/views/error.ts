@@ -35,7 +35,7 @@ export function errorPage(site: Site, error: Error, method: string): Html {
   // The companion is a database alongside the broker. Its outage must not be blamed on the broker.
   const isCompanionError = error === site.bq.health().companion?.error;
   const title = isCompanionError
-    ? "The companion cannot be reached"
+    ? "The companion store cannot be reached"
     : TITLES_BY_STATUS[status] ?? "The request failed";
   const shouldRetry = status === 503 && method !== "POST";
   const button = shouldRetry

@@ -69,7 +69,7 @@ export function jobsPage(
     ${renderJobTable(site, `${formatCount(running.length)} running`, items.filter(isRunning))}
     ${renderJobTable(
       site,
-      `${formatCount(waiting.length)} waiting for parts`,
+      `${formatCount(waiting.length)} waiting for parts (child jobs)`,
       items.filter((job) => !isRunning(job)),
     )}
     ${pager}
@@ -116,8 +116,9 @@ export function jobSearchPage(
 
 /** Renders the page for a client that has no companion, and therefore no jobs. */
 export function jobsWithoutCompanion(site: Site): Html {
-  const text = "Jobs are recorded in a companion store, but this inspector has no companion. " +
-    "To see jobs, give the inspector's client the same companion as your workers.";
+  const text = "Jobs are recorded in a companion store (a database alongside the broker), but " +
+    "this inspector has no companion. To see jobs, give the inspector's client the same " +
+    "companion as your workers.";
   return jobsLayout(site, emptyState("inbox", "No companion", text));
 }
 

@@ -39,9 +39,9 @@ export function causeLinks(
   );
   if (links.length === 0) return undefined;
   const text = site.options.write === true
-    ? "To retry only the jobs for one cause or tenant, open a queue's causes and enter a filter, " +
-      "such as error~ECONNREFUSED or data.shop:7. Then press 'Redrive matches', followed by " +
-      "'Retry as jobs'."
+    ? "To retry only the jobs for one cause or tenant, open a queue's Causes tab and enter a " +
+      "filter, such as error~ECONNREFUSED or data.shop:7. Then press 'Redrive matches', followed " +
+      "by 'Retry as jobs'."
     : "See why these jobs failed.";
   return html`<p class="notice"><span>${text}</span>${links}</p>`;
 }
@@ -89,13 +89,13 @@ export function retryOffer(site: Site, trackedPlan: TrackedPlan): RetryOffer | u
 function retryAdvice({ plan, hasOnlyJobs }: TrackedPlan): string {
   if (hasOnlyJobs) {
     return plan.count === 1
-      ? "This dead letter is a job, so retry it instead"
-      : "These dead letters are jobs, so retry them instead";
+      ? "This dead letter is a job, so retry it instead of redriving it"
+      : "These dead letters are jobs, so retry them instead of redriving them";
   }
   // `planRedrive` adds a note that advises a retry if it finds at least one job.
   return plan.notes.some(isRetryAdvice)
-    ? "Some of these dead letters are jobs. Retry those jobs instead"
-    : "If these dead letters are jobs, retry them instead";
+    ? "Some of these dead letters are jobs. Retry those jobs instead of redriving them"
+    : "If these dead letters are jobs, retry them instead of redriving them";
 }
 
 /** Returns the name and URL of a retry's parent page: the job, or the list of failed jobs. */

@@ -225,7 +225,7 @@ function previewStep(site: Site, tracked: TrackedPlan, title: string, backUrl: s
     ["Trial", tracked.isTrial ? `only the first ${TRIAL_SIZE}` : undefined],
     ["Examined", formatCount(plan.examined)],
     ["To", countList(plan.targets)],
-    ["Only for groups", countList(plan.groups)],
+    ["Only for consumer groups", countList(plan.groups)],
     ["Status", targetStatuses(plan)],
     ["Consumers", consumerCounts(plan)],
     ["Skipped", skippedCounts(tracked)],
@@ -358,8 +358,10 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
       html`<a href="${href}"><code>${displayText(message.id)}</code></a>`;
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
+  const unknownText = "The search was incomplete, so some statuses are unknown. Click an id to " +
+    "search for that message.";
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
-    html`<p class="foot">The search was incomplete. Click an id to search for that message.</p>`;
+    html`<p class="foot">${unknownText}</p>`;
   return html`
     <section class="card">
       <div class="toolbar">

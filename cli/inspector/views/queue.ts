@@ -50,7 +50,7 @@ const FILTER_EXAMPLES: readonly (readonly [string, string])[] = [
   ["data.shop:7", "by a field in the message's data"],
   ['error~"timed out"', "by text in the error"],
   ["age>1h", "older than an hour"],
-  ["due<1h", "timers due within an hour"],
+  ["due<1h", "timers (delayed messages) due within an hour"],
   ["-reason:failed", "a leading minus excludes matches"],
 ];
 
@@ -121,11 +121,14 @@ function timerNotice(site: Site, row: TimedQueueStats): Html | undefined {
   }
   if (!timers) return undefined;
   const nextDueClause = nextDueAtMs === undefined
-    ? "every timer is parked because it could not be published"
+    ? "every timer is parked (set aside) because it could not be published"
     : html`the next is due ${due(nextDueAtMs, site.now())}`;
   return html`
     <p class="notice">
-      <span>${countWithNoun(timers, "timer")} in the companion; ${nextDueClause}.</span>
+      <span>${countWithNoun(
+        timers,
+        "timer",
+      )} in the companion store, where delayed messages wait; ${nextDueClause}.</span>
       <a href="${site.link("messages", { queue, timers: true })}">Show the timers</a>
     </p>
   `;
@@ -172,7 +175,10 @@ function emptyList(site: Site, place: MessageLocation, where: string): Html {
   }
   const name = displayText(site.nameOf(place));
   if (place.timers) {
-    const text = withCompanionHint(site, `No timers are waiting for ${name} right now.`);
+    const text = withCompanionHint(
+      site,
+      `No timers (delayed messages in the companion store) are waiting for ${name} right now.`,
+    );
     return emptyState("inbox", "No timers", text);
   }
   return place.dead

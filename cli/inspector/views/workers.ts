@@ -55,9 +55,9 @@ export function workersPage(site: Site, { queue, span }: WorkersView, content: H
 
 /** Renders the notice that replaces the list if the client has no companion. */
 export function noCompanion(): Html {
-  const text = "Workers report their status to a companion store, but this inspector has no " +
-    "companion. Start the inspector with --companion, or set the 'companion' option on the " +
-    "inspector's client.";
+  const text = "Workers report their status to a companion store (a database alongside the " +
+    "broker), but this inspector has no companion. Start the inspector with --companion, or set " +
+    "the 'companion' option on the inspector's client.";
   return emptyState("eye", "Cannot list the workers", text);
 }
 
@@ -78,7 +78,7 @@ export function workList(
   const pauseAllLink = mayPauseAll && pauseLink(site, null, pauseOfAll !== null);
   const noWorkers = emptyState(
     "inbox",
-    "No workers are reporting to this companion",
+    "No workers are reporting to this companion store",
     withCompanionHint(
       site,
       "A worker appears here when its client's 'companion' option points to the store that " +

@@ -60,6 +60,6 @@ async function readDivertTargets(
 
 /** Explains why messages must not be sent to a short name. */
 export function shortNameProblem(queue: string, { settings }: ShortNameTarget): string {
-  return `the queue '${queue}' belongs to the address '${settings["address"]}', ` +
-    `so messages sent to '${queue}' do not reach it`;
+  return `messages sent to '${queue}' go to the address of that name and do not reach the ` +
+    `queue '${queue}', which belongs to the address '${settings["address"]}'`;
 }

@@ -201,6 +201,6 @@ function reasonToRefuseAddress(
     (subscriptions.length > 0 && anycastQueues.length === 0);
   if (!isTopic) return undefined;
   const example = `'${name}::${sourceSubscription?.name ?? "<queue>"}'`;
-  return "the target is a multicast address, and no subscriber would receive the message; " +
-    `send to one of its queues instead, as in ${example}`;
+  return "the target is a multicast address, but this client sends to it as anycast, so no " +
+    `subscriber would receive the message; send to one of its queues instead, as in ${example}`;
 }

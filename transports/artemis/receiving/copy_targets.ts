@@ -103,8 +103,9 @@ export class CopyTargets {
       code: "transport",
       message:
         `${shortNameProblem(queue, shortNameTarget)}. This client redirects retries and timers ` +
-        `to the queue's full name, '${fullName}', but does not redirect ordinary publishes. ` +
-        "Use the full name everywhere so that those publishes reach the queue too",
+        `(delayed messages from the companion store) to the queue's full name, '${fullName}', ` +
+        "but does not redirect ordinary publishes. Use the full name everywhere so that those " +
+        "publishes reach the queue too",
     });
     return { name: fullName, settings };
   }

@@ -86,9 +86,9 @@ export class DeliveryLimits {
       code: "promiseLimited",
       exception: "artemisSingleDelivery",
       message:
-        `the broker delivers each message in '${queue}' only once, so if a worker crashes, all ` +
-        "of its in-flight messages are removed from the queue; set max-delivery-attempts well " +
-        "above maxAttempts, or to -1",
+        `max-delivery-attempts allows only one delivery of each message in '${queue}', so if a ` +
+        "worker crashes, all of its in-flight messages are removed from the queue; set " +
+        "max-delivery-attempts well above maxAttempts, or to -1",
     });
   }
 }

@@ -87,9 +87,8 @@ export async function diagnose(
         {
           check: "policies",
           queue,
-          ok:
-            `no policy deletes messages or the subscription from '${queue}', or from '${dlq}' if ` +
-            "it exists",
+          ok: `no policy deletes the messages or subscription of '${queue}'; the same is true of ` +
+            `'${dlq}' if that topic exists`,
           needs: accessAdvice,
         },
         async () => {
@@ -134,7 +133,8 @@ async function findTopicFaults(
       level: "warning",
       message: `'${topic.name}' has no subscription '${options.subscription}' ` +
         `(existing subscriptions: ${subscriptions.join(", ") || "none"})`,
-      cure: `use the same subscription as the workers, or ${customCure ?? "start a worker once"}`,
+      cure: "check that this client uses the same subscription as the workers; if it does, " +
+        (customCure ?? "start a worker once to create the subscription"),
     });
   }
   const refusal = await admin.findProducerRefusal(topic, /* isConflict */ false, closing);

@@ -99,10 +99,10 @@ export class Policies {
         rangeCount > Number(max) && {
           level: "warning",
           message:
-            `delayed or unfinished messages split the acknowledged messages of '${topic.name}' ` +
-            `into ${rangeCount} ranges, but the broker persists only ${max} ranges. If the ` +
-            "topic moves to another broker, the acknowledged messages in the remaining ranges " +
-            "are delivered again",
+            "the broker tracks acknowledged messages as contiguous ranges and persists only " +
+            `${max} ranges, but '${topic.name}' has ${rangeCount} because delayed or unfinished ` +
+            "messages leave gaps. If the topic moves to another broker, the acknowledged " +
+            "messages in the unsaved ranges are delivered again",
           cure: `raise the broker's ${MAX_RANGES_SETTING}`,
         }),
     );

@@ -67,7 +67,7 @@ export function toolSupport(
           ) {
             if (name === subscription || backlog === 0) continue;
             hints.push(
-              `'${queue}' has messages in another subscription. To select it, set ` +
+              `'${queue}' has messages in another subscription. To select that subscription, set ` +
                 `subscription=${name} in the CLI's broker URL, or set the option 'subscription'.`,
             );
           }

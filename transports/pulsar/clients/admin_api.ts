@@ -541,9 +541,9 @@ export class Admin {
         "set the backlog quota's policy to producer_exception",
       ),
       compactionThreshold > 0 && warning(
-        `'${topic.name}' is compacted. The worker still reads every message, but a retry is ` +
-          "republished with its original key, so readers of the compacted view see the retry " +
-          "instead of any newer message with that key",
+        `'${topic.name}' is compacted, and a retry is republished with its original key, so ` +
+          "readers of the compacted view see the retry instead of any newer message with that " +
+          "key. The worker itself still reads every message",
         "set the topic's compaction threshold to 0",
       ),
     ].filter((fault) => fault !== false);
@@ -694,7 +694,8 @@ export class Admin {
 export function noSubscriptionFault(topic: Topic): Fault {
   const message = `'${topic.name}' has no subscription and no retention policy, so the broker ` +
     "may discard its messages";
-  return { level: "error", message, cure: "start a worker once, or create the subscription" };
+  const cure = "create the subscription, for example by starting a worker once";
+  return { level: "error", message, cure };
 }
 
 function inspectionError(topic: Topic, error: unknown): Error {

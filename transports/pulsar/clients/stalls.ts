@@ -188,8 +188,9 @@ export class StallWatch {
       `the WebSocket service cannot deliver a message from '${topic.name}', probably because ` +
       "the message's value is null. The worker skips the message, which stays in the backlog " +
       "and delays each new consumer. To remove the message, run a worker with the native " +
-      "client (a pulsar:// URL or the option 'client'). Alternatively, wait until the message " +
-      "is the oldest in its partition, and then run 'pulsar-admin topics skip'";
+      "client (a pulsar:// URL or the option 'client'), which can receive null values. " +
+      "Alternatively, wait until the message is the oldest in its partition, and then run " +
+      "'pulsar-admin topics skip'";
     context.emit({ type: "warning", code: "nullValue", message });
   }
 }

@@ -156,16 +156,17 @@ export class WebSocketAdapter implements Adapter {
       exception: "pulsarNullValue",
       message:
         `no messages are arriving from '${name}'. Either the topic is empty, or a message with ` +
-        "a null value is blocking the consumer. To tell which, the worker needs access to the " +
-        "admin API ('adminUrl'). Provide that access, or use the native client, which null " +
-        `values do not block. Reading the topic statistics failed: ${messageOf(error)}`,
+        "a null value is blocking the consumer. The worker cannot tell which, because it failed " +
+        `to read the topic statistics: ${messageOf(error)}. Give the worker access to the admin ` +
+        "API ('adminUrl'), or use the native client, which null values do not block",
     });
   }
 
   #onClosedByBatch(topic: Topic, { lost }: Dial): void {
     this.#topicsWithBatches.add(topic.name);
     const message = `the broker closed the consumer of '${topic.name}', probably because another ` +
-      "publisher sends batches; the worker continues with 'receiverQueueSize: 1'";
+      "publisher sends batches, which a consumer with 'receiverQueueSize: 0' cannot receive; " +
+      "the worker continues with 'receiverQueueSize: 1'";
     this.#context.emit({ type: "warning", code: "batches", message });
     lost(new Error("the WebSocket service's internal consumer stopped"));
   }

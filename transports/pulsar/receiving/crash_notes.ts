@@ -183,7 +183,8 @@ export class CrashNotes {
     if (!this.#mayHaveStoredName) return;
     const message =
       "the admin API did not confirm that this worker was unregistered from the subscription to " +
-      `'${this.#topic.name}', so this shutdown may be counted as a crash`;
+      `'${this.#topic.name}'. Other workers treat a leftover registration as a sign of a crash, ` +
+      "so this shutdown may be counted as a crash";
     this.#context.emit({ type: "warning", code: "transport", message });
   }
 

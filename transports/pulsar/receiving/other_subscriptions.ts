@@ -40,8 +40,8 @@ export class OtherSubscriptions {
     if (others.length === 0) return void this.#stateByQueue.set(queue, "alone");
     const quotedNames = others.map((name) => `'${name}'`).join(", ");
     const problem =
-      `the topic for '${queue}' has other subscriptions (${quotedNames}), which would receive a ` +
-      "duplicate of each message that fair scheduling republishes";
+      `fair scheduling republishes some messages to the topic for '${queue}', so the topic's ` +
+      `other subscriptions (${quotedNames}) would receive those messages again`;
     if (state === undefined) {
       throw new BabelQueueError(
         "invalid_option",

@@ -96,8 +96,9 @@ export class PartitionWatch {
     const { notes, connections: { context } } = this.#setup;
     const message =
       `the topic for '${this.#book.queue}' and its ${this.#subscribedCount} partitions were ` +
-      "deleted; the worker is subscribing to a new topic with the same name, and will not read " +
-      "messages that other clients still write to the old partitions";
+      "deleted; the worker is subscribing to a new topic with the same name. Publishers that " +
+      "were already running may still write to the old partitions, and the worker will not read " +
+      "those messages";
     context.emit({ type: "warning", code: "topic", message });
     notes.topicReplaced();
     // Ignore a failure here. The worker reports it when it resubscribes.

@@ -37,13 +37,14 @@ export class QueueWarnings {
   }
 
   deliveredTwice(type: PulsarSubscriptionType): void {
-    const extraCause = type === "KeyShared" ? ", and occasionally on Key_Shared in Pulsar 4.0" : "";
+    const extraCause = type === "KeyShared"
+      ? " Pulsar 4.0 also occasionally repeats messages on Key_Shared subscriptions."
+      : "";
     this.#warnOnce(
       "pulsarRepeats",
       `the broker delivered a message from '${this.#queue}' twice, so the handler runs twice. ` +
-        "Pulsar repeats messages when a topic moves to another broker or its cursor is " +
-        `reset${extraCause}. Repeats can also occur if a different topic moves or is deleted ` +
-        "just as its WebSocket closes. Make the handler idempotent so that repeats are harmless",
+        "Pulsar can repeat messages, for example when a topic moves to another broker or its " +
+        `cursor is reset.${extraCause} Make the handler idempotent so that repeats are harmless`,
     );
   }
 

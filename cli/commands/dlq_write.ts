@@ -48,7 +48,8 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     .option("--to <queue>", "the target queue (default: each message's original queue)")
     .option(
       "--every-group",
-      "on Kafka and Pulsar: send to every consumer group, not only the one that failed",
+      "on Kafka and Pulsar: send to every consumer group, not only the group where the message " +
+        "failed",
     )
     .option(
       "--bypass",
@@ -71,9 +72,9 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
       const { bypass: signingOptions } = await session.config();
       const replayNote = signingOptions
         ? "as a signed replay: handlers run, and skip only their ctx.effect calls"
-        : "as an unsigned replay: handlers run, and skip only their ctx.effect calls. If the " +
-          "workers' replayGuard requires a signature, those calls run too. To sign the replay, " +
-          "set 'bypass.keys' in the config";
+        : "as an unsigned replay: handlers run, and skip only their ctx.effect calls. However, " +
+          "workers whose replayGuard requires a signature will not skip those calls. To sign the " +
+          "replay, set 'bypass.keys' in the config";
       await write(session, options, {
         id,
         details: bypass ? [replayNote] : [],
@@ -110,11 +111,12 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     .option("--set <path=value>", "set a field; a non-JSON value is treated as a string", repeated)
     .option("--unset <path>", "remove a field", repeated)
     .option("--patch <json>", "a JSON merge patch, @file, or - for standard input", repeated)
-    .option("--not-encrypted", "allow changing a value that only looks encrypted")
+    .option("--not-encrypted", "allow changing a plain-text value that bq mistakes for ciphertext")
     .option("--to <queue>", "the target queue (default: each message's original queue)")
     .option(
       "--every-group",
-      "on Kafka and Pulsar: send to every consumer group, not only the one that failed",
+      "on Kafka and Pulsar: send to every consumer group, not only the group where the message " +
+        "failed",
     )
     .addHelpText(
       "after",

@@ -19,8 +19,9 @@ import { maxOption, receiveOption, whereOption } from "../terminal/selection.ts"
 
 const GUESS_WARNING =
   "No companion store was specified, so bq looked for job records on the broker's own server. If " +
-  "the workers store their records elsewhere, a retry by id may rerun a job that has already " +
-  "completed. In that case, pass --companion to specify the workers' store.";
+  "the workers store their records elsewhere, bq cannot see whether a job has already completed, " +
+  "so a retry by id may run it again. In that case, pass --companion to specify the workers' " +
+  "store.";
 
 /** Registers `retry` under `jobs`. */
 export function addJobsRetry(jobs: CommandUnknownOpts, session: Session): void {

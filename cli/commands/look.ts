@@ -149,7 +149,7 @@ export function addStatsAndPeek(program: CommandUnknownOpts, session: Session): 
     .addOption(receiveOption())
     .option(
       "--timers",
-      "list only timers (delayed messages and retries that wait in the companion)",
+      "list only timers (delayed messages and retries that wait in the companion store)",
     )
     .addHelpText("after", examples("bq peek orders", "bq peek orders --where 'data.shop:7' --json"))
     .action(async (queue, options) => {

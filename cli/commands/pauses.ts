@@ -35,7 +35,7 @@ const WORDING = {
 /** Describes how long each kind of automatic pause lasts. `bq resume` cannot end these pauses. */
 const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
   retryAfter: "until the retry time requested by a handler's RateLimitError (429)",
-  circuitOpen: "until a successful probe closes its circuit breaker",
+  circuitOpen: "until a test message succeeds and closes the worker's circuit breaker",
 };
 
 /** Registers `pause` and `resume`. */
@@ -159,8 +159,9 @@ async function changePause(
   if (session.skipsCompanion && reachesNoWorker && session.exitCode === EXIT.done) {
     out.problem(
       "error",
-      `Cannot confirm the ${action}: no workers are reporting to the companion on the broker's ` +
-        "own server. Use --companion to specify the companion that the workers use.",
+      `Cannot confirm the ${action}: bq used the default companion store on the broker's server, ` +
+        "but no workers are reporting to that store. Pass --companion to specify the " +
+        "workers' store.",
     );
     session.exitCode = EXIT.partly;
   }

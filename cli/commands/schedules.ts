@@ -50,7 +50,7 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
 
   schedules.command("list")
     .alias("ls")
-    .description("list schedules, with their rule, last tick and next tick")
+    .description("list schedules, with their rule and their last and next tick (scheduled run)")
     .argument("[queues...]", "default: all")
     .addHelpText("after", examples("bq schedules list", "bq schedules list reports"))
     .action(async (namedQueues) => {
@@ -71,7 +71,7 @@ export function addSchedules(program: CommandUnknownOpts, session: Session): voi
       .addOption(yesOption())
       .addHelpText("after", examples(`bq schedules ${name} nightly-report`));
 
-  addWriter("run", "send an extra tick now, without changing the next scheduled tick").action((
+  addWriter("run", "run a schedule now (an extra tick), without changing its next run").action((
     name,
     options,
   ) =>

@@ -59,8 +59,8 @@ export function addServe(program: CommandUnknownOpts, session: Session): void {
         session.out.problem(
           "warning",
           `This broker does not list its queues, so /metrics covers only '${bq.internals.queue}' ` +
-            "and any queues known to a companion. To cover other queues, pass their names, as in " +
-            `'${session.name} serve orders mail'.`,
+            "and any queues that are recorded in a companion store. To cover other queues, pass " +
+            `their names, as in '${session.name} serve orders mail'.`,
         );
       }
       const { label, guessesCompanion } = session;

@@ -36,7 +36,7 @@ const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ que
 export function addTimers(program: CommandUnknownOpts, session: Session): void {
   const { out, io: { signal, stdout } } = session;
   const timers = program.command("timers")
-    .description("manage timers: the delayed messages and retries that wait in the companion")
+    .description("manage timers: the delayed messages and retries that wait in the companion store")
     .addHelpText("after", examples("bq timers list", "bq timers drop --help"));
 
   timers.command("list")
@@ -94,7 +94,7 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
       .addOption(dryRunOption())
       .addOption(yesOption());
 
-  addChangeCommand("drop", "remove timers, including retries and parked timers")
+  addChangeCommand("drop", "remove timers, including retries and parked (unpublishable) timers")
     .addOption(keepOption())
     .addHelpText("after", examples("bq timers drop mail --where 'data.customer:4711'"))
     .action((queue, id, options) =>
@@ -135,8 +135,8 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
 
   timers.command("run")
     .description(
-      "send due timers and fair-queue backlogs to the broker until Ctrl-C; needed only for " +
-        "queues where none of the workers use this library",
+      "move due timers and fair queues' waiting messages from the companion store to the broker, " +
+        "until Ctrl-C; needed only for queues that have no worker using this library",
     )
     .argument("[queues...]", "default: all queues that have timers")
     .addHelpText("after", examples("bq timers run", "bq timers run orders mail"))

@@ -113,7 +113,9 @@ function reportGaps(session: Session, result: FindResult): void {
     out.note({ text: out.redact(`Not searched: ${line}`), style: "yellow" });
   }
   const reasons = new Set(result.gaps.map(({ reason }) => reason));
-  if (reasons.has("noCompanion")) out.note("If the workers have a companion, pass --companion.");
+  if (reasons.has("noCompanion")) {
+    out.note("If the workers use a companion store, pass --companion to search it too.");
+  }
   if (reasons.has("needsReceive")) out.note("Pass --receive to search those queues too.");
   // An unreachable companion changes the exit code only if the user configured it. The reason
   // "held" means that a worker or another operator holds some of the messages.

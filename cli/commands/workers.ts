@@ -85,7 +85,7 @@ export function addWorkers(program: CommandUnknownOpts, session: Session): void 
       out.note(
         withCompanionHint(
           session,
-          "No workers are reporting to this companion. " +
+          "No workers are reporting to this companion store. " +
             "Workers without the 'companion' option are not listed.",
         ),
       );

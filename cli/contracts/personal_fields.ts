@@ -64,7 +64,7 @@ function verdictFromConfig(config: Config): Verdict {
   if (Object.keys(config).length === 0) {
     return {
       encrypted: null,
-      why: "marked as sensitive, but there is no config to check for a cipher",
+      why: "marked as sensitive, but without a config bq cannot tell whether it is encrypted",
     };
   }
   const plugin = config.plugins?.find((item) => typeof item === "object" && item.name === "gdpr");

@@ -38,7 +38,8 @@ export async function schemasAt(io: Io, source: string): Promise<Schemas> {
   }
   if (path === "-") {
     readErrorThrower(path)(
-      "a registry refers to other files by relative path, so pass the registry's path instead",
+      "it contains a registry, which refers to other files relative to its own location. Pass " +
+        "the registry's path instead",
     );
   }
   return await collectSchemas([directoryProvider(resolve(io.cwd, path))]);

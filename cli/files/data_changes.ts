@@ -201,7 +201,7 @@ export function assertStaysEncrypted(before: JsonObject, after: JsonObject): voi
     if (oldValue === MASK && newValue !== undefined && newValue !== MASK) {
       throw new Error(
         `Cannot change ${path}: the value is encrypted, and the config has no 'cipher' to ` +
-          "encrypt the new value. If the current value is plain text that only looks encrypted, " +
+          "encrypt the new value. If bq has mistaken plain text for ciphertext, " +
           "pass --not-encrypted",
       );
     }

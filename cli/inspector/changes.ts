@@ -74,9 +74,8 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
   if (typeof stored === "string" && stored !== shown) {
     if (edited === shown) return stored;
     refuse(
-      `${path} is encrypted, and the inspector would store a new value unencrypted. If the ` +
-        "current value is plain text that only looks encrypted, use " +
-        "'bq dlq edit --not-encrypted' instead",
+      `${path} is encrypted, and the inspector cannot encrypt a new value. If the inspector has ` +
+        "mistaken plain text for ciphertext, use 'bq dlq edit --not-encrypted' instead",
     );
   }
   if (typeof edited === "object" && edited !== null) {

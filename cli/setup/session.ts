@@ -233,13 +233,13 @@ export class Session {
     // Otherwise the variable's broker is unknown, so warn if `--url` or `--config` suggests a
     // mismatch. A companion with the same URL as the broker cannot be a mismatch.
     if (BQ_URL || !BQ_COMPANION || companion || BQ_COMPANION === (url ?? config.url)) return;
-    const remedy = "If BQ_COMPANION names the right store, pass its URL with --companion to " +
-      "confirm. Otherwise, unset BQ_COMPANION.";
+    const remedy = "If BQ_COMPANION names the right store, pass the same URL with --companion to " +
+      "silence this warning. Otherwise, unset BQ_COMPANION.";
     if (await differsFromConfigBroker()) {
       warn(
-        "--url points to a different broker than the config does, but BQ_COMPANION still " +
-          "applies. This command may therefore read or change another broker's timers, jobs and " +
-          `pauses. ${remedy}`,
+        "--url overrides the config's broker, but the companion store still comes from " +
+          "BQ_COMPANION. If that store belongs to another broker, this command may read or " +
+          `change the wrong timers, jobs and pauses. ${remedy}`,
       );
     } else if (configFile && config.options?.companion) {
       warn(`BQ_COMPANION overrides the companion in '${configFile}'. ${remedy}`);
@@ -319,8 +319,8 @@ export class Session {
       const source = envCompanion ? "BQ_COMPANION" : "The config's companion";
       this.out.problem(
         "warning",
-        `${source} was ignored because it is configured for a different broker URL. Pass ` +
-          "--companion to set a companion for this broker.",
+        `${source} was ignored because it belongs with a different broker URL than the one this ` +
+          "command uses. Pass --companion to specify this broker's companion store.",
       );
     }
     this.guessesCompanion = this.#mayGuessCompanion && canHostCompanion;

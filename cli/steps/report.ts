@@ -110,8 +110,8 @@ function resumeHint({ done, total, skip }: Report, { max, skip: initialSkip = 0 
   // `total` exceeds `max` only in a job retry, whose plan also includes each job's child jobs. The
   // report does not say how many parent jobs remain, so no new `--max` can be suggested.
   if (max !== undefined && total > max && remaining < total) {
-    return "To continue, run the command again. --max does not count the jobs that this run " +
-      "already retried, so check the new plan before you confirm it.";
+    return "To continue, run the command again. --max then counts from zero, so the two runs " +
+      "together may exceed it. Check the new plan before you confirm it.";
   }
   const flags = [skip && `--skip ${skip}`, max && remaining < total && `--max ${remaining}`].filter(
     Boolean,

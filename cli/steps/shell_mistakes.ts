@@ -36,7 +36,8 @@ export function checkShellMistakes(
     if (attached === undefined && isFlag(value, options)) {
       throw new UsageError(
         `Cannot use ${option.long}: expected a value, but got the option ${value}. ` +
-          `Is a shell variable empty? If you meant it as the value, write ${option.long}=${value}`,
+          `Is a shell variable empty? If ${value} really is the value, ` +
+          `write ${option.long}=${value}`,
       );
     }
     if (option.long === "--where") checkFilterIsIntact(session, value);

@@ -99,7 +99,7 @@ function formatPlanLines(
     },
     ...Object.entries(targets).map(([target, total]) => `  ${number(total)} to '${target}'`),
     ...Object.entries(plan.groups).map(([group, total]) =>
-      `  ${number(total)} only for '${group}', where they failed`
+      `  ${number(total)} only for the consumer group '${group}', where they failed`
     ),
     ...details.map((detail) => `  ${detail}`),
     ...Object.entries(skipped).map(([reason, skippedCount]): Part => (

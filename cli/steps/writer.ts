@@ -50,7 +50,10 @@ export function rateOption(): Option<"--rate <count>", undefined, undefined, num
 
 /** Creates the `--keep` option. */
 export function keepOption(): Option<"--keep <file>"> {
-  return new Option("--keep <file>", "append a copy to this file before dropping, for 'bq import'");
+  return new Option(
+    "--keep <file>",
+    "first append the messages to this file, so that 'bq import' can restore them",
+  );
 }
 
 /** The command-specific part of a change. */
@@ -78,7 +81,9 @@ export async function drop(
   writer: Writer,
 ): Promise<void> {
   const file = options.keep === undefined ? undefined : new ExportFile(session.io, options.keep);
-  const details = [file ? `kept in '${file.name}'` : "permanently; --keep FILE would keep a copy"];
+  const details = [
+    file ? `kept in '${file.name}'` : "dropped permanently; pass --keep FILE to save a copy",
+  ];
   await write(session, options, { ...writer, details, keep: file }).finally(() => file?.close());
 }
 

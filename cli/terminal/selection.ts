@@ -38,7 +38,8 @@ export function maxOption(help: string): Option<"-n, --max <count>", undefined, 
 export function receiveOption(): Option<"--receive"> {
   return new Option(
     "--receive",
-    "browse without asking, even if that receives and requeues messages, which can reorder them or count as a delivery",
+    "browse without asking, even on a broker where browsing receives and requeues messages; " +
+      "that can reorder them or count as a delivery",
   );
 }
 

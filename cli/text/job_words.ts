@@ -24,8 +24,9 @@ export const SEARCH_CUT = "Incomplete: there are more records than one request c
 
 /** Shown when the next page of a search must skip records that have the same timestamp. */
 export const SEARCH_SKIPS: string =
-  "Too many job records of other queues have the same expiry time. The next page skips the " +
-  "remaining records with that expiry time, so the search may miss a job.";
+  "The search pages through job records by expiry time, and too many records of other queues " +
+  "expire at the same time. The next page skips the remaining records with that expiry time, so " +
+  "the search may miss a job.";
 
 /** Shown when older records went unread, so the list of active jobs may miss a hung job. */
 export const MAY_MISS_STUCK_JOBS =

@@ -11,18 +11,19 @@ const EXPLANATIONS: Explanations = {
   unreadable: "not a valid envelope; export or drop them",
   tooLarge: "their bodies exceed the client's limits; export or drop them",
   poison:
-    "a poison message is sent only if its envelope is complete and you select it with a filter " +
-    "such as reason:poison",
-  noTarget: "they have no other queue to go to; pass --to",
+    "a worker rejected them as invalid. To send those whose envelope is complete, select them " +
+    "with a filter such as reason:poison",
+  noTarget: "they name no usable queue to return to; pass --to",
   delayed: "their delay has not ended",
   inFlight: "a consumer is holding them",
   inCompanion:
-    "they are in a fair queue's backlog in the companion, not on the broker. If no worker is " +
-    "running, use 'bq timers run' to return them to the broker",
+    "fair queueing moved them from the broker to the companion store, where they wait their " +
+    "turn. If no worker is running, use 'bq timers run' to return them to the broker",
   unseen: "a worker or another operator is holding them, so bq cannot tell whether they match",
   cut:
-    "the file's last line is incomplete. If an interrupted drop wrote the file, the message on " +
-    "that line was not dropped. If the file is an incomplete copy, more messages may be missing",
+    "the file's last line is incomplete. If a drop was interrupted while writing this file, that " +
+    "line's message was not dropped. If the file was cut short when copied, more messages may be " +
+    "missing",
 };
 
 /** A job retry has additional reasons, and rewords some: it has no `--to` option, for example. */

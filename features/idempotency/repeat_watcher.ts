@@ -30,7 +30,10 @@ export function watchRepeat(
     try {
       for (const earlierStore of earlierStores) {
         if (earlierStore === ownStore || await storesShareClaims(ownStore, earlierStore, leaseMs)) {
-          return report("each message is blocked by its own claim, and no handler runs");
+          return report(
+            "the second plugin waits for the first plugin's lock on each message, and no " +
+              "handler runs",
+          );
         }
       }
     } catch {

@@ -24,9 +24,9 @@ export function warnOfIgnoredAbort(ctx: HandlerContext): void {
 /** Warns that a run failed or was aborted after its transaction had written the plugin's mark. */
 export function warnOfFailureAfterMark(ctx: HandlerContext): void {
   const message = `Message '${ctx.messageId}' failed after 'withTransaction' had marked it as ` +
-    "handled, so unfinished work after the transaction will not be retried. To have such work " +
-    "retried, give the 'idempotent' plugin its own store, with a different 'table' than the " +
-    "store of 'withTransaction'";
+    "handled. The 'idempotent' plugin uses the same mark, so unfinished work after the " +
+    "transaction will not be retried. To have such work retried, give the plugin its own store, " +
+    "with a different 'table' than the store of 'withTransaction'";
   warnOncePerRun(ctx, "workAfterMark", message);
 }
 

@@ -51,10 +51,10 @@ export class PendingFallbacks {
   #warnIfAnyRemain(): void {
     const count = this.#abandonedCount + this.#pendingWork.size;
     if (count === 0) return;
-    const message = "the client closed without a confirmation from the broker or the companion, " +
-      `so ${count} of the published jobs may run twice. A backup copy of each job (a spare ` +
-      "timer) may still be in the companion, and workers would publish that copy too. Make sure " +
-      "that these jobs are safe to repeat";
+    const message = `${count} of the published jobs may run twice, because the client closed ` +
+      "without a confirmation from the broker or the companion. Publishing keeps a backup copy " +
+      "of each job (a spare timer) in the companion until the broker confirms, and workers " +
+      "publish any copy that was not removed. Make sure that these jobs are safe to repeat";
     this.#host.emit({ level: "warn", type: "warning", code: "spareTimersLeft", message });
   }
 }

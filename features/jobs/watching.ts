@@ -97,7 +97,7 @@ export function unknownJobError(id: string): BabelQueueError {
   return new BabelQueueError(
     "unknown_job",
     `Cannot follow job '${id}': it has no record. Either the record has expired, or the message ` +
-      "was not published as a job, and so has no record until it first runs. To wait for that " +
-      'first run, pass ifUnknown: "wait"',
+      "was not published as a job. Such a message gets a record only when it first runs; to " +
+      'wait for that run, pass ifUnknown: "wait"',
   );
 }

@@ -149,7 +149,8 @@ class WindowTable {
     }
     throw new ConnectionError(
       `Cannot write a rate limit to '${this.#tableName.table}': ` +
-        `on ${MAX_TRIES} consecutive tries, its row did not match what had just been read`,
+        `the limit's row seemed to change between the read and the write, ${MAX_TRIES} times in ` +
+        "succession",
     );
   }
 

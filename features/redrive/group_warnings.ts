@@ -50,10 +50,11 @@ export class GroupWarnings {
     this.#hasWarnedOfSkipped = true;
     source.warn(
       `this redrive is skipping dead letters from a ${noun} other than '${ownGroup}', and ` +
-        `republishing them to the end of '${source.queue}'. That ${noun} will see both the ` +
-        `originals and the copies, so a redrive as that ${noun} would run each message twice. To ` +
-        `redrive these dead letters, connect as the ${noun} in which they failed. To prevent ` +
-        `such copies, give each ${noun} its own 'deadLetter.queue'`,
+        `republishing them to the end of '${source.queue}'. The other ${noun} has its own ` +
+        "position in that queue, and will see both the originals and the copies, so a redrive " +
+        `as that ${noun} would run each message twice. To redrive these dead letters, connect ` +
+        `as the ${noun} in which they failed. To prevent such copies, give each ${noun} its own ` +
+        "'deadLetter.queue'",
     );
   }
 }

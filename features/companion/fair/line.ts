@@ -105,7 +105,7 @@ export class Line {
     this.#hasWarnedFull = true;
     const message = `the fair queue '${this.queue}' has reached its limit in the companion ` +
       `(${MAX_LINE_MESSAGES} messages or ${MAX_LINE_BYTES / 2 ** 20} MiB); ` +
-      "until there is room, further messages run in the broker's order";
+      "until there is room, further messages run in the broker's order, without fair scheduling";
     host.emit({ level: "warn", type: "warning", code: "fairQueueFull", message });
     return false;
   }

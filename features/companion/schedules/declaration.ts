@@ -235,8 +235,9 @@ export class Declaration {
     this.#hasWarned = true;
     const message = `another instance declares the schedule '${this.name}' differently (URN ` +
       `'${urn}', queue '${queue}'), and only the latest declaration runs. If these are separate ` +
-      "schedules, give each a unique name. Otherwise, check that the rule's `nextRun` depends " +
-      "only on its argument: a result that varies also causes this warning, and runs are skipped";
+      "schedules, give each a unique name. If the declarations are identical, check that the " +
+      "rule's `nextRun` depends only on its argument: a result that varies looks like a " +
+      "different declaration, and causes skipped runs";
     this.#parts.host.emit({ level: "warn", type: "warning", code: "scheduleConflict", message });
   }
 

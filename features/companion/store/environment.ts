@@ -117,9 +117,9 @@ export class DeploymentChecks {
     return names.length === 0 ? [] : [{
       level: "warning",
       check: "companionShared",
-      message:
-        `The companion's store was used with '${names.sort().join("' and '")}' in the last day. ` +
-        "If these are different brokers, they receive each other's timers and pauses.",
+      message: "In the last day, the companion's store was used with the broker addresses " +
+        `'${names.sort().join("' and '")}'. If these are different brokers, their workers share ` +
+        "each other's timers (delayed messages) and pauses.",
       cure: "If they are different brokers, give each broker's companion its own 'keyPrefix' or " +
         "'table'. If they are the same broker, use the same address everywhere.",
     }];

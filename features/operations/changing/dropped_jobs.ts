@@ -48,8 +48,8 @@ export async function planJobFailures(
   if (firstRecords === undefined) {
     return {
       warnings: [
-        "The companion could not be read, so any jobs among these messages will stay in the " +
-        "state 'waiting'.",
+        "The job records in the companion could not be read. If any of these messages are jobs, " +
+        "their records will still say 'waiting' after the drop.",
       ],
     };
   }

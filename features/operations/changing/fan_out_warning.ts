@@ -41,9 +41,9 @@ export async function fanOutWarnings(
   return [
     `'${dlq}' is the dead-letter queue of '${owner}', but this plan sends messages to ` +
     `${foreignTargets.map((target) => `'${target}'`).join(", ")}. If the messages originally ` +
-    `reached '${owner}' through an exchange or a topic, this plan will make another service run ` +
-    `them again, and '${owner}' will not get them back. In that case, specify '${owner}' as ` +
-    "the target.",
+    `reached '${owner}' through an exchange or a topic, they may name another service's queue as ` +
+    `their origin. That service would then run them again, and '${owner}' would not get them ` +
+    `back. In that case, specify '${owner}' as the target.`,
   ];
 }
 

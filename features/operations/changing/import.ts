@@ -157,7 +157,10 @@ export async function planImport(
       notes.add(`Native properties from another broker are not imported into '${broker}'.`);
     }
     if (line.native === "edited") {
-      notes.add("Edited lines are imported without their native properties and header types.");
+      notes.add(
+        "Lines that were edited after the export are imported without their broker-specific " +
+          "properties and header types.",
+      );
     } else if (line.native !== undefined && line.native.transport !== broker) {
       notes.add(
         `Native properties and header types from '${line.native.transport}' are not imported ` +
@@ -265,8 +268,9 @@ async function* readMessages(
     const line = readLine(text, bq.internals.limits, refuse);
     if (line.dueAtMs !== undefined && bq.internals.companion === undefined) {
       refuse(
-        "the entry is a timer, and timers are stored in a companion, but none is configured. " +
-          "Either name the companion of the workers, or remove 'dueAtMs' to send the message now",
+        "the entry is a timer (a delayed message), but no companion is configured to store it. " +
+          "Either name the companion of the workers, or remove 'dueAtMs' to send the " +
+          "message now",
       );
     }
     const queue = target ?? line.queue;

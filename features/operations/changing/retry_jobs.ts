@@ -216,8 +216,9 @@ async function findQueuesInRecords(
     : `job '${id}' has no record`;
   throw new BabelQueueError(
     "unsupported",
-    `Cannot find the jobs' dead letters: ${reason}, and '${bq.transport.name}' cannot list ` +
-      "queues here; specify the queue with --queue or the option 'queue'",
+    `Cannot find the jobs' dead letters: their queue is unknown, because ${reason} and ` +
+      `'${bq.transport.name}' cannot list queues here. Specify the queue with --queue or the ` +
+      "option 'queue'",
   );
 }
 
@@ -279,7 +280,8 @@ async function choiceWarnings(
   );
   if (timers.some((timer) => timer !== undefined)) {
     warnings.push(
-      `An earlier retry left a job's message in the companion. ${UNSENT_TIMER_HINT}.`,
+      "An earlier retry stored a job's message in the companion, but the message may not have " +
+        `reached the broker yet. ${UNSENT_TIMER_HINT}.`,
     );
   }
   return warnings;

@@ -12,8 +12,8 @@ import { hasCompanion } from "../reading/timers.ts";
 
 const JOBS_NOTE =
   "Some of these messages are jobs. A redrive runs jobs regardless of their state, and a failed " +
-  "job keeps the state 'failed' until it starts. To run only the failed jobs, and mark them as " +
-  "'waiting' immediately, use 'bq jobs retry' instead.";
+  "job is still listed as 'failed' until a worker starts it again. To run only the failed jobs, " +
+  "and mark them as 'waiting' immediately, use 'bq jobs retry' instead.";
 
 /** Returns the note if a moved message is a job. The note is optional, so lookups may fail. */
 export async function retryNotes(

@@ -249,9 +249,10 @@ export class Review {
     for (const [group, count] of isDefaultGroup ? this.#readPastCounts : []) {
       throw new BabelQueueError(
         "invalid_option",
-        `Cannot resend messages from '${source}' as the default ${noun} '${ownGroup}': the ` +
-          `${noun} '${group}' has already taken ${count} of these messages off that queue, so ` +
-          `they would run twice. To see only the messages that '${group}' has not taken yet, use ` +
+        `Cannot resend messages from '${source}' as the default ${noun} '${ownGroup}': ` +
+          `${count} of these messages would run twice, because the ${noun} '${group}' has ` +
+          `already taken them. Each ${noun} has its own position in that queue, so this client ` +
+          `still sees them. To see only the messages that '${group}' has not taken yet, use ` +
           `${noun}=${group} in the URL`,
       );
     }
@@ -267,9 +268,10 @@ export class Review {
     });
     if (this.#republishesForeign) {
       warnings.push(
-        `Another ${noun}'s dead letters are ahead of the plan's messages, and will be ` +
-          `republished to the end of '${source}'. That ${noun} will then see both the originals ` +
-          `and the copies, so a redrive as that ${noun} would run each message twice.`,
+        `To reach the plan's messages, this operation will republish another ${noun}'s dead ` +
+          `letters to the end of '${source}'. That ${noun} has its own position in the queue, ` +
+          `and will see both the originals and the copies, so a redrive as that ${noun} would ` +
+          "run each message twice.",
       );
     }
     if (this.#ungroupedCount === 0) return warnings;

@@ -251,18 +251,19 @@ async function buildPlan(
     }
     if (timer.target !== queue) {
       notes.add(
-        `Some of these timers belong to '${timer.target}', and apply to all of its subscribers.`,
+        `Some of these timers belong to '${timer.target}', so this plan affects all of its ` +
+          "subscribers.",
       );
     }
     if (timer.isTick && action === "now" && timer.dueAtMs > nowMs) {
       notes.add(
-        "Some of these timers are a schedule's next tick. That tick stays scheduled, and an " +
-          "extra tick is sent.",
+        "Some of these timers are a schedule's next tick (its next run). This plan sends an " +
+          "extra tick now, and the scheduled tick is still sent when it is due.",
       );
     } else if (timer.isTick) {
       notes.add(
-        "Some of these timers are a schedule's next tick. The schedule continues with the " +
-          "following tick.",
+        "Some of these timers are a schedule's next tick (its next run). Only that tick is " +
+          "affected: the schedule continues with the following tick.",
       );
     }
     if (sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());

@@ -480,14 +480,14 @@ export function describeSideEffects(
   }
   if (receivedQueue !== undefined && removesInPlace(bq.transport)) {
     notes.push(
-      "The plan has too many scattered messages to remove one by one, so the messages that stay " +
-        "are republished to the end of the queue. They keep their order, unless the operation is " +
-        "interrupted or a new dead letter arrives.",
+      "The plan has too many scattered messages to remove one by one, so the queue is rewritten: " +
+        "all other messages are republished to its end. They keep their order, unless the " +
+        "operation is interrupted or a new dead letter arrives.",
     );
   } else if (receivedQueue !== undefined && mayRequeueHead(bq, receivedQueue)) {
     notes.push(
-      "Messages ahead of the plan's messages are put back in place if possible, or else " +
-        "republished to the end of the queue.",
+      "To reach the plan's messages, the messages ahead of them are received too. Those are put " +
+        "back in place if possible, or else republished to the end of the queue.",
     );
   } else if (receivedQueue !== undefined) {
     notes.push(

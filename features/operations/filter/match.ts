@@ -163,12 +163,14 @@ function changedMeaningError(
     ? "write 'fingerprint' instead of 'cause'"
     : `write -${field}:*`;
   const explanation =
-    `a message whose ${field} was ${oldValue} in version 0.3.0 now has the ${field} ` +
-    `${newValue}, so the filter would select different messages than before. To match both ` +
-    `values, write ${field}:${oldValue},${newValue} or a pattern with *; to match only the old ` +
-    `value, ${oldOnlyAdvice}`;
+    `the field '${field}' has changed since version 0.3.0, so the filter would select different ` +
+    `messages than before. One message had the value ${oldValue}, and now has ${newValue}. To ` +
+    `match both values, write ${field}:${oldValue},${newValue}. To match only the old value, ` +
+    oldOnlyAdvice;
   const hasCauses = field === "cause" && causesIn(message.error).length > 0;
-  const hint = hasCauses ? ". To search the error's nested causes, write error~ instead" : "";
+  const hint = hasCauses
+    ? `. This field omits the error's "Caused by" lines; to search them, write error~ instead`
+    : "";
   return new FilterError(text, position, field.length, explanation + hint);
 }
 

@@ -97,8 +97,8 @@ function findNestedCauseSlips(
   if (term.field !== "cause" && !(hasMask && ["error", "text"].includes(term.field))) return [];
   const intended = compileTerm({ ...term, field: "error", operator: ":", values }, nowMs);
   return [{
-    warning: `${formatTerm(term)} does not match the nested causes in some messages' errors. To ` +
-      `match nested causes too, write ${formatTerm(intended.term)}`,
+    warning: `${formatTerm(term)} does not match the "Caused by" lines in some messages' errors. ` +
+      `To match those lines too, write ${formatTerm(intended.term)}`,
     affects: (message) => causesIn(message.error).some(intended.test) && !hits(message),
   }];
 }
@@ -145,8 +145,10 @@ function findLiteralListSlips(
     );
   const conditions = intendedTerms.map((intendedTerm) => compileTerm(intendedTerm, nowMs));
   return [{
-    warning: `${formatTerm(term)} treats its value as one literal string, so it does not exclude ` +
-      "all the messages that it seems to name. To exclude them, write " +
+    warning:
+      `${formatTerm(term)} treats its value as one literal string, without lists, wildcards ` +
+      "or short URNs, so some messages that you may mean to exclude still match. To exclude " +
+      "them, write " +
       intendedTerms.map(formatTerm).join(" "),
     affects: (message) =>
       conditions.some((condition) => condition.matchesIgnoringNegation(message)) && !hits(message),

@@ -45,8 +45,8 @@ export async function* readLineEntries(
     if (onUnread === undefined || codeOf(error) !== "connection") throw error;
     const reason = asError(error).message;
     onUnread(
-      `If '${queue}' is a fair queue, this result may be missing messages from its backlog, ` +
-        `which is stored in the companion. ${reason}`,
+      `This result may be incomplete: if '${queue}' is a fair queue, some of its messages may be ` +
+        `waiting in the companion, which could not be read. ${reason}`,
     );
   }
 }

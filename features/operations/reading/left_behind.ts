@@ -15,12 +15,12 @@ const MAX_JOB_LOOKUPS = 500;
 
 const REMEDY = "If you are moving a queue, keep the same companion, or copy the companion's " +
   "whole store";
-const JOB_TEXT = "the export contains jobs, but their records stay in the companion. If you " +
-  "import the jobs with a different companion, cancelled jobs will run, and parent jobs will " +
-  `wait until their deadline. ${REMEDY}`;
-const SCHEDULE_TEXT = "the export contains a schedule's next tick, but the schedule stays in the " +
-  "companion. If you import the tick with a different companion, the tick will run twice. " +
-  REMEDY;
+const JOB_TEXT = "the export contains the messages of jobs, but the jobs' states stay in the " +
+  "companion. If you import the messages with a different companion, cancelled jobs will run, " +
+  `and parent jobs will wait for their parts until their deadline. ${REMEDY}`;
+const SCHEDULE_TEXT = "the export contains a schedule's next tick (its next run), but the " +
+  "schedule itself stays in the companion. If you import the tick with a different companion, " +
+  `the tick will run twice. ${REMEDY}`;
 
 /** Tracks whether the messages of one export depend on state that stays in the companion. */
 export class LeftBehind {

@@ -116,9 +116,9 @@ export function lookCost(bq: BabelQueue): string | undefined {
       `On '${name}', browsing receives each message and republishes it to the end of its queue.`,
       requeuesInPlace(bq.transport)
         ? "If you browse only the first few messages of a dead-letter queue, they are put back " +
-          "in place where the broker allows it. On any other queue, browsing even one message " +
-          "cycles through the whole queue to preserve the order."
-        : "On an ordered queue, browsing even one message cycles through the whole queue to " +
+          "in place instead, where the broker allows it. On any other queue, browsing even one " +
+          "message republishes every message, to preserve the order."
+        : "On an ordered queue, browsing even one message republishes every message, to " +
           "preserve the order.",
       "The order changes if browsing is interrupted or a new message arrives, and a crash can " +
       "leave duplicates.",

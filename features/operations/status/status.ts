@@ -463,7 +463,7 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
     state,
     condition: "scheduleLate",
     label: "schedule late",
-    reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no process has stored the next tick.`,
+    reason: `${subject} ${formatAge(late[0]!.lateMs)} late: no process has scheduled the next run.`,
     cure: "Declare each schedule in a long-running process, or remove the schedule with " +
       "'bq schedules remove'.",
   };

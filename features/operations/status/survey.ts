@@ -78,8 +78,8 @@ export class Survey {
     if (forTools?.elsewhere === undefined) return [];
     return await this.#tryQuery((signal) => forTools.elsewhere!(queues, signal)) ??
       [
-        "The broker did not report whether different connection settings would find " +
-        "messages. Run 'bq doctor' for more checks.",
+        "Could not check whether the broker has messages under other connection settings, such " +
+        "as another prefix or group. Run 'bq doctor' for more checks.",
       ];
   }
 

@@ -264,8 +264,9 @@ function decodeKey(key: string): Uint8Array<ArrayBuffer> {
   const text = unwrapLines(key);
   if (/^[0-9a-f]{32}$/i.test(text)) {
     refuseKey(
-      "32 hex digits are ambiguous, because they are also valid base64. Prefix the key with " +
-        "'hex:', or with 'base64:' if this library has already encrypted values with it",
+      "32 hex digits are ambiguous, because they are also valid base64. Earlier releases read " +
+        "such a key as base64, so if one of them encrypted values with this key, add the prefix " +
+        "'base64:'. Otherwise add 'hex:'",
     );
   }
   return readKey(/^[0-9a-f]{48,}$/i.test(text) ? `hex:${text}` : text, refuseKey);
@@ -280,7 +281,7 @@ function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
     const isText = typeof key !== "string" && /^[\s!-~]+$/.test(new TextDecoder().decode(bytes));
     refuseKey(
       `it has ${bytes.length} bytes${
-        isText ? " that look like text, so pass the key as a string" : ""
+        isText ? " that look like text. If they are base64 or hex, pass them as a string" : ""
       }`,
     );
   }

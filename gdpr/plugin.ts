@@ -272,9 +272,9 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
         adviceFor(mark);
     case "clear":
       return `The schema of '${urn}' marks '${path}' as sensitive. This library encrypts the ` +
-        "field, but other SDKs leave it unencrypted, because they do not support nested lists " +
-        "or names with '.' or '[]'. " +
-        "Mark the outer list or object instead, or rename the field";
+        "field, but other SDKs leave it unencrypted, because they support neither nested lists " +
+        "nor field names that contain '.' or '[]'. For a nested list, mark the outer list. For " +
+        "such a name, rename the field or mark the object that contains it";
     case "below":
       return `The schema of '${urn}' marks '${path}' as sensitive inside another sensitive ` +
         "field, and other SDKs cannot decrypt such nested fields. Remove one of the two marks";

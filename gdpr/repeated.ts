@@ -31,8 +31,8 @@ export function watchRepeat(
   const publish: Watcher["publish"] = async ({ urn, data }, next) => {
     if (await isAlreadyEncrypted(urn, data)) {
       report(
-        `'${urn}' is encrypted twice, and a worker with only one gdpr() plugin ` +
-          "passes ciphertext to its handler",
+        `'${urn}' is encrypted twice. A worker with only one gdpr() plugin decrypts it once, ` +
+          "and passes ciphertext to the handler",
       );
     }
     return await next();

@@ -28,8 +28,8 @@ import { isUndeclaredShape, jsonTypeOf } from "./shapes.ts";
 export const IS_GDPR: unique symbol = /* @__PURE__ */ Symbol.for("@bq/core/gdpr");
 
 const ROLLOUT_ADVICE: string =
-  "Workers must be able to decrypt a field before publishers start encrypting it, so follow " +
-  "docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued";
+  "Before publishers get this fix, every worker must be able to decrypt the affected fields; " +
+  "see docs/guides/gdpr.md#turn-encryption-on-while-messages-are-queued";
 
 /** Issues these warnings for one plugin, each at most once per URN. */
 export class UnusedMarks {

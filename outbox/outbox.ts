@@ -198,10 +198,10 @@ export class Outbox {
       level: "warn",
       type: "warning",
       code: "outboxLateWrite",
-      message: "a synchronous transaction committed while its outbox message was still going " +
-        "through schema validation and plugins. A crash at that point could have lost the " +
-        "message. To commit both together, await the publish inside " +
-        "sqliteExecutor(database).transaction()",
+      message: "a synchronous transaction committed before its outbox message was written, " +
+        "because schema validation or a plugin was still running. A crash at that point could " +
+        "have lost the message. To commit the message with the transaction, await the publish " +
+        "inside sqliteExecutor(database).transaction()",
     });
   }
 

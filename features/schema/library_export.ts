@@ -134,5 +134,6 @@ function describeLostMarks(paths: ReadonlySet<string>, vendor: "zod" | "valibot"
   const upgradeAdvice = vendor === "valibot" ? "Use @valibot/to-json-schema 1.8 or later. " : "";
   return `the encryption mark on ${fields.join(", ")} has no effect, ` +
     `because ${vendor}'s JSON Schema converter drops the mark. ` +
-    `${upgradeAdvice}In a pipe, mark the first schema, before any transform`;
+    `${upgradeAdvice}If the field uses a pipe, put the mark on the pipe's first schema, ` +
+    "before any transform";
 }

@@ -42,9 +42,11 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   const rootSchemas = graph.together([graph.root]);
   if (rootSchemas.some((schema) => markOf(schema) !== null)) {
     const fieldPath = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
-    const moveAdvice = fieldPath ? ` (move the mark on '${fieldPath}' before its transform)` : "";
-    const text = "the root is marked as sensitive, but only fields can be encrypted; " +
-      `mark the individual fields of the published payload${moveAdvice}`;
+    const text = fieldPath
+      ? `the mark on '${fieldPath}' comes after a transform, so it applies to the whole payload, ` +
+        "but only individual fields can be encrypted; move the mark before the transform"
+      : "the root is marked as sensitive, but only fields can be encrypted; " +
+        "mark the individual fields of the published payload";
     faults.push({ kind: "root", text });
   }
   // Breadth-first search: the loop also visits the entries that it adds.
@@ -138,8 +140,8 @@ export interface UnfollowedMark {
 
 /** How to fix an {@linkcode UnfollowedMark} whose keyword is on the root. */
 export const ROOT_MARK_ADVICE: string =
-  "make the schema's root a single object, with optional fields in place of a union, and mark " +
-  "its fields before any transform";
+  "make the schema's root a single object (replace a union with optional fields), and put the " +
+  "marks on that object's fields, before any transform";
 
 /** A mark that other SDKs handle differently from this library. */
 export type ForeignMark =

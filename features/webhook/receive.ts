@@ -162,7 +162,8 @@ export async function receiveWebhook(
   if (claim.kind !== "claimed") {
     return refuse(
       409,
-      "its id and timestamp were already used; sign each retry with a new timestamp",
+      "a request with the same id and timestamp was already received; sign each retry with a " +
+        "new timestamp",
     );
   }
 

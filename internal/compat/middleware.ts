@@ -24,9 +24,9 @@ export function warnIfDataReplaced(
   let hasWarned = false;
   const middlewareLabel = name ? `the middleware '${name}'` : "a middleware";
   const message =
-    `${middlewareLabel} passed a value to next(), which replaces the handler's data. If that ` +
-    "is a mistake, as in .then(next), write .then(() => next()). If it is intended, register " +
-    "the middleware as use({ name, handle }) to silence this warning";
+    `${middlewareLabel} passed a value to next(), so the handler receives that value instead ` +
+    "of the message's data. If that is a mistake, as in .then(next), write .then(() => next()). " +
+    "If it is intended, register the middleware as use({ name, handle }) to silence this warning";
   return (ctx, next) =>
     middleware(ctx, (...args) => {
       if (args.length > 0 && !hasWarned) {

@@ -139,9 +139,10 @@ export function refuseClient(expected: string, hint: string): never {
 export function refuseTransaction(action: string, reason: string): never {
   throw new BabelQueueError(
     "invalid_option",
-    `Cannot ${action}: ${reason}. If you use an ORM, wrap its transaction in kyselyRunner or ` +
-      "drizzleRunner from '@bq/core/sql', or copy typeormRunner, knexRunner, sequelizeRunner or " +
-      "prismaRunner from the guide (docs/guides/outbox.md, 'With an ORM')",
+    `Cannot ${action}: ${reason}. If you use an ORM, wrap its transaction in a runner (an ` +
+      "adapter for that ORM). '@bq/core/sql' exports kyselyRunner and drizzleRunner, and you can " +
+      "copy typeormRunner, knexRunner, sequelizeRunner or prismaRunner from the guide " +
+      "(docs/guides/outbox.md, 'With an ORM')",
   );
 }
 

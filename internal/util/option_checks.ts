@@ -26,7 +26,7 @@ const BULLMQ_EQUIVALENTS: Readonly<Record<string, string>> = {
   connection: "a transport, such as redis(url)",
   lockDuration: "the redis() option 'retryAfterMs'",
   removeOnComplete:
-    `the Jobs option 'keepMs', or just omit it; to reuse a job id, set restart: "finished"`,
+    `the Jobs option 'keepMs', or no option at all; to reuse a job id, set restart: "finished"`,
   removeOnFail: "the client option 'deadLetter', or the Jobs option 'keepFailedMs'",
 };
 

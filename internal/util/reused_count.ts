@@ -8,4 +8,4 @@
 
 /** The text that appears in the size's `limitation`. */
 export const REUSED_COUNT_NOTE =
-  "with 100 or more timers in a SQL companion, the count can be up to two minutes old";
+  "with 100 or more delayed messages in a SQL companion, the count can be up to two minutes old";

@@ -247,7 +247,8 @@ export function assertFair(
   }
   if (!hasCompanion) {
     throwFairnessError(
-      "a fair queue stores its backlog in a companion; set the option 'companion'",
+      "a fair queue keeps its waiting messages in a separate store, and none is configured; " +
+        "set the option 'companion'",
     );
   }
 }
@@ -273,9 +274,9 @@ export function obstacleToFairness(
 export function assertPushable({ byKey }: Flow): void {
   if (!byKey?.fair) return;
   throwFairnessError(
-    "a webhook or Lambda only receives pushed messages, so it cannot read a fair queue's " +
-      "backlog. Remove the option from the client. If a worker needs the option, pass it to " +
-      "run() instead",
+    "a webhook or Lambda only receives pushed messages, so it cannot fetch the messages that a " +
+      "fair queue sets aside. Remove the option from the client. If a worker needs the option, " +
+      "pass it to run() instead",
   );
 }
 

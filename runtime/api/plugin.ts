@@ -315,9 +315,9 @@ export function attachPlugin(
   });
   const warnOrRethrow = (error: unknown): void => {
     if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
-    const message = `the 'attach' method of the plugin '${plugin.name}' failed: use() called ` +
-      `it as a hook, and the hook's argument has no '${missingProperty}' property. If the ` +
-      "method is not meant to be the 'attach' hook, rename the method";
+    const message = `the 'attach' method of the plugin '${plugin.name}' failed, because its ` +
+      `argument has no '${missingProperty}' property. use() calls any method named 'attach' as ` +
+      "a plugin hook, so rename the method if it has another purpose";
     console.warn(`BabelQueue: ${message}`);
   };
   try {

@@ -205,8 +205,8 @@ export function companionSlot(
     refuseOption(
       "companion",
       true,
-      "redisCompanion(url), redisHttpCompanion(server), sqlCompanion(executor) or " +
-        `memoryCompanion(), because '${name}' has no built-in companion`,
+      `a separate store, because '${name}' has no built-in one. Pass redisCompanion(url), ` +
+        "redisHttpCompanion(server), sqlCompanion(executor) or memoryCompanion()",
     );
   const slot: CompanionSlot = {
     ready: companionPromise.then((companion) =>

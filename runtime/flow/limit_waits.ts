@@ -140,9 +140,9 @@ export class LimitWaits {
 
   #warnOfCountReset(): void {
     const { queue, warned: emittedWarnings, hub } = this.#env;
-    const message = `a redelivered message from '${queue}' is being delayed in the companion ` +
-      "because of its key's rate limit. This resets the broker's delivery count, so if the " +
-      "message crashes its worker, it may never be dead-lettered";
+    const message = `a redelivered message from '${queue}' is over its key's rate limit, so ` +
+      "it is being moved to the companion store to wait. The move resets the broker's delivery " +
+      "count, so a message that keeps crashing its worker may never be dead-lettered";
     if (emittedWarnings.has(message)) return;
     emittedWarnings.add(message);
     // A listener may stop the worker, which must not happen while it places a delivery.

@@ -66,7 +66,8 @@ export class PublishWarnings {
     this.#hasWarnedOfDroppedKey = true;
     const message =
       `dropped the key of a message to '${queue}', because '${this.#env.transport.name}' does ` +
-      "not support keys; a worker can derive a key from the data with `concurrency.key`";
+      "not support keys. If a worker needs the key, set its `concurrency.key` to a function that " +
+      "reads the key from the message's data";
     this.#env.hub.emit({ level: "warn", type: "warning", code: "keyDropped", message });
   }
 

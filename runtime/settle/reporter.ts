@@ -29,8 +29,8 @@ const MAX_REMEMBERED_WARNINGS = 10_000;
 
 /** Appended to the warnings about a delay that was shortened or skipped. */
 const COMPANION_HINT =
-  ". To allow delays of any length, set the option 'companion' (this does not help messages " +
-  "that must stay in order)";
+  ". To allow delays of any length, set the option 'companion', which adds a store for delayed " +
+  "messages. That does not help messages that must stay in order";
 
 type WithoutSubject<Event> = Event extends EventSubject ? Omit<Event, keyof EventSubject> : never;
 
@@ -202,9 +202,8 @@ export class Reporter {
     if (!isObject(job) || !("displayName" in job && "maxTries" in job)) return;
     const text = `native Laravel jobs on '${queue}' have no handler in this worker and are ` +
       `being ${fate}. To leave them for Laravel's workers, give this worker its own queue, or ` +
-      `set onUnknownUrn: "release". On Redis, Laravel also turns a BabelQueue message into a ` +
-      "native job if you delay the message with ->delay() or later(). No worker can run such a " +
-      "job; see the guide 'Other languages'";
+      `set onUnknownUrn: "release". If the jobs are BabelQueue messages that Laravel delayed ` +
+      "on Redis with ->delay() or later(), no worker can run them; see the guide 'Other languages'";
     this.#warnOnce("laravelJob", text, active);
   }
 
@@ -228,16 +227,17 @@ export class Reporter {
     }
     if (!waiting.some(({ delivery }) => delivery.deliveriesLeft === 0)) return;
     const text = `messages from '${queue}' that are waiting in this worker are on their last ` +
-      "allowed delivery and cannot be republished. If the worker crashes now, they will all be " +
-      "dead-lettered. To prevent this in future, set the broker's delivery limit to " +
-      "maxAttempts + 2 or more";
+      "allowed delivery, and the worker cannot reset their delivery count. If the worker crashes " +
+      "now, they will all be dead-lettered. To prevent this in future, set the broker's delivery " +
+      "limit to maxAttempts + 2 or more";
     this.#warnOnce("promiseLimited", text, active, { exception: "lastDelivery" });
   }
 
   /** Warns once per queue that a suspect cannot have the process to itself. */
   warnOfSharedProcess(active: ActiveDelivery): void {
-    const text = "this message could be dead-lettered if a message from another queue crashes " +
-      "the process. To prevent this, run each queue in its own process";
+    const text = "if a message from another queue crashes the process, the crash also counts " +
+      "against this message, which could then be dead-lettered. To prevent this, run each queue " +
+      "in its own process";
     this.#warnOnce("promiseLimited", text, active, { exception: "sharedProcess" });
   }
 
@@ -253,7 +253,9 @@ export class Reporter {
   /** Warns once per queue that a rate limit error meant for one key has paused the whole queue. */
   warnOfQueuePausedForKey(active: ActiveDelivery): void {
     const text = "a RateLimitError with 'keyOnly' paused the whole queue " +
-      `'${active.delivery.queue}', because no 'rateLimit' has a key for this message`;
+      `'${active.delivery.queue}' instead of one key, because no per-key rate limit applies to ` +
+      "this message. To pause only one key, set 'rateLimit.key' to a function that returns the " +
+      "message's key";
     this.#warnOnce("keyMissing", text, active);
   }
 
@@ -314,8 +316,8 @@ export class Reporter {
     const { queue } = active.delivery;
     if (!this.#markWarnedIfNew(`full ${queue}`)) return;
     const text = `'${queue}' is too full to accept retries, so they are waiting in the worker. ` +
-      "The worker cannot hold any more retries, so other messages will run late. Raise the " +
-      "queue's size limit";
+      "The worker cannot hold any more and has paused receiving, so other messages will run " +
+      "late. Raise the queue's size limit";
     this.warn("localDelayLimit", text, active);
   }
 

@@ -110,8 +110,9 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
   // with an unescaped '#', '/' or '?', which has cut the host short. A query value may contain '@'.
   const refuseDelimiter = (delimiter: string): never =>
     refuse(
-      `the URL has an unescaped '${delimiter}' that may cut its host short. Inside a username, ` +
-        "password, path or query value, write '/' as %2F, '#' as %23, '?' as %3F and '@' as %40",
+      `the URL has an unescaped '${delimiter}' that may cause the wrong part to be read as the ` +
+        "host. Inside a username, password, path or query value, write '/' as %2F, '#' as %23, " +
+        "'?' as %3F and '@' as %40",
     );
   if (fragment !== undefined) refuseDelimiter("#");
   if (login === undefined && path?.includes("@")) refuseDelimiter("/");

@@ -108,7 +108,7 @@ export function assertCanDelay(queue: string, delayMs: number, transport: Transp
 export function cancelableUnsupportedError(queue: string, transport: Transport): BabelQueueError {
   return companionRequiredError(
     queue,
-    `to publish a cancelable message, ${suggestCompanion(transport)}`,
+    `a cancelable message needs a store to wait in; ${suggestCompanion(transport)}`,
   );
 }
 

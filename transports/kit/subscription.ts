@@ -165,7 +165,8 @@ export class SourceSubscription<Handle> implements Subscription {
       throw new BabelQueueError(
         "unsupported",
         `Cannot dead-letter a message from '${delivery.queue}' natively: ` +
-          `the ${this.#setup.title} transport can only publish dead letters to a queue`,
+          `the ${this.#setup.title} transport does not support the broker's own dead-lettering, ` +
+          "and can only publish dead letters to an ordinary queue",
       );
     }
     this.#book.unsettled.delete(delivery);

@@ -80,10 +80,11 @@ export function urlAndOptions<Options extends object>(
     return (isUrl ? { url: first } : first) as Options;
   }
   if (!isUrl || !isNonArrayObject(more) || (more as { url?: unknown }).url !== undefined) {
-    const message =
-      "Cannot use the second argument: pass either a URL followed by options without 'url', " +
-      "or only options" +
-      (isUrl ? "" : "; the URL is missing, perhaps because its environment variable is not set");
+    const message = first === undefined || first === null
+      ? "Cannot use the first argument: the URL is missing, perhaps because its environment " +
+        "variable is not set"
+      : "Cannot use the second argument: it must be an options object without 'url', and must " +
+        "follow a URL string. Pass either (url, options) or (options)";
     throw new BabelQueueError("invalid_option", message);
   }
   return { ...more, url: first } as Options;

@@ -40,9 +40,9 @@ const CREDENTIALS_HINT =
   "or set the option 'credentials'";
 
 const ANYCAST_HINT =
-  "this client needs an anycast address, but the broker may create an address as multicast by " +
-  "default if another client uses it first. Declare the address as anycast, with a queue of the " +
-  "same name, before any client uses it";
+  "this client asked for an anycast address, but the broker may create an address as multicast " +
+  "by default if another client uses it first. Declare the address as anycast, with a queue of " +
+  "the same name, before any client uses it";
 
 const appendHint = (hint: string) => (text: string): string => `${text}; ${hint}`;
 

@@ -439,7 +439,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     } catch (error) {
       warnOnce(
         "returnRefused",
-        `a message in '${queue}' has not failed but is close to MaxDeliveryCount, because ` +
+        `a message in '${queue}' has not failed but is close to MaxDeliveryCount, and ` +
           "every requeue counts as a delivery. The worker could not replace the message with a " +
           "fresh copy to reset its delivery count, so Service Bus may move the message to " +
           `'${queue}/$deadletterqueue'. Cause: ${messageOf(error)}`,

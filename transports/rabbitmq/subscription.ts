@@ -644,7 +644,7 @@ export class RabbitmqSource implements Source<Arrival> {
     const message =
       `the worker could not requeue a message on '${this.#book.queue}' by republishing it: ` +
       `${error.message}. The worker will try again. It republishes because an ordinary requeue ` +
-      "would bring the message closer to the queue's delivery limit";
+      "marks the message as redelivered and can count towards a delivery limit";
     this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

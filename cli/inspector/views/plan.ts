@@ -358,8 +358,8 @@ function fateList(site: Site, { id, queue }: TrackedPlan, fates: readonly Fate[]
       html`<a href="${href}"><code>${displayText(message.id)}</code></a>`;
     return [FATE_LABELS[state], html`${traceLink} ${error && storedFailure(error)}`] as const;
   });
-  const unknownText = "The search was incomplete, so some statuses are unknown. Click an id to " +
-    "search for that message.";
+  const unknownText = "The search was incomplete or a message has no id, so some statuses are " +
+    "unknown. Click an id to search for that message.";
   const unknownNote = fates.some(({ state }) => state === "unknown") &&
     html`<p class="foot">${unknownText}</p>`;
   return html`

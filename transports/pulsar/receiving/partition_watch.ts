@@ -96,7 +96,7 @@ export class PartitionWatch {
     const { notes, connections: { context } } = this.#setup;
     const message =
       `the topic for '${this.#book.queue}' and its ${this.#subscribedCount} partitions were ` +
-      "deleted; the worker is subscribing to a new topic with the same name. Publishers that " +
+      "deleted; the worker is subscribing to a new topic with the same name. Other clients that " +
       "were already running may still write to the old partitions, and the worker will not read " +
       "those messages";
     context.emit({ type: "warning", code: "topic", message });

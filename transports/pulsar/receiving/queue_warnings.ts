@@ -43,8 +43,10 @@ export class QueueWarnings {
     this.#warnOnce(
       "pulsarRepeats",
       `the broker delivered a message from '${this.#queue}' twice, so the handler runs twice. ` +
-        "Pulsar can repeat messages, for example when a topic moves to another broker or its " +
-        `cursor is reset.${extraCause} Make the handler idempotent so that repeats are harmless`,
+        "Pulsar can repeat messages when a topic moves to another broker or its cursor is reset. " +
+        "Repeats can also occur if a WebSocket for a different topic closes while that topic is " +
+        `being moved or deleted.${extraCause} Make the handler idempotent so that repeats are ` +
+        "harmless",
     );
   }
 

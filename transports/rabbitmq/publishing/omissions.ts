@@ -28,7 +28,7 @@ export class ReservedHeaderWarning {
     this.#hasWarned = true;
     const message =
       `these headers were dropped from a message for '${queue}', because the broker ` +
-      `or the BabelQueue protocol reserves their names: ${droppedNames.join(", ")}`;
+      `or the BabelQueue wire contract reserves their names: ${droppedNames.join(", ")}`;
     this.#context.emit({ type: "warning", code: "headersDropped", message });
   }
 }

@@ -62,8 +62,8 @@ export class GuaranteeWarnings {
       "rabbitmqTransientQueue",
       `'${queue}' and its messages can be deleted if the queue has auto-delete, which the worker ` +
         "cannot check. The 'fair' option raises the prefetch that you set, and to do so the " +
-        "worker must cancel and replace its consumer, which triggers auto-delete. Make sure that " +
-        "auto-delete is off",
+        "worker must cancel and replace its consumer, which can trigger auto-delete. Make sure " +
+        "that auto-delete is off",
     );
   }
 

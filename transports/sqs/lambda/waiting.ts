@@ -65,8 +65,8 @@ export class WaitingRecords {
       // Warn only on the first read, and not each time that the cache is refreshed.
       if (fifo && count !== undefined && cached === undefined) {
         const message =
-          `messages from '${queue}' have to wait (for example, for a rate limit), so they are ` +
-          "being reported to Lambda as failures to requeue them, although no handler ran. " +
+          `messages from '${queue}' have not failed but have to wait (for example, for a rate ` +
+          "limit). To requeue them, the function is reporting them to Lambda as failures. " +
           `After ${count} receives, SQS moves such messages to the dead-letter queue. On a ` +
           "FIFO queue, keep maxReceiveCount high to leave room for these extra receives";
         connection.context.emit({

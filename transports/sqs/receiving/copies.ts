@@ -87,7 +87,7 @@ export class Copies {
       this.#warnOnce(
         "returnRefused",
         `a message in '${delivery.queue}' has not failed but is close to maxReceiveCount, ` +
-          "because every requeue costs a receive. The worker could not replace the message with " +
+          "and every requeue costs a receive. The worker could not replace the message with " +
           "a fresh copy to reset its receive count, so SQS may move the message to the " +
           `dead-letter queue. Cause: ${messageOf(error)}`,
         delivery.queue,

@@ -264,9 +264,9 @@ function decodeKey(key: string): Uint8Array<ArrayBuffer> {
   const text = unwrapLines(key);
   if (/^[0-9a-f]{32}$/i.test(text)) {
     refuseKey(
-      "32 hex digits are ambiguous, because they are also valid base64. Earlier releases read " +
-        "such a key as base64, so if one of them encrypted values with this key, add the prefix " +
-        "'base64:'. Otherwise add 'hex:'",
+      "32 hex digits are ambiguous, because they are also valid base64. Add the prefix 'base64:' " +
+        "if this library has already encrypted values with this key, because releases up to " +
+        "0.2.0 read it as base64. Otherwise add 'hex:'",
     );
   }
   return readKey(/^[0-9a-f]{48,}$/i.test(text) ? `hex:${text}` : text, refuseKey);

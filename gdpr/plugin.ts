@@ -274,7 +274,7 @@ function foreignMarkWarning(urn: string, mark: ForeignMark): string {
       return `The schema of '${urn}' marks '${path}' as sensitive. This library encrypts the ` +
         "field, but other SDKs leave it unencrypted, because they support neither nested lists " +
         "nor field names that contain '.' or '[]'. For a nested list, mark the outer list. For " +
-        "such a name, rename the field or mark the object that contains it";
+        "such a name, rename the field, or mark an outer field that contains it";
     case "below":
       return `The schema of '${urn}' marks '${path}' as sensitive inside another sensitive ` +
         "field, and other SDKs cannot decrypt such nested fields. Remove one of the two marks";

@@ -35,7 +35,7 @@ const WORDING = {
 /** Describes how long each kind of automatic pause lasts. `bq resume` cannot end these pauses. */
 const AUTOMATIC_PAUSE_ENDS: Readonly<Record<string, string>> = {
   retryAfter: "until the retry time requested by a handler's RateLimitError (429)",
-  circuitOpen: "until a test message succeeds and closes the worker's circuit breaker",
+  circuitOpen: "until a trial run of a queued message succeeds and closes the circuit breaker",
 };
 
 /** Registers `pause` and `resume`. */

@@ -10,8 +10,8 @@ import type { ClaimResult } from "./store.ts";
 
 export const FULL_WARNING: string =
   "the idempotency store's Redis server is full, but the store keeps writing records, which " +
-  "pushes the server beyond its maxmemory. Give the server more memory. Alternatively, set a " +
-  "shorter 'ttlMs' so that new records expire sooner, and then delete old records";
+  "pushes the server beyond its maxmemory. Give the server more memory. Alternatively, set or " +
+  "shorten 'ttlMs' so that new records expire sooner, and then delete old records";
 
 /**
  * A store cannot emit events. To warn, it returns this object as the result of a successful claim,

@@ -52,9 +52,9 @@ export class PendingFallbacks {
     const count = this.#abandonedCount + this.#pendingWork.size;
     if (count === 0) return;
     const message = `${count} of the published jobs may run twice, because the client closed ` +
-      "without a confirmation from the broker or the companion. Publishing keeps a backup copy " +
-      "of each job (a spare timer) in the companion until the broker confirms, and workers " +
-      "publish any copy that was not removed. Make sure that these jobs are safe to repeat";
+      "without a confirmation from the broker or the companion. The companion may still hold " +
+      "a backup copy of each of these jobs (a spare timer), and workers publish any copy that " +
+      "was not removed. Make sure that these jobs are safe to repeat";
     this.#host.emit({ level: "warn", type: "warning", code: "spareTimersLeft", message });
   }
 }

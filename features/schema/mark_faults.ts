@@ -43,8 +43,9 @@ export function markFaults(graph: MarkGraph): MarkFault[] {
   if (rootSchemas.some((schema) => markOf(schema) !== null)) {
     const fieldPath = rootSchemas.map((schema) => schema[CARRIED_FROM]).find(Boolean);
     const text = fieldPath
-      ? `the mark on '${fieldPath}' comes after a transform, so it applies to the whole payload, ` +
-        "but only individual fields can be encrypted; move the mark before the transform"
+      ? `the mark on '${fieldPath}' comes after a transform and cannot be traced to a ` +
+        "published field, so it applies to the whole payload. Only individual fields can be " +
+        "encrypted; move the mark before the transform, to a field of the published payload"
       : "the root is marked as sensitive, but only fields can be encrypted; " +
         "mark the individual fields of the published payload";
     faults.push({ kind: "root", text });

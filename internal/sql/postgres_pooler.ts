@@ -37,9 +37,9 @@ export function warnOfShortPipeline(client: object): void {
   console.warn(
     "BabelQueue: 'max_pipeline: 1' is unsafe with version 3 of the 'postgres' package. Your " +
       "own sql.begin() calls can leave a transaction open on a pooled connection, and later " +
-      "writes on that connection are lost. Remove the option. If you set it because of a " +
-      "pooler such as PgBouncer, also switch to version 4 or to the 'pg' package " +
-      "(docs/brokers/hosted.md, 'Behind a pooler')",
+      "writes on that connection are lost. Remove the option. Behind a pooler such as " +
+      "PgBouncer, switch to the 'pg' package instead, or keep the option and upgrade to " +
+      "version 4 (docs/brokers/hosted.md, 'Behind a pooler')",
   );
 }
 

@@ -315,9 +315,9 @@ export function attachPlugin(
   });
   const warnOrRethrow = (error: unknown): void => {
     if (missingProperty === undefined || !(error instanceof TypeError)) throw error;
-    const message = `the 'attach' method of the plugin '${plugin.name}' failed, because its ` +
-      `argument has no '${missingProperty}' property. use() calls any method named 'attach' as ` +
-      "a plugin hook, so rename the method if it has another purpose";
+    const message = `the 'attach' method of the plugin '${plugin.name}' failed, probably ` +
+      `because its argument has no '${missingProperty}' property. use() calls any method named ` +
+      "'attach' as a plugin hook, so rename the method if it has another purpose";
     console.warn(`BabelQueue: ${message}`);
   };
   try {

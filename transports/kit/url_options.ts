@@ -84,7 +84,7 @@ export function urlAndOptions<Options extends object>(
       ? "Cannot use the first argument: the URL is missing, perhaps because its environment " +
         "variable is not set"
       : "Cannot use the second argument: it must be an options object without 'url', and must " +
-        "follow a URL string. Pass either (url, options) or (options)";
+        "follow a URL. Pass either (url, options) or (options)";
     throw new BabelQueueError("invalid_option", message);
   }
   return { ...more, url: first } as Options;

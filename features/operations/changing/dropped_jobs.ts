@@ -49,7 +49,7 @@ export async function planJobFailures(
     return {
       warnings: [
         "The job records in the companion could not be read. If any of these messages are jobs, " +
-        "their records will still say 'waiting' after the drop.",
+        "the drop will not mark them as failed, so they will still appear to be waiting.",
       ],
     };
   }

@@ -165,8 +165,8 @@ function changedMeaningError(
   const explanation =
     `the field '${field}' has changed since version 0.3.0, so the filter would select different ` +
     `messages than before. One message had the value ${oldValue}, and now has ${newValue}. To ` +
-    `match both values, write ${field}:${oldValue},${newValue}. To match only the old value, ` +
-    oldOnlyAdvice;
+    `match both values, write ${field}:${oldValue},${newValue} or a pattern with *; to match ` +
+    `only the old value, ${oldOnlyAdvice}`;
   const hasCauses = field === "cause" && causesIn(message.error).length > 0;
   const hint = hasCauses
     ? `. This field omits the error's "Caused by" lines; to search them, write error~ instead`

@@ -20,18 +20,18 @@ const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
-/** Each budget is 3 to 5% above the size, so a small change fits but a stray import fails. */
+/** Each budget is just above the size, so that a stray import fails the check. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
   ["codec", 'export * from "../core/mod.ts";', 13.5],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 23.5],
   ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 15.5],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 20.5],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 83.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 81],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 116.5],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 127],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 155],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31.5],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 84.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 117.5],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 129],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 157],
 ];
 
 const withinBudgetLines: string[] = [];

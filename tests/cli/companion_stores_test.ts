@@ -105,7 +105,7 @@ test("the broker's own server is only read, and a refusal of that breaks nothing
 
   const refused = ended(await onRedis(`stats ${queue} --json`, limited));
   assert.deepEqual([valuesIn(refused)[0].ready, valuesIn(refused)[0].timers], [1, null]);
-  assert.match(refused.stderr, /^warning: The timers cannot be read\. .*\n$/);
+  assert.match(refused.stderr, /^warning: Cannot read the timers\. .*\n$/);
   assert.equal(valuesIn(ended(await onRedis(`peek ${queue} --json`, limited))).length, 1);
 
   // No worker may be there to release a timer, so a publish takes only a companion that was named.

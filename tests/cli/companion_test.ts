@@ -91,7 +91,7 @@ crewTest("pause asks first, and takes one queue or --all", async (crew) => {
   assert.deepEqual(await crew.store.pauses(), []);
 
   const { stderr } = ended(await crew.bq("pause ordres", { columns: 80, stdin: "y\n" }));
-  assert.match(stderr, /warning: No worker with this companion consumes 'ordres'/);
+  assert.match(stderr, /warning: No worker that uses this companion is consuming 'ordres'/);
   assert.match(ended(await crew.bq("workers")).stdout, /^ordres {2}paused\. An operator/);
 });
 
@@ -145,7 +145,10 @@ test("without a companion the commands say what is missing", async () => {
   const shop = Shop.withoutCompanion();
   for (const line of ["workers", "pause q -y", "resume --all", "timers run", "peek q --timers"]) {
     const { stdout, stderr } = ended(await shop.bq(line), 2);
-    assert.deepEqual([stdout, /on 'memory' without the companion.*--companion/.test(stderr)], [
+    assert.deepEqual([
+      stdout,
+      /on 'memory' without the workers' companion.*--companion/.test(stderr),
+    ], [
       "",
       true,
     ]);
@@ -186,7 +189,7 @@ crewTest("stats and peek show timers with their time", async (crew) => {
   assert.match(one, new RegExp(`^TIMER .*\n${later} +${ORDER} +in 5d +\\S+Z +{"shop":1}\n$`));
   assert.match(
     ended(await crew.bq("peek orders --max 1")).stderr,
-    /Also 2 timers, the next is due in 3d/,
+    /also has 2 timers \(next due in 3d/,
   );
   assert.equal(valuesIn(ended(await crew.bq("peek orders --max 2 --json"))).length, 2);
 });
@@ -203,12 +206,13 @@ crewTest(
     assert.equal(valuesIn(json)[0].timers, null);
     const peeked = ended(await crew.bq("peek orders"), 3);
     assert.match(peeked.stdout, /"shop":2/);
-    const ofLine = /^warning: .*If 'orders' is a fair queue, .* left out\. .*\n/;
+    const ofLine =
+      /^warning: .*may be incomplete: if 'orders' is a fair queue, .* could not be read\. .*\n/;
     assert.match(peeked.stderr, ofLine);
     for (const { stdout, stderr } of [counted, json, peeked]) {
       assert.match(
         stderr.replace(ofLine, ""),
-        /^warning: The timers cannot be read\. .*no route.*\n$/,
+        /^warning: Cannot read the timers\. .*no route.*\n$/,
       );
       assert.doesNotMatch(stdout + stderr, /hunter22/);
     }

@@ -211,7 +211,7 @@ test("check compares registries and files as people save them, and its exit code
       {
         urn: "urn:babel:b",
         path: "",
-        change: "the message is removed",
+        change: "the message type is removed",
         breaks: ["producers", "consumers"],
       },
     ]]);
@@ -252,7 +252,7 @@ test("check follows a reference into another file, and says where it cannot judg
     const { stdout } = await contracts("check", "first.json", "second.json");
     assert.match(
       stdout,
-      /cannot judge: pattern changes; check it by hand +perhaps producers, consumers/,
+      /unknown effect: pattern changes; check manually +possibly producers, consumers/,
     );
   }));
 
@@ -316,7 +316,7 @@ test("gdpr says of each personal field whether the config encrypts it", () =>
     assert.deepEqual(await fields("."), ["email null", "email false"]);
     const { code, stdout } = await contracts("gdpr", "--config", "cipher.ts", "--require");
     assert.equal(code, 1);
-    assert.match(stdout, /email +contact +yes\n.*phone +no: its name sounds personal/);
+    assert.match(stdout, /email +contact +yes\n.*phone +no: the name suggests personal data/);
   }));
 
 // Contract: C295.

@@ -92,7 +92,7 @@ crewTest("an old line without a worker is a backlog, and no overdue timer", asyn
   assert.match(text, /^bq_queue_depth\{queue="orders",state="ready"\} 20$/m);
   assert.match(text, /^bq_backlog_age_seconds\{queue="orders"\} 3600$/m);
   assert.match(text, /^bq_timer_overdue_seconds\{queue="orders"\} 0$/m);
-  assert.match((await crew.bq("doctor")).stdout, /20 messages wait, and no worker/);
+  assert.match((await crew.bq("doctor")).stdout, /20 messages are waiting, and no worker/);
 });
 
 crewTest("a companion that is down does not make a queue look empty", async (crew) => {
@@ -103,7 +103,10 @@ crewTest("a companion that is down does not make a queue look empty", async (cre
   assert.doesNotMatch(await scrape(bq), /state="ready"/);
   assert.match(ended(await crew.bq("stats orders"), 3).stdout, /^orders +unknown/m);
   for (const command of ["export orders", "dlq drop orders --yes"]) {
-    assert.match((await crew.bq(command)).stderr, /messages in the companion are left out/);
+    assert.match(
+      (await crew.bq(command)).stderr,
+      /messages may be waiting in the companion, which could not be read/,
+    );
   }
 });
 
@@ -133,7 +136,7 @@ crewTest("a drop keeps copies, follows a move, and leaves what is being released
 crewTest("a redrive says that it skips the line", async (crew) => {
   await backlog(crew);
   const { stderr } = ended(await crew.bq("dlq redrive orders --to other --yes"), 3);
-  assert.match(stderr, /302 skipped: inCompanion \(the backlog of a fair queue/);
+  assert.match(stderr, /302 skipped: inCompanion \(fair queueing moved them from the broker/);
 });
 
 crewTest("cancels reach the line, and a drop ends its jobs", async (crew) => {

@@ -54,12 +54,12 @@ test("import names the line and the cause, and sends nothing", async () => {
   const wrong: readonly (readonly [string | Uint8Array, RegExp])[] = [
     [
       `${first}\n\n${second.slice(0, 50)}\n${third}`,
-      /line 3: it is not JSON: a string .* without its end/,
+      /line 3: it is not JSON: an unterminated string/,
     ],
     [`${first}\n# a note\n${third}`, /line 2: it is not JSON: a comment/],
     [`${first}\n{\n "a": 1,\n}`, /line 2: it is not JSON: a trailing comma at line 3/],
     [`[${first},${second},{"a":1}]`, /value 3 of line 1: /],
-    [`[\n${first},\n${second},\n`, /array that begins in line 1 is not closed/],
+    [`[\n${first},\n${second},\n`, /array that starts on line 1 is not closed/],
     [Buffer.from(`${second}\n${first}`, "latin1"), /line 2 is not UTF-8/],
     [utf16(first).subarray(0, -1), /neither UTF-8 nor UTF-16/],
   ];
@@ -82,7 +82,7 @@ test("check judges each line on its own, and names the rule", async () => {
   const { stdout } = ended(await bq(["check"], { stdin }), 1);
   assert.match(stdout, /^stdin:3: error [A-Z]\d+\w?: .*job/m);
   assert.match(stdout, /5 envelopes: 2 valid, 3 invalid\.\n$/);
-  assert.match(ended(await bq(["check"], { stdin: "\n" }), 1).stderr, /holds no envelope/);
+  assert.match(ended(await bq(["check"], { stdin: "\n" }), 1).stderr, /contains no envelopes/);
   ended(await bq(["check"], { columns: 80 }), 2);
 });
 
@@ -135,7 +135,7 @@ test("import points from rows of Laravel's failed_jobs to their column payload",
   for (const [name, stdin] of Object.entries(forms)) {
     const { code, stderr } = await shop.bq("import - -y -q mail", { stdin });
     assert.notEqual(code, 0, name);
-    assert.match(stderr, /'failed_jobs'.*column\s+'payload'/s, name);
+    assert.match(stderr, /'failed_jobs'.*'payload'\s+column/s, name);
   }
   const stdin = '{"job":"a","data":{"payload":1,"exception":2}}\nbroken';
   assert.doesNotMatch((await shop.bq("import - -y -q mail", { stdin })).stderr, /failed_jobs/);

@@ -14,7 +14,7 @@ import { test } from "../fixtures/harness.ts";
 import { ended } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
-const HINT = /No companion was named.*--companion or set BQ_COMPANION/;
+const HINT = /No companion store was specified.*--companion or set BQ_COMPANION/;
 
 test("a command that finds nothing doubts a guessed companion, but not a named one", async () => {
   const guessed = new Shop();

@@ -12,7 +12,7 @@ import { ORDER } from "./shop.ts";
 
 /** The label and the reason of each queue. */
 export const CAUSES: Readonly<Record<string, readonly [label: string, reason: string]>> = {
-  invoices: ["paused", "ada paused it \\d+ \\w+ ago: migration"],
+  invoices: ["paused", "ada paused this queue \\d+ \\w+ ago: migration"],
   orders: ["workers stalled", "Stalled for .* 1 of 1 worker \\(web-1\\): every handler is busy"],
   reminders: ["timers overdue", "The oldest timer is 5\\d minutes overdue"],
   reports: ["workers silent", "No worker has reported for \\d+ \\w+: web-2"],

@@ -99,7 +99,7 @@ crewTest("the tools show a job's cause and earlier progress, but no stale cause"
   assert.match(words(await visit.get("/jobs?id=fresh")), shown);
   const list = ended(await crew.bq("jobs list --state failed"));
   assert.match(list.stdout, /fresh .*certificate/);
-  assert.match(list.stderr, /one cause: bq jobs retry --where 'error~/);
+  assert.match(list.stderr, /a given cause: bq jobs retry --where 'error~/);
   assert.doesNotMatch(ended(await crew.bq("jobs show stale")).stdout, /certificate/);
 });
 
@@ -201,7 +201,7 @@ crewTest("only a queue without workers and jobs gets a hint", async (crew) => {
     assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
     assert.doesNotMatch(ended(await crew.bq(`${list} orders mail`)).stderr, /name is wrong/);
   }
-  assert.match(ended(await crew.bq("jobs list")).stderr, /add --state/);
+  assert.match(ended(await crew.bq("jobs list")).stderr, /add a state, such as --state/);
 });
 
 crewTest("finished jobs of a day do not cut a list of unfinished ones", async (crew) => {

@@ -101,7 +101,7 @@ deskTest("the command shows its plan and asks before it retries", async (desk) =
 deskTest("the command selects by URN and queue, and its action is retry", async (desk) => {
   await desk.fail("letter", { queue: "mail" });
   const none = ended(await desk.bq("jobs retry --urn other:* --yes"));
-  assert.match(none.stderr, /No dead letter matches/);
+  assert.match(none.stderr, /No matching dead letters/);
   const ran = await desk.bq("jobs retry --urn orders:* --queue mail --rate 1000 --yes --json");
   const [{ action, done, targets }] = valuesIn(ended(ran));
   assert.deepEqual({ action, done, targets }, { action: "retry", done: 1, targets: { mail: 1 } });
@@ -130,13 +130,13 @@ deskTest("a record that a guessed companion lacks may be in another one", async 
   desk.namesCompanion = false;
   for (const selection of ["may", "--queue orders"]) {
     const { stderr } = ended(await desk.bq(`jobs retry ${selection} --dry-run`));
-    assert.match(stderr, /elsewhere, pass --companion/);
+    assert.match(stderr, /elsewhere, bq cannot see .* In that case, pass --companion/);
   }
 });
 
 deskTest("skipped dead letters are explained, with the exit codes of a redrive", async (desk) => {
   await desk.fail("may");
-  const older = /older \(the job has failed again/;
+  const older = /older \(the job has since failed again/;
   assert.match(words(await desk.visit().post("/retry?id=may")), older);
   assert.match(ended(await desk.bq("jobs retry may --yes"), 3).stderr, older);
   assert.match(ended(await desk.bq("jobs retry may --yes"), 1).stderr, /1 skipped: waiting \(/);
@@ -163,7 +163,7 @@ deskTest("where browsing receives, the command and the page ask first", async (d
   const page = await visit.get("/jobs?id=may");
   assert.match(page.text, /href="\/retry\?id=may"/);
   const question = await visit.get(linkTo("retry", page));
-  assert.match(words(question), /Browsing receives messages/);
+  assert.match(words(question), /browsing requires receiving the messages/);
   assert.equal(desk.looks, 0);
 
   assert.match(words(await visit.post(linkTo("retry", question))), /Retry 1 job/);
@@ -192,7 +192,10 @@ deskTest("the plan of a parent counts its failed parts, and offers no redrive", 
 deskTest("the command takes a filter and a maximum, but not with an id", async (desk) => {
   for (const id of ["june", "july"]) await desk.fail(id);
   for (const option of ["--where error~stock", "--max 1"]) {
-    assert.match(ended(await desk.bq(`jobs retry may ${option} --yes`), 2).stderr, /names one job/);
+    assert.match(
+      ended(await desk.bq(`jobs retry may ${option} --yes`), 2).stderr,
+      /a job id cannot be combined with/,
+    );
   }
   const { stdout } = ended(await desk.bq("jobs retry --where id:ju* --max 1 --yes"));
   assert.deepEqual({ stdout, june: await desk.stateOf("june") }, {
@@ -206,8 +209,8 @@ deskTest("the command does not deny dead letters on a queue that it has not read
   // The guessed companion has no records, as if they had expired.
   desk.namesCompanion = false;
   const { stderr } = ended(await desk.bq("jobs retry --urn orders:* --yes"));
-  assert.match(stderr, /lists no queues.*keepFailedMs.*--queue/);
-  assert.doesNotMatch(stderr, /No dead letter matches/);
+  assert.match(stderr, /cannot list queues.*keepFailedMs.*--queue/);
+  assert.doesNotMatch(stderr, /No matching dead letters/);
   const named = ended(await desk.bq("jobs retry --queue orders --yes"), 1);
   assert.match(named.stderr, /1 skipped: noRecord .*keepFailedMs/);
 });

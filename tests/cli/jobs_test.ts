@@ -68,11 +68,11 @@ async function storeRecords(crew: Crew, count: number, state: string, inMs: numb
 }
 
 jobTest("the commands list and show jobs, and never a result", async (crew, jobs) => {
-  assert.match(ended(await crew.bq("jobs list")).stderr, /No job runs/);
+  assert.match(ended(await crew.bq("jobs list")).stderr, /No job is running/);
   await report(crew, jobs);
   await eventually(async () => {
     const { stdout } = ended(await crew.bq("jobs list"));
-    assert.match(stdout, /report .* waiting .* 2 of 4 parts ended, 1 failed/);
+    assert.match(stdout, /report .* waiting .* 2 of 4 parts finished, 1 failed/);
     assert.match(stdout, /running +\d.* \{"rows":"<10>"\}/);
   });
   assert.equal(ended(await crew.bq("jobs list mail")).stdout, "");
@@ -86,7 +86,10 @@ jobTest("the commands list and show jobs, and never a result", async (crew, jobs
   const shown = ended(await crew.bq(`jobs show ${done} --json`));
   assert.equal(valuesIn(shown)[0].state, "done");
   assert.doesNotMatch(shown.stdout, /secret/);
-  assert.match(ended(await crew.bq(`jobs cancel ${done} --yes`), 1).stderr, /has ended as done/);
+  assert.match(
+    ended(await crew.bq(`jobs cancel ${done} --yes`), 1).stderr,
+    /has already finished \(state: done\)/,
+  );
 });
 
 jobTest(
@@ -112,7 +115,7 @@ jobTest("the pages lead from the list to a failed part, and to a cancel", async 
     const text = words(await visit.get("/jobs"));
     assert.match(
       text,
-      /1 running .*&lt;10&gt;.* 1 waiting for parts .* 2 of 4 parts ended, 1 failed/,
+      /1 running .*&lt;10&gt;.* 1 waiting for parts .* 2 of 4 parts finished, 1 failed/,
     );
   });
   const page = await visit.get("/trace?id=report");
@@ -128,7 +131,7 @@ jobTest("an inspector keeps to its queues, and cancels only with write", async (
   await report(crew, jobs);
   const [mail, orders] = [["mail"], ["orders"]].map((queues) => visitOf(crew, { queues }));
   const reader = visitOf(crew, { write: false });
-  assert.match(words(await mail!.get("/jobs")), /No jobs at work/);
+  assert.match(words(await mail!.get("/jobs")), /No jobs in progress/);
   assert.deepEqual({
     hidden: (await mail!.get("/jobs?id=report")).status,
     ofOtherQueue: (await mail!.post("/cancel?id=report")).status,
@@ -191,7 +194,10 @@ jobTest(
     const kept: string[] = [];
     const where = "data.shop:7";
     const plan = await planDrop(bq, "orders", { where, keep: (lines) => kept.push(...lines) });
-    assert.match(plan.notes.join(), /A job that waits for one of them becomes failed/);
+    assert.match(
+      plan.notes.join(),
+      /Any job that is waiting for one of these messages will be marked as failed/,
+    );
     await plan.apply();
     await (await planDropTimers(bq, "orders", { where })).apply();
     const dropped = await jobs.status(ready);
@@ -244,8 +250,8 @@ jobTest("a drop works while the companion is down, and says what stays", async (
   crew.isDown = true;
   const { done, error } = await early.apply();
   assert.equal(done, 1);
-  assert.match(`${error}`, new RegExp(`Cannot end the jobs of dropped messages.*'${id}'`));
+  assert.match(`${error}`, new RegExp(`Cannot mark the dropped messages' jobs as failed.*'${id}'`));
   const late = await planDrop(bq, "orders");
-  assert.match(late.warnings.join(), /those stay waiting/);
+  assert.match(late.warnings.join(), /they will still appear to be waiting/);
   assert.deepEqual(await late.apply(), { done: 1, total: 1, failed: 0, stopped: false });
 });

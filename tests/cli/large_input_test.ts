@@ -48,7 +48,10 @@ for (const [name, text] of Object.entries(FILES)) {
 }
 
 for (
-  const [start, outcome] of [["x", /Imported 1 of 1/], ["€", /line 1: .* larger heap/]] as const
+  const [start, outcome] of [["x", /Imported 1 of 1/], [
+    "€",
+    /line 1: .* too large for this process's heap/,
+  ]] as const
 ) {
   test(`import of 60 MB that begin with ${start} does not run out of a small heap`, async () => {
     const body = message("a", { data: `{"s":"${start}${"x".repeat(60_000_000)}"}` });

@@ -34,7 +34,7 @@ test("a terminal gets the first rows and a hint, and a pipe every row under one 
   const shop = await new Shop().fail(...orders(1_001));
   const screen = await shop.bq("dlq ls orders.dlq", { columns: 80 });
   assert.equal(screen.stdout.split("\n").length, 52);
-  assert.match(screen.stderr, /first 50 messages; --max/);
+  assert.match(screen.stderr, /first 50 messages\. Use --max/);
   assert.equal((await shop.bq("dlq ls orders.dlq")).stdout.split("\n").length, 1_003);
   assert.equal(valuesIn(await shop.bq("dlq ls orders.dlq --json", { columns: 80 })).length, 1_001);
 });
@@ -240,7 +240,10 @@ test("the body of a poison record is shown with masks, and says when it is cut",
   ended(await shop.bq("import - -y", { stdin }));
   const { stdout, stderr } = ended(await shop.bq("dlq show orders.dlq", { columns: 80 }));
   assert.ok(stdout.includes('\\"email\\":\\"[encrypted]\\"'), stdout);
-  assert.match(stderr, /The first 2,000 of [\d,]+ characters; --full shows all/);
+  assert.match(
+    stderr,
+    /Showing the first 2,000 of [\d,]+ characters; pass --full to see everything/,
+  );
 });
 
 test("no command shortens a text that does not go to a terminal", async () => {

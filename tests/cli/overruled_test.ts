@@ -29,7 +29,8 @@ test("a variable that redirects a command is named, and one that agrees is not",
   ];
   for (const [line, env, named] of lines) {
     const { stderr } = await bq(`timers list ${line}`.split(" "), { cwd, env });
-    assert.deepEqual({ line, named: /^warning: (BQ_\w+)/m.exec(stderr)?.[1] }, { line, named });
+    const warning = /^warning: (?:--url overrides .* still comes from )?(BQ_\w+)/m.exec(stderr);
+    assert.deepEqual({ line, named: warning?.[1] }, { line, named });
   }
 });
 

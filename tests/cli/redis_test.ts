@@ -39,7 +39,10 @@ test("a broker that is silent or down gives 4", async () => {
   const server = createServer((socket) => sockets.push(socket.on("error", () => {})));
   await new Promise<void>((listening) => server.listen(0, "127.0.0.1", listening));
   const env = { BQ_URL: `redis://127.0.0.1:${(server.address() as { port: number }).port}` };
-  assert.match(ended(await bq(["stats", "--timeout", "0.2"], { env }), 4).stderr, /no answer/);
+  assert.match(
+    ended(await bq(["stats", "--timeout", "0.2"], { env }), 4).stderr,
+    /gave up waiting for a response/,
+  );
   for (const socket of sockets) socket.destroy();
   await new Promise((closed) => server.close(closed));
   // The first refusal ends it, however long it may wait.

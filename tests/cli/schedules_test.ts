@@ -43,7 +43,10 @@ crewTest("a schedule that nobody declares shows in status, doctor and metrics", 
     (await diagnose(bq)).find(({ check }) => check === "scheduleLate")?.level,
     "warning",
   );
-  assert.match(ended(await crew.bq("schedules run sync -y"), 2).stderr, /no tick of it waits/);
+  assert.match(
+    ended(await crew.bq("schedules run sync -y"), 2).stderr,
+    /its next run is not stored/,
+  );
 
   const worker = await crew.worker("one");
   const metric = async (): Promise<number> => {

@@ -42,12 +42,19 @@ test("every writer refuses a filter that a redirection has cut", async () => {
   const shop = await new Shop().fail(...orders(2));
   for (const writer of WRITERS) {
     for (const slip of ["-w age", "--where=attempts", "-wdue", "-w data.shop:1 -yw attempts"]) {
-      await refuses(shop, `${writer} --yes ${slip}`, /cut it at '>'/);
+      await refuses(
+        shop,
+        `${writer} --yes ${slip}`,
+        /treated '>' as a redirect and dropped the rest/,
+      );
     }
   }
   ended(await shop.bq("dlq ls orders.dlq -w attempts"));
   ended(await shop.bq(`${DROP} --dry-run -w attempts`, { columns: 80 }));
-  assert.match(ended(await shop.bq(`${DROP} --dry-run -w -age`)).stderr, /warning: .*cut it/);
+  assert.match(
+    ended(await shop.bq(`${DROP} --dry-run -w -age`)).stderr,
+    /warning: .*dropped the rest of the filter/,
+  );
 });
 
 test("every writer refuses what an empty variable leaves", async () => {
@@ -65,7 +72,7 @@ test("every writer refuses what an empty variable leaves", async () => {
     ...others.map((other) => `${other} --label --dry-run`),
     `${DROP} --yes --keep --json --dry-run`,
   ];
-  for (const line of lines) await refuses(shop, line, /Is a variable empty/);
+  for (const line of lines) await refuses(shop, line, /Is a shell variable empty/);
   assert.equal((await shop.data("orders.dlq")).length, 2);
 });
 

@@ -71,7 +71,7 @@ test("dlq show cuts very long data on a terminal unless asked, and rounds no num
   const { stdout, stderr } = await show();
   assert.ok(stdout.length < 21_000);
   assert.match(stdout, /"rate": 0\.12345678901234567890123,/);
-  assert.match(stderr, /--full shows all/);
+  assert.match(stderr, /pass --full to see everything/);
   assert.ok((await show("--full")).stdout.length > 300_000);
   assert.ok((await show("--json")).stdout.includes(numbers));
 });
@@ -156,9 +156,13 @@ test("a hint names the command as it was started, and leaves the user's text alo
   assert.match(groups.stdout, /bq load has failed/);
   assert.match(ended(await bq(["bq stats"], given), 2).stderr, /unknown command 'bq stats'/);
   assert.match(groups.stderr, /^ {2}babelqueue dlq ls default\.dlq --where /m);
-  for (const command of [["ls"], ["redrive", "--yes"]]) {
+  const hints = [
+    { command: ["ls"], hint: /Run 'babelqueue stats' to list/ },
+    { command: ["redrive", "--yes"], hint: /'babelqueue stats' lists/ },
+  ];
+  for (const { command, hint } of hints) {
     const { stderr } = await bq(["dlq", ...command, "other.dlq"], given);
-    assert.match(stderr, /'babelqueue stats' lists/);
+    assert.match(stderr, hint);
   }
 });
 

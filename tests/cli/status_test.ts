@@ -46,7 +46,10 @@ crewTest(
     const client = crew.client();
     assert.equal(await stateOf(client), "idle");
     await client.publish(ORDER, {});
-    assert.match(ended(await crew.bq("workers")).stdout, /^orders {2}no worker\. 1 message waits/);
+    assert.match(
+      ended(await crew.bq("workers")).stdout,
+      /^orders {2}no worker\. 1 message is waiting/,
+    );
     crew.isDown = true;
     assert.equal(await stateOf(client), "unknown");
   },
@@ -61,7 +64,7 @@ crewTest("a silent worker is named for five minutes, and is not pending", async 
     silent: ["web-1"],
   });
   const ran = ended(await crew.bq("pause orders -y --json"));
-  assert.match(ran.stderr, /warning: web-1 on 'orders' is silent/);
+  assert.match(ran.stderr, /warning: Worker web-1 on 'orders' has stopped reporting/);
   assert.deepEqual(valuesIn(ran)[0].pending, []);
 });
 
@@ -183,7 +186,7 @@ crewTest(
     await crew.store.report({ id: "gone", row: null, nowMs, untilMs: nowMs, counts });
     assert.match(
       await pageOf(client, "/"),
-      /chip warn">failing.*0 handled and \d\d failed a minute.*chip ready">paused/s,
+      /chip warn">failing.*0 handled and \d\d failed per minute.*chip ready">paused/s,
     );
     assert.match(
       ended(await crew.bq("stats")).stdout,
@@ -232,7 +235,7 @@ crewTest("a pause after a 429 shows when it ends", async (crew) => {
   const pausedAtMs = status.pausedUntilMs - 600_000;
   // The wall clock counts whole milliseconds.
   assert.ok(pausedAtMs >= startMs - 1 && pausedAtMs <= Date.now());
-  assert.equal(status.reason, "Every worker has paused, because a handler has asked for a pause.");
+  assert.equal(status.reason, "Every worker has paused, because a handler requested a pause.");
   const end = /The pause ends at \S+Z \(in \d+m\)/;
   assert.match(ended(await crew.bq("stats")).stdout, end);
   assert.match(await pageOf(worker, "/"), end);

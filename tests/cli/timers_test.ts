@@ -69,7 +69,7 @@ crewTest("timers drop asks, and an import of its copy restores time and id", asy
   const stdin = ended(await crew.bq("timers export orders")).stdout;
   assert.match(
     ended(await new Shop().bq("import - --yes", { stdin }), 1).stderr,
-    /it is a timer.*pass --companion/s,
+    /the entry is a timer.*pass --companion/s,
   );
   const undelayed = new Shop({ transport: () => memory({ like: redis() }) });
   const refused = await undelayed.bq(`publish ${ORDER} {} --delay 1h`);
@@ -183,7 +183,7 @@ crewTest("publish takes a time, a duration, or seconds", async (crew) => {
   for (
     const wrong of ["--delay 5x", "--delay 0s", "--at 2030-01-31T09:00", `--at ${at} --delay 1`]
   ) ended(await publish(wrong), 2);
-  assert.match(ended(await publish("--at 2001-01-01")).stderr, /has passed/);
+  assert.match(ended(await publish("--at 2001-01-01")).stderr, /is in the past/);
 });
 
 crewTest("a companion belongs to the URL that it was configured with", async (crew) => {
@@ -198,7 +198,12 @@ crewTest("a companion belongs to the URL that it was configured with", async (cr
       await bq(list, { cwd, env: { BQ_URL: other } }),
       await bq([...list, "--url", other], { env: { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" } }),
     ]
-  ) assert.match(ended(ran, 2).stderr, /belongs to another URL[^]*without the companion/);
+  ) {
+    assert.match(
+      ended(ran, 2).stderr,
+      /belongs with a different broker URL[^]*without the workers' companion/,
+    );
+  }
 });
 
 crewTest("a companion applies to its broker under any login, and to no other", async (crew) => {
@@ -221,7 +226,7 @@ crewTest("a companion applies to its broker under any login, and to no other", a
     ended(await list(url, {}, { BQ_URL: own }), code);
     ended(await list(url, {}));
     const { stderr } = await list(url, {}, { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" });
-    assert.equal(stderr.includes("belongs to another URL"), code !== 0);
+    assert.equal(stderr.includes("belongs with a different broker URL"), code !== 0);
   }
   ended(await list("kafka://127.0.0.1:1?group=a", { url: "kafka://127.0.0.1:1?group=b" }));
 });
@@ -241,7 +246,7 @@ crewTest("the command and the page show a schedule with its next time", async (c
         /1 schedule .* nightly .* 2100-01-01 00:00:00 UTC/,
       );
     }
-    assert.match(ended(await crew.bq("timers drop orders -y")).stderr, /next tick of a schedule/);
+    assert.match(ended(await crew.bq("timers drop orders -y")).stderr, /a schedule's next tick/);
     assert.deepEqual((await listed(crew)).map(({ name }) => name), ["nightly"]);
   } finally {
     await visit.bq.close();

@@ -70,7 +70,7 @@ crewTest("the search shows a job's state, progress and error, and not its result
 
   const printed = async (id: string) => ended(await crew.bq(`trace ${id}`)).stdout;
   assert.match(await printed(failed), /orders +\S+ +failed +1 .*\{"rows":"<10>"\} +no stock/);
-  assert.match(await printed(parent), /waiting .* 0 of 1 parts ended/);
+  assert.match(await printed(parent), /waiting .* 0 of 1 parts finished/);
   const json = ended(await crew.bq(`trace ${done} --json`));
   assert.deepEqual(valuesIn(json).map(({ updatedAtMs: _, ...rest }) => rest), [
     { id: done, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
@@ -120,7 +120,7 @@ crewTest("an empty search says where it has looked, and where not", async (crew)
   assert.match(down.stderr, /Not searched: the timers: .*\nNot searched: the running handlers/);
   assert.doesNotMatch(down.stderr, /hunter22/);
   const alone = ended(await Shop.withoutCompanion().bq("trace nothing orders"));
-  assert.match(alone.stderr, /Not searched: the timers: no companion is set/);
+  assert.match(alone.stderr, /Not searched: the timers: no companion is configured/);
 });
 
 crewTest("a search names the handlers that a worker does not report", async (crew) => {
@@ -134,7 +134,7 @@ crewTest("a search names the handlers that a worker does not report", async (cre
   assert.deepEqual(result.running.map(({ worker }) => worker), ["old"]);
   assert.match(
     result.gaps.map(({ text }) => text).join(),
-    /^29 .* not reported.*,1 .* no trace id/,
+    /^29 .* not reported.*,1 .* does not report trace ids/,
   );
 });
 
@@ -202,7 +202,7 @@ test("a long search shows its progress, and then its result", async () => {
   const visit = new Visit({}, slow);
   const id = await visit.bq.publish(URN, {});
   const page = await visit.get(`/trace?id=${id}`).finally(gate.resolve);
-  assert.match(words(page), /1 message read, now in orders.dlq/);
+  assert.match(words(page), /1 message read, now searching orders.dlq/);
   await eventually(async () => linksTo("message", await visit.get(page.path)).length === 1);
 });
 
@@ -250,5 +250,5 @@ test("a trial reports what has become of its messages", async () => {
 
 test("a trial does not call a message gone where it cannot look", async () => {
   const report = await trial(new Visit({}, receiving()));
-  assert.match(await report(), /5 not seen/);
+  assert.match(await report(), /5 unknown/);
 });

@@ -48,7 +48,7 @@ test("--at and filters read each time of the command, the page and psql", () => 
 test("a filter reads a duration with a space, and names a missing zone", () => {
   assert.deepEqual(valuesOf("due<1h 30m timeout"), ["1h 30m", "timeout"]);
   assert.equal(momentOf("in 1h 30m", 0), 5_400_000);
-  assert.throws(() => parseFilter("due<2030-01-31 09:00"), /with its zone/);
+  assert.throws(() => parseFilter("due<2030-01-31 09:00"), /with a time zone/);
 });
 
 test("the units that a status spells out are read", () => {

@@ -153,7 +153,7 @@ test("with a companion, a plan knows that no worker consumes its target", async 
   ended(await bq(["publish", ORDER, "{}", "-q", queue], { env }));
   const { stdout: stdin } = ended(await bq(["export", queue], { env }));
   const { stderr } = ended(await bq(["import", "-", "--dry-run"], { env, stdin }));
-  assert.match(stderr, new RegExp(`warning: No worker is seen on '${queue}'`));
+  assert.match(stderr, new RegExp(`warning: No running worker was found on '${queue}'`));
 }, { ignore });
 
 test("a look at a database without keys names those that have some", async () => {
@@ -163,7 +163,7 @@ test("a look at a database without keys names those that have some", async () =>
     ended(await bq(["publish", ORDER, "{}", "-q", "orders"], on(2)));
     assert.match(
       ended(await bq(["stats"], on(0))).stderr,
-      /database 0 is empty; these databases have keys: 2/,
+      /Database 0 is empty; these databases have keys: 2/,
     );
   } finally {
     await own.stop();

@@ -64,7 +64,7 @@ testDesk(
     });
     const [{ done, missing }] = valuesIn(ended(ran, 3));
     assert.deepEqual([done, missing], [230, 20]);
-    assert.match(ran.stderr, /20 messages of the plan/);
+    assert.match(ran.stderr, /20 messages in the plan/);
   },
 );
 
@@ -79,12 +79,12 @@ testDesk(
       without({ transport } as BabelQueue, "peek", "remove");
     for (const command of ["export", "dlq ls", "dlq groups", "dlq drop --yes"]) {
       const { stderr } = ended(await run(`${command} ${DLQ} --receive`, receives), 3);
-      assert.match(stderr, /holds about 2 messages more/);
+      assert.match(stderr, /is holding about 2 messages that could not be read/);
     }
     receives(own.transport);
     await assert.rejects(
       Array.fromAsync(exportMessages(own, DLQ, { receive: true })),
-      /holds about 2/,
+      /is holding about 2/,
     );
   },
 );
@@ -106,7 +106,7 @@ testDesk(
     });
     const drop = `dlq drop ${DLQ} --keep kept --yes`;
     const full = ended(await run(drop).finally(() => Object.assign(handles, { write })), 3);
-    assert.doesNotMatch(full.stderr, /also holds/);
+    assert.doesNotMatch(full.stderr, /also contains/);
     assert.match(readFileSync(file, "utf8"), /^(.+\}\n){100}$/);
     ended(await run(drop));
     ended(await run("import kept --yes"));
@@ -127,11 +127,14 @@ testDesk(
       await (await planDrop(own, DLQ, { max: 1 })).apply();
     assert.doesNotMatch(ended(await drop("", takeOne), 3).stderr, /import/);
     const taken = ended(await drop(" --keep kept", takeOne), 3);
-    assert.match(taken.stderr, /'kept' also holds 1 message that this run has not removed/);
+    assert.match(taken.stderr, /'kept' also contains 1 message that this run did not remove/);
     const failed = ended(await drop(" --keep kept", () => Promise.reject(new Error("no"))), 1);
-    assert.match(failed.stderr, /'kept' also holds 3 messages/);
+    assert.match(failed.stderr, /'kept' also contains 3 messages/);
     assert.match(readFileSync(file, "utf8"), /^(.+\n){6}$/);
-    assert.doesNotMatch(ended(await run(`dlq drop ${DLQ} --yes --keep kept`)).stderr, /also holds/);
+    assert.doesNotMatch(
+      ended(await run(`dlq drop ${DLQ} --yes --keep kept`)).stderr,
+      /also contains/,
+    );
   },
 );
 
@@ -146,7 +149,7 @@ testDesk(
     ended(await run(`publish ${URN} {} --queue orders`));
     assert.doesNotMatch(await notes(), /delayed/);
     await own.publish(URN, {}, { queue: "orders", delayMs: 3_600_000 });
-    assert.match(await notes(), /delayed become ready at once/);
+    assert.match(await notes(), /delayed when exported become ready immediately/);
   },
 );
 
@@ -155,7 +158,7 @@ crewTest("an export warns of the timers that it lacks", async (crew) => {
   await crew.timer(7);
   assert.match(
     ended(await crew.bq("export orders")).stderr,
-    /warning: .*wait in the companion: 1 now/,
+    /warning: .*are waiting in the companion \(currently 1 for 'orders'\)/,
   );
 });
 
@@ -202,14 +205,14 @@ testDesk(
     const [line] = await Array.fromAsync(exportMessages(own, DLQ));
     const notesOf = async (text: string): Promise<string> =>
       (await planImport(own, () => [text])).notes.join();
-    assert.doesNotMatch(await notesOf(line!), /native/);
+    assert.doesNotMatch(await notesOf(line!), /native|broker-specific/i);
     assert.match(
       await notesOf(line!.replace('"headers":{}', '"headers":{"a":"b"}')),
-      /Edited lines/,
+      /Lines that were edited/,
     );
     assert.match(
       await notesOf(line!.replace('"transport":"memory"', '"transport":"sqs"')),
-      /of 'sqs' are left out/,
+      /from 'sqs' are not imported/,
     );
   },
 );

@@ -160,7 +160,9 @@ test("publish warns once of a marked field that the config does not encrypt, and
   for (const { config, data, warnings } of rows) {
     const shop = new Shop(config);
     const { stderr } = ended(await shop.bq(`publish ${ORDER} ${data}`));
-    const found = stderr.match(/marked fields of 'urn:.*gdpr\.md#turn-encryption-on/g) ?? [];
+    const found = stderr.match(
+      /('urn:\S+ has fields marked|sensitive fields of 'urn:).*gdpr\.md#turn-encryption-on/g,
+    ) ?? [];
     assert.deepEqual(
       { warnings: found.length, sent: await shop.data("orders") },
       { warnings, sent: [JSON.parse(data)] },
@@ -179,7 +181,7 @@ test("without the right key, a ciphertext stays masked and is not replaced by a 
   assert.match(shown.stdout + shown.stderr, /\[encrypted\][^]*Cannot decrypt 'email'/);
   cwd = folderWithConfig({ transport });
   const { stderr } = ended(await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }), 1);
-  assert.match(stderr, /data\.email: it is encrypted/);
+  assert.match(stderr, /data\.email: the value is encrypted/);
   ended(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
   const [{ data }] = valuesIn(await shop.bq("peek orders --json --reveal"));
   assert.deepEqual(data, { shop: 8, email: "ada@example.com" });
@@ -295,7 +297,7 @@ test("--bypass signs with the keys of the config, and without them says what a g
   const keys = { k1: new Uint8Array(32).fill(1) };
   const cases = [[{ bypass: { keys } }, /a signed replay/, 0], [
     {},
-    /unless a replayGuard/,
+    /However, workers whose replayGuard/,
     1,
   ]] as const;
   for (const [config, plan, expected] of cases) {

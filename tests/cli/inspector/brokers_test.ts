@@ -47,8 +47,8 @@ test("on RabbitMQ the page asks before it looks, and redrives what it showed", a
     eventually(async () => assert.match(words(await visit.get("/")), text));
   try {
     await failThree(visit);
-    await shows(/Ready 0 .* Dead letters 3 .*does not list its queues/);
-    assert.match(words(await visit.get(DEAD)), /Browsing receives messages/);
+    await shows(/Ready 0 .* Dead letters 3 .*cannot list this broker's queues/);
+    assert.match(words(await visit.get(DEAD)), /browsing requires receiving the messages/);
     const links = linksTo("message", await visit.post(DEAD));
     assert.equal(links.length, 3);
     const plan = await visit.post(linkTo("plan", await visit.get(links[1]!)), {

@@ -65,7 +65,7 @@ test("a retry keeps the queue and the filter of a redrive through a trial and th
   const retry = await visit.post(linkTo("retry", redrive));
   assert.match(words(retry), /Retry 7 jobs.*Filter error~refused.*Try 5 first/);
   const trial = await applied(visit, await visit.post(linkTo("retry", retry), { trial: "true" }));
-  assert.match(words(trial), /Done 5 of 5 retried.*Now: 5 still waiting/);
+  assert.match(words(trial), /Done 5 of 5 retried.*Current status: 5 still waiting/);
   const rest = await applied(visit, await visit.post(linkTo("retry", trial)));
   assert.match(words(rest), /Done 2 of 2 retried/);
   assert.equal((await visit.bodies("orders.dlq")).length, 1);
@@ -102,7 +102,9 @@ function adviceOn(page: Answer): { main: string[]; notices: string[] } {
     [...page.text.matchAll(pattern)].map(([, text]) => words({ ...page, text: text! }).trim());
   return {
     main: texts(/class="button primary"[^>]*>([^<]*)/g),
-    notices: texts(/class="notice"[^>]*>(.*?)<\/(?:p|span)>/gs).map((text) => text.split(":")[0]!),
+    notices: texts(/class="notice"[^>]*>(.*?)<\/(?:p|span)>/gs).map((text) =>
+      text.split(". Unlike a retry")[0]!
+    ),
   };
 }
 
@@ -114,19 +116,19 @@ test("a retry is the main button of a redrive only while all its dead letters ar
     adviceOn(await visit.post(`/plan?queue=orders&where=${where}`, { ...REDRIVE, ...form }));
   assert.deepEqual(await plan("urn:hooks:*"), {
     main: ["Retry as jobs"],
-    notices: ["These are jobs, so retry them"],
+    notices: ["These dead letters are jobs, so retry them instead of redriving them"],
   });
   assert.deepEqual(await plan("data.n:3"), {
     main: ["Retry as jobs"],
-    notices: ["This is a job, so retry it"],
+    notices: ["This dead letter is a job, so retry it instead of redriving it"],
   });
   assert.deepEqual(await plan(""), {
     main: ["Redrive 8 dead letters"],
-    notices: ["Some of these are jobs. Retry those"],
+    notices: ["Some of these dead letters are jobs. Retry those jobs instead of redriving them"],
   });
   assert.deepEqual(await plan("urn:orders:*"), {
     main: ["Redrive 1 dead letter"],
-    notices: ["If these are jobs, retry them"],
+    notices: ["If these dead letters are jobs, retry them instead of redriving them"],
   });
   assert.deepEqual((await plan("urn:hooks:*", { to: "mail" })).main, ["Redrive 7 dead letters"]);
 });

@@ -116,7 +116,10 @@ test("the chart has a scale, the empty filter says that it is none, and an empty
   await visit.fail(1);
   for (let n = 0; n < 15; n++) await visit.bq.publishRaw("orders", new Uint8Array([1]));
   const page = await visit.get(DEAD);
-  assert.match(words(page), /Depth .* 20 0 At most 15 ready .* ago now/);
+  assert.match(
+    words(page),
+    /Depth .* 20 0 Ready messages over the last [^,]+, peaking at 15 .* ago now/,
+  );
   assert.match(page.text, /placeholder="No filter is set/);
   assert.match(words(await visit.get("/causes?queue=ordres")), /nearest name is 'orders.dlq'/);
 });

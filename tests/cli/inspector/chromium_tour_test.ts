@@ -78,7 +78,8 @@ test("the keyboard filters, and live numbers leave the focus where it is", async
     assert.equal(await page.locator(":focus").textContent(), "Skip to the content");
     await page.getByRole("link", { name: /dead letters of orders/ }).focus();
     await visit.bq.publish(URN, {});
-    await page.getByRole("img", { name: /At most 1 ready/ }).waitFor();
+    await page.getByRole("img", { name: /Ready messages over the last [^,]+, peaking at 1$/ })
+      .waitFor();
     await page.keyboard.press("Enter");
     await page.getByRole("heading", { name: "4 dead letters" }).waitFor();
     await page.keyboard.press("/");

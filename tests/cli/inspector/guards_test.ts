@@ -68,7 +68,7 @@ test("a host name that is not listed is refused", async () => {
     assert.equal(await status(host), 403, host);
   }
   const { text } = await visit.get("/", { headers: { host: "example.com" } });
-  assert.match(text, /takes it as --public-url/);
+  assert.match(text, /or pass --public-url/);
 });
 
 test("a write must come from the inspector's own page, whatever its content type", async () => {
@@ -211,7 +211,7 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
     assert.ok(!text.includes(stored.slice(0, 16)) && !text.includes("customer@"));
   }
   assert.match(words(await edit({ email: "other@example.com" })), /data.email is encrypted/);
-  assert.match(words(await edit({ mail: "[encrypted]" })), /data.mail holds the mask/);
+  assert.match(words(await edit({ mail: "[encrypted]" })), /data.mail contains the placeholder/);
   await visit.apply(plan);
   assert.deepEqual(JSON.parse((await visit.bodies("orders"))[0]!).data, { n: 5, email: stored });
 });
@@ -226,7 +226,7 @@ test("an edit that reorders a list gives no item the ciphertext of another", asy
       action: "edit",
       text: JSON.stringify({ to: names.map((name) => ({ name, iban: "[encrypted]" })) }),
     });
-  assert.match(words(await edit("Bob", "Ada")), /data.to.0.iban holds the mask/);
+  assert.match(words(await edit("Bob", "Ada")), /data.to.0.iban contains the placeholder/);
   assert.match(words(await edit("Ada", "Robert")), /Nothing has changed yet/);
 });
 
@@ -241,7 +241,7 @@ test("a message of 10 MB makes small pages, and downloads exactly", async () => 
     const list = await visit.get(DEAD);
     const message = await visit.get(linkTo("message", list));
     const editor = await visit.get(linkTo("edit", message));
-    assert.match(words(message), /Only the start of 10\.\d MB is shown/);
+    assert.match(words(message), /Only the start of this 10\.\d MB message is shown/);
     assert.match(words(editor), /Patch/);
     for (const { text } of [list, message, editor]) assert.ok(text.length < 300_000);
     const bytes = await visit.get(linkTo("bytes", message));

@@ -130,7 +130,7 @@ test("where looking means receiving, only a POST looks, and a refresh does not",
   await visit.fail(2);
   const gates = [DEAD, "/causes?queue=orders", "/trace?id=1", "/message?queue=orders&ref=1"];
   for (const path of gates) {
-    assert.match(words(await visit.get(path)), /Browsing receives messages/);
+    assert.match(words(await visit.get(path)), /browsing requires receiving the messages/);
   }
   for (const page of ["", "numbers", "export", "bytes", "edit"]) {
     await visit.get(`/${page}?queue=orders&dead=true&ref=1`);
@@ -164,5 +164,5 @@ test("a broker that is down gets a page that says so, without its password", asy
 
 test("where the broker cannot list queues, the client's own is shown and others open by name", async () => {
   const visit = new Visit({}, altered(() => ({ queues: undefined })));
-  assert.match(words(await visit.get("/")), /does not list its queues.* orders /);
+  assert.match(words(await visit.get("/")), /cannot list this broker's queues.* orders /);
 });

@@ -44,13 +44,13 @@ visitTest("the page shows workers as text, and a chart with its scale", async (c
   });
   const day = await visit.get("/workers?span=day");
   assert.match(words(day), /last day 534 handled 1 failed 600 300 0 24 h ago/);
-  assert.match(day.text, /aria-label="Messages in each minute of the last day, at most 530"/);
+  assert.match(day.text, /aria-label="Messages per minute over the last day, peaking at 530"/);
 });
 
 visitTest("a pause is confirmed first, reaches the worker, and is resumed", async (crew, visit) => {
   const worker = await crew.worker("web-1");
   const plan = await visit.get(linksTo("pause", await visit.get("/workers"))[1]!);
-  assert.match(words(plan), /Pause orders .* reaches 1 worker .* web-1 on orders/);
+  assert.match(words(plan), /Pause orders .* will reach 1 worker .* web-1 on orders/);
   assert.deepEqual(await crew.store.pauses(), []);
   const paused = await visit.post(linkTo("pause", plan), { reason: "<i>migration" });
   assert.match(words(paused), /orders paused .*: &lt;i&gt;migration Resume orders/);
@@ -87,7 +87,10 @@ visitTest("an inspector of some queues shows and pauses no other", async (crew, 
 visitTest("a queue's page leads to its timers, in pages, and to each one", async (crew, visit) => {
   for (let shop = 0; shop < 51; shop++) await crew.timer(shop, 2.5 * DAY_MS + shop * 60_000);
   const queue = await visit.get(linkTo("messages", await visit.get("/")));
-  assert.match(words(queue), /51 timers in the companion; the next is due in 2 d/);
+  assert.match(
+    words(queue),
+    /51 timers in the companion store, where delayed messages wait; the next is due in 2 d/,
+  );
   const first = await visit.get("/messages?queue=orders&timers=true");
   assert.match(words(first), /First 50 timers .* Due .* timer 0 in 2 d/);
   assert.deepEqual(linksTo("export", first), ["/export?queue=orders&timers=true"]);
@@ -103,16 +106,16 @@ visitTest("while the companion is down, workers and timers are unknown", async (
   crew.isDown = true;
   const [workers, queue] = [await visit.get("/workers"), await visit.get("/messages?queue=orders")];
   assert.deepEqual([workers.status, queue.status], [503, 200]);
-  assert.match(words(workers), /The workers are unknown .* no route/);
-  assert.match(words(queue), /Delayed unknown .* The timers cannot be read.* 1 message/);
+  assert.match(words(workers), /Cannot list the workers .* no route/);
+  assert.match(words(queue), /Delayed unknown .* Cannot read the timers.* 1 message/);
   assert.doesNotMatch(workers.text + queue.text, /hunter22/);
   const timers = await visit.get("/messages?queue=orders&timers=true");
-  assert.match(words(timers), /The companion cannot be reached/);
+  assert.match(words(timers), /The companion store cannot be reached/);
 });
 
 test("without a companion the page says that it cannot know the workers", async () => {
   const visit = new Visit();
-  assert.match(words(await visit.get("/workers")), /The workers are unknown .* --companion/);
+  assert.match(words(await visit.get("/workers")), /Cannot list the workers .* --companion/);
   assert.equal((await visit.post("/pause?queue=orders")).status, 400);
   assert.doesNotMatch(words(await visit.get("/messages?queue=orders")), /Timers/);
 });

@@ -46,7 +46,7 @@ async function loadCopy(): Promise<typeof original> {
 function warnedIn(events: readonly BabelQueueEvent[]): string[] {
   return events.flatMap((event) => {
     if (event.type !== "warning" || event.code !== "pluginRepeated") return [];
-    assert.match(event.message, /Add it once/);
+    assert.match(event.message, /Add the plugin only once/);
     return event.message.split("()")[0]!;
   });
 }

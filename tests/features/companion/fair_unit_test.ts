@@ -450,8 +450,11 @@ test("fair is refused where it cannot work, with the reason", async () => {
   await assert.rejects(client({}).run({ concurrency: FAIR }), refusal(/'companion'/));
   await assert.rejects(client({}).consume({ concurrency: FAIR }), refusal(/'companion'/));
   const withStore = (concurrency: object) => client({ companion: true, concurrency });
-  assert.throws(() => withStore({ ...FAIR, perKey: 1 }), refusal(/keeps the order/));
-  assert.throws(() => withStore({ fair: true }), refusal(/carries no key/));
+  assert.throws(
+    () => withStore({ ...FAIR, perKey: 1 }),
+    refusal(/runs each key's messages in order/),
+  );
+  assert.throws(() => withStore({ fair: true }), refusal(/does not support message keys/));
   assert.throws(() => withStore({ ...FAIR, fair: "yes" }), refusal(/concurrency.fair/));
   assert.throws(() => withStore({ max: 10, key }), refusal(/concurrency.perKey/));
   await assert.rejects(receiveMessages(withStore(FAIR), []), refusal(/webhook or Lambda/));

@@ -98,7 +98,7 @@ fleetTest("a cheap count of many timers is used again, and says so", async (flee
   assert.deepEqual(await scraped(), [3_000, 99]);
   const [many, few] = await statuses(bq, { queues: ["q0", "q1"], cheap: true });
   assert.ok(store.countedRows < 500, `${store.countedRows} rows`);
-  assert.match(many!.limitation!, /can be two minutes old/);
+  assert.match(many!.limitation!, /can be up to two minutes old/);
   assert.equal(few!.limitation, undefined);
   await clock.advance(15 * SECOND);
   assert.deepEqual(await scraped(), [3_005, 99]);

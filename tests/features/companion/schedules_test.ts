@@ -241,7 +241,7 @@ test("schedule() names what is wrong, and stores nothing", async () => {
   await assert.rejects(bare.schedule("a", every, URN, {}), /option 'companion'/);
   const store = Object.assign(new MemoryCompanionStore(), { swap: undefined });
   const older = new BabelQueue(memory(), { companion: defineCompanion(store) });
-  await assert.rejects(older.schedule("a", every, URN, {}), /no method 'swap'/);
+  await assert.rejects(older.schedule("a", every, URN, {}), /no swap\(\) method/);
   await Promise.all([bq.close(), bare.close(), older.close()]);
 });
 
@@ -335,8 +335,8 @@ scheduleTest("maxRuns and paused of a Cron are warnings", async ({ client }) => 
   for (const options of [{}, { maxRuns: 2 }, { paused: true }]) {
     await bq.schedule("report", new Cron("0 3 * * *", options), URN, {});
   }
-  assert.deepEqual(seen.of("warning").map(({ message }) => message.split(" ")[0]), [
-    "'maxRuns'",
-    "'paused'",
+  assert.deepEqual(seen.of("warning").map(({ message }) => message.split(" has no effect")[0]), [
+    "the Cron option 'maxRuns'",
+    "the Cron option 'paused'",
   ]);
 });

@@ -183,7 +183,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     const put = sqlStore({ ...db, transaction }, table, false).put([timer("b")], over.signal);
     await waiting.promise;
     over.abort();
-    await assert.rejects(put, { code: "connection", message: /has not (ended|answered)/ });
+    await assert.rejects(put, { code: "connection", message: /is still open|did not respond/ });
     turn.resolve();
     await assert.rejects(late!);
     assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 1);

@@ -224,7 +224,7 @@ test("`at` names the time, also without a companion", () =>
     await assert.rejects(bq.publish(URN, {}, { at: new Date(NaN) }), /'at'.*a valid Date/);
     await assert.rejects(
       bq.publish(URN, {}, { at: new Date(), delayMs: 1 }),
-      /left out beside 'at'/,
+      /omitted when 'at' is set/,
     );
   }));
 
@@ -332,7 +332,7 @@ test("without a companion a refused delay names it, and is final in a handler", 
     await bq.publishMany([{ message: URN, data: {} }, { message: URN, data: { waits: true } }]);
     await start(bq, clock);
     assert.deepEqual(seen.of("deadLettered").map(({ attempt }) => attempt), [1]);
-    assert.match(seen.of("warning")[0]!.message, /was cut.*the option 'companion'/);
+    assert.match(seen.of("warning")[0]!.message, /was shortened.*the option 'companion'/);
   }));
 
 test("the option takes only a companion, and `true` only where the broker is a store", async () => {
@@ -342,7 +342,7 @@ test("the option takes only a companion, and `true` only where the broker is a s
   );
   assert.throws(
     () => new BabelQueue(memory({ like: kafka("kafka://127.0.0.1:1") }), { companion: true }),
-    /'memory' has no store of its own/,
+    /a separate store, because 'memory' has no built-in one/,
   );
   assert.throws(() => memory({ like: "redis" as never }), /a transport, such as redis\(\)/);
   const bq = new BabelQueue(memory(), { companion: memoryCompanion() });

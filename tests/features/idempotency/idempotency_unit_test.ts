@@ -154,7 +154,10 @@ test("while another worker has the message it is deferred, uncounted, and then a
     const waits = seen.of("released").map(({ delayMs, attempt }) => [delayMs, attempt]);
     assert.deepEqual(waits, Array(7).fill([5_000, 1]));
     assert.equal(seen.of("deferred").length, 7);
-    assert.match(String(seen.of("deferred")[0]?.error), /another delivery has it/);
+    assert.match(
+      String(seen.of("deferred")[0]?.error),
+      /another delivery of the same message holds the idempotency claim/,
+    );
   });
 });
 
@@ -268,7 +271,7 @@ test("a claim whose answer never comes is a failure of the store, and does not d
     });
   await withPlugin({ around, maxAttempts: 1 }, async ({ deliver, seen }) => {
     assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
-    assert.match(String(seen.of("dependencyFailed")[0]?.error), /storeTimeoutMs, which is 10000/);
+    assert.match(String(seen.of("dependencyFailed")[0]?.error), /10000 ms \(storeTimeoutMs\)/);
   });
 });
 
@@ -366,7 +369,7 @@ test("idempotent() rejects a value that is not a store and options out of bounds
   ) {
     assert.throws(() => idempotent(wrong as never), {
       code: "invalid_option",
-      message: /^Cannot use this store: it has no .*claim\(\)/,
+      message: /^Cannot use this store: it does not implement .*claim\(\)/,
     });
   }
   const wrong: readonly (readonly [string, unknown])[] = [

@@ -43,7 +43,8 @@ test("a messageId that a broker could not carry is refused, and nothing is sent"
     for (const messageId of ["", " a", "a\n", "ü", "a".repeat(101), 7, null]) {
       await assert.rejects(bq.publish(URN, {}, { messageId: messageId as string }), {
         code: "invalid_option",
-        message: /^Cannot set option 'messageId' to .*: it must be 1 to 100 visible characters/s,
+        message:
+          /^Cannot set option 'messageId' to .*: it must be 1 to 100 visible ASCII characters/s,
       });
     }
     assert.equal((await bq.size()).ready, 0);

@@ -200,7 +200,7 @@ test("sqlStore() refuses a value that is not an executor, and tables that are no
   assert.throws(() => sqlStore(executor, { table: "postgres://app:hunter2@db" }), {
     message: /^Cannot use table 'postgres:\/\/\*\*\*@db'/,
   });
-  assert.throws(() => sqlStore(executor, { tabel: "t" } as never), /options here are table/);
+  assert.throws(() => sqlStore(executor, { tabel: "t" } as never), /valid options are table/);
 });
 
 // Contract: C218.

@@ -123,5 +123,5 @@ test("new InMemoryStore() rejects options out of bounds", () => {
     });
   }
   assert.throws(() => new InMemoryStore({ clock: {} as never }), /'clock'/);
-  assert.throws(() => new InMemoryStore({ max: 1 } as never), /options here are/);
+  assert.throws(() => new InMemoryStore({ max: 1 } as never), /valid options are/);
 });

@@ -175,7 +175,8 @@ test('restart "finished" refuses other parts if the waiting job is missing some'
     fixture.fault = undefined;
     const refusal = assert.rejects(publishAlbum(jobs, 3), {
       code: "invalid_option",
-      message: /not all of them are stored; repeat the publish with those 700 parts$/,
+      message:
+        /some of which are not stored\. To store the missing parts, publish the job again with its original 700 parts$/,
     });
     await ended(refusal, clock);
     await refusal;

@@ -189,7 +189,7 @@ test("bad input is refused before anything is stored", () =>
     const part = { message: Typed, data: { user: 1 } };
     const refused: [object, RegExp][] = [
       [{ cancelable: true }, /'cancelable'.*jobs\.cancel/],
-      [{ deadlineMs: 5 }, /'deadlineMs'.*without 'after'/],
+      [{ deadlineMs: 5 }, /'deadlineMs'.*unless 'after' is set/],
       [{ after: part }, /an array of parts/],
       [{ after: Array(20_001).fill(part) }, /at most 20000/],
       [{ after: [{ ...part, messageId: "a" }] }, /after\[0\]\.messageId/],

@@ -132,7 +132,7 @@ on("runs only the latest letter of a failed job, and removes no other", async (s
   assert.match(plan.notes.join(), /dlq redrive.*dlq drop/);
   await plan.apply();
   const byId = await s.plan({ id: "expired" });
-  assert.match(byId.warnings.join(), /may have succeeded since.*keepFailedMs/);
+  assert.match(byId.warnings.join(), /may already have succeeded.*keepFailedMs/);
   await byId.apply();
   await s.work();
   assert.deepEqual({ ran: s.ran, left: (await s.letters()).length }, {
@@ -176,7 +176,7 @@ on("retries again a job whose second dead letter has the bytes of its first", as
 on("warns of a job without a dead letter, and of an unknown id", async (s) => {
   await s.runOnce("a");
   await (await planDrop(s.tool, "default.dlq")).apply();
-  for (const [id, warning] of [["a", /no dead letter/], ["b", /No job/]] as const) {
+  for (const [id, warning] of [["a", /no dead letter/], ["b", /No matching job/]] as const) {
     const { count, warnings } = await s.plan({ id });
     assert.equal(count, 0);
     assert.match(warnings.join(), warning);
@@ -313,7 +313,7 @@ on("adds no wait to the plan of a redrive while the companion hangs", async (s, 
 
 on("warns when it is given a dead-letter queue", async (s) => {
   await s.runOnce("a");
-  assert.match((await s.plan({ queue: "default.dlq" })).warnings.join(), /Name the work queue/);
+  assert.match((await s.plan({ queue: "default.dlq" })).warnings.join(), /Specify the work queue/);
 });
 
 on("tests a filter on the latest letter of each job", async (s) => {
@@ -425,6 +425,9 @@ on("skips a letter from before the last cancel, which a worker would drop", asyn
 on("warns when a filter takes a part without its failed parent", async (s) => {
   await s.failAlbum();
   const warningsOf = async (where: string) => (await s.plan({ where })).warnings.join();
-  assert.match(await warningsOf("data.n:bad"), /without their failed parents \(1, such as 'album'/);
-  assert.doesNotMatch(await warningsOf("error~down"), /failed parents/);
+  assert.match(
+    await warningsOf("data.n:bad"),
+    /omits 1 of their failed parent jobs, such as 'album'/,
+  );
+  assert.doesNotMatch(await warningsOf("error~down"), /failed parent jobs/);
 });

@@ -99,7 +99,10 @@ test("only 'finished' restarts a done job, also one without a version, and not a
     }
     assert.deepEqual(ran, [0, 2]);
     await assert.rejects(jobs.publish(PART, {}, AGAIN), /has that id/);
-    await assert.rejects(jobs.publish(JOB, {}, { restart: "finished" }), /without 'messageId'/);
+    await assert.rejects(
+      jobs.publish(JOB, {}, { restart: "finished" }),
+      /unless 'messageId' is set/,
+    );
     await assert.rejects(
       jobs.publish(JOB, {}, { ...AGAIN, restart: "done" as never }),
       /"finished"/,

@@ -25,7 +25,10 @@ test("the id of another kind of job is refused, unless that job would start anew
     jobs.handle(JOB, ({ fails }) => fails ? Promise.reject(new NonRetriableError("no")) : "zip");
     await jobs.publish(JOB, {}, { messageId: "album-7" });
     await jobs.publish(JOB, { fails: true }, { messageId: "album-8" });
-    const refusal = { code: "invalid_option", message: /'album-7' as '.*resize'.*'.*export' has/ };
+    const refusal = {
+      code: "invalid_option",
+      message: /'album-7' as '.*resize'.*'.*export' job already has/,
+    };
     await assert.rejects(jobs.publish(PART, {}, { messageId: "album-7", queue: "other" }), refusal);
     await run();
     await assert.rejects(jobs.publish(PART, {}, { messageId: "album-7", after: [] }), refusal);
@@ -231,7 +234,7 @@ test("a job that starts anew has no last progress, and restart: false leaves one
       { began, state: (await jobs.status("cancelled"))?.state },
       { began: [undefined, undefined], state: "cancelled" },
     );
-    await assert.rejects(jobs.publish(JOB, {}, { restart: false }), /without 'messageId'/);
+    await assert.rejects(jobs.publish(JOB, {}, { restart: false }), /unless 'messageId' is set/);
   }));
 
 test("a handler that computes and awaits its progress lets a timer fire", async () => {

@@ -112,7 +112,7 @@ test("where a short trace makes `cause` ambiguous, the refusal names `error~`", 
 });
 
 test("a pattern around an empty variable warns", () => {
-  assert.match(select("error:**").warnings.join(), /variable empty/);
+  assert.match(select("error:**").warnings.join(), /variable expand to an empty string/);
 });
 
 test("the lists of the command omit the same frames as the filter", () => {

@@ -56,12 +56,12 @@ export async function redriveInGroups(
     isMended = true;
     assert.match(
       (await planRedrive(stranger, dlq)).warnings.join(),
-      /4 of the plan failed in the \w+ 'billing', but this client reads as 'babelqueue'/,
+      /4 of the plan's messages failed in the \w+ 'billing', but this client reads as 'babelqueue'/,
     );
 
     assert.match(
       (await planDrop(stranger, dlq, { where: "data.n:4" })).warnings.join(),
-      /Dead letters of another \w+ come before those of the plan/,
+      /To reach the plan's messages, this operation will republish another \w+'s dead letters/,
     );
 
     // The first three are written again behind the last, and must keep the name of their group.
@@ -82,7 +82,10 @@ export async function redriveInGroups(
     assert.deepEqual(handled.billing.sort(), [1, 2, 3]);
     assert.deepEqual(handled.mail.sort(), [1, 2, 3, 3, 4]);
     if (tool.transport.forTools!.groups!.passedBy) {
-      await assert.rejects(planRedrive(stranger, dlq), /would run twice; use group=billing/);
+      await assert.rejects(
+        planRedrive(stranger, dlq),
+        /would run twice, because the group 'billing' has already taken them\..* use group=billing/,
+      );
     }
 
     assert.deepEqual((await planImport(tool, () => kept, { queue })).groups, { billing: 1 });
@@ -94,18 +97,19 @@ export async function redriveInGroups(
     await eventually(async () =>
       assert.match(
         (await planRedrive(tool, dlq)).warnings.join(),
-        /1 of the plan do not record which/,
+        /1 of the plan's messages, there is no record of which/,
       )
     );
     // A run republishes the letters of `billing` that it skips.
-    const doublings = (): number => heard.filter((text) => /finds each twice/.test(text)).length;
+    const doublings = (): number =>
+      heard.filter((text) => /will see both the originals and the copies/.test(text)).length;
     await redrive(stranger, dlq, { select: () => false });
     assert.equal(doublings(), 1);
     await redrive(stranger, dlq);
     assert.equal(doublings(), 1);
     assert.match(
       heard.join(),
-      /as the \w+ 'babelqueue', and moves messages that failed in 'billing'/,
+      /as the \w+ 'babelqueue', but is moving messages that failed in 'billing'/,
     );
   } finally {
     await Promise.all([...workers, tool, stranger].map((client) => client.close()));

@@ -50,7 +50,7 @@ testWith("a filter that has lost a message is refused by every operation", RECOR
 testWith("the refusal names two cures, and both work", RECORDS, async (bq) => {
   const { message } = await idsOn(bq, DLQ, OLD).catch((error) => error);
   const [, both] = /write (cause:.*) or a pattern/.exec(message)!;
-  assert.match(message, /write 'fingerprint' for 'cause'/);
+  assert.match(message, /write 'fingerprint' instead of 'cause'/);
   assert.deepEqual({
     both: await idsOn(bq, DLQ, both),
     others: await idsOn(bq, DLQ, `-${both}`),

@@ -49,7 +49,9 @@ export function testOperations(
       if (delayed === undefined) return;
       await eventually(async () => (await bq.size(queue)).delayed === 1);
       const lines = await Array.fromAsync(exportMessages(bq, queue, { receive }));
-      const lacks = warnings.filter((text) => /omits the delayed messages .*: 1 now/.test(text));
+      const lacks = warnings.filter((text) =>
+        /omits the delayed messages .* \(currently 1 for /.test(text)
+      );
       assert.equal(lines.length + lacks.length, 1);
     } finally {
       await bq.close();
@@ -123,12 +125,12 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
 async function assertTargetsChecked(bq: BabelQueue, queue: string, dlq: string): Promise<void> {
   const { name, forTools } = bq.transport;
   const astray = await planRedrive(bq, dlq, { toQueue: `x${queue}`, receive });
-  assert.match(astray.warnings.join(), /does not exist|lists no queue/);
+  assert.match(astray.warnings.join(), /does not exist|does not list the queue/);
   assert.match(astray.warnings.join(), /The nearest name is/);
   if (name !== "memory") assert.match(astray.location.text, /at (127\.0\.0\.1|localhost):\d+/);
   const { consumers, warnings } = await planRedrive(bq, dlq, { receive });
   assert.deepEqual(consumers, { [queue]: forTools?.useOf ? 0 : null });
-  if (forTools?.useOf) assert.match(warnings.join(), /No worker is seen|does not exist/);
+  if (forTools?.useOf) assert.match(warnings.join(), /No running worker was found|does not exist/);
 }
 
 /**

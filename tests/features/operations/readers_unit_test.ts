@@ -163,7 +163,7 @@ testWith(
       { ...none, queue: "orders", deadLetterQueue: DLQ, deadLetters: 2 },
     ]);
     without(bq, "queues");
-    await assert.rejects(stats(bq), { code: "unsupported", message: /name them/ });
+    await assert.rejects(stats(bq), { code: "unsupported", message: /specify the queue names/ });
     bq.transport.size = () => Promise.reject(new Error("no such queue"));
     const [failed] = await stats(bq, { queues: ["x"] });
     assert.deepEqual([failed!.error?.message, failed!.deadLetters], ["no such queue", null]);
@@ -285,7 +285,10 @@ testWith("a drop counts the delayed messages that the broker hides from it", [],
   const plan = () => operations.planDrop(bq, "default", { where: "data.customer:7" });
   assert.deepEqual((await plan()).warnings, []);
   Object.assign(bq.transport, { forLooks: { peekHidesDelayed: true } });
-  assert.match((await plan()).warnings.join(), /that the broker hides: 2 now/);
+  assert.match(
+    (await plan()).warnings.join(),
+    /The broker hides delayed messages and retries of 'default' \(currently 2\)/,
+  );
 });
 
 test("an export warns once of the jobs and schedules that stay behind, and only if it has some", async () => {
@@ -297,7 +300,9 @@ test("an export warns once of the jobs and schedules that stay behind, and only 
   });
   const exported = async (read: typeof operations.exportTimers) => {
     await Array.fromAsync(read(bq, "default"));
-    return warnings.splice(0).flatMap((text) => /has .*?(jobs|schedule)/.exec(text)?.[1] ?? []);
+    return warnings.splice(0).flatMap((text) =>
+      /contains .*?(jobs|schedule)/.exec(text)?.[1] ?? []
+    );
   };
   const both = async () => ({
     messages: await exported(operations.exportMessages),

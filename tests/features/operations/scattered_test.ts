@@ -33,7 +33,7 @@ for (const layout of ["legacy", "zset"] as const) {
         transport.remove = (from, some) => (removed += some.length, remove(from, some));
         if (way === "a plan") {
           const plan = await planRedrive(bq, dlq, { where: "data.shop:0" });
-          assert.match(plan.notes.join(), /republished to the end/);
+          assert.match(plan.notes.join(), /republished to its end/);
           assert.deepEqual([(await plan.apply()).done, removed], [LENGTH / 2, 0]);
         } else {
           const result = await redrive(bq, dlq, { select: ({ data }) => data["shop"] === 0 });

@@ -102,7 +102,10 @@ async function deferring({ handlers, every = 5, options }: Deferrals) {
       const { status, further } = (await statuses(bq, { queues: ["default"] }))[0]!;
       const found = [status, ...further].find(({ label }) => label === "only deferring");
       if (found === undefined) continue;
-      assert.match(found.reason, /deferred 'urn:babel:orders:remind' for \d+ minutes/);
+      assert.match(
+        found.reason,
+        /deferring messages with the URN 'urn:babel:orders:remind' for \d+ minutes/,
+      );
       minutes.push(minute);
     }
   });

@@ -104,7 +104,8 @@ const SYSTEMS: Record<string, System> = {
   },
   "a URN without a handler is released forever": {
     ...RELEASED,
-    shows: /^no handler\. The workers have released 'urn:babel:orders:new' for \d+ minutes/,
+    shows:
+      /^no handler\. The workers have been releasing messages with the URN 'urn:babel:orders:new' for \d+ minutes/,
     from: 16,
   },
   "healthy: a URN is released until a deploy ends after ten minutes": {
@@ -339,7 +340,10 @@ test("without a companion, doctor calls only an empty queue ok, and says what it
     ready: true,
     delayed: true,
   });
-  assert.match(delayed!.message, /^Not checked: .*hang or fail.* 1 message waits for a retry/);
+  assert.match(
+    delayed!.message,
+    /^Cannot check .*hung or failing.* 1 message is waiting for a retry/,
+  );
 });
 
 test("the messages that wait during a short pause are no backlog", async () => {

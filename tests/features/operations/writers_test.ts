@@ -113,7 +113,7 @@ testWith("of two writers at once, the second stops after one batch", records(450
   const plans = [await planRedrive(bq, DLQ), await planRedrive(bq, DLQ)];
   const [first, second] = await Promise.all(plans.map((plan) => plan.apply()));
   assert.deepEqual([first!.done, second!.done], [450, 100]);
-  assert.match(second!.error!.message, /another run/);
+  assert.match(second!.error!.message, /another operation/);
 });
 
 testWith("two runs of redrive() with select share all but one batch", records(900), async (bq) => {
@@ -169,7 +169,7 @@ test("an edit keeps moved items, rounded integers, and a member named __proto__"
 
 testWith("an edit that fails for one message has no plan", records(3), async (bq) => {
   const check = (_: string, data: JsonObject): boolean => data["shop"] === 0;
-  const refused = { code: "invalid_data", message: /'m1': 'check' refuses/ };
+  const refused = { code: "invalid_data", message: /'m1': 'check' rejected/ };
   await assert.rejects(planEdit(bq, DLQ, { change: (data) => data, check }), refused);
   await assert.rejects(planEdit(bq, DLQ, { change: () => [] as never }), /must return an object/);
   await assert.rejects(planEdit(bq, DLQ, { change: () => ({ n: NaN }) }), /'m0'/);
@@ -200,10 +200,10 @@ testWith(
   async (bq) => {
     const good = [`\ufeff${message("a")}\r`, "", message("b", { queue: "mail" })];
     const cases: [string, RegExp][] = [
-      ["{", /line 4: it is not valid JSON/],
-      ["[]", /line 4: it is not a JSON object/],
+      ["{", /line 4: the entry is not valid JSON/],
+      ["[]", /line 4: the entry is not a JSON object/],
       ['{"job":"u","attempts":"1"}', /line 4: attempts is not .* \(C46\)/],
-      ['{"job":"u"}', /line 4: it has no queue/],
+      ['{"job":"u"}', /line 4: the message names no queue/],
       ['{"queue":"q","bodyBase64":"?"}', /line 4: 'bodyBase64' is not valid base64/],
       ['{"queue":"q","body":{}}', /line 4: 'body' must be a string/],
       ['{"queue":"q","body":"","headers":{"a":1}}', /line 4: 'headers'/],

@@ -50,7 +50,7 @@ test("shutdownSignal(): a third signal finds no listener and ends the process", 
 test("shutdownSignal(): the echo of one Ctrl-C forces nothing, and the stop says what it waits for", async () => {
   const { stdout, stderr } = await run("echo");
   assert.equal(stdout.trim(), "stop=true force=false", stderr);
-  assert.match(stderr, /stops when its messages are finished: 1 of 'default'/);
+  assert.match(stderr, /is waiting for messages to finish before it stops: 1 on 'default'/);
 });
 
 if (platform === "bun") {
@@ -93,7 +93,7 @@ test("shutdownSignal() says so where a platform has no process signals", () => {
     }
     assert.throws(
       shutdownSignal,
-      /^Error: Cannot listen for process signals: there are none here$/,
+      /^Error: Cannot listen for process signals: they are not available here$/,
     );
   } finally {
     for (const [name, descriptor] of hidden) {

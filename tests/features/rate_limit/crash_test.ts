@@ -89,7 +89,7 @@ for (const [client, server, ignore] of SERVERS) {
         for (let n = 0; n < 3; n++) await bq.publish(URN, {});
         await eventually(() => count("rateLimitStoreFailed") >= 2, { timeoutMs: 60_000 });
         await eventually(() => !bq.health().ok, { timeoutMs: 90_000 });
-        assert.match(reasons(), /the store of a rate limit of 'shop' fails/);
+        assert.match(reasons(), /the rate limit store for 'shop' is failing/);
         assert.equal(runs, 1, "no handler starts without a grant");
         await server().restart();
         isDown = false;

@@ -182,7 +182,7 @@ testWith("publishes nothing after the end of a lease", records(1), async (bq, cl
   const select = (): Promise<boolean> => clock.advance(5_001).then(() => true);
   assert.match(
     (await failure(redrive(bq, DLQ, { select, max: 1 }))).message,
-    /its lease has ended/,
+    /its lease expired/,
   );
   assert.deepEqual([await bodiesOn(bq, "orders"), await bodiesOn(bq, DLQ)], [[], records(1)]);
 });
@@ -234,7 +234,7 @@ testWith("does not wait forever for a silent broker", records(1), async (bq, clo
   const failed = failure(redrive(bq, DLQ));
   await clock.advance(0);
   await clock.advance(90_000);
-  assert.match((await failed).message, /Cannot subscribe: no answer within 90000 ms/);
+  assert.match((await failed).message, /Cannot subscribe: no response within 90000 ms/);
 });
 
 testWith("closes only a transport that it opened", ["x"], async (bq) => {
@@ -253,7 +253,7 @@ testWith("rejects wrong arguments", [], async (bq) => {
     [{ rate: 0 }, /'rate' to 0/],
     [{ toQueue: DLQ }, /a queue other than/],
     [{ bypass: "secret" }, /'bypass' to a string:/],
-    [{ bypass: {} }, /at least one key/],
+    [{ bypass: {} }, /at least one id to a key/],
     [{ bypass: { keys: { a: key, b: key } } }, /'bypass.current'.*one of a, b/],
   ];
   const code = "invalid_option";
@@ -300,7 +300,7 @@ test("redrive() warns when a broker without snapshots falls silent before the la
   assert.equal((await redrive(bq, DLQ)).redriven, 1);
   await bq.close();
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0]!, /ends after 2 of 3 messages/);
+  assert.match(warnings[0]!, /stopped reading 'orders\.dlq' after 2 of 3 messages/);
 });
 
 test("redrive() warns of a message that another run has moved too", async () => {
@@ -312,7 +312,7 @@ test("redrive() warns of a message that another run has moved too", async () => 
   const select = async (): Promise<boolean> => (await redrive(bq, DLQ)).redriven === 1;
   const { unacknowledged } = await redrive(bq, DLQ, { select });
   assert.deepEqual([unacknowledged, (await bq.size("orders")).ready, warnings.length], [1, 2, 1]);
-  assert.match(warnings[0]!, /^1 of the messages .* may exist twice/);
+  assert.match(warnings[0]!, /^1 of the messages .* may have been duplicated/);
   await bq.close();
 });
 

@@ -121,18 +121,18 @@ test("replayGuard() accepts both keys during a rotation, each until its ttlMs", 
 
 test("replayGuard() rejects wrong keys without showing them", () => {
   const cases: [unknown, RegExp][] = [
-    [undefined, /at least one key/],
+    [undefined, /at least one id to a key/],
     [
       k2,
-      /^Cannot verify replay markers: 'keys' must be an object with at least one key by its id$/,
+      /^Cannot verify replay markers: 'keys' must be an object that maps at least one id to a key$/,
     ],
     [{ a: undefined }, /must be bytes or base64$/],
     [
       { a: "a secret" },
       /^Cannot use the replay key 'a': it is not base64: character 2 is a space$/,
     ],
-    [{ a: k1.slice(1) }, /31 bytes, minimum 32/],
-    [{ "a.b": k1 }, /an id has/],
+    [{ a: k1.slice(1) }, /31 bytes long, but the minimum is 32/],
+    [{ "a.b": k1 }, /its id must be/],
   ];
   for (const [keys, message] of cases) {
     assert.throws(() => replayGuard({ keys: keys as never }), { code: "invalid_option", message });

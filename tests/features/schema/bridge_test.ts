@@ -145,7 +145,7 @@ for (
   test(`jsonSchemaOf() refuses a mark that encrypts nothing: ${where}`, () => {
     assert.throws(() => jsonSchemaOf(exporting(exported)), {
       code: "invalid_option",
-      message: /'urn:babel:users:created': a mark 'x-gdpr-sensitive' at '(a|next)/,
+      message: /'urn:babel:users:created': the 'x-gdpr-sensitive' mark at '(a|next)/,
     });
   });
 }
@@ -164,7 +164,10 @@ test("jsonSchemaOf() refuses a schema that offers no JSON Schema, or cannot", ()
   const plain = defineMessage(URN, {
     "~standard": { version: 1, vendor: "plain", validate: (value) => ({ value }) },
   });
-  const expected = { code: "unsupported", message: /'urn:babel:users:created': plain offers no/ };
+  const expected = {
+    code: "unsupported",
+    message: /'urn:babel:users:created': plain does not provide/,
+  };
   assert.throws(() => jsonSchemaOf(plain), expected);
   const set = defineMessage(URN, z.object({ tags: z.set(z.string()) }));
   assert.throws(() => jsonSchemaOf(set), { code: "unsupported", message: /'tags'/ });
@@ -347,7 +350,7 @@ test("contractsModule() names each message, and says which two have one name", (
   }
   assert.throws(() => contractsModule({ "urn:babel:a:b": {}, "urn:other:a:b": {} }), {
     code: "invalid_option",
-    message: /'urn:other:a:b'.*'urn:babel:a:b' is called 'AB'/,
+    message: /'urn:other:a:b'.*'AB' is already used by 'urn:babel:a:b'/,
   });
   assert.throws(() => contractsModule({ "urn:babel:\u{1F600}": {} }), { code: "invalid_option" });
 });

@@ -281,15 +281,18 @@ const MARK = { "x-gdpr-sensitive": true };
 
 test("directoryProvider() refuses each entry that would not count", () => {
   const rows: [unknown, RegExp][] = [
-    [null, /schemas\[1\] needs a string for both 'urn' and 'schema'$/],
-    [{ urn: "urn:a", path: "a.json" }, /schemas\[1\] needs .*; it has 'path'/],
-    [{ URN: "urn:a", schema: "a.json" }, /it has 'URN'/],
+    [null, /schemas\[1\] must have the string fields 'urn' and 'schema'$/],
+    [{ urn: "urn:a", path: "a.json" }, /schemas\[1\] must have .*; found other keys: 'path'/],
+    [{ URN: "urn:a", schema: "a.json" }, /found other keys: 'URN'/],
     [{ urn: "", schema: "a.json" }, /the URN '' is empty/],
     [{ urn: "urn:a ", schema: "a.json" }, /ends with a space/],
     [{ urn: "urn: a", schema: "a.json" }, /has a space/],
     [{ urn: "urn:a\u200b", schema: "a.json" }, /invisible character/],
     [{ urn: "urn:a", schema: "a.json " }, /the path ends with a space/],
-    [{ urn: URN, schema: "other.json" }, /again, with 'other.json' in place of 'order.json'/],
+    [
+      { urn: URN, schema: "other.json" },
+      /to 'other.json', but an earlier entry maps it to 'order.json'/,
+    ],
   ];
   inFolder((folder) => {
     for (const [entry, message] of rows) {
@@ -389,8 +392,11 @@ test("mapProvider() refuses what would leave a URN without its schema", () => {
   const rows: [unknown, RegExp][] = [
     [{ [`${URN} `]: {} }, /ends with a space/],
     [new Map([[URN, {}]]), /plain object/],
-    [{ [URN]: z.object({}) }, /use definitionProvider/],
-    [{ [URN]: { urn: URN, schema: standardSchema({}) } }, /use definitionProvider/],
+    [{ [URN]: z.object({}) }, /Pass message definitions to definitionProvider/],
+    [
+      { [URN]: { urn: URN, schema: standardSchema({}) } },
+      /Pass message definitions to definitionProvider/,
+    ],
   ];
   for (const [schemas, message] of rows) {
     assert.throws(() => mapProvider(schemas as never), { code: "invalid_option", message });
@@ -410,10 +416,10 @@ const UNCHECKED: readonly (readonly [JsonSchema, RegExp | null])[] = [
   [{ type: "Integer" }, /^type is "Integer" and must be one of object, /],
   [{ type: ["string", "null"], maxLength: 9 }, null],
   [{ type: ["string", "nul"] }, /^type must be one of/],
-  [{ type: ["integer", "null"], maxLength: 9 }, /^maxLength needs the type string/],
+  [{ type: ["integer", "null"], maxLength: 9 }, /^maxLength requires 'type' to be string/],
   [{ type: "integer", minimum: "1" }, /^minimum is "1" and must be a number$/],
-  [{ minimum: 1 }, /^minimum needs the type integer or number beside it$/],
-  [{ type: "array", minLength: 1 }, /^minLength needs the type string/],
+  [{ minimum: 1 }, /^minimum requires 'type' to be integer or number$/],
+  [{ type: "array", minLength: 1 }, /^minLength requires 'type' to be string/],
   [{ type: "object", required: true }, /^required must be a list of names$/],
   [{ type: "object", requird: ["a"] }, /^requird is not supported$/],
   [{ type: "object", properties: { a: "string" } }, /^properties must be an object with a schema/],

@@ -52,13 +52,13 @@ test("the suite finds a receive with a wrong answer", async () => {
   const rows: [receive: () => unknown, message: RegExp][] = [
     [() => [], /a promise/],
     [answering(undefined), /an array/],
-    [answering([null]), /a delivery has/],
-    [answering([, DELIVERY]), /a delivery has/],
+    [answering([null]), /a delivery's 'body' is/],
+    [answering([, DELIVERY]), /a delivery's 'body' is/],
     [answering([DELIVERY]), /a new object/],
     [answering([]), /waits while the queue is empty/],
   ];
   for (const wrong of wrongMembers) {
-    rows.push([answering([{ ...DELIVERY, ...wrong }]), /a delivery has/]);
+    rows.push([answering([{ ...DELIVERY, ...wrong }]), /a delivery's 'body' is/]);
   }
   for (const [receive, message] of rows) {
     await assertFoundInSubscription({ receive }, async (subscription) => {
@@ -87,7 +87,11 @@ test("the suite finds a settle with a wrong answer", async () => {
 test("the suite finds an extend that gives no time", async () => {
   for (const answer of [undefined, NaN, Infinity, "soon"]) {
     const extend = answering(answer);
-    await assertFoundInSubscription({ extend }, (made) => made.extend!(DELIVERY), /a time or null/);
+    await assertFoundInSubscription(
+      { extend },
+      (made) => made.extend!(DELIVERY),
+      /a finite timestamp or null/,
+    );
   }
 });
 

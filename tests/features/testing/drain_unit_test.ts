@@ -231,7 +231,7 @@ test("drain() names the first of several failures", async () => {
   await bq.publish(URN, {});
   await assert.rejects(drain(bq, { untilEmpty: true }), {
     name: "AggregateError",
-    message: "Cannot drain: 3 handler calls failed; the first: attempt 1",
+    message: "Cannot drain: 3 handler calls failed. First error: attempt 1",
   });
   await bq.close();
 });

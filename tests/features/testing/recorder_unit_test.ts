@@ -40,7 +40,7 @@ test("recorder().waitFor() gives up with the names of what came instead", async 
   seen(connected);
   await assert.rejects(
     seen.waitFor("handled", { timeoutMs: 1 }),
-    /Cannot see an event 'handled' within 1 ms; of 1 events the last ones:\s+BabelQueue connected/,
+    /Cannot find an event of type 'handled': timed out after 1 ms\. Latest events \(1 recorded in total\):\s+BabelQueue connected/,
   );
 });
 

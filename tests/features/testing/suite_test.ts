@@ -328,6 +328,6 @@ test("the transport suite registers only what its harness can do", () => {
 test("the transport suite refuses to skip what it does not have", () => {
   assert.throws(
     () => suite({}, { skip: { "no such test": "none" } }),
-    /Cannot skip 'no such test' of 'broken': the suite has no such test/,
+    /Cannot skip 'no such test' for transport 'broken': the suite has no such test/,
   );
 });

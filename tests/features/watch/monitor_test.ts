@@ -35,7 +35,7 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
     await clock.advance(0);
     assert.deepEqual(await probes(), [OK, [
       503,
-      "the connection to 'scripted' is down: refused\nthe worker of 'shop' has not subscribed yet\n",
+      "the connection to 'scripted' is down: refused\nthe worker for 'shop' has not subscribed yet\n",
     ]]);
     transport.script = {};
     await clock.advance(1_000);
@@ -46,7 +46,10 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
     answers[0]!.catch(() => {});
     transport.script = { receive: () => answers.shift() };
     await clock.advance(5_000);
-    assert.deepEqual(await probes(), [OK, [503, "the worker of 'shop' backs off: channel gone\n"]]);
+    assert.deepEqual(await probes(), [OK, [
+      503,
+      "the worker for 'shop' is backing off: channel gone\n",
+    ]]);
     await clock.advance(60_000);
     assert.deepEqual(await probes(), [OK, OK]);
 
@@ -54,7 +57,7 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
       receive: () => Promise.reject(new ConnectionError("denied", { fatal: true })),
     };
     await assert.rejects(ended(run, clock));
-    const DEAD = [503, "the worker of 'shop' has ended: denied\n"];
+    const DEAD = [503, "the worker for 'shop' has stopped: denied\n"];
     assert.deepEqual(await probes(), [DEAD, DEAD]);
     transport.script = {};
     void bq.run();
@@ -77,7 +80,10 @@ test("a worker that stops is not ready, and stays live until it is closed", () =
     assert.deepEqual(await ask(fetch, "/live"), [503, "the client is closed\n"]);
     assert.equal((await ask(fetch, "/alive"))[0], 404);
     assert.equal((await ask(fetch, "/live", "POST"))[0], 405);
-    assert.throws(() => monitor(bq, { queues: "shop" as never }), /'queues'.*an array of names/);
+    assert.throws(
+      () => monitor(bq, { queues: "shop" as never }),
+      /'queues'.*an array of queue names/,
+    );
   }));
 
 /** The metrics after a handled, a failed, a poison and 150 unknown messages, on a queue with an awkward name. */

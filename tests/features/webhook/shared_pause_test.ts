@@ -67,7 +67,7 @@ for (const [name, receive] of Object.entries(RECEIVERS)) {
 
 for (
   const [fault, pause, cause] of [
-    ["never confirms", () => new Promise<void>(() => {}), /not confirmed a pause/],
+    ["never confirms", () => new Promise<void>(() => {}), /did not confirm a pause/],
     ["refuses", () => Promise.reject(new Error("out of memory")), /out of memory/],
   ] as const
 ) {

@@ -82,9 +82,9 @@ test("webhook: a refused request runs no handler", async () => {
       [await signed(B0, { "webhook-timestamp": `${NOW_MS / 1_000 + 1}` }), 401, /does not match/],
       [post(`${B0} `, headers), 401, /does not match/],
       [post(B0, await signWebhook(B0, { secret: OTHER, nowMs: NOW_MS })), 401, /does not match/],
-      [await signed(B0, {}, NOW_MS - 301_000), 401, /301000 ms off, limit 300000/],
-      [await signed(B0, {}, NOW_MS + 301_000), 401, /301000 ms off/],
-      [post(endless, headers), 413, /limit 1000 bytes/],
+      [await signed(B0, {}, NOW_MS - 301_000), 401, /clock by 301000 ms; the limit is 300000/],
+      [await signed(B0, {}, NOW_MS + 301_000), 401, /clock by 301000 ms/],
+      [post(endless, headers), 413, /limit is 1000 bytes/],
       [await signed(`[${B0},`), 400, /malformed/],
       [await signed(new Uint8Array(latin(`[${B0},{"a":"é"}]`))), 400, /not UTF-8/],
       [await signed(`[${B0},7]`), 400, /item 1 is not an object/],
@@ -192,7 +192,7 @@ test("webhook: the 503 of a closed client names that cause, and an ordinary retr
     await ended(bq.close(), clock);
     const { error, ...rest } = await push();
     assert.deepEqual(rest, { status: 503, results: [RETRY] });
-    assert.match(error, /client is closed; await receiveWebhook before close\(\)/);
+    assert.match(error, /client is closed; await receiveWebhook\(\) before calling close\(\)/);
   });
 });
 
@@ -226,7 +226,7 @@ test("webhook: a wrong setup throws, and the error contains no secret", async ()
     await assert.rejects(send(bq, await signed(B0), { replayCache: undefined as never }), error);
     const used = await signed(B0);
     await used.text();
-    await assert.rejects(send(bq, used), /its body was read before/);
+    await assert.rejects(send(bq, used), /its body has already been read/);
   });
 });
 

@@ -159,9 +159,9 @@ async function changePause(
   if (session.skipsCompanion && reachesNoWorker && session.exitCode === EXIT.done) {
     out.problem(
       "error",
-      `Cannot confirm the ${action}: bq used the default companion store on the broker's server, ` +
-        "but no workers are reporting to that store. Pass --companion to specify the " +
-        "workers' store.",
+      `Cannot confirm the ${action}: this command used the default companion store on the ` +
+        "broker's server, but no workers are reporting to that store. Pass --companion to " +
+        "specify the workers' store.",
     );
     session.exitCode = EXIT.partly;
   }

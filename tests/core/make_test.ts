@@ -101,7 +101,7 @@ test("EnvelopeCodec.make() refuses a queue and a trace id that are no string, by
     for (const [value, described] of rows) {
       const refused = {
         code: "invalid_envelope",
-        message: `Cannot make an envelope: '${name}' is ${described}, and must be a string`,
+        message: `Cannot create an envelope: '${name}' must be a string, but is ${described}`,
       };
       const options = { [name]: value } as object;
       assert.throws(() => EnvelopeCodec.make("u", {}, options), refused);

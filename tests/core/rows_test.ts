@@ -58,7 +58,7 @@ test("a value that JSON would lose is refused inside a row, with its path", () =
   assertRefused(NaN, `${prefix}: NaN is not a JSON number`);
   assertRefused(Object(Infinity), `${prefix}: Infinity is not a JSON number`);
   assertRefused(new Date(NaN), `${prefix}: the date is invalid`);
-  assertRefused(new Tags(["a"]), `${prefix}: JSON has no form of a Set`);
+  assertRefused(new Tags(["a"]), `${prefix}: JSON cannot represent a Set`);
   assertRefused([undefined], `${prefix}/0: an array cannot hold a value of type undefined`);
   assertRefused([() => {}], `${prefix}/0: an array cannot hold a value of type function`);
 });

@@ -83,7 +83,7 @@ test("data that JSON would write without what it holds is refused with its path,
   for (const value of [new Map([["a", 1]]), new Error("lost"), new Uint8Array([1])]) {
     assert.throws(() => EnvelopeCodec.make(URN, value), {
       code: "invalid_data",
-      message: /^Cannot encode \/data: JSON has no form of /,
+      message: /^Cannot encode \/data: JSON cannot represent /,
     });
   }
 });
@@ -93,7 +93,7 @@ test("an error with members of its own, and bytes, are refused at the first leve
   for (const value of [error, new Uint8Array([1, 2]), new Float64Array(1)]) {
     assert.throws(() => EnvelopeCodec.make(URN, { value }), {
       code: "invalid_data",
-      message: /^Cannot encode \/data\/value: JSON has no form of an? \w+$/,
+      message: /^Cannot encode \/data\/value: JSON cannot represent an? \w+$/,
     });
   }
 });

@@ -111,7 +111,7 @@ test("a refused option quotes no password and no key", () => {
     assert.throws(() => keyRing({ current: given, keys: {} }), quotes);
   }
   const key = new Uint8Array(32).fill(7);
-  assert.throws(() => keyRing({ current: key as never, keys: { key } }), /called '\*\*\*'/);
+  assert.throws(() => keyRing({ current: key as never, keys: { key } }), /named '\*\*\*'/);
 });
 
 test("an error without a quote stays the same object", async () => {

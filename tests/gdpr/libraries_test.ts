@@ -131,14 +131,17 @@ for (const [name, [shape, field, mark]] of Object.entries(ACCEPTED)) {
 }
 
 const REFUSED: Record<string, readonly [StandardSchema, RegExp]> = {
-  "z.custom": [zod(z.array(z.custom(yes).nullable())), /'field\[\]' .* true or false/],
+  "z.custom": [
+    zod(z.array(z.custom(yes).nullable())),
+    /'field\[\]' .* true to encrypt it, false if/,
+  ],
   "z.custom beside a harmless one": [
     zod(z.custom(yes).meta(NO_MARK).or(z.custom(yes))),
-    /'field' .* true or false/,
+    /'field' .* true to encrypt it, false if/,
   ],
   "z.custom in a harmless object": [
     zod(z.object({ a: z.custom(yes) }).meta(NO_MARK)),
-    /'field.a' .* true or false/,
+    /'field.a' .* true to encrypt it, false if/,
   ],
   "z.set": [zod(z.preprocess(toSet, z.set(zMarked)).meta(NO_MARK)), /'field' .* an array/],
   "z.map": [zod(z.map(z.string(), zMarked).optional().describe("a")), /'field' .* an array/],
@@ -147,7 +150,7 @@ const REFUSED: Record<string, readonly [StandardSchema, RegExp]> = {
     /'field' .* an array/,
   ],
   "zod 3": [zod3.object({}), /use zod 4.3 or later/],
-  "v.custom": [valibot(v.optional(v.custom(yes))), /'field' .* true or false/],
+  "v.custom": [valibot(v.optional(v.custom(yes))), /'field' .* true to encrypt it, false if/],
   "v.set": [valibot(v.set(vMarked)), /'field' .* an array/],
   "v.required": [
     valibot(v.required(v.object({ a: v.optional(vMarked) }))),
@@ -180,7 +183,10 @@ test("the refusal of a mark that only a transformed value has names its field", 
   for (const shape of [valibot(parsed), renamed]) {
     const schemas = [defineMessage<unknown, unknown>(URN, shape)];
     const bq = new BabelQueue(memory()).use(gdpr({ schemas, cipher, onWarning: () => {} }));
-    await assert.rejects(bq.publish(URN, data), /move the mark of 'field.a' before its transform/);
+    await assert.rejects(
+      bq.publish(URN, data),
+      /the mark on 'field.a' comes after a transform .* move the mark before the transform/,
+    );
     await bq.close();
   }
   const cured = valibot(v.pipe(vMarked, v.parseJson(), unmarked));
@@ -189,7 +195,7 @@ test("the refusal of a mark that only a transformed value has names its field", 
 
 test("a marked union at the root is told a cure that works", async () => {
   const union = z.union([z.object({ a: zMarked }), z.object({ b: z.int() })]);
-  const cure = /make the root one object/;
+  const cure = /make the schema's root a single object/;
   assert.throws(() => jsonSchemaOf(defineMessage(URN, union)), cure);
   assert.match((await roundTrip(union, { a: "a" })).warnings.join(), cure);
   const cured = z.object({ a: zMarked, b: z.int() }).partial().transform(({ a, b }) => ({
@@ -224,7 +230,7 @@ for (const [name, [[alone, withDate], field]] of Object.entries(DROPPED)) {
   test(`a mark ${name} warns if 0.10 published its field unencrypted, and otherwise encrypts`, async () => {
     const { encrypted, warnings } = await roundTrip(alone!, { field });
     assert.deepEqual({ encrypted, warnings: warnings.length }, { encrypted: [], warnings: 1 });
-    assert.match(warnings[0]!, /the mark of 'field/);
+    assert.match(warnings[0]!, /the encryption mark on 'field/);
     assert.match(warnings[0]!, ROLL_OUT);
     assert.deepEqual(await roundTrip(withDate!, { field }), { encrypted: ["field"], warnings: [] });
   });

@@ -159,7 +159,7 @@ test("a definition is refused for a misspelt mark, a marked name, and a second s
   const rows = [
     [[of(z.string().meta({ xGdprSensitive: true }))], /'xGdprSensitive' at 'a' is not a mark/],
     [[of(z.record(email(), z.int()))], /is inside 'propertyNames'/],
-    [[of(email()), of(z.string())], /another definition has this URN/],
+    [[of(email()), of(z.string())], /another definition has the same URN/],
   ] as const;
   for (const [definitions, message] of rows) {
     assert.throws(() => definitionProvider(definitions), { code: "invalid_option", message });
@@ -189,8 +189,8 @@ const REFUSED: readonly (readonly [JsonSchema, RegExp])[] = [
   [{ contentSchema: { properties: { b: MARK } } }, /is inside 'contentSchema'/],
   [{ propertys: { b: MARK } }, /is inside 'propertys'/],
   [{ properties: { b: {}, ...MARK } }, /is inside 'properties'/],
-  [{ items: { $ref: "person.json" } }, /'person.json' at 'a\[\]' points to nothing/],
-  [{ $ref: "#/$defs/Persn" }, /points to nothing/],
+  [{ items: { $ref: "person.json" } }, /'person.json' at 'a\[\]' cannot be resolved/],
+  [{ $ref: "#/$defs/Persn" }, /cannot be resolved/],
 ];
 
 for (const [a, message] of REFUSED) {
@@ -240,7 +240,7 @@ test("the warning about a mark in a nested model names two cures, and each ends 
   const [reference, model] = [{ $ref: "#/$defs/User" }, { properties: { email: MARK } }];
   assert.match(
     (await warningsOf(reference, model)).join(),
-    /'user.email' behind '\$ref'.* Replace the reference with the schema that it points to, .* or move the mark to the field that has '\$ref'$/,
+    /'user.email' as sensitive, but the mark is nested under '\$ref'.* inline the referenced schema .* or move the mark up to the outer field that contains '\$ref'$/,
   );
   assert.deepEqual(await warningsOf(model, model), []);
   assert.deepEqual(await warningsOf({ ...reference, ...MARK }, { properties: { email: {} } }), []);

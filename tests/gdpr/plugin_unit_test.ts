@@ -192,30 +192,25 @@ test("each mark that other SDKs treat otherwise is warned of once", async () => 
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [data, data]);
   });
+  const unsupportedPath =
+    " as sensitive. This library encrypts the field, but other SDKs leave it unencrypted, " +
+    "because they support neither nested lists nor field names that contain '.' or '[]'. " +
+    "For a nested list, mark the outer list. " +
+    "For such a name, rename the field, or mark an outer field that contains it";
   assert.deepEqual(warnings.map((text) => /marks '([^']*)'(.*)/.exec(text)?.slice(1, 3)), [
-    [
-      "matrix[][]",
-      ", which is encrypted here and stays unencrypted in other SDKs: they do not support nested lists or names with '.' or '[]'. " +
-      "Mark the outer list or object instead, or rename the field",
-    ],
-    [
-      "a.b.c",
-      ", which is encrypted here and stays unencrypted in other SDKs: they do not support nested lists or names with '.' or '[]'. " +
-      "Mark the outer list or object instead, or rename the field",
-    ],
-    [
-      "d[]",
-      ", which is encrypted here and stays unencrypted in other SDKs: they do not support nested lists or names with '.' or '[]'. " +
-      "Mark the outer list or object instead, or rename the field",
-    ],
+    ["matrix[][]", unsupportedPath],
+    ["a.b.c", unsupportedPath],
+    ["d[]", unsupportedPath],
     [
       "outer.inner",
-      " below a marked field, which other SDKs cannot decrypt: remove one of the two marks",
+      " as sensitive inside another sensitive field, and other SDKs cannot decrypt such nested " +
+      "fields. Remove one of the two marks",
     ],
     [
       "maybe",
-      " behind 'anyOf', which other SDKs do not follow: they neither encrypt nor decrypt it. " +
-      "Move the mark to the field that has 'anyOf'",
+      " as sensitive, but the mark is nested under 'anyOf', where other SDKs do not look for " +
+      "marks. Those SDKs will neither encrypt nor decrypt 'maybe'. To make the mark visible to " +
+      "them, move the mark up to the outer field that contains 'anyOf'",
     ],
   ]);
 });

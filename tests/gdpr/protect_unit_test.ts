@@ -226,7 +226,10 @@ test("protect() and mask() refuse a marked member that only toJSON() gives", asy
     }
   }
   const schema = { properties: { users: { items: { properties: { email: MARK } } } } };
-  const expected = { code: "invalid_data", message: /toJSON\(\) gives 'users\[0\]\.email'/ };
+  const expected = {
+    code: "invalid_data",
+    message: /'users\[0\]\.email' is only available through toJSON\(\)/,
+  };
   await assert.rejects(protect({ users: [new Model()] }, schema, visible), expected);
   assert.throws(() => mask({ users: [new Model()] }, schema), expected);
   const data = { users: [new Plain(), new Date(0)] };

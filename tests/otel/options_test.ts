@@ -14,6 +14,6 @@ test("otel() warns of an option that it does not have", () =>
   withClient({}, ({ bq, seen }) => {
     bq.use(otel({ contrct: "1.9", relation: "link" } as never));
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["optionIgnored"]);
-    assert.match(seen.of("warning")[0]!.message, /'contrct'; it has contract/);
+    assert.match(seen.of("warning")[0]!.message, /'contrct'; valid options are contract/);
     return Promise.resolve();
   }));

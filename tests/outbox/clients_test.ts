@@ -36,6 +36,9 @@ test("an object that only has the method names of a client is refused with a cle
 
 test("a pool of mysql2 that takes callbacks is refused before it runs a statement", async () => {
   const promised = createPool({ host: "127.0.0.1" });
-  assert.throws(() => toRunner("mysql", promised.pool), /pass the result of its promise\(\)/);
+  assert.throws(
+    () => toRunner("mysql", promised.pool),
+    /call its promise\(\) method and pass the result/,
+  );
   await promised.end();
 });

@@ -113,7 +113,7 @@ for (
       await running(relay, () =>
         assert.match(
           eventsOf("outboxBlocked")[0]?.error.message ?? "",
-          /^Cannot \w+ rows of 'babelqueue_outbox': .* databaseTimeoutMs, which is 20$/,
+          /^Cannot \w+ rows of 'babelqueue_outbox': .* 20 ms \(databaseTimeoutMs\)$/,
         ));
     },
   );

@@ -241,7 +241,10 @@ test("OutboxRelay refuses options and stores that cannot work", async () => {
       (error: BabelQueueError) => error.code === "invalid_option",
     );
   }
-  assert.throws(() => new OutboxRelay(bq, {} as never), /neither 'claim' nor 'fetchUnpublished'/);
+  assert.throws(
+    () => new OutboxRelay(bq, {} as never),
+    /no claim\(\) or fetchUnpublished\(\) method/,
+  );
   await assert.rejects(new OutboxRelay(bq, store).drain(-1), /maxPasses/);
   await bq.close();
 });
@@ -272,7 +275,7 @@ test("outboxSchema() prints the statements of every database, and rejects invali
 });
 
 test("a store without a client writes, and says that it cannot read", async () => {
-  await assert.rejects(postgresStore().claim(1, 1), /made without a client/);
+  await assert.rejects(postgresStore().claim(1, 1), /created without a database client/);
   assert.throws(() => postgresStore(undefined, { keepMs: 1 } as never), /option 'keepMs'/);
-  assert.throws(() => postgresStore({}), /not a client of postgres/);
+  assert.throws(() => postgresStore({}), /not a postgres client/);
 });

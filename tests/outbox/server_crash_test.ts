@@ -183,7 +183,10 @@ for (const [name, kind] of [["postgres", "pg"], ["mysql", "mysql2"]] as const) {
             await whileRunning(relay, () =>
               eventually(() => {
                 assert.equal(bq.transport.publish, publish);
-                assert.match(String(blocked[0]), /did not answer within databaseTimeoutMs/);
+                assert.match(
+                  String(blocked[0]),
+                  /did not respond within \d+ ms \(databaseTimeoutMs\)/,
+                );
               }, WAIT));
             // The old connections stay silent.
             proxy.resumeNew();

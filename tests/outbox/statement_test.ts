@@ -45,7 +45,10 @@ test("each statement for PostgreSQL wakes the relays, unless 'notify' is off", a
 
 test("a statement is refused for a store without SQL, and for what a row cannot hold", async () => {
   const bq = new BabelQueue(memory());
-  await assert.rejects(new Outbox(bq, new InMemoryOutboxStore()).statement(URN, {}), /has no SQL/);
+  await assert.rejects(
+    new Outbox(bq, new InMemoryOutboxStore()).statement(URN, {}),
+    /does not generate SQL/,
+  );
   const outbox = new Outbox(bq, sqliteStore());
   await assert.rejects(outbox.statement(URN, {}, { key: "k".repeat(256) }), /255/);
   await assert.rejects(outbox.statement(URN, {}, { cancelable: true }), /cancelable/);

@@ -126,23 +126,26 @@ test("/ready follows the database of the relays that a monitor is given, and /li
     const firstAnswer = Promise.withResolvers<void>();
     store.fetchUnpublished = (limit) => firstAnswer.promise.then(() => read(limit));
 
-    await expect("the relay of 'outbox': it is not running");
+    await expect("the outbox relay for 'outbox': it is not running");
     await start();
-    await expect("the relay of 'outbox': the database has not answered yet");
+    await expect("the outbox relay for 'outbox': the database has not responded yet");
     await clock.advance(10_000);
-    assert.match(relay.health().reasons.join(), /did not answer within databaseTimeoutMs/);
+    assert.match(
+      relay.health().reasons.join(),
+      /did not respond within \d+ ms \(databaseTimeoutMs\)/,
+    );
     firstAnswer.resolve();
     await clock.advance(100);
     await expect("ok");
 
     store.fetchUnpublished = () => Promise.reject(new Error("the database is down"));
     await clock.advance(2_000);
-    await expect("the relay of 'outbox': the database is down");
+    await expect("the outbox relay for 'outbox': the database is down");
     store.fetchUnpublished = read;
     await clock.advance(30_000);
     await expect("ok");
 
     stop.abort();
-    await expect("the relay of 'outbox': it is not running");
+    await expect("the outbox relay for 'outbox': it is not running");
     assert.throws(() => monitor(bq, { relays: relay as never }), /'relays'.*array of OutboxRelay/);
   }));

@@ -80,7 +80,7 @@ function silent(): ScriptedTransport {
 test("peek() and size() end after 30 s without an answer", async () => {
   await withClient({ transport: silent() }, async ({ bq, clock }) => {
     await bq.connect();
-    const message = /'shop': no answer within 30000 ms$/;
+    const message = /'shop': no response within 30000 ms$/;
     const looks = [bq.size("shop"), Array.fromAsync(bq.peek("shop"))].map((look) =>
       assert.rejects(look, { code: "connection", message })
     );

@@ -45,7 +45,7 @@ function waitingFor(kind: string) {
     deadLetter: true,
     onEvent(event) {
       const { message } = Object(event).error ?? event;
-      if (/no answer within/.test(message)) failures.push(event);
+      if (/no response within/.test(message)) failures.push(event);
     },
   }).handle(URN, () => {});
   if (kind === "idempotency") bq.use(idempotent(marks, { clock }));

@@ -204,7 +204,7 @@ test("executors refuse clients of another kind", () => {
     for (const make of makers) {
       assert.throws(make, {
         code: "invalid_option",
-        message: /^Cannot make an executor/,
+        message: /^Cannot create an executor/,
       });
     }
   }

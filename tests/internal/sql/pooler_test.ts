@@ -163,5 +163,5 @@ test("'max_pipeline: 1' gets one warning on postgres 3, and none on postgres 4",
     console.warn = warn;
   }
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0]!, /max_pipeline: 1.*your own transactions/);
+  assert.match(warnings[0]!, /max_pipeline: 1.*Your own sql\.begin\(\) calls/);
 }, { ignore });

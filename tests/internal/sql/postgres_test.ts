@@ -294,7 +294,10 @@ test(
 
 test("Bun.sql for another database is refused", async () => {
   const sql = bunSql("sqlite://:memory:");
-  assert.throws(() => postgresExecutor(sql), { code: "invalid_option", message: /is for sqlite/ });
+  assert.throws(() => postgresExecutor(sql), {
+    code: "invalid_option",
+    message: /uses the sqlite adapter/,
+  });
   await sql.close();
 }, { ignore: !IS_BUN });
 

@@ -42,8 +42,8 @@ test("a name is accepted as it is, or refused with its slip", () => {
   );
   namePart("prefix", "");
   assert.throws(() => plainName("queue", "orders\r"), {
-    message: "Cannot set option 'queue' to 'orders\\r': it must be the name alone, " +
-      "but it ends with a line break (\\r)",
+    message: "Cannot set option 'queue' to 'orders\\r': it must be a name without stray " +
+      "characters, but it ends with a line break (\\r)",
   });
   assert.deepEqual(["a\r\n", "a\rb", "\ufeffa", "a\0b", "a b"].map(slipOf), [
     "ends with a line break (\\r)",
@@ -101,9 +101,9 @@ test("a text that is no key is refused with the cause, and is not shown", () => 
     " \n": "it is empty",
     '"QUJD': "it begins with a quote",
     "QUJD QUJD": "it is not base64: character 5 is a space",
-    "QU+D-UJD": "it is not base64: character 5 is not of that alphabet",
+    "QU+D-UJD": "it is not base64: character 5 is invalid",
     "QUJDQ": "it is not base64: a character is missing, or there is one too many",
-    "hex:abc": "it is not hex: each byte has two digits of 0-9 and a-f",
+    "hex:abc": "it is not hex: expected two digits (0-9, a-f) per byte",
   };
   for (const [text, message] of Object.entries(causes)) {
     assert.throws(() => readKey(text, refuse), { message });
@@ -151,9 +151,9 @@ test("a syntax error in a JSON file has its line and column", () => {
     "{'a': 1}": "a single quote at line 1, column 2",
     "{a: 1}": "a name in double quotes is missing at line 1, column 2",
     '{"a": 1\n "b": 2}': "a comma is missing at line 2, column 2",
-    '{"a": "C:\\dir"}': "a string with a wrong escape or without its end at line 1, column 7",
-    '{"a": [': "the text ends too early at line 1, column 8",
-    "{} {}": "text after the value at line 1, column 4",
+    '{"a": "C:\\dir"}': "an unterminated string or invalid escape at line 1, column 7",
+    '{"a": [': "unexpected end of input at line 1, column 8",
+    "{} {}": "unexpected text after the value at line 1, column 4",
     " \n": "it is empty",
   };
   for (const [text, cause] of Object.entries(causes)) {

@@ -167,7 +167,7 @@ test("a key of a URL has its effect, is reported as unused, or is refused", () =
   assert.throws(() => redis({ cluster: ["redis://h?famly=4"] }), /cluster\[0\].*key 'famly'/);
   const url = "amqp://h?heartbeat=5&locale=en_US&connection_attempts=3&channel_max=7";
   assert.deepEqual(unusedKeysOf(rabbitmq({ url })), ["connection_attempts", "channel_max"]);
-  assert.throws(() => rabbitmq({ url: "amqp://h?hartbeat=5" }), /unknown key 'hartbeat'/);
+  assert.throws(() => rabbitmq({ url: "amqp://h?hartbeat=5" }), /unknown query key 'hartbeat'/);
 });
 
 test("Redis and RabbitMQ warn of the unused keys of their URL when they open", async () => {
@@ -184,7 +184,7 @@ test("Redis and RabbitMQ warn of the unused keys of their URL when they open", a
       /no login/,
     );
     await transport.close();
-    const message = "these keys of the URL have no effect here: socket_timeout";
+    const message = "these URL parameters have no effect on this transport: socket_timeout";
     assert.deepEqual(events[0], { type: "warning", code: "setting", message });
   }
 });
@@ -198,7 +198,7 @@ test("a password with a slip is sent unchanged, with one warning that does not s
       assert.deepEqual(await askCredentials(watched, new AbortController().signal), login);
     }
     const message =
-      "'password' of the credentials ends with a line break (\\n), and is sent unchanged";
+      "the password in the credentials ends with a line break (\\n); it is sent unchanged";
     assert.deepEqual(events, [{ type: "warning", code: "setting", message }]);
   }
 });
@@ -235,12 +235,15 @@ test("every key and secret is the same in each spelling", async () => {
   const hex = KEY.toString("hex");
   assert.deepEqual(await signatures(hex), await signatures(`base64:${hex}`));
   await assert.rejects(signWebhook("[]", { secret: "whsec_QUJD\n" }), /it has 3 bytes/);
-  assert.throws(() => new AesGcmCipher(Buffer.from(`${plain}\n`)), /45 bytes.*are text/);
+  assert.throws(() => new AesGcmCipher(Buffer.from(`${plain}\n`)), /45 bytes.*look like text/);
 });
 
 test("32 hex digits are an AES key only with the name of their encoding", async () => {
   const digits = KEY.subarray(0, 16).toString("hex");
-  assert.throws(() => new AesGcmCipher(digits), /put 'hex:' before them, or 'base64:' if/);
+  assert.throws(
+    () => new AesGcmCipher(digits),
+    /Add the prefix 'base64:' if .* Otherwise add 'hex:'/,
+  );
   for (const encoding of ["hex", "base64"] as const) {
     const sealed = await new AesGcmCipher(Buffer.from(digits, encoding)).encrypt(new Uint8Array(1));
     assert.deepEqual([...await new AesGcmCipher(`${encoding}:${digits}`).decrypt(sealed)], [0]);
@@ -261,7 +264,7 @@ test("a publish refuses data that its definition would refuse in the worker", as
     [z.instanceof(Uint8Array), new Uint8Array(1)],
   ];
   for (const [member, value] of lost) {
-    const message = /list\.0\.at: .*a worker gets the data as JSON/;
+    const message = /list\.0\.at: .*workers receive the data as JSON/;
     await assert.rejects(publish(member, value), { code: "invalid_payload", message });
   }
   await publish(z.coerce.date(), new Date(0));

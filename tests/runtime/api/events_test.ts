@@ -161,7 +161,7 @@ test("without a listener only warnings and errors go to the console", async () =
   const lines = await life({});
   assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
     "BabelQueue warning: code=deadLetterNotSet message=deadLetter is not set: messages that " +
-    "finally fail are dropped",
+    "fail permanently are dropped",
     `BabelQueue failed: error=Error: boom durationMs=0 ${subject} attempt=1`,
     `BabelQueue failed: error=Error: boom durationMs=0 ${subject} attempt=2`,
     `BabelQueue dropped: reason=failed ${subject} attempt=2`,

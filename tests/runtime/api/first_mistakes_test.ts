@@ -60,7 +60,7 @@ test("only the log of an unknown URN names the nearest one with a handler", asyn
   const { event, letter } = await unhandled(MISSPELT);
   assert.equal(
     describeEvent(event),
-    `${lineOf(MISSPELT)} (the nearest URN with a handler is '${CREATED}')`,
+    `${lineOf(MISSPELT)} (the most similar URN with a handler is '${CREATED}')`,
   );
   assert.deepEqual(event, {
     level: "warn",

@@ -45,7 +45,7 @@ test("handle() refuses a second handler that a message could reach", async () =>
         assert.throws(again, {
           name: "BabelQueueError",
           code: "duplicate_handler",
-          message: `Cannot add a handler for '${URN}': it has one already${
+          message: `Cannot add a handler for '${URN}': a handler is already registered${
             first === undefined ? "" : ` on queue '${first}'`
           }`,
         });
@@ -282,6 +282,8 @@ test("handle() warns only where a handler's own baseMs exceeds the maxMs that it
     });
     await bq.handle("urn:babel:webhooks:deliver", () => {}, { retry }).close();
     assert.equal(warnings.length, count, JSON.stringify({ client, retry }));
-    for (const text of warnings) assert.match(text, /^delayCut: .*webhooks:deliver.*maxMs: 0/);
+    for (const text of warnings) {
+      assert.match(text, /^delayCut: .*webhooks:deliver.*retry\.maxMs \(0 means no cap\)/);
+    }
   }
 });

@@ -258,7 +258,9 @@ test("health() is not ok while a record cannot be written", async () => {
     transport.put("shop", "no JSON");
     void bq.run();
     await clock.advance(5_500);
-    assert.deepEqual(bq.health().reasons, ["the worker of 'shop' cannot write: its node is down"]);
+    assert.deepEqual(bq.health().reasons, [
+      "the worker for 'shop' cannot write a retry or dead letter: its node is down",
+    ]);
     transport.script = {};
     await clock.advance(1_000);
     assert.equal(bq.health().ok, true);

@@ -170,7 +170,7 @@ test("use() refuses a value that is not a function", async () => {
         name: "BabelQueueError",
         code: "invalid_option",
         message:
-          "Cannot use a plugin: it must be a function, or an object with a name and 'check', 'publish', 'handle', 'replay', 'subscription' or 'event'",
+          "Cannot use a plugin: it must be a function, or an object with a name and at least one hook ('check', 'publish', 'handle', 'replay', 'subscription' or 'event')",
       });
     }
     await bq.connect();

@@ -16,7 +16,7 @@ const MAX = Number.MAX_SAFE_INTEGER;
 const INTEGER = `an integer from 1 to ${MAX}`;
 const DURATION = `a number of milliseconds from 0 to ${MAX}`;
 const POSITIVE = `a number of milliseconds from 1 to ${MAX}`;
-const TEXT = "a string that is not empty";
+const TEXT = "a non-empty string";
 const FLAG = "true or false";
 const FUNCTION = "a function";
 
@@ -30,7 +30,7 @@ const APP: readonly (readonly [name: string, bound: string, values: readonly unk
   ["queue", TEXT, [...nonTexts, null]],
   ["onUnknownUrn", "one of fail, delete, release, dead_letter", ["FAIL", "deadLetter", "", null]],
   ["maxAttempts", INTEGER, nonIntegers],
-  ["deadLetter", "true, false, the name of a queue, or { queue, suffix }", [
+  ["deadLetter", "true, false, a queue name, or { queue, suffix }", [
     "",
     7,
     null,
@@ -139,11 +139,13 @@ test("an unknown option is refused with the names that there are", async () => {
   const unknown = (text: RegExp) => ({ code: "invalid_option", message: text });
   const loose = (options: object): never => options as never;
   const known =
-    /^Cannot set option 'maxRetries': the options here are queue, onUnknownUrn, .*random$/;
+    /^Cannot set option 'maxRetries': unknown option; valid options are queue, onUnknownUrn, .*random$/;
   assert.throws(() => new BabelQueue(memory(), loose({ maxRetries: 3 })), unknown(known));
   assert.throws(
     () => new BabelQueue(memory(), loose({ retry: { delayMs: 3 } })),
-    unknown(/^Cannot set option 'retry\.delayMs': the options here are baseMs, multiplier, maxMs,/),
+    unknown(
+      /^Cannot set option 'retry\.delayMs': unknown option; valid options are baseMs, multiplier, maxMs,/,
+    ),
   );
   for (const name of ["constructor", "toString", "hasOwnProperty"]) {
     assert.throws(() => new BabelQueue(memory(), loose({ [name]: 1 })), unknown(RegExp(name)));
@@ -151,33 +153,38 @@ test("an unknown option is refused with the names that there are", async () => {
   assert.throws(
     () => bq.handle(URN, () => {}, loose({ retries: 1 })),
     unknown(
-      /'retries': the options here are queue, maxAttempts, retry, timeoutMs, bigint, onFinalFailure$/,
+      /'retries': unknown option; valid options are queue, maxAttempts, retry, timeoutMs, bigint, onFinalFailure$/,
     ),
   );
   await assert.rejects(
     bq.run(loose({ topic: "shop" })),
     unknown(
-      /'topic': the options here are queue, queues, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
+      /'topic': unknown option; valid options are queue, queues, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
     ),
   );
   await assert.rejects(
     bq.consume(loose({ max: 1 })),
     unknown(
-      /'max': the options here are queue, maxMessages, waitMs, concurrency, rateLimit, circuitBreaker, signal$/,
+      /'max': unknown option; valid options are queue, maxMessages, waitMs, concurrency, rateLimit, circuitBreaker, signal$/,
     ),
   );
-  await assert.rejects(bq.publish(URN, {}, loose({ delay: 1 })), unknown(/'delay': the options/));
+  await assert.rejects(
+    bq.publish(URN, {}, loose({ delay: 1 })),
+    unknown(/'delay': unknown option; valid options/),
+  );
   await assert.rejects(
     bq.publishMany([], loose({ queue: "shop" })),
-    unknown(/'queue': the options here are timeoutMs, signal$/),
+    unknown(/'queue': unknown option; valid options are timeoutMs, signal$/),
   );
   await assert.rejects(
     bq.publishMany([loose({ message: URN, data: {} }), loose({ message: URN, date: {} })]),
-    unknown(/'items\[1\]\.date': the options here are/),
+    unknown(/'items\[1\]\.date': unknown option; valid options are/),
   );
   await assert.rejects(
     bq.publishRaw("shop", new Uint8Array(), loose({ queue: "shop" })),
-    unknown(/'queue': the options here are key, delayMs, at, headers, timeoutMs, signal$/),
+    unknown(
+      /'queue': unknown option; valid options are key, delayMs, at, headers, timeoutMs, signal$/,
+    ),
   );
   await bq.close();
 });
@@ -241,7 +248,7 @@ const RAW = [
   ["delayMs", DURATION, nonNumbers],
   [
     "headers",
-    "a plain object; Object.fromEntries makes one of Headers or a Map",
+    "a plain object; convert Headers or a Map with Object.fromEntries()",
     [null, "a=b", 5, ["a"], new Map([["a", "b"]]), new Headers({ a: "b" })],
   ],
   ...SEND,
@@ -286,7 +293,7 @@ test("run() refuses queues that are none, by the place in the list", async () =>
   const rows: readonly [queues: unknown, message: RegExp][] = [
     [[], /option 'queues' is empty/],
     [{}, /option 'queues' is empty/],
-    [["shop", ""], /Cannot set option 'queues' to '': it must be a string that is not empty/],
+    [["shop", ""], /Cannot set option 'queues' to '': it must be a non-empty string/],
     [[7], /Cannot set option 'queues' to 7/],
     [{ shop: 0 }, /Cannot set option 'queues\.shop' to 0: it must be an integer from 1/],
     [{ shop: "8" }, /Cannot set option 'queues\.shop' to '8'/],
@@ -400,9 +407,14 @@ test("a random() that throws or is outside 0 to 1 counts as 0", () => {
 
 test("an option of BullMQ gets an error that names ours", async () => {
   const bq = new BabelQueue(memory());
-  const ours = { delay: "delayMs", attempts: "maxAttempts", backoff: "retry", jobId: "messageId" };
-  for (const [theirs, name] of Object.entries(ours)) {
-    const hint = new RegExp(`for BullMQ's '${theirs}', use '${name}'`);
+  const ours = {
+    delay: "the publish option 'delayMs'",
+    attempts: "the handler or client option 'maxAttempts'",
+    backoff: "the handler or client option 'retry'",
+    jobId: "'messageId'",
+  };
+  for (const [theirs, advice] of Object.entries(ours)) {
+    const hint = new RegExp(`for BullMQ's '${theirs}', use ${advice}`);
     await assert.rejects(bq.publish("urn:babel:mails:send", {}, { [theirs]: 1 }), hint);
     assert.throws(() => bq.handle("urn:babel:mails:send", () => {}, { [theirs]: 1 }), hint);
   }

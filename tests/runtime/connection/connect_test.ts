@@ -244,7 +244,7 @@ test("an open without an answer is given up after 30 s, and the next one may suc
     assert.deepEqual([transport.opens, signals[0]?.aborted], [1, false]);
     await clock.advance(1);
     assert.equal(signals[0]?.aborted, true);
-    assert.match(seen.of("disconnected")[0]!.error!.message, /no answer in time$/);
+    assert.match(seen.of("disconnected")[0]!.error!.message, /timed out$/);
     await clock.advance(100);
     assert.deepEqual([transport.opens, bq.health().connected], [2, true]);
     await ended(Promise.all([bq.stop(), running]), clock);
@@ -313,7 +313,7 @@ test("a client that is given a URL says which package and which call make a tran
     ["artemis+ssl://host", /"@bq\/artemis"/],
     ["wss://host", /"@bq\/pulsar".*pulsar\(url\)/],
     ["memory://", /memory\(\)/],
-    ["http://host", /not a transport but a string/],
+    ["http://host", /must be a transport, not a string/],
   ] as const;
   for (const [url, text] of rows) {
     const given: unknown[] = [url];

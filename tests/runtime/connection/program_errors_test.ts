@@ -18,7 +18,7 @@ const coded = (text: string, code: string): Error => Object.assign(new TypeError
 
 const fatalFor = (cause: Error) => (error: unknown): boolean =>
   error instanceof ConnectionError && error.fatal && error.cause === cause &&
-  error.message.endsWith(`the program has an error: ${cause.name}: ${cause.message}`);
+  error.message.endsWith(`programming error: ${cause.name}: ${cause.message}`);
 
 test("an error of the program ends connecting at once, also when it is wrapped", async () => {
   const causes = [

@@ -21,7 +21,7 @@ async function lostFor(fixture: LeaseFixture, cause?: Error): Promise<void> {
   const reason: unknown = signals[0]?.reason;
   assert.ok(reason instanceof BabelQueueError);
   assert.deepEqual([reason.code, reason.cause], ["lease_lost", cause]);
-  assert.match(reason.message, /^Lost the lease of message '6f1c2a3e-.*' from 'shop'$/);
+  assert.match(reason.message, /^Lost the lease on message '6f1c2a3e-.*' from 'shop'$/);
   assert.equal(bq.health().queues[0]?.inFlight, 0);
   finish();
   await clock.advance(60_000);

@@ -98,7 +98,7 @@ test("an incomplete message is warned about once at each delivery that meets a h
     assert.equal(seen.of("retried").length, 2);
     assert.deepEqual(
       seen.of("warning").map(({ code, message, subject }) => [code, message, subject?.attempt]),
-      [2, 3, 4].map((n) => ["incompleteEnvelope", "the message lacks trace_id, data", n]),
+      [2, 3, 4].map((n) => ["incompleteEnvelope", "the envelope is missing trace_id, data", n]),
     );
   });
 });

@@ -59,7 +59,7 @@ test("a failed item has its own attempts and dead letter, and a throw fails all"
     await ended(running, clock);
     assert.deepEqual(calls, ["0/1 1/1 2/1", "1/2 2/2", "1/3"]);
     assert.equal((await bq.size("shop.dlq")).ready, 2);
-    assert.throws(() => late!.fail(new Error("late")), /its batch handler has ended/);
+    assert.throws(() => late!.fail(new Error("late")), /the batch handler has finished/);
   }));
 
 test("each item passes its schema and its plugins alone", () =>

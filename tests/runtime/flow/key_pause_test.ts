@@ -117,7 +117,7 @@ test("the wait for a limit is logged without a stack", () => {
     await clock.advance(0);
     for (const log of [plain, asConsole]) log(seen.of("deferred")[0]!);
     assert.deepEqual(
-      lines.map((line) => [line.includes("waiting for a limit"), / at /.test(line)]),
+      lines.map((line) => [line.includes("waiting for a rate limit"), / at /.test(line)]),
       [
         [true, false],
         [true, false],

@@ -82,7 +82,7 @@ test("while the store of a shared limit is down, the worker receives nothing and
     await start();
     await clock.advance(60_000);
     assert.deepEqual(await bq.size(), { ready: 2, delayed: 0, inFlight: 0 });
-    assert.deepEqual(bq.health().reasons, ["the store of a rate limit of 'shop' fails: no route"]);
+    assert.deepEqual(bq.health().reasons, ["the rate limit store for 'shop' is failing: no route"]);
     assert.equal(seen.of("rateLimitStoreFailed").length, asked.length);
     down = false;
     await clock.advance(5_000);
@@ -146,11 +146,17 @@ test("each option of the flow is checked at construction, and the error names th
     [{ concurrency: { max: 2, perKey: 3 } }, /'concurrency.perKey' to 3: .* 'max', which is 2/],
     [{ concurrency: { perKey: 1, key: "tenant" } }, /'concurrency.key' to .tenant.: .* function/],
     [{ concurrency: { perKey: 1, lookAhead: -1 } }, /'concurrency.lookAhead' to -1/],
-    [{ concurrency: { perKey: 1 } }, /'concurrency.key' .* 'keyless' carries no key/],
+    [
+      { concurrency: { perKey: 1 } },
+      /'concurrency.key' .* 'keyless' does not support message keys/,
+    ],
     [{ rateLimit: 10 }, /'rateLimit' to 10/],
     [{ rateLimit: { max: 10 } }, /'rateLimit.perMs' to undefined/],
     [{ rateLimit: { max: 0.5, perMs: 1 } }, /'rateLimit.max' to 0.5/],
-    [{ rateLimit: { ...limit, duration: 1 } }, /'rateLimit.duration': the options here are/],
+    [
+      { rateLimit: { ...limit, duration: 1 } },
+      /'rateLimit.duration': unknown option; valid options are/,
+    ],
     [{ rateLimit: [limit, { ...limit, perMs: NaN }] }, /'rateLimit\[1\].perMs' to NaN/],
     [{ rateLimit: [limit, limit] }, /'rateLimit\[1\].name'/],
     [{ rateLimit: { ...limit, store: {} } }, /'rateLimit.store' to an object/],

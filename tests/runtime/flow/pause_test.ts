@@ -115,7 +115,7 @@ test("with a dependency down for five minutes, only the messages before the circ
     assert.deepEqual(await bq.size(), { ready: 10_000, delayed: 0, inFlight: 0 });
     const { ok, reasons, alive } = bq.health();
     assert.deepEqual([ok, alive, reasons], [false, true, [
-      "the circuit of 'shop' is open: the database is down",
+      "the circuit breaker for 'shop' is open: the database is down",
     ]]);
     await clock.advance(31_000);
     await seen.waitFor("resumed");

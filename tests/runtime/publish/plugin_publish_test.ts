@@ -285,7 +285,7 @@ test("publishMany: one message that a plugin refuses keeps all from being sent",
     assert.equal(heard.length, 2);
     for (const thrown of heard) {
       assert.ok(thrown instanceof BabelQueueError);
-      assert.match(thrown.message, /another message of the same call.*tenant 2/);
+      assert.match(thrown.message, /another message in the same call.*tenant 2/);
     }
   });
 });

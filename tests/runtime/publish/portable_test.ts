@@ -19,7 +19,7 @@ function nested(levels: number): object {
 }
 
 const HALF = "📦".slice(0, 1);
-const DEEP = /nests deeper than 64 levels; the \.NET SDK/;
+const DEEP = /nests deeper than 64 levels, so the \.NET SDK/;
 const SPLIT = /lone surrogate.*the \.NET SDK/;
 
 const ROWS: readonly (readonly [string, object, RegExp | null])[] = [

@@ -194,7 +194,7 @@ test("close() ends a publish that hangs for five seconds: it is uncertain", asyn
     const outcome = assert.rejects(bq.publish(URN, {}), {
       code: "publish_uncertain",
       message:
-        "Cannot confirm a publish to 'shop': the client was closed meanwhile, since the publish was not awaited",
+        "Cannot confirm a publish to 'shop': the client was closed during the publish; await the publish before calling close()",
     });
     await clock.advance(0);
     await Promise.all([bq.close(), clock.advance(5_000)]);

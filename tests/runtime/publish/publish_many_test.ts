@@ -138,7 +138,7 @@ test("publishMany() throws one error that says what became of each message", asy
         messages.map(({ body }) => (parsed(text(body)).meta as { id: string }).id)
       );
       assert.deepEqual(error.results.map(({ id }) => id).sort(), sent.sort());
-      assert.match(error.message, /^Cannot publish 4 of 7 messages; the first error: queue full$/);
+      assert.match(error.message, /^Cannot publish 4 of 7 messages; first error: queue full$/);
       assert.deepEqual([error.code, error.cause], ["publish_failed", full]);
       return true;
     });

@@ -160,7 +160,7 @@ test("a thousand messages are delayed locally at a time; further ones are retrie
     assert.equal(transport.settled.length, 10);
     const warnings = seen.of("warning").filter(({ code }) => code === "localDelayLimit");
     assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!.message, /^1000 messages/);
+    assert.match(warnings[0]!.message, /^a delay was skipped because 1000 messages/);
     await clock.advance(5_000);
     assert.equal(transport.settled.length, 1_010);
   });
@@ -298,7 +298,7 @@ test("a local delay that a stop cuts short reports its real length, with a warni
       assert.ok(verb === "stop" ? delayMs > 0 && delayMs <= 3_000 : delayMs < 20_000, `${delayMs}`);
       const cuts = seen.of("warning").filter(({ code }) => code === "delayCut");
       assert.equal(cuts.length, 1, verb);
-      assert.match(cuts[0]!.message, /20000 ms .* stops receiving/);
+      assert.match(cuts[0]!.message, /20000 ms .* stopped receiving/);
     });
   }
 });

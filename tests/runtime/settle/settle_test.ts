@@ -277,7 +277,7 @@ test("a settle without an answer is given up after 30 s, and a late answer chang
       await clock.advance(1);
       assert.equal(bq.health().queues[0]?.settling, 0);
       const [failed] = seen.of("settleFailed");
-      assert.equal(failed?.error.message, "no answer within 30000 ms");
+      assert.equal(failed?.error.message, "no response within 30000 ms");
       answering.open();
       await clock.advance(0);
       assert.equal(bq.health().queues[0]?.settling, 0);

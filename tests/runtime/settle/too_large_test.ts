@@ -52,9 +52,9 @@ async function consumeOne({ body = B0, thrown, policy = {}, refuses, ...options 
   return result;
 }
 
-const UNCHANGED = "Cannot write: limit 10 bytes; its unchanged bytes go to 'shop.dlq'";
+const UNCHANGED = "Cannot write: limit 10 bytes; the original message goes unchanged to 'shop.dlq'";
 const STAYS =
-  "Cannot write: limit 10 bytes; the message stays on its queue until that limit is raised";
+  "Cannot write: limit 10 bytes; the message stays on its queue until the size limit is raised";
 
 const MOVED: readonly [string, Setup, first: string, reason: string][] = [
   ["a record", { deadLetter: true, maxAttempts: 1 }, "deadLetter", "failed"],
@@ -106,7 +106,7 @@ test("a broker's own dead-letter place takes the bytes that no queue takes", asy
       places: [["native", ""]],
       warnings: [
         UNCHANGED,
-        "Cannot write: limit 10 bytes; it goes to the broker's own dead-letter queue",
+        "Cannot write: limit 10 bytes; the message goes to the broker's own dead-letter queue",
       ],
       failedWrites: 0,
     },

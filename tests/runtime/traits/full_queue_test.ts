@@ -142,7 +142,10 @@ for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
       assert.equal(Math.min(...waits), 10_000);
       // Local delays, refused copies and the prefetch have a bound of 1,000 each.
       assert.ok(broker.mostUnsettled <= 3_100, String(broker.mostUnsettled));
-      assert.equal(seen.of("warning").filter(({ message }) => /no room/.test(message)).length, 1);
+      assert.equal(
+        seen.of("warning").filter(({ message }) => /is too full to accept/.test(message)).length,
+        1,
+      );
     }));
 }
 

@@ -26,7 +26,7 @@ test("a broker that keeps the order of keys refuses a fair queue", () => {
   assert.throws(
     () =>
       new BabelQueue(Object.assign(memory(), { capabilities }), { companion: true, concurrency }),
-    /keeps the order of its messages/,
+    /delivers messages in order/,
   );
 });
 

@@ -74,7 +74,7 @@ test("a subscription that allows no receive is a fatal error", () =>
       let failure: unknown;
       bq.run().catch((error) => failure = error);
       await clock.advance(1_000);
-      assert.match(String(failure), /maxConcurrentReceives 0, and it must be at least 1/);
+      assert.match(String(failure), /maxConcurrentReceives 0, but the value must be at least 1/);
     },
   ));
 

@@ -122,7 +122,7 @@ test("a subscription that fails to close causes a warning, and consume() still r
     await ended(bq.consume({ waitMs: 0 }), clock);
     const warnings = seen.of("warning").filter(({ code }) => code === "transport");
     assert.deepEqual(warnings.map(({ message }) => message), [
-      "the subscription of 'shop' did not end: refused",
+      "the subscription to 'shop' did not close: refused",
     ]);
   });
 });

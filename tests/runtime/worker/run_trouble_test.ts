@@ -189,7 +189,7 @@ test("a subscribe without an answer times out after 30 s, and a late subscriptio
     await clock.advance(29_999);
     assert.deepEqual([tries, seen.of("receiveFailed").length], [1, 0]);
     await clock.advance(1);
-    assert.match(seen.of("receiveFailed")[0]!.error.message, /'shop': no answer in time$/);
+    assert.match(seen.of("receiveFailed")[0]!.error.message, /'shop': timed out$/);
     await clock.advance(100);
     assert.deepEqual([tries, bq.health().queues[0]?.state], [2, "working"]);
     assert.equal(transport.log.includes("unsubscribe shop"), false);
@@ -229,7 +229,7 @@ test("a receive that never answers is abandoned 30 s past its wait, and its late
     await clock.advance(30_499);
     assert.equal(transport.receives.length, 1);
     await clock.advance(1);
-    assert.match(seen.of("receiveFailed")[0]!.error.message, /no answer in time$/);
+    assert.match(seen.of("receiveFailed")[0]!.error.message, /timed out$/);
     await clock.advance(100);
     assert.equal(transport.receives.length, 2);
     late = transport.put("elsewhere");

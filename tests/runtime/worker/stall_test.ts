@@ -160,5 +160,5 @@ test("/live fails for handlers that hang only by the option maxStallMs", () =>
     await clock.advance(200_000);
     const answer = await live();
     assert.equal(answer.status, 503);
-    assert.match(await answer.text(), /no handler of 'shop' has ended for \d+ ms/);
+    assert.match(await answer.text(), /no handler on 'shop' has finished in the last \d+ ms/);
   }));

@@ -171,6 +171,6 @@ test("run() refuses `queue` together with `queues`", () =>
   withClient({}, async ({ bq }) => {
     await assert.rejects(bq.run({ queue: "a", queues: ["b"] }), {
       code: "invalid_option",
-      message: "Cannot run: give 'queue' or 'queues', not both",
+      message: "Cannot run: set either 'queue' or 'queues', not both",
     });
   }));

@@ -220,9 +220,9 @@ test("a definition whose URN publishing would trim is refused", () => {
 
 test("a value that is not a transport is refused by the constructor", () => {
   const wrong: readonly (readonly [unknown, RegExp])[] = [
-    [memory, /call it, for instance memory\(\)/],
-    ["redis://localhost", /is not a transport/],
-    [undefined, /is not a transport/],
+    [memory, /call the function, as in memory\(\)/],
+    ["redis://localhost", /must be a transport/],
+    [undefined, /must be a transport/],
   ];
   for (const [transport, message] of wrong) {
     assert.throws(() => new BabelQueue(transport as never), (error) => {
@@ -239,8 +239,8 @@ test("two clients on one transport: the second one's work ends at once with the 
     await bq.connect();
     const second = new BabelQueue(transport, { queue: "other", onEvent: () => {} });
     second.handle(URN, () => {});
-    await assert.rejects(second.consume({ waitMs: 0 }), /open already/);
-    await assert.rejects(second.publish(URN, {}), /open already/);
+    await assert.rejects(second.consume({ waitMs: 0 }), /already open/);
+    await assert.rejects(second.publish(URN, {}), /already open/);
     await second.close();
   });
 });
@@ -249,6 +249,6 @@ test("a client refuses a transport without capabilities or policy", () => {
   for (const missing of ["capabilities", "policy", "open"]) {
     const transport = new ScriptedTransport();
     Object.assign(transport, { [missing]: undefined });
-    assert.throws(() => new BabelQueue(transport), /the first argument is not a transport$/);
+    assert.throws(() => new BabelQueue(transport), /the first argument must be a transport$/);
   }
 });

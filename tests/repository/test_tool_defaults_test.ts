@@ -124,7 +124,7 @@ const BEHAVIOUR: Readonly<Record<string, readonly [string, () => Promise<void>]>
       return original(run, 0);
     }) as typeof setTimeout;
     try {
-      await assert.rejects(recorder().waitFor("handled"), /within 30000 ms/);
+      await assert.rejects(recorder().waitFor("handled"), /timed out after 30000 ms/);
     } finally {
       globalThis.setTimeout = original;
     }

@@ -38,6 +38,8 @@ interface Breakage {
   readonly extend?: (subscription: Subscription, delivery: Delivery) => Promise<number | null>;
   readonly deliver?: (delivery: Delivery) => object;
   readonly snapshot?: false;
+  /** The suite's settings for the broken transport only. */
+  readonly features?: SuiteFeatures;
   /** Members that take the place of the transport's own. */
   readonly members?: (transport: Transport) => Partial<Transport>;
 }
@@ -185,6 +187,8 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
       settleOne(subscription, delivery, settlement).catch(() => "expired" as const),
   }],
   ["retries at once", "the wait before a retry passes", {
+    // The suite then asks for a delay of minutes, so a stall cannot pass for that delay.
+    features: { clockMs: 60_000 },
     settle: (subscription, delivery, settlement) =>
       settleOne(
         subscription,
@@ -304,7 +308,7 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
 
 for (const [what, title, breakage] of BREAKAGES) {
   test(`the transport suite catches one that ${what}`, async () => {
-    const run = suite(breakage).get(title);
+    const run = suite(breakage, breakage.features).get(title);
     assert(run, `there is a test '${title}'`);
     await assert.rejects(run(), { name: "SuiteError" });
     await suite({}).get(title)!();

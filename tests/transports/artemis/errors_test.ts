@@ -134,7 +134,7 @@ test("a connection given that gives up after some attempts is fatal", async () =
     lost: () => {},
   });
   await proxy.close();
-  const gaveUp = { code: "connection", fatal: true, message: /does not reconnect/ };
+  const gaveUp = { code: "connection", fatal: true, message: /will not reconnect/ };
   await eventually(() => assert.rejects(subscription.receive(1, 10), gaveUp));
   await transport.close();
 }, { ignore });

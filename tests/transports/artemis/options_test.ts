@@ -28,8 +28,11 @@ test("artemis() refuses what cannot be, naming option, value and bound", () => {
   refused({ url: "amqp://localhost" }, /'url': it must be a URL of the form artemis:/);
   refused({ url: "artemis://" }, /'url'/);
   refused({ url: "localhost:5672" }, /'url'/);
-  refused("artemis://localhost/orders", /'url': .* ends with the port; the queue is an option/);
-  refused("artemis://localhost?prefetch=5", /'url': .* unknown key 'prefetch'/);
+  refused(
+    "artemis://localhost/orders",
+    /'url': .* no path or query after the port; set the queue in the BabelQueue options/,
+  );
+  refused("artemis://localhost?prefetch=5", /'url': unknown query parameter 'prefetch'/);
   refused({ url: 7 }, /'url' to 7/);
   refused({ idleTimeoutMs: 0 }, /'idleTimeoutMs' to 0/);
   refused({ idleTimeoutMs: "15" }, /'idleTimeoutMs' to '15'/);
@@ -37,19 +40,22 @@ test("artemis() refuses what cannot be, naming option, value and bound", () => {
   refused("artemis://user:p%w@host", /'url': .* percent-encoded/);
   refused({ scheduler: "yes" }, /'scheduler' to 'yes': it must be true or false/);
   refused({ clientOptions: { container_id: "" } }, /'clientOptions.container_id' to ''/);
-  refused({ user: "u" }, /'user': the options here are url, client, credentials/);
-  refused({ credentials: { password: 7 } }, /'credentials': 'password' has to be a string/);
-  refused({ credentials: "secret" }, /^Cannot use 'credentials': \{ username\?, password \} is/);
+  refused({ user: "u" }, /'user': unknown option; valid options are url, client, credentials/);
+  refused({ credentials: { password: 7 } }, /'credentials': 'password' must be a string/);
+  refused(
+    { credentials: "secret" },
+    /^Cannot use 'credentials': expected \{ username\?, password \}/,
+  );
   refused(
     { clientOptions: true, url: "artemis+ssl://h" },
     /'clientOptions' to true: it must be an object/,
   );
   refused(
     { clientOptions: { ca: "" } },
-    /'clientOptions.ca': TLS is used with a URL of the form artemis\+ssl/,
+    /'clientOptions.ca': TLS options require an artemis\+ssl:\/\/ URL/,
   );
-  refused({ client: {} }, /'client' to an object: it must be a connection of rhea/);
-  refused({ host: "h" }, /'host': the options here are url, client/);
+  refused({ client: {} }, /'client' to an object: it must be a rhea connection/);
+  refused({ host: "h" }, /'host': unknown option; valid options are url, client/);
   refused(null, /options/);
 });
 

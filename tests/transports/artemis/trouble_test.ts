@@ -69,7 +69,8 @@ test("a login with user and password works, and a wrong one is fatal after 10 s"
   const wrong = artemis(usersUrl.replace("test:test", "test:secret"));
   const clock = { ...systemClock, elapsed: () => elapsedMs };
   let elapsedMs = 0;
-  const text = /Cannot connect to '127.*unauthorized-access.*user and password belong in the URL/;
+  const text =
+    /Cannot connect to '127.*unauthorized-access.*put the percent-encoded username and password in the URL/;
   // A broker that is starting refuses everybody: only what lasts is fatal.
   await refused(wrong.open(context({ clock })), text, false);
   elapsedMs = 9_000;
@@ -78,7 +79,7 @@ test("a login with user and password works, and a wrong one is fatal after 10 s"
   await refused(wrong.open(context({ clock })), text, true);
   await wrong.close();
   const wanted =
-    /No suitable mechanism; server supports PLAIN.*user and password belong in the URL/;
+    /No suitable mechanism; server supports PLAIN.*put the percent-encoded username and password in the URL/;
   await refused(opened(anonymous), wanted, true);
 }, { ignore });
 
@@ -92,7 +93,7 @@ test(
       onEvent: (event) => event.type === "disconnected" && reasons.push(event.error?.message ?? ""),
     });
     await assert.rejects(bq.run(), { code: "connection", fatal: true });
-    assert.match(reasons[0] ?? "", /user and password belong in the URL/);
+    assert.match(reasons[0] ?? "", /put the percent-encoded username and password in the URL/);
     await bq.close();
   },
   { ignore },
@@ -162,19 +163,26 @@ test("a port without a server is an error that is not fatal, another protocol is
   const port = await freePort();
   await refused(opened(`artemis://127.0.0.1:${port}`), /ECONNREFUSED|refused/, false);
   const others: readonly (readonly [answer: string, says: RegExp])[] = [
-    ["AMQP\x00\x00\x09\x01", /it speaks AMQP 0-9-1 and not AMQP 1\.0; .*@bq\/rabbitmq/],
-    ["HTTP/1.1 400 Bad Request\r\n\r\n", /it does not speak AMQP 1\.0, it answered 'HTTP'/],
-    ["-ERR unknown command\r\n", /it does not speak AMQP 1\.0, it answered '-ERR'/],
+    ["AMQP\x00\x00\x09\x01", /the server speaks AMQP 0-9-1, not AMQP 1\.0; .*@bq\/rabbitmq/],
+    [
+      "HTTP/1.1 400 Bad Request\r\n\r\n",
+      /the server does not speak AMQP 1\.0; it responded with 'HTTP'/,
+    ],
+    ["-ERR unknown command\r\n", /the server does not speak AMQP 1\.0; it responded with '-ERR'/],
   ];
   for (const [answer, says] of others) {
     await withServer(answer, async (port) => {
       await refused(opened(`artemis://127.0.0.1:${port}`), says, true);
-      await refused(opened(`artemis+ssl://127.0.0.1:${port}`), /does not speak TLS there/, true);
+      await refused(
+        opened(`artemis+ssl://127.0.0.1:${port}`),
+        /does not speak TLS on this port/,
+        true,
+      );
     });
   }
   await withServer("?", async (port) => {
     const opening = opened(`artemis://127.0.0.1:${port}`);
-    await refused(opening, /it ended the connection without an answer/, false);
+    await refused(opening, /the server closed the connection without responding/, false);
   });
 });
 
@@ -185,7 +193,7 @@ test("an open that gets no answer ends with its signal", async () => {
     const opening = transport.open(context(), { signal: stop.signal });
     await eventually(() => front.came === 1);
     stop.abort();
-    await refused(opening, /no answer in time/, false);
+    await refused(opening, /timed out waiting for the broker/, false);
     await transport.close();
   });
 });
@@ -358,8 +366,8 @@ live("a ready connection that does not reconnect is fatal", async (fixture) => {
   const waiting = subscription.receive(1, 600_000);
   waiting.catch(() => {});
   proxy.cut();
-  await refused(waiting, /does not reconnect/, true);
-  await refused(subscription.receive(1, 1_000), /does not reconnect/, true);
+  await refused(waiting, /will not reconnect/, true);
+  await refused(subscription.receive(1, 1_000), /will not reconnect/, true);
   const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
   assert.equal(outcome?.status, "failed");
   await transport.close();

@@ -51,8 +51,8 @@ plainTest("service bus: wrong options are refused without the key in the message
     [{ url: "sb://shop" }, /'credentials' is not set/],
     [{ url: `${url}/orders` }, /must end with the namespace/],
     [{ url, credentials: "secret" }, /'credentials'/],
-    [{ url, sessions: "orders" }, /true, false or queue names/],
-    [{ url, client: { createSender() {} } }, /'url' with 'client'/],
+    [{ url, sessions: "orders" }, /true, false or an array of queue names/],
+    [{ url, client: { createSender() {} } }, /'url' together with 'client'/],
   ];
   for (const [options, pattern] of cases) {
     assert.throws(
@@ -65,7 +65,10 @@ plainTest("service bus: wrong options are refused without the key in the message
 plainTest(
   "service bus: an SDK without the inner members is refused, with the tested version",
   async () => {
-    const refusal = { fatal: true, message: /it must be of @azure\/service-bus 7\.10/ };
+    const refusal = {
+      fatal: true,
+      message: /its SDK version appears to be unsupported; use @azure\/service-bus 7\.10/,
+    };
     const url = "Endpoint=sb://127.0.0.1;SharedAccessKeyName=name;SharedAccessKey=key";
     for (const member of ["connection", "cbsSession", "managementClients", "readyToOpenLink"]) {
       const client = new ServiceBusClient(url);
@@ -85,7 +88,7 @@ test("a wrong key is fatal at connect, and a missing right at its first use", as
   await fixture.call("policy", "manager", { key: "key", rights: [] });
   const { bq, seen } = fixture.client({}, { credentials });
   await assert.rejects(bq.publish(U, {}), /'Send' claim/);
-  assert.match(seen.of("warning")[0]!.message, /login of the URL has no effect/);
+  assert.match(seen.of("warning")[0]!.message, /username and password in the URL are ignored/);
   await assert.rejects(bq.run(), /'Listen' claim/);
 });
 

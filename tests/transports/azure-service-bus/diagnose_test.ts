@@ -34,7 +34,7 @@ test(
       await faultsOf(transport, "absent"),
       /^error permissions: /,
       /^error deadLetterQueue: .*create the queue$/,
-      /^warning maxDeliveryCount: the check has failed/,
+      /^warning maxDeliveryCount: the check could not be completed/,
     );
   }),
   { ignore },

@@ -24,7 +24,7 @@ it("size ends with a warning when browsing makes no progress", async (fixture) =
   const { bq, seen } = fixture.client();
   await bq.publishMany(numbered(3));
   assert.equal((await bq.size()).ready, 3);
-  assert.match(seen.of("warning").at(-1)!.message, /repeats a page/);
+  assert.match(seen.of("warning").at(-1)!.message, /returned the same page/);
 }, { repeatsPeeks: true });
 
 test("an emulator on the standard port has its management API on port 5300", () => {

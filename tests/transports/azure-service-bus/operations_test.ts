@@ -78,7 +78,10 @@ test(
       const { bq, seen } = fixture.client();
       const warnings = (): string[] => seen.of("warning").map(({ message }) => message);
       await fixture.store(message("a"));
-      assert.match((await planDrop(bq, fixture.queue)).notes.join(), /all its subscriptions/);
+      assert.match(
+        (await planDrop(bq, fixture.queue)).notes.join(),
+        /all the topic's subscriptions/,
+      );
       assert.deepEqual(warnings(), []);
       await fixture.call("configure", fixture.queue, { partitioned: true });
       for (const id of ["b", "c"]) await fixture.store(message(id));
@@ -100,7 +103,7 @@ test(
       const { bq, seen } = fixture.client();
       const { redriven } = await redrive(bq, fixture.queue, { toQueue: fixture.dead });
       const [warning] = seen.of("warning");
-      assert.match(warning!.message, new RegExp(`misses ${2 - redriven} of the messages`));
+      assert.match(warning!.message, new RegExp(`missed ${2 - redriven} of the messages`));
       await holder.close();
     }),
   { ignore },

@@ -79,7 +79,7 @@ test("REST reports a wrong key, a missing queue, a lost answer and a worker", as
     /401.*invalid signature/,
   );
   await assert.rejects(on({}).publish(U, {}, { queue: "missing" }), /status 410/);
-  await assert.rejects(on({}).run(), /only publishes/);
+  await assert.rejects(on({}).run(), /can only publish/);
   const client = async (url: string, init: RequestInit): Promise<never> => {
     await (await fetch(url, init)).text();
     throw new Error("connection reset");

@@ -36,8 +36,8 @@ test("service bus: a snapshot that takes 45 s has every message, without a warni
 });
 
 test("service bus: a slower snapshot has the first messages, and warns once", async () => {
-  const message = "this run reads only the first 2 messages of 'orders', because browsing " +
-    "all of them takes more than 45000 ms; run it again for the rest";
+  const message = "this run reads only the first 2 messages in 'orders', because browsing " +
+    "the queue timed out after 45000 ms; run again to read the rest";
   assert.deepEqual(await snapshotOf(20_000), {
     left: 2,
     events: [{ type: "warning", code: "transport", message }],

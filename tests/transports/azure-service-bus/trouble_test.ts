@@ -122,7 +122,7 @@ test("a worker warns at its start if it may not send to its dead-letter queue", 
   void bq.handle(U, () => {}).run();
   const warning = () => seen.of("warning").find(({ code }) => code === "noDeadLetterQueue");
   await eventually(() => warning() !== undefined);
-  assert.match(warning()!.message, /may not send to the dead-letter queue 'failed-/);
+  assert.match(warning()!.message, /is not allowed to send to the dead-letter queue 'failed-/);
 });
 
 test("a worker without deadLetter does not warn that messages are dropped", async (fixture) => {

@@ -43,7 +43,7 @@ test("forty dead sockets cost one request's timeout, not forty, and a healthy st
 
   dead = 40;
   events.length = 0;
-  await Promise.all([assert.rejects(call(), /no answer/), clock.advance(20_000)]);
+  await Promise.all([assert.rejects(call(), /no response/), clock.advance(20_000)]);
   assert.deepEqual({ events, dead }, { events: ["disconnected", "connected"], dead: 0 });
   connection.close();
 });

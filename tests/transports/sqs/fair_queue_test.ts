@@ -72,5 +72,8 @@ faultTest(
 faultTest("an answer without counts is an error, not an empty queue", async (fixture, proxy) => {
   const { bq } = fixture.client({}, fixture.own(proxy.options));
   proxy.next("GetQueueAttributes", () => Response.json({}));
-  await assert.rejects(bq.size(), /Cannot count .*: the answer has no ApproximateNumberOfMessages/);
+  await assert.rejects(
+    bq.size(),
+    /Cannot count .*: the response has no ApproximateNumberOfMessages/,
+  );
 });

@@ -95,7 +95,7 @@ motoTest("a plan warns if it bypasses the owner of the dead-letter queue", async
     const { bq } = fixture.client({ deadLetter });
     const plan = await planRedrive(bq, source, { receive: true, toQueue });
     assert.deepEqual(plan.targets, { [orders]: 1 });
-    return plan.warnings.some((text) => text.includes("another service will run them again"));
+    return plan.warnings.some((text) => text.includes("That service would then run them again"));
   };
   assert.deepEqual({
     otherOwner: await warns(fixture.dead),

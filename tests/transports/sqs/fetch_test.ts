@@ -212,8 +212,11 @@ test("SQS over fetch: options say what is missing, and name no secret", () => {
   const secret = "very-secret";
   const make = (options: object): () => void => () => sqsFetch(options as SqsFetchOptions);
   const credentials = CREDENTIALS;
-  assert.throws(make({ url: "sqs://", credentials }), /'url': it sets the region/);
-  assert.throws(make({ url: "sqs://r" }), /'credentials': this transport reads no environment/);
+  assert.throws(make({ url: "sqs://", credentials }), /'url': the URL must specify the region/);
+  assert.throws(
+    make({ url: "sqs://r" }),
+    /'credentials': this transport does not read environment variables/,
+  );
   assert.throws(make({ url: "sqs://r", credentials, waitTimeMs: 1 }), /'waitTimeMs'/);
   for (const name of ["accessKeyId", "secretAccessKey", "sessionToken"]) {
     assert.throws(
@@ -232,7 +235,7 @@ test("SQS over fetch: a worker on it ends at once and says which package works",
   bq.handle(U, () => {});
   await assert.rejects(bq.run(), {
     code: "unsupported",
-    message: /'@bq\/sqs\/fetch' only publishes/,
+    message: /'@bq\/sqs\/fetch' can only publish/,
   });
   await bq.close();
 });

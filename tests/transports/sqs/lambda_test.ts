@@ -218,7 +218,10 @@ test("a paused function reports its records without running them, and limits hol
 test("an event of another source is refused, so that Lambda deletes nothing", () =>
   withClient({}, async ({ bq }) => {
     const handler = sqsLambda(bq);
-    await assert.rejects(handler({} as never), /not an SQS event: it has no array 'Records'/);
+    await assert.rejects(
+      handler({} as never),
+      /not an SQS event \('Records' is missing or is not an array\)/,
+    );
     await assert.rejects(
       handler({ Records: [{ Sns: {} }] } as never),
       /Records\[0\] has no 'messageId'/,

@@ -146,7 +146,7 @@ it(
     }
     await subscription.close();
     assert.deepEqual(counts, [0, 0, 1]);
-    assert.match(warnings[0]!, /is requeued with one receive left/);
+    assert.match(warnings[0]!, /is being requeued with only one receive left/);
   },
 );
 
@@ -175,7 +175,7 @@ it(
       await bq.handle(U, () => {}).consume({ waitMs: 0 });
       const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited");
       assert.deepEqual(
-        warnings.map(({ message }) => /allow sqs:GetQueueAttributes/.test(message)),
+        warnings.map(({ message }) => /Allow sqs:GetQueueAttributes/.test(message)),
         circuitBreaker ? [true] : [],
       );
     }
@@ -192,7 +192,7 @@ it("the copy of a message with ten attributes is warned of, once", {}, async ({ 
       lateRecord(fixture.queue, { messageAttributes }),
     );
     assert.deepEqual(
-      warnings.map((text) => /^promiseLimited: .*has 10 attributes/.test(text)),
+      warnings.map((text) => /^promiseLimited: .*has the maximum of 10 attributes/.test(text)),
       count === 10 ? [true] : [],
     );
   }
@@ -204,16 +204,22 @@ it(
   async ({ fixture }) => {
     const warnings = await lambdaWarnings(fixture, lateRecord(fixture.queue));
     assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /^promiseLimited: .*after 4 receives; keep the maxReceiveCount/);
+    assert.match(warnings[0]!, /^promiseLimited: .*After 4 receives, SQS moves such messages/);
+    assert.match(warnings[0]!, /On a FIFO queue, keep maxReceiveCount/);
   },
 );
 
-for (const action of ["SendMessage", "GetQueueAttributes"]) {
+const NO_COPY_WARNINGS = {
+  SendMessage: /^returnRefused: .*could not replace the message with a fresh copy/,
+  GetQueueAttributes: /^returnRefused: .*could not be replaced with fresh copies/,
+};
+
+for (const [action, expected] of Object.entries(NO_COPY_WARNINGS)) {
   it(`sqsLambda() warns once that it makes no copy without ${action}`, {}, async ({ fixture }) => {
     const record = lateRecord(fixture.queue);
     const warnings = await lambdaWarnings(fixture, record, denied(fixture, action));
     assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /^returnRefused: .*cannot be copied/);
+    assert.match(warnings[0]!, expected);
   });
 }
 

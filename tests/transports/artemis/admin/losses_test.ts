@@ -37,17 +37,17 @@ const OF_ADDRESS: readonly (readonly [object, RegExp])[] = [
     autoDeleteQueues: true,
     autoDeleteQueuesMessageCount: -1,
     autoDeleteQueuesSkipUsageCheck: true,
-  }, /with all its messages while it has no consumer/],
+  }, /and all its messages when the queue has no consumers/],
   [{ defaultPurgeOnNoConsumers: true }, /default-purge-on-no-consumers/],
   [{ defaultRingSize: 2 }, /only the last 2 messages/],
-  [{ defaultLastValueKey: "shop" }, /only the last message .* for each 'shop'/],
+  [{ defaultLastValueKey: "shop" }, /only the last message .* for each value of 'shop'/],
   [{ ...FULL, addressFullMessagePolicy: "DROP" }, /set address-full-policy/],
   [{ ...FULL, pageLimitMessages: 2, pageFullMessagePolicy: "DROP" }, /set page-full-policy/],
 ];
 const OF_QUEUE: readonly (readonly [object, RegExp])[] = [
   [{ "ring-size": 2 }, /only the last 2 messages/],
   [{ "purge-on-no-consumers": true }, /deletes all messages/],
-  [{ "filter-string": "shop = 'other'" }, /only the messages that match/],
+  [{ "filter-string": "shop = 'other'" }, /only messages that match the filter/],
   [{ enabled: false }, /is disabled/],
 ];
 
@@ -88,11 +88,14 @@ test(
     const transport = await open(transportFromUrl(broker().url));
     for (const setting of ["autoCreateQueues", "autoCreateAddresses"]) {
       await confirm(transport, setting, 1);
-      assertFaults(await uncheckedOf(transport, setting), /whether a worker may create/);
+      assertFaults(
+        await uncheckedOf(transport, setting),
+        /whether workers have permission to create/,
+      );
       await manage("addAddressSettings", `${setting}.dlq`, JSON.stringify({ [setting]: false }));
       assertFaults(
         await faultsOf(transport, setting),
-        /^error deadLetterQueue: .*does not create it/,
+        /^error deadLetterQueue: .*will not create it/,
       );
       await transport.publish(`${setting}.dlq`, [{ body: bytes("record") }]);
       const size = await transport.size!(`${setting}.dlq`, { gaps: true });
@@ -122,7 +125,7 @@ test(
     const before = await open(transportFromUrl(broker().url));
     await create("transient", { durable: false });
     await confirm(before, "transient", 1);
-    await seeFault(before, "transient", /^error queue: .*at a restart/m);
+    await seeFault(before, "transient", /^error queue: .*on restart/m);
     await before.close();
     await broker().restart();
     await seeLoss(await open(transportFromUrl(broker().url)), "transient", 1);

@@ -44,6 +44,7 @@ test("'credentials' wins over the login of the URL, with a warning", async () =>
   const credentials = { username: "test", password: "test" };
   const transport = await opened({ url, credentials }, { emit: (event) => events.push(event) });
   await transport.close();
-  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  const message =
+    "the username and password in the URL are ignored, because the option 'credentials' is set";
   assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
 }, { ignore });

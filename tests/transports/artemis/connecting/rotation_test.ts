@@ -142,7 +142,10 @@ test("a first login that a function's credentials do not pass is fatal after 10 
   );
   await assert.rejects(bq.run(), (error: Error & { fatal?: boolean }) => {
     assert.equal(error.fatal, true, `${error}`);
-    assert.match(error.message, /user and password belong in the URL, .* option 'credentials'/);
+    assert.match(
+      error.message,
+      /put the percent-encoded username and password in the URL .* option 'credentials'/,
+    );
     assert.doesNotMatch(error.message, /secret/);
     return true;
   });
@@ -158,6 +161,6 @@ test("credentials that cannot be had are an error that says so, and is not fatal
   await assert.rejects(opened({ url, credentials }), {
     code: "connection",
     fatal: false,
-    message: "Cannot connect: 'credentials' failed: the store is down",
+    message: "Cannot connect: the 'credentials' function failed: the store is down",
   });
 }, { ignore });

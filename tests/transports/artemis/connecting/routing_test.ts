@@ -89,7 +89,7 @@ live("an event names an address that others made multicast, and the remedy", asy
   const run = bq.run();
   await eventually(() => seen.of("receiveFailed").length > 0);
   const { message } = seen.of("receiveFailed")[0]!.error;
-  assert.match(message, /not configured for queue support; .* declare it as anycast/);
+  assert.match(message, /not configured for queue support; .* Declare the address as anycast/);
   // What the guide says: it is declared as anycast.
   await fixture.peer.manage("broker", "deleteAddress", fixture.queue, true);
   await fixture.peer.manage(

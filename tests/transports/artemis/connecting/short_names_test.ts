@@ -34,7 +34,7 @@ async function declare({ peer }: Fixture, name: string, bodies: string[] = []): 
 }
 
 function naming(fullName: string): (error: Error) => boolean {
-  return ({ message }) => message.includes(`use its full name, '${fullName}'`);
+  return ({ message }) => message.includes(`use the queue's full name, '${fullName}'`);
 }
 
 live("delayed retries arrive, and the worker warns once", async (fixture) => {
@@ -128,7 +128,10 @@ live("the doctor reports the short name only", async (fixture) => {
   const fullName = await declare(fixture, fixture.queue);
   const transport = await fixture.transport();
   const faults = await faultsOf(transport, fixture.queue);
-  assert.ok(faults.join("\n").includes(`use its full name, '${fullName}'`), faults.join("\n"));
+  assert.ok(
+    faults.join("\n").includes(`use the queue's full name, '${fullName}'`),
+    faults.join("\n"),
+  );
   assert.deepEqual(await faultsOf(transport, fullName), []);
 });
 

@@ -57,11 +57,12 @@ for (const scheme of ["artemis", "artemis+ssl"]) {
   test(`an attempt over ${scheme}: that gets no answer ends, and is not fatal`, async () => {
     await withFront("silence", async (front) => {
       const opening = opened(`${scheme}://127.0.0.1:${front.port}`);
-      const hint = scheme === "artemis" ? "; one that wants TLS may give none" : "";
+      const hint = scheme === "artemis" ? "; the broker may require TLS (artemis+ssl://)" : "";
       await assert.rejects(opening, {
         code: "connection",
         fatal: false,
-        message: `Cannot connect to '127.0.0.1:${front.port}': no answer in time${hint}`,
+        message:
+          `Cannot connect to '127.0.0.1:${front.port}': timed out waiting for the broker${hint}`,
       });
     });
   });

@@ -20,7 +20,11 @@ import { disconnect } from "../peer.ts";
 
 const ignore = await absentRabbitmq();
 const rabbit = brokerOfFile(ignore, () => startRabbitmq());
-const IS_RABBITMQ = { code: "connection", fatal: true, message: /it is RabbitMQ.*@bq\/rabbitmq/ };
+const IS_RABBITMQ = {
+  code: "connection",
+  fatal: true,
+  message: /the broker is RabbitMQ.*@bq\/rabbitmq/,
+};
 
 test(
   "RabbitMQ 4 is refused at connect, and the error names its transport",
@@ -84,9 +88,12 @@ test("a broker that confirms neither copies nor its product is not peeked at or 
     await bq.publish(U, {});
     await assert.rejects(Array.fromAsync(bq.peek(fixture.queue)), {
       code: "unsupported",
-      message: /does not confirm that it sends copies/,
+      message: /did not confirm that it supports browsing/,
     });
-    await assert.rejects(bq.size(fixture.queue), { code: "unsupported", message: /no product/ });
+    await assert.rejects(bq.size(fixture.queue), {
+      code: "unsupported",
+      message: /did not report a product name/,
+    });
     assert.deepEqual(stored.map(([queue]) => queue), [fixture.queue]);
   }));
 

@@ -53,7 +53,7 @@ for (const { title, body, options } of COPIES) {
       const run = bq.run();
       await eventually(() => seen.of("writeFailed").length >= 2);
       const { message: why } = seen.of("writeFailed")[0]!.error;
-      assert.match(why, /Cannot write the copy of a message.*permission/);
+      assert.match(why, /Cannot write a copy of a message.*permission/);
       await bq.close();
       await run;
       assert.ok(runs <= 1, "the handler ran again");

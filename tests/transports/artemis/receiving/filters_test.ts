@@ -167,7 +167,7 @@ for (const scheduler of [true, false]) {
     await eventually(() => warnings().length > 0);
     await bq.close();
     assert.equal(warnings().length, 1);
-    assert.match(warnings()[0]!.message, /reads bq_attempts,/);
+    assert.match(warnings()[0]!.message, /depends on bq_attempts,/);
   });
 }
 
@@ -222,7 +222,10 @@ live(
     const { bq } = fixture.client();
     const fullName = `DLA.${queue}::DLQ.${queue}`;
     for (const name of [fullName, `DLQ.${queue}`]) {
-      await assert.rejects(redrive(bq, name, { select: () => false }), /reads _AMQ_ORIG_ADDRESS/);
+      await assert.rejects(
+        redrive(bq, name, { select: () => false }),
+        /without _AMQ_ORIG_ADDRESS, on which the queue's filter depends/,
+      );
       await eventually(async () =>
         assert.deepEqual(await bq.size(fullName), { ready: 2, delayed: 0, inFlight: 0 })
       );

@@ -53,7 +53,7 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
     )
     .option(
       "--bypass",
-      "mark the messages as a replay: handlers run, and skip only their ctx.effect calls",
+      "mark the messages as a replay, so that handlers run but skip their ctx.effect calls",
     )
     .addHelpText(
       "after",

@@ -229,8 +229,8 @@ export async function findWithoutReceiving(
     : site.recall(place, ref);
   if (message !== undefined) return message;
   const text =
-    "Cannot show this message: it is not in the inspector's cache, and reading it again " +
-    "would mean receiving it from the broker. Go back to the list and open the message again.";
+    "Cannot show this message: it is not in the inspector's cache, and this broker cannot show " +
+    "a message without receiving it. Go back and reload the list, then open the message again.";
   throw new HTTPException(410, { message: text });
 }
 

@@ -76,10 +76,10 @@ export function checkPutBack(
   );
   if (lostField === undefined) return undefined;
   return new ConnectionError(
-    `Cannot put a message back on '${name}': the message would be republished without ` +
+    `Cannot put a skipped message back on '${name}': the message would be republished without ` +
       `${lostField}, on which the queue's filter depends, so Artemis would discard the message. ` +
-      "Redrive all messages so that none has to be put back, or move the messages to a queue " +
-      "without a filter and redrive from there",
+      "Redrive all messages so that none is skipped, or move the messages to a queue without a " +
+      "filter and redrive from there",
   );
 }
 

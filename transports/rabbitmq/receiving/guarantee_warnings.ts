@@ -60,10 +60,10 @@ export class GuaranteeWarnings {
     if (!this.#isFirstTime(`vanishing ${queue}`)) return;
     this.#warn(
       "rabbitmqTransientQueue",
-      `'${queue}' and its messages can be deleted if the queue has auto-delete, which the worker ` +
-        "cannot check. The 'fair' option raises the prefetch that you set, and to do so the " +
-        "worker must cancel and replace its consumer, which can trigger auto-delete. Make sure " +
-        "that auto-delete is off",
+      "the 'fair' option raises the prefetch that you set, so the worker must replace its " +
+        `consumer on '${queue}'. If the queue has auto-delete, RabbitMQ may then delete the ` +
+        "queue and its messages. The worker cannot check this setting, so make sure that " +
+        "auto-delete is off",
     );
   }
 

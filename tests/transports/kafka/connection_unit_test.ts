@@ -182,7 +182,7 @@ test("the re-injector of a worker restarts with backoff after fatal errors", asy
   assert.deepEqual(written, ["shop"]);
   assert.deepEqual(commits, [[{ ...tier, offset: 1n }]]);
   const message =
-    "Cannot serve the retry tiers: forbidden; retried and delayed messages wait meanwhile";
+    "Cannot serve the retry tiers: forbidden; retried and delayed messages are on hold";
   const warning = { type: "warning", code: "reinject", message };
   assert.deepEqual(events, [{ type: "connected" }, warning, warning, warning]);
   await transport.close();
@@ -307,7 +307,7 @@ test("a request for TLS that has no effect gets a warning", () => {
   const warningOf = (query: string, clientOptions: object): string =>
     resolveOptions({ url: `kafka://h${query}`, clientOptions }).tlsWarning ?? "";
   for (const off of [undefined, null, false]) {
-    assert.match(warningOf("?ssl=true", { ssl: off }), /has no TLS/);
+    assert.match(warningOf("?ssl=true", { ssl: off }), /does not use TLS/);
     assert.equal(warningOf("", { ssl: off, tls: off }), "");
   }
   assert.match(warningOf("", { tls: true }), /'clientOptions.tls' has no effect/);

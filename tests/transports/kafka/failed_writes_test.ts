@@ -93,7 +93,9 @@ test(
       await eventually(() => new Set(numbers).size === 15);
       await write(105, 10);
       await eventually(() => new Set(numbers).size === 25);
-      assert.ok(seen.of("warning").some(({ message }) => /starts again at offset 0/.test(message)));
+      assert.ok(
+        seen.of("warning").some(({ message }) => /is restarting at offset 0/.test(message)),
+      );
       await stop();
       assert.equal(await group.fixture.committed(group.groupId, queue), 15n);
     }),

@@ -190,7 +190,10 @@ test(
       loseNextCall(Consumer.prototype, "fetch");
       void bq.handle(U, () => {}).run();
       await eventually(() => seen.of("handled").length === 1, { timeoutMs: 120_000 });
-      assert.match(seen.of("receiveFailed")[0]!.error.message, /not ended a call within 120000 ms/);
+      assert.match(
+        seen.of("receiveFailed")[0]!.error.message,
+        /client call timed out after 120000 ms/,
+      );
     }),
   { ignore },
 );

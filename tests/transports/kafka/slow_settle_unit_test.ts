@@ -57,7 +57,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   assert.deepEqual(script.committed, [8n]);
   assert.match(
     warnings.join("\n"),
-    /offset 7 of partition 0 of '.*' stays and is tried again: no con/,
+    /offset 7 of partition 0 of '.*': no connection; the re-injector will retry/,
   );
   stopping.abort();
   await clock.advance(0);

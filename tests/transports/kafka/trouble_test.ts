@@ -62,10 +62,10 @@ test(
     const wanted = {
       code: "connection",
       fatal: true,
-      message: /127\.0\.0\.1:\d+ wants a login \(PLAIN\).*kafka:\/\/user:password@/,
+      message: /127\.0\.0\.1:\d+ requires a login \(PLAIN\).*kafka:\/\/user:password@/,
     };
     await assert.rejects(bq.run(), wanted);
-    await assert.rejects(bq.publish(U, {}), /wants a login/);
+    await assert.rejects(bq.publish(U, {}), /requires a login/);
     await bq.close();
   },
   { ignore },

@@ -23,7 +23,7 @@ test(
     await transport.publish(queue, [{ body: bytes("waits") }]);
     assertFaults(
       await faultsOf(transport, queue),
-      /^error subscription: .*no retention policy.*start a worker/,
+      /^error subscription: .*no retention policy.*starting a worker/,
     );
     const { signal: receiving } = new AbortController();
     await (await transport.subscribe(queue, { prefetch: 1, receiving, lost: () => {} })).close();
@@ -32,13 +32,13 @@ test(
     assertFaults(
       await faultsOf(other, queue),
       MINUTE_AHEAD,
-      /no subscription 'other'; it has babelqueue/,
+      /no subscription 'other' \(existing subscriptions: babelqueue\)/,
     );
     // Another SDK writes a dead letter, and creates no subscription for it.
     await transport.publish(`${queue}.dlq`, [{ body: bytes("failed") }]);
     assertFaults(
       await faultsOf(transport, queue),
-      /^error deadLetterQueue: .*create the subscription 'babelqueue' on it, from the earliest/,
+      /^error deadLetterQueue: .*create the subscription 'babelqueue' on the topic, starting at the earliest/,
     );
   }),
   { ignore },

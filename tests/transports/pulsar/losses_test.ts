@@ -74,7 +74,7 @@ test(
       policy: "consumer_backlog_eviction",
     });
     await seeFault(expiry, "q", /^error policies: .*after 1 min without a consumer/m);
-    await seeFault(ttl, "q", /^warning policies: .*wait for 1 s/m);
+    await seeFault(ttl, "q", /^warning policies: .*have waited 1 s/m);
     await seeFault(quota, "q", /^warning policies: .*backlog quota/m);
     await seeLoss(quota, "q", 10);
     await seeLoss(ttl, "q", 10);
@@ -98,7 +98,7 @@ test(
       ...policy,
       maxInactiveDurationSeconds: 3_600,
     });
-    await seeFault(transport, "q", /^warning policies: .*while it is empty and unused/m);
+    await seeFault(transport, "q", /^warning policies: .*when the topic is empty and inactive/m);
     await set("inactive", "inactiveTopicPolicies", { ...policy, maxInactiveDurationSeconds: 1 });
     await eventually(async () => (await transport.size!("q", { gaps: true })).missing === true);
   }),
@@ -109,13 +109,17 @@ test(
   "three policies keep a dead-letter queue from being made",
   withTransports(async (open) => {
     const cases: [string, unknown, RegExp][] = [
-      ["autoTopicCreation", { allowAutoTopicCreation: false }, /creates no topic/],
+      [
+        "autoTopicCreation",
+        { allowAutoTopicCreation: false },
+        /automatic topic creation is disabled/,
+      ],
       [
         "autoSubscriptionCreation",
         { allowAutoSubscriptionCreation: false },
-        /creates no subscription/,
+        /automatic subscription creation is disabled/,
       ],
-      ["maxTopicsPerNamespace", 1, /the most topics that it may have, 1/],
+      ["maxTopicsPerNamespace", 1, /has reached the limit of 1 topics/],
     ];
     for (const [policy, value, fault] of cases) {
       const transport = await space(open, policy);

@@ -97,7 +97,7 @@ test(
       fixture.onClose(() => new Promise((closed) => server.close(closed).closeAllConnections()));
       const adminUrl = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
       const { bq, seen } = fixture.client({}, { adminUrl });
-      for (const wanted of [[], [/ends before its last entry/]]) {
+      for (const wanted of [[], [/stopped before the topic's last entry/]]) {
         assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
         const warnings = seen.of("warning").filter(({ code }) => code === "transport");
         assertFaults(warnings.map(({ message }) => message), ...wanted);

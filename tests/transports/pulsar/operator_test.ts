@@ -74,8 +74,8 @@ onQueue("a Failover worker and diagnose() name the delay that is ignored", async
   worker.bq.handle(U, () => {});
   void worker.bq.run();
   await fixture.client().bq.publish(U, { n: 1 }, { delayMs: 3_600_000 });
-  await warns(worker, "delayCut", /type Failover/);
-  await finds(fixture, /type Failover, so the broker ignores every delay/);
+  await warns(worker, "delayCut", /on Failover subscriptions/);
+  await finds(fixture, /type Failover, on which the broker ignores delays/);
 });
 
 onQueue("a worker and diagnose() name delays that are turned off", async (fixture) => {
@@ -90,9 +90,9 @@ onQueue("a worker and diagnose() name delays that are turned off", async (fixtur
   const worker = fixture.client({}, { namespace: "prompt" });
   worker.bq.handle(U, () => {});
   void worker.bq.run();
-  await warns(worker, "retention", /delayed delivery is turned off/);
+  await warns(worker, "retention", /delayed delivery is disabled/);
   const faults = await faultsOf(await fixture.transport({ namespace: "prompt" }), fixture.queue);
-  assert.match(faults.join("\n"), /delayed delivery is turned off/);
+  assert.match(faults.join("\n"), /delayed delivery is disabled/);
 });
 
 onQueue("a Shared worker warns when a move repeats a running message", async (fixture) => {
@@ -119,7 +119,10 @@ onQueue(
       await worker.bq.publish(U, { n });
     }
     await eventually(() => runs === 20);
-    await finds(fixture, /20 ranges of acknowledged messages .* stores 5/);
+    await finds(
+      fixture,
+      /acknowledged messages as contiguous ranges and persists only 5 ranges, but '.*' has 20 /,
+    );
     await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/unload`);
     await warns(worker, "promiseLimited", /twice/);
   },

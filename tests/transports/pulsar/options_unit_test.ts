@@ -15,13 +15,19 @@ import { test } from "../../fixtures/harness.ts";
 test("pulsar() refuses a bad option and names it", () => {
   const client = { createProducer() {}, subscribe() {}, getPartitionsForTopic() {} };
   const rows: readonly (readonly [unknown, RegExp])[] = [
-    ["pulsar://h:6650/public", /ends with the port/],
+    ["pulsar://h:6650/public", /with no username, path or query/],
     ["ws://a:8080,", /option 'url'/],
     [{ url: "pulsar://h:6650", tokenIn: "query" }, /'tokenIn' together with a pulsar:\/\/ URL/],
-    [{ url: "pulsar://h:6650", clientOptions: { serviceUrl: "x" } }, /'url' is the address/],
+    [
+      { url: "pulsar://h:6650", clientOptions: { serviceUrl: "x" } },
+      /'url' already sets the address/,
+    ],
     [{ adminUrl: "pulsar://h:6650" }, /option 'adminUrl'/],
-    ["ws://h:8080/ws/v2", /ends with the port/],
-    [{ client: { ...client, createProducer: undefined } }, /a client of pulsar-client/],
+    ["ws://h:8080/ws/v2", /with no username, path or query/],
+    [
+      { client: { ...client, createProducer: undefined } },
+      /a Client from the pulsar-client package/,
+    ],
     [{ client, url: "ws://h:1" }, /'url' together with 'client'/],
     [{ credentials: "token" }, /'credentials'/],
     [{ clientOptions: 1 }, /'clientOptions'/],
@@ -61,7 +67,7 @@ test("unusable credentials are fatal, and the error does not contain them", asyn
   for (const credentials of [{ username: "u", password: "secret" }, { password: "secret\nx" }]) {
     await assert.rejects(pulsar({ credentials }).open(context()), {
       fatal: true,
-      message: /^(?!.*secret).*Pulsar takes a token/s,
+      message: /^(?!.*secret).*for Pulsar, 'password' must be a token/s,
     });
   }
 });

@@ -168,7 +168,7 @@ it("a role that may only write to the dead-letter queue writes the record, with 
   await bq.publishRaw(fixture.queue, bytes("not json"));
   assert.equal((await bq.consume(ONE)).deadLettered, 1);
   const warning = seen.of("warning").find(({ code }) => code === "retention");
-  assert.match(`${warning?.message}`, /may not subscribe to '.*\.dlq'/);
+  assert.match(`${warning?.message}`, /does not have permission to subscribe to '.*\.dlq'/);
 });
 
 it("a publisher needs 'produce', and a worker and a tool 'consume'", async (fixture) => {
@@ -201,7 +201,7 @@ it(
     const env = { LD_LIBRARY_PATH: `${addon}/../../lib` };
     assert.match(
       await runProgram("node24", "native_token.ts", args, env),
-      /keeps the process alive.*^handled 2$/ms,
+      /the process will not exit by itself.*^handled 2$/ms,
     );
   },
   ignore || await absent("pulsar-client", pulsarAddon),

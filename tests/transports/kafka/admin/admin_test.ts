@@ -93,7 +93,7 @@ test("a broker that does not answer is reported as such, not as a TypeError", as
   const client = remembering([{
     fetchTopicMetadata: () => Promise.reject(new TypeError("of null")),
   }]);
-  assert.match(String(await sizeOn(client)), /the topic 'shop': no broker answers/);
+  assert.match(String(await sizeOn(client)), /the topic 'shop': no broker responded/);
 });
 
 test("a question that is closed while its client connects or answers leaves no connection", async () => {

@@ -32,7 +32,7 @@ test(
       /^error deadLetterQueue/,
     );
     const none = await tool("");
-    assertFaults(await faultsOf(none, "orders"), /^warning topics: .*retry\.1' exists/);
+    assertFaults(await faultsOf(none, "orders"), /^warning topics: .*retry\.1' is a retry tier/);
     const more = await tool("&tiers=60000,999999999");
     assertFaults(
       await faultsOf(more, "orders"),

@@ -55,11 +55,11 @@ async function create(topic: string, settings: Record<string, string>): Promise<
 }
 
 const CASES: readonly (readonly [topic: string, Record<string, string>, RegExp])[] = [
-  ["time", { "retention.ms": "500" }, /^warning topics: .*after 500 ms, also those/m],
-  ["size", { "retention.bytes": "1" }, /^warning topics: .*beyond 1 bytes/m],
+  ["time", { "retention.ms": "500" }, /^warning topics: .*after 500 ms, even if no worker/m],
+  ["size", { "retention.bytes": "1" }, /^warning topics: .*exceeds 1 bytes/m],
   ["dead-time.dlq", { "retention.ms": "500" }, /^warning deadLetterQueue: .*after 500 ms/m],
-  ["dead-size.dlq", { "retention.bytes": "1" }, /^warning deadLetterQueue: .*beyond 1 bytes/m],
-  ["tier.retry.1", { "retention.bytes": "1" }, /^warning topics: .*retry\.1' .*beyond 1 bytes/m],
+  ["dead-size.dlq", { "retention.bytes": "1" }, /^warning deadLetterQueue: .*exceeds 1 bytes/m],
+  ["tier.retry.1", { "retention.bytes": "1" }, /^warning topics: .*retry\.1' .*exceeds 1 bytes/m],
 ];
 
 test(
@@ -99,7 +99,7 @@ test(
     const transport = await open(transportFromUrl(broker().url));
     assert.equal((await transport.size!("unclean", { gaps: true })).missing, true);
     await create("unclean", { "unclean.leader.election.enable": "true" });
-    await seeFault(transport, "unclean", /^warning topics: .*lacks confirmed records/m);
+    await seeFault(transport, "unclean", /^warning topics: .*can lose confirmed records/m);
     assertFaults(await uncheckedOf(transport, "unclean"), /offsets\.retention\.minutes/);
     const unknown = async (): Promise<unknown> =>
       (await transport.size!("unclean", { gaps: true })).unknown;
@@ -133,7 +133,7 @@ test("an unclean election deletes the records that only the old leader had", asy
     await eventually(() => admin.createTopics({ waitForLeaders: false, topics }).then(() => true));
     await inSync(2, 3);
     const transport = await open(transportFromUrl(trio.url));
-    await seeFault(transport, "elected", /^warning topics: .*lacks confirmed records/m);
+    await seeFault(transport, "elected", /^warning topics: .*can lose confirmed records/m);
     // The first count makes the topic of offsets, which needs all three nodes.
     await eventually(async () => (await transport.size!("elected")).ready === 0);
 

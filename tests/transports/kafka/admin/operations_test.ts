@@ -28,7 +28,7 @@ test("kafka: a redrive runs only in the group that failed", async () => {
   await createTopics(url, [queue], { partitions: 1 });
   await redriveInGroups(queue, (groupId) => kafka(url, groupId ? { groupId } : {}));
   const { stderr } = ended(await command(["stats", queue, "--url", url]));
-  assert.match(stderr, /warning: The URL has no group, so bq reads as 'babelqueue'/);
+  assert.match(stderr, /warning: The URL has no group, so bq is using the group 'babelqueue'/);
 }, { ignore, sanitize: false, timeoutMs: 300_000 });
 testBesideOthers("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), {
   messages: 240,

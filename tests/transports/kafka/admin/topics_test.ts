@@ -113,7 +113,10 @@ test(
       const [found, ...others] = await transport.check(queue);
       assert.deepEqual(others, []);
       assert.equal(found?.code, "createTime");
-      assert.match(found.message, /records for 604800000 ms: .* confirmed and then deleted/);
+      assert.match(
+        found.message,
+        /retention \(604800000 ms\) .* confirms the write and then deletes/,
+      );
       await group.subscribeTo(queue, { transport });
       await eventually(() =>
         group.events.some((event) => event.type === "warning" && event.message === found.message)
@@ -261,8 +264,8 @@ test("options that cannot be meant are refused, each with its bound", () => {
   const refused: [object, RegExp][] = [
     [{ url: "redis://x" }, /'url'/],
     [{ url: "kafka://x/orders" }, /without a path/],
-    [{ url: "kafka://x?acks=1" }, /unknown key 'acks'/],
-    [{ url: "kafka://u:100%@h:9092" }, /its password is not percent-encoded/],
+    [{ url: "kafka://x?acks=1" }, /unknown query parameter 'acks'/],
+    [{ url: "kafka://u:100%@h:9092" }, /the URL's password is not valid percent-encoded/],
     [{ url: "kafka://[::1]:9092" }, /'url'/],
     [{ url: "kafka://h1,,h2" }, /'url'/],
     [{ url: "kafka://h:99999" }, /65535/],
@@ -275,16 +278,16 @@ test("options that cannot be meant are refused, each with its bound", () => {
       /'credentials' with 'clientOptions.sasl'/,
     ],
     [{ url: "kafka://u:p@h", clientOptions: { sasl: {} } }, /'url' with 'clientOptions.sasl'/],
-    [{ credentials: { username: "u" } }, /'password' has to be a string/],
-    [{ saslMechanism: "scram-sha-256" }, /'saslMechanism'.*without 'credentials'/],
-    [platformaticClient({ bootstrapBrokers: ["h:1"] }), /give a client as \{ client \}/],
+    [{ credentials: { username: "u" } }, /'password' must be a string/],
+    [{ saslMechanism: "scram-sha-256" }, /'saslMechanism'.*unless 'credentials' is set/],
+    [platformaticClient({ bootstrapBrokers: ["h:1"] }), /pass a client as \{ client \}/],
     [{ groupId: "" }, /'groupId'/],
     [{ reinject: true }, /'retryTiersMs'/],
     [{ retryTiersMs: [2, 1] }, /\[2, 1\]/],
-    [{ heartbeatIntervalMs: 5, sessionTimeoutMs: 5 }, /below sessionTimeoutMs/],
+    [{ heartbeatIntervalMs: 5, sessionTimeoutMs: 5 }, /less than sessionTimeoutMs/],
     [
       { maxWaitMs: 5_000, heartbeatIntervalMs: 500, sessionTimeoutMs: 2_000 },
-      /5000.*heartbeatIntervalMs, 500, below sessionTimeoutMs, 2000/,
+      /5000.*less than sessionTimeoutMs \(2000\) minus heartbeatIntervalMs \(500\)/,
     ],
     [{ maxWaitMs: 0 }, /'maxWaitMs'/],
     [{ tiers: [] }, /'tiers'/],

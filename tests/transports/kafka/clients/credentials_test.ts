@@ -89,7 +89,7 @@ test("'credentials' wins over a login in the URL, with a warning", async () => {
 test("a function that fails is not fatal, and the error names it", async () => {
   await assert.rejects(
     logIn({ credentials: () => Promise.reject(new Error("the vault is sealed")) }),
-    { fatal: false, message: /'credentials' failed: the vault is sealed/ },
+    { fatal: false, message: /'credentials' function failed: the vault is sealed/ },
   );
 }, { ignore });
 

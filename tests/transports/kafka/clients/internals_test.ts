@@ -36,7 +36,7 @@ test("a kafkajs that is built in another way publishes, and a warning names the 
   assert.deepEqual([outcomes, transport.peek], [[{ status: "confirmed" }], undefined]);
   const [warning] = events;
   assert.ok(warning?.type === "warning" && warning.code === "setting");
-  assert.match(warning.message, /differs internally from kafkajs 2\.2\.4/);
+  assert.match(warning.message, /internals differ from those of kafkajs 2\.2\.4/);
 });
 
 test("a @platformatic/kafka that is built in another way is refused, with the supported version", async () => {
@@ -44,7 +44,7 @@ test("a @platformatic/kafka that is built in another way is refused, with the su
   for (const name of ["kGetApi", "Reader", "Consumer"]) {
     assert.throws(() => assertInternals({ ...module, [name]: undefined }), {
       fatal: true,
-      message: /differs internally from 2\.15/,
+      message: /internals differ from the supported version, 2\.15/,
     });
   }
 });

@@ -66,7 +66,7 @@ const MISTAKES: readonly [what: string, options: () => KafkaOptions, message: Re
   [
     "an unknown authority",
     () => ({ url: `kafka://${address()}?ssl=true` }),
-    /not trusted.*'ca'.*'clientOptions.ssl'/,
+    /not trusted.*'clientOptions.ssl'.*'ca'/,
   ],
   [
     "an unknown authority with @platformatic/kafka",
@@ -84,7 +84,7 @@ const MISTAKES: readonly [what: string, options: () => KafkaOptions, message: Re
   [
     "a plain connection to a TLS port",
     () => ({ url: `kafka://${address()}` }),
-    /:\d+ wants TLS; add '\?ssl=true'/,
+    /:\d+ requires TLS; add '\?ssl=true'/,
   ],
   ["TLS to a plain port", () => ({ url: `${broker().url}?ssl=true` }), /:\d+ does not speak TLS/],
 ];

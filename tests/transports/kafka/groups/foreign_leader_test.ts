@@ -62,7 +62,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         group.work(bq.handle(U, () => {}));
 
         // A slow join can also emit `stalled`, so wait for the failure itself first.
-        const failure = new RegExp(`has assigned '${queue}' to no member.*'groupId'`);
+        const failure = new RegExp(`did not assign '${queue}' to any member.*'groupId'`);
         await eventually(() =>
           seen.of("receiveFailed").some(({ error }) => failure.test(error.message))
         );
@@ -74,7 +74,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         );
         await assert.rejects(
           redrive(bq, `${queue}.dlq`, { toQueue: queue }),
-          /\.dlq' to no member/,
+          /\.dlq' to any member/,
         );
 
         await leader.disconnect();

@@ -21,7 +21,7 @@ const SHORTER = { sessionTimeoutMs: 20_000, rebalanceTimeoutMs: 19_999 };
 const REFUSAL = {
   code: "invalid_option",
   message: "Cannot set option 'rebalanceTimeoutMs' to 19999: " +
-    "it must be at least sessionTimeoutMs, 20000, with @platformatic/kafka",
+    "it must be at least sessionTimeoutMs (20000) when using @platformatic/kafka",
 };
 
 function onGroup(name: string, work: (group: GroupFixture, queue: string) => Promise<void>): void {

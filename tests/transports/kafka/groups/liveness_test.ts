@@ -13,7 +13,7 @@ import { test } from "../../../fixtures/harness.ts";
 /** Time after which a join or a fetch counts as hanging, in milliseconds. */
 const LIMIT_MS = 70_000;
 const SESSION_MS = 30_000;
-const EXPIRED = `the group has confirmed no heartbeat for its session of ${SESSION_MS} ms`;
+const EXPIRED = `no heartbeat was acknowledged within the session timeout of ${SESSION_MS} ms`;
 
 /** A member of a group whose client connects unless the test says no, and reports what the test says. */
 function group({ connects = true } = {}) {
@@ -120,7 +120,7 @@ test("a process that was asleep for longer than its session gives its client up,
 
 test("a start that hangs fails, although the client can not be left either", async () => {
   const { clock, member, left } = group({ connects: false });
-  const started = assert.rejects(member.start(), /hangs for 70000 ms/);
+  const started = assert.rejects(member.start(), /has been unresponsive for 70000 ms/);
   await clock.advance(LIMIT_MS);
   await clock.advance(LIMIT_MS);
   await started;

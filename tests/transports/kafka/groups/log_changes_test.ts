@@ -86,7 +86,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         assert.deepEqual(handled, numbersFrom(low, 10 - low));
         assert.match(
           told(),
-          new RegExp(`^Kafka has deleted offsets 2 to ${low - 1} of partition 0 .*$`),
+          new RegExp(`^Kafka deleted offsets 2 to ${low - 1} of partition 0 .*$`),
         );
       },
     );
@@ -110,7 +110,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
       await write(group, queue, [10]);
       await commits(group, queue, 11n);
       assert.deepEqual(handled, [10]);
-      assert.match(told(), /ends at offset 10, below the group's 50/);
+      assert.match(told(), /ends at offset 10, below the group's offset 50/);
     },
   );
 
@@ -128,7 +128,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         await eventually(() => assert.deepEqual(handled.slice(-count), numbersFrom(100, count)), {
           timeoutMs: 75_000,
         });
-        assert.match(told(), /was deleted and created again/);
+        assert.match(told(), /was deleted and recreated/);
       },
     );
   }

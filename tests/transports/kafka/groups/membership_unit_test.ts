@@ -78,11 +78,14 @@ test("a commit without an answer counts as one that failed", async () => {
   const { membership, clock, ending, received, committed } = await withRecord(silent, silent);
   const given = assert.rejects(
     membership.commit(received),
-    /no answer to a commit within 30000 ms/,
+    /the commit request got no response within 30000 ms/,
   );
   for (const _ of Array(31)) await clock.advance(1_000);
   await given;
-  const cut = assert.rejects(membership.commit(received), /no answer to a commit before the end/);
+  const cut = assert.rejects(
+    membership.commit(received),
+    /the commit request got no response before the consumer closed/,
+  );
   await clock.advance(0);
   ending.abort();
   await cut;
@@ -92,7 +95,7 @@ test("a commit without an answer counts as one that failed", async () => {
 test("a commit is made again after one that was not answered", async () => {
   const silent: Answer = () => new Promise(() => {});
   const { membership, clock, received, committed } = await withRecord(silent);
-  const given = assert.rejects(membership.commit(received), /no answer/);
+  const given = assert.rejects(membership.commit(received), /no response/);
   for (const _ of Array(31)) await clock.advance(1_000);
   await given;
   assert.equal(await membership.commit(received), "settled");

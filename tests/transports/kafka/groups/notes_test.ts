@@ -210,7 +210,7 @@ for (
     await group.subscribeTo(queue, { transport: await group.open({ client: CLIENTS.kafkajs!() }) });
     await eventually(() =>
       seen.of("warning").some(({ code, message }) =>
-        code === "promiseLimited" && /mixed group/.test(message)
+        code === "promiseLimited" && /members that may use another SDK/.test(message)
       )
     );
   });
@@ -220,10 +220,10 @@ it("a worker warns where commits cannot name all settled records", async (group)
   const queue = await group.newQueue(1);
   const without = Object.assign(CLIENTS.kafkajs!(), { commits: undefined });
   for (
-    const [options, concurrency, why] of [[{ client: without }, 1, /'commits'/], [
+    const [options, concurrency, why] of [[{ client: without }, 1, /commits\(\)/], [
       {},
       2_000,
-      /at most 1900/,
+      /at 1900 or less/,
     ]] as const
   ) {
     const { bq, seen } = group.client(queue, {}, group.transport({ ...options, order: "key" }));

@@ -174,13 +174,25 @@ test("a broken batch is reported, and the records before it are read", () => {
     return raw([good, bytes]);
   };
   const cases: [RawRecords, RegExp][] = [
-    [spoiled((bytes) => bytes.writeUInt32BE(1, FIELDS.crc), false), /its checksum is 1, that of/],
-    [spoiled((bytes) => bytes.writeInt8(1, 16)), /it has the record format 1, only 2 is known/],
-    [spoiled((bytes) => bytes.writeInt16BE(7, FIELDS.attributes)), /not known, number 7/],
-    [spoiled((bytes) => bytes.writeInt32BE(3, FIELDS.count)), /a record of it is cut off/],
-    [spoiled((bytes) => bytes.writeInt32BE(1, FIELDS.count)), /more bytes than its 1 records need/],
-    [spoiled((bytes) => bytes.writeUInt8(2, FIELDS.records)), /record 0 of it is not 1 bytes long/],
-    [spoiled((bytes) => bytes.writeInt32BE(3, 8), false), /it says that it has 3 bytes/],
+    [
+      spoiled((bytes) => bytes.writeUInt32BE(1, FIELDS.crc), false),
+      /the batch's stored checksum is 1, but the computed/,
+    ],
+    [
+      spoiled((bytes) => bytes.writeInt8(1, 16)),
+      /the batch uses record format 1, but only format 2 is supported/,
+    ],
+    [
+      spoiled((bytes) => bytes.writeInt16BE(7, FIELDS.attributes)),
+      /unknown compression codec, number 7/,
+    ],
+    [spoiled((bytes) => bytes.writeInt32BE(3, FIELDS.count)), /a record in the batch is truncated/],
+    [spoiled((bytes) => bytes.writeInt32BE(1, FIELDS.count)), /extra bytes after its 1 records/],
+    [
+      spoiled((bytes) => bytes.writeUInt8(2, FIELDS.records)),
+      /record 0 of the batch does not match its declared length of 1 bytes/,
+    ],
+    [spoiled((bytes) => bytes.writeInt32BE(3, 8), false), /the batch declares a length of 3 bytes/],
   ];
   for (const [given, said] of cases) {
     const [values, next, reason] = read(0, given);
@@ -189,8 +201,14 @@ test("a broken batch is reported, and the records before it are read", () => {
   }
   const lies = batch({ at: 1, values: ["b"] });
   lies.writeInt32BE(1_000_000, 8);
-  assert.match(read(1, raw([lies]))[2] ?? "", /it says that it has 1000000 bytes, and \d+ came/);
-  assert.match(read(1, { ...raw([]), corrupt: true })[2] ?? "", /the broker finds it corrupt/);
+  assert.match(
+    read(1, raw([lies]))[2] ?? "",
+    /the batch declares a length of 1000000 bytes, but \d+ bytes arrived/,
+  );
+  assert.match(
+    read(1, { ...raw([]), corrupt: true })[2] ?? "",
+    /the broker reported the batch as corrupt/,
+  );
 });
 
 test("a batch that did not decompress is not decompressed again, one with a wrong checksum is looked at", () => {
@@ -212,6 +230,6 @@ test("a batch that did not decompress is not decompressed again, one with a wron
   const wrong = Buffer.from(given.bytes);
   wrong.writeUInt8(wrong.at(-1)! ^ 1, wrong.length - 1);
   const first = readBatches(from(0), { ...given, bytes: wrong }, codecs);
-  assert.match(first.fault?.reason ?? "", /its checksum is/);
+  assert.match(first.fault?.reason ?? "", /the batch's stored checksum is/);
   assert.equal(readBatches(from(0), given, codecs, first.fault).records.length, 1);
 });

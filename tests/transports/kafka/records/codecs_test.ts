@@ -24,7 +24,10 @@ for (const [name, number] of Object.entries(COMPRESSIONS)) {
       const data = Buffer.from(Array.from({ length: size }, (_, at) => (at * at) % 251));
       assert.ok(codec.decompress(codec.compress(data)).equals(data), `${size} bytes`);
       const broken = Buffer.alloc(size + 40, 0xa7);
-      assert.throws(() => codec.decompress(broken), new RegExp(`its ${name} bytes cannot be`));
+      assert.throws(
+        () => codec.decompress(broken),
+        new RegExp(`the batch's ${name} data cannot be`),
+      );
     }
   });
 }
@@ -40,7 +43,7 @@ test("the reader accepts Java's framed snappy, and rejects a truncated block", a
   });
   const framed = Buffer.concat([head, ...blocks]);
   assert.equal(codec.decompress(framed).toString(), "one block, and another");
-  assert.throws(() => codec.decompress(framed.subarray(0, -1)), /a block of it is cut off/);
+  assert.throws(() => codec.decompress(framed.subarray(0, -1)), /a block is truncated/);
 });
 
 test("codecs that the user gave kafkajs stay, and those that it lacks are given", async () => {

@@ -40,25 +40,25 @@ const FAULTS: readonly Fault[] = [
   {
     codec: "none",
     sound: false,
-    said: /its checksum is \d+, that of its bytes is \d+/,
+    said: /the batch's stored checksum is \d+, but the computed checksum is \d+/,
     change: (batch) => batch.writeUInt8(batch.at(-2)! ^ 1, batch.length - 2),
   },
   {
     codec: "none",
     sound: true,
-    said: /it is compressed in a way that is not known, number 6/,
+    said: /the batch uses an unknown compression codec, number 6/,
     change: (batch) => batch.writeInt16BE(6, FIELDS.attributes),
   },
   ...["gzip", "snappy", "lz4", "zstd"].map((codec) => ({
     codec,
     sound: true,
-    said: new RegExp(`its ${codec} bytes cannot be decompressed`),
+    said: new RegExp(`the batch's ${codec} data cannot be decompressed`),
     change: garbage,
   })),
   {
     codec: "none",
     sound: true,
-    said: /it has more bytes than its 2 records need/,
+    said: /the batch has extra bytes after its 2 records/,
     change: (batch) => batch.writeInt32BE(2, FIELDS.count),
   },
 ];

@@ -147,7 +147,10 @@ test(
       await reinjecting(group, [queue], async (events) => {
         await eventually(() => events.some(({ type }) => type === "warning"));
         const [warning] = events.filter((event) => event.type === "warning");
-        assert.match(warning!.message, /offset 0 of partition 0 of '.*' stays and is tried again/);
+        assert.match(
+          warning!.message,
+          /Cannot finish re-injecting the record at offset 0 of partition 0 of '.*': .*; the re-injector will retry/,
+        );
         assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 0n);
         await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
         await eventually(async () =>

@@ -213,7 +213,9 @@ it("a stop that cannot remove its name warns, and makes no suspect of waiting me
   );
   worker.proxy.refuse();
   await worker.close();
-  assert.ok(worker.seen.of("warning").some(({ message }) => /may count as a crash/.test(message)));
+  assert.ok(
+    worker.seen.of("warning").some(({ message }) => /may be counted as a crash/.test(message)),
+  );
   const { bq, seen } = fixture.client({ deadLetter: true, concurrency: 20 }, {
     subscriptionType: "KeyShared",
   });
@@ -236,8 +238,8 @@ it("a worker without the HTTP interface warns once of crashes and of the order, 
   }
   const limits = seen.of("warning").filter(({ code }) => code === "promiseLimited");
   assert.equal(limits.length, 2);
-  assert.match(limits[0]!.message, /is redelivered without a limit/);
-  assert.match(limits[1]!.message, /can overtake those that the worker has requeued.*403/);
+  assert.match(limits[0]!.message, /will be redelivered indefinitely/);
+  assert.match(limits[1]!.message, /may overtake requeued messages.*403/);
 });
 
 for (const status of [401, 404]) {

@@ -104,5 +104,5 @@ it("an idle worker follows a partitioned topic that is deleted", async (fixture)
   await publishAll(fixture.client().bq);
   await eventually(() => NUMBERS.every((n) => handled.has(n)));
   const warning = seen.of("warning").find(({ code }) => code === "topic");
-  assert.match(warning?.message ?? "", /deleted with its 3 partitions/);
+  assert.match(warning?.message ?? "", /and its 3 partitions were deleted/);
 });

@@ -32,7 +32,7 @@ it("a worker warns once if messages of its own subscription have expired", async
   await eventually(() => retentionWarnings(worker).length > 0);
   await worker.bq.size();
   assert.equal(retentionWarnings(worker).length, 1);
-  assert.match(retentionWarnings(worker)[0]!, /at least 2 of the messages .* have expired.*TTL/);
+  assert.match(retentionWarnings(worker)[0]!, /at least 2 of the messages .* expired before.*TTL/);
 
   const other = fixture.client({}, { subscription: "other" });
   await other.bq.size();

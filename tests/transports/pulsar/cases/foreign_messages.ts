@@ -63,7 +63,10 @@ it(
       return assert.deepEqual([warnings.length, seen.of("deadLettered").length], [0, 1]);
     }
     assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!.message, /option 'client', or 'pulsar-admin topics skip'/);
+    assert.match(
+      warnings[0]!.message,
+      /option 'client'\), which can receive null values\. Alternatively, .* run 'pulsar-admin topics skip'/,
+    );
   },
   noPython,
 );
@@ -81,7 +84,7 @@ it("without statistics, a null value blocks no consumer silently", async (fixtur
   await eventually(() => {
     if ("client" in fixture.address) return assert.equal(seen.of("deadLettered").length, 1);
     const warning = seen.of("warning").find(({ exception }) => exception === "pulsarNullValue");
-    assert.match(`${warning?.message}`, /null value blocks its consumer.*403/);
+    assert.match(`${warning?.message}`, /null value is blocking the consumer.*403/);
   });
   await bq.close();
   await run;

@@ -48,7 +48,8 @@ async function watching(fixture: Fixture, change: (reading: number) => object) {
     keepAliveMs: 2_000,
   });
   void bq.handle(U, () => {}).run();
-  const warnings = () => seen.of("warning").filter(({ message }) => message.includes("holds back"));
+  const warnings = () =>
+    seen.of("warning").filter(({ message }) => message.includes("has stopped delivering"));
   return { seen, read, warnings };
 }
 

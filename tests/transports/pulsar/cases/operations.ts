@@ -57,8 +57,8 @@ it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixtur
   const quota = { limitSize: 1_000_000, limitTime: -1, policy: "consumer_backlog_eviction" };
   for (
     const [policy, value, warning] of [
-      ["messageTTL?messageTTL=600", undefined, /wait for 600 s \(TTL\)/],
-      ["backlogQuota", quota, /at its backlog quota/],
+      ["messageTTL?messageTTL=600", undefined, /have waited 600 s \(message TTL\)/],
+      ["backlogQuota", quota, /when the backlog quota is reached/],
       ["compactionThreshold", 1_000_000, /is compacted/],
     ] as const
   ) {

@@ -87,7 +87,8 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     const { bq } = fixture.client({}, { subscriptionType });
     await assert.rejects(bq.publish(U, {}, { delayMs: 1_000 }), {
       code: "unsupported",
-      message: /type (Exclusive|Failover) cannot delay messages; Shared and KeyShared can/,
+      message:
+        /only Shared and KeyShared subscriptions can delay messages, but the option 'subscriptionType' is (Exclusive|Failover)/,
     });
   });
 
@@ -140,7 +141,7 @@ it("a worker beside consumers of another type ends with an error that names both
   await assert.rejects(fixture.subscribe(other), {
     code: "connection",
     fatal: true,
-    message: /consumers of type Shared .*'subscriptionType' is KeyShared/,
+    message: /consumers of type Shared, .*'subscriptionType' is KeyShared/,
   });
   await first.close();
 });

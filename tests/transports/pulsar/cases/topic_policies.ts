@@ -90,7 +90,7 @@ it("a publish that a schema refuses says so", async (fixture) => {
   const schema = { type: "STRING", schema: "", properties: {} };
   await admin(fixture.place, "POST", `schemas/public/${fixture.queue}/orders/schema`, schema);
   const { bq } = fixture.client({ queue });
-  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), /enforces a schema/);
+  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), /requires a schema/);
 });
 
 it("a publish over the backlog quota says so, and succeeds when the quota is lifted", async (fixture) => {

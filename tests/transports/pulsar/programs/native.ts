@@ -129,5 +129,5 @@ it("a snapshot whose message is still on its way ends with a warning", async (fi
   });
   const subscription = await snapshotOf(transport, fixture.queue);
   assert.deepEqual(await subscription.receive(1, 3_600_000), []);
-  assert.match(warnings.join(), /this run misses 1 of the messages/);
+  assert.match(warnings.join(), /this run missed 1 of the messages/);
 });

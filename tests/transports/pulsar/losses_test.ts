@@ -119,7 +119,7 @@ test(
         { allowAutoSubscriptionCreation: false },
         /automatic subscription creation is disabled/,
       ],
-      ["maxTopicsPerNamespace", 1, /has reached the limit of 1 topics/],
+      ["maxTopicsPerNamespace", 1, /has reached its topic limit of 1/],
     ];
     for (const [policy, value, fault] of cases) {
       const transport = await space(open, policy);

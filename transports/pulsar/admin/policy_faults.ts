@@ -164,7 +164,7 @@ export class Policies {
         "maxTopicsPerNamespace",
         (max) =>
           Number(max) > 0 && topicCount >= Number(max) &&
-          creationFault(`its namespace has reached the limit of ${max} topics`),
+          creationFault(`its namespace has reached its topic limit of ${max}`),
       ),
     ];
   }

@@ -141,7 +141,9 @@ for (const client of ["kafkajs", "@platformatic/kafka"]) {
       await eventually(() => signals.length > 0, WAIT);
       proxy.forget();
       await eventually(() => signals[0]!.aborted, WAIT);
-      const expected = client === "kafkajs" ? /confirmed no heartbeat/ : /answered no heartbeat/;
+      const expected = client === "kafkajs"
+        ? /no heartbeat was acknowledged within the session timeout/
+        : /no heartbeat was acknowledged for/;
       assert.match(`${signals[0]!.reason.cause}`, expected);
     } finally {
       ended.resolve();

@@ -247,7 +247,7 @@ onBroker("pulsar shared", await brokers.absentPulsar(), brokers.startPulsar, {
     await bq.publish(U, { tenant: "a" });
     await eventually(() => seen.of("handled").length === 1, PATIENT);
     await clientOf("audit").bq.consume({ waitMs: 0 });
-    const reason = /has other subscriptions \('audit'\), which would get each released message/;
+    const reason = /the topic's other subscriptions \('audit'\) would receive those messages/;
     await assert.rejects(clientOf().bq.run(), { code: "invalid_option", message: reason });
 
     await Promise.all([bq.stop(), running]);

@@ -19,7 +19,7 @@ import { test } from "../fixtures/harness.ts";
 const FAIR: BabelQueueOptions = {
   concurrency: { max: 4, key: ({ data }) => data.tenant, fair: true },
 };
-const ORDER = /^Cannot set option 'concurrency.fair': .* keeps the order of its messages/;
+const ORDER = /^Cannot set option 'concurrency.fair': .* delivers messages in order/;
 
 const SQS = {
   url: "sqs://us-east-1",
@@ -41,7 +41,8 @@ const REFUSED: Record<string, { make(): Transport; queue?: string; reason?: RegE
   "a subscription of Service Bus": {
     make: () => serviceBus(BUS),
     queue: "orders/subscriptions/billing",
-    reason: /is a subscription, and the other subscriptions of its topic would get/,
+    reason:
+      /is a topic subscription\. A fair queue republishes messages, so the topic's other subscriptions would receive/,
   },
   ...Object.fromEntries((["KeyShared", "Failover", "Exclusive"] as const).map((
     subscriptionType,
@@ -65,6 +66,9 @@ for (const [name, { make, queue = "orders", reason = ORDER }] of Object.entries(
 test("Lambda: a fair queue is refused with the reason", async () => {
   const bq = new BabelQueue(sqs(SQS), { ...FAIR, companion: memoryCompanion(), onEvent() {} });
   bq.handle(U, () => {});
-  assert.throws(() => sqsLambda(bq), { code: "invalid_option", message: /Lambda gets its/ });
+  assert.throws(() => sqsLambda(bq), {
+    code: "invalid_option",
+    message: /Lambda only receives pushed/,
+  });
   await bq.close();
 });

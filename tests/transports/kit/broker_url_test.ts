@@ -67,7 +67,7 @@ test("a broker's URL names several hosts where that is allowed", () => {
   ]);
   assert.throws(() => read("bq://one:1,two:2"), {
     code: "invalid_option",
-    message: /its host must/,
+    message: /the URL's host must/,
   });
 });
 
@@ -76,23 +76,38 @@ test("a broker's URL that cannot be read is refused, by the part and without its
     ["h:1", /it must be a URL of the form bq:\/\/host:port\/path$/],
     ["redis://secret@h", /of the form bq:/],
     ["bq//u:secret@h", /of the form bq:/],
-    ["bq://u:secret%zz@h", /its password is not percent-encoded UTF-8; '%' itself is written %25/],
-    ["bq://u:secret%E4@h", /its password is not/],
-    ["bq://secret%:p@h", /its user is not/],
-    ["bq://h/secret%", /its path is not/],
-    ["bq://h?a=secret%zz", /its query is not/],
-    ["bq://h%zz", /its host is not/],
-    ["bq://u:secret#x@h", /'#' ends the host.*'#' as %23/],
-    ["bq://u:12/secret@h", /'\/' ends the host.*'\/' as %2F/],
-    ["bq://u:secret/x@h", /'\/' ends the host/],
-    ["bq://secret:x:y", /its host must be host, host:port or \[IPv6\]:port/],
-    ["bq://u:secret?x@h", /'\?' ends the host.*'\?' as %3F/],
-    ["bq://u:123?secret@h", /'\?' ends the host/],
-    ["bq://u:987654321?secret@h/0?a=b", /^\D*'\?' ends the host/],
-    ["bq://h:65536", /its port is 65536, and must be from 1 to 65535/],
-    ["bq://h:0", /its port is 0/],
-    ["bq://a b", /its host is not a host name/],
-    ["bq://[::secret]", /its host is not a host name/],
+    [
+      "bq://u:secret%zz@h",
+      /the URL's password is not valid percent-encoded UTF-8; write a literal '%' as %25/,
+    ],
+    ["bq://u:secret%E4@h", /the URL's password is not/],
+    ["bq://secret%:p@h", /the URL's user is not/],
+    ["bq://h/secret%", /the URL's path is not/],
+    ["bq://h?a=secret%zz", /the URL's query is not/],
+    ["bq://h%zz", /the URL's host is not/],
+    [
+      "bq://u:secret#x@h",
+      /unescaped '#' that may cause the wrong part to be read as the host.*'#' as %23/,
+    ],
+    [
+      "bq://u:12/secret@h",
+      /unescaped '\/' that may cause the wrong part to be read as the host.*'\/' as %2F/,
+    ],
+    ["bq://u:secret/x@h", /unescaped '\/' that may cause the wrong part to be read as the host/],
+    ["bq://secret:x:y", /the URL's host must have the form host, host:port or \[IPv6\]:port/],
+    [
+      "bq://u:secret?x@h",
+      /unescaped '\?' that may cause the wrong part to be read as the host.*'\?' as %3F/,
+    ],
+    ["bq://u:123?secret@h", /unescaped '\?' that may cause the wrong part to be read as the host/],
+    [
+      "bq://u:987654321?secret@h/0?a=b",
+      /^\D*unescaped '\?' that may cause the wrong part to be read as the host/,
+    ],
+    ["bq://h:65536", /the URL's port must be from 1 to 65535, but is 65536/],
+    ["bq://h:0", /the URL's port must be from 1 to 65535, but is 0/],
+    ["bq://a b", /the URL's host is not a valid hostname/],
+    ["bq://[::secret]", /the URL's host is not a valid hostname/],
   ];
   for (const [url, message] of wrong) {
     assert.throws(() => read(url), (error: Error & { code?: string }) => {

@@ -64,5 +64,5 @@ test("a CommonJS package that a bundle gives as `default` alone has its members"
 test("a bundle without `require` is told how to get one", async () => {
   const thrown = new Error('Dynamic require of "events" is not supported');
   const error = await refusal("mine", () => Promise.reject(thrown));
-  assert.match(error.message, /createRequire of node:module, or mark 'mine' as external$/);
+  assert.match(error.message, /createRequire from node:module, or mark 'mine' as external$/);
 });

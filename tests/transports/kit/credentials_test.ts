@@ -11,7 +11,7 @@ import { askCredentials, checkCredentials, type CredentialsOption } from "@bq/co
 import { test } from "../../fixtures/harness.ts";
 
 const { signal } = new AbortController();
-const FORM = "{ username?, password } is needed";
+const FORM = "expected { username?, password }";
 
 test("askCredentials() asks a function each time", async () => {
   let asked = 0;
@@ -30,10 +30,10 @@ const UNUSABLE: readonly (readonly [unknown, string])[] = [
   [undefined, FORM],
   [null, FORM],
   ["user:secret", FORM],
-  [{}, "'password' has to be a string"],
-  [{ password: 5 }, "'password' has to be a string"],
-  [{ username: 5, password: "secret" }, "'username' has to be a string"],
-  [{ user: "orders", password: "secret" }, "'user' has to be named 'username'"],
+  [{}, "'password' must be a string"],
+  [{ password: 5 }, "'password' must be a string"],
+  [{ username: 5, password: "secret" }, "'username' must be a string"],
+  [{ user: "orders", password: "secret" }, "'user' must be named 'username'"],
 ];
 
 for (const [value, why] of UNUSABLE) {
@@ -46,7 +46,7 @@ for (const [value, why] of UNUSABLE) {
     await assert.rejects(askCredentials(answer, signal), {
       code: "connection",
       fatal: false,
-      message: `Cannot connect: the result of 'credentials' is invalid: ${why}`,
+      message: `Cannot connect: the 'credentials' function returned an invalid value: ${why}`,
     });
   });
 }
@@ -58,6 +58,6 @@ test("askCredentials() names the failure of the function", async () => {
     code: "connection",
     fatal: false,
     cause,
-    message: "Cannot connect: 'credentials' failed: the identity service is down",
+    message: "Cannot connect: the 'credentials' function failed: the identity service is down",
   });
 });

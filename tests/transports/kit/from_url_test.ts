@@ -26,8 +26,11 @@ test("optionsOfUrl() decodes its keys and leaves the rest of the URL as it is", 
     group: "b&c d",
     url: "x://u:p%3F@h?a=%20&z",
   });
-  assert.throws(() => optionsOfUrl("x://h?group=a&group=b", keys), /'group' twice/);
-  assert.throws(() => optionsOfUrl("x://h?gruop=a", keys, ["ssl"]), /the keys are ssl, group$/);
+  assert.throws(() => optionsOfUrl("x://h?group=a&group=b", keys), /'group' appears twice/);
+  assert.throws(
+    () => optionsOfUrl("x://h?gruop=a", keys, ["ssl"]),
+    /valid parameters are ssl, group$/,
+  );
 });
 
 for (const by of ["a factory", "transportFromUrl()"]) {

@@ -33,7 +33,7 @@ test("a transport says whether it is closed, open already or not open yet", () =
     ]),
     [
       ["closed", "Cannot open the Redis transport: it is closed"],
-      ["invalid_option", "Cannot open the Redis transport: it is open already"],
+      ["invalid_option", "Cannot open the Redis transport: it is already open"],
     ],
   );
   assert.deepEqual(

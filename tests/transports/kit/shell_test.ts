@@ -102,7 +102,7 @@ test("the shell opens once, also while it is opening, and again after a failure"
   const { transport, open } = made({ open: () => answers.shift()! });
   await assert.rejects(open(AbortSignal.abort(new Error("called off"))), /called off/);
   const first = open();
-  await assert.rejects(open(), /Cannot open the Toy transport: it is open already/);
+  await assert.rejects(open(), /Cannot open the Toy transport: it is already open/);
   assert.throws(transport.own, /Cannot do its own: the Toy transport is not open yet/);
   attempt.reject(new Error("refused"));
   await assert.rejects(first, /refused/);

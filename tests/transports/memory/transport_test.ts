@@ -64,7 +64,7 @@ test("memory: a transport that is not open, or closed, refuses work by name", as
     /Cannot publish to 'shop': the memory transport is not open yet/,
   );
   await open(transport, clock);
-  await assert.rejects(open(transport, clock), /it is open already/);
+  await assert.rejects(open(transport, clock), /it is already open/);
   await transport.close();
   await assert.rejects(transport.size(QUEUE), /Cannot count 'shop'.*is closed/);
   await assert.rejects(open(transport, clock), { code: "closed" });

@@ -189,7 +189,7 @@ async function unwritten(
   await bq.close();
   const reported = seen.of("writeFailed").map(({ error }) => error.message);
   assert.equal(reported.length, 1, seen.events.map(({ type }) => type).join(" "));
-  assert.match(reported[0]!, /the broker refused it/);
+  assert.match(reported[0]!, /the broker rejected the message/);
   for (const event of ["retried", "released", "dropped", "deadLettered", "expired"] as const) {
     assert.equal(seen.of(event).length, 0, event);
   }
@@ -259,7 +259,7 @@ test(
       const run = bq.run({ signal: stop.signal });
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);
       assert.equal(await admin.count(queue), 0, "it stays unsettled");
-      assert.match(seen.of("writeFailed")[0]!.error.message, /refused/);
+      assert.match(seen.of("writeFailed")[0]!.error.message, /rejected/);
       assert.equal(seen.of("deadLettered").length, 0);
       await admin.delete(`${queue}.dlq`);
       await seen.waitFor("deadLettered");

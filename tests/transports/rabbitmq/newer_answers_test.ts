@@ -105,8 +105,8 @@ it(
     await timeOut!();
     await seen.waitFor("leaseLost");
     await seen.waitFor("handled");
-    assert.match(reasons()[0]!, /'consumer_timeout' above .*'timeoutMs'/);
-    assert.doesNotMatch(reasons()[0]!, /deleted/);
+    assert.match(reasons()[0]!, /'consumer_timeout' higher than .*'timeoutMs'/);
+    assert.doesNotMatch(reasons()[0]!, /(?<!is being )deleted/);
     await admin.delete(queue);
     await eventually(() => assert.match(reasons()[1]!, /the queue was deleted/));
     assert.doesNotMatch(reasons()[1]!, /timeoutMs/);

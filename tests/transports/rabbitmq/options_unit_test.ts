@@ -45,9 +45,9 @@ test("rabbitmq() refuses what cannot be, naming option, value and bound", () => 
   refused({ url: "artemis://localhost" }, /'url'/);
   refused("amqp//user:secret@host", /'url'/);
   refused({ url: "amqp://h?delay=never" }, /'delay' to 'never'/);
-  refused([], /'url': its list is empty/);
+  refused([], /'url': the list of URLs is empty/);
   refused({ url: ["amqp://a", 7] }, /'url' to 7/);
-  refused("amqp://a,,b", /'url': its list of hosts has an empty entry/);
+  refused("amqp://a,,b", /'url': the list of hosts has an empty entry/);
   for (
     const other of ["amqps://b", "amqp://user:secret@b", "amqp://b/shop", "amqp://b?heartbeat=5"]
   ) {
@@ -79,7 +79,7 @@ test("rabbitmq() refuses what cannot be, naming option, value and bound", () => 
   refused({ delay: "yes" }, /'delay' to 'yes'.*'queues', or \{ exchange \}/);
   refused({ delay: {} }, /'delay' to an object/);
   refused({ queues: "leave", delay: "queues" }, /'delay: "queues"' with 'queues: "leave"'/);
-  refused({ prefetch: 10 }, /'prefetch': the options here are url, client/);
+  refused({ prefetch: 10 }, /'prefetch': unknown option; valid options are url, client/);
   refused(null, /options/);
 });
 

@@ -112,7 +112,7 @@ it("a publish whose time ends in the wait for a leader names the refusal", async
   const transport = fixture.transport();
   await transport.open(context({ clock: { ...systemClock, elapsed: () => 0, sleep } }));
   const outcomes = await transport.publish(fixture.queue, [{ body }], deadline);
-  assert.match(failureOf(outcomes), /its time is over: the broker refused it/);
+  assert.match(failureOf(outcomes), /timed out: the broker rejected the message/);
 });
 
 it("a delay exchange that was refused is declared again after a minute, and not before", async (fixture) => {
@@ -145,8 +145,8 @@ it("a delay exchange that was refused is declared again after a minute, and not 
 it("a delay queue that the broker refuses to declare fails the publish with that cause", async (fixture) => {
   // The broker refuses a negative time to live with 406, and a name of its own with 403.
   const refusals = [
-    ["", { "x-message-ttl": -1 }, /Cannot delay by queue .*invalid arg 'x-message-ttl'/],
-    ["amq.", {}, /Cannot delay by queue .*this user may not declare it/],
+    ["", { "x-message-ttl": -1 }, /Cannot use delay queue .*invalid arg 'x-message-ttl'/],
+    ["amq.", {}, /Cannot use delay queue .*this user is not allowed to declare it/],
   ] as const;
   await fixture.admin.declare(fixture.queue);
   for (const [prefix, args, cause] of refusals) {
@@ -181,7 +181,10 @@ it("a copy that is refused after a long local delay returns its message, because
   const [delivery] = await subscription.receive(1, 0);
   await admin.put(queue, "what fills it");
   const retry = { kind: "retry", body, attempts: 1, delayMs } as const;
-  await assert.rejects(settleOne(subscription, delivery!, retry), /the broker refused it/);
+  await assert.rejects(
+    settleOne(subscription, delivery!, retry),
+    /the broker rejected the message/,
+  );
   assert.deepEqual(lost, [delivery]);
   assert.deepEqual((await subscription.receive(1, 0)).map(({ body }) => body), [body]);
 });

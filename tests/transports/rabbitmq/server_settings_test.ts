@@ -122,5 +122,8 @@ it("without 'deadLetter', such a message is handled with the warning deliveryLim
   bq.handle(U, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   const warning = seen.of("warning").find(({ code }) => code === "deliveryLimit");
-  assert.match(`${warning?.message}`, /message 'm' .* delivered 15 times.*set 'deadLetter'/);
+  assert.match(
+    `${warning?.message}`,
+    /message 'm' .* delivered 15 times.*set the 'deadLetter' option/,
+  );
 });

@@ -33,7 +33,10 @@ it("a queue that another consumer has to itself is tried again, with an event, a
   const run = bq.run();
   await seen.waitFor(() => seen.of("receiveFailed").length >= 2, { timeoutMs: 30_000 });
   const [{ error } = assert.fail()] = seen.of("receiveFailed");
-  assert.match(error.message, /in exclusive use.*another consumer has exclusive use of it/s);
+  assert.match(
+    error.message,
+    /in exclusive use.*another consumer currently has exclusive use of the queue/s,
+  );
   await channel.close();
   await admin.put(queue, B0);
   await eventually(() => handled === 1, { timeoutMs: 60_000 });

@@ -120,7 +120,7 @@ both(
     if (readsAtGet) worker.bq.resume();
     else await worker.bq.publish(U, {});
     const lost = await worker.seen.waitFor("leaseLost");
-    assert.match(lost.error!.message, /timed out|unsettled for longer/);
+    assert.match(lost.error!.message, /timed out|unacknowledged for longer/);
     await ended;
     assert.deepEqual(aborted, [true, false]);
     const warnings = worker.seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
@@ -348,9 +348,12 @@ it("a ready connection serves, stays open, and its loss is fatal", async (fixtur
   await second.seen.waitFor("started");
   await eventually(() => second.bq.health().queues[0]?.state === "working");
   await connection.close();
-  await assert.rejects(run, /connection that was given.*'recovery: true' reconnects/);
+  await assert.rejects(
+    run,
+    /connection passed as 'client'.*to reconnect automatically, create the connection with 'recovery: true'/,
+  );
   const third = working(fixture, fixture.transport({ client: connection }));
-  await assert.rejects(third.bq.connect(), /connection that was given/);
+  await assert.rejects(third.bq.connect(), /connection passed as 'client'/);
 });
 
 it("a ready connection that reconnects by itself is used again", async (fixture) => {

@@ -435,7 +435,7 @@ test("the error says when the server does not speak Redis", async () => {
   try {
     await assert.rejects(
       transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} }),
-      /does not speak Redis/,
+      /does not speak the Redis protocol/,
     );
   } finally {
     await transport.close();

@@ -72,9 +72,15 @@ test("a publish is sent again only where nothing can have been written", () => {
 test("an error gives advice, and names no client option that the user did not set", () => {
   const said = (text: string): string => connectionError("reach Redis", new Error(text)).message;
   const retries = 'Reached the max retries per request limit (which is 0). Refer to "maxRetries"';
-  assert.equal(said(retries), "Cannot reach Redis: the connection was lost before the answer came");
+  assert.equal(said(retries), "Cannot reach Redis: the connection was lost before Redis replied");
   assert.match(said("… enableOfflineQueue options is false"), /: there is no connection$/);
   assert.match(said("NOAUTH HELLO must be called"), /redis:\/\/user:password@host/);
-  assert.match(said('Protocol error, got "H" as reply type byte'), /does not speak Redis/);
-  assert.match(said('Unknown RESP type 65 "A". Please report this.'), /does not speak Redis/);
+  assert.match(
+    said('Protocol error, got "H" as reply type byte'),
+    /does not speak the Redis protocol/,
+  );
+  assert.match(
+    said('Unknown RESP type 65 "A". Please report this.'),
+    /does not speak the Redis protocol/,
+  );
 });

@@ -136,7 +136,7 @@ for (const isSetUp of [true, false]) {
     assert.deepEqual(rows.map(({ payload }) => payload), isSetUp ? [text, text] : []);
     await assert.rejects(
       planImport(bq, () => [JSON.stringify(own)], { queue }),
-      /line 1: it is a row of a table.*its column 'payload'/,
+      /line 1: the entry is a row from a table.*the 'payload' column/,
     );
   });
 }
@@ -151,7 +151,10 @@ for (const [fate, deadLetter] of [["dropped", false], ["dead-lettered", true]] a
     for (const n of [1, 2]) await laravel.ask("queueMail", { queue, n });
     await bq.consume({ maxMessages: 2 });
     assert.equal(warnings("laravelJob").length, 1);
-    assert.match(warnings("laravelJob")[0]!, new RegExp(`are ${fate};.*onUnknownUrn: "release"`));
+    assert.match(
+      warnings("laravelJob")[0]!,
+      new RegExp(`are being ${fate}\\..*onUnknownUrn: "release"`),
+    );
     assert.match(warnings("laravelJob")[0]!, /->delay\(\)/);
   }, { deadLetter, maxAttempts: 1 });
 }
@@ -160,7 +163,7 @@ scene("an import adds a missing attempts, and keeps every other byte", async (gi
   const { bq, queue } = given;
   const lines = [PAYLOAD, JSON.stringify({ queue, body: PAYLOAD }), COUNTED];
   const plan = await planImport(bq, () => lines, { queue });
-  assert.match(plan.notes.join(), /gain "attempts":0/);
+  assert.match(plan.notes.join(), /will get "attempts":0/);
   await plan.apply();
   for (const _ of lines) assert.equal(await popped(given), COUNTED);
   assert.deepEqual(given.warnings("uncountable"), []);
@@ -177,10 +180,18 @@ scene("an import refuses or warns of each body that Laravel loses", async ({ bq,
   for (const body of UNCOUNTABLE) {
     const verdictOf = (line: string): Promise<string> =>
       planImport(bq, () => [line], { queue }).then(({ warnings }) => `${warnings}`, String);
-    assert.match(await verdictOf(JSON.stringify({ queue, body })), /Laravel can lose/, body);
+    assert.match(
+      await verdictOf(JSON.stringify({ queue, body })),
+      /Laravel worker can silently lose/,
+      body,
+    );
     // A byte order mark before a line belongs to the file.
     if (body.startsWith("\ufeff")) continue;
-    assert.match(await verdictOf(body), /Cannot import line 1|Laravel can lose/, body);
+    assert.match(
+      await verdictOf(body),
+      /Cannot import line 1|Laravel worker can silently lose/,
+      body,
+    );
   }
 });
 

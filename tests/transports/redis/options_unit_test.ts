@@ -45,7 +45,7 @@ test("redis() refuses invalid options, naming option, value and bound", () => {
   refused({ url: "http://localhost" }, /'url'/);
   refused({ cluster: [] }, /'cluster'/);
   refused({ cluster: ["nowhere"] }, /'cluster\[0\]'/);
-  refused({ retryAfter: 90 }, /'retryAfter': the options here are url, client/);
+  refused({ retryAfter: 90 }, /'retryAfter': unknown option; valid options are url, client/);
   refused({ prefix: "x:" }, /'prefix': the legacy layout does not use it.*keyPrefix/);
   refused({ reserve: "cjson" }, /'reserve': the legacy layout/);
   refused({ layout: "zset", processingSuffix: ":p" }, /'processingSuffix': the zset layout/);
@@ -134,16 +134,16 @@ test("the capabilities show whether there are leases", () => {
 
 test("a client that turns replies into text is refused at once", () => {
   const none = (): Promise<unknown> => Promise.resolve(null);
-  refused({ client: { send: none, getBuffer: none } }, /has neither/);
+  refused({ client: { send: none, getBuffer: none } }, /the object has no/);
   refused({ client: { sendCommand: none, get: none } }, /version 5 or newer/);
-  refused({ client: {} }, /neither callBuffer\(\)/);
+  refused({ client: {} }, /has no callBuffer\(\)/);
   refused({ client: null }, /must be a Redis client/);
   refused({ client: "redis://h" }, /must be a Redis client/);
 });
 
 test("a raw client that is found to change bytes does not open", async () => {
   const lossy = { call: () => Promise.resolve(bytes("\ufffd")) };
-  await assert.rejects(redis({ client: lossy }).open(CONTEXT), /changes bytes/);
+  await assert.rejects(redis({ client: lossy }).open(CONTEXT), /corrupts binary data/);
   const text = { call: () => Promise.resolve("text") };
   await assert.rejects(redis({ client: text }).open(CONTEXT), /does not return bytes/);
 });
@@ -212,8 +212,11 @@ test("a client that throws is treated like one that rejects", async () => {
 });
 
 test("credentials need a password, and cannot be used with a ready client", () => {
-  refused({ credentials: { username: "a" } }, /'password' has to be a string/);
-  refused({ client: { call: () => {} }, credentials: { password: "a" } }, /logs in by itself/);
+  refused({ credentials: { username: "a" } }, /'password' must be a string/);
+  refused(
+    { client: { call: () => {} }, credentials: { password: "a" } },
+    /handles its own authentication/,
+  );
 });
 
 test("clientOptions take the option type of ioredis, and a misspelt name does not compile", () => {

@@ -32,7 +32,10 @@ test(
       assertFaults(await faultsOf(passive, queue), /^error queue: /, /^error deadLetterQueue: /);
       const plain = await open(transportFromUrl(url));
       await plain.publish(queue, [{ body: bytes("waits") }]);
-      assertFaults(await faultsOf(plain, queue), /^warning queue: .*no consumer, and 1 waiting/);
+      assertFaults(
+        await faultsOf(plain, queue),
+        /^warning queue: .*no consumer, but 1 message is waiting/,
+      );
     } finally {
       await admin.close();
     }

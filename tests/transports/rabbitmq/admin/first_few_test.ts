@@ -19,7 +19,7 @@ const SERVERS = await Promise.all(([4, 3] as const).map(async (version) => {
   return { version, ignore, broker: brokerOfFile(ignore, () => startRabbitmq({ version })) };
 }));
 const LENGTH = 1_200;
-const WHOLE = /goes through the whole of .* up to 1,200 messages/;
+const WHOLE = /reads the entire queue .* up to 1,200 messages/;
 const REORDERED = /the order of .* has changed/;
 
 const ids = (from: number, to: number): string[] =>
@@ -88,9 +88,9 @@ testOn("a classic queue gets its first dead letters back in place", ".dlq", {}, 
   ) {
     const ran = await scene.run(line);
     assert.deepEqual(ran.ids, shown);
-    assert.doesNotMatch(ran.stderr, /goes through the whole|has changed/, line);
+    assert.doesNotMatch(ran.stderr, /reads the entire queue|has changed/, line);
   }
-  assert.match((await scene.run("dlq groups Q")).stderr, /whole of .* up to 1,194 messages/);
+  assert.match((await scene.run("dlq groups Q")).stderr, /entire queue .* up to 1,194 messages/);
   assert.deepEqual(await scene.rest(), [...ids(5, 130), ...ids(131, LENGTH)]);
 });
 
@@ -98,14 +98,14 @@ for (const limit of [undefined, 1]) {
   const args = { "x-queue-type": "quorum", ...(limit && { "x-delivery-limit": limit }) };
   testOn(`looks lose nothing of a quorum queue, limit ${limit}`, ".dlq", args, async (scene) => {
     const first = await scene.run("dlq redrive Q --max 5 --yes");
-    assert.doesNotMatch(first.stderr, /goes through the whole|has changed/);
+    assert.doesNotMatch(first.stderr, /reads the entire queue|has changed/);
     assert.deepEqual((await scene.run("dlq ls Q --max 20")).ids, ids(5, 25));
     const show = await scene.run("dlq show Q");
     // RabbitMQ 3 shuffles the messages that it takes back.
     const shuffles = scene.version === 3;
     assert.ok((shuffles ? ids(5, 25) : ["m5"]).includes(show.ids[0] as string));
     const { stderr } = await scene.run("dlq redrive Q --max 5 --yes");
-    assert.doesNotMatch(show.stderr + stderr, /goes through the whole/);
+    assert.doesNotMatch(show.stderr + stderr, /reads the entire queue/);
     assert.match(show.stderr, REORDERED);
     assert.match(stderr, REORDERED);
     const found = await scene.rest();

@@ -69,9 +69,9 @@ it(
   "arguments and policies delete messages of a queue and of its dead letters",
   async (transport, admin) => {
     const cases: [string, number, RegExp][] = [
-      ["message-ttl", 100, /deletes messages .* wait for 100 ms/],
-      ["max-length", 2, /beyond its max-length of 2/],
-      ["max-length-bytes", 300, /beyond its max-length-bytes of 300/],
+      ["message-ttl", 100, /deletes messages that have waited in .* for 100 ms/],
+      ["max-length", 2, /exceeds its max-length of 2/],
+      ["max-length-bytes", 300, /exceeds its max-length-bytes of 300/],
     ];
     for (const [key, value, fault] of cases) {
       for (const by of ["argument", "policies", "operator-policies"]) {
@@ -104,7 +104,7 @@ it(
     const channel = await admin.channel();
     await channel.assertQueue("auto", { durable: true, autoDelete: true });
     await confirm(transport, "auto", 2);
-    await seeFault(transport, "auto", /^error policies: .*when its last consumer ends/m);
+    await seeFault(transport, "auto", /^error policies: .*when its last consumer stops/m);
     await channel.cancel((await channel.consume("auto", () => {})).consumerTag);
     await eventually(async () => await admin.count("auto") === null);
   },
@@ -119,7 +119,7 @@ it("an exclusive queue ends with its connection, and takes its messages along", 
     await (await owner.channel()).assertQueue("own", { durable: true, exclusive: true });
     await admin.put("own", "confirmed", { persistent: true });
     assert.equal(await owner.count("own"), 1);
-    await seeFault(transport, "own", /^error policies: .*the connection that declared it ends/m);
+    await seeFault(transport, "own", /^error policies: .*the connection that declared it closes/m);
   } finally {
     await owner.close();
   }
@@ -150,7 +150,7 @@ it("a delay queue that expires deletes the messages that wait in it", async (tra
   await admin.declare("late");
   await confirm(transport, waiting, 2);
   await policy(waiting, { expires: 3_600_000 });
-  await seeFault(transport, "late", /deletes 'late\.delay\.1000' with its messages/);
+  await seeFault(transport, "late", /deletes 'late\.delay\.1000' and its messages/);
   const names = await Array.fromAsync(transport.queues!());
   assert.deepEqual(names.filter((name) => name.startsWith("late")), ["late"]);
   await policy(waiting, { expires: 100 });
@@ -209,7 +209,7 @@ it("max-queues keeps a dead-letter queue from being declared", async (transport,
   await admin.declare("last");
   await api("vhost-limits/%2F/max-queues", { value: 1 });
   try {
-    await seeFault(transport, "last", /^error queueLimit: .*max-queues of 1,/m);
+    await seeFault(transport, "last", /^error queueLimit: .*max-queues limit of 1,/m);
     const [outcome] = await transport.publish("last.dlq", [{ body: bytes("record") }]);
     assert.notEqual(outcome?.status, "confirmed");
   } finally {
@@ -223,7 +223,10 @@ it("a disk alarm and a memory alarm are named", async (transport, admin) => {
     const alarm = `{resource_limit, ${resource}, node()}`;
     await broker().ctl("eval", `rabbit_alarm:set_alarm({${alarm}, []}).`);
     try {
-      const named = new RegExp(`^error alarms: .*a ${resource}.* alarm, so the broker blocks`, "m");
+      const named = new RegExp(
+        `^error alarms: .*a ${resource}.* alarm, so the broker is blocking`,
+        "m",
+      );
       await seeFault(transport, "alarmed", named);
     } finally {
       await broker().ctl("eval", `rabbit_alarm:clear_alarm(${alarm}).`);
@@ -264,8 +267,11 @@ it(
         ]);
         assert.deepEqual(await bq.size("held"), { ready: 0, delayed: 0, inFlight: 0 });
       }
-      assertFaults(warnings, /in flight are unknown: .* at http:\/\/127[\d.:]+ refuses the user/);
-      await assert.rejects(stats(refused), { code: "unsupported", message: /tag 'management'/ });
+      assertFaults(
+        warnings,
+        /in-flight messages is unknown: .* at http:\/\/127[\d.:]+ denied access/,
+      );
+      await assert.rejects(stats(refused), { code: "unsupported", message: /'management' tag/ });
       assertFaults(
         await uncheckedOf(plain.transport, "held"),
         /deadLetterQueue: /,

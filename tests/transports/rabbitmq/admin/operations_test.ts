@@ -140,8 +140,8 @@ testBeside(
     const run = (line: string): Promise<Ran> =>
       command([...line.split(" "), dlq, "--receive", "--url", broker().url]);
     const [look, plan] = [
-      /Possibly incomplete: .* its worker holds/,
-      /This plan may be incomplete: .*the worker of/,
+      /Possibly incomplete: .* the queue's worker is holding/,
+      /This plan may be incomplete: .*the worker on/,
     ];
     const { stderr } = ended(await run("export"));
     assert.match(stderr, /receives each message.*'CC'.*time to live/);
@@ -230,9 +230,12 @@ testBeside(
     };
     try {
       await other.assertQueue(`${dlq}.turn`, { exclusive: true, durable: false });
-      await assert.rejects(late({ select: () => true }), /another operator has worked on it/);
+      await assert.rejects(
+        late({ select: () => true }),
+        /waiting for the lock .*, which another operator holds/,
+      );
       assert.equal((await late({})).redriven, 2);
-      assertFaults(operator.warnings, /continues without waiting its turn/);
+      assertFaults(operator.warnings, /is continuing without the lock/);
     } finally {
       await operator.bq.close();
     }

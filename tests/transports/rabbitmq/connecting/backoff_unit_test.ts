@@ -154,5 +154,5 @@ test("a failed dial of a name with several addresses names each of them", () => 
     Object.assign(new Error(`connect ECONNREFUSED ${address}:5672`), { syscall: "connect" })
   );
   const { message } = connectionError("reach RabbitMQ", new AggregateError(parts));
-  assert.match(message, /::1:5672.*127\.0\.0\.1:5672; no server listens there/);
+  assert.match(message, /::1:5672.*127\.0\.0\.1:5672; no server is listening at that address/);
 });

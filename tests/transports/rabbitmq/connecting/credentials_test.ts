@@ -177,7 +177,8 @@ it("'credentials' wins over the login of the URL, with a warning", async (fixtur
   const url = new URL(fixture.url);
   [url.username, url.password] = ["nobody", "wrong"];
   const { events } = await fixture.open({ url: url.href, credentials: { password: "guest" } });
-  const message = "the login of the URL has no effect, because the option 'credentials' is set";
+  const message =
+    "the username and password in the URL are ignored, because the option 'credentials' is set";
   assert.deepEqual(events, [{ type: "warning", code: "setting", message }, { type: "connected" }]);
 });
 
@@ -202,7 +203,7 @@ it("credentials that cannot be had fail the dial, and the next dial asks again",
   assert.equal(asked, 2);
   assert.match(
     `${seen.of("disconnected")[0]?.error}`,
-    /'credentials' failed: the identity service/,
+    /'credentials' function failed: the identity service/,
   );
 });
 
@@ -217,7 +218,7 @@ test("'credentials' is refused beside a ready client, and beside credentials of 
       { credentials, client: { on() {}, createConfirmChannel() {} } as never },
       /'credentials' and 'client' together/,
     ],
-    [{ credentials: { password: 5 } as never }, /'credentials': 'password' has to be a string/],
+    [{ credentials: { password: 5 } as never }, /'credentials': 'password' must be a string/],
   ];
   for (const [options, text] of rows) {
     assert.throws(() => rabbitmq(options), (error: unknown) => {

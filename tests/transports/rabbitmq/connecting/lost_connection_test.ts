@@ -146,7 +146,7 @@ test("another server's port says so, and a port where nothing listens as well", 
       [http.port, /the server at 127\.0\.0\.1:\d+ does not speak AMQP 0-9-1/],
       [redis.port, /the server at 127\.0\.0\.1:\d+ does not speak AMQP 0-9-1/],
       [dropping.port, /AMQP 0-9-1/],
-      [nothing.port, /no server listens there: check host and port/],
+      [nothing.port, /no server is listening at that address: check the host and port/],
     ] as const;
     for (const [port, text] of rows) {
       const bq = await afterFailedDial(rabbitmq(`amqp://127.0.0.1:${port}`));
@@ -166,7 +166,7 @@ test(
   () =>
     withFixture(broker(), async ({ url }) => {
       const rows = [
-        [url.replace("guest:guest", "guest:wrong"), /user and password belong in the URL/],
+        [url.replace("guest:guest", "guest:wrong"), /set the user and password in the URL/],
         [`${url}/nowhere`, /vhost '?nowhere'? not found|vhost nowhere not found/],
       ] as const;
       for (const [where, text] of rows) {

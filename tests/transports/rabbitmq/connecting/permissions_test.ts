@@ -106,5 +106,5 @@ it("a worker that may declare no delay queue warns once, and delays by itself", 
   await run;
   const warnings = seen.of("warning").filter(({ code }) => code === "delayFallback");
   assert.equal(warnings.length, 1);
-  assert.match(warnings[0]!.message, /wait in the worker.*may not declare it/);
+  assert.match(warnings[0]!.message, /wait in the worker.*is not allowed to declare it/);
 });

@@ -82,8 +82,8 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
       }
       await assert.rejects(run, (error: unknown) => {
         assert.ok(error instanceof ConnectionError && error.fatal, `${error}`);
-        assert.match(error.message, /the connection that was given/);
-        assert.doesNotMatch(error.message, /'recovery: true' reconnects/);
+        assert.match(error.message, /the connection passed as 'client'/);
+        assert.doesNotMatch(error.message, /create the connection with 'recovery: true'/);
         return true;
       });
     } finally {

@@ -77,7 +77,10 @@ test("a port without TLS, and one with it alone, say which scheme belongs to the
   });
   await plain.close();
   const secure = await afterFailedDial(rabbitmq(broker().tlsUrl.replace("amqps:", "amqp:")));
-  await assert.rejects(secure.publish(URN, {}, { timeoutMs: 2_000 }), /wants TLS \(amqps:\/\/\)/);
+  await assert.rejects(
+    secure.publish(URN, {}, { timeoutMs: 2_000 }),
+    /may require TLS \(amqps:\/\/\)/,
+  );
   await secure.close();
 }, { ignore });
 

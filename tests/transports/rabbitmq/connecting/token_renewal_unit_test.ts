@@ -79,7 +79,11 @@ for (
   const { fault, next, reason } of [
     { fault: "throws", next: () => Promise.reject(new Error("down")), reason: /failed: down/ },
     { fault: "hangs", next: () => new Promise<string>(() => {}), reason: /within 10000 ms/ },
-    { fault: "returns no token", next: () => "503 Service Unavailable", reason: /no JWT/ },
+    {
+      fault: "returns no token",
+      next: () => "503 Service Unavailable",
+      reason: /did not return a JWT/,
+    },
     { fault: "returns an expired token", next: () => token(1), reason: /an expired token/ },
   ]
 ) {
@@ -91,7 +95,7 @@ for (
     await clock.advance(60_000);
     assert.deepEqual(secrets, [token(9_000)]);
     assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /^renewalFailed: Cannot renew the token for RabbitMQ: 'cred/);
+    assert.match(warnings[0]!, /^renewalFailed: Cannot renew the RabbitMQ token: (the )?'cred/);
     assert.match(warnings[0]!, reason);
   });
 }

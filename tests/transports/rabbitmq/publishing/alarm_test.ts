@@ -48,7 +48,7 @@ async function duringAlarm(
     const first = bq.publish(U, {}, { queue, timeoutMs: 60_000 });
     await seen.waitFor((event) =>
       event.type === "warning" && event.code === "blocked" &&
-      /blocks publishes/.test(event.message)
+      /is blocking publishes/.test(event.message)
     );
     await work();
     await alarm(false);
@@ -67,7 +67,7 @@ it("while the broker is short of memory nothing is published, and deliveries are
   await duringAlarm(fixture, { bq, seen }, async () => {
     await assert.rejects(bq.publish(U, { n: 1 }, { timeoutMs: 500 }), {
       code: "publish_failed",
-      message: /no confirmation|blocks publishes/,
+      message: /no confirmation|is blocking publishes/,
     });
     // Acknowledged as well, on a connection that does not publish: nothing was redelivered.
     await bq.consume(ONE_MESSAGE);

@@ -260,7 +260,7 @@ it("an unusual header is copied, or else left out with a warning, and the texts 
   const [warning] = seen.of("warning").filter(({ code }) => code === "headersLost");
   // Recent versions of amqplib can write such a table again; the oldest supported one cannot.
   if (warning) {
-    assert.match(warning.message, /without the headers that cannot be written/);
+    assert.match(warning.message, /without some headers, because encoding failed/);
     assert.equal(trap, undefined);
   } else assert.deepEqual(trap, { "!": "table", value: { "!": "no such type" } });
 });

@@ -136,7 +136,7 @@ it("a record that no queue can have for its name fails, and says the limit", asy
   const stop = new AbortController();
   const run = bq.run({ signal: stop.signal });
   const { error } = await seen.waitFor("writeFailed");
-  assert.match(error!.message, /its name has 257 bytes, and RabbitMQ takes 1 to 255/);
+  assert.match(error!.message, /its name is 257 bytes long, but RabbitMQ allows 1 to 255/);
   stop.abort();
   await run;
   await bq.close();
@@ -227,7 +227,7 @@ it("'passive' prefers the quorum name, and warns of the earlier one", async (fix
   await admin.declare(queue, QUORUM);
   await admin.declare(delayQueueOf(queue, 60_000), delayArguments(queue, 60_000, false));
   const [warning] = await delayAMinute(fixture, { queues: "passive" });
-  assert.match(warning!, /delay\.0060000' cannot be used: it does not exist.*loses a message/);
+  assert.match(warning!, /delay\.0060000' cannot be used: it does not exist.*loses messages/);
   await admin.declare(quorumDelayQueueOf(queue, 60_000), delayArguments(queue, 60_000, true));
   assert.deepEqual(await delayAMinute(fixture, { queues: "passive" }), []);
   await eventually(async () => await admin.count(quorumDelayQueueOf(queue, 60_000)) === 1);

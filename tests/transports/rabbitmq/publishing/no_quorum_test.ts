@@ -31,7 +31,10 @@ test(
       await run;
       const warnings = seen.of("warning").filter(({ code }) => code === "delayFallback");
       assert.equal(warnings.length, 1);
-      assert.match(warnings[0]!.message, /quorum queues turned off; .* delays instead/);
+      assert.match(
+        warnings[0]!.message,
+        /quorum queues are disabled on the broker\. Delayed messages wait in .* instead/,
+      );
       assert.equal(seen.of("disconnected").length, 1);
       assert.equal(await admin.count(delayQueueOf(queue, 1_000)), 0);
     }),

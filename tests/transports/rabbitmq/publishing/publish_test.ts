@@ -59,7 +59,7 @@ it("a publish that no queue takes fails and says so, where nothing is declared",
   const { bq } = fixture.client({}, fixture.transport({ queues: "leave" }));
   await assert.rejects(bq.publish(U, {}), (error: BabelQueueError) => {
     assert.equal(error.code, "publish_failed");
-    assert.match(error.message, /no queue took it \(312 NO_ROUTE\)/);
+    assert.match(error.message, /could not route the message to a queue \(312 NO_ROUTE\)/);
     return true;
   });
   await fixture.admin.declare(fixture.queue);
@@ -153,14 +153,14 @@ it("a publish fails when its quorum queue does not start in ten seconds", async 
   clearInterval(ticks);
   await setQuorumProcess(fixture.queue, "restart");
   assert.ok(outcome?.status === "failed" && time.elapsedMs >= 10_000);
-  assert.match(outcome.error.message, /the broker refused it: .* no leader/);
+  assert.match(outcome.error.message, /the broker rejected the message: .* no leader/);
 });
 
 it("a publish that the broker refuses fails, and the next one is independent", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
   const { bq } = fixture.client();
   await bq.publish(U, {});
-  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /refused/ });
+  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /rejected/ });
   await fixture.admin.take(fixture.queue);
   await bq.publish(U, {});
 });
@@ -292,7 +292,7 @@ it("headers that do not fit fail their publish, and no other", async (fixture) =
   ]);
   assert.deepEqual(outcomes.map(({ status }) => status), ["failed", "failed", "confirmed"]);
   const { error } = outcomes[1] as { error: Error };
-  assert.match(error.message, /header 'n+…' has a name of 300 bytes, and AMQP takes 255/);
+  assert.match(error.message, /header name 'n+…' is 300 bytes long, but AMQP allows at most 255/);
 });
 
 it("a call may have more messages than a function takes arguments", async (fixture) => {

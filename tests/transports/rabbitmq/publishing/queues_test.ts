@@ -97,7 +97,7 @@ it("a declaration that the existing queue contradicts ends the work, and the err
     assert.equal(error.fatal, true);
     assert.match(
       error.message,
-      new RegExp(`'${fixture.queue}'.*inequivalent arg.*option 'arguments'`),
+      new RegExp(`'${fixture.queue}'.*inequivalent arg.*the 'arguments' option`),
     );
     return true;
   });
@@ -107,7 +107,10 @@ it("'passive' declares nothing; a worker waits until the queue exists", async (f
   const { admin, queue } = fixture;
   const { bq, seen } = fixture.client({}, fixture.transport({ queues: "passive" }));
   bq.handle(U, () => {});
-  await assert.rejects(bq.publish(U, {}), /does not exist, and 'queues' is 'passive'/);
+  await assert.rejects(
+    bq.publish(U, {}),
+    /does not exist, and is not declared automatically because 'queues' is 'passive'/,
+  );
   assert.equal(await admin.count(queue), null);
   const stop = new AbortController();
   const run = bq.run({ signal: stop.signal });
@@ -179,7 +182,7 @@ it("a delayed publish is refused without a way to delay, and beyond thirty days 
   const plain = await fixture.open();
   await assert.rejects(plain.transport.publish(fixture.queue, [{ body, delayMs: 1 }]), {
     code: "unsupported",
-    message: /without the option 'delay'.*; the delay is 1 ms/,
+    message: /need the 'delay' option.*; the delay is 1 ms/,
   });
   const { transport } = await fixture.open({ delay: "queues" });
   await assert.rejects(transport.publish(fixture.queue, [{ body, delayMs: 2_592_000_001 }]), {

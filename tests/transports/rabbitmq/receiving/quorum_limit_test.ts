@@ -238,7 +238,7 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
   await seen.waitFor(
     (event) =>
       event.type === "warning" && event.code === "returnRefused" &&
-      /cannot be requeued as a copy/.test(event.message),
+      /could not requeue a message on '.+' by republishing it/.test(event.message),
     { timeoutMs: 60_000 },
   );
   for (let room = 0; room < 3; room++) await admin.take(queue);

@@ -388,9 +388,12 @@ async function limitsOf(
 
 for (
   const [settings, loss] of [
-    [{ durable: true, autoDelete: true }, /has auto-delete, so a pause or a stop/],
-    [{ durable: false }, /is not durable, so a restart/],
-    [{ durable: true, expires: 600_000 }, /has x-expires, so a long pause/],
+    [{ durable: true, autoDelete: true }, /has auto-delete, so pausing or stopping/],
+    [{ durable: false }, /is not durable, so a broker restart/],
+    [
+      { durable: true, expires: 600_000 },
+      /has x-expires, so pausing or stopping its workers for too long/,
+    ],
   ] as const
 ) {
   test(
@@ -415,7 +418,7 @@ for (const [declare, warns] of [[undefined, false], ["passive", true]] as const)
         const options = { companion: memoryCompanion(), prefetch: 100, concurrency };
         const transport = rabbitmq(broker().url, { ...(declare && { declare }) });
         const limits = await limitsOf(fixture, options, transport);
-        assert.equal(/in spite of the fixed prefetch/.test(limits.join()), warns);
+        assert.equal(/raises the prefetch that you set/.test(limits.join()), warns);
       }),
     { ignore, timeoutMs: 240_000 },
   );

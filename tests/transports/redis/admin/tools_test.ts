@@ -163,7 +163,11 @@ onServer(
     await zset.publish("orders", [{ body: bytes(B0) }]);
     await server.call("RPUSH", "mail", B0);
     assertFaults(await faultsOf(zset, "orders"), NO_AOF);
-    assertFaults(await faultsOf(zset, "mail"), NO_AOF, /^error layout: .*need layout=legacy$/);
+    assertFaults(
+      await faultsOf(zset, "mail"),
+      NO_AOF,
+      /^error layout: .*to read these messages, use layout=legacy$/,
+    );
     const legacy = await open(redis(url), 60_000);
     await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
     try {
@@ -172,7 +176,7 @@ onServer(
         /^error eviction: .*allkeys-lru.*noeviction/,
         NO_AOF,
         MINUTE_AHEAD,
-        /^error layout: 'orders' .*need layout=zset&prefix=shop:$/,
+        /^error layout: 'orders' .*to read these messages, use layout=zset&prefix=shop:$/,
       );
     } finally {
       await server.call("CONFIG", "SET", "maxmemory-policy", "noeviction");

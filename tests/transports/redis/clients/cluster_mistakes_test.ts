@@ -42,7 +42,7 @@ test(
   async () => {
     const [untagged, ...rest] = await problems(["orders"]);
     assert.deepEqual(rest, []);
-    assert.match(untagged!, /CROSSSLOT.*option 'cluster' and a hash tag.*'\{orders\}'/);
+    assert.match(untagged!, /CROSSSLOT.*option 'cluster' and put a hash tag.*'\{orders\}'/);
     // Of three nodes, one has the slot; the others say where it is.
     const tagged = await problems(Array.from({ length: 12 }, (_, n) => `{orders-${n}}`));
     assert.ok(tagged.length > 0);

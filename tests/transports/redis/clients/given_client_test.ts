@@ -67,8 +67,8 @@ test("a user's client that is closed permanently is a fatal error", async () => 
   await bq.connect();
   const running = bq.run();
   client.disconnect();
-  await assert.rejects(running, { code: "connection", message: /closed for good/ });
-  await assert.rejects(bq.publish(URN, {}), /closed for good/);
+  await assert.rejects(running, { code: "connection", message: /permanently closed/ });
+  await assert.rejects(bq.publish(URN, {}), /permanently closed/);
   await bq.close();
 }, { ignore });
 
@@ -90,7 +90,7 @@ for (const kind of ["ioredis", "node-redis"]) {
       await bq.connect();
       for (let round = 0; round < 2; round++) {
         await close();
-        await assert.rejects(bq.publish(URN, {}), /closed for good/);
+        await assert.rejects(bq.publish(URN, {}), /permanently closed/);
         await client.connect();
         await bq.publish(URN, {}, { timeoutMs: 10_000 });
       }
@@ -133,7 +133,7 @@ for (const goesOn of [true, false]) {
         if (goesOn) {
           await bq.publish(URN, { n: 1 });
           await eventually(() => handled.length === 2);
-        } else await assert.rejects(running, { code: "connection", message: /closed for good/ });
+        } else await assert.rejects(running, { code: "connection", message: /permanently closed/ });
       } finally {
         stop.abort();
         await bq.close();
@@ -200,7 +200,10 @@ test(
         let handled = 0;
         bq.handle(URN, () => void handled++);
         await bq.connect();
-        const ended = assert.rejects(bq.run(), { code: "connection", message: /closed for good/ });
+        const ended = assert.rejects(bq.run(), {
+          code: "connection",
+          message: /permanently closed/,
+        });
         proxy.cut();
         await bq.publish(URN, {});
         await eventually(() => handled > 0);

@@ -53,13 +53,13 @@ run("an error about Sentinels names the option that is wrong", async (fixture) =
     [{ sentinelPassword: "wrong" }, /Sentinel at .*WRONGPASS.*'clientOptions.sentinelPassword'/],
     [{ sentinelTLS: undefined }, /Sentinel at .*needs TLS, set 'clientOptions.sentinelTLS'/],
     [{ sentinelTLS: {} }, /Sentinel at .*not trusted.*'clientOptions.sentinelTLS.ca'/],
-    [{ name: "other" }, /knows no master 'other'; check 'clientOptions.name'/],
+    [{ name: "other" }, /unknown master name 'other'; check 'clientOptions.name'/],
     [{ enableTLSForSentinelMode: undefined }, /needs TLS.*enableTLSForSentinelMode/],
     [{ tls: {} }, /not trusted.*'clientOptions.tls.ca'/],
     [{ password: "wrong" }, /WRONGPASS.*'credentials'/],
     [
       { sentinels: [{ host: "127.0.0.1", port: sentinels.sentinels[0]!.server.port }] },
-      /does not speak TLS, remove 'clientOptions.sentinelTLS'/,
+      /does not use TLS, so remove 'clientOptions.sentinelTLS'/,
     ],
   ];
   for (const [wrong, message] of mistakes) {
@@ -85,7 +85,7 @@ run(
     await seen.waitFor(() => seen.of("warning").length > 0);
     await sentinels.failOver();
     await eventually(() => seen.of("connected").length > 0 && seen.of("disconnected").length > 0);
-    assert.match(seen.of("disconnected")[0]!.error!.message, /the Sentinels report another master/);
+    assert.match(seen.of("disconnected")[0]!.error!.message, /the Sentinels reported a new master/);
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["setting"]);
     assert.match(seen.of("warning")[0]!.message, /NOPERM.*\+subscribe/);
     await eventually(async () => !await sentinels.pair[0].isMaster());
@@ -139,7 +139,10 @@ run(
     assert.equal(await publish(), "confirmed");
     await replica.server.pause();
     try {
-      assert.match(await publish(), /^uncertain .*the master took it, but 0 of the 1 required/);
+      assert.match(
+        await publish(),
+        /^uncertain .*the master accepted the write, but only 0 of the 1 required/,
+      );
       const waits = async (): Promise<number> =>
         Number(/cmdstat_wait:calls=(\d+)/.exec(await master.ask(["INFO", "commandstats"]))![1]);
       const before = await waits();

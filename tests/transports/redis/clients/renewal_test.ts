@@ -92,6 +92,9 @@ for (const cluster of [false, true]) {
 
 test("credentialsRefreshMs needs a function, and a time that it can keep", () => {
   const credentials = { password: "secret" };
-  assert.throws(() => redis({ credentials, credentialsRefreshMs: 1_000 }), /is not a function/);
+  assert.throws(
+    () => redis({ credentials, credentialsRefreshMs: 1_000 }),
+    /requires 'credentials' to be a function/,
+  );
   assert.throws(() => redis({ credentials: () => credentials, credentialsRefreshMs: 5 }), /100/);
 });

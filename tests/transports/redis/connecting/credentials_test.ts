@@ -120,7 +120,11 @@ test(
         fixture.opened(
           redis({ url, credentials: () => Promise.reject(new Error("vault is down")) }),
         ),
-        { code: "connection", fatal: false, message: /'credentials' failed: vault is down/ },
+        {
+          code: "connection",
+          fatal: false,
+          message: /'credentials' function failed: vault is down/,
+        },
       );
     }),
   { ignore },

@@ -181,7 +181,7 @@ for (const layout of ["zset", "legacy"] as const) {
             size: { ready: 0, delayed: 0, inFlight: 0 },
           },
         );
-        assert.match(warnings[0]!.message, /may not use the key '\S*narrow:\w+:crashes'/);
+        assert.match(warnings[0]!.message, /is denied access to the key '\S*narrow:\w+:crashes'/);
 
         assert.equal(await (bq.transport as RedisTransport).requeueUnexpiring("narrow"), 0);
         const findings = await diagnose(tool, { queues: ["narrow"] });

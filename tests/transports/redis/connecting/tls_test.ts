@@ -153,7 +153,7 @@ test(
       assert.rejects(open({ url: url().replace("rediss", "redis") }), /needs TLS, use rediss:/),
       assert.rejects(
         open({ url: `rediss://127.0.0.1:${broker().port}` }),
-        /not speak TLS, use redis:/,
+        /not use TLS, so use redis:/,
       ),
     ]);
   },
@@ -167,7 +167,7 @@ test("a peer that only closes the connection gets no advice to turn TLS off", as
   try {
     for (const options of [{ url }, { cluster: [url] }]) {
       await assert.rejects(open(options), ({ message }: Error) => {
-        assert.match(message, /check host and port/);
+        assert.match(message, /check the host and port/);
         return !message.includes("redis://");
       });
     }

@@ -160,7 +160,10 @@ httpTest("options are checked and used, and refusals lead to the companion", asy
   }
   assert.throws(() => new BabelQueue(redisHttp(server), { companion: true }), /redisHttpCompanion/);
   const plain = new BabelQueue(redisHttp(server), { onEvent() {} });
-  await assert.rejects(delay(plain).finally(() => plain.close()), /workers switch/);
+  await assert.rejects(
+    delay(plain).finally(() => plain.close()),
+    /set `layout: 'zset'` here and in the workers/,
+  );
   const companion = redisHttpCompanion({ ...server, keyPrefix: "shop" });
   const bq = new BabelQueue(redisHttp(server), { companion });
   await delay(bq).finally(() => bq.close());

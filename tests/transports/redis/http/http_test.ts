@@ -123,7 +123,10 @@ httpTest("each answer has its outcome, and only throttling is retried", async (b
   await bridge.redis.call("SET", fixture.queue, "text");
   await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /WRONGTYPE/ });
   await assert.rejects(bq.publish(U, {}, { delayMs: 1 }), { code: "unsupported" });
-  await assert.rejects(bq.run(), /'@bq\/redis\/http' only publishes; a worker needs '@bq\/redis'/);
+  await assert.rejects(
+    bq.run(),
+    /'@bq\/redis\/http' can only publish; to run a worker, use '@bq\/redis'/,
+  );
 });
 
 httpTest("a function follows a rotated token, and a fixed token fails", async (bridge, fixture) => {

@@ -37,7 +37,9 @@ for (const layout of ["zset", "legacy"] as const) {
     assert.deepEqual(came, dropped ? ["", "", "", ""] : ["", "tenant", "tenant", "tenant"]);
     const warnings = seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
     assert.equal(warnings.length, dropped ? 1 : 0);
-    if (dropped) assert.match(warnings[0]!, /headersDropped: headers of a message to 'q-/);
+    if (dropped) {
+      assert.match(warnings[0]!, /headersDropped: the headers of a message published to 'q-/);
+    }
     await bq.close();
   }, { ignore });
 }

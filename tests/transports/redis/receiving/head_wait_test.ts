@@ -149,7 +149,7 @@ scene("a user without BLMOVE is warned once, and polls", async (on) => {
     assert.deepEqual(await waiting, [body]);
   }
   assert.equal(on.warnings.length, 1);
-  assert.match(on.warnings[0]!, /NOPERM.*polls.*permission for BLMOVE/);
+  assert.match(on.warnings[0]!, /NOPERM.*will poll.*allow the Redis user to run BLMOVE/);
   assert.equal(
     await counter(on.server, "commandstats", /^cmdstat_blmove:.*rejected_calls=(\d+)/),
     1,

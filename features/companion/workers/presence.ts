@@ -7,7 +7,6 @@
  * @module
  */
 
-import { asError } from "../../../core/thrown.ts";
 import { uuid } from "../../../core/uuid.ts";
 import { sleep } from "../../../internal/util/timeouts.ts";
 import { outsideTrace } from "../../../internal/util/trace_context.ts";
@@ -15,7 +14,7 @@ import type { CompanionHost, CompanionWorker } from "../../../runtime/delivery/c
 import type { Names } from "../store/names.ts";
 import type { RecentRuns } from "./recent_runs.ts";
 import { KEPT_MS, type WorkerReport } from "../store/store.ts";
-import { isUncertain, type StoreCalls } from "../store/store_calls.ts";
+import type { StoreCalls } from "../store/store_calls.ts";
 import { ROW_LIFE_MS, truncate, type WorkerQueue, type WorkerRow } from "./worker_row.ts";
 
 const REPORT_INTERVAL_MS = 2_000;
@@ -45,7 +44,7 @@ export class Presence {
   readonly #clientId: string = uuid();
   readonly #displayName: string;
   readonly #workers: Map<CompanionWorker, WorkerEntry> = new Map();
-  /** Keyed by minute and queue. The counts of a report that was not applied return here. */
+  /** Keyed by minute and queue. After a failed report, its counts are put back here. */
   #unsentCounts: Map<string, QueueMinuteCount> = new Map();
   /** The paused queues in the store's last response. They stay paused while the store is down. */
   #pausedQueues: ReadonlySet<string> = new Set();
@@ -127,9 +126,8 @@ export class Presence {
           (store, signal) => store.report(report, signal),
         ),
       );
-    } catch (error) {
-      // If the store may have added the counts, sending them again could count them twice.
-      if (!isUncertain(asError(error))) counts.forEach((count) => this.#addCount(count));
+    } catch {
+      for (const count of counts) this.#addCount(count);
     }
     this.#applyPauses();
   }

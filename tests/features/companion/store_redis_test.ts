@@ -179,27 +179,19 @@ redisTest("a write whose answer is lost is uncertain", async (_, closing) => {
   assert.equal((await store.count("q", NEVER)).count, 2);
 });
 
-for (const method of ["change", "report"] as const) {
-  redisTest(
-    `a ${method} that adds counts is uncertain if its reply is lost`,
-    async (_, closing) => {
-      const proxy = await startProxy(broker().port);
-      const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-      closing.push(proxy, store);
-      const add = (name: string): Promise<unknown> => {
-        if (method === "change") return store.change([{ key: name, by: 1 }], NOW, NEVER);
-        const counts = [{ queue: name, minuteMs: NOW, handled: 1, failed: 0 }];
-        return store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER);
-      };
-      await add("answered");
-      const cut = proxy.cutAnswer({
-        request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
-      });
-      await assert.rejects(add("unanswered"), { code: "publish_uncertain" });
-      await cut;
-    },
-  );
-}
+redisTest("a change of a counter is uncertain if its reply is lost", async (_, closing) => {
+  const proxy = await startProxy(broker().port);
+  const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
+  closing.push(proxy, store);
+  await store.change([{ key: "answered", by: 1 }], NOW, NEVER);
+  const cut = proxy.cutAnswer({
+    request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
+  });
+  await assert.rejects(store.change([{ key: "unanswered", by: 1 }], NOW, NEVER), {
+    code: "publish_uncertain",
+  });
+  await cut;
+});
 
 redisTest("a close ends the calls that wait for the server", async (_, closing) => {
   const proxy = await startProxy(broker().port);

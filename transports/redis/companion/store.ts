@@ -210,8 +210,7 @@ export abstract class ScriptStore implements CompanionStore {
       ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
       ...counts.flatMap(({ minuteMs, handled, failed }) => [minuteMs, handled, failed]),
     ].map(String);
-    const call = { script: scripts.REPORT, keys, args };
-    return (await this.#runList(call, signal, counts.length > 0)).map(replyText);
+    return (await this.#runList({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
   }
 
   async workers(nowMs: number, signal: AbortSignal): Promise<readonly string[]> {

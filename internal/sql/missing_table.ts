@@ -37,7 +37,8 @@ export function adviseMigration(error: unknown, { table, call }: MigrationAdvice
     if (message.includes(advice)) return;
     error.message = message.replace(ADVICE_POSITION, (rest) => advice + rest);
     // Assignment is not enough, because the `postgres` package makes `stack` read-only.
-    Object.defineProperty(error, "stack", { value: stack?.replace(message, () => error.message) });
+    const value = stack?.replace(message, () => error.message);
+    Object.defineProperty(error, "stack", { value, writable: true });
   });
 }
 

@@ -53,6 +53,8 @@ for (const { name, ignore, open } of await clientsOfFile()) {
           if (plainError.stack?.includes(plainError.message)) {
             assert.ok(error.stack!.includes(error.message), error.stack);
           }
+          // Wrappers and loggers append to a stack.
+          assert.ok(Reflect.set(error, "stack", `${error.stack}\n    at the caller`));
         };
 
         const rows = OUTBOX_STORES[executor.dialect](client, { table });

@@ -1,12 +1,14 @@
 /**
- * Runs the examples that need no broker, on every platform.
+ * Runs the examples that need no broker, and the README's first program, on every platform.
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
-import { existsSync, readdirSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
+import { root } from "../../tools/shell.ts";
+import { shell } from "../fixtures/brokers/shell.ts";
 import { child, type Platform, platformPath, requireOrSkip, test } from "../fixtures/harness.ts";
 
 const folder = new URL("../../examples/", import.meta.url);
@@ -84,3 +86,43 @@ test("the example of tracing shows one tree: the retry and the mail below the pu
     "    settle orders",
   ]);
 });
+
+/** The commands that the README gives for its first program. */
+const HELLO_COMMANDS: readonly { readonly platform: Platform; readonly command: string }[] = [
+  { platform: "node22", command: "node hello.ts" },
+  { platform: "bun", command: "bun hello.ts" },
+  { platform: "deno", command: "deno run hello.ts" },
+];
+
+/** Copies the checkout `$1` to `$2`, without installed packages, and saves the program `$3`. */
+const COPY_WITH_HELLO = `
+set -e
+mkdir "$2"
+tar -cf - -C "$1" --exclude=node_modules --exclude=.git --exclude=.out . | tar -xf - -C "$2"
+printf %s "$3" > "$2/hello.ts"
+`;
+
+for (const { platform, command } of HELLO_COMMANDS) {
+  test(`the README's first program runs with '${command}' in a clone with no install`, async () => {
+    const readme = readFileSync(`${root}README.md`, "utf8");
+    assert.ok(readme.includes(`\`${command}\``), `the README does not give '${command}'`);
+    const [, program = ""] = /^```ts\n([^]*?)^```$/m.exec(readme)!;
+
+    // A copy below `.out/` would find the checkout's `node_modules`. Deno lets tests write only to
+    // `.out/`, so the shell creates and removes the copy, as it does for the brokers' folders.
+    const created = await shell('mktemp -d "${TMPDIR:-/tmp}/bq-hello.XXXXXX"');
+    assert.equal(created.code, 0, created.stderr);
+    const scratch = created.stdout.trim();
+    try {
+      const cwd = `${scratch}/bq`;
+      const copied = await shell(COPY_WITH_HELLO, root, cwd, program);
+      assert.equal(copied.code, 0, copied.stderr);
+      assert.equal(existsSync(`${cwd}/node_modules`), false);
+
+      const { code, stdout, stderr } = await child(platform, command.split(" ").slice(1), { cwd });
+      assert.deepEqual({ code, stdout }, { code: 0, stdout: "order 1042\n" }, stdout + stderr);
+    } finally {
+      await shell('rm -rf "$1"', scratch);
+    }
+  }, { ignore: requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'") });
+}

@@ -35,8 +35,49 @@ test("a release leaves the old version only where earlier releases are the subje
     .filter((path) => old.test(raised.get(path)!.replace(/"npm:.*/g, "")));
   assert.deepEqual(left, []);
   assert.equal(raised.get("CHANGELOG.md"), `## 99.0.0, ${DATE}\n\n## ${version}\n`);
-  assert.equal(raised.get("docs/upgrading.md"), texts.get("docs/upgrading.md"));
   assert.deepEqual(findTagMismatches(raised, "v99.0.0"), []);
+});
+
+test("a release moves the previous upgrade steps to the older page, and links them", () => {
+  const [page, older] = ["docs/upgrading.md", "docs/upgrading-older.md"];
+  const anchor = `#from-${version.replaceAll(".", "")}`;
+  const before = new Map(texts).set("docs/a.md", `[steps](upgrading.md${anchor})`);
+  const after = withVersion(before, "99.0.0", DATE);
+
+  const section = texts.get(page)!.split(/^(?=## )/m)[1]!;
+  assert.ok(section.startsWith(`## From ${version}\n`));
+  assert.equal(after.get(older), texts.get(older)!.replace(/^(?=## )/m, () => section));
+  assert.deepEqual(after.get(page)!.match(/^## From \d.*/gm), ["## From 99.0.0"]);
+  assert.equal(after.get("docs/a.md"), `[steps](upgrading-older.md${anchor})`);
+
+  const rowsOf = (files: ReadonlyMap<string, string>) => files.get(page)!.match(/^\| \[.*/gm)!;
+  const [, risks] = /Risks to data:\*\* (.+)/.exec(section)!;
+  const row = `| [${version}](upgrading-older.md${anchor}) | ${risks} |`;
+  assert.deepEqual(rowsOf(after), [row, ...rowsOf(texts)]);
+
+  const next = withVersion(new Map(after).set("CHANGELOG.md", "## Unreleased"), "99.1.0", DATE);
+  assert.equal(rowsOf(next)[0], "| [99.0.0](upgrading-older.md#from-9900) | None. |");
+});
+
+test("the table of older releases links every section of their page, in order", () => {
+  assert.deepEqual(
+    texts.get("docs/upgrading.md")!.match(/(?<=^\| \[)[\d.]+/gm),
+    texts.get("docs/upgrading-older.md")!.match(/(?<=^## From )[\d.]+/gm),
+  );
+});
+
+test("a release refuses upgrade steps that it cannot move", () => {
+  const page = texts.get("docs/upgrading.md")!;
+  for (
+    const { removed, error } of [
+      { removed: `## From ${version}`, error: /has no section 'From X\.Y\.Z'/ },
+      { removed: "**Risks to data:**", error: /has no line 'Risks to data:'/ },
+      { removed: /^\|.*\n/gm, error: /has no table of older releases/ },
+    ]
+  ) {
+    const changed = new Map(texts).set("docs/upgrading.md", page.replace(removed, ""));
+    assert.throws(() => withVersion(changed, "99.0.0", DATE), error);
+  }
 });
 
 test("the check of a tag finds another version, an undated changelog and a stale page", () => {

@@ -10,6 +10,9 @@ import { packages, root } from "../shell.ts";
 /** File contents, keyed by path relative to the repository root. */
 export type FileContents = ReadonlyMap<string, string>;
 
+export const UPGRADE_PAGE = "docs/upgrading.md";
+export const OLDER_UPGRADES_PAGE = "docs/upgrading-older.md";
+
 /** Reads the package manifests, the CLI's version file and every Markdown page. */
 export function readTexts(): FileContents {
   const manifests = packages().flatMap((
@@ -29,5 +32,5 @@ export function mapTexts(
 
 /** Reports whether a page describes earlier releases, and so must keep its old wording. */
 export function describesPastReleases(path: string): boolean {
-  return path === "CHANGELOG.md" || path === "docs/upgrading.md";
+  return ["CHANGELOG.md", UPGRADE_PAGE, OLDER_UPGRADES_PAGE].includes(path);
 }

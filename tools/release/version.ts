@@ -5,6 +5,7 @@
  */
 
 import { describesPastReleases, type FileContents, mapTexts } from "./texts.ts";
+import { archiveUpgradeSteps } from "./upgrade_steps.ts";
 
 /** For each file extension, matches the text that directly precedes one of our version numbers. */
 const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
@@ -14,7 +15,10 @@ const VERSION_PREFIXES: Readonly<Record<string, RegExp>> = {
 };
 const UNRELEASED_HEADING = /^## Unreleased$/m;
 
-/** Returns the files with the new version, and the changelog's `Unreleased` section dated. */
+/**
+ * Returns the files with the new version, the changelog's `Unreleased` section dated, and the
+ * previous release's upgrade steps moved to the page of older releases.
+ */
 export function withVersion(texts: FileContents, version: string, date: string): FileContents {
   if (!/^\d+\.\d+\.\d+$/.test(version)) {
     throw new Error(`Cannot release '${version}': a version has the form X.Y.Z`);
@@ -23,7 +27,7 @@ export function withVersion(texts: FileContents, version: string, date: string):
     throw new Error(`Cannot release ${version}: CHANGELOG.md has no section 'Unreleased'`);
   }
   return mapTexts(
-    texts,
+    archiveUpgradeSteps(texts, version),
     (text, path) =>
       path === "CHANGELOG.md"
         ? text.replace(UNRELEASED_HEADING, `## ${version}, ${date}`)

@@ -2,6 +2,8 @@
  * BabelQueue for Deno, Bun, Node and the edge: publish and handle messages in a format that other
  * languages share, on the broker you already run.
  *
+ * ## Most used
+ *
  * Most programs need no more than these twenty names:
  *
  * - The client: {@linkcode BabelQueue} and {@linkcode BabelQueueOptions}.
@@ -14,6 +16,20 @@
  * - Errors that a program catches: {@linkcode BabelQueueError} and
  *   {@linkcode PublishUncertainError}.
  * - Watching a worker: {@linkcode BabelQueueEvent}, {@linkcode logEvents} and {@linkcode monitor}.
+ *
+ * ## Low-level codec
+ *
+ * The client encodes and decodes messages for you. You need the codec only to work with raw
+ * messages, for example in a tool or a transport. `@bq/core/codec` exports it without the client.
+ *
+ * - Create, encode and decode an envelope: {@linkcode EnvelopeCodec}, with {@linkcode Codec},
+ *   {@linkcode MakeOptions}, {@linkcode DecodeOptions} and {@linkcode SCHEMA_VERSION}.
+ * - Validate a received body: {@linkcode readEnvelope}, with {@linkcode ReadOptions},
+ *   {@linkcode EnvelopeReading}, {@linkcode Validation}, {@linkcode RejectReason} and
+ *   {@linkcode Counting}.
+ * - Check a body's field types and URN: {@linkcode identityVerdict} and {@linkcode IdentityVerdict}.
+ * - Create or reset a dead letter: {@linkcode annotate}, with {@linkcode AnnotateOptions}, and
+ *   {@linkcode resetForRedrive}.
  *
  * @example Publish and handle
  * ```ts

@@ -10,6 +10,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
 import { filesIn } from "../../tools/files.ts";
+import { renderRootModule } from "../../tools/docs/name_index.ts";
 import { listDocuments } from "../../tools/docs/samples.ts";
 import { child, test } from "../fixtures/harness.ts";
 
@@ -19,10 +20,15 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the README shows the commands for a clone, the install, and a program that keeps what fails", () => {
-  const [commands = "", install = "", program = ""] = read("README.md").match(
+test("the README shows a first program, the commands for a clone, the install, and a program that keeps what fails", () => {
+  const [hello = "", commands = "", install = "", program = ""] = read("README.md").match(
     /```\w[^]*?```/g,
   )!;
+  // The tests of the quick start take the `ts ignore` blocks, so the first program must not be one.
+  assert.match(hello, /^```ts\n/);
+  for (const part of ["memory()", "deadLetter: true", "bq.handle(", "bq.publish("]) {
+    assert.ok(hello.includes(part), part);
+  }
   assert.match(install, /jsr:@bq\/redis/);
   for (const part of ["deadLetter: true", "retry:", "shutdownSignal()"]) {
     assert.ok(program.includes(part), part);
@@ -34,7 +40,7 @@ test("the README shows the commands for a clone, the install, and a program that
   assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
 });
 
-test("the first screen of the README names what a user gets, and the commands for a clone", () => {
+test("the first screen of the README has a program, what a user gets, and the commands for a clone", () => {
   const screen = read("README.md").split("\n").slice(0, 30).join("\n");
   const features = [
     "retries",
@@ -46,6 +52,7 @@ test("the first screen of the README names what a user gets, and the commands fo
     "Python",
   ];
   features.push("BabelQueue", "edge", "outbox", "tracing", "encryption", "npm test", "deno bench");
+  features.push("memory()", "node hello.ts", "bun hello.ts", "deno run hello.ts", "demo.ts");
   assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
 });
 
@@ -214,4 +221,24 @@ test("the generated docs of the root leave out deprecated and internal names", a
   const moved = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
   const hidden = [...moved, "Transport", "poisonBlock", "reemitText"];
   assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
+});
+
+test("the API reference lists the root's twenty most used names first, and the codec last", () => {
+  const source = read("mod.ts");
+  const linked = source.match(/(?<=@linkcode )\w+/g)!;
+  const module = { specifier: "@bq/core", folder: "/api", names: ["Plugin", ...linked, "Health"] };
+  const groups = renderRootModule(module, source).split("\n### ").slice(1).map((group) => ({
+    heading: group.split("\n")[0],
+    names: group.match(/(?<=\[`)\w+/g)!,
+  }));
+  const [common, others, codec] = groups;
+  assert.deepEqual(
+    groups.map(({ heading }) => heading),
+    ["Most used", "Other names", "Low-level codec"],
+  );
+  assert.equal(common!.names.length, 20);
+  assert.equal(common!.names[0], "BabelQueue");
+  assert.deepEqual(others!.names, ["Health", "Plugin"]);
+  assert.ok(codec!.names.includes("readEnvelope"));
+  assert.throws(() => renderRootModule({ ...module, names: [] }, source), /'BabelQueue'/);
 });

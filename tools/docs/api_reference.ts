@@ -11,6 +11,7 @@
 
 import { posix } from "node:path";
 import { filesBelow } from "../files.ts";
+import { renderModule, renderRootModule } from "./name_index.ts";
 import { deno, packages, report, root } from "../shell.ts";
 
 const OUTPUT_FOLDER = `${root}.out/api`;
@@ -91,12 +92,10 @@ function renderNameIndex(): string {
     const topLevelEntries = entries.filter((entry) =>
       entry.file === file && !entry.deprecated && !entry.name.includes(".")
     );
-    const folder = file === "." ? "/api" : `/api/${file}`;
-    const links = [...new Set(topLevelEntries.map(({ name }) => name))].sort((a, b) =>
-      a.localeCompare(b, "en")
-    )
-      .map((name) => `[\`${name}\`](${folder}/~/${name}.html)`);
-    return links.length === 0 ? "" : `\n## \`${specifier}\`\n\n${links.join(", ")}\n`;
+    const names = [...new Set(topLevelEntries.map(({ name }) => name))];
+    if (file !== ".") return renderModule({ specifier, folder: `/api/${file}`, names });
+    const source = Deno.readTextFileSync(`${root}mod.ts`);
+    return renderRootModule({ specifier, folder: "/api", names }, source);
   }).join("");
 }
 

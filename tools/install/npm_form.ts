@@ -89,8 +89,9 @@ async function findImportedPackages(folder: string): Promise<Set<string>> {
   const names = new Set<string>();
   for (const path of [...filesBelow(folder, ".js"), ...filesBelow(folder, ".d.ts")]) {
     const code = (await Deno.readTextFile(path)).replace(/\/\*[^]*?\*\//g, "");
+    // Specifiers have double quotes. Single quotes occur in messages, as in "import from 'zod'".
     const matches = code.matchAll(
-      /\b(?:from|import)\s*\(?\s*["'](?!node:)((?:@[\w.-]+\/)?[\w-][\w.-]*)/g,
+      /\b(?:from|import)\s*\(?\s*"(?!node:)((?:@[\w.-]+\/)?[\w-][\w.-]*)/g,
     );
     for (const [, name] of matches) if (name !== undefined) names.add(name);
   }

@@ -1,5 +1,12 @@
 /**
- * Checks the ledger of a finished trial against the six promises, and counts what its event has cost.
+ * Checks the ledger of a finished trial against the six promises, and counts what the trial's event
+ * cost. The audit makes allowances for copies, timers and key order, and permits these repeats:
+ *
+ * - After a kill, as many messages as the killed worker held.
+ * - On a quorum queue, a copy of any message from the third kill onwards.
+ * - On Kafka, any number of repeats if a message kills its worker.
+ * - Otherwise, unlimited repeats only after a lost connection or a frozen worker. CPU-bound
+ *   handlers do not count as a freeze.
  *
  * @module
  */

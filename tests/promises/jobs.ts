@@ -1,8 +1,10 @@
 /**
- * Plays a trial of jobs. In each round a publisher and a worker are killed, and in all but the first the store too.
- * Every job must get the right final state, and no parent may start before its parts have ended or its deadline has come.
- * One id restarts in each round, just before the kills.
- * At the end, the failed jobs are retried, and the groups are erased.
+ * Runs a trial of jobs. Each round kills a publisher and a worker, and every round but the first
+ * also kills the store. One id is restarted in each round, just before the kills.
+ *
+ * Every job must reach the right final state, and no parent may start before its parts have
+ * finished or its deadline has passed. At the end, the trial retries the failed jobs, and every job
+ * outside a group must succeed. It then erases the groups.
  *
  * @module
  */

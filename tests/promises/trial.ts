@@ -1,5 +1,21 @@
 /**
- * The trials of the ledger. Together they hold every pair of setup, feature, event and number of handlers that can meet.
+ * Lists the ledger's _trials_. In each, one disruptive _event_ hits the workers of one _setup_: a
+ * broker in one mode, such as SQS FIFO.
+ *
+ * The trials cover every possible pair of setup, feature, event and number of handlers. The seed
+ * varies the combinations, but each setup always pairs `perKey` with pauses. On each broker, the
+ * short run includes that pair and a killed worker.
+ *
+ * Six more events run once per setup, with the features that show their cost to healthy messages:
+ *
+ * - An external kill, once or three times. The trial counts repeats, and messages that ran alone
+ *   although they were in at most one crash.
+ * - A long job, or a blocked event loop. It counts the messages that a busy worker keeps while
+ *   another is idle, unless the broker assigns keys to workers.
+ * - CPU-bound handlers that never await. It counts repeats with 4 s leases, and periods of over a
+ *   second of handler work in which no timer fires.
+ * - Silently dropped connections. It counts the publishers and workers that do not recover within a
+ *   minute.
  *
  * @module
  */

@@ -1,5 +1,14 @@
 /**
- * What the safeguards cost when nothing is wrong, for the traits of each broker.
+ * Checks what the safeguards cost when nothing is wrong. Both tests run with each broker's traits,
+ * and every new feature must be added to both.
+ *
+ * - The first takes the service of `service.ts` through a rolling deploy, with jobs of 5 ms to 20
+ *   minutes, duplicates, a debounce, scheduled messages, and a job's retry and restart. It fails on
+ *   an event above `info`, an unready worker, a late message, or a value that reaches the wrong
+ *   tenant.
+ * - The second asserts the exact broker and store calls of each operation.
+ *
+ * Both also run with `fair`, which must not move any message to its backlog.
  *
  * @module
  * @level unit

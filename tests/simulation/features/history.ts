@@ -5,6 +5,11 @@
  * 2. Advance time until every message has finished, while the _rules_ watch for violations.
  * 3. Stop the workers and run the rules' final checks. Then retry, erase and restart jobs.
  *
+ * Each file in `rules/` states one rule at the top. Four more rules cover delivery state
+ * transitions (rule 6, in `../moves.ts`), and retried, restarted and erased jobs (`retries.ts`,
+ * `restarts.ts` and `erasure.ts`). Every delivery state must be reached by some seed, and a retried
+ * parent job must run after its parts.
+ *
  * @module
  */
 

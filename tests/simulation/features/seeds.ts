@@ -5,10 +5,17 @@
  * @module
  */
 
-/** This seed and all higher ones have a fair queue. Lower seeds do not. */
+/**
+ * This seed and all higher ones have a fair queue with a backlog. They add deploys, mixed fleets,
+ * cancellable messages, a message that crashes its worker, and a companion that hangs, fills up or
+ * fails after writing. Lower seeds have no fair queue.
+ */
 export const FIRST_FAIR_SEED = 1_000_001;
 
-/** From this seed on, histories also have a _fleet_: several workers, and over two tenants. */
+/**
+ * From this seed on, histories also have a _fleet_: they start with two or three fair workers and
+ * up to 13 tenants. They fail if a worker claims in a busy loop.
+ */
 export const FIRST_FLEET_SEED = 2_000_001;
 
 /** Yields seeds forever: one with a fleet, one with only a fair queue, then eight with neither. */

@@ -3,6 +3,9 @@
  * They run at each handler call, at each receive, and while a worker has only timers pending.
  * An _ordering unit_ is a group of messages, such as a partition, that the broker keeps in order.
  *
+ * Nothing may start during a pause or beyond a limit. Breaker probes run one at a time and use no
+ * attempt. Keys and ordering units stay in order.
+ *
  * @module
  */
 

@@ -14,7 +14,7 @@ import { BabelQueueError, DependencyError } from "../../core/errors.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
-import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import type { Middleware } from "../../runtime/api/plugin.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { CLAIMED_WITH_WARNING, FULL_WARNING } from "./full_server.ts";
@@ -50,7 +50,17 @@ export interface Claim {
 }
 
 /** The claims that each running delivery holds, one per store. */
-const heldClaims: WeakMap<object, readonly Claim[]> = new WeakMap();
+type HeldClaims = WeakMap<object, readonly Claim[]>;
+
+/**
+ * Returns the claims that are held in this process. All copies of the library share the map, or
+ * the `withTransaction` of one copy would wait forever for the claim of another's `idempotent`.
+ * If you change `Claim` in a way that an older copy cannot use, raise the version in the key.
+ */
+function getHeldClaims(): HeldClaims {
+  const globals = globalThis as Record<symbol, HeldClaims | undefined>;
+  return globals[Symbol.for("@bq/core/held-claims/1")] ??= new WeakMap();
+}
 
 /** For each delivery, the tokens of claims that may still exist because a store call failed. */
 const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMap();
@@ -58,7 +68,7 @@ const unreleasedTokens: WeakMap<object, Map<ClaimingStore, string>> = new WeakMa
 /** Returns the claim that the delivery of `ctx` already holds in `store`, if any. */
 export function findHeldClaim(ctx: HandlerContext, store: ClaimingStore): Claim | undefined {
   const delivery = deliveryOf(ctx);
-  return delivery && heldClaims.get(delivery)?.findLast((claim) => claim.store === store);
+  return delivery && getHeldClaims().get(delivery)?.findLast((claim) => claim.store === store);
 }
 
 /**
@@ -95,7 +105,7 @@ export async function runWithClaim(
       "another delivery of the same message holds the idempotency claim";
     throw new ClaimedError(delayMs, message, { leaseMs, leftMs: claimResult.forMs });
   }
-  if (claimResult === CLAIMED_WITH_WARNING && ctx instanceof MessageContext) {
+  if (claimResult === CLAIMED_WITH_WARNING && isWorkerContext(ctx)) {
     ctx.emit({ level: "warn", type: "warning", code: "storeFull", message: FULL_WARNING });
   }
   const tryStoreCall = async (call: () => unknown): Promise<boolean> => {
@@ -108,6 +118,7 @@ export async function runWithClaim(
     }
   };
   const release = (): Promise<boolean> => tryStoreCall(() => store.release(id, claim.token));
+  const heldClaims = getHeldClaims();
   if (delivery) heldClaims.set(delivery, [...heldClaims.get(delivery) ?? [], claim]);
   const stopExtending = Promise.withResolvers<void>();
   void keepExtending(claim, options, ctx, stopExtending.promise);
@@ -116,7 +127,7 @@ export async function runWithClaim(
     if (!claim.isMarked) {
       const markWrite = tryStoreCall(() => store.remember(id, ttlMs));
       options.marksInFlight.set(id, markWrite);
-      if (middleware && ctx instanceof MessageContext) ctx.leaveSlot(middleware);
+      if (middleware && isWorkerContext(ctx)) ctx.leaveSlot(middleware);
       await markWrite;
       options.marksInFlight.delete(id);
     }
@@ -130,12 +141,12 @@ export async function runWithClaim(
     await work(claim);
     hasWorkReturned = true;
     // `reason` is set if the handler was aborted, in which case it may have skipped some work.
-    if (ctx instanceof MessageContext && ctx["~run"].reason) {
+    if (isWorkerContext(ctx) && ctx["~run"].reason) {
       if (!claim.isMarked) warnOfIgnoredAbort(ctx);
       else if (!claim.wasAbortedInCommit) warnOfFailureAfterMark(ctx);
     }
     // A job's result must be stored before the mark. If that fails, the mark may be postponed.
-    const writeBeforeMark = middleware && ctx instanceof MessageContext &&
+    const writeBeforeMark = middleware && isWorkerContext(ctx) &&
       ctx.beforeMark(middleware);
     if (writeBeforeMark) lateMark = (await writeBeforeMark)?.later;
   } catch (error) {
@@ -156,7 +167,7 @@ export async function runWithClaim(
  * user's middleware.
  */
 function pauseTimeoutDuring(ctx: HandlerContext, write: Promise<void>): Promise<void> {
-  return ctx instanceof MessageContext ? ctx["~run"].untimed?.(write) ?? write : write;
+  return isWorkerContext(ctx) ? ctx["~run"].untimed?.(write) ?? write : write;
 }
 
 /**

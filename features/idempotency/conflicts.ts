@@ -11,7 +11,7 @@
 
 import { systemClock, systemRandom } from "../../core/clock.ts";
 import { isConflict, retryOnConflict } from "../../internal/sql/conflicts.ts";
-import { type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { RerunError } from "../../runtime/delivery/rerun_error.ts";
 
 /** Maximum number of runs per attempt. A conflict in the last run fails the attempt. */
@@ -30,7 +30,7 @@ export async function runWithConflictRetries(
   canRestoreData: boolean,
   transaction: () => Promise<void>,
 ): Promise<void> {
-  const run = ctx instanceof MessageContext ? ctx["~run"] : undefined;
+  const run = isWorkerContext(ctx) ? ctx["~run"] : undefined;
   // Without `rerunCount`, as in a hook, there is no way to ask the worker for a rerun.
   if (run?.rerunCount === undefined || (canRestoreData && !run.hasRateLimit)) {
     return await retryOnConflict(transaction);

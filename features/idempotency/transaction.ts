@@ -9,7 +9,7 @@
 
 import { BabelQueueError } from "../../core/errors.ts";
 import type { JsonObject } from "../../core/envelope.ts";
-import { deliveryOf, type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import { isInstruction } from "../../runtime/delivery/outage.ts";
 import type { SqlTransaction } from "../../internal/sql/executor.ts";
 import { isReadOnly } from "../../internal/util/sql_errors.ts";
@@ -105,7 +105,7 @@ export function withTransaction<
     }
     // After a conflict, a `RerunError` asks the worker to rerun the message with freshly decoded
     // data. User code may have caught that error, and be calling again with the modified data.
-    if (ctx instanceof MessageContext) ctx["~run"].throwIfRerunRequested?.();
+    if (isWorkerContext(ctx)) ctx["~run"].throwIfRerunRequested?.();
     let result: unknown;
     let handlerRan = false;
     const runHandler = async (tx: SqlTransaction<Client>): Promise<void> => {
@@ -133,7 +133,7 @@ export function withTransaction<
     }
     // The handler was skipped as a duplicate, yet this run has itself written a mark, so two store
     // objects may share one table. A retry is exempt: an earlier attempt may have committed.
-    if (!handlerRan && ctx.attempt === 1 && ctx instanceof MessageContext && ctx["~run"].hasMark) {
+    if (!handlerRan && ctx.attempt === 1 && isWorkerContext(ctx) && ctx["~run"].hasMark) {
       warnOfSecondTransaction(ctx);
     }
     return result;
@@ -141,7 +141,7 @@ export function withTransaction<
 }
 
 function storesUsedBy(ctx: HandlerContext): Set<object> {
-  const run = ctx instanceof MessageContext ? ctx["~run"] : ctx;
+  const run = isWorkerContext(ctx) ? ctx["~run"] : ctx;
   if (!usedStoresByRun.has(run)) usedStoresByRun.set(run, new Set());
   return usedStoresByRun.get(run)!;
 }
@@ -198,7 +198,7 @@ async function runInTransaction<Client>(
   if (claim === undefined) return;
   claim.isMarked = true;
   claim.wasAbortedInCommit = signal.aborted;
-  if (ctx instanceof MessageContext) ctx["~run"].hasMark = true;
+  if (isWorkerContext(ctx)) ctx["~run"].hasMark = true;
 }
 
 function incrementConnectionFaults(ctx: HandlerContext): number {

@@ -6,7 +6,7 @@
  */
 
 import { codeOf } from "../../core/thrown.ts";
-import { type HandlerContext, MessageContext } from "../../runtime/api/context.ts";
+import { type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";
 import type { WarningCode } from "../../runtime/api/events.ts";
 
 /** The handler runs that have already warned. Each warns once, even if it uses several stores. */
@@ -39,7 +39,7 @@ export function warnOfSecondTransaction(ctx: HandlerContext): void {
 }
 
 function warnOncePerRun(ctx: HandlerContext, code: WarningCode, message: string): void {
-  if (!(ctx instanceof MessageContext)) return;
+  if (!isWorkerContext(ctx)) return;
   const run = ctx["~run"];
   // `run.reason` is why the run was aborted. A cancelled job is meant to skip its work.
   if (warnedRuns.has(run) || (run.reason && codeOf(run.reason) === "job_cancelled")) return;

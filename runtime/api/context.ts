@@ -424,7 +424,15 @@ export class MessageContext implements HandlerContext {
   }
 }
 
-/** Returns the transport's delivery, or undefined if `ctx` is not a `MessageContext`. */
+/**
+ * Returns true if a worker created `ctx`, as opposed to a test or a tool. Unlike `instanceof`, this
+ * also recognizes the context of another copy of the library, from release 0.12.0 on.
+ */
+export function isWorkerContext(ctx: HandlerContext): ctx is MessageContext {
+  return "~run" in ctx;
+}
+
+/** Returns the transport's delivery, or undefined if no worker created `ctx`. */
 export function deliveryOf(ctx: HandlerContext): Delivery | undefined {
-  return ctx instanceof MessageContext ? ctx.delivery : undefined;
+  return isWorkerContext(ctx) ? ctx.delivery : undefined;
 }

@@ -25,7 +25,7 @@ import { type RedriveOptions, type ResolvedOptions, resolveOptions } from "./opt
 import { plan } from "./plan.ts";
 import { RedriveError, type RedriveItem, type RedriveResult } from "./result.ts";
 import { isReady, removesInPlace, Source } from "./source.ts";
-import { createTargetCheck } from "./targets.ts";
+import { createMissingTargetWarning, createTargetCheck } from "./targets.ts";
 
 interface FinishedBatch extends Omit<BatchResult<Step>, "steps" | "done" | "contested"> {
   readonly items: readonly RedriveItem[];
@@ -156,6 +156,7 @@ async function* redriveBatches(
     return;
   }
   const groupWarnings = new GroupWarnings(source);
+  const warnIfTargetIsMissing = createMissingTargetWarning(source);
   const decide = (deliveries: readonly Delivery[]): Promise<(Step & { item: RedriveItem })[]> =>
     Promise.all(deliveries.map(async (delivery) => {
       const item = await plan(delivery, queue, options, checkTarget);
@@ -164,6 +165,9 @@ async function* redriveBatches(
         return { delivery, item };
       }
       groupWarnings.noteMoved(delivery, item.to);
+      if (options.toQueue === undefined && item.to === delivery.routedTo) {
+        await warnIfTargetIsMissing(item.to);
+      }
       return { delivery, item, action: await createMove(item, delivery.body, source, options) };
     }));
   // With `select`, first try an in-place pass, which peeks and leaves unselected messages

@@ -11,6 +11,7 @@
  */
 
 import type { Transport } from "../../transports/kit/transport.ts";
+import type { Source } from "./source.ts";
 
 /**
  * Resolves to the queue for a dead letter that names `target`, or to null to skip it.
@@ -47,6 +48,29 @@ export function createTargetCheck({ forTools }: Transport, deadLetterQueue: stri
       ? await exists(target) === false
       : await onlyOwnerExists(target);
     return isNotWorkQueue ? null : target;
+  };
+}
+
+/**
+ * Creates a function that warns, once per name, if the queue to which an exchange had routed a dead
+ * letter no longer exists. The dead letter is not skipped, because a retired queue looks the same
+ * as one whose worker has yet to start.
+ */
+export function createMissingTargetWarning(source: Source): (target: string) => Promise<void> {
+  const checks = new Map<string, Promise<void>>();
+  const check = async (target: string): Promise<void> => {
+    // The user may not have permission for this query, which must not stop the redrive.
+    const use = await source.transport.forTools?.useOf?.(target).catch(() => undefined);
+    if (use?.exists !== false) return;
+    source.warn(
+      `this redrive is returning dead letters to '${target}', the queue in which they failed, ` +
+        "but that queue does not exist. They will not be handled until a worker reads it. If " +
+        `the queue was retired, move them on with redrive(bq, "${target}", { toQueue })`,
+    );
+  };
+  return (target) => {
+    if (!checks.has(target)) checks.set(target, check(target));
+    return checks.get(target)!;
   };
 }
 

@@ -43,6 +43,7 @@ import {
   type TransportContext,
   type TransportWarningCode,
   withOriginal,
+  withTimeout,
 } from "@bq/core/transport";
 import type { ReceivedMessage } from "./client.ts";
 import { type BrokerConnection, childAbortController, type Connection } from "./connection.ts";
@@ -97,9 +98,13 @@ export interface SourceSetup {
   ): Promise<readonly PublishOutcome[]>;
 }
 
-export interface UnsettledDelivery {
+/** A locked message, and the time at which its lock expires by the local clock. */
+interface Lease {
   readonly locked: LockedMessage;
   leaseUntilMs: number;
+}
+
+export interface UnsettledDelivery extends Lease {
   /**
    * If true, settling leaves the message in the entity. A redrive normally puts a message back by
    * publishing a copy and acknowledging the original. A dead-letter sub-queue accepts no publishes,
@@ -300,7 +305,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     // `unstarted` only means that no handler is running now. If a handler ran earlier and the
     // message was waiting to run again (`hasRun`), this delivery must count.
     if (settlement.kind === "return" && settlement.unstarted) {
-      if (await this.#tryPublishCopy(handle.locked)) {
+      if (await this.#tryPublishCopy(handle)) {
         return await this.#sendDisposition(handle, "complete");
       }
       return await this.#sendDisposition(handle, settlement.hasRun ? "abandon" : "release");
@@ -308,7 +313,7 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     // Abandoning a copy would raise its count, which looks like a crash, so publish a new copy.
     if (
       settlement.kind === "release" && delivery.isCopy &&
-      await this.#tryPublishCopy(handle.locked, settlement.delayMs)
+      await this.#tryPublishCopy(handle, settlement.delayMs)
     ) {
       return await this.#sendDisposition(handle, "complete");
     }
@@ -348,10 +353,11 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     }
   }
 
-  async extend(unsettled: UnsettledDelivery): Promise<number | null> {
+  async extend(lease: Lease): Promise<number | null> {
     try {
-      const leaseMs = this.#leaseDurationMs(await unsettled.locked.renew());
-      return unsettled.leaseUntilMs = this.#setup.context.clock.now() + leaseMs;
+      const leaseMs = this.#leaseDurationMs(await lease.locked.renew());
+      lease.leaseUntilMs = this.#setup.context.clock.now() + leaseMs;
+      return lease.leaseUntilMs;
     } catch (error) {
       if (classifyError(error) === "lockLost") return null;
       throw connectionError(`renew a lock on '${this.#book.queue}'`, error);
@@ -367,9 +373,9 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
   }
 
   /** Requeues a delivery that is unsettled at close. A handler may have run, so no `release`. */
-  async giveBack({ locked }: UnsettledDelivery): Promise<void> {
-    const isCopied = await this.#tryPublishCopy(locked);
-    await locked.settle(isCopied ? "complete" : "abandon");
+  async giveBack(unsettled: UnsettledDelivery): Promise<void> {
+    const isCopied = await this.#tryPublishCopy(unsettled);
+    await unsettled.locked.settle(isCopied ? "complete" : "abandon");
   }
 
   /**
@@ -388,32 +394,31 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
   /** Requeues the buffered messages. Drains first, or unused credit would bring them right back. */
   async #requeueInbox(): Promise<void> {
     await this.#feed?.drain();
-    await this.#requeueUndelivered(this.#inbox.take(Infinity).map(({ locked }) => locked));
-  }
-
-  close(): Promise<void> {
-    return this.#requeueUndelivered([...this.#setup.snapshot?.kept ?? []]);
-  }
-
-  /** Requeues messages that no handler has seen. If that fails, lock expiry requeues them. */
-  async #requeueUndelivered(messages: readonly LockedMessage[]): Promise<void> {
+    // If a requeue fails, the expiry of the lock requeues the message.
     await Promise.allSettled(
-      messages.map(async (locked) =>
-        await this.#tryPublishCopy(locked) ? locked.settle("complete") : locked.release()
-      ),
+      this.#inbox.take(Infinity).map(async (buffered) => {
+        const isCopied = await this.#tryPublishCopy(buffered);
+        await (isCopied ? buffered.locked.settle("complete") : buffered.locked.release());
+      }),
     );
+  }
+
+  /** Requeues the messages that a snapshot has kept. A snapshot never publishes copies of them. */
+  async close(): Promise<void> {
+    const keptMessages = [...this.#setup.snapshot?.kept ?? []];
+    await Promise.allSettled(keptMessages.map((locked) => locked.release()));
   }
 
   /**
    * Publishes a copy of a message that has not failed, if it is near the limit or is itself a copy.
-   * It never rejects.
+   * It gives up when the lock is lost, and never rejects.
    *
    * @param deferMs The copy's delay, if the message was deferred (postponed without a failure).
    * @returns True if the copy is confirmed. The caller must then complete the original.
    */
-  async #tryPublishCopy(lockedMessage: LockedMessage, deferMs?: number): Promise<boolean> {
-    const { message } = lockedMessage;
-    const { mayReplaceWithCopy, maxDeliveryCount, write, warnOnce } = this.#setup;
+  async #tryPublishCopy(lease: Lease, deferMs?: number): Promise<boolean> {
+    const { message } = lease.locked;
+    const { mayReplaceWithCopy, maxDeliveryCount, write, warnOnce, context } = this.#setup;
     const { queue, ended } = this.#book;
     if (!mayReplaceWithCopy) return false;
     const delivery = toDelivery(queue, message, /* leaseUntilMs */ 0, maxDeliveryCount());
@@ -421,18 +426,28 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
     const crashCount = markOfCopy(delivery, deferMs !== undefined, this.#book.options.maxAttempts);
     if (crashCount === undefined) return false;
     // Without its lock the original cannot be completed, so its copy would be a duplicate.
-    if (await lockedMessage.renew().catch(classifyError) === "lockLost") return false;
+    const allLocksLost = this.#lockLossWatch?.allLost ?? ended;
+    const leaseUntilMs = await this.extend(lease).catch(() => lease.leaseUntilMs);
+    if (leaseUntilMs === null) return false;
+    const leaseLeftMs = leaseUntilMs - context.clock.now();
+    if (leaseLeftMs <= 0) return false;
     const applicationProperties = {
       ...message.applicationProperties,
       [SUSPECT_MARK]: crashCount,
     };
     const messageWithCrashCount = { ...message, applicationProperties };
+    const copy: Outgoing = {
+      body: delivery.body,
+      from: delivery,
+      verbatim: true,
+      delayMs: deferMs ?? 0,
+    };
     try {
-      const [outcome] = await write(
-        queue,
-        { body: delivery.body, from: delivery, verbatim: true, delayMs: deferMs ?? 0 },
-        messageWithCrashCount,
-        ended,
+      const [outcome] = await withTimeout(
+        leaseLeftMs,
+        context.clock,
+        allLocksLost,
+        (deadline) => write(queue, copy, messageWithCrashCount, deadline),
       );
       if (outcome!.status === "confirmed") return true;
       throw outcome!.error;

@@ -6,6 +6,7 @@
  */
 
 import assert from "node:assert/strict";
+import { settleOne } from "@bq/core/testing";
 import { B0, U } from "../../contract/vectors.ts";
 import {
   type CountingQueue,
@@ -120,3 +121,33 @@ it("a copy that the service refuses is reported, and its message is requeued", a
   assert.deepEqual(seen.of("warning").map(({ code }) => code), ["returnRefused"]);
   assert.deepEqual(await fixture.bodies(), [B0]);
 });
+
+for (
+  const { when, lockMs, losesConnection } of [
+    { when: "the original's lock expires", lockMs: 2_000, losesConnection: false },
+    { when: "the connection and its locks are lost", lockMs: 300_000, losesConnection: true },
+  ]
+) {
+  it(`a throttled copy is given up when ${when}`, async (fixture) => {
+    // Two of the default ten deliveries are left after this one, so a requeue needs a copy.
+    const earlierDeliveries = 7;
+    await fixture.store(B0, {}, earlierDeliveries);
+    const transport = await fixture.transport();
+    const subscription = await fixture.subscribe(transport);
+    const [delivery] = await subscription.receive(1, 30_000);
+    await fixture.call("configure", fixture.queue, { throttle: 1_000_000 });
+
+    // Without its lock the requeue may fail, but it must not wait for the throttling to end.
+    const requeue = settleOne(subscription, delivery!, { kind: "return", unstarted: true })
+      .catch(() => {});
+    // The lock is renewed just before the copy is sent.
+    await eventually(async () => (await fixture.call("state", fixture.queue)).renewals > 0);
+    if (losesConnection) await fixture.call("closeConnections");
+    await requeue;
+
+    // Sends keep their order, so a copy that was still pending would arrive before this message.
+    await fixture.call("configure", fixture.queue, { throttle: 0 });
+    await transport.publish(fixture.queue, [{ body: new TextEncoder().encode("later") }]);
+    assert.deepEqual(await fixture.bodies(), [B0, "later"]);
+  }, { lockMs });
+}

@@ -304,3 +304,29 @@ for (const [when, passedMs, seconds] of [["in time", 1_000, 2], ["late", 4_000, 
     assert.equal(message?.Attributes?.["ApproximateReceiveCount"], "2");
   });
 }
+
+// With a limit of three receives, even the first requeue needs a copy.
+it("a throttled copy is given up when the original's visibility timeout expires", {
+  maxReceiveCount: 3,
+  leaseSeconds: 2,
+}, async ({ fixture }) => {
+  await fixture.client().bq.publish(URN, {});
+  const throttling = { name: "RequestThrottled", $metadata: { httpStatusCode: 400 } };
+  let isThrottled = true;
+  const send: typeof fixture.sdk.send = (command, options) =>
+    isThrottled && command.constructor.name.startsWith("SendMessage")
+      ? Promise.reject(Object.assign(new Error("slow down"), throttling))
+      : fixture.sdk.send(command, options);
+  const transport = await fixture.opened(fixture.make({ client: { send } }));
+  const subscription = await fixture.subscribe(transport);
+  const [delivery] = await subscription.receive(1, 30_000);
+
+  await settleOne(subscription, delivery!, { kind: "return", unstarted: true });
+  assert.ok(Date.now() >= delivery!.leaseUntilMs! - 100, "the copy was given up within the lease");
+
+  isThrottled = false;
+  await transport.close();
+  assert.equal(fixture.of("SendMessageBatch").length, 1, "only the original may be sent");
+  const redelivered = await fixture.peer.receive(fixture.queue, 10, 600, 10);
+  assert.equal(redelivered.length, 1);
+});

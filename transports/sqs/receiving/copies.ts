@@ -17,6 +17,7 @@ import {
   Once,
   type PromiseException,
   SUSPECT_MARK,
+  withTimeout,
 } from "@bq/core/transport";
 import type { BrokerConnection } from "../connection.ts";
 import { MAX_ATTRIBUTES, type SqsOutgoing } from "../message.ts";
@@ -36,7 +37,8 @@ export class Copies {
 
   /**
    * Publishes a copy of a message, if `markOfCopy` decides that it needs one: the message is near
-   * its `maxReceiveCount`, or is itself a copy. Never rejects. Contract: S26.
+   * its `maxReceiveCount`, or is itself a copy. It gives up when the delivery's lease ends, and
+   * never rejects. Contract: S26.
    *
    * @param deferMs The requested delay, if the message was deferred. SQS allows at most 15 minutes.
    * @param maxAttempts Up to this many receives may be retries, so they do not imply a crash.
@@ -51,6 +53,10 @@ export class Copies {
   ): Promise<boolean> {
     const crashCount = markOfCopy(delivery, deferMs !== undefined, maxAttempts);
     if (crashCount === undefined) return false;
+    // Once the lease has ended, the original cannot be deleted, so a copy would be a duplicate.
+    const { clock } = this.#connection.context;
+    const leaseLeftMs = (delivery.leaseUntilMs ?? Infinity) - clock.now();
+    if (leaseLeftMs <= 0) return false;
     const attributeNames = Object.keys(origin.native?.MessageAttributes ?? {});
     const hasRoomForMark = attributeNames.length < MAX_ATTRIBUTES ||
       attributeNames.includes(SUSPECT_MARK);
@@ -76,10 +82,11 @@ export class Copies {
       delayMs: Math.min(deferMs ?? 0, MAX_DELAY_MS),
     } as const;
     try {
-      const [outcome] = await this.#publisher.publish(
-        delivery.queue,
-        [{ ...origin, outgoing }],
+      const [outcome] = await withTimeout(
+        leaseLeftMs,
+        clock,
         signal,
+        (deadline) => this.#publisher.publish(delivery.queue, [{ ...origin, outgoing }], deadline),
       );
       if (outcome!.status === "confirmed") return true;
       throw outcome!.error;

@@ -114,3 +114,46 @@ if (!absentWorkerd()) {
     assert.deepEqual(orders, [1, 2, 3]);
   });
 }
+
+// The keys alternate, so that each message needs a request of its own.
+const INTERLEAVED_STEPS = ["a1", "b1", "a2", "b2", "a3", "b3"];
+
+for (
+  const { what, httpStatus, statusesOfA, stored } of [
+    {
+      what: "an uncertain message withholds the rest of its session",
+      httpStatus: 500,
+      statusesOfA: ["confirmed", "uncertain", "failed"],
+      stored: ["a1", "b1", "b2", "b3"],
+    },
+    {
+      what: "a refused message withholds the rest of its session",
+      httpStatus: 403,
+      statusesOfA: ["confirmed", "failed", "failed"],
+      stored: ["a1", "b1", "b2", "b3"],
+    },
+    {
+      what: "a message that is too large withholds nothing",
+      httpStatus: 413,
+      statusesOfA: ["confirmed", "failed", "confirmed"],
+      stored: ["a1", "b1", "b2", "a3", "b3"],
+    },
+  ]
+) {
+  test(`over REST, ${what}`, async (fixture) => {
+    async function failA2(url: string, init: RequestInit) {
+      const body = await new Response(init.body).text();
+      return body === "a2" ? new Response("", { status: httpStatus }) : await fetch(url, init);
+    }
+    const transport = await fixture.opened(
+      serviceBusRest(fixture.url, { client: failA2, sessions: true }),
+    );
+    const messages = INTERLEAVED_STEPS.map((step) => ({ body: bytes(step), key: step[0]! }));
+
+    const outcomes = await transport.publish(fixture.queue, messages);
+
+    const outcomesOfA = outcomes.filter((_, index) => messages[index]!.key === "a");
+    assert.deepEqual(outcomesOfA.map(({ status }) => status), statusesOfA);
+    assert.deepEqual(await fixture.bodies(), stored);
+  }, { sessions: true });
+}

@@ -12,6 +12,7 @@ import {
   ConnectionError,
   failedOutcome,
   firstOf,
+  isTooLargeError,
   messageOf,
   neverConnected,
   type Outgoing,
@@ -105,7 +106,10 @@ interface PublishCall {
   readonly signal: AbortSignal;
 }
 
-/** Sends one request at a time to preserve order. Stops batching once a batch is refused. */
+/**
+ * Sends one request at a time to preserve order. Stops batching once a batch is refused. After an
+ * unconfirmed request, the later messages of its session fail unsent, so that they do not overtake.
+ */
 async function publish(
   call: PublishCall,
   messages: readonly Outgoing[],
@@ -116,7 +120,16 @@ async function publish(
   const target = { queue, context, sessions: hasSessions(options, queue) };
   const nativeMessages = messages.map((outgoing) => toNative(outgoing, target));
   const outcomes: PublishOutcome[] = [];
+  const withheldOutcomeBySession = new Map<string | undefined, PublishOutcome>();
   for (let mayBatch = true; outcomes.length < nativeMessages.length;) {
+    // The messages of a request share their key, so the first one gives the request's session.
+    const first = nativeMessages[outcomes.length]!;
+    const sessionId = first instanceof Error ? undefined : first.sessionId;
+    const withheldOutcome = withheldOutcomeBySession.get(sessionId);
+    if (withheldOutcome !== undefined) {
+      outcomes.push(withheldOutcome);
+      continue;
+    }
     // If `nextRequest` throws, only the first remaining message fails.
     let messageCount = 1;
     let outcome: PublishOutcome | "split";
@@ -129,8 +142,20 @@ async function publish(
         ? { status: "failed", error }
         : failedOutcome(operation, error);
     }
-    if (outcome === "split") mayBatch = false;
-    else outcomes.push(...Array<PublishOutcome>(messageCount).fill(outcome));
+    if (outcome === "split") {
+      mayBatch = false;
+      continue;
+    }
+    outcomes.push(...Array<PublishOutcome>(messageCount).fill(outcome));
+    if (sessionId === undefined || outcome.status === "confirmed") continue;
+    // A message that is too large can never be published, so there is nothing to overtake.
+    if (isTooLargeError(outcome.error)) continue;
+    // An unsent message is never uncertain.
+    const reason = "an earlier message of the same call was not confirmed";
+    withheldOutcomeBySession.set(
+      sessionId,
+      outcome.status === "failed" ? outcome : failedOutcome(operation, outcome.error, reason),
+    );
   }
   return outcomes;
 }

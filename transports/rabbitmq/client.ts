@@ -79,6 +79,8 @@ export interface RabbitEmitter {
 export interface RabbitQueueState {
   /** Number of messages that are ready for delivery. */
   readonly messageCount: number;
+  /** Number of consumers. */
+  readonly consumerCount?: number;
 }
 
 /** A channel without publisher confirms, for declaring queues and receiving messages. */
@@ -101,6 +103,7 @@ export interface RabbitChannel extends RabbitEmitter {
   consume(
     queue: string,
     received: (message: RabbitMessage | null) => void,
+    options?: { readonly priority?: number },
   ): Promise<{ readonly consumerTag: string }>;
   /** Stops a consumer. Messages that it has already received stay unacknowledged. */
   cancel(consumerTag: string): Promise<unknown>;

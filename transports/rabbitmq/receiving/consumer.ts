@@ -82,7 +82,13 @@ export abstract class Consumer {
       if (connection === undefined) throw broker.outageError;
       await queues.prepare({ queue });
       const channel = await connection.createChannel();
-      this.current = new ConsumerChannel(channel, clock, () => broker.outageError, this.#onDeath);
+      this.current = new ConsumerChannel(
+        channel,
+        queue,
+        clock,
+        () => broker.outageError,
+        this.#onDeath,
+      );
       if (!stopped.aborted) await this.start(this.current);
     } catch (error) {
       const failedChannel = this.current;

@@ -31,6 +31,7 @@ export class ConsumerChannel {
   readonly channel: RabbitChannel;
   /** Tracks the unsettled messages, and batches their acks and nacks. */
   readonly acks: SettlementBatcher;
+  readonly #queue: string;
   readonly #clock: Clock;
   readonly #onDeath: DeathListener;
   readonly #deathController: AbortController = new AbortController();
@@ -41,12 +42,14 @@ export class ConsumerChannel {
    */
   constructor(
     channel: RabbitChannel,
+    queue: string,
     clock: Clock,
     getOutageError: () => Error,
     onDeath: DeathListener,
   ) {
     this.channel = channel;
     this.acks = new SettlementBatcher(channel, clock, this.dead);
+    this.#queue = queue;
     this.#clock = clock;
     this.#onDeath = onDeath;
     let channelError: Error | undefined;
@@ -94,6 +97,7 @@ export class ConsumerChannel {
     await this.acks.end();
     if (this.dead.aborted) return;
     this.#deathController.abort();
+    await this.acks.openConsumers.untilSafeToClose(this.channel, this.#queue, this.#clock);
     // This fails if the connection was just lost, which closes the channel too.
     await this.channel.close().catch(() => {});
   }

@@ -6,8 +6,9 @@
  *
  * 1. The consumer is cancelled first. The cancel waits for all earlier commands.
  * 2. After that, settlements go out in _rounds_. Each round uses a transaction, which the broker
- *    passes to the queue as a single command.
+ *    passes to the queue as a single command for each consumer.
  * 3. Rounds become less and less frequent, so that the last one is never buffered.
+ * 4. If there are too many consumers even for one round, the close waits. See `open_consumers.ts`.
  *
  * @module
  */
@@ -15,6 +16,7 @@
 import { type Clock, sleep } from "@bq/core/transport";
 import type { RabbitChannel, RabbitMessage } from "../client.ts";
 import { type Transactions, transactionsOf } from "../internals.ts";
+import { OpenConsumers } from "./open_consumers.ts";
 
 /** This many rounds start immediately. After that, the wait doubles up to the maximum below. */
 const IMMEDIATE_ROUNDS = 6;
@@ -25,6 +27,7 @@ const CLOSE_DELAY_MS = 500;
 
 /** Collects the settlements of a channel, and sends them in as few frames as it can. */
 export class SettlementBatcher {
+  readonly openConsumers: OpenConsumers = new OpenConsumers();
   readonly #channel: RabbitChannel;
   readonly #clock: Clock;
   readonly #dead: AbortSignal;
@@ -61,8 +64,9 @@ export class SettlementBatcher {
   }
 
   /** Records the arrival of a message, which stays unsettled until `ack` or `nack`. */
-  recordArrival({ fields }: RabbitMessage): void {
-    this.#unsettledTags.add(fields.deliveryTag);
+  recordArrival(message: RabbitMessage): void {
+    this.#unsettledTags.add(message.fields.deliveryTag);
+    this.openConsumers.recordArrival(message);
   }
 
   /** Counts the messages after `tag` that the broker still sees as unsettled. */
@@ -74,12 +78,14 @@ export class SettlementBatcher {
   /** Queues an acknowledgement until `flush`. */
   ack(message: RabbitMessage): void {
     this.#unsettledTags.delete(message.fields.deliveryTag);
+    this.openConsumers.recordSettlement(message);
     this.#acks.push(message);
   }
 
   /** Queues a nack, which requeues the message, until `flush`. */
   nack(message: RabbitMessage): void {
     this.#unsettledTags.delete(message.fields.deliveryTag);
+    this.openConsumers.recordSettlement(message);
     this.#nacks.push(message);
   }
 
@@ -114,7 +120,7 @@ export class SettlementBatcher {
     await this.#lastRound;
   }
 
-  /** Resolves when the channel may close. */
+  /** Sends the last settlements before the channel closes. */
   async end(): Promise<void> {
     await this.flushNow();
     if (this.#roundCount > 0 && !this.#isInTransactionMode) {

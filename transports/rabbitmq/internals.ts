@@ -15,6 +15,7 @@ interface InnerConnection {
   readonly stream?: Partial<Pick<Socket, "destroy" | "once" | "bytesRead">>;
   /** The negotiated heartbeat interval, in seconds. */
   readonly heartbeat?: number;
+  readonly channelMax?: number;
   readonly serverProperties?: { readonly version?: unknown };
 }
 
@@ -66,6 +67,11 @@ export function watchHeartbeats(connection: RabbitConnection): () => boolean {
 export function brokerVersionOf(connection: RabbitConnection | undefined): string | undefined {
   const version = innerConnectionOf(connection).serverProperties?.version;
   return typeof version === "string" ? version : undefined;
+}
+
+/** Returns the negotiated `channel_max`, or undefined if the connection does not expose it. */
+export function channelMaxOf(connection: RabbitConnection | undefined): number | undefined {
+  return innerConnectionOf(connection).channelMax;
 }
 
 /** A channel's AMQP transaction methods, which amqplib's public API does not offer. */

@@ -18,6 +18,7 @@
 import { type Clock, ConnectionError, Once } from "@bq/core/transport";
 import type { RabbitChannel } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
+import { ChannelBudget } from "./channel_budget.ts";
 import { DelayQueueChoice, type QueueCalls } from "./delay_queues.ts";
 import { delayQueueOf, delayQueuesOf, RENEW_MS } from "./delays.ts";
 import {
@@ -91,6 +92,7 @@ export class Queues {
   /** Declaring a disabled queue type closes the connection, so quorum is tried only once. */
   #hasNoQuorum = false;
   readonly #timedCounter: TimedCounter;
+  readonly #delayCountBudget: ChannelBudget;
   /** A cached fatal error, because declaring an unknown exchange type closes the connection. */
   #exchangeFailure: { readonly error: ConnectionError; readonly untilMs: number } | undefined;
 
@@ -107,6 +109,7 @@ export class Queues {
     this.#clock = clock;
     this.#boundAtMs = boundAtMs;
     this.#timedCounter = new TimedCounter((queue) => this.count(queue), clock);
+    this.#delayCountBudget = new ChannelBudget(broker);
     broker.watch(() => {
       if (broker.connection !== undefined) return;
       this.#preparedAtMs.clear();
@@ -241,9 +244,7 @@ export class Queues {
     queue: string,
   ): Promise<{ readonly ready: number; readonly consumers: number | undefined } | undefined> {
     try {
-      const state: { messageCount: number; consumerCount?: number } = await this.#withChannel((
-        channel,
-      ) => channel.checkQueue(queue));
+      const state = await this.#withChannel((channel) => channel.checkQueue(queue));
       return { ready: state.messageCount, consumers: state.consumerCount };
     } catch (error) {
       if (isMissingQueue(error)) return undefined;
@@ -273,12 +274,14 @@ export class Queues {
    */
   countDelayed(queue: string): Promise<(number | undefined)[]> {
     const names = delayQueuesOf(queue).filter((name) => !nameProblemOf(name));
-    return Promise.all(names.map((name) =>
-      this.describe(name).then(
-        (state) => state?.ready ?? 0,
-        (error) => replyCodeOf(error) === 403 ? undefined : Promise.reject(error),
-      )
-    ));
+    return Promise.all(
+      names.map((name) =>
+        this.#delayCountBudget.run(() => this.describe(name)).then(
+          (state) => state?.ready ?? 0,
+          (error) => replyCodeOf(error) === 403 ? undefined : Promise.reject(error),
+        )
+      ),
+    );
   }
 
   async #prepare(place: PublishTarget, key: string): Promise<void> {

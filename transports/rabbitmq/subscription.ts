@@ -72,6 +72,7 @@ import {
 } from "./message.ts";
 import { type ResolvedOptions, userOf } from "./options.ts";
 import { originalOf } from "./receiving/original.ts";
+import { OwnCopies } from "./receiving/own_copies.ts";
 import { type Draft, Publication } from "./publishing/publication.ts";
 import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";
@@ -118,6 +119,19 @@ export interface SourceSetup {
   readonly byteLimit: { isKnown: boolean };
 }
 
+/** What a subscription has learned about its queue before it starts. */
+export interface QueueTraits {
+  /** For a snapshot, the number of messages in the queue at its start. */
+  readonly maxDeliveries: number | undefined;
+  /**
+   * If true, the prefetch limit stays at the option `prefetch`, by default one message per handler.
+   * Otherwise it follows `resize`, and each change replaces the AMQP consumer.
+   */
+  readonly hasFixedPrefetch: boolean;
+  /** True if the queue is known to have a single active consumer. */
+  readonly isSingleActive: boolean;
+}
+
 /** A replacement (copy or record) that awaits its confirm. Aborting `abortController` gives up on it. */
 interface PendingReplacement {
   readonly copy: Publication;
@@ -129,6 +143,8 @@ interface PendingReplacement {
 export class RabbitmqSource implements Source<Arrival> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
+  /** The copies that a snapshot skips when a priority brings them back early. */
+  readonly ownCopies: OwnCopies | undefined;
   /** Sets the prefetch limit. Absent if the limit is fixed, or if the consumer polls. */
   declare readonly resize?: (window: number) => void;
   /**
@@ -154,24 +170,15 @@ export class RabbitmqSource implements Source<Arrival> {
   #bufferRequeued: Promise<void> | undefined;
   /** True if the worker has settled a message with `return` since the last `flush`. */
   #hasReturnsSinceFlush = false;
-  /** The number of messages left unacknowledged, for the broker to requeue on channel close. */
-  #requeueOnCloseCount = 0;
   #hasReceived = false;
   /** True if the latest message received was a redelivery from a quorum queue. */
   #lastWasQuorumRedelivery = false;
   readonly #emittedWarnings: Once = new Once();
 
-  /**
-   * @param maxDeliveries For a snapshot, the number of messages in the queue at its start.
-   * @param hasFixedPrefetch If true, the prefetch limit stays at the option `prefetch`, by default
-   *   one message per handler. Otherwise it follows `resize`, and each change replaces the AMQP
-   *   consumer.
-   */
   constructor(
     book: Book<Arrival>,
     setup: SourceSetup,
-    maxDeliveries: number | undefined,
-    hasFixedPrefetch: boolean,
+    { maxDeliveries, hasFixedPrefetch, isSingleActive }: QueueTraits,
   ) {
     const { context, options, receiving } = setup;
     this.#setup = setup;
@@ -200,12 +207,16 @@ export class RabbitmqSource implements Source<Arrival> {
     const requeue = (arrived: Arrival): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const consumerSetup = { book, context, ...receiving, requeue };
+    // A skipped copy is requeued, so a queue that allows no redelivery would delete it.
+    const maySkipCopies = book.options.snapshot && safePeeksLeft(0, this.#thresholds) > 0;
+    this.ownCopies = maySkipCopies ? new OwnCopies(book.queue) : undefined;
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || book.options.snapshot) {
-      this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs);
+      this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs, this.ownCopies);
     } else {
       const { prefetch, window = prefetch } = book.options;
-      const consumer = new PushConsumer(consumerSetup, hasFixedPrefetch ? prefetch : window);
+      const initialWindow = hasFixedPrefetch ? prefetch : window;
+      const consumer = new PushConsumer(consumerSetup, initialWindow, isSingleActive);
       this.consumer = consumer;
       if (!hasFixedPrefetch) this.resize = (size) => consumer.resize(size);
     }
@@ -261,10 +272,7 @@ export class RabbitmqSource implements Source<Arrival> {
         consumerChannel.acks.ack(message);
         return "settled";
       case "return":
-        if (this.#shouldRequeueOnClose(message)) {
-          this.#requeueOnCloseCount++;
-          return "settled";
-        }
+        if (this.#shouldRequeueOnClose(message)) return "settled";
         this.#hasReturnsSinceFlush = true;
         return this.giveBack(entry.handle).then((wasRequeued) =>
           wasRequeued ? "settled" : "expired"
@@ -362,9 +370,10 @@ export class RabbitmqSource implements Source<Arrival> {
     await this.requeueBuffer();
     const { context: { clock }, receiving: { queues } } = this.#setup;
     const countReady = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
-    const expectedCount = this.#requeueOnCloseCount > 0
-      ? await countReady() + this.#requeueOnCloseCount
-      : Infinity;
+    // A snapshot leaves messages unacknowledged on purpose: see `ownCopies` and
+    // `#shouldRequeueOnClose`.
+    const heldCount = this.#book.options.snapshot ? this.consumer.inFlight : 0;
+    const expectedCount = heldCount > 0 ? await countReady() + heldCount : Infinity;
     await this.consumer.current?.close();
     // A quorum queue requeues the messages shortly after the close. Wait for that, or the next
     // snapshot would count too few. `Infinity` means that nothing is pending, or the count failed.
@@ -621,6 +630,7 @@ export class RabbitmqSource implements Source<Arrival> {
   ): Promise<PublishOutcome> {
     const { window } = this.#setup.replacementPublisher;
     const { signal, end } = firstOf([deadline, arrived.consumerChannel.dead]);
+    this.ownCopies?.recordPublish(copy);
     const [outcome] = await window.publish(copy.place.queue, [copy], signal).finally(end);
     return outcome!;
   }

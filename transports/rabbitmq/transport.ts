@@ -115,13 +115,19 @@ export function rabbitmq(
       brokerDelays: declare !== false || delayExchange !== undefined,
       delayExchange: delayExchange !== undefined,
       // Adjusting the prefetch replaces the consumer. On a queue with a single active consumer,
-      // that would make another worker the active one.
-      looksAhead: typeof declare !== "object" || !declare.arguments["x-single-active-consumer"],
+      // that could make another worker the active one.
+      looksAhead: !declaresSingleActive(resolved),
     }),
     checkName: assertName,
     open: (context, openOptions) => connect(resolved, context, openOptions, byteLimit),
     publish(transport, queue, messages, signal) {
-      const publications = messages.map((message) => toPublication(transport, queue, message));
+      const publications = messages.map((message) => {
+        const publication = toPublication(transport, queue, message);
+        if (message.from) {
+          findSource(transport, message.from)?.ownCopies?.recordPublish(publication);
+        }
+        return publication;
+      });
       return transport.publishes.window.publish(queue, publications, signal);
     },
     listen,
@@ -349,6 +355,19 @@ function findOrigin(books: OpenTransport["books"], delivery: Delivery): RabbitMe
   return [...books].map((book) => book.handleOf(delivery)).find(Boolean)?.message;
 }
 
+/** Returns the source of an unsettled delivery. */
+function findSource(
+  { books, sources }: OpenTransport,
+  delivery: Delivery,
+): RabbitmqSource | undefined {
+  const owner = [...books].find((book) => book.handleOf(delivery) !== undefined);
+  return owner && sources.get(owner);
+}
+
+function declaresSingleActive({ declare }: ResolvedOptions): boolean {
+  return typeof declare === "object" && Boolean(declare.arguments["x-single-active-consumer"]);
+}
+
 /** Queue settings with which cancelling a consumer may delete the queue or switch its worker. */
 const CANCEL_SENSITIVE_SETTING = /^(durable|auto_delete|x-single-active-consumer)$/;
 
@@ -373,8 +392,12 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   if (overridesPrefetch && !snapshot && !receiving.queues.isChecked(queue)) {
     transport.guaranteeWarnings.warnOfPrefetchOverride(queue);
   }
-  const hasFixedPrefetch = CANCEL_SENSITIVE_SETTING.test(unusualSetting ?? "");
-  const source = new RabbitmqSource(book, transport, snapshotSize, hasFixedPrefetch);
+  const source = new RabbitmqSource(book, transport, {
+    maxDeliveries: snapshotSize,
+    hasFixedPrefetch: CANCEL_SENSITIVE_SETTING.test(unusualSetting ?? ""),
+    isSingleActive: declaresSingleActive(transport.options) ||
+      unusualSetting === "x-single-active-consumer",
+  });
   sources.set(book, source);
   await source.consumer.open();
   return source;

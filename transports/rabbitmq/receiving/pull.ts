@@ -9,6 +9,7 @@ import { sleep } from "@bq/core/transport";
 import type { Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
+import type { OwnCopies } from "./own_copies.ts";
 
 /** A snapshot's batch is complete once its bodies reach this size. */
 const MAX_BATCH_BYTES = 4_194_304;
@@ -19,14 +20,19 @@ const MAX_BATCH_BYTES = 4_194_304;
  */
 export class PullConsumer extends Consumer {
   readonly #intervalMs: number;
+  readonly #ownCopies: OwnCopies | undefined;
   /** The latest `basic.get`, which may still be pending. */
   #lastGet: Promise<unknown> | undefined;
   /** The earliest time for the next poll, by `Clock.elapsed`. */
   #nextPollAtMs = 0;
 
-  /** @param intervalMs The wait after a poll that found no message. */
-  constructor(setup: ConsumerSetup, intervalMs: number) {
+  /**
+   * @param intervalMs The wait after a poll that found no message.
+   * @param ownCopies The copies to skip. They stay unacknowledged until the channel closes.
+   */
+  constructor(setup: ConsumerSetup, intervalMs: number, ownCopies: OwnCopies | undefined) {
     super(setup);
+    this.#ownCopies = ownCopies;
     this.#intervalMs = intervalMs;
   }
 
@@ -78,10 +84,16 @@ export class PullConsumer extends Consumer {
   }
 
   async #fetchOne(consumerChannel: ConsumerChannel): Promise<Arrival | undefined> {
-    const { broker, book: { queue } } = this.setup;
+    const { broker, book: { queue, stopped } } = this.setup;
     try {
-      const message = await consumerChannel.channel.get(queue);
-      return message === false ? undefined : consumerChannel.recordArrival(message);
+      for (;;) {
+        const message = await consumerChannel.channel.get(queue);
+        if (message === false) return undefined;
+        const arrived = consumerChannel.recordArrival(message);
+        const kind = this.#ownCopies?.recordArrival(message);
+        if (kind !== "copy") return arrived;
+        if (stopped.aborted) return undefined;
+      }
     } catch (error) {
       throw connectionError(`receive from '${queue}'`, broker.resolveRootCause(error));
     }

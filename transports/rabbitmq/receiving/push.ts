@@ -50,6 +50,12 @@ const MAX_WINDOW = 65_535;
  */
 const PREFETCH_AFTER_REQUEUE = 32;
 
+/**
+ * The consumer priority of a replacement on a queue with a single active consumer. Standby workers
+ * have the default of 0, so the broker activates the replacement, and this worker keeps the queue.
+ */
+const REPLACEMENT_PRIORITY = 1;
+
 /** An AMQP consumer that is registered with the broker. */
 interface Registration {
   readonly tag: string;
@@ -60,6 +66,7 @@ interface Registration {
 
 /** Receives pushed messages, with a prefetch count that can be resized. */
 export class PushConsumer extends Consumer {
+  readonly #isSingleActive: boolean;
   /** The prefetch count that the worker wants. The current consumer may still have another. */
   #window: number;
   /** Undefined without a channel, and after a shrink until the buffer is empty. */
@@ -79,8 +86,10 @@ export class PushConsumer extends Consumer {
   /** While `#replace` waits, ends that wait if the old consumer is full. Otherwise a no-op. */
   #recheckFull: () => void = () => {};
 
-  constructor(setup: ConsumerSetup, window: number) {
+  /** @param isSingleActive True if the queue is known to have a single active consumer. */
+  constructor(setup: ConsumerSetup, window: number, isSingleActive: boolean) {
     super(setup);
+    this.#isSingleActive = isSingleActive;
     this.#window = Math.min(window, MAX_WINDOW);
   }
 
@@ -201,11 +210,16 @@ export class PushConsumer extends Consumer {
     await this.#register(consumerChannel, prefetch);
   }
 
-  async #register(consumerChannel: ConsumerChannel, prefetch: number): Promise<void> {
+  async #register(
+    consumerChannel: ConsumerChannel,
+    prefetch: number,
+    options: { readonly priority?: number } = {},
+  ): Promise<void> {
     const afterTag = this.#lastTag;
     const { consumerTag: tag } = await consumerChannel.channel.consume(
       this.setup.book.queue,
       (message) => this.#onMessage(message, consumerChannel),
+      options,
     );
     if (consumerChannel === this.current) this.#consumer = { tag, prefetch, afterTag };
   }
@@ -231,7 +245,8 @@ export class PushConsumer extends Consumer {
         this.#retryGrowthAtTag = this.#lastTag + oldConsumer.prefetch;
         return;
       }
-      await this.#register(consumerChannel, prefetch);
+      const options = this.#isSingleActive ? { priority: REPLACEMENT_PRIORITY } : {};
+      await this.#register(consumerChannel, prefetch, options);
       await consumerChannel.channel.cancel(oldConsumer.tag);
     } finally {
       consumerChannel.acks.release();

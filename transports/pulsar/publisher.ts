@@ -32,6 +32,7 @@ import {
   sleep,
   tooLargeOutcome,
   uncertainOutcome,
+  withTimeout,
 } from "@bq/core/transport";
 import { type Admin, noSubscriptionFault } from "./clients/admin_api.ts";
 import type { Dial, Encoded, Producer } from "./client.ts";
@@ -56,6 +57,8 @@ const PRODUCER_SOFT_LIMIT = 32;
 const CHECKS_PER_KEEP_ALIVE = 2;
 /** While a dial hangs, how often to check in the admin API whether the topic refuses producers. */
 const REFUSAL_POLL_MS = 1_000;
+/** How long a silent admin API can delay a handshake. This must be well below a dial's timeout. */
+const REFUSAL_RECHECK_TIMEOUT_MS = 5_000;
 /** How long `close` waits for pending subscription checks. */
 const CHECKS_WAIT_MS = 500;
 /** Maximum number of queues whose subscription check is remembered. The oldest are evicted. */
@@ -179,8 +182,8 @@ export class Publisher {
   }
 
   #addTopic(queue: string): TopicPublisher {
-    for (const [name, { idle }] of this.#topicPublishers) {
-      if (idle && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
+    for (const [name, { evictable }] of this.#topicPublishers) {
+      if (evictable && this.#topicPublishers.size >= PRODUCER_SOFT_LIMIT) this.#closeTopic(name);
     }
     const publisher = new TopicPublisher(queue, this.#connections, this.#admin, {
       onProducerOpen: () => this.#checkSubscription(queue),
@@ -243,6 +246,8 @@ class TopicPublisher {
   readonly #unconfirmed: Map<number, PendingMessage> = new Map();
   readonly #closeAborter: AbortController = new AbortController();
   #isDialling = false;
+  /** True from when a refusal is found during a hanging dial, until a dial succeeds. */
+  #hasHungOnRefusal = false;
   /** Detects orphans for the open producer. Unused if the queue names a single partition. */
   #partitionVerifier: Partitions | undefined;
   /** The id of the last message that waited for a dial, or -1 if none has. */
@@ -273,12 +278,21 @@ class TopicPublisher {
     return this.#unconfirmed.size === 0 && this.#unsent.size === 0;
   }
 
+  /** True if closing this publisher would abandon neither a message nor its dial. */
+  get evictable(): boolean {
+    return this.idle && !this.#isDialling;
+  }
+
   /**
    * True if the producer is idle and should be replaced. A producer has no ping, so its socket may
    * be half-open after a long idle time. And after some errors, such as a deleted topic, a producer
    * fails forever.
+   *
+   * Without a producer there is nothing to replace. Closing the publisher then would abandon its
+   * handshake, or stop the reconnecting by which the transport learns that an outage is over.
    */
   get stale(): boolean {
+    if (this.#connection.current === undefined) return false;
     return this.idle && this.#connections.context.clock.elapsed() >= this.#staleAtMs;
   }
 
@@ -296,7 +310,8 @@ class TopicPublisher {
     return this.#connection.close(signal);
   }
 
-  #openProducer(dial: Dial): Promise<Producer> {
+  async #openProducer(dial: Dial): Promise<Producer> {
+    if (this.#hasHungOnRefusal) await this.#waitWhileRefused(dial.signal);
     const { adapter, context: { clock } } = this.#connections;
     const topic = this.#topic;
     const isWholeTopic = withoutPartition(topic.name) === topic.name;
@@ -304,11 +319,34 @@ class TopicPublisher {
       this.#partitionVerifier = new Partitions(() => adapter.partitions(topic), clock);
     }
     const verifier = this.#partitionVerifier;
-    return adapter.openProducer(topic, (id, error, receipt) => {
+    const producer = await adapter.openProducer(topic, (id, error, receipt) => {
       // `#resendOnNewProducer` discards the verifier and sends the same ids again. So if the
       // verifier has changed, this answer is from a replaced producer, and must be ignored.
       if (verifier === this.#partitionVerifier) this.#onAnswer(id, error, receipt);
     }, dial);
+    this.#hasHungOnRefusal = false;
+    return producer;
+  }
+
+  /**
+   * Delays a handshake until the admin API reports no refusal, or fails. A hanging handshake
+   * occupies one of the broker's few HTTP threads, even after the client has abandoned it.
+   */
+  async #waitWhileRefused(signal: AbortSignal): Promise<void> {
+    while (!signal.aborted && await this.#recheckRefusal(signal) !== undefined) {
+      await sleep(this.#connections.context.clock, REFUSAL_POLL_MS, signal);
+    }
+    signal.throwIfAborted();
+  }
+
+  /** Returns the refusal that would make a dial hang, if the admin API promptly reports one. */
+  #recheckRefusal(signal: AbortSignal): Promise<TopicRefusal | undefined> {
+    return withTimeout(
+      REFUSAL_RECHECK_TIMEOUT_MS,
+      this.#connections.context.clock,
+      signal,
+      (deadline) => this.#admin.findProducerRefusal(this.#topic, /* isConflict */ false, deadline),
+    ).catch(() => undefined);
   }
 
   /** Sends all unsent messages, or starts dialling if there is no producer. */
@@ -398,9 +436,14 @@ class TopicPublisher {
     } else if (isUnexplained) {
       const lookup = this.#admin.findProducerRefusal(this.#topic, isConflict, signal);
       refusal = await lookup.catch(() => undefined);
+    } else if (status === 0 && this.#hasHungOnRefusal) {
+      // A dial that times out because of the refusal must not be reported as an outage.
+      refusal = await this.#recheckRefusal(signal);
     }
     if (refusal === undefined || signal.aborted) return false;
-    this.dialError = connectionError(this.#action, refusal);
+    if (error === undefined) this.#hasHungOnRefusal = true;
+    // `refusesForNow` tells an outbox relay that the broker is up, and that other topics may work.
+    this.dialError = Object.assign(connectionError(this.#action, refusal), { refusesForNow: true });
     if (!refusal.isTemporary) this.#failUnsent(this.dialError);
     return true;
   }
@@ -470,7 +513,7 @@ class TopicPublisher {
     for (;;) {
       await clock.sleep(keepAliveMs / CHECKS_PER_KEEP_ALIVE, signal);
       if (signal.aborted) return;
-      if (this.stale && this.#connection.current !== undefined) return this.#listener.onStale();
+      if (this.stale) return this.#listener.onStale();
       this.#dropConnectionIfSilent();
       const [oldestId] = this.#unconfirmed.keys();
       const isStuck = oldestId !== undefined && oldestId === previousOldestId;

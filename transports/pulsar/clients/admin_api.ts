@@ -350,11 +350,12 @@ export class Admin {
     }
     const quotas = await this.#tryPolicy<BacklogQuotas>(topic, "backlogQuotaMap", signal) ?? {};
     for (const [type, { policy, limitSize, limitTime }] of Object.entries(quotas)) {
+      // The age dates from the broker's last quota check, so an empty backlog can still have one.
       const isExceeded = partitions.some((
         { backlogSize = 0, oldestBacklogMessageAgeSeconds = 0 },
       ) =>
         type === "message_age"
-          ? limitTime > 0 && oldestBacklogMessageAgeSeconds > limitTime
+          ? limitTime > 0 && backlogSize > 0 && oldestBacklogMessageAgeSeconds > limitTime
           : limitSize >= 0 && backlogSize > limitSize
       );
       if (!isExceeded || policy === "consumer_backlog_eviction") continue;

@@ -107,7 +107,10 @@ it("a publish over the backlog quota says so, and succeeds when the quota is lif
     return probe.publish(U, {}).then(() => false, () => true).finally(() => probe.close());
   });
   const { bq } = fixture.client({ queue });
-  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), /backlog quota .* exceeded/);
+  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), {
+    message: /backlog quota .* exceeded/,
+    refusesForNow: true,
+  });
   await admin(fixture.place, "DELETE", quota);
   await eventually(() => bq.publish(U, {}), { timeoutMs: 60_000 });
 });

@@ -4,6 +4,8 @@
  *
  * - A _refusal_ counts as an attempt. The row is retried with backoff until `maxAttempts`, and is
  *   then _parked_: kept, but no longer tried. A row that can never succeed is parked immediately.
+ * - A refusal that is only temporary (`later`) also counts, so that the backoff grows. But it parks
+ *   only a very large row.
  * - An _outage_ is a failure of the broker as a whole. It does not count as an attempt.
  * - An _uncertain_ publish may or may not have reached the broker. It is treated as an outage,
  *   unless the row turns out to be the cause.
@@ -12,6 +14,7 @@
  */
 
 import { BabelQueueError } from "../core/errors.ts";
+import { encodeUtf8 } from "../core/text.ts";
 import { asError } from "../core/thrown.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import type { ResolvedRelayOptions } from "./relay_options.ts";
@@ -68,6 +71,8 @@ type SendRows = (rows: readonly OutboxRecord[]) => Promise<UnconfirmedRow[]>;
  * of these resends uses the smallest row, to rule out message size as the cause.
  */
 const FAILURES_TO_BLAME_QUEUE = 3;
+/** A larger row may fill a server by itself, so it does not wait for room forever. */
+const MAX_WAITING_ROW_BYTES = 1_048_576;
 /** Delay before a row is retried after an uncertain publish. */
 const UNCERTAIN_RETRY_MS = 1_000;
 /** How often finished rows are marked while the rest of their batch is still in flight. */
@@ -194,7 +199,9 @@ export class BatchPublisher {
       if (resendFailure === undefined) {
         // This row was confirmed, so the queue works and the uncertain rows are at fault.
         for (const row of uncertainResends.splice(0)) {
-          this.#recordFailure({ ...row, kind: "refused" }, outcome);
+          // The exception is a known temporary cause, such as one partition that lost its leader.
+          const isTemporary = classifyFailure(row.error, /* isConnected */ true) === "later";
+          this.#recordFailure({ ...row, kind: isTemporary ? "later" : "refused" }, outcome);
         }
       } else if (resendFailure.uncertain) uncertainResends.push(resendFailure);
       else {
@@ -273,8 +280,10 @@ export class BatchPublisher {
   }
 
   #shouldPark({ record, kind }: UnconfirmedRow): boolean {
-    return kind === "final" ||
-      (kind === "refused" && record.attempts + 1 >= this.#options.maxAttempts);
+    if (kind === "final") return true;
+    if (record.attempts + 1 < this.#options.maxAttempts) return false;
+    if (kind === "later") return encodeUtf8(record.body).length > MAX_WAITING_ROW_BYTES;
+    return kind === "refused";
   }
 
   /** Adds an unconfirmed row to `outcome`, to be released, retried later or parked. */

@@ -52,7 +52,8 @@ export interface OutboxRelayOptions {
   /**
    * Number of rejected publishes after which a row is parked (no longer tried). Outages do not
    * count. Nor do uncertain publishes, unless the broker repeatedly drops one row while it accepts
-   * others.
+   * others. A temporary refusal, such as that of a full queue, counts but parks only a row over
+   * 1 MiB.
    *
    * @default {20}
    */

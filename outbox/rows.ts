@@ -9,6 +9,7 @@ import { asError, orUndefined } from "../core/thrown.ts";
 import { sqlCodeOf } from "../internal/util/sql_errors.ts";
 import { encodeUtf8 } from "../core/text.ts";
 import type { EncodedMessage } from "../runtime/api/internals.ts";
+import { isFullError } from "../transports/kit/rules.ts";
 import type { OutboxRecord } from "./store.ts";
 
 /** Returns why a row can never be published, or undefined if the row is valid. */
@@ -54,14 +55,17 @@ const MAX_CAUSES = 10;
 /**
  * - `final`: the row can never be published.
  * - `refused`: the broker rejected the row, but a retry may succeed.
+ * - `later`: the broker cannot take the row now, for example because its queue is full.
  * - `outage`: the broker as a whole is unavailable, which is not the row's fault.
  */
-export type FailureKind = "final" | "refused" | "outage";
+export type FailureKind = "final" | "refused" | "later" | "outage";
 
 /** Classifies a failed publish. `isConnected` is whether the broker's connection is still up. */
 export function classifyFailure(error: unknown, isConnected: boolean): FailureKind {
   if (!isConnected || refusesAll(error)) return "outage";
   for (const cause of errorChain(error)) {
+    // This comes before the code, because a `connection` error may concern only one queue.
+    if (refusesForNow(cause)) return "later";
     const code: unknown = sqlCodeOf(cause);
     // Despite its code, a fatal `connection` error here means that the broker is up but rejects
     // this publish, for example because the queue is missing. Other queues may work.
@@ -73,9 +77,17 @@ export function classifyFailure(error: unknown, isConnected: boolean): FailureKi
 }
 
 /**
- * Returns true if the broker would refuse every row in the same way, for example because a token
- * has expired. An HTTP transport has no login step at which this would fail, so it flags such an
- * error by setting `refusesAll` on its cause.
+ * Returns true if a transport has flagged a refusal as temporary. Only the outbox reads the flag
+ * `refusesForNow`, whereas `markFull` also makes a worker keep its retries.
+ */
+function refusesForNow(error: unknown): boolean {
+  return orUndefined(() => Object(error).refusesForNow === true || isFullError(error)) === true;
+}
+
+/**
+ * Returns true if the broker would refuse every row although the client is connected, for example
+ * because an HTTP token has expired or RabbitMQ has an alarm. A transport flags such an error by
+ * setting `refusesAll` on its cause.
  */
 export function refusesAll(error: unknown): boolean {
   return errorChain(error).some((cause) => orUndefined(() => Object(cause).refusesAll) === true);

@@ -31,7 +31,7 @@ import { ARTEMIS_PRODUCT } from "./connecting/management.ts";
 import type { Topics } from "./connecting/topics.ts";
 import type { AmqpContext, AmqpDelivery, AmqpOutgoing, AmqpSender, AmqpSession } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { brokerError, connectionError, isFull, isTooLarge } from "./errors.ts";
+import { brokerError, connectionError, isFull, isRefusal, isTooLarge } from "./errors.ts";
 import { creditLimitOf } from "./internals.ts";
 
 /** Maximum number of messages that are sent but not yet confirmed. */
@@ -258,9 +258,14 @@ export class Publisher {
       "the broker ended the link",
     );
     this.#connection.endSession(attachment.session);
+    const failure = this.#connection.failure(this.#operation, error);
+    // `refusesForNow` tells an outbox relay that other queues may work, and this one may later. A
+    // missing permission is left out: it becomes fatal only if it recurs within a minute, so a row
+    // with a longer backoff would never be parked.
+    if (!failure.fatal && !isRefusal(failure)) Object.assign(failure, { refusesForNow: true });
     // When an entry ends unconfirmed, the `PublishWindow` fails the later, unsent entries with an
     // error of its own. So end the waiting entries first, with the broker's error.
-    this.#failWaiting(this.#connection.failure(this.#operation, error));
+    this.#failWaiting(failure);
     this.#endAsUncertain(error);
   }
 

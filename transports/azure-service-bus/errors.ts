@@ -52,6 +52,11 @@ export function isSizeRefusal(error: unknown): boolean {
   return /^MessageSizeExceeded|:message-size-exceeded$/.test(extractErrorCode(error));
 }
 
+/** Returns true if the service is throttling, or a quota such as the entity's size is used up. */
+export function isTemporaryRefusal(error: unknown): boolean {
+  return classifyError(error) === "throttled" || /^QuotaExceeded/.test(extractErrorCode(error));
+}
+
 function extractErrorCode(thrown: unknown): string {
   const error = lastAttemptError(thrown);
   const { code } = (error ?? {}) as { readonly code?: unknown };

@@ -236,7 +236,7 @@ export class PublishWindow<Message> {
     const { closed, obstacleOf } = this.#options;
     const closedCause = closed.aborted ? new Error("the transport is closed") : undefined;
     const causeIfSent = closedCause ?? new Error("no answer in time");
-    const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? new Error("its time is over");
+    const causeIfUnsent = obstacleOf?.(call.queue) ?? closedCause ?? unsentTimeoutError();
     // Ending a message normally fails the later ones with the same error. Here each message gets
     // its own cause, so leave `#failLaterMessages` an empty map with nothing to visit.
     call.units = new Map();
@@ -272,6 +272,14 @@ export class PublishWindow<Message> {
       else follower.end(failedOutcome(`publish to '${call.queue}'`, error, OVERTAKING_REASON));
     }
   }
+}
+
+/**
+ * Returns the cause for a message that timed out while it waited, for example behind a throttled
+ * one. The broker never saw it, so `refusesForNow` tells an outbox relay not to give up on it.
+ */
+function unsentTimeoutError(): Error {
+  return Object.assign(new Error("its time is over"), { refusesForNow: true });
 }
 
 function defaultOutcome(action: string, cause: unknown, wasSent: boolean): PublishOutcome {

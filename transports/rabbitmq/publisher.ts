@@ -185,14 +185,18 @@ export class Publisher {
     if (closed.aborted) return undefined;
     const timeoutError = (reason: string): Error => new Error(`timed out: ${reason}`);
     if (broker.blockedReason !== undefined) {
-      return timeoutError(`the broker is blocking publishes (${broker.blockedReason})`);
+      const error = timeoutError(`the broker is blocking publishes (${broker.blockedReason})`);
+      // An alarm blocks every queue. `refusesAll` makes an outbox relay wait, as in an outage.
+      return Object.assign(error, { refusesAll: true });
     }
     if (broker.connection === undefined) return timeoutError(broker.outageError.message);
     const firstMessages = [...this.#parkedByTarget.values()].map(([first]) => first!.message);
     const wasNacked = firstMessages.some(({ place, wasRefusedAtStart }) =>
       wasRefusedAtStart && place.queue === queue
     );
-    return wasNacked ? timeoutError(NACK_REASON) : undefined;
+    if (!wasNacked) return undefined;
+    // `refusesForNow` tells an outbox relay not to give up on the message.
+    return Object.assign(timeoutError(NACK_REASON), { refusesForNow: true });
   }
 
   /** Returns the next entry to send. As a side effect, it may compact `#unsent`. */

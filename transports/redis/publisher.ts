@@ -254,5 +254,8 @@ function classifyFailure(action: string, cause: unknown): PublishOutcome {
   if (isTooLarge(cause)) return tooLargeOutcome(action, messageOf(cause), cause);
   const error = connectionError(action, cause);
   if (error.fatal) return { status: "failed", error };
+  const kind = errorKindOf(cause);
+  // `refusesForNow` tells an outbox relay not to give up on the message.
+  if (kind === "full" || kind === "later") Object.assign(cause as Error, { refusesForNow: true });
   return failedOutcome(action, cause, withAdvice(messageOf(cause)));
 }

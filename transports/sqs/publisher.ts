@@ -231,7 +231,14 @@ function toOutcome(operation: string, entry: SendEntry): PublishOutcome {
   if (isSizeRefusal(error)) {
     return tooLargeOutcome(operation, describeFailure(operation, error), error);
   }
-  return error instanceof ConnectionError || errorKindOf(error) === "fatal"
-    ? { status: "failed", error: connectionError(operation, error) }
-    : failedOutcome(operation, error, describeFailure(operation, error));
+  const kind = errorKindOf(error);
+  if (error instanceof ConnectionError || kind === "fatal") {
+    return { status: "failed", error: connectionError(operation, error) };
+  }
+  // `refusesForNow` tells an outbox relay not to give up on the message. An entry without an error
+  // was never sent, for example because it waited behind a throttled request.
+  if (kind === "busy" || entry.error === undefined) {
+    Object.assign(error as Error, { refusesForNow: true });
+  }
+  return failedOutcome(operation, error, describeFailure(operation, error));
 }

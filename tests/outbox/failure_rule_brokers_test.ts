@@ -12,6 +12,7 @@
 import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
 import { serviceBus } from "@bq/azure-service-bus";
+import { serviceBusRest } from "@bq/azure-service-bus/rest";
 import { BabelQueue } from "@bq/core";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import type { Transport } from "@bq/core/transport";
@@ -256,7 +257,7 @@ const SERVICE_BUS_FAULTS = [
   { what: "a disabled queue", relay: "parks", error: /disabled/, settings: { sendDisabled: true } },
 ] as const;
 
-for (const [protocol, factory] of Object.entries({ AMQP: serviceBus })) {
+for (const [protocol, factory] of Object.entries({ AMQP: serviceBus, REST: serviceBusRest })) {
   testOn(`Service Bus over ${protocol}`, absentPeer(), () => startPeer(), async ({ url }) => {
     const call = controlOf(url);
     const queue = "orders";

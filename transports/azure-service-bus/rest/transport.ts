@@ -211,7 +211,11 @@ async function sendWithRetries(
       const isRenewable = "entra" in namespace.login && /expired/i.test(detail);
       throw new ConnectionError(`Cannot ${operation}: ${error.message}`, { fatal: !isRenewable });
     }
-    if (status === 429 || status === 503) await waitOrThrow(error);
+    const isThrottled = status === 429 || status === 503;
+    const isFull = status === 403 && /quota ?exceeded|maximum entity size/i.test(detail);
+    // `refusesForNow` tells an outbox relay not to give up on the message.
+    if (isThrottled || isFull) Object.assign(error, { refusesForNow: true });
+    if (isThrottled) await waitOrThrow(error);
     else if (status >= 500 || status === 408) return uncertainOutcome(operation, error);
     else if (count > 1) return "split";
     // Status 403 can also mean that the queue or topic is full, so the text decides.

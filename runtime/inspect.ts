@@ -42,6 +42,8 @@ export async function* peekQueue(
 ): AsyncGenerator<Peeked, void, void> {
   plainName("queue", queue);
   const options = checkOptions(uncheckedOptions, PEEK_OPTION_CHECKS);
+  // This internal hint is not enumerable, so the check neither rejects nor copies it.
+  if (uncheckedOptions["~skipThrottled"]) Object.assign(options, { "~skipThrottled": true });
   const peekBroker = (): AsyncIterable<Peeked> => peekOnBroker(client, queue, options);
   yield* client.companion
     ? (await client.companion.ready).peek(queue, options, peekBroker)

@@ -207,6 +207,8 @@ export interface ReadRecords {
   readonly records: readonly IncomingRecord[];
   /** The next offset to read. It equals the start offset if nothing can be read there. */
   readonly next: bigint;
+  /** True if the broker withheld the records because the client has exceeded its read quota. */
+  readonly throttled?: boolean;
 }
 
 /** Reads partitions without joining a group. */

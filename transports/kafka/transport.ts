@@ -118,7 +118,7 @@ export function kafka(
       copyFor: (queue) => copyForHeaderOf({ topic: prefix + queue, groupId: resolved.groupId }),
     },
     checkName: (queue) => void toTopicName(prefix, queue),
-    open: (context, { signal }) => connect(resolved, context, signal),
+    open: (context, { signal, closed }) => connect(resolved, context, signal, closed),
     publish,
     listen,
     admin: {
@@ -157,6 +157,8 @@ export function kafka(
 interface OpenState extends SourceSetup {
   /** The queues whose topics `warnAboutTopics` has already checked. */
   readonly checkedQueues: Once;
+  /** Aborted when the transport closes. */
+  readonly closed: AbortSignal;
 }
 
 function buildCapabilities(tiersMs: readonly number[], canPeek: boolean): Capabilities {
@@ -181,6 +183,7 @@ async function connect(
   options: ResolvedOptions,
   context: TransportContext,
   signal: AbortSignal,
+  closed: AbortSignal,
 ): Promise<OpenState> {
   const credentials = watchCredentials(options.credentials, context);
   const connection = await BrokerConnection.create({ ...options, credentials }, context);
@@ -206,6 +209,7 @@ async function connect(
     holder: toHex(context.bytes(6)),
     warned: new Once(),
     checkedQueues: new Once(),
+    closed,
   };
 }
 
@@ -303,9 +307,9 @@ async function size(state: OpenState, queue: string, reportGaps?: boolean): Prom
 async function* peek(
   state: OpenState,
   queue: string,
-  { max = 100, after }: PeekOptions,
+  { max = 100, after, "~skipThrottled": skipThrottled = false }: PeekOptions,
 ): AsyncIterable<Peeked> {
-  const { options, connection: { client }, context: { clock } } = state;
+  const { options, connection: { client }, context: { clock }, closed } = state;
   const position = parseCursor(queue, after);
   if (max <= 0) return;
   await flushCommits(state, queue);
@@ -315,7 +319,7 @@ async function* peek(
   let reader: KafkaReader | undefined;
   try {
     reader = await whenReady(clock, () => client.reader!());
-    const setup = { client, reader, options, clock, inFlight: isInFlight };
+    const setup = { client, reader, options, clock, closed, skipThrottled, inFlight: isInFlight };
     let count = 0;
     for await (const peeked of peekAt(setup, options.prefix + queue, position)) {
       yield peeked;

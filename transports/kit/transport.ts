@@ -553,6 +553,13 @@ export interface PeekOptions {
    * @default {the start of the queue}
    */
   readonly after?: string;
+  /**
+   * If true, the transport leaves out the messages that a read quota withholds, instead of waiting.
+   *
+   * @default {false}
+   * @internal
+   */
+  readonly "~skipThrottled"?: boolean;
 }
 
 /** The result of one check of the broker's setup, for an operator to read. */

@@ -208,9 +208,11 @@ async function oldestAge(
 
 async function peekFirstReadyAgeMs(bq: BabelQueue, queue: string): Promise<number | null> {
   if (lookCost(bq) !== undefined) return null;
+  // The counts must not wait for a read quota. `peek` would reject an enumerable hint as unknown.
+  const options = Object.defineProperty({ max: 100 }, "~skipThrottled", { value: true });
   // Some brokers list delayed and leased messages among the ready ones, so peek at several. Stop
   // where `peek` continues with the companion's timers (`dueAtMs`) or fair backlog (a line cursor).
-  for await (const peeked of bq.peek(queue, { max: 100 })) {
+  for await (const peeked of bq.peek(queue, options)) {
     if (peeked.dueAtMs !== undefined || isLineCursor(peeked.cursor)) break;
     if (peeked.state === "ready") return messageAgeMs(bq, queue, peeked);
   }

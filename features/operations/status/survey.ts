@@ -88,7 +88,8 @@ export class Survey {
     const { transport } = this.#bq;
     const { size: canCount, peek, peekReceives } = transport.capabilities;
     // Peek first: Service Bus counts by reading the whole queue, and one message is proof enough.
-    const peekOne = () => Array.fromAsync(transport.peek!(queue, { max: 1 }));
+    const peekOne = () =>
+      Array.fromAsync(transport.peek!(queue, { max: 1, "~skipThrottled": true }));
     if (peek && !peekReceives && (await this.#tryQuery(peekOne))?.length) return true;
     if (!canCount) return undefined;
     const size = await this.#tryQuery(() => transport.size!(queue, { gaps: true }));

@@ -8,13 +8,31 @@
  * @module
  */
 
-import { type Clock, type Peeked, readCursor, withOriginal } from "@bq/core/transport";
+import {
+  type Clock,
+  type Peeked,
+  readCursor,
+  sleep,
+  withOriginal,
+  withTimeout,
+} from "@bq/core/transport";
 import { type OffsetRange, uncommittedRanges } from "../groups/unread.ts";
-import type { IncomingRecord, KafkaClient, KafkaReader } from "../client.ts";
+import type {
+  IncomingRecord,
+  KafkaClient,
+  KafkaReader,
+  PartitionOffset,
+  ReadRecords,
+} from "../client.ts";
 import { whenReady } from "../errors.ts";
 import { deliveryOf, firstHeader, HEADER, originalOf } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { retryTopic, workTopicOf } from "../tiers/choose_tier.ts";
+
+/** The pause before a fetch is repeated that the broker has throttled. */
+const THROTTLE_POLL_MS = 250;
+/** How long the broker may throttle one fetch before the peek fails. */
+const THROTTLE_TIMEOUT_MS = 60_000;
 
 /** The last offset that was read, for each partition. */
 type OffsetsByPartition = Map<number, bigint>;
@@ -47,6 +65,10 @@ export interface PeekSetup {
   readonly reader: KafkaReader;
   readonly options: ResolvedOptions;
   readonly clock: Clock;
+  /** Aborted when the transport closes. */
+  readonly closed: AbortSignal;
+  /** If true, a partition ends at its first throttled fetch. */
+  readonly skipThrottled: boolean;
   /** Returns true if this transport has received the record and not yet settled it. */
   inFlight(record: IncomingRecord): boolean;
 }
@@ -127,17 +149,41 @@ async function* interleave(
 }
 
 async function* readRange(
-  { reader, options: { maxBytesPerPartition } }: PeekSetup,
+  setup: PeekSetup,
   { topic, partition, offset, end }: OffsetRange,
 ): AsyncGenerator<IncomingRecord, void> {
   for (let position = offset; position < end;) {
     const from = { topic, partition, offset: position };
-    const { records, next: nextOffset } = await reader.read(from, maxBytesPerPartition);
+    const { records, next: nextOffset } = await fetchRecords(setup, from);
     for (const record of records) if (record.offset < end) yield record;
     // No progress: the rest of the range is gone, or cannot be read at the moment.
     if (nextOffset <= position) return;
     position = nextOffset;
   }
+}
+
+/** Fetches from a partition, and repeats the fetch while a read quota withholds its records. */
+async function fetchRecords(setup: PeekSetup, from: PartitionOffset): Promise<ReadRecords> {
+  const { reader, clock, closed, skipThrottled, options: { maxBytesPerPartition } } = setup;
+  const firstResult = await reader.read(from, maxBytesPerPartition);
+  if (!firstResult.throttled || skipThrottled) return firstResult;
+
+  const repeatFetch = async (signal: AbortSignal): Promise<ReadRecords> => {
+    for (;;) {
+      await sleep(clock, THROTTLE_POLL_MS, signal);
+      if (signal.aborted) throw createError();
+      const result = await reader.read(from, maxBytesPerPartition);
+      if (!result.throttled) return result;
+    }
+  };
+  const createError = (): Error => {
+    if (closed.aborted) return new Error("the transport is closed");
+    return new Error(
+      `the broker has throttled reads of '${from.topic}' for ${THROTTLE_TIMEOUT_MS} ms; ` +
+        "raise the client's read quota ('consumer_byte_rate'), or try again later",
+    );
+  };
+  return await withTimeout(THROTTLE_TIMEOUT_MS, clock, closed, repeatFetch, createError);
 }
 
 /**

@@ -9,7 +9,7 @@ import { NoLeaderError } from "../../errors.ts";
 import { peekBatches } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
 import type { KafkajsCluster } from "./cluster.ts";
-import { type ClusterHooks, unpackCarrier } from "./internals/mod.ts";
+import { type ClusterHooks, isThrottled, unpackCarrier } from "./internals/mod.ts";
 
 /** Maximum time that a broker waits for records before it answers a fetch. */
 const MAX_WAIT_MS = 100;
@@ -41,6 +41,7 @@ export async function kafkajsReader(
         isolationLevel: READ_COMMITTED,
         topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
       });
+      if (isThrottled(response)) return { records: [], next: offset, throttled: true };
       // The `read` hook above has attached the decoded records to the response, if there were any.
       return unpackCarrier(response) ?? { records: [], next: offset };
     },

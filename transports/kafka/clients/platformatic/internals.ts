@@ -191,7 +191,7 @@ export async function openReader(
       const { id: topicId = "", partitions = [] } = metadata.topics.get(topic) ?? {};
       const node = partitions[partition]?.leader ?? -1;
       if (node < 0) throw new NoLeaderError("read", from);
-      const { responses } = await consumer.fetch({
+      const { responses, throttleTimeMs } = await consumer.fetch({
         node,
         maxWaitTime: READER_MAX_WAIT_MS,
         minBytes: 1,
@@ -207,6 +207,8 @@ export async function openReader(
           }],
         }],
       });
+      const isThrottled = responses.length === 0 && throttleTimeMs > 0;
+      if (isThrottled) return { records: [], next: offset, throttled: true };
       const [raw] = (responses[0]?.partitions[0]?.records ?? []) as unknown as RawRecords[];
       if (raw === undefined) return { records: [], next: offset };
       return peekBatches(from, raw, codecs);

@@ -109,3 +109,9 @@ export function unpackCarrier(response: unknown): ReadRecords | undefined {
   const [carrier] = (response as FetchResponse).responses[0]?.partitions[0]?.messages ?? [];
   return carrier?.carried && { records: carrier.carried, next: BigInt(carrier.offset) + 1n };
 }
+
+/** Returns true if a fetch response has a throttle time in place of its partitions. */
+export function isThrottled(response: unknown): boolean {
+  const { responses, throttleTime = 0, clientSideThrottleTime = 0 } = response as FetchResponse;
+  return responses.length === 0 && (throttleTime > 0 || clientSideThrottleTime > 0);
+}

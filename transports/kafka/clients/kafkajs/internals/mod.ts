@@ -30,7 +30,7 @@ export {
   UNTESTED_CLIENT_WARNING,
   withPatchedClusters,
 } from "./clusters.ts";
-export { unpackCarrier } from "./fetches.ts";
+export { isThrottled, unpackCarrier } from "./fetches.ts";
 export { wrapLogins } from "./logins.ts";
 export { newProtocolMembers } from "./requests.ts";
 export type { ClusterHooks, InnerCluster, RetryAttempt } from "./shapes.ts";

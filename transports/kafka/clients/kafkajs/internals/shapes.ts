@@ -31,6 +31,10 @@ export interface FetchRequest {
 }
 
 export interface FetchResponse {
+  /** The throttle time in milliseconds, up to version 7 of the request. */
+  readonly throttleTime?: number;
+  /** The throttle time in later versions. kafkajs delays the connection's next request by it. */
+  readonly clientSideThrottleTime?: number;
   readonly responses: readonly {
     readonly topicName: string;
     readonly partitions: readonly {

@@ -638,7 +638,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   /**
    * Checks that the snapshot has really ended. Returns false during a rebalance, when it is not yet
-   * known whether another member reads the snapshot's records.
+   * known whether another member reads the snapshot's records, and while this member still expects
+   * its partitions.
    *
    * @throws {ConnectionError} if the topic is assigned to no member.
    */
@@ -652,8 +653,13 @@ export class KafkaSource implements Source<ReceivedBatch> {
       throw toConnectionError(`receive from '${this.queue}'`, error);
     });
     if (unassigned?.length) throw this.#createUnassignedError();
-    // The member may have been given partitions during the check.
-    return unassigned !== undefined && this.#isSnapshotDone;
+    if (unassigned === undefined) return false;
+    if (this.#snapshotEnds!.hasUnread && this.buffer.partitions.length === 0) {
+      const expectsPartitions = this.#assignmentCheck.expectsPartitions();
+      if (await firstOf(expectsPartitions, this.#book.stopped, () => false)) return false;
+    }
+    // The member may have been given partitions during the checks.
+    return this.#isSnapshotDone;
   }
 
   #createUnassignedError(): ConnectionError {

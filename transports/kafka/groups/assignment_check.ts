@@ -6,7 +6,8 @@
  * _unassigned_: no member reads it, and no request fails. Its unread records are _stranded_.
  *
  * A member with partitions sends no request here. A member without partitions describes its group
- * once after each join, because the assignment cannot change until the next join.
+ * once after each join, because the assignment cannot change until the next join. Only
+ * `expectsPartitions` asks every time, because other members come and go.
  *
  * @module
  */
@@ -67,6 +68,19 @@ export class AssignmentCheck {
       ?.filter((topic) => topics.includes(topic));
     // If the member rejoined during the request, the result may describe the old assignment.
     return findings === this.#currentFindings() ? findings.unassigned : undefined;
+  }
+
+  /**
+   * For a member without partitions, returns true if it is the only subscriber to a topic. The
+   * broker assigns a KIP-848 group at intervals, so the partitions can arrive after the join.
+   * Returns false if the members cannot be listed.
+   */
+  async expectsPartitions(): Promise<boolean> {
+    const { client, groupId, topics } = this.#setup;
+    const topicsPerMember = await client.members?.(groupId).catch(() => undefined) ?? [];
+    return topics.some((topic) =>
+      topicsPerMember.filter((subscribed) => subscribed.includes(topic)).length === 1
+    );
   }
 
   /**

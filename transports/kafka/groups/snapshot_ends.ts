@@ -23,6 +23,11 @@ export class SnapshotEnds {
     return this.#endOffsets.size === 0;
   }
 
+  /** True until `noteUnread` has marked every partition as finished. */
+  get hasUnread(): boolean {
+    return this.#finishedPartitions.size < this.#endOffsets.size;
+  }
+
   /** Returns true if the record was written after the snapshot began. */
   isLate({ partition, offset }: IncomingRecord): boolean {
     return offset >= (this.#endOffsets.get(partition) ?? 0n);

@@ -41,7 +41,7 @@ function memberWithoutPartitions(unassigned: string[] | undefined) {
     await check.checkRecords();
     return { isStranded: check.hasStrandedRecords, descriptions: broker.descriptions };
   };
-  return { broker, buffer, check, checkLater };
+  return { broker, buffer, check, checkLater, client };
 }
 
 test("a member with partitions does not describe its group", async () => {
@@ -73,4 +73,22 @@ test("a group that is rebalancing is described again", async () => {
   assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 1 });
   broker.unassigned = ["orders"];
   assert.deepEqual(await checkLater(), { isStranded: true, descriptions: 2 });
+});
+
+test("the only subscriber to a topic expects partitions", async () => {
+  const { check, client } = memberWithoutPartitions([]);
+  client.members = () => Promise.resolve([["orders"], ["mails"]]);
+  assert.equal(await check.expectsPartitions(), true);
+});
+
+test("one of two subscribers to a topic expects no partitions", async () => {
+  const { check, client } = memberWithoutPartitions([]);
+  client.members = () => Promise.resolve([["orders"], ["orders"]]);
+  assert.equal(await check.expectsPartitions(), false);
+});
+
+test("a member that cannot list its group expects no partitions", async () => {
+  const { check, client } = memberWithoutPartitions([]);
+  client.members = () => Promise.reject(new Error("not authorized"));
+  assert.equal(await check.expectsPartitions(), false);
 });

@@ -157,3 +157,24 @@ for (
     assert.deepEqual(await fixture.bodies(), stored);
   }, { sessions: true });
 }
+
+test("over REST, messages that time out behind a throttled one report that", async (fixture) => {
+  const timeout = new AbortController();
+  function throttleUntilTimeout(): Promise<Response> {
+    timeout.abort();
+    return Promise.resolve(new Response("", { status: 503 }));
+  }
+  const transport = await fixture.opened(
+    serviceBusRest(fixture.url, { client: throttleUntilTimeout }),
+  );
+  // Each key needs a request of its own.
+  const messages = ["a", "b"].map((key) => ({ body: bytes(key), key }));
+
+  const [throttled, unsent] = await transport.publish(fixture.queue, messages, {
+    signal: timeout.signal,
+  });
+
+  assert.ok(unsent?.status === "failed");
+  assert.match(unsent.error.message, /HTTP status 503/);
+  assert.deepEqual(unsent, throttled);
+});

@@ -121,6 +121,9 @@ async function publish(
   const nativeMessages = messages.map((outgoing) => toNative(outgoing, target));
   const outcomes: PublishOutcome[] = [];
   const withheldOutcomeBySession = new Map<string | undefined, PublishOutcome>();
+  // If time runs out during throttling, the unsent messages share that cause. A `ConnectionError`
+  // of their own would make an outbox relay hold up every queue, as in an outage.
+  let throttledOutcome: PublishOutcome | undefined;
   for (let mayBatch = true; outcomes.length < nativeMessages.length;) {
     // The messages of a request share their key, so the first one gives the request's session.
     const first = nativeMessages[outcomes.length]!;
@@ -136,11 +139,12 @@ async function publish(
     try {
       const request = nextRequest(nativeMessages, outcomes.length, mayBatch);
       messageCount = request.count;
-      outcome = await sendWithRetries(call, request);
+      outcome = throttledOutcome ?? await sendWithRetries(call, request);
     } catch (error) {
       outcome = error instanceof BabelQueueError
         ? { status: "failed", error }
         : failedOutcome(operation, error);
+      if (call.signal.aborted && Object(error).refusesForNow === true) throttledOutcome = outcome;
     }
     if (outcome === "split") {
       mayBatch = false;

@@ -103,10 +103,10 @@ export interface ArtemisTransport extends Transport {
  * ```
  */
 export function artemis(
-  options: string | ArtemisOptions = {},
+  options?: string | ArtemisOptions,
   more?: Omit<ArtemisOptions, "url"> | number,
 ): ArtemisTransport {
-  const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const resolvedOptions = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more, {})));
   const { scheduler } = resolvedOptions;
   // `refusals` and `dialler` are kept across attempts to open, so that a refused login becomes
   // fatal if it persists, and so that the next attempt tries the next host.

@@ -34,19 +34,15 @@ export interface ConnectionOptions {
 }
 
 /**
- * Merges the arguments of `kafka()` or another entry point into one options object. Settings in the
+ * Converts the argument of `kafka()` or another entry point to an options object. Settings in the
  * URL's query become options, and the deprecated `connection` becomes `clientOptions`.
- *
- * @param extraOptions The options that follow a URL. A number is ignored, because
- *   `urls.map(kafka)` passes the array index here.
  */
 export function currentOptions<Options extends KafkaOptions>(
   urlOrOptions: string | Options,
-  extraOptions?: Omit<Options, "url"> | number,
 ): Options {
   // `ssl` stays in the URL's query, where `resolveBroker` reads it.
   const mergedOptions = withUrlKeys<KafkaOptions>(
-    urlAndOptions(urlOrOptions, extraOptions),
+    urlAndOptions(urlOrOptions, undefined),
     URL_KEYS,
     ["ssl"],
   ) as Options;

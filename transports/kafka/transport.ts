@@ -27,6 +27,7 @@ import {
   toHex,
   type Transport,
   type TransportContext,
+  urlAndOptions,
   watchCredentials,
 } from "@bq/core/transport";
 import { currentOptions } from "./compat.ts";
@@ -98,10 +99,10 @@ export interface KafkaTransport extends Transport {
  * ```
  */
 export function kafka(
-  options: string | KafkaOptions = {},
+  options?: string | KafkaOptions,
   more?: Omit<KafkaOptions, "url"> | number,
 ): KafkaTransport {
-  const userOptions = currentOptions(options, more);
+  const userOptions = currentOptions(urlAndOptions(options, more, {}));
   const resolved = resolveOptions(userOptions);
   const { client, prefix, tiersMs } = resolved;
   const canPeek = client === undefined || adaptClient(client).reader !== undefined;

@@ -67,16 +67,20 @@ export function optionsOfUrl<Options extends object>(
  * @param first A URL, or the options.
  * @param more The options that follow a URL. A number is ignored, because `urls.map(factory)`
  *   passes the index here.
+ * @param ifOmitted The result if there is no argument. A factory cannot use a default parameter
+ *   for this, because that would hide a missing URL in front of `more`.
  * @returns The options, with the URL as `url`.
  * @throws {BabelQueueError} `invalid_option` for a second argument that would have no effect.
  * @internal Exported for the packages of this library.
  */
 export function urlAndOptions<Options extends object>(
-  first: string | readonly string[] | Options,
+  first: string | readonly string[] | Options | undefined,
   more: Omit<Options, "url"> | number | undefined,
+  ifOmitted?: NoInfer<Options>,
 ): Options {
   const isUrl = typeof first === "string" || Array.isArray(first);
   if (more === undefined || typeof more === "number") {
+    if (first === undefined) return ifOmitted as Options;
     return (isUrl ? { url: first } : first) as Options;
   }
   if (!isUrl || !isNonArrayObject(more) || (more as { url?: unknown }).url !== undefined) {

@@ -101,10 +101,10 @@ export interface PulsarTransport extends Transport {
  * ```
  */
 export function pulsar(
-  options: string | PulsarOptions = {},
+  options?: string | PulsarOptions,
   more?: Omit<PulsarOptions, "url"> | number,
 ): PulsarTransport {
-  const userOptions = withOptionsOfUrl(urlAndOptions(options, more));
+  const userOptions = withOptionsOfUrl(urlAndOptions(options, more, {}));
   const resolved = resolveOptions(userOptions);
   const driver: Driver<OpenTransport, Arrival> = {
     name: "pulsar",

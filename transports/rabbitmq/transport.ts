@@ -99,10 +99,10 @@ const MAX_TIMER_MS = 2 ** 31 - 1;
  * ```
  */
 export function rabbitmq(
-  options: string | readonly string[] | RabbitmqOptions = {},
+  options?: string | readonly string[] | RabbitmqOptions,
   more?: Omit<RabbitmqOptions, "url"> | number,
 ): Transport {
-  const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more)));
+  const resolved = resolveOptions(withOptionsOfUrl(urlAndOptions(options, more, {})));
   const { declare, delayExchange } = resolved;
   // Whether any queue is known to reject publishes at its `max-length-bytes`. The options may say
   // so now (`""` stands for any queue), or a subscription learns it from the management API.

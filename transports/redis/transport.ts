@@ -107,12 +107,12 @@ export interface RedisTransport extends Transport {
  * ```
  */
 export function redis(
-  options: string | RedisClientLike | RedisOptions = {},
+  options?: string | RedisClientLike | RedisOptions,
   more?: Omit<RedisOptions, "url"> | number,
 ): RedisTransport {
   const mergedOptions = isClient(options)
     ? { ...Object(more), client: options }
-    : urlAndOptions(options, more);
+    : urlAndOptions(options, more, {});
   refuseUrlParts(mergedOptions, "redis");
   const config = resolveOptions(withOptionsOfUrl(mergedOptions));
   const userClient = config.client === undefined ? undefined : adaptClient(config.client);

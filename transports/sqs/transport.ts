@@ -117,10 +117,10 @@ export interface SqsTransport extends Transport {
  * ```
  */
 export function sqs(
-  options: string | SqsOptions = {},
+  options?: string | SqsOptions,
   more?: Omit<SqsOptions, "url"> | number,
 ): SqsTransport {
-  const resolved = resolveOptions(urlAndOptions<SqsOptions>(options, more));
+  const resolved = resolveOptions(urlAndOptions<SqsOptions>(options, more, {}));
   const driver: Driver<TransportParts, Receipt> = {
     name: "sqs",
     title: "SQS",

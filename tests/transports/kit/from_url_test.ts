@@ -142,3 +142,35 @@ test("withUrlKeys() joins an object of the URL with one of the options", () => {
     more: { type: "a", size: 1 },
   });
 });
+
+const FACTORIES_WITH_DEFAULT_URL = [
+  artemisPackage.artemis,
+  kafkaPackage.kafka,
+  pulsarPackage.pulsar,
+  rabbitmqPackage.rabbitmq,
+  redisPackage.redis,
+  redisPackage.redisCompanion,
+  sqsPackage.sqs,
+];
+const FACTORIES_THAT_NEED_A_URL = [
+  serviceBusPackage.serviceBus,
+  serviceBusRest,
+  redisHttp,
+  sqsFetch,
+];
+
+for (const factory of [...FACTORIES_WITH_DEFAULT_URL, ...FACTORIES_THAT_NEED_A_URL]) {
+  test(`${factory.name}(undefined, options) reports that the URL is missing`, () => {
+    assert.throws(() => factory(undefined as never, {} as never), {
+      code: "invalid_option",
+      message: /the URL is missing/,
+    });
+  });
+}
+
+for (const factory of FACTORIES_WITH_DEFAULT_URL) {
+  test(`${factory.name}() accepts a missing URL if no options follow`, () => {
+    assert.doesNotThrow(() => factory());
+    assert.doesNotThrow(() => factory(undefined));
+  });
+}

@@ -74,7 +74,7 @@ const OPTION_CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
  * ```
  */
 export function redisCompanion(
-  server: string | RedisClientLike | RedisCompanionOptions = {},
+  server?: string | RedisClientLike | RedisCompanionOptions,
   more?: Omit<RedisCompanionOptions, "url" | "client">,
 ): Companion {
   const { store, name } = createStore(server, more);
@@ -83,12 +83,12 @@ export function redisCompanion(
 
 /** Validates {@linkcode redisCompanion}'s arguments, and returns the store and the process name. */
 export function createStore(
-  server: string | RedisClientLike | RedisCompanionOptions,
+  server: string | RedisClientLike | RedisCompanionOptions | undefined,
   extraOptions?: Omit<RedisCompanionOptions, "url" | "client">,
 ): { store: RedisCompanionStore; name: string | undefined } {
   const argumentOptions = isClient(server)
     ? { ...checkOptions(extraOptions ?? {}, OPTION_CHECKS), client: server }
-    : urlAndOptions<RedisCompanionOptions>(server, extraOptions);
+    : urlAndOptions<RedisCompanionOptions>(server, extraOptions, {});
   refuseUrlParts(argumentOptions, "redisCompanion");
   const mergedOptions = withUrlKeys<RedisCompanionOptions>(argumentOptions, {
     key_prefix: (keyPrefix) => ({ keyPrefix }),

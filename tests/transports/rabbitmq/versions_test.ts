@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { testTransport } from "@bq/core/testing";
 import { B0, U } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { test } from "../../fixtures/harness.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 import { FEATURES, rabbitmqHarness } from "./harness.ts";
 import { crash, type It, QUORUM, testDelayQueues } from "./server_settings.ts";
@@ -41,6 +41,27 @@ it("with 'deadLetter', a loop of crashes ends on RabbitMQ 3 too", async (fixture
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 0);
   const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));
   assert.match(record.dead_letter.error, /never settled/);
+});
+
+it("RabbitMQ 3 warns once when a single active consumer is replaced", async ({ admin, queue, open }) => {
+  const settings = { ...QUORUM, "x-single-active-consumer": true };
+  await admin.declare(queue, settings);
+  for (const body of ["first", "second", "third"]) await admin.put(queue, body);
+  const { transport, events } = await open({ arguments: settings });
+  const receiving = new AbortController().signal;
+  const subscription = await transport.subscribe(queue, { prefetch: 1, receiving, lost() {} });
+  const warnings = () => events.filter((event) => event.type === "warning");
+  const receiveOne = () =>
+    eventually(async () => assert.equal((await subscription.receive(1, 200)).length, 1));
+
+  await receiveOne();
+  assert.deepEqual(warnings(), []);
+
+  // Nothing is settled, so each further message needs a replacement.
+  await receiveOne();
+  await receiveOne();
+  assert.deepEqual(warnings().map(({ code }) => code), ["setting"]);
+  assert.match(warnings()[0]!.message, /single active consumer.*Raise the 'prefetch' option/);
 });
 
 testTransport(run, "rabbitmq 3", () => rabbitmqHarness(broker()), FEATURES);

@@ -20,6 +20,7 @@ import { sleep } from "@bq/core/transport";
 import type { RabbitMessage } from "../client.ts";
 import type { Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
+import { brokerVersionOf } from "../internals.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
 
 /** How long a receive waits before it replaces a full consumer, and `#replace` for one to fill. */
@@ -79,6 +80,7 @@ export class PushConsumer extends Consumer {
   #retryGrowthAtTag = 0;
   /** True if a shrink has requeued messages since the last `#startConsumer`. */
   #hasRequeued = false;
+  #hasWarnedOfPriority = false;
   /** An error that the next `receive` throws if it has no messages. */
   #pendingError: Error | undefined;
   /** Interrupts the current `#wait`. */
@@ -245,12 +247,25 @@ export class PushConsumer extends Consumer {
         this.#retryGrowthAtTag = this.#lastTag + oldConsumer.prefetch;
         return;
       }
+      if (this.#isSingleActive) this.#warnIfPriorityIgnored();
       const options = this.#isSingleActive ? { priority: REPLACEMENT_PRIORITY } : {};
       await this.#register(consumerChannel, prefetch, options);
       await consumerChannel.channel.cancel(oldConsumer.tag);
     } finally {
       consumerChannel.acks.release();
     }
+  }
+
+  /** Warns once on RabbitMQ 3, which ignores priorities when it picks the single active consumer. */
+  #warnIfPriorityIgnored(): void {
+    const { book: { queue }, broker, context } = this.setup;
+    if (this.#hasWarnedOfPriority || !brokerVersionOf(broker.connection)?.startsWith("3.")) return;
+    this.#hasWarnedOfPriority = true;
+    const message = `waiting messages have filled the prefetch on '${queue}', so the worker is ` +
+      "replacing its single active consumer. RabbitMQ 3 may then pause deliveries, or hand the " +
+      "queue to another worker, which lets messages with the same key run concurrently. Raise " +
+      "the 'prefetch' option, or upgrade to RabbitMQ 4";
+    context.emit({ type: "warning", code: "setting", message });
   }
 
   /** Cancels the consumer, and requeues messages beyond `keepCount` (by default, the window). */

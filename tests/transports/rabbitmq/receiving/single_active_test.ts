@@ -33,7 +33,8 @@ for (const { type, knownFrom } of CASES) {
       withFixture(broker(), async ({ admin, queue, open }) => {
         const settings = { "x-queue-type": type, "x-single-active-consumer": true };
         await admin.declare(queue, settings);
-        const { transport } = await open(knownFrom === "arguments" ? { arguments: settings } : {});
+        const options = knownFrom === "arguments" ? { arguments: settings } : {};
+        const { transport, events } = await open(options);
         const receiving = new AbortController().signal;
         const active = await transport.subscribe(queue, { prefetch: 1, receiving, lost() {} });
         const standby = await admin.channel();
@@ -50,6 +51,7 @@ for (const { type, knownFrom } of CASES) {
           return held.length + standbyBodies.length >= BODIES.length;
         });
         assert.deepEqual(held.map(({ body }) => text(body)), BODIES);
+        assert.deepEqual(events.filter((event) => event.type === "warning"), []);
 
         for (const delivery of held) await settleOne(active, delivery, { kind: "ack" });
         await active.close();

@@ -52,6 +52,9 @@ export class OwnCopies {
   }
 }
 
-function keyOf(body: Uint8Array, { priority = 0 }: RabbitProperties): string {
-  return createHash("sha256").update(`${priority} `).update(body).digest("base64");
+/** The ids tell equal bodies apart. Headers are left out, because brokers and tracers add some. */
+function keyOf(body: Uint8Array, properties: RabbitProperties): string {
+  const { priority = 0, messageId = "", correlationId = "" } = properties;
+  const prefix = JSON.stringify([priority, messageId, correlationId]);
+  return createHash("sha256").update(prefix).update(body).digest("base64");
 }

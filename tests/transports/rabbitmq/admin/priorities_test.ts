@@ -11,6 +11,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { exportMessages } from "@bq/core/operations";
 import { idsOn, message } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -97,3 +98,25 @@ test(
     }),
   { ignore },
 );
+
+for (const property of ["messageId", "correlationId"]) {
+  test(
+    `an export has each of the urgent messages that differ only in '${property}'`,
+    () =>
+      withFixture(broker(), async ({ admin, queue, client }) => {
+        await admin.declare(queue, CLASSIC);
+        const channel = await admin.channel();
+        for (const id of IDS) {
+          channel.sendToQueue(queue, Buffer.from("refresh"), { priority: 9, [property]: id });
+        }
+        await eventually(async () => assert.equal(await admin.count(queue), IDS.length));
+
+        const exportedIds: (string | undefined)[] = [];
+        for await (const line of exportMessages(client().bq, queue, { receive: true })) {
+          exportedIds.push(/"(m\d+)"/.exec(line)?.[1]);
+        }
+        assert.deepEqual(exportedIds, IDS);
+      }),
+    { ignore },
+  );
+}

@@ -20,6 +20,7 @@ import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject, ownProperty, urnOrEmpty } from "./fold.ts";
+import { catchRejection } from "./hooks.ts";
 import { applyToJson, assertWritable, toJson } from "./json.ts";
 import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
@@ -295,7 +296,9 @@ function decodeLenient(
 function decodeAndWarn(body: Uint8Array | string, options: DecodeOptions): IncomingEnvelope | null {
   const decoded = decodeBody(body, options.bigint === true);
   if (decoded === null) return null;
-  for (const warning of decoded.warnings) options.onWarning?.(warning);
+  for (const warning of decoded.warnings) {
+    catchRejection("decode onWarning", options.onWarning?.(warning));
+  }
   return decoded.envelope;
 }
 

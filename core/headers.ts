@@ -7,6 +7,8 @@
  * @module
  */
 
+import { catchRejection } from "./hooks.ts";
+
 /** A message's headers, in an object without a prototype. */
 // Contract: C303, C315.
 export type HeaderCarrier = Readonly<Record<string, string>>;
@@ -132,7 +134,7 @@ export async function bypassExternalEffects<T>(
   options: BypassOptions = {},
 ): Promise<T | undefined> {
   if (isReplay(headers)) {
-    options.onBypass?.();
+    catchRejection("onBypass", options.onBypass?.());
     return undefined;
   }
   return await effect();

@@ -14,6 +14,7 @@
  * @module
  */
 
+import { catchRejection } from "../core/hooks.ts";
 import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
@@ -139,6 +140,7 @@ export function gdpr(
   const outageAwareCipher = new OutageAwareCipher(cipher);
   const marksBySchema = new WeakMap<MarkedSchema, Marks>();
   const warnOnce = new Once();
+  const warn = (message: string): void => catchRejection("gdpr onWarning", onWarning(message));
   const unusedMarks = new UnusedMarks(onWarning);
 
   /** Returns the marks of a URN's schema, if there is one, and warns once about their problems. */
@@ -150,8 +152,8 @@ export function gdpr(
     if (!marksBySchema.has(schema)) marksBySchema.set(schema, new Marks(schema));
     const marks = marksBySchema.get(schema)!;
     if ((marks.root || marks.faults.length > 0) && warnOnce.first(`schema ${urn}`)) {
-      for (const { text } of marks.faults) onWarning(`In the schema of '${urn}', ${text}`);
-      for (const mark of foreignMarks(marks.graph)) onWarning(foreignMarkWarning(urn, mark));
+      for (const { text } of marks.faults) warn(`In the schema of '${urn}', ${text}`);
+      for (const mark of foreignMarks(marks.graph)) warn(foreignMarkWarning(urn, mark));
     }
     return marks;
   };

@@ -180,7 +180,8 @@ export class Session {
       shutdownTimeoutMs: CLOSE_TIMEOUT_MS,
       onEvent: (event) => {
         this.#handleEvent(event);
-        config.options?.onEvent?.(event);
+        // The client handles the rejection of an async listener.
+        return config.options?.onEvent?.(event);
       },
     });
   }

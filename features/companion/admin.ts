@@ -7,6 +7,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import {
   abortSignal,
@@ -274,7 +275,7 @@ class Admin implements CompanionAdmin {
         releaser.start();
         await this.#handOverLines(servedQueues, signal).catch(() => {});
         await sleep(host.clock, DISCOVERY_INTERVAL_MS, signal);
-        onProgress?.(releaser.released);
+        catchRejection("runTimers onProgress", onProgress?.(releaser.released));
       }
     } finally {
       servedQueues = new Map();

@@ -11,6 +11,7 @@
  */
 
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
@@ -98,7 +99,9 @@ export async function runWithClaim(
   // duplicate, whose claim must not overtake the mark.
   if (options.marksInFlight.has(id)) await options.marksInFlight.get(id);
   const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
-  if (claimResult.kind === "done") return void orUndefined(() => onDuplicate(ctx));
+  if (claimResult.kind === "done") {
+    return void orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
+  }
   if (claimResult.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(claimResult.forMs), deferMs));
     const message = `Cannot handle message '${id}' now: ` +
@@ -113,7 +116,7 @@ export async function runWithClaim(
       await withStoreTimeout(call(), options);
       return true;
     } catch (error) {
-      orUndefined(() => onStoreError(ctx.messageId, error));
+      orUndefined(() => catchRejection("onStoreError", onStoreError(ctx.messageId, error)));
       return false;
     }
   };

@@ -5,6 +5,7 @@
  * @module
  */
 
+import { catchRejection } from "../../core/hooks.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import { tagAsOutage } from "../../runtime/delivery/outage.ts";
 import { isMessageFault } from "./message_faults.ts";
@@ -78,7 +79,7 @@ export function wrap<E extends { readonly meta?: unknown }, R>(
     try {
       await store.remember(key, ttlMs);
     } catch (error) {
-      orUndefined(() => onRememberError?.(id, error));
+      orUndefined(() => catchRejection("onRememberError", onRememberError?.(id, error)));
     }
     return result;
   };

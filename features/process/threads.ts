@@ -8,6 +8,7 @@
 
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { orUndefined } from "../../core/thrown.ts";
 import {
   abortSignal,
@@ -147,7 +148,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   const emit = (event: BabelQueueEvent, threadNumber: number): void => {
     // `orUndefined` swallows a listener's error, so that the other listeners still run.
     for (const plugin of monitorPlugins) orUndefined(() => plugin.event?.(event));
-    orUndefined(() => onEvent?.(event, threadNumber));
+    orUndefined(() => catchRejection("runThreads onEvent", onEvent?.(event, threadNumber)));
   };
   // For events that arise in the parent. The threads print their own warnings.
   const warnAndEmit = (event: BabelQueueEvent, threadNumber: number): void => {

@@ -5,6 +5,7 @@
  */
 
 import { InvalidPayloadError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { messageOf } from "../../core/thrown.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import { markBuiltInMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
@@ -62,14 +63,15 @@ export function schema(
   const { onWarning = console.warn } = checkOptions(options, {
     onWarning: callable,
   });
-  const checker = new Checker(provider, onWarning);
+  const warn = (message: string): void => catchRejection("schema onWarning", onWarning(message));
+  const checker = new Checker(provider, warn);
   // Warn at startup rather than at the first message. `builtInUrns` lists the URNs of built-in providers
   // only, whose `schemaFor` is synchronous.
   for (const urn of builtInUrns(provider)) {
     try {
       checker.inspect(urn, provider.schemaFor(urn) as JsonSchema);
     } catch (error) {
-      onWarning(messageOf(error));
+      warn(messageOf(error));
     }
   }
   return {

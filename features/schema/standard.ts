@@ -10,6 +10,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import {
   isDefinition,
   type MessageDefinition,
@@ -78,7 +79,7 @@ export function standardSchema<Data>(
     parsed,
     typeof title === "string" ? `'${title}'` : "a definition",
   );
-  if (warning !== undefined) onWarning(warning);
+  if (warning !== undefined) catchRejection("standardSchema onWarning", onWarning(warning));
   const clone = (): Record<string, unknown> => structuredClone(parsed) as Record<string, unknown>;
   return {
     "~standard": {

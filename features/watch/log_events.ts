@@ -5,6 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 import { toErrorSummary } from "../../runtime/api/event_json.ts";
 import {
@@ -74,9 +75,10 @@ export function logEvents(
   return (event) => {
     const level = ROUTINE_EVENTS.includes(event.type) ? "debug" : event.level;
     if (LEVELS.indexOf(level) < LEVELS.indexOf(minLevel)) return;
-    methods[methodNameFor(level)]!(
+    const result = methods[methodNameFor(level)]!(
       ...buildArguments(describeEvent(event), toLogFields(event), event) as never[],
     );
+    catchRejection("logger", result);
   };
 }
 

@@ -10,6 +10,7 @@
 import { isBytes } from "../../core/bytes.ts";
 import { InvalidPayloadError, SettleWriteError, UnknownUrnError } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { encodeUtf8 } from "../../core/text.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { stripReplay } from "../redrive/mod.ts";
@@ -258,7 +259,9 @@ export async function receivePushed(
     if (!await sleep(clock, timeoutMs - graceMs, workerRun)) forceStop.abort();
     if (await sleep(clock, graceMs, workerRun)) blockedMs = await workerRun;
   }
-  for (const index of waitedIndexes) if (results[index]!.status === "retry") onWaited?.(index);
+  for (const index of waitedIndexes) {
+    if (results[index]!.status === "retry") catchRejection("onWaited", onWaited?.(index));
+  }
   // A pause or a rate limit blocks the queue for `blockedMs`. An earlier redelivery would only be
   // turned away again, and the sender counts every delivery.
   const delayedResults = results.map((result): PushResult =>

@@ -11,6 +11,7 @@
 
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { unicodeEscape } from "../../core/hex.ts";
+import { catchRejection } from "../../core/hooks.ts";
 import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import { describeCauses, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
 import type {
@@ -384,7 +385,7 @@ export class EventHub {
     return this.#onEvent !== undefined || this.#readers.size > 0;
   }
 
-  /** Adds an observer. Errors that it throws are ignored. */
+  /** Adds an observer. Errors that it throws are ignored, and a rejection is only logged. */
   observe(observer: (event: BabelQueueEvent) => void, isUnthrottled: boolean = false): void {
     (isUnthrottled ? this.#unthrottledObservers : this.#observers).push(observer);
   }
@@ -398,7 +399,9 @@ export class EventHub {
 
   #dispatch(event: BabelQueueEvent): void {
     addErrorToJson(event);
-    for (const observer of this.#observers) orUndefined(() => observer(event));
+    for (const observer of this.#observers) {
+      orUndefined(() => catchRejection("plugin event", observer(event)));
+    }
     if (!this.#hasListener) {
       if (event.level !== "info") printToConsole(event);
       return;

@@ -9,6 +9,7 @@
  */
 
 import { BabelQueueError } from "../../../core/errors.ts";
+import { catchRejection } from "../../../core/hooks.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
   abortSignal,
@@ -306,7 +307,7 @@ class Search {
     const { signal, onUnseen, onUnsure, onProgress, onWholeQueue } = this.#options;
     const addGap = (reason: SearchGap["reason"], text: string): void =>
       void this.#gaps.push({ kind, queue, reason, text });
-    onProgress?.(this.#examinedCount, queue);
+    catchRejection("findMessages onProgress", onProgress?.(this.#examinedCount, queue));
     const batches = scanBroker(this.#bq, queue, {
       signal,
       receive: true,
@@ -352,7 +353,10 @@ class Search {
     this.#options.signal?.throwIfAborted();
     if (this.#isMatch(message)) this.#messages.push(message.toFoundMessage());
     this.#examinedCount++;
-    this.#options.onProgress?.(this.#examinedCount, message.queue);
+    catchRejection(
+      "findMessages onProgress",
+      this.#options.onProgress?.(this.#examinedCount, message.queue),
+    );
   }
 
   /**

@@ -153,9 +153,10 @@ export class RetryReinjector {
     const { queues, clock = systemClock, onEvent } = this.#options;
     const emit = (event: TransportEvent): void => {
       try {
-        onEvent?.(event);
+        const result: unknown = onEvent?.(event);
+        if (result instanceof Promise) result.catch(() => {});
       } catch {
-        // A listener that throws must not stop the re-injector.
+        // A listener that throws or rejects must not stop the re-injector.
       }
     };
     await withConnection(broker, async (connection, context) => {

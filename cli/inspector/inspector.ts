@@ -90,7 +90,8 @@ function checkRequest(request: Partial<Request> | undefined): void {
   );
 }
 
-function createApp(site: Site): Hono {
+/** Creates the router, without the access checks that `createHandler` puts before it. */
+export function createApp(site: Site): Hono {
   const app = new Hono({ getPath: (request: Request): string => site.pathOf(request) });
   app.use(bodyLimit({
     maxSize: MAX_FORM_BYTES,

@@ -22,6 +22,7 @@ import {
 } from "@bq/core/operations";
 import { messageOf } from "@bq/core/transport";
 import { HTTPException } from "hono/http-exception";
+import { limitClient } from "./limited_client.ts";
 import { Plans } from "./plans.ts";
 import type { InspectorOptions } from "./options.ts";
 import { ExpiringCache } from "./cache.ts";
@@ -53,6 +54,7 @@ export type Query = Readonly<Record<string, string | boolean | undefined>>;
 
 /** The shared state of one inspector. */
 export class Site {
+  /** The client of all routes. It hides the dead letters of queues outside `options.queues`. */
   readonly bq: BabelQueue;
   readonly options: InspectorOptions;
   /** True if `bq serve` was given no companion, so an empty list may come from the wrong one. */
@@ -82,7 +84,7 @@ export class Site {
     { guessesCompanion = false }: { readonly guessesCompanion?: boolean } = {},
   ) {
     const { clock } = bq.internals;
-    this.bq = bq;
+    this.bq = limitClient(bq, options.queues);
     this.options = options;
     this.guessesCompanion = guessesCompanion;
     this.base = new URL(options.basePath ?? "/", "http://localhost").pathname.replace(/\/$/, "");

@@ -128,7 +128,7 @@ export class PlanScan {
   #scanOptions(): Parameters<typeof scan>[2] {
     const { signal, receive, onUnseen, onUnsure, onWholeQueue, refs } = this.#options;
     const { action, selection } = this.#writer;
-    const isUnfiltered = selection.matchesAll && refs === undefined;
+    const isUnfiltered = selection.matchesAll && !selection.isRestricted && refs === undefined;
     // On a broker that browses by receiving, these options let a small scan end early. `apply`
     // starts at the head again, so the scan must not move the planned messages after the others.
     const earlyEndOptions = this.max > MAX_HELD ? undefined : {

@@ -22,9 +22,9 @@ import { linkOf } from "../../companion/admin.ts";
 import type { JobRecord } from "../../jobs/record_format.ts";
 import { Records } from "../../jobs/record_store.ts";
 import { removesInPlace } from "../../redrive/source.ts";
-import { compileFilter, type Selection } from "../filter/match.ts";
+import { compileSelection } from "../filter/access.ts";
+import type { Selection } from "../filter/match.ts";
 import { createUrnMatcher } from "../filter/term.ts";
-import { requireClient } from "../model/client_of.ts";
 import { isInQueues } from "../model/job_records.ts";
 import { applyOnce, checkMaxOption, type QueuePlan, SAMPLE_SIZE, tally } from "../model/plan.ts";
 import { assertMayBrowse, type Look, LOOK_CHECKS } from "../reading/look.ts";
@@ -98,7 +98,7 @@ export async function planRetryJobs(
 ): Promise<QueuePlan> {
   const checkedOptions = checkOptions(options ?? {}, OPTION_CHECKS);
   const { id, urn, queue, queues, where, max, ...browseOptions } = checkedOptions;
-  const filter = compileFilter(where, requireClient(bq).internals.clock.now());
+  const filter = compileSelection(bq, where);
   checkSelection(checkedOptions, filter);
   const records = new Records(await linkOf(bq));
   assertMayBrowse(bq, "the jobs' dead letters", browseOptions.receive);

@@ -38,7 +38,7 @@ import { isDeadLetterQueue } from "../reading/backlog.ts";
 import { dropFromFairBacklog } from "./backlog_drop.ts";
 import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
-import { compileFilter } from "../filter/match.ts";
+import { compileSelection } from "../filter/access.ts";
 import { exportLine } from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import {
@@ -162,7 +162,7 @@ export async function planDrop(
   options: DropOptions = {},
 ): Promise<QueuePlan> {
   const validOptions = checkOptions(options, { ...WRITER_CHECKS, keep: callable });
-  const selection = compileFilter(validOptions.where, requireClient(bq).internals.clock.now());
+  const selection = compileSelection(bq, validOptions.where);
   const { keep } = validOptions;
   return await scanAndPlan(bq, queue, validOptions, {
     action: "drop",
@@ -206,8 +206,8 @@ export async function planEdit(
 
 function createRedriveWriter(bq: BabelQueue, queue: string, options: PlanRedriveOptions): Writer {
   const { where, toQueue, bypass, everyGroup } = options;
-  const { clock, limits } = requireClient(bq).internals;
-  const selection = compileFilter(where, clock.now());
+  const { limits } = requireClient(bq).internals;
+  const selection = compileSelection(bq, where);
   const rules = resolveOptions(queue, {
     ...(toQueue !== undefined && { toQueue }),
     ...(bypass !== undefined && { bypass }),

@@ -21,8 +21,10 @@ import { compileTerm, readFieldValues, valuesAtPath } from "./term.ts";
 
 /** A filter that is ready to test messages. */
 export interface Selection {
-  /** True if the filter has no terms, so that every message matches. */
+  /** True if the filter has no terms, so that every accessible message matches. */
   readonly matchesAll: boolean;
+  /** True if some messages may be inaccessible (`access.ts`). Those never match. */
+  readonly isRestricted?: boolean;
   /** Maximum number of matches: 1 for a single `ref` (a hash that copies share), else Infinity. */
   readonly max: number;
   /** Warnings about encrypted fields and slips. Each call of `matches` may add or remove some. */

@@ -21,6 +21,7 @@ import {
 } from "../../../internal/util/option_checks.ts";
 import { companionAdmin, type RunningMessage } from "../../companion/mod.ts";
 import { readLineEntries, warn } from "./backlog.ts";
+import { isAccessible } from "../filter/access.ts";
 import { requireClient } from "../model/client_of.ts";
 import { findJobsById, type FoundJob, isInQueues } from "../model/job_records.ts";
 import {
@@ -351,7 +352,9 @@ class Search {
 
   #examine(message: ParsedMessage): void {
     this.#options.signal?.throwIfAborted();
-    if (this.#isMatch(message)) this.#messages.push(message.toFoundMessage());
+    if (this.#isMatch(message) && isAccessible(this.#bq, message)) {
+      this.#messages.push(message.toFoundMessage());
+    }
     this.#examinedCount++;
     catchRejection(
       "findMessages onProgress",

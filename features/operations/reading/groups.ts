@@ -12,7 +12,7 @@ import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import { callable, checkOptions } from "../../../internal/util/option_checks.ts";
 import { withoutSecrets } from "../../../internal/util/secrets.ts";
 import { quoteIfNeeded } from "../filter/fields.ts";
-import { compileFilter } from "../filter/match.ts";
+import { compileSelection } from "../filter/access.ts";
 import { requireClient } from "../model/client_of.ts";
 import { foldError } from "../model/fold_error.ts";
 import { causesIn } from "../model/frames.ts";
@@ -99,8 +99,8 @@ export async function groups(
 ): Promise<GroupsResult> {
   const checks = { ...LOOK_CHECKS, onProgress: callable };
   const { where = "", onProgress, ...browseOptions } = checkOptions(options, checks);
-  const { clock, limits } = requireClient(bq).internals;
-  const selection = compileFilter(where, clock.now());
+  const { limits } = requireClient(bq).internals;
+  const selection = compileSelection(bq, where);
   const tallies = new Map<string, GroupTally>();
   /** Reads the queue once, and tallies the matching messages whose group key is accepted. */
   const tallyQueue = async (acceptsKey: (key: string) => boolean): Promise<[number, number]> => {

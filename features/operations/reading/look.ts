@@ -294,7 +294,7 @@ export async function* scanMatching(
 ): AsyncGenerator<ParsedMessage> {
   let remaining = Math.min(range.max ?? Infinity, selection.max);
   // With a filter, there is no telling how many messages must be read to find enough matches.
-  const max = selection.matchesAll ? remaining : Infinity;
+  const max = selection.matchesAll && !selection.isRestricted ? remaining : Infinity;
   const few = remaining < Infinity ? { expected: max, mayReorder: true } : undefined;
   for await (const batch of scan(bq, queue, { ...range, max, few })) {
     for (const stored of batch) {

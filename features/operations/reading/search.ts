@@ -15,7 +15,7 @@ import { checkOptions, text } from "../../../internal/util/option_checks.ts";
 import { companionAdmin } from "../../companion/mod.ts";
 import { warn } from "./backlog.ts";
 import { LeftBehind } from "./left_behind.ts";
-import { compileFilter } from "../filter/match.ts";
+import { compileSelection } from "../filter/access.ts";
 import { exportLine } from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import { tryOptionalQuery } from "../model/location.ts";
@@ -72,7 +72,7 @@ export async function* search(
   options: SearchOptions = {},
 ): AsyncIterable<FoundMessage> {
   const { where, ...range } = checkOptions(options, CHECKS);
-  const selection = compileFilter(where, requireClient(bq).internals.clock.now());
+  const selection = compileSelection(bq, where);
   for await (const message of scanMatching(bq, queue, selection, range)) {
     yield message.toFoundMessage();
   }
@@ -100,8 +100,8 @@ export async function* exportMessages(
   options: SearchOptions = {},
 ): AsyncIterable<string> {
   const { where, onUnseen, onUnsure, max = Infinity, ...range } = checkOptions(options, CHECKS);
-  const { transport, internals: { clock } } = requireClient(bq);
-  const selection = compileFilter(where, clock.now());
+  const { transport } = requireClient(bq);
+  const selection = compileSelection(bq, where);
   // Reading each message state in a separate step can miss a message that changes state.
   const readsInSteps = transport.forLooks?.peekReadsInTurn === true;
   const mayMissMessages = readsInSteps || mayMissHeld(transport);

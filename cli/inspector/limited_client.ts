@@ -1,0 +1,29 @@
+/**
+ * Applies the inspector's `queues` option to a dead-letter queue that all queues share.
+ *
+ * @module
+ */
+
+import type { BabelQueue } from "@bq/core";
+
+/**
+ * Returns a view of the client through which operations see only the dead letters of `queues`.
+ * The client itself is unchanged, because the application and other inspectors may use it too.
+ */
+export function limitClient(bq: BabelQueue, queues: readonly string[] | undefined): BabelQueue {
+  if (queues === undefined || !sharesDeadLetterQueue(bq)) return bq;
+  // `features/operations/filter/access.ts` enforces `allowedQueues`.
+  const internals = { ...bq.internals, allowedQueues: queues };
+  return new Proxy(bq, {
+    get(client, name): unknown {
+      if (name === "internals") return internals;
+      const member = Reflect.get(client, name);
+      // Methods need the real client for its private fields.
+      return typeof member === "function" ? member.bind(client) : member;
+    },
+  });
+}
+
+function sharesDeadLetterQueue({ internals }: BabelQueue): boolean {
+  return internals.deadLetterQueueOf("a") === internals.deadLetterQueueOf("b");
+}

@@ -10,10 +10,12 @@
 
 import type { JsonObject } from "@bq/core";
 import { type FoundMessage, planDrop, planEdit, planRedrive } from "@bq/core/operations";
+import { Once } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { loadApplication } from "../setup/application.ts";
 import { examples, repeated } from "../terminal/arguments.ts";
 import { confirmBrowseForPlan } from "../steps/consent.ts";
+import { assertKeepsCiphertexts, clearTextWarnings } from "../files/clear_text.ts";
 import { assertStaysEncrypted, parseEditOptions } from "../files/data_changes.ts";
 import { UsageError } from "../terminal/exit.ts";
 import {
@@ -133,14 +135,24 @@ export function addDlqWrite(dlq: CommandUnknownOpts, session: Session): void {
         warn,
       );
       const application = await loadApplication(session);
-      // Decrypts, edits, validates and re-encrypts one payload. Without a cipher, the edit must not
-      // replace an encrypted value with plaintext, unless the user passed `--not-encrypted`.
+      const { cipher } = await session.config();
+      const warnOnce = new Once();
+      // Decrypts, edits, validates and re-encrypts one payload. The edit must not silently replace
+      // an encrypted value with plaintext, unless the user passed `--not-encrypted`.
       const change = (data: JsonObject, { urn }: FoundMessage): Promise<JsonObject> =>
         application.withDecrypted(urn, data, async (decrypted) => {
           const edited = applyEdits(decrypted);
           if (!application.encrypts && !options.notEncrypted) assertStaysEncrypted(data, edited);
           await application.check(urn, edited);
-          return await application.encrypt(urn, edited);
+          const stored = await application.encrypt(urn, edited);
+          if (options.notEncrypted) return stored;
+          const stages = { original: data, decrypted, edited, stored };
+          if (cipher !== undefined) await assertKeepsCiphertexts(stages, cipher);
+          for (const warning of clearTextWarnings(stages)) {
+            const isNew = warnOnce.first(warning);
+            if (isNew) warn(warning);
+          }
+          return stored;
         });
       await write(session, options, {
         id,

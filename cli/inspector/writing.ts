@@ -17,6 +17,7 @@
 import { BabelQueueError, type JsonObject } from "@bq/core";
 import type { Schedule } from "@bq/core/companion";
 import {
+  type EditOptions,
   locationOf,
   type Plan,
   planDrop,
@@ -28,6 +29,7 @@ import {
 } from "@bq/core/operations";
 import type { Context, Hono, MiddlewareHandler } from "hono";
 import { HTTPException } from "hono/http-exception";
+import { clearTextWarnings } from "../files/clear_text.ts";
 import { parseEdit } from "./changes.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
 import { TRIAL_SIZE } from "./plans.ts";
@@ -138,7 +140,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       } else if (action === "drop") plan = await planDrop(site.bq, deadLetterQueue, scanOptions);
       else if (action === "edit") {
         const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
-        plan = await planEdit(site.bq, deadLetterQueue, {
+        plan = await planEditWithWarnings(site, deadLetterQueue, {
           ...scanOptions,
           ...targetOptions,
           change: parseEdit(text, isWholeData),
@@ -210,6 +212,23 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     if (trackedPlan.progress !== undefined) trackedPlan.stop.abort();
     return c.redirect(site.link("job", { id: trackedPlan.id }), 303);
   });
+}
+
+/** Plans an edit, and warns if it overwrites a ciphertext that the editor did not mask. */
+async function planEditWithWarnings(
+  site: Site,
+  queue: string,
+  options: EditOptions,
+): Promise<Plan> {
+  const warnings = new Set<string>();
+  const change: EditOptions["change"] = async (original, message) => {
+    const edited = await options.change(original, message);
+    const stages = { original, decrypted: original, edited, stored: edited };
+    for (const warning of clearTextWarnings(stages)) warnings.add(warning);
+    return edited;
+  };
+  const plan = await planEdit(site.bq, queue, { ...options, change });
+  return { ...plan, warnings: [...plan.warnings, ...warnings] };
 }
 
 /** Reads which messages the request selects: one by `ref`, or all that match `where`. */

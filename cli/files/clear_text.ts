@@ -1,0 +1,94 @@
+/**
+ * Finds the fields in which an edit of a dead letter would replace ciphertext with clear text.
+ *
+ * @module
+ */
+
+import { DependencyError, type JsonObject } from "@bq/core";
+import type { Cipher } from "@bq/core/gdpr";
+import { MASK, maskEncrypted } from "../text/secrets.ts";
+
+/** The versions that a payload, or one of its fields, goes through during an edit. */
+export interface EditStages<Value = JsonObject> {
+  readonly original: Value;
+  readonly decrypted: Value;
+  readonly edited: Value;
+  /** `edited`, with its marked fields encrypted. */
+  readonly stored: Value;
+}
+
+/** A string field that gets a new value, which the edit does not encrypt. */
+interface Replacement extends EditStages<unknown> {
+  readonly path: string;
+  readonly original: string;
+}
+
+/** A checksum such as `sha256:<base64>` has the same form as a ciphertext with a key id. */
+const CHECKSUM_PREFIX = /^(hmac-?)?(sha|blake)-?\d[\w-]*:/i;
+
+/** Throws if the cipher decrypts an old value that the edit would store as clear text. */
+export async function assertKeepsCiphertexts(stages: EditStages, cipher: Cipher): Promise<void> {
+  for (const { path, original, stored } of findReplacements(stages, "data")) {
+    if (!await canDecrypt(cipher, original) || await canDecrypt(cipher, stored)) continue;
+    throw new Error(
+      `Cannot change ${path}: the value is encrypted, but the config's schemas do not mark the ` +
+        "field, so the new value would be stored as clear text. Add this message's schema to the " +
+        "config, or pass --not-encrypted",
+    );
+  }
+}
+
+/** Returns a warning for each field that seems to lose its encryption. */
+export function clearTextWarnings(stages: EditStages): string[] {
+  // Without a schema for the URN, nothing tells a ciphertext from a token that resembles one.
+  const hasMarks = stages.decrypted !== stages.original;
+  const losesEncryption = ({ original, decrypted, stored }: Replacement): boolean => {
+    if (decrypted !== original) return true;
+    return looksEncrypted(original) && !looksEncrypted(stored) &&
+      (!hasMarks || original.includes(":"));
+  };
+  return findReplacements(stages, "data").filter(losesEncryption).map(({ path }) =>
+    `${path} looks encrypted, and this edit stores it as clear text. To keep it encrypted, use ` +
+    "'bq dlq edit' with a config that encrypts the field."
+  );
+}
+
+function findReplacements(stages: EditStages<unknown>, path: string): Replacement[] {
+  const { original, decrypted, edited, stored } = stages;
+  if (stored === undefined || stored === null || stored === original) return [];
+  const isNewlyEncrypted = typeof stored === "string" && stored !== edited;
+  if (isNewlyEncrypted) return [];
+  if (typeof original === "string") return [{ ...stages, original, path }];
+  return Object.entries(original ?? {}).flatMap(([name, member]) =>
+    findReplacements({
+      original: member,
+      decrypted: memberOf(decrypted, name),
+      edited: memberOf(edited, name),
+      stored: memberOf(stored, name),
+    }, `${path}.${name}`)
+  );
+}
+
+function memberOf(value: unknown, name: string): unknown {
+  if (typeof value !== "object" || value === null || !Object.hasOwn(value, name)) return undefined;
+  return (value as JsonObject)[name];
+}
+
+/** Recognizes a ciphertext by its form, also after a key id, as in `<customer>:<base64>`. */
+function looksEncrypted(value: unknown): boolean {
+  if (typeof value !== "string" || CHECKSUM_PREFIX.test(value)) return false;
+  const text = value.slice(value.lastIndexOf(":") + 1);
+  return maskEncrypted({ text })["text"] === MASK;
+}
+
+async function canDecrypt(cipher: Cipher, value: unknown): Promise<boolean> {
+  if (typeof value !== "string") return false;
+  try {
+    await cipher.decrypt(value);
+    return true;
+  } catch (error) {
+    // An outage of the key service does not show that the value is clear text.
+    if (error instanceof DependencyError && looksEncrypted(value)) throw error;
+    return false;
+  }
+}

@@ -46,7 +46,7 @@ const JOB_COLUMNS: readonly Column<FoundJob>[] = [
   { title: "ATTEMPT", cell: ({ attempt }) => number(attempt), right: true },
   { title: "UPDATED", cell: ({ updatedAtMs }) => age(updatedAtMs), right: true },
   { title: "PROGRESS", cell: (job) => jobProgress(job) ?? "" },
-  { title: "ERROR", cell: ({ error }) => error?.message ?? "" },
+  { title: "ERROR", cell: ({ error }) => error?.message ?? "", redacted: true },
 ];
 
 /** Registers `trace`. */

@@ -252,3 +252,17 @@ test("a trial does not call a message gone where it cannot look", async () => {
   const report = await trial(new Visit({}, receiving()));
   assert.match(await report(), /5 unknown/);
 });
+
+crewTest("trace hides a password in a job's error, except with --json", async (crew) => {
+  const bq = crew.client();
+  const jobs = new Jobs(bq);
+  jobs.handle(ORDER, () => Promise.reject(new Error("no postgres://shop:opensesame@db/shop")));
+  const id = await jobs.publish(ORDER, {});
+  await bq.consume({ maxMessages: 1 });
+
+  const { stdout } = ended(await crew.bq(`trace ${id}`));
+  assert.match(stdout, /JOB .*\n.*no postgres:/);
+  assert.doesNotMatch(stdout, /opensesame/);
+  const job = valuesIn(ended(await crew.bq(`trace ${id} --json`))).at(-1);
+  assert.match(job.error.message, /opensesame/);
+});

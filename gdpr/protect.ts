@@ -77,8 +77,9 @@ const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
  * @param data The payload.
  * @param schema The JSON Schema of the message's URN. Without a schema, nothing is encrypted.
  * @param cipher Encrypts each value. Without a cipher, nothing is encrypted.
- * @throws {BabelQueueError} `invalid_option` for a mark that cannot be applied; `invalid_data` for
- *   a value that JSON cannot carry, or that nests deeper than an envelope may.
+ * @throws {BabelQueueError} `invalid_option` for a mark that cannot be applied, or a cipher that
+ *   returns no string; `invalid_data` for a value that JSON cannot carry, or that nests deeper than
+ *   an envelope may.
  *
  * @example Encrypt and decrypt
  * ```ts
@@ -119,8 +120,15 @@ export async function encryptFields(
 ): Promise<void> {
   await replaceAll(
     markedValues(marks.root, data, false, onUnmarked),
-    (field) => cipher.encrypt(encoder.encode(serializeField(field))),
+    (field) => encryptField(field, cipher),
   );
+}
+
+async function encryptField(field: MarkedValue, cipher: Cipher): Promise<string> {
+  const ciphertext: unknown = await cipher.encrypt(encoder.encode(serializeField(field)));
+  if (typeof ciphertext === "string") return ciphertext;
+  const message = `Cannot encrypt '${pathOf(field)}': the cipher did not return a string`;
+  throw new BabelQueueError("invalid_option", message);
 }
 
 /**

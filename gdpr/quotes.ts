@@ -9,6 +9,7 @@
  */
 
 import { orUndefined } from "../core/thrown.ts";
+import { decodedOffsets, decodeEscapes } from "./escapes.ts";
 
 /** The replacement for a personal value. */
 export const REDACTED = "[redacted]";
@@ -30,7 +31,9 @@ export class Quotes {
   readonly #matches: Map<number, Set<string>> = new Map();
 
   constructor(texts: Iterable<string>) {
-    this.#texts = Array.from(texts, foldCase);
+    // Decode the texts instead of escaping the values: an escaped fragment is only about one letter.
+    const variants = new Set([...texts].flatMap((text) => [text, decodeEscapes(text)]));
+    this.#texts = Array.from(variants, foldCase);
   }
 
   /** Searches the texts for a value, both as it is and in JSON, URL and form encoding. */
@@ -57,6 +60,25 @@ export class Quotes {
 
   /** Replaces each quote with `REDACTED`. `text` must be one of the texts, or a part of one. */
   redactIn(text: string): string {
+    const isQuoted = this.#findQuotes(text);
+    const decoded = decodeEscapes(text);
+    if (decoded !== text) {
+      const offsets = decodedOffsets(text);
+      this.#findQuotes(decoded).forEach((flag, index) => {
+        if (flag) isQuoted.fill(1, offsets[index], offsets[index + 1]);
+      });
+    }
+    // Replace each run of quoted characters with a single `REDACTED`.
+    let result = "";
+    for (let index = 0; index < text.length; index++) {
+      if (!isQuoted[index]) result += text[index];
+      else if (!isQuoted[index - 1]) result += REDACTED;
+    }
+    return result;
+  }
+
+  /** Returns a flag for each character of `text`, which is 1 inside a quote. */
+  #findQuotes(text: string): Uint8Array {
     const foldedText = foldCase(text);
     const isInsideWord = (index: number): boolean =>
       SAME_WORD.test(foldedText.charAt(index - 1) + foldedText.charAt(index));
@@ -70,13 +92,7 @@ export class Quotes {
         isQuoted.fill(1, start, start + length);
       }
     }
-    // Replace each run of quoted characters with a single `REDACTED`.
-    let result = "";
-    for (let index = 0; index < text.length; index++) {
-      if (!isQuoted[index]) result += text[index];
-      else if (!isQuoted[index - 1]) result += REDACTED;
-    }
-    return result;
+    return isQuoted;
   }
 
   #fragmentsOfLength(length: number): ReadonlySet<string> {

@@ -23,6 +23,9 @@ const MAX_CHARACTERS = 262_144;
 /** The `:line:column` at the end of a stack frame. These numbers are never redacted. */
 const FRAME_POSITION = /(:\d+:\d+\)?)$/m;
 
+/** The headers that a `Response` keeps. Others may hold cookies, or values in an unknown encoding. */
+const RETRY_HEADER = /^(retry-after|(x-)?rate-?limit)\b/;
+
 /**
  * Returns a copy of `thrown`, of the same class, with `[redacted]` in place of each quote. If
  * nothing has to be removed, it returns `thrown` itself, which is never modified.
@@ -104,11 +107,10 @@ class EditingCopier {
         : String(value.toJSON());
       return this.#copyText(text) === text ? value : REDACTED;
     }
-    // Most collections do not expose their contents as properties, so copy them all as arrays.
-    const isCollection = [Array, Map, Set, Headers, URLSearchParams].some((type) =>
-      value instanceof type
-    );
-    const copy = isCollection ? [] : {};
+    if (value instanceof Headers) return this.#copyHeaders([...value]);
+    // Most collections do not expose their contents as properties, so read them all as arrays.
+    const isCollection = [Array, Map, Set, URLSearchParams].some((type) => value instanceof type);
+    const copy = value instanceof Set ? new Set() : isCollection ? [] : {};
     this.#copies.set(value, copy);
     const members = Object.entries(isCollection ? Array.from(value as unknown[]) : value);
     if (value instanceof Request || value instanceof Response) members.push(["url", value.url]);
@@ -117,9 +119,31 @@ class EditingCopier {
         this.hasChanged = true;
         break;
       }
-      setOwn(copy, isCollection ? name : this.#copyText(name), this.copy(member, depth), true);
+      if (copy instanceof Set) copy.add(this.copy(member, depth));
+      else setOwn(copy, isCollection ? name : this.#copyText(name), this.copy(member, depth), true);
+    }
+    if (value instanceof Response) Object.assign(copy, this.#copyRetryDetails(value));
+    return copy;
+  }
+
+  #copyHeaders(entries: readonly [string, string][]): Headers {
+    const copy = new Headers();
+    for (const [name, value] of entries) {
+      // A header's name cannot contain brackets.
+      copy.append(this.#copyText(name).replaceAll(REDACTED, "redacted"), this.#copyText(value));
     }
     return copy;
+  }
+
+  /** Copies the parts of a response from which middleware decides whether and when to retry. */
+  #copyRetryDetails({ status, ok, headers }: Response): Partial<Response> {
+    const hadChanged = this.hasChanged;
+    const retryHeaders = this.#copyHeaders(
+      [...headers].filter(([name]) => RETRY_HEADER.test(name)),
+    );
+    // A match in these headers is a coincidence, and no reason to replace the original error.
+    this.hasChanged = hadChanged;
+    return { status, ok, headers: retryHeaders };
   }
 
   #copyError(error: Error, depth: number): Error {

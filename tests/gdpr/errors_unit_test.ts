@@ -136,7 +136,7 @@ test("a redacted error keeps its class, and loses the value in causes, members a
   assert.ok(error instanceof MailError && error["self"] === error);
   assert.deepEqual([error.code, error.delayMs, error.to], ["retry_after", 36, "[redacted]"]);
   const gone = "[redacted]";
-  assert.deepEqual(error["request"], { url: gone, body: gone, to: [gone], age: gone });
+  assert.deepEqual(error["request"], { url: gone, body: gone, to: new Set([gone]), age: gone });
   const [inner] = (error.cause as AggregateError).errors;
   assert.deepEqual([inner.name, inner.message], ["DataError", gone]);
   assert.equal(thrown.to, secret);
@@ -305,3 +305,52 @@ test("a cipher's error in a publish loses the value that it quotes", async () =>
   });
   await bq.close();
 });
+
+const ESCAPED_QUOTES = [
+  { what: "escaped letters", secret: "Jürgen Müßig", quote: "J\\u00fcrgen M\\u00FC\\u00dfig" },
+  { what: "escaped slashes", secret: "14/03/1985", quote: "14\\/03\\/1985" },
+  { what: "a letter that was escaped twice", secret: "José", quote: "Jos\\\\u00e9" },
+];
+
+for (const { what, secret, quote } of ESCAPED_QUOTES) {
+  test(`a value with ${what} is redacted, and other escapes are kept`, async () => {
+    const error = await errorOf(secret, throwing(new Error(`ung\\u00fcltig: "${quote}"`)));
+    assert.equal(error.message, 'ung\\u00fcltig: "[redacted]"');
+  });
+}
+
+test("a redacted Response keeps its status, and only the headers about retrying", async () => {
+  const retryHeaders = { "retry-after": "30", "x-ratelimit-remaining": "0" };
+  const headers = { ...retryHeaders, "set-cookie": "session=1" };
+  const response = new Response(null, { status: 429, headers });
+  const error = await errorOf("Grace", throwing(Object.assign(new Error("Grace"), { response })));
+  const copy = error["response"] as Response;
+  assert.equal(copy.status, 429);
+  assert.equal(copy.ok, false);
+  assert.deepEqual(Object.fromEntries(copy.headers), retryHeaders);
+});
+
+test("an error is not copied if only its response's Retry-After equals a value", async () => {
+  const response = new Response(null, { status: 429, headers: { "retry-after": "3600" } });
+  const thrown = Object.assign(new Error("busy"), { response });
+  assert.equal(await errorOf(3600, throwing(thrown)), thrown);
+});
+
+test("Headers keep their class, with redacted names and values", async () => {
+  const headers = new Headers({ "x-grace": "for Grace" });
+  const error = await errorOf("Grace", throwing(Object.assign(new Error("no"), { headers })));
+  assert.equal((error["headers"] as Headers).get("x-redacted"), "for [redacted]");
+});
+
+for (const result of [undefined, null, {}]) {
+  test(`publish() rejects and sends nothing if the cipher returns ${JSON.stringify(result)}`, async () => {
+    const cipher: Cipher = { encrypt: () => result as never, decrypt: (text) => aes.decrypt(text) };
+    const bq = new BabelQueue(memory()).use(gdpr({ schemas, cipher }));
+    await assert.rejects(
+      bq.publish(URN, { secret: {} }),
+      /'secret': the cipher did not return a string/,
+    );
+    assert.equal((await bq.size("default")).ready, 0);
+    await bq.close();
+  });
+}

@@ -175,11 +175,12 @@ async function* redriveBatches(
   // next redrive sees different ones. Contract: C186.
   const startsInPlace = options.select !== undefined && max === Infinity &&
     removesInPlace(transport);
+  let passMax = startsInPlace ? (await source.size()).ready : max;
   for (const inPlace of startsInPlace ? [true, false] : [false]) {
     let [restarts, movedCount, examinedCount] = [false, 0, 0];
     // A dry run must keep the queue's order. A real run need not, and with `max` it must bring new
     // messages to the front.
-    const pass = { decide, max, rate, stop, inPlace, keepsOrder: dryRun };
+    const pass = { decide, max: passMax, rate, stop, inPlace, keepsOrder: dryRun };
     for await (const batch of runPass(source, pass)) {
       const items = batch.steps.map(({ delivery, item, action }): RedriveItem =>
         batch.done.has(delivery)
@@ -194,7 +195,11 @@ async function* redriveBatches(
         (batch.contested || isInPlaceTooCostly(movedCount, examinedCount - movedCount)) &&
         !stop.aborted;
       yield { ...batch, items, restarts };
-      if (restarts) break;
+      if (!restarts) continue;
+      // Moved messages may have failed again, so stop before the queue's new tail. That position is
+      // unknown if another redrive is also changing the queue. Contract: C185.
+      passMax = batch.contested ? max : passMax - movedCount;
+      break;
     }
     if (!restarts) return;
   }

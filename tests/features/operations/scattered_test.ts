@@ -48,3 +48,26 @@ for (const layout of ["legacy", "zset"] as const) {
     }, { ignore });
   }
 }
+
+test("redis: a redrive that starts over leaves a dead letter that arrived meanwhile", async () => {
+  const bq = new BabelQueue(redis(broker().url));
+  try {
+    const queue = crypto.randomUUID();
+    const dlq = `${queue}.dlq`;
+    const bodies = records(LENGTH, queue);
+    await fill(bq, dlq, bodies);
+
+    const { redriven, skipped } = await redrive(bq, dlq, {
+      select: ({ data }) => data["shop"] === 0,
+      async onProgress({ item, redriven }): Promise<void> {
+        // The first message fails again as soon as it has been moved.
+        if (item.redriven && redriven === 1) await fill(bq, dlq, bodies.slice(0, 1));
+      },
+    });
+
+    assert.deepEqual({ redriven, skipped }, { redriven: LENGTH / 2, skipped: LENGTH / 2 });
+    assert.equal((await bq.size(dlq)).ready, LENGTH / 2 + 1);
+  } finally {
+    await bq.close();
+  }
+}, { ignore });

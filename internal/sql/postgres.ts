@@ -9,6 +9,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { ignoreErrorEvents } from "../util/client_errors.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
+import { warnOfOldBun } from "./bun_version.ts";
 import {
   refuseClient,
   registerBuiltIn,
@@ -57,7 +58,7 @@ export type PostgresTransaction<Client> = Client extends { begin(...args: infer 
 /**
  * Creates an executor from a `postgres` client, or from `Bun.sql` connected to PostgreSQL.
  *
- * @param client The result of `postgres(url)` or `new Bun.SQL(url)`.
+ * @param client The result of `postgres(url)` or `new Bun.SQL(url)`, which needs Bun 1.4.4.
  * @returns The executor. Its transactions expose the client's own transaction as `client`.
  * @throws {BabelQueueError} `invalid_option` if `client` is not such a client.
  *
@@ -83,6 +84,7 @@ export function postgresExecutor<Client extends PostgresClient>(
   return registerBuiltIn(() => isPlainClient(client, POSTGRES_CLIENT), {
     ...postgresRunner(client),
     transaction(work, { signal, idleTimeoutMs } = {}) {
+      warnOfOldBun(client);
       const scope = new TransactionScope(signal);
       return inPostgresTransaction(
         scope,

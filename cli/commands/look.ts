@@ -278,7 +278,12 @@ async function countQueues(
     for (const { queue, status, further } of out.json ? [] : results) {
       for (const problem of status.cure ? [status, ...further] : []) {
         out.line(`${queue}: `, ...formatStatus(problem));
-        if (problem.cure) out.line({ text: "  cure   ", style: "cyan" }, problem.cure);
+        if (!problem.cure) continue;
+        // For a named queue, this output already has the details that the cure refers to.
+        const cure = namedQueues.length > 0
+          ? problem.cure.replace(`Run 'bq stats ${queue}' to see`, "See below for")
+          : problem.cure;
+        out.line({ text: "  cure   ", style: "cyan" }, cure);
       }
     }
     if (namedQueues.length > 0 && !out.json) results.forEach((row) => printUrns(out, row));

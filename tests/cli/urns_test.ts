@@ -28,6 +28,8 @@ crewTest(
     const { stdout } = ended(await crew.bq("stats orders"));
     assert.match(stdout, new RegExp(`${ORDER} +0 +6 +\\S+ m?s\n`));
     assert.match(stdout, new RegExp(`message ${id}:\n  <b>refused.* by smtp://\\*\\*\\*@mail`));
+    assert.match(stdout, /See below for each URN's last error/);
+    assert.match(ended(await crew.bq("stats")).stdout, /Run 'bq stats orders'/);
     assert.ok(!stdout.includes("\x1b"));
     assert.doesNotMatch(ended(await crew.bq("stats")).stdout, /refused/);
 

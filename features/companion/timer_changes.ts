@@ -35,6 +35,15 @@ export interface ListedTimer extends Omit<WaitingTimer, "cursor"> {
 /** Publishes to the broker. It reports failures as outcomes, and never rejects. */
 type Publish = (queue: string, messages: readonly Outgoing[]) => Promise<readonly PublishOutcome[]>;
 
+/** What determines an exported timer's id and queue in the store. */
+interface TimerIdentity {
+  readonly queue: string;
+  readonly messageId: string;
+  readonly cancelable: boolean;
+}
+
+/** The limit of `CompanionStore.find`. */
+export const MAX_IDS_PER_FIND = 500;
 /** Maximum number of timers fetched per store call. */
 const MAX_TIMERS_PER_PAGE = 100;
 /** If the operator's process dies during a send, workers take over its timers after this time. */
@@ -215,15 +224,14 @@ export async function sendTimers(
 /**
  * Stores exported timers again, byte for byte. If the store already has a timer with the same id,
  * that timer is newer and is kept. A store without `swap` cannot check this, and overwrites it.
+ *
+ * @returns For each timer, its id in the store, or undefined if an existing timer was kept.
  */
 export async function restoreTimers(
   { calls, counts, names, host }: Link,
-  timers: readonly (Timer & {
-    readonly messageId: string;
-    readonly cancelable: boolean;
-    readonly isRetry: boolean;
-  })[],
-): Promise<void> {
+  timers: readonly (Timer & TimerIdentity & { readonly isRetry: boolean })[],
+): Promise<(string | undefined)[]> {
+  const ids: string[] = [];
   const [records, versionPrefix] = [new Map<string, StoredTimer>(), uuid().replaceAll("-", "")];
   for (
     const [index, { queue, dueAtMs, message, messageId, cancelable, isRetry }] of timers.entries()
@@ -239,12 +247,55 @@ export async function restoreTimers(
       messageVersion: identityOf(message.body)?.version,
       retryOf: isRetry ? names.timerOf(messageId) : undefined,
     });
+    ids.push(id);
     records.set(id, { id, version, queue: names.of(queue), dueAtMs, data });
   }
   const swaps = [...records.values()].map((record) => ({ expected: null, timers: [record] }));
-  await calls.call<unknown>(
-    "store a timer",
-    (store, signal) => store.swap?.(swaps, signal) ?? store.put([...records.values()], signal),
-  );
+  const wasStored = await calls.call("store a timer", async (store, signal) => {
+    if (store.swap) return await store.swap(swaps, signal);
+    await store.put([...records.values()], signal);
+    return swaps.map(() => true);
+  });
   counts.forget();
+  const storedIds = new Set([...records.keys()].filter((_, index) => wasStored[index]));
+  return ids.map((id) => storedIds.has(id) ? id : undefined);
+}
+
+/**
+ * Returns the timers that are _blocked_: they cannot be restored, because a timer on another queue
+ * has their id. The id of a cancelable timer is unique in the whole store.
+ */
+export async function findBlockedTimers<T extends TimerIdentity>(
+  link: Link,
+  timers: readonly T[],
+): Promise<T[]> {
+  const { calls, names } = link;
+  if (!calls.swaps) return [];
+  const named = timers.filter(({ cancelable, messageId }) => cancelable && messageId !== "");
+  const entries = await findEntries(link, named.map(({ messageId }) => names.timerOf(messageId)));
+  return named.filter(({ queue }, index) => {
+    const existing = entries[index];
+    return existing !== undefined && existing.queue !== names.of(queue);
+  });
+}
+
+/**
+ * Returns the store's entry for each id, or undefined if it is absent or unreadable. Credentials
+ * created only for imports may not be allowed to read, so a rejection does not count as an outage.
+ */
+export async function findEntries(
+  { calls }: Link,
+  ids: readonly string[],
+): Promise<(Omit<StoredTimer, "dueAtMs"> | undefined)[]> {
+  if (!calls.finds) return ids.map(() => undefined);
+  const entries: (Omit<StoredTimer, "dueAtMs"> | undefined)[] = [];
+  for (let start = 0; start < ids.length; start += MAX_IDS_PER_FIND) {
+    const page = ids.slice(start, start + MAX_IDS_PER_FIND);
+    const found = await calls.call(
+      "read timers",
+      (store, signal) => store.find!(page, signal).catch(() => page.map(() => undefined)),
+    );
+    entries.push(...found);
+  }
+  return entries;
 }

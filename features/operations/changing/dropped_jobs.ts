@@ -17,6 +17,9 @@ import { tryOptionalQuery } from "../model/location.ts";
 import type { ParsedMessage } from "../model/message.ts";
 import { hasCompanion } from "../reading/timers.ts";
 
+/** The error of a dropped job. An import recognizes stored records by it, so it must not change. */
+export const DROPPED_ERROR = "An operator has dropped its message";
+
 /** The job-related part of a drop plan. It is empty if the store has no job records. */
 export interface DroppedJobs {
   readonly notes?: readonly string[];
@@ -60,7 +63,7 @@ export async function planJobFailures(
     notes: ["Any job that is waiting for one of these messages will be marked as failed."],
     async failJobs(messages): Promise<Error[]> {
       // Calls that pass the same `batchKey` object may share their reads.
-      const [error, batchKey] = [new Error("An operator has dropped its message"), {}];
+      const [error, batchKey] = [new Error(DROPPED_ERROR), {}];
       const results = await Promise.allSettled(
         messages.map(({ id, queue, urn, stored }) => {
           const droppedMessage = { id, queue, urn, messageVersion: versionOf(stored.body), error };

@@ -9,9 +9,9 @@
 import { countFaultOf } from "../../../core/body_count.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
 import { isNonBlankString } from "../../../core/fold.ts";
-import { asError } from "../../../core/thrown.ts";
+import { asError, messageOf } from "../../../core/thrown.ts";
 import { linkOf } from "../../companion/admin.ts";
-import { restoreTimers } from "../../companion/timer_changes.ts";
+import { findBlockedTimers, restoreTimers } from "../../companion/timer_changes.ts";
 import { batchSizeOf, throttle } from "../../redrive/batch.ts";
 import { MAX_BATCH_BYTES, PeekedDelivery, type Source } from "../../redrive/source.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
@@ -34,7 +34,9 @@ import {
   SAMPLE_SIZE,
   tally,
 } from "../model/plan.ts";
+import { reviveJobs, toImportedTimer } from "./restored_jobs.ts";
 import { Review } from "./review.ts";
+import { describeBlockedTimers, TimerReview } from "./timer_review.ts";
 
 /** Options of {@linkcode planImport}. */
 export interface ImportOptions {
@@ -84,6 +86,18 @@ interface TruncatedLines {
   lastLine?: number;
 }
 
+/** A timer is `blocked` if its id is in use on another queue. That does not stop the import. */
+type LineOutcome = PublishOutcome | { readonly status: "blocked" };
+
+const PLAIN_ROW_WARNING =
+  "Some lines look like plain data: they have no 'queue', and their 'body' is not an envelope. " +
+  "Only the text of 'body' is imported, which workers cannot handle. To send data as messages, " +
+  "use 'bq publish'.";
+const LISTING_WARNING =
+  "Some lines come from a listing such as 'bq dlq ls --json', not from an export. Their " +
+  "encrypted fields are masked or decrypted, and the messages will lose their ids and headers. " +
+  "To copy messages, use 'bq export'.";
+
 const OPTION_CHECKS = {
   queue: plainName,
   max: checkMaxOption,
@@ -115,6 +129,8 @@ export async function planImport(
   const countByTarget = new Map<string, number>();
   const sample: FoundMessage[] = [];
   const review = new Review(bq, { signal: settings.signal });
+  const timerReview = new TimerReview(bq, settings.signal);
+  const formatWarnings = new Set<string>();
   const notes = new Set<string>();
   const countByAttemptsProblem = new Map<string, number>();
   const truncated: TruncatedLines = { unrepeated: new Map() };
@@ -122,6 +138,7 @@ export async function planImport(
   const inspectLine = (line: TargetedLine): void => {
     const message = new ParsedMessage(line.queue, line, limits);
     review.addImport(message);
+    if (line.dueAtMs !== undefined) timerReview.add(message);
     const fitsInSample = line.body.length <= MAX_BATCH_BYTES;
     if (fitsInSample && sample.length < SAMPLE_SIZE) sample.push(message.toFoundMessage());
   };
@@ -130,6 +147,9 @@ export async function planImport(
     count++;
     tally(countByTarget, line.queue);
     inspectLine(line);
+    if (timerReview.isBatchFull) await timerReview.checkBatch();
+    if (line.mayBePlainRow) formatWarnings.add(PLAIN_ROW_WARNING);
+    if (line.isListing) formatWarnings.add(LISTING_WARNING);
     if (line.gainsAttempts) {
       notes.add(
         `Messages without 'attempts' will get "attempts":0, which this queue layout requires.`,
@@ -192,12 +212,17 @@ export async function planImport(
   const applyImport = applyOnce(bq, queue, count, async function* (source, rate, stop) {
     const range = { ...settings, max: count, signal: stop };
     let readCount = 0;
+    let blockedCount = 0;
     for await (const batch of inBatches(readMessages(bq, lines, range), batchSizeOf(rate))) {
       const startMs = source.clock.elapsed();
-      const { confirmedFirst, ...progress } = await publishBatch(bq, source, batch);
+      const { confirmedFirst, blocked, ...progress } = await publishBatch(bq, source, batch);
       resumeSkip += confirmedFirst;
       readCount += batch.length;
+      blockedCount += blocked;
       yield progress;
+      if (readCount === count && blockedCount > 0) {
+        throw new BabelQueueError("invalid_option", describeBlockedTimers(blockedCount));
+      }
       await throttle(source, rate, batch.length, startMs, stop);
     }
     // `applyOnce` leaves this generator once `count` messages are done, or at an error or a stop.
@@ -209,6 +234,7 @@ export async function planImport(
     throw new BabelQueueError("invalid_option", message);
   });
   const findings = await review.result(count);
+  const timerWarnings = await timerReview.result();
   const lossWarnings = [...countByAttemptsProblem].map(([problem, count]) =>
     `In ${count} of the plan's messages, the body ${problem}. A Laravel worker can silently ` +
     "lose such a message, and this library's workers dead-letter it. Fix the body, or import " +
@@ -223,7 +249,7 @@ export async function planImport(
     targets: Object.fromEntries(countByTarget),
     sample,
     ...findings,
-    warnings: [...findings.warnings ?? [], ...lossWarnings],
+    warnings: [...findings.warnings ?? [], ...lossWarnings, ...formatWarnings, ...timerWarnings],
     notes: [...notes],
     async apply(options) {
       const report = await applyImport(options);
@@ -321,26 +347,29 @@ async function* inBatches(
   if (batch.length > 0) yield batch;
 }
 
-/** Publishes a batch. `confirmedFirst` is the number of lines before the first unconfirmed one. */
+/** Publishes a batch. `confirmedFirst` is the number of lines before the first with an error. */
 async function publishBatch(
   bq: BabelQueue,
   source: Source,
   batch: readonly TargetedLine[],
-): Promise<Advance & { readonly confirmedFirst: number }> {
+): Promise<Advance & { readonly confirmedFirst: number; readonly blocked: number }> {
+  let blocked = 0;
   const errors = new Map<TargetedLine, Error>();
   // Make one call per queue, and keep timers apart because they go to the companion's store.
   const byTarget = Map.groupBy(batch, ({ queue, dueAtMs }) => `${dueAtMs === undefined} ${queue}`);
   await Promise.all([...byTarget.values()].map(async (lines) => {
     const { queue, dueAtMs } = lines[0]!;
-    const outcomes = dueAtMs === undefined
+    const outcomes: readonly LineOutcome[] = dueAtMs === undefined
       ? await source.publish(queue, lines.map((line) => toOutgoing(source, line)))
-      : await storeTimers(bq, queue, lines);
+      : await storeTimers(bq, source, queue, lines);
+    blocked += outcomes.filter(({ status }) => status === "blocked").length;
     outcomes.forEach((outcome, i) => "error" in outcome && errors.set(lines[i]!, outcome.error));
   }));
   const firstFailedIndex = batch.findIndex((line) => errors.has(line));
   return {
-    done: batch.length - errors.size,
-    failed: errors.size,
+    done: batch.length - errors.size - blocked,
+    failed: errors.size + blocked,
+    blocked,
     errors: firstFailedIndex < 0 ? [] : [errors.get(batch[firstFailedIndex]!)],
     confirmedFirst: firstFailedIndex < 0 ? batch.length : firstFailedIndex,
   };
@@ -348,26 +377,39 @@ async function publishBatch(
 
 async function storeTimers(
   bq: BabelQueue,
+  source: Source,
   queue: string,
   lines: readonly TargetedLine[],
-): Promise<PublishOutcome[]> {
+): Promise<LineOutcome[]> {
   const { transport: { capabilities }, internals: { limits } } = bq;
   const timers = lines.map((line) => {
-    const { body, headers, key = null, dueAtMs = 0, cancelable = false, copyFor, properties } =
-      line;
-    const { id: messageId, attempts } = new ParsedMessage(queue, line, limits);
+    const { body, headers, key = null, copyFor, properties } = line;
+    const parsed = new ParsedMessage(queue, line, limits);
     const message = {
       body,
       timer: { ...(copyFor && { copyFor }), ...(properties && { properties }) },
       ...(capabilities.headers && { headers }),
       ...(capabilities.keys && key !== null && { key }),
     };
-    return { queue, dueAtMs, message, messageId, cancelable, isRetry: attempts > 0 };
+    return { ...toImportedTimer(parsed), message, isRetry: parsed.attempts > 0 };
   });
-  return await restoreTimers(await linkOf(bq), timers).then(
-    () => lines.map(() => ({ status: "confirmed" })),
-    (error) => lines.map(() => ({ status: "uncertain", error: asError(error) })),
-  );
+  const link = await linkOf(bq);
+  try {
+    const timerIds = await restoreTimers(link, timers);
+    const restored = timers.flatMap((timer, index) => {
+      const timerId = timerIds[index];
+      return timerId === undefined ? [] : [{ ...timer, timerId }];
+    });
+    // The timers are stored, so an error here must not make the operator import them again.
+    await reviveJobs(link, restored).catch((error) =>
+      source.warn(`restored jobs may appear as failed until they run: ${messageOf(error)}`)
+    );
+    const unstored = timers.filter((_, index) => timerIds[index] === undefined);
+    const blocked = new Set(await findBlockedTimers(link, unstored));
+    return timers.map((timer) => ({ status: blocked.has(timer) ? "blocked" : "confirmed" }));
+  } catch (error) {
+    return lines.map(() => ({ status: "uncertain", error: asError(error) }));
+  }
 }
 
 function toOutgoing(

@@ -27,6 +27,10 @@ export interface ImportedLine extends RawMessage {
   readonly queue: unknown;
   /** True for an export line, false for a plain envelope. */
   readonly exported: boolean;
+  /** True for a line of a listing such as `bq dlq ls --json`, which passes for an envelope. */
+  readonly isListing?: boolean;
+  /** True if the line passes for an export line, but may be plain data with a `body` field. */
+  readonly mayBePlainRow?: boolean;
   /** True if the broker was delaying the message when it was exported. False for a timer. */
   readonly wasDelayed?: boolean;
   /** The native properties, or `"edited"` if the line has changed since the export. */
@@ -102,7 +106,9 @@ export function readLine(
     const fault = checkEnvelope(text, limits).find(({ level }) => level === "error");
     if (fault) refuse(`${fault.message} (${fault.rule})`);
     const queue = isObject(line["meta"]) ? line["meta"]["queue"] : undefined;
-    return { queue, exported: isExportLine, body: encodeUtf8(text), headers: {} };
+    const isListing = !("meta" in line) &&
+      ["ref", "bytes", "deadLetter"].every((name) => name in line);
+    return { queue, exported: isExportLine, isListing, body: encodeUtf8(text), headers: {} };
   }
   const headers = line["headers"] ?? {};
   if (!isObject(headers) || Object.values(headers).some((value) => typeof value !== "string")) {
@@ -133,6 +139,7 @@ export function readLine(
     ...(typeof properties === "string" && { properties }),
     queue: line["queue"],
     exported: isExportLine,
+    mayBePlainRow: !("queue" in line) && new ParsedMessage("", stored, limits).problem !== null,
     wasDelayed: line["state"] === "delayed" && !isTimer,
     native,
   };

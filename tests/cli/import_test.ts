@@ -1,0 +1,100 @@
+/**
+ * Tests how `bq import` treats timers, dropped jobs, and files that are not exports
+ * (`features/operations/changing/import.ts`). A `crew` shares one broker and one companion between
+ * the command and its clients, whose queue is `orders`. `ended` asserts the exit code.
+ *
+ * @module
+ * @level short
+ */
+
+import { Jobs } from "@bq/core/jobs";
+import { planImport } from "@bq/core/operations";
+import assert from "node:assert/strict";
+import { ended, valuesIn } from "./command.ts";
+import { type Crew, crewTest, DAY_MS } from "./crew.ts";
+import { ORDER } from "./shop.ts";
+
+async function timerIdsOn(crew: Crew, queue: string): Promise<string[]> {
+  return valuesIn(ended(await crew.bq(`timers list ${queue} --json`))).map(({ id }) => id);
+}
+
+/** Publishes the job `invoice` for tomorrow, and drops its timer into `kept.ndjson`. */
+async function dropDelayedJob(crew: Crew): Promise<Jobs> {
+  const jobs = new Jobs(crew.client());
+  await jobs.publish(ORDER, {}, { messageId: "invoice", delayMs: DAY_MS });
+  ended(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
+  return jobs;
+}
+
+async function warningsFor(crew: Crew, line: string): Promise<string> {
+  const { warnings = [] } = await planImport(crew.client(), () => [line], { queue: "orders" });
+  return warnings.join("\n");
+}
+
+crewTest(
+  "a timer whose id is on another queue fails, and later lines are imported",
+  async (crew) => {
+    const client = crew.client();
+    const reminder = await client.publish(ORDER, {}, { delayMs: DAY_MS, cancelable: true });
+    const free = await client.publish(ORDER, {}, { delayMs: 2 * DAY_MS, cancelable: true });
+    const lines = ended(await crew.bq("timers export orders")).stdout.split("\n");
+    await client.cancel(free);
+
+    const plan = await planImport(client, () => lines, { queue: "sandbox" });
+    // The low rate puts each line in its own batch.
+    const { done, failed, error } = await plan.apply({ rate: 4 });
+
+    assert.match(String(plan.warnings), /Cannot import 1 of the cancelable timers/);
+    assert.match(String(error), /Cannot import 1 of the cancelable timers/);
+    assert.deepEqual({ done, failed }, { done: 1, failed: 1 });
+    assert.deepEqual(await timerIdsOn(crew, "sandbox"), [free]);
+    assert.deepEqual(await timerIdsOn(crew, "orders"), [reminder]);
+  },
+);
+
+crewTest("a restored job is waiting, and cancel() removes its timer", async (crew) => {
+  const jobs = await dropDelayedJob(crew);
+
+  ended(await crew.bq("import kept.ndjson --yes"));
+
+  const status = await jobs.status("invoice");
+  assert.equal(status?.state, "waiting");
+  assert.equal(status?.error, undefined);
+  await jobs.cancel("invoice");
+  assert.deepEqual(await timerIdsOn(crew, "orders"), []);
+});
+
+crewTest("a dropped job stays failed if it is imported into another queue", async (crew) => {
+  const jobs = await dropDelayedJob(crew);
+
+  ended(await crew.bq("import kept.ndjson --queue sandbox --yes"));
+
+  assert.equal((await jobs.status("invoice"))?.state, "failed");
+});
+
+crewTest("a restored parent stays failed, and a warning says how to start it", async (crew) => {
+  const jobs = new Jobs(crew.client());
+  await jobs.publish(ORDER, {}, { messageId: "report", after: [{ message: ORDER, data: {} }] });
+  ended(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
+
+  const { stderr } = ended(await crew.bq("import kept.ndjson --yes"));
+
+  assert.match(stderr, /parent job.*'bq timers now orders report'/s);
+  assert.equal((await jobs.status("report"))?.state, "failed");
+});
+
+crewTest("the plan warns if a line has no queue and its body is no envelope", async (crew) => {
+  const envelope = JSON.stringify({ job: ORDER, data: {}, meta: { schema_version: 1 } });
+  assert.match(await warningsFor(crew, '{"to":"Ada","body":"Hello"}'), /plain data/);
+  assert.doesNotMatch(await warningsFor(crew, '{"queue":"orders","body":"Hello"}'), /plain data/);
+  assert.doesNotMatch(await warningsFor(crew, JSON.stringify({ body: envelope })), /plain data/);
+});
+
+crewTest("the plan warns about the output of dlq ls --json, but not an export", async (crew) => {
+  await crew.client().publish(ORDER, {}, { queue: "orders.dlq" });
+  const listing = ended(await crew.bq("dlq ls orders.dlq --json")).stdout;
+  const exported = ended(await crew.bq("export orders.dlq")).stdout;
+
+  assert.match(await warningsFor(crew, listing), /from a listing/);
+  assert.doesNotMatch(await warningsFor(crew, exported), /from a listing/);
+});

@@ -109,8 +109,8 @@ function validateObject(
   value: Readonly<Record<string, unknown>>,
   path: string,
 ): string | null {
-  const required = schema["required"];
-  for (const name of Array.isArray(required) ? required : []) {
+  const required = Array.isArray(schema["required"]) ? schema["required"] : [];
+  for (const name of required) {
     if (typeof name === "string" && !Object.hasOwn(value, name)) {
       return violation(memberPath(path, name), "missing_required");
     }
@@ -118,6 +118,8 @@ function validateObject(
   const properties = isObject(schema["properties"]) ? schema["properties"] : {};
   const forbidsAdditional = schema["additionalProperties"] === false;
   for (const [name, fieldValue] of Object.entries(value)) {
+    // Encoding omits an undefined field, so an optional one counts as absent.
+    if (fieldValue === undefined && !required.includes(name)) continue;
     if (!Object.hasOwn(properties, name)) {
       if (forbidsAdditional) return violation(memberPath(path, name), "additional_not_allowed");
       continue;

@@ -445,3 +445,16 @@ for (const [member, expected] of UNCHECKED) {
     for (const text of warnings) assert.match(text.split(": #/properties/a~1b/")[1]!, expected!);
   });
 }
+
+test("validateSchema() ignores an undefined field, unless it is required", () => {
+  const order: JsonSchema = {
+    type: "object",
+    required: ["id"],
+    properties: { id: { type: "integer" }, coupon: { type: "string" } },
+    additionalProperties: false,
+  };
+  assert.equal(validateSchema(order, { id: 1, coupon: undefined }), null);
+  assert.equal(validateSchema(order, { id: 1, undeclared: undefined }), null);
+  assert.equal(validateSchema(order, { id: undefined }), "id: not_an_integer");
+  assert.equal(validateSchema(order, { id: 1, coupon: null }), "coupon: not_a_string");
+});

@@ -20,13 +20,12 @@ import { FORBIDDEN_META, SCHEMA_VERSION, SOURCE_LANG } from "./contract.ts";
 import type { Envelope, EnvelopeWarning, IncomingEnvelope, JsonObject } from "./envelope.ts";
 import { BabelQueueError, EnvelopeKeyError } from "./errors.ts";
 import { isObject, ownProperty, urnOrEmpty } from "./fold.ts";
-import { catchRejection } from "./hooks.ts";
 import { applyToJson, assertWritable, toJson } from "./json.ts";
 import { checkedData, checkedExtensions, checkedQueue, checkedUrn, traceIdOf } from "./make.ts";
 import type { PolyglotMessage } from "./polyglot_message.ts";
 import { decodeBody } from "./reading.ts";
 import { encodeUtf8 } from "./text.ts";
-import { orUndefined } from "./thrown.ts";
+import { catchRejection, orUndefined } from "./thrown.ts";
 import { uuid } from "./uuid.ts";
 
 export { SCHEMA_VERSION, SOURCE_LANG };

@@ -7,7 +7,7 @@
  * @module
  */
 
-import { catchRejection } from "./hooks.ts";
+import { catchRejection } from "./thrown.ts";
 
 /** A message's headers, in an object without a prototype. */
 // Contract: C303, C315.

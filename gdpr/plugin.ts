@@ -14,7 +14,7 @@
  * @module
  */
 
-import { catchRejection } from "../core/hooks.ts";
+import { catchRejection } from "../core/thrown.ts";
 import { Once } from "../core/once.ts";
 import { BabelQueueError, DependencyError } from "../core/errors.ts";
 import { DEFAULT_LIMITS } from "../core/limits.ts";
@@ -65,8 +65,9 @@ export interface GdprOptions<Schemas = SchemaProvider>
    */
   readonly encrypt?: boolean;
   /**
-   * Called once for each mark that encrypts nothing, or whose field other SDKs leave unencrypted or
-   * cannot decrypt. Also called for each definition that has marks but is missing from `schemas`.
+   * Warns of marks that encrypt nothing, or whose fields other SDKs leave unencrypted or cannot
+   * decrypt, and of definitions that have marks but are missing from `schemas`. A URN is checked
+   * when a message uses it, and some checks report only its first problem.
    *
    * @default {console.warn}
    */

@@ -7,8 +7,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
-import { orUndefined } from "../../core/thrown.ts";
+import { catchRejection, orUndefined } from "../../core/thrown.ts";
 import {
   abortSignal,
   callable,

@@ -11,8 +11,7 @@
  */
 
 import { BabelQueueError, DependencyError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
-import { codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
+import { catchRejection, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { uuid } from "../../core/uuid.ts";
 import { chargedStepMs, STORE_TIMEOUT_STEP_MS } from "../../internal/util/timeouts.ts";
 import { deliveryOf, type HandlerContext, isWorkerContext } from "../../runtime/api/context.ts";

@@ -5,8 +5,7 @@
  * @module
  */
 
-import { catchRejection } from "../../core/hooks.ts";
-import { orUndefined } from "../../core/thrown.ts";
+import { catchRejection, orUndefined } from "../../core/thrown.ts";
 import { tagAsOutage } from "../../runtime/delivery/outage.ts";
 import { isMessageFault } from "./message_faults.ts";
 import { checkStore } from "./options.ts";

@@ -7,6 +7,7 @@
  * @module
  */
 
+import { markBuiltInMiddleware } from "../../runtime/api/plugin.ts";
 import type { CompanionLink } from "../../runtime/delivery/companion_link.ts";
 import type { BabelQueue, BabelQueueEvent } from "../../runtime/mod.ts";
 import { type Port, setUnrefTimeout, workerThreads } from "./platform.ts";
@@ -79,13 +80,13 @@ export class ParentConnection {
     this.#clients.add(client);
     client.use({
       name: "threads",
-      handle: ({ attempt, queue, envelope }, next) => {
+      handle: markBuiltInMiddleware(({ attempt, queue, envelope }, next) => {
         const createdAtMs: unknown = attempt === 1 && envelope.meta.created_at;
         if (typeof createdAtMs === "number") {
           this.#firstStarts.push({ queue, waitedMs: client.internals.clock.now() - createdAtMs });
         }
         return next();
-      },
+      }),
       event: (event) => {
         const bufferedCount = this.#events.push(event);
         if (bufferedCount >= MAX_BUFFERED_EVENTS || !FREQUENT_EVENTS.includes(event.type)) {
@@ -106,12 +107,17 @@ export class ParentConnection {
     const deadLetterQueues = clients.flatMap(({ internals }, index) =>
       healths[index]!.queues.map(({ queue }) => [queue, internals.deadLetterQueueOf(queue)])
     );
+    const stallAfterMs = clients.flatMap(({ internals }, index) =>
+      healths[index]!.queues.filter(({ state }) => state !== "stopping")
+        .map(({ queue }) => [queue, internals.stallAfterMs] as const)
+    );
     const report = {
       is: "report",
       healths,
       events: this.#events,
       starts: this.#firstStarts,
       deadLetterQueues: Object.fromEntries(deadLetterQueues),
+      stallAfterMs,
     } as const;
     [this.#events, this.#firstStarts] = [[], []];
     this.#port.postMessage(convertErrors(report, serializeError));

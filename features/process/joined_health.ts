@@ -4,7 +4,9 @@
  * @module
  */
 
+import type { Stall } from "../../runtime/api/events.ts";
 import type { ReportedHealth, ReportedQueueHealth } from "../../runtime/mod.ts";
+import type { SilenceWatch } from "./silence_watch.ts";
 import type { Thread } from "./thread.ts";
 
 /** If threads report different states for a queue, the earliest in this list wins. */
@@ -22,6 +24,7 @@ const SUMMED_FIELDS = ["window", "inFlight", "delayedLocally", "settling", "late
 export function combineHealth(
   threads: readonly Pick<Thread, "report" | "error" | "hasEnded">[],
   isStopping: boolean,
+  silenceWatch: SilenceWatch,
 ): ReportedHealth {
   const healths = threads.flatMap(({ report }) => report?.healths ?? []);
   const haveAllEnded = threads.every(({ hasEnded }) => hasEnded);
@@ -54,13 +57,16 @@ export function combineHealth(
     connected: healths.length > 0 && healths.every(({ connected }) => connected),
     ...(companions.length > 0 &&
       { companion: companions.find(({ error }) => error) ?? companions[0]! }),
-    queues: [...reportsByQueue.values()].map(combineQueueHealth),
+    queues: [...reportsByQueue].map(([queue, reports]) =>
+      combineQueueHealth(reports, silenceWatch.stallOf(queue))
+    ),
   };
 }
 
 /** Combines the threads' reports for one queue. Keeps the oldest stall and the latest poll. */
 function combineQueueHealth(
   reports: readonly ReportedQueueHealth[],
+  silenceStall: Stall | undefined,
 ): ReportedHealth["queues"][number] {
   const sums = Object.fromEntries(
     SUMMED_FIELDS.map((name) => [name, reports.reduce((sum, report) => sum + report[name], 0)]),
@@ -68,13 +74,15 @@ function combineQueueHealth(
   const [oldestStall] = reports.flatMap(({ stalled }) => stalled ?? []).sort((a, b) =>
     a.sinceMs - b.sinceMs
   );
+  // If all threads are silent, any other reason that they last reported is out of date.
+  const stall = oldestStall?.reason === "handlersBusy" ? oldestStall : silenceStall ?? oldestStall;
   const pauseReason = reports.find((report) => report.paused)?.paused;
   const pollTimes = reports.flatMap(({ lastPollAtMs }) => lastPollAtMs ?? []);
   return {
     queue: reports[0]!.queue,
     state: STATE_PRECEDENCE.find((state) => reports.some((report) => report.state === state))!,
     ...(pauseReason && { paused: pauseReason }),
-    ...(oldestStall && { stalled: oldestStall }),
+    ...(stall && { stalled: stall }),
     lastPollAtMs: pollTimes.length > 0 ? Math.max(...pollTimes) : null,
     lastError: reports.find(({ lastError }) => lastError)?.lastError ?? null,
     ...sums as Record<typeof SUMMED_FIELDS[number], number>,

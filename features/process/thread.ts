@@ -104,12 +104,7 @@ export class Thread {
         const crash = await this.#runOnce();
         if (crash === undefined) return;
         const error = this.error = deserializeError(crash);
-        if (
-          stop.aborted || error.fatal || PERMANENT_ERROR_CODES.includes(error.code) ||
-          !this.#hasEverReported
-        ) {
-          throw error;
-        }
+        if (stop.aborted || isPermanent(crash) || !this.#hasEverReported) throw error;
         if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) crashCount = 1;
         const waitMs = Math.ceil(backOffMs(crashCount, systemRandom()));
         this.#setup.onCrash(error, waitMs);
@@ -214,4 +209,10 @@ export class Thread {
       else query?.resolve(message.size);
     }
   }
+}
+
+/** Returns true if a restart would only repeat the error. */
+function isPermanent({ code, fatal }: SerializedError): boolean {
+  // Other libraries also set `fatal`. For example, mysql2 sets it for a lost connection.
+  return (fatal && code === "connection") || PERMANENT_ERROR_CODES.includes(code);
 }

@@ -24,7 +24,7 @@ export interface SerializedError {
   readonly message: string;
   readonly stack: string | undefined;
   readonly code: string | undefined;
-  /** True if a retry cannot succeed, so the thread is not restarted. */
+  /** The error's `fatal` flag. With the code `connection`, it prevents a restart. */
   readonly fatal: boolean;
 }
 
@@ -43,6 +43,8 @@ export interface Report {
   readonly starts: readonly FirstStart[];
   /** The dead-letter queue of each queue. */
   readonly deadLetterQueues: Readonly<Record<string, string>>;
+  /** The `stallAfterMs` of each queue whose worker is not stopping. Earlier releases omit it. */
+  readonly stallAfterMs?: readonly (readonly [queue: string, ms: number])[];
 }
 
 export type FromThread =

@@ -8,8 +8,7 @@
 
 import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
-import { orUndefined } from "../../core/thrown.ts";
+import { catchRejection, orUndefined } from "../../core/thrown.ts";
 import {
   abortSignal,
   callable,
@@ -19,17 +18,13 @@ import {
   refuseOption,
 } from "../../internal/util/option_checks.ts";
 import { firstOf } from "../../internal/util/timeouts.ts";
+import { printToConsole } from "../../runtime/api/events.ts";
 import { announceRun } from "../../runtime/api/stop_signal.ts";
-import {
-  type BabelQueueEvent,
-  describeEvent,
-  type HandlerContext,
-  type Plugin,
-  type ReportedHealth,
-} from "../../runtime/mod.ts";
+import type { BabelQueueEvent, HandlerContext, Plugin, ReportedHealth } from "../../runtime/mod.ts";
 import { combineHealth } from "./joined_health.ts";
 import { workerThreads } from "./platform.ts";
 import { shutdownSignal } from "./shutdown_signal.ts";
+import { SilenceWatch } from "./silence_watch.ts";
 import { Thread } from "./thread.ts";
 import type { Report } from "./thread_messages.ts";
 
@@ -75,8 +70,8 @@ export interface ThreadsOptions {
  */
 export interface Threads extends Promise<void> {
   /**
-   * Returns the combined health of all threads, at most a second old. The counts of each queue are
-   * summed.
+   * Returns the combined health of all threads, at most a second old unless a thread is blocked.
+   * The counts of each queue are summed.
    */
   health(): ReportedHealth;
   /** Stops the threads gracefully, and waits until they have exited. */
@@ -152,7 +147,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   };
   // For events that arise in the parent. The threads print their own warnings.
   const warnAndEmit = (event: BabelQueueEvent, threadNumber: number): void => {
-    if (onEvent === undefined) console.warn(describeEvent(event));
+    if (onEvent === undefined && event.level !== "info") printToConsole(event);
     emit(event, threadNumber);
   };
   const threads = Array.from({ length: threadCount }, (_, index) =>
@@ -185,6 +180,8 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
           unfinished: countInFlight(threads[index]!.report),
         }, index + 1),
     }));
+  const silenceWatch = new SilenceWatch(threads, systemClock, warnAndEmit);
+  silenceWatch.start();
   let firstFailure: { readonly error: unknown } | undefined;
   const onFatalError = (error: unknown): void => {
     firstFailure ??= { error };
@@ -195,9 +192,10 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
       // Remove the listeners that `firstOf` added to the source signals.
       for (const { end } of [stop, force]) end();
       processSignals?.dispose();
+      silenceWatch.stop();
       if (firstFailure) throw firstFailure.error;
     });
-  const health = (): ReportedHealth => combineHealth(threads, stop.signal.aborted);
+  const health = (): ReportedHealth => combineHealth(threads, stop.signal.aborted, silenceWatch);
   // Let a `shutdownSignal` print the threads' in-flight messages after Ctrl-C.
   announceRun(checked.signal ?? processSignals?.stop, { health });
   return Object.assign(allThreadsEnded, {

@@ -5,8 +5,7 @@
  */
 
 import { InvalidPayloadError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
-import { messageOf } from "../../core/thrown.ts";
+import { catchRejection, messageOf } from "../../core/thrown.ts";
 import type { MessageDefinition } from "../../runtime/api/message.ts";
 import { markBuiltInMiddleware, type Plugin } from "../../runtime/api/plugin.ts";
 import { callable, checkOptions } from "../../internal/util/option_checks.ts";

@@ -10,7 +10,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
+import { catchRejection } from "../../core/thrown.ts";
 import {
   isDefinition,
   type MessageDefinition,

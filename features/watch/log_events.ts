@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/hooks.ts";
+import { catchRejection } from "../../core/thrown.ts";
 import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 import { toErrorSummary } from "../../runtime/api/event_json.ts";
 import {

@@ -10,9 +10,8 @@
 import { isBytes } from "../../core/bytes.ts";
 import { InvalidPayloadError, SettleWriteError, UnknownUrnError } from "../../core/errors.ts";
 import { sanitizeHeaders } from "../../core/headers.ts";
-import { catchRejection } from "../../core/hooks.ts";
 import { encodeUtf8 } from "../../core/text.ts";
-import { messageOf } from "../../core/thrown.ts";
+import { catchRejection, messageOf } from "../../core/thrown.ts";
 import { stripReplay } from "../redrive/mod.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import {

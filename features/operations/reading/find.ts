@@ -9,7 +9,7 @@
  */
 
 import { BabelQueueError } from "../../../core/errors.ts";
-import { catchRejection } from "../../../core/hooks.ts";
+import { catchRejection } from "../../../core/thrown.ts";
 import type { BabelQueue } from "../../../runtime/babel_queue.ts";
 import {
   abortSignal,

@@ -24,6 +24,7 @@
 import { nextEventLoopTurn } from "../core/clock.ts";
 import { BabelQueueError } from "../core/errors.ts";
 import { asError, messageOf } from "../core/thrown.ts";
+import { clientsByRelay } from "../internal/util/relay_clients.ts";
 import type { BabelQueue } from "../runtime/babel_queue.ts";
 import type { ClientInternals } from "../runtime/api/internals.ts";
 import { abortSignal, checkOptions, integer } from "../internal/util/option_checks.ts";
@@ -134,6 +135,7 @@ export class OutboxRelay {
   ) {
     this.#options = resolveRelayOptions(options);
     this.#client = bq.internals;
+    clientsByRelay.set(this, bq);
     const { clock } = bq.internals;
     let leasingStore: LeasingOutboxStore;
     if (typeof store === "object" && store !== null && "claim" in store) leasingStore = store;

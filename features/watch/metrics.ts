@@ -7,7 +7,11 @@
 
 import type { Clock } from "../../core/clock.ts";
 import type { BabelQueueEvent } from "../../runtime/api/events.ts";
-import { markBuiltInObserver, type Plugin } from "../../runtime/api/plugin.ts";
+import {
+  markBuiltInMiddleware,
+  markBuiltInObserver,
+  type Plugin,
+} from "../../runtime/api/plugin.ts";
 import { BacklogAge } from "./backlog_age.ts";
 import { OutboxMetrics } from "./outbox_metrics.ts";
 import { Counter, Histogram, LabelValues } from "./prometheus.ts";
@@ -89,7 +93,7 @@ export class WorkerMetrics implements Plugin {
   }
 
   /** Measures the time from publish to the start of a message's first attempt. */
-  readonly handle: NonNullable<Plugin["handle"]> = (ctx, next) => {
+  readonly handle: NonNullable<Plugin["handle"]> = markBuiltInMiddleware((ctx, next) => {
     const createdAtMs: unknown = ctx.attempt === 1 && ctx.envelope.meta.created_at;
     if (typeof createdAtMs === "number") {
       const ageMs = this.#clock.now() - createdAtMs;
@@ -98,7 +102,7 @@ export class WorkerMetrics implements Plugin {
       this.#queueTime.observe({ queue: this.#queueLabels.of(ctx.queue) }, seconds);
     }
     return next();
-  };
+  });
 
   /** Updates the metrics. `markBuiltInObserver` exempts the hook from the throttling of `publishFailed`. */
   readonly event: (event: BabelQueueEvent) => void = markBuiltInObserver((event) => {

@@ -15,6 +15,7 @@ import {
 import { Depths } from "./depths.ts";
 import { WorkerMetrics } from "./metrics.ts";
 import { metricText, type Sample } from "./prometheus.ts";
+import { observeRelays } from "./relay_events.ts";
 
 /** Options of {@linkcode monitor}. */
 export interface MonitorOptions {
@@ -33,6 +34,7 @@ export interface MonitorOptions {
   readonly maxStallMs?: number;
   /**
    * Outbox relays. `/ready` also fails while any relay is not running or cannot reach its database.
+   * `/metrics` includes their rows, unless another monitor counts those.
    *
    * @default {[]}
    */
@@ -85,6 +87,7 @@ export function monitor(
   const depths = new Depths(bq, (queue) => metrics.getBacklogAge(queue));
   const startTime: Sample = [{}, clock.now() / 1_000];
   bq.use({ name: metrics.name, handle: metrics.handle, event: metrics.event });
+  observeRelays(bq, relays, metrics.event);
   for (const { queue } of bq.health().queues) metrics.startAtZero(queue);
   // Start the failed-publish counters at 0. The threads of `runThreads` have no default queue.
   for (const queue of [bq.internals.queue ?? [], queues ?? []].flat()) {

@@ -9,6 +9,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { ConnectionError, monitor } from "@bq/core";
+import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
 import { shell } from "../../fixtures/brokers/shell.ts";
 import { bytes } from "../../fixtures/bytes.ts";
@@ -253,3 +254,41 @@ test("handlers that hang show in the series that the alerts read", () =>
     busy.resolve();
     assert.match(text, /^bq_stalled_seconds\{queue="shop",reason="handlersBusy"\} 3\d\d\b/m);
   }));
+
+test("with a monitor, the items of a failed batch still rerun with fresh data", () =>
+  withClient({ deadLetter: true }, async ({ bq, clock }) => {
+    monitor(bq);
+    const storedCents: number[] = [];
+    bq.handleBatch<{ amount: number }>(URN, (items) => {
+      for (const { data } of items) data.amount *= 100;
+      if (items.length > 1) throw new Error("the batch failed");
+      storedCents.push(items[0]!.data.amount);
+    }, { maxSize: 2 });
+    await bq.publish(URN, { amount: 1 });
+    await bq.publish(URN, { amount: 2 });
+    await ended(bq.consume({ waitMs: 100 }), clock);
+    assert.deepEqual(storedCents, [100, 200]);
+  }));
+
+const RELAY_CASES = [
+  { counter: "the first monitor that lists it", clients: ["other", "other"], counts: [1, 0] },
+  { counter: "its client's earlier monitor", clients: ["own", "other"], counts: [1, 0] },
+  { counter: "its client's later monitor", clients: ["other", "own"], counts: [0, 1] },
+] as const;
+
+for (const { counter, clients, counts } of RELAY_CASES) {
+  test(`a relay's row is counted only by ${counter}`, () =>
+    withClient({}, ({ bq: other }) =>
+      withClient({}, async ({ bq: own, clock }) => {
+        const store = new InMemoryOutboxStore();
+        const relay = new OutboxRelay(own, store);
+        const monitors = clients.map((name) => monitor({ own, other }[name], { relays: [relay] }));
+        await new Outbox(own, store).publish(null, URN, {});
+        await ended(relay.drain(), clock);
+        const scrapes = await Promise.all(monitors.map((fetch) => ask(fetch, "/metrics")));
+        const published = scrapes.map(([, text]) =>
+          Number(/^bq_outbox_published_total\S* (\d+)/m.exec(text)?.[1] ?? 0)
+        );
+        assert.deepEqual(published, counts);
+      })));
+}

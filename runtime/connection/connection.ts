@@ -178,7 +178,11 @@ export class Connection {
       if (fatalError !== undefined) throw fatalError;
       if (!signal.aborted) {
         this.#nextOutage?.resolve();
-        this.#eventHub.emit({ level: "warn", type: "disconnected", error: attemptError });
+        // Every waiting caller runs this loop, so only the oldest reports the failure.
+        const [oldestWait] = this.#readyWaits;
+        if (oldestWait?.signal === abortedOrClosed) {
+          this.#eventHub.emit({ level: "warn", type: "disconnected", error: attemptError });
+        }
         await this.backOff(backOffMs(attemptNumber, this.#random()), abortedOrClosed);
       }
       if (signal.aborted) throw attemptError;

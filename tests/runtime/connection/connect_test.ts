@@ -333,3 +333,23 @@ test("handle() after close() is refused", async () => {
   await bq.close();
   assert.throws(() => bq.handle("urn:babel:late", () => {}), { code: "closed" });
 });
+
+test("one waiting caller reports a failed attempt, and the next takes over if it leaves", async () => {
+  const transport = new ScriptedTransport({ open: refused });
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
+    const oldest = new AbortController();
+    const abandoned = assert.rejects(bq.publish(URN, {}, { signal: oldest.signal }));
+    await clock.advance(0);
+    const publishes = Promise.all(Array.from({ length: 20 }, () => bq.publish(URN, {})));
+    await clock.advance(0);
+    assert.equal(seen.of("disconnected").length, 1);
+
+    oldest.abort();
+    await abandoned;
+    await clock.advance(1_000);
+    assert.notEqual(seen.of("disconnected").length, 1);
+
+    transport.script = {};
+    await ended(publishes, clock);
+  });
+});

@@ -334,7 +334,8 @@ export class Session {
     // The client would keep trying to connect, but `client()` gives up at the first failure.
     if (event.type === "disconnected" && this.#connectController) this.#connectController.abort();
     else if (event.level === "warn" || event.level === "error") {
-      this.out.problem("warning", describeEvent(event));
+      // `problem` adds its own "warning:" label.
+      this.out.problem("warning", describeEvent(event).replace(/^BabelQueue warning: /, ""));
     }
   }
 }

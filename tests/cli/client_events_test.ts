@@ -1,0 +1,30 @@
+/**
+ * Tests what a command does with its client's events (`cli/setup/session.ts`).
+ *
+ * @module
+ * @level short
+ */
+
+import assert from "node:assert/strict";
+import { memory } from "@bq/core";
+import { URN, warned } from "../fixtures/client.ts";
+import { test } from "../fixtures/harness.ts";
+import { ScriptedTransport } from "../runtime/scripted.ts";
+import { bq, ended, folderWithConfig } from "./command.ts";
+
+const PUBLISH = ["publish", URN, "{}"];
+
+test("a warning of the client is printed with one label", async () => {
+  const transport = new ScriptedTransport({
+    open: ({ emit }) => void emit({ type: "warning", code: "blocked", message: "low on disk" }),
+  });
+  const { stderr } = ended(await bq(PUBLISH, { cwd: folderWithConfig({ transport }) }));
+  assert.match(stderr, /^warning: code=blocked message=low on disk$/m);
+});
+
+test("a command succeeds if the config's onEvent rejects", async () => {
+  const onEvent = () => Promise.reject(new Error("down"));
+  const cwd = folderWithConfig({ transport: memory(), options: { onEvent } });
+  const lines = await warned(async () => void ended(await bq(PUBLISH, { cwd })));
+  assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: down"]);
+});

@@ -132,8 +132,8 @@ export function nextEventLoopTurn(): Promise<void> {
 }
 
 /**
- * On Deno, yielding with `setImmediate` does not let the event loop read its sockets. It reads them
- * while it waits for a timer, so `ioTurn` sleeps this long.
+ * On Deno, many `setImmediate` turns can pass before the event loop reads its sockets. It reads
+ * them while it waits for a timer, so `ioTurn` sleeps this long.
  */
 const IO_TURN_MS = 3;
 

@@ -21,7 +21,7 @@ export type JsonObject = { readonly [key: string]: JsonValue };
 /** The `meta` field: written once by the producer, never changed afterwards. */
 // Contract: C3, C5.
 export interface EnvelopeMeta {
-  /** The message's unique id, a UUID v4. Consumers use it to detect duplicates. */
+  /** The message's id, by default a UUID v4. Consumers use it to detect duplicates. */
   readonly id: string;
   /** The logical queue that the message was published to. */
   readonly queue: string;

@@ -454,7 +454,10 @@ export class ConnectionError extends BabelQueueError {
   }
 }
 
-/** A handler timed out. The delivery counts as failed, and any late result is ignored. */
+/**
+ * A handler timed out. The delivery counts as failed, unless its job was cancelled. The timeout is
+ * a timer, so a handler that blocks the event loop past it and then returns can still succeed.
+ */
 export class HandlerTimeoutError extends BabelQueueError {
   /** @internal */
   static override readonly bqName: string = "HandlerTimeoutError";

@@ -37,7 +37,8 @@ interface RawJsonApi {
  * @returns The JSON text, or undefined for a value that has none, such as a function.
  * @throws {BabelQueueError} `invalid_data` for a non-finite number, an invalid date, a cycle, an
  *   object whose contents JSON cannot see (such as a `Map`), or an array that contains a function,
- *   a symbol or undefined.
+ *   a symbol or undefined. A nested typed array, or a nested error with added properties, may go
+ *   undetected (see `mayContainOpaqueObject`).
  */
 export function toJson(
   value: unknown,

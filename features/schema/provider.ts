@@ -33,7 +33,7 @@ export interface SchemaProvider {
  * @param schemas The schemas by URN, each an object or its JSON text.
  * @returns The provider.
  * @throws {BabelQueueError} `invalid_option` for a schema that is not a JSON object, and for a URN
- *   with whitespace or quotes, which no message would match.
+ *   that looks mistyped, such as one that is empty or ends with a space or a quote.
  *
  * @example Schemas in the program
  * ```ts

@@ -278,7 +278,7 @@ export class Settler implements SettleListener {
     if (this.#unsentSettlements.length === 0) return;
     const unsent = this.#unsentSettlements;
     this.#unsentSettlements = [];
-    const withLostLease = unsent.filter(({ active }) => active.lost || active.lease?.over);
+    const withLostLease = unsent.filter((pending) => this.#isTooLate(pending));
     const batch = withLostLease.length === 0
       ? unsent
       : unsent.filter((pending) => !withLostLease.includes(pending));
@@ -306,13 +306,28 @@ export class Settler implements SettleListener {
     }
   }
 
+  #isTooLate({ active, cause }: PendingSettlement): boolean {
+    if (active.lost) return true;
+    return active.lease?.over === true && !this.#mayAckLate(cause);
+  }
+
+  /**
+   * A handler that blocks the event loop keeps its lease from being extended. Without a late
+   * acknowledgement, such a message would succeed again and again.
+   */
+  #mayAckLate(cause: SettleCause): boolean {
+    return cause === "handled" && this.#env.transport.policy.acceptsLateAck === true;
+  }
+
   /** Reports the transport's answer, and removes the delivery from the worker. */
   settleAnswered({ active, settlement, cause }: PendingSettlement, result: SettleResult): void {
     const roomBefore = this.#owner.window.free;
     this.pendingCount--;
     this.blockedWrites.settleFinished(active);
     this.loops.settled(active.message.messageId, settlement, cause);
-    this.#reporter.answered(active, settlement, cause, result);
+    const isRefusedLateAck = result === "expired" && active.lease?.over && this.#mayAckLate(cause);
+    if (isRefusedLateAck) this.#reporter.leaseLost(active);
+    else this.#reporter.answered(active, settlement, cause, result);
     this.#owner.leave(active);
     if (this.#owner.watchesSettles || this.#owner.window.free > roomBefore) this.#env.wake();
   }

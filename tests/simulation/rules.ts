@@ -104,7 +104,8 @@ export class Rules {
     if (delivered.lost && delivered.lostInStep < simulated.time.steps) {
       this.reportViolation("no settle after lost()", callText);
     }
-    if (nowMs >= delivered.leaseEndMs) {
+    const mayBeLate = settlement.kind === "ack" && simulated.plan.policy.acceptsLateAck;
+    if (nowMs >= delivered.leaseEndMs && !mayBeLate) {
       this.reportViolation(
         "no settle after the lease",
         `${callText}, lease over for ${nowMs - delivered.leaseEndMs} ms`,

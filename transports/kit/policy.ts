@@ -165,6 +165,12 @@ export interface SettlementPolicy {
    */
   readonly returnsInPlace?: boolean;
   /**
+   * True if an acknowledgement after the lease has ended is harmless: it either still removes the
+   * message, or changes nothing and is answered with `"expired"`. The worker then acknowledges a
+   * handler that blocked the event loop past its lease and succeeded.
+   */
+  readonly acceptsLateAck?: boolean;
+  /**
    * Maximum number of messages that the worker may prefetch, so that handlers do not wait for a
    * round trip. Absent means no prefetch. If a requeue uses an attempt, keep this within the size
    * of one receive.

@@ -44,6 +44,8 @@ export function redisPolicy(options: RedisPolicyOptions): SettlementPolicy {
     writeFailed: Object.freeze({ kind: "leave", localDelayMs: 0 }),
     // Requeuing a message that has not started keeps its position, and uses no attempt.
     returnsInPlace: true,
+    // An acknowledgement removes only its own reservation, and never another worker's.
+    acceptsLateAck: true,
     maxLookAhead: 1_000,
     shutdown: "return",
     // On `zset`, a script counts each delivery by incrementing `attempts` in the JSON body. So a

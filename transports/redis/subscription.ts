@@ -258,7 +258,12 @@ export class RedisSource implements Source<Lease> {
    * script could not decode is not a valid job, so it stays reserved.
    */
   giveBack(lease: Lease): unknown {
-    if (lease.reserved.delivery.undecodable) return undefined;
+    const { delivery, marks } = lease.reserved;
+    if (delivery.undecodable) return undefined;
+    // If a suspect has outlasted its lease while it ran alone, leave it to the next reserve, which
+    // counts the crash. A requeue would not count it, and the job would repeat forever.
+    const hasRunAlone = marks !== undefined && this.#marksOfSoloRuns.has(marks);
+    if (hasRunAlone && this.#setup.context.clock.elapsed() >= lease.untilMs) return undefined;
     return this.#settler.settle(lease, { kind: "return" });
   }
 

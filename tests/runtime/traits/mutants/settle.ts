@@ -9,6 +9,22 @@ import type { TraitMutant } from "../../../simulation/with_fault.ts";
 /** Each misreads one trait in a settlement. */
 export const SETTLE_MUTANTS: readonly TraitMutant[] = [
   {
+    name: "Redis: does not acknowledge a success after its lease",
+    file: "runtime/settle/settler.ts",
+    symbol: "Settler.#mayAckLate",
+    text: `this.#env.transport.policy.acceptsLateAck === true`,
+    instead: `false`,
+    killedBy: "tests/runtime/traits/late_ack_test.ts",
+  },
+  {
+    name: "SQS: acknowledges a success after its lease",
+    file: "runtime/settle/settler.ts",
+    symbol: "Settler.#mayAckLate",
+    text: `this.#env.transport.policy.acceptsLateAck === true`,
+    instead: `true`,
+    killedBy: "tests/runtime/traits/late_ack_test.ts",
+  },
+  {
     name: "SQS: defers a message into the broker's dead-letter queue",
     file: "runtime/settle/decide_delivery.ts",
     symbol: "decideDelivery",

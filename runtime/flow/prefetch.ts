@@ -38,6 +38,8 @@ export class Prefetch {
   readonly #concurrency: number;
   /** The upper bound when `count` adapts; 0 if it does not adapt. */
   readonly #maxAdaptiveCount: number;
+  /** What the option `prefetch` sets `count` to, unless prefetch is suspended; 0 without it. */
+  readonly #fixedCount: number;
   #meanRunMs: number | undefined;
   #wasUsed = false;
   #meanReceiveMs = 0;
@@ -59,7 +61,8 @@ export class Prefetch {
   constructor(concurrency: number, transportMax: number, prefetchOption: number | undefined) {
     this.#concurrency = concurrency;
     this.#maxAdaptiveCount = prefetchOption === undefined ? transportMax : 0;
-    this.count = transportMax > 0 ? Math.max(0, (prefetchOption ?? 0) - concurrency) : 0;
+    this.#fixedCount = transportMax > 0 ? Math.max(0, (prefetchOption ?? 0) - concurrency) : 0;
+    this.count = this.#fixedCount;
   }
 
   /** True if prefetched messages may be waiting. The worker then often checks for too many. */
@@ -125,12 +128,17 @@ export class Prefetch {
    */
   recordRun(durationMs: number): void {
     this.slowestMs = Math.max(durationMs, this.slowestMs * 0.99);
-    if (this.#maxAdaptiveCount === 0) return;
+    const isSuspended = this.#suspendedRunsRemaining > 0;
+    if (isSuspended) this.#suspendedRunsRemaining--;
+    if (this.#maxAdaptiveCount === 0) {
+      if (!isSuspended) this.count = this.#fixedCount;
+      return;
+    }
     this.#runCount++;
     const meanRunMs = this.#meanRunMs = this.#meanRunMs === undefined
       ? durationMs
       : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
-    if (this.#suspendedRunsRemaining > 0) return void this.#suspendedRunsRemaining--;
+    if (isSuspended) return;
     const targetMs = Math.min(MAX_PREFETCH_MS, ROUND_TRIPS * this.#meanReceiveMs + MARGIN_MS);
     const targetCount = Math.min(
       this.#concurrency * targetMs / meanRunMs,

@@ -143,7 +143,9 @@ export class InMemoryStore implements ClaimingStore {
     return undefined;
   }
 
-  #put(id: string, entry: Entry): void {
+  #put(givenId: string, entry: Entry): void {
+    // An id is usually a slice of its message's text, and would keep all of that text alive.
+    const id: string = JSON.parse(JSON.stringify(givenId));
     // Deleting first moves the key to the end, so the map stays ordered by last write.
     this.#delete(id);
     if (this.#entries.size >= this.#maxIds) this.#evictOne();

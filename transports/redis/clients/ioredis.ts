@@ -54,7 +54,7 @@ export const BLOCKING_CONNECTION_OPTIONS = {
   sentinelRetryStrategy: (): null => null,
   maxRetriesPerRequest: 0,
   autoResendUnfulfilledCommands: false,
-  // No timeout, because a command blocks for up to a second.
+  // The user's timeout does not apply, because these commands are meant to block.
   commandTimeout: undefined,
   disconnectTimeout: 200,
 };

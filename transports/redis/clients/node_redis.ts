@@ -19,7 +19,7 @@ export interface NodeRedisCommandOptions {
  * structural, so this package does not depend on node-redis.
  */
 export interface NodeRedisLike {
-  /** True if a command would be sent immediately. Absent on a cluster. */
+  /** True if a command would be sent immediately. If it is absent, `isOpen` is used. */
   readonly isReady?: boolean;
   /** True once `connect` has been called, until the client closes. */
   readonly isOpen?: boolean;

@@ -12,17 +12,23 @@ import type { RedisArgument } from "../client.ts";
 export interface Copy {
   /** The copied bytes, which the caller may modify. */
   readonly bytes: Uint8Array;
-  /** The same value as a string, if the reply's values are all ASCII and small on average. */
+  /** The same value as a string, if the values in its buffer are all ASCII and small on average. */
   readonly text: string | undefined;
 }
 
 /** Above this average size, values stay as bytes, because a string would be one more copy. */
 const MAX_AVERAGE_TEXT_BYTES = 4_096;
+/** A message that waits for its retry keeps its whole buffer alive, so buffers must be small. */
+const MAX_SHARED_BYTES = 32_768;
 const DECODER = new TextDecoder();
 
-/** Copies a reply's values into one shared buffer, which is faster than one buffer per value. */
+/** Copies a reply's values into shared buffers, which is faster than one buffer per value. */
 export function copyValues(values: readonly Uint8Array[]): Copy[] {
   if (values.length === 0) return [];
+  if (values.length > 1 && totalBytes(values) > MAX_SHARED_BYTES) {
+    const middle = Math.floor(values.length / 2);
+    return copyValues(values.slice(0, middle)).concat(copyValues(values.slice(middle)));
+  }
   const buffer = concatBytes(values);
   const text = areSmallOnAverage(values) ? decodeAscii(buffer) : undefined;
   let end = 0;

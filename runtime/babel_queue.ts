@@ -54,7 +54,13 @@ import type { ReportedHealth } from "./api/health.ts";
 import type { ClientInternals } from "./api/internals.ts";
 import { countQueue, type InspectionDeps, peekQueue } from "./inspect.ts";
 import { type MessageDefinition, queueOf } from "./api/message.ts";
-import { type BabelQueueOptions, type ResolvedOptions, resolveOptions } from "./api/options.ts";
+import {
+  type BabelQueueOptions,
+  checkRetryOptions,
+  type ResolvedOptions,
+  resolveOptions,
+} from "./api/options.ts";
+import { retryDelayMs } from "./api/retry.ts";
 import {
   attachPlugin,
   isBuiltInObserver,
@@ -191,6 +197,8 @@ export class BabelQueue implements AsyncDisposable {
       clock,
       limits,
       maxAttempts,
+      retryDelayMs: (attempt, { retry = {} }) =>
+        retryDelayMs({ ...this.#options.retry, ...checkRetryOptions(retry) }, attempt, 1),
       stallAfterMs,
       queue,
       companion: companion?.ready,

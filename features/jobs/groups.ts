@@ -44,6 +44,22 @@ const PARTS_POLL_MS = 100;
 /** The default of the publish option `deadlineMs`: how long a parent waits for its parts. */
 export const DEFAULT_DEADLINE_MS: number = 7 * 86_400_000;
 
+/**
+ * Returns when a new parent stops waiting for parts that are due at the given times.
+ *
+ * @param deadlineMs The publish option. It counts from now, unless no part would be due by then.
+ */
+export function initialDeadline(
+  partDueTimes: readonly number[],
+  deadlineMs: number | undefined,
+  nowMs: number,
+): number {
+  if (partDueTimes.length === 0) return 0;
+  if (deadlineMs === undefined) return Math.max(...partDueTimes) + DEFAULT_DEADLINE_MS;
+  const firstDueAtMs = Math.min(...partDueTimes);
+  return (nowMs + deadlineMs <= firstDueAtMs ? firstDueAtMs : nowMs) + deadlineMs;
+}
+
 export function newGroup(total: number): Omit<Group, "notBeforeMs"> {
   const bits = toBase64Text(new Uint8Array(Math.ceil(total / 8)));
   return { seed: uuid().slice(0, -PART_INDEX_DIGITS), total, ended: 0, failed: 0, bits };

@@ -15,20 +15,31 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { projectionOf } from "../../core/projection.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf } from "../../runtime/api/other_releases.ts";
+import { MAX_DELAY_MS } from "../../runtime/api/retry.ts";
 import { versionOf } from "../companion/timers/versions.ts";
 import { precedesCancel } from "./cancelling.ts";
-import { expiryOf, type JobRecord, type Retention, toErrorFields } from "./record_format.ts";
+import {
+  expiryOf,
+  type JobRecord,
+  type Retention,
+  toErrorFields,
+  UNFINISHED_RETENTION_MS,
+} from "./record_format.ts";
 import type { Edit, Records, VersionedRecord } from "./record_store.ts";
 import { belongsToOtherStart } from "./starts.ts";
 
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
 const FIRST_HEARTBEAT_MS = 200;
 const HEARTBEAT_INTERVAL_MS = 30_000;
+/** When a delayed job becomes due, its record must last at least this much longer. */
+const MIN_RETENTION_WHEN_DUE_MS = UNFINISHED_RETENTION_MS / 2;
 
 /** The fields of a record that a run sets. */
 export interface RunChange extends Pick<JobRecord, "state" | "result"> {
   /** What a failed attempt threw. It is wrapped because the thrown value can be undefined. */
   readonly failure?: { readonly error: unknown };
+  /** The time until the job's next run, which the record must outlast. */
+  readonly delayMs?: number;
 }
 
 export class JobRun {
@@ -113,6 +124,14 @@ export class JobRun {
   /** True until a redriven job's first write, which may take the record out of `failed`. */
   get #isRevivingFailedJob(): boolean {
     return this.#wasFailedAtStart && !this.hasWritten;
+  }
+
+  /** Returns true if the record would be gone, or close to its expiry, after a delay. */
+  expiresSoonAfter(delayMs: number): boolean {
+    const { record } = this.storedJob;
+    // Without a record, a cancel would create one that lasts for the usual retention.
+    const remainingMs = record ? record.expiresAtMs - this.#records.now() : UNFINISHED_RETENTION_MS;
+    return remainingMs - delayMs < MIN_RETENTION_WHEN_DUE_MS;
   }
 
   /** Buffers a progress value until the next write. */
@@ -248,7 +267,7 @@ export class JobRun {
   /** Returns the record with `change` applied, or undefined if the record must stay as it is. */
   #nextRecord(
     record: JobRecord | undefined,
-    { failure, ...change }: RunChange,
+    { failure, delayMs = 0, ...change }: RunChange,
   ): JobRecord | undefined {
     if (belongsToOtherStart(record, this)) return undefined;
     const { attempt, queue, urn } = this.#ctx;
@@ -294,6 +313,10 @@ export class JobRun {
       progressCreatedAt: this.#progress ? this.createdAtMs : keptFields.progressCreatedAt,
       updatedAtMs,
     };
-    return { ...changedRecord, expiresAtMs: expiryOf(changedRecord, this.#retention) };
+    // Listings read records in the order of their expiry, so only a long delay is added to it.
+    const isLongDelay = UNFINISHED_RETENTION_MS - delayMs < MIN_RETENTION_WHEN_DUE_MS;
+    const addedMs = isLongDelay ? Math.ceil(Math.min(delayMs, MAX_DELAY_MS)) : 0;
+    const recordWhenDue = { ...changedRecord, updatedAtMs: updatedAtMs + addedMs };
+    return { ...changedRecord, expiresAtMs: expiryOf(recordWhenDue, this.#retention) };
   }
 }

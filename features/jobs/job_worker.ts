@@ -24,7 +24,7 @@ import { BoundedMap } from "../../internal/util/bounded_map.ts";
 import type { MessageContext } from "../../runtime/api/context.ts";
 import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
-import { isFinalFailure } from "../../runtime/delivery/decide.ts";
+import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
 import { PartialOutageError, toDependencyError } from "../../runtime/delivery/outage.ts";
 import { inheritedCancelTime, isNewJobAfterCancel, markDropped } from "./cancelling.ts";
 import type { Groups } from "./groups.ts";
@@ -44,6 +44,13 @@ import type { JobContext, JobHandler } from "./types.ts";
 
 /** How long a parent waits in its worker for redriven parts before it returns to the broker. */
 const PARENT_WAIT_MS = 60_000;
+
+/** How a handler's failed attempts are retried. */
+export interface RetryRules {
+  readonly maxAttempts: number;
+  /** Returns the longest backoff that can follow an attempt. */
+  delayMsAfter(attempt: number): number;
+}
 
 export class JobWorker {
   readonly #records: Records;
@@ -75,7 +82,7 @@ export class JobWorker {
   async runDelivery(
     ctx: MessageContext,
     next: () => Promise<void>,
-    maxAttempts: number,
+    retries: RetryRules,
     freeSlot: () => void,
   ): Promise<void> {
     if (!hasUsableId(ctx)) return await next();
@@ -105,7 +112,7 @@ export class JobWorker {
       return postponedMark && { later: postponedMark.promise };
     };
     try {
-      if (!run.isCancelled) await this.#runAttempt(ctx, run, next, maxAttempts);
+      if (!run.isCancelled) await this.#runAttempt(ctx, run, next, retries);
       freeSlot();
       await this.#writeWithRetries(
         ctx,
@@ -195,7 +202,7 @@ export class JobWorker {
     ctx: MessageContext,
     run: JobRun,
     next: () => Promise<void>,
-    maxAttempts: number,
+    retries: RetryRules,
   ): Promise<void> {
     const stopPolling = run.startPolling();
     const stopTracking = (): void => {
@@ -209,7 +216,7 @@ export class JobWorker {
       await ctx.untilAborted(handling);
     } catch (error) {
       stopTracking();
-      const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, maxAttempts);
+      const change = run.isCancelled ? undefined : changeAfterError(error, ctx, run, retries);
       // A failed write must not change the outcome of the attempt.
       if (change) await ctx.untimed(run.write(change)).catch(() => {});
       if (!run.isCancelled) throw error;
@@ -349,7 +356,7 @@ function changeAfterError(
   error: unknown,
   ctx: MessageContext,
   run: JobRun,
-  maxAttempts: number,
+  retries: RetryRules,
 ): RunChange | undefined {
   const { reason } = runOf(ctx);
   // After a lost lease or a shutdown, the job belongs to the next worker.
@@ -357,13 +364,16 @@ function changeAfterError(
   const code = codeOf(toDependencyError(error));
   // A deferral or an outage uses no attempt, so the job goes back to `waiting`.
   if (code === "deferred" || code === "dependency") {
-    return run.hasWritten || run.hasNewProgress ? { state: "waiting" } : undefined;
+    const delayMs = requestedDelayMs(error, "deferred") ?? 0;
+    const needsWrite = run.hasWritten || run.hasNewProgress || run.expiresSoonAfter(delayMs);
+    return needsWrite ? { state: "waiting", delayMs } : undefined;
   }
-  if (isFinalFailure(error, ctx.attempt, maxAttempts)) {
+  if (isFinalFailure(error, ctx.attempt, retries.maxAttempts)) {
     // `JobWorker.failed` stores the final failure in a new run, so save this run's progress now.
     return run.hasNewProgress ? { state: "running" } : undefined;
   }
-  return { state: "retrying", failure: { error } };
+  const delayMs = requestedDelayMs(error, "retry_after") ?? retries.delayMsAfter(ctx.attempt);
+  return { state: "retrying", failure: { error }, delayMs };
 }
 
 /** Awaits a store call outside the handler's timeout. A failure does not count as an attempt. */

@@ -28,7 +28,7 @@ import { cancelJob } from "./cancelling.ts";
 import { failJobOfMessage } from "./ending.ts";
 import { eraseJob } from "./erasing.ts";
 import { Groups } from "./groups.ts";
-import { JobWorker } from "./job_worker.ts";
+import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
 import { checkJobOptions, JobPublisher } from "./publishing.ts";
 import { MAX_ID_LENGTH, type Retention, statusOf } from "./record_format.ts";
@@ -183,13 +183,18 @@ export class Jobs {
     callable("handler", handler);
     const { maxAttempts = this.#client.maxAttempts, onFinalFailure } = options ?? {};
     if (onFinalFailure !== undefined) callable("onFinalFailure", onFinalFailure);
+    const retries: RetryRules = {
+      maxAttempts,
+      // A client of release 0.13.0 or older does not report its backoff.
+      delayMsAfter: (attempt) => this.#client.retryDelayMs?.(attempt, options ?? {}) ?? 0,
+    };
     const asMessageContext = (ctx: HandlerContext): MessageContext => ctx as MessageContext;
     const jobMiddleware: Middleware = async (ctx, next) =>
       await (this.#services?.worker ?? await this.#loadWorker())
         .runDelivery(
           asMessageContext(ctx),
           next,
-          maxAttempts,
+          retries,
           () => asMessageContext(ctx).leaveSlot(jobMiddleware),
         );
     // The middleware runs outside all plugins, so it has loaded the worker before the handler runs.

@@ -32,6 +32,7 @@ import {
   type OptionCheck,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
+import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { ClientInternals, EncodedMessage } from "../../runtime/api/internals.ts";
 import { type MessageDefinition, queueOf } from "../../runtime/api/message.ts";
 import {
@@ -44,8 +45,20 @@ import type { StoredTimer, TimerVersion } from "../companion/store/store.ts";
 import { isUncertain } from "../companion/store/store_calls.ts";
 import { inheritedCancelTime } from "./cancelling.ts";
 import { DirectSends } from "./direct_sends.ts";
-import { DEFAULT_DEADLINE_MS, isMissingParts, newGroup, partIdsOf } from "./groups.ts";
-import { isFinal, type JobRecord, statusOf, UNFINISHED_RETENTION_MS } from "./record_format.ts";
+import {
+  DEFAULT_DEADLINE_MS,
+  initialDeadline,
+  isMissingParts,
+  newGroup,
+  partIdsOf,
+} from "./groups.ts";
+import {
+  type Group,
+  isFinal,
+  type JobRecord,
+  statusOf,
+  UNFINISHED_RETENTION_MS,
+} from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { withSnapshots } from "./snapshot.ts";
 import { addMessageVersion } from "./starts.ts";
@@ -54,6 +67,8 @@ import type { JobPart, JobPublishOptions } from "./types.ts";
 const MAX_PARTS = 20_000;
 /** The time between the timeout of a send and the due time of its fallback. */
 const FALLBACK_MARGIN_MS = 15_000;
+/** How often a publish that waits for a reconnect checks whether its client has closed. */
+const CONNECTION_POLL_MS = 250;
 
 type Message = string | MessageDefinition<unknown, unknown>;
 /** A message that has passed its schema and the plugins, and is encoded. */
@@ -151,9 +166,18 @@ export class JobPublisher {
       const { id, key } = prepared;
       const dueAtMs = this.#computeDueTime(prepared);
       const hasGivenId = messageId !== undefined;
+      // Once a timer is stored, the job runs even if this call is aborted.
+      if (options.signal?.aborted) {
+        const text = `Cannot publish to '${prepared.queue}': the publish was cancelled`;
+        throw new BabelQueueError("publish_failed", text, { cause: options.signal.reason });
+      }
       // The first try assumes an unused id, which saves a read. A conflict reads and tries again.
       for (let existingJob: VersionedRecord = {};; existingJob = await records.read(id)) {
-        if (!shouldStart(prepared, existingJob.record, restart)) return "unsent";
+        if (!shouldStart(prepared, existingJob.record, restart)) {
+          if (!this.#mayStillBeUndone(prepared, existingJob.record!, timeoutMs)) return "unsent";
+          await this.#awaitConnection(id, timeoutMs, options.signal);
+          continue;
+        }
         const route = hasGivenId ? this.#routeForGivenId(prepared, existingJob, restart) : "plain";
         const timerDueAtMs = route === "timer" ? dueAtMs : dueAtMs + timeoutMs + FALLBACK_MARGIN_MS;
         const timers = hasGivenId ? [this.#buildTimer(prepared, timerDueAtMs, existingJob)] : [];
@@ -205,6 +229,39 @@ export class JobPublisher {
     }
   }
 
+  /**
+   * Returns true if the publish that stored `record` may still be waiting for the broker on the
+   * route `ordered`. If that publish fails, it removes the job, so a repeat must not succeed yet.
+   */
+  #mayStillBeUndone({ key }: PreparedMessage, record: JobRecord, timeoutMs: number): boolean {
+    if (key == null || this.#client.connected()) return false;
+    const isRecent = this.#records.now() - record.updatedAtMs < timeoutMs + FALLBACK_MARGIN_MS;
+    return isRecent && record.state === "waiting" && record.timerId === undefined;
+  }
+
+  /** @throws {PublishUncertainError} if the broker stays unreachable for a repeat of job `id`. */
+  async #awaitConnection(id: string, timeoutMs: number, signal?: AbortSignal): Promise<void> {
+    const client = this.#client;
+    const { host } = this.#records.link;
+    const waitUntilConnected = async (deadline: AbortSignal): Promise<void> => {
+      while (!client.connected()) {
+        deadline.throwIfAborted();
+        // `connect` opens a new client and rejects for a closed one, but awaits no reconnect.
+        await host.connect(deadline);
+        if (!client.connected()) await client.backOff(CONNECTION_POLL_MS, deadline);
+      }
+    };
+    try {
+      await withTimeout(timeoutMs, client.clock, signal, waitUntilConnected);
+    } catch (cause) {
+      throw new PublishUncertainError(
+        `Cannot confirm job '${id}': an earlier publish with that id may still be waiting for ` +
+          "the broker, which this client cannot reach. Publish the job again later",
+        { cause },
+      );
+    }
+  }
+
   #routeForGivenId(
     { delayMs, key }: PreparedMessage,
     existingJob: VersionedRecord,
@@ -232,7 +289,7 @@ export class JobPublisher {
     jobOptions: JobPublishOptions,
     cancelIncompleteJob: (id: string) => Promise<unknown>,
   ): Promise<string> {
-    const { after = [], deadlineMs = DEFAULT_DEADLINE_MS, restart, ...options } = jobOptions;
+    const { after = [], deadlineMs, restart, ...options } = jobOptions;
     const records = this.#records;
     const prepared = this.#withMessageVersion(await this.#prepare(message, data, options), restart);
     const { id } = prepared;
@@ -248,10 +305,7 @@ export class JobPublisher {
         : await records.read(id).catch(reportAndThrow);
       const startsNewJob = shouldStart(prepared, existingJob.record, restart);
       if (!startsNewJob && isFinal(existingJob.record?.state)) return id;
-      const parentWrite = startsNewJob
-        ? this.#buildParentWrite(prepared, after.length, deadlineMs, existingJob)
-        : undefined;
-      const { group, expiresAtMs } = parentWrite?.record ?? existingJob.record!;
+      const group = startsNewJob ? newGroup(after.length) : existingJob.record!.group;
       if (group?.total !== after.length) {
         // The id belongs to an unfinished job with a different number of parts. With "finished",
         // the publish is dropped as a duplicate, unless that job's own publish was incomplete.
@@ -274,6 +328,10 @@ export class JobPublisher {
       }
       const parts = await this.#prepareParts(after, partIdsOf(group), options);
       this.#warnOfDefaultQueue(after, parts, options.queue);
+      const parentWrite = startsNewJob
+        ? this.#buildParentWrite(prepared, group, parts, deadlineMs, existingJob)
+        : undefined;
+      const { expiresAtMs } = parentWrite?.record ?? existingJob.record!;
       const partWrites = parts.map((part) => {
         const timer = this.#buildTimer(part, this.#computeDueTime(part));
         const record = this.#buildWaitingRecord(part, timer.dueAtMs, {
@@ -311,14 +369,17 @@ export class JobPublisher {
    */
   #buildParentWrite(
     prepared: PreparedMessage,
-    partCount: number,
-    deadlineMs: number,
+    emptyGroup: Omit<Group, "notBeforeMs">,
+    parts: readonly PreparedMessage[],
+    deadlineMs: number | undefined,
     existingJob: VersionedRecord,
   ): { record: JobRecord; timers: StoredTimer[] } {
     const notBeforeMs = this.#computeDueTime(prepared);
-    const dueAtMs = Math.max(notBeforeMs, partCount > 0 ? this.#records.now() + deadlineMs : 0);
+    const nowMs = this.#records.now();
+    const partDueTimes = parts.map((part) => this.#computeDueTime(part));
+    const dueAtMs = Math.max(notBeforeMs, initialDeadline(partDueTimes, deadlineMs, nowMs));
     const timer = this.#buildTimer(prepared, dueAtMs, existingJob);
-    const group = { ...newGroup(partCount), notBeforeMs, deadlineMs };
+    const group = { ...emptyGroup, notBeforeMs, deadlineMs: deadlineMs ?? DEFAULT_DEADLINE_MS };
     const record = this.#buildWaitingRecord(prepared, timer.dueAtMs, {
       timerId: timer.id,
       group,

@@ -121,7 +121,9 @@ export interface JobPublishOptions extends Omit<PublishOptions, "cancelable"> {
    */
   readonly after?: readonly JobPart[];
   /**
-   * How long a job with `after` waits for its parts before it runs anyway, in milliseconds.
+   * How long a job with `after` waits for its parts before it runs anyway, in milliseconds. It
+   * counts from the publish, or from the first part's due time if no part would be due by then.
+   * The default counts from the last part's due time.
    *
    * @default {604800000}
    */

@@ -11,9 +11,14 @@
 
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { unicodeEscape } from "../../core/hex.ts";
-import { catchRejection } from "../../core/hooks.ts";
 import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
-import { describeCauses, messageOf, orUndefined, stackOf } from "../../core/thrown.ts";
+import {
+  catchRejection,
+  describeCauses,
+  messageOf,
+  orUndefined,
+  stackOf,
+} from "../../core/thrown.ts";
 import type {
   DeadLetterReason,
   PromiseException,
@@ -439,10 +444,11 @@ export class EventHub {
   }
 }
 
-/** Logs an event to the console. A `failed` event also gets the stack trace of its error. */
-function printToConsole(event: BabelQueueEvent): void {
+/** Logs an event to the console. `failed` and `threadDied` also get the stack trace. */
+export function printToConsole(event: BabelQueueEvent): void {
   const error = "error" in event ? event.error : undefined;
-  const stack = event.type === "failed" ? stackOf(error, MAX_MESSAGE_LENGTH) : undefined;
+  const needsStack = event.type === "failed" || event.type === "threadDied";
+  const stack = needsStack ? stackOf(error, MAX_MESSAGE_LENGTH) : undefined;
   console.warn(describeEvent(event) + formatStackAndCauses(error, stack));
 }
 

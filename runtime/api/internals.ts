@@ -43,6 +43,8 @@ export interface ClientInternals {
   readonly limits: Required<BodyLimits>;
   /** Maximum number of attempts for a message, unless its handler sets another. */
   readonly maxAttempts: number;
+  /** Returns the backoff after a failed attempt, without jitter, for a handler's options. */
+  retryDelayMs?(attempt: number, options: HandleOptions): number;
   /** How long messages may wait, with no handler starting, before a worker reports a stall. */
   readonly stallAfterMs: number;
   /** Throws `invalid_option` if a client option cannot work in a webhook or on Lambda. */

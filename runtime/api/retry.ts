@@ -15,7 +15,7 @@ import type { RetryDelay } from "../../transports/kit/policy.ts";
  * Maximum delay handed to any broker: 100 years, so that now plus the delay stays an exact integer
  * and a valid date everywhere.
  */
-const MAX_DELAY_MS = 3_155_760_000_000;
+export const MAX_DELAY_MS: number = 3_155_760_000_000;
 
 /** The default local delay of a release, on a broker that would redeliver it immediately. */
 const RELEASE_PAUSE_MS = 1_000;

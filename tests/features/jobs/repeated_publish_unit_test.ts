@@ -1,0 +1,81 @@
+/**
+ * Tests that `jobs.publish` with a given id resolves only if the job will run, and stores nothing
+ * after an abort (`features/jobs/publishing.ts`).
+ *
+ * A job with a key is removed again if its publish fails. A _repeat_ is a second publish with the
+ * same id, which finds the record of the first.
+ *
+ * @module
+ * @level unit
+ */
+
+import assert from "node:assert/strict";
+import { ConnectionError } from "@bq/core";
+import { test } from "../../fixtures/harness.ts";
+import { type Fixture, JOB, withJobs } from "./fixture.ts";
+
+const KEYED = { messageId: "ship-7", key: "customer-1" };
+
+/** Runs a test whose broker refuses connections until it calls `endOutage`. */
+function withOutage(work: (fixture: Fixture, endOutage: () => void) => Promise<void>) {
+  let isDown = true;
+  return withJobs({}, (fixture) => work(fixture, () => isDown = false), (transport) => ({
+    ...transport,
+    open: (context) =>
+      isDown ? Promise.reject(new ConnectionError("refused")) : transport.open(context),
+  }));
+}
+
+for (
+  const { title, outageMs, expected } of [
+    {
+      title: "resolves once the broker is back",
+      outageMs: 1_000,
+      expected: { first: "accepted", repeat: "accepted", ready: 1 },
+    },
+    {
+      title: "sends the job if the first publish has timed out",
+      outageMs: 11_000,
+      expected: { first: "connection", repeat: "accepted", ready: 1 },
+    },
+    {
+      title: "throws publish_uncertain at its own timeout",
+      outageMs: 61_000,
+      expected: { first: "connection", repeat: "publish_uncertain", ready: 0 },
+    },
+  ]
+) {
+  test(`during an outage, a keyed repeat ${title}`, () =>
+    withOutage(async ({ bq, jobs, clock }, endOutage) => {
+      const publishWithin = (timeoutMs: number) =>
+        jobs.publish(JOB, {}, { ...KEYED, timeoutMs }).then(() => "accepted", ({ code }) => code);
+      const first = publishWithin(10_000);
+      await clock.advance(0);
+      const repeat = publishWithin(60_000);
+
+      await clock.advance(outageMs);
+      endOutage();
+      await clock.advance(60_000);
+
+      const { ready } = await bq.size();
+      assert.deepEqual({ first: await first, repeat: await repeat, ready }, expected);
+    }));
+}
+
+for (
+  const { what, options } of [
+    { what: "an id", options: { messageId: "ship-7" } },
+    { what: "an id and a key", options: KEYED },
+    { what: "an id and a delay", options: { messageId: "ship-7", delayMs: 1_000 } },
+  ]
+) {
+  test(`a publish with ${what} and an aborted signal rejects, and stores no job`, () =>
+    withJobs({}, async ({ bq, jobs }) => {
+      const signal = AbortSignal.abort();
+      const errorOfPlainPublish = await bq.publish(JOB, {}, { signal }).catch((error) => error);
+
+      await assert.rejects(jobs.publish(JOB, {}, { ...options, signal }), errorOfPlainPublish);
+
+      assert.equal(await jobs.status("ship-7"), undefined);
+    }));
+}

@@ -67,7 +67,7 @@ function createStore(
     return new SqlOutboxStore(dialect, batchRunner, undefined, options);
   }
   const plainRunner = toRunner(dialect, client);
-  const isDriverClient = plainRunner !== client; // `runnerOf` returns a runner unchanged.
+  const isDriverClient = plainRunner !== client; // `toRunner` returns a runner unchanged.
   // An executor is a runner that can also start transactions. Executors of one SQLite database wait
   // for each other, which keeps the relay's statements out of `executor.transaction()`.
   const runner: SqlRunner = isDriverClient && dialect === "sqlite"

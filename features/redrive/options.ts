@@ -156,7 +156,7 @@ const OPTION_CHECKS: Readonly<Record<keyof RedriveOptions, OptionCheck>> = {
   },
   rate: messageRate,
   maxItems: integer(0),
-  limits: () => {}, // Validated by `limitsOf`.
+  limits: () => {}, // Validated by `resolveLimits`.
   signal: abortSignal,
   onProgress: callable,
 };

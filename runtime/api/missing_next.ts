@@ -27,7 +27,7 @@ export function watchMiddlewareForMissingNext(
   middleware: Middleware,
   emit: (event: BabelQueueEvent) => void,
 ): Middleware {
-  // `pluginOf` gives an anonymous middleware the name "function".
+  // `toPlugin` gives an anonymous middleware the name "function".
   const label = plugin.name === "function" ? "a middleware" : `the middleware '${plugin.name}'`;
   let shouldWarn = isMissingNextParameter(plugin, middleware);
   const reportSkippedNext = (urn: string, result: unknown, next: unknown): void => {

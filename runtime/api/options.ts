@@ -366,7 +366,7 @@ function optionChecks(): Record<
     ...FLOW_CHECKS,
     prefetch: integer(1),
     strict: flag,
-    limits: () => {}, // `resolveOptions` checks this option later, through `limitsOf`.
+    limits: () => {}, // `resolveOptions` checks this option later, through `resolveLimits`.
     handlerTimeoutMs: duration(1),
     stallAfterMs: duration(1),
     pollTimeoutMs: duration(0),

@@ -112,7 +112,7 @@ function handlerOptionChecks(isBatchHandler: boolean): Record<string, OptionChec
   return {
     queue: plainName,
     maxAttempts: integer(1),
-    retry: () => {}, // `retryOf` checks it
+    retry: () => {}, // `checkRetryOptions` checks it
     timeoutMs: duration(1),
     bigint: flag,
     onFinalFailure: callable,

@@ -36,7 +36,7 @@ export type UseConnection<Connection> = (doing: string, queue?: string) => Conne
  *
  * @param driver The broker-specific operations.
  * @param more Creates the extra methods that only this transport has. They get the connection by
- *   calling `requireConnection`.
+ *   calling `use`.
  * @returns The transport, not yet open.
  */
 export function defineTransport<Connection, Handle, More extends object = object>(

@@ -222,7 +222,7 @@ const checkObject: OptionCheck = (name, value) => {
 
 const OPTION_CHECKS: Record<Exclude<keyof RedisOptions, keyof DeprecatedOptions>, OptionCheck> = {
   url: text,
-  client: () => {}, // Validated later, by `adapted`.
+  client: () => {}, // Validated later, by `adaptClient`.
   cluster: (name, value) => {
     if (!Array.isArray(value) || value.length === 0) refuseOption(name, value, "a list of URLs");
     for (const [index, node] of (value as unknown[]).entries()) text(`${name}[${index}]`, node);

@@ -79,7 +79,7 @@ export interface Look {
   readonly onWholeQueue?: ((count: number, queue: string) => unknown) | undefined;
 }
 
-/** Validators for {@linkcode Look}. The filter is validated later, by `selectionOf`. */
+/** Validators for {@linkcode Look}. The filter is validated later, by `compileFilter`. */
 export const LOOK_CHECKS: Readonly<Record<keyof Look, OptionCheck>> = {
   where: () => {},
   signal: abortSignal,

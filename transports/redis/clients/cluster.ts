@@ -272,7 +272,7 @@ interface SlotRange {
   readonly nodes: readonly Address[];
 }
 
-/** Parses a `CLUSTER SLOT_COUNT` reply. A node with an empty host is on the host that was queried. */
+/** Parses a `CLUSTER SLOTS` reply. A node with an empty host is on the host that was queried. */
 function parseRanges(reply: RedisReply, queriedNode: Address): SlotRange[] {
   const ranges = (reply as readonly (readonly RedisReply[])[]).map(([from, to, ...nodes]) => ({
     from: Number(from),

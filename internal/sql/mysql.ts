@@ -21,6 +21,9 @@ import { TransactionScope } from "./transaction_scope.ts";
 
 const MYSQL_POOL: ClientKind = { methods: ["query", "execute"], signs: ["releaseConnection"] };
 
+/** The errors that roll back a whole transaction: a deadlock, and MariaDB's snapshot conflict. */
+const ROLLBACK_CODES: ReadonlySet<unknown> = new Set(["ER_LOCK_DEADLOCK", "ER_CHECKREAD"]);
+
 /** The required methods of a `mysql2/promise` connection. Structural, to avoid a dependency. */
 export interface MysqlConnection {
   /** Runs a statement without values. */
@@ -71,8 +74,8 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
     ...mysqlRunner(pool),
     async transaction(work, { signal, idleTimeoutMs = 0 } = {}) {
       const client = await pool.getConnection();
-      // MySQL rolls back on a deadlock and would autocommit later statements, so the scope ends.
-      const scope = new TransactionScope(signal, (error) => codeOf(error) === "ER_LOCK_DEADLOCK");
+      // MySQL rolls back on a conflict and would autocommit later statements, so the scope ends.
+      const scope = new TransactionScope(signal, (error) => ROLLBACK_CODES.has(codeOf(error)));
       let [mustClose, hasIdleTimeout] = [false, false];
       try {
         if (idleTimeoutMs > 0) {
@@ -80,7 +83,12 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
           const timeoutSql = `CAST(LEAST(@@wait_timeout, ${
             Math.ceil(idleTimeoutMs / 1_000)
           }) AS SIGNED)`;
-          await client.query(`SET @bq_wait_timeout = @@wait_timeout, wait_timeout = ${timeoutSql}`);
+          // Statements that are already in the client's queue still run after a conflict. With
+          // autocommit off, the final ROLLBACK undoes them.
+          await client.query(
+            `SET @bq_wait_timeout = @@wait_timeout, wait_timeout = ${timeoutSql}, ` +
+              "@bq_autocommit = @@autocommit, autocommit = 0",
+          );
           hasIdleTimeout = true;
         }
         await client.query("START TRANSACTION");
@@ -92,10 +100,11 @@ export function mysqlExecutor<Connection extends MysqlPooled>(
         mustClose ||= renewAndShouldClose(pool, error, () => closeIdleConnections(pool));
         throw error;
       } finally {
-        // MySQL has no per-transaction idle timeout, so restore the session's setting. There is no
+        // MySQL has no per-transaction idle timeout, so restore the session's settings. There is no
         // need to wait: the connection's next user queues behind this statement.
         if (hasIdleTimeout && !mustClose) {
-          client.query("SET wait_timeout = @bq_wait_timeout").catch(() => client.destroy());
+          client.query("SET wait_timeout = @bq_wait_timeout, autocommit = @bq_autocommit")
+            .catch(() => client.destroy());
         }
         if (mustClose) client.destroy();
         else client.release();

@@ -174,6 +174,47 @@ for (const client of await clientsOfFile()) {
       assert.deepEqual(results.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
       assert.deepEqual(await notes(db, table), ["n", "n", "after"]);
     });
+
+    on("rolls back a write that was queued behind a deadlock", async (db, table) => {
+      await db.execute(`INSERT INTO ${table} VALUES (0, NULL, NULL), (1, NULL, NULL)`);
+      const update = `UPDATE ${table} SET note = 'n' WHERE id = ?`;
+      const locked = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+
+      await Promise.allSettled([0, 1].map((id) =>
+        db.transaction(async (tx) => {
+          await tx.execute(update, [id]);
+          locked[id]!.resolve();
+          await locked[1 - id]!.promise;
+          await Promise.all([
+            tx.execute(update, [1 - id]),
+            tx.execute(`INSERT INTO ${table} VALUES (?, 'queued', NULL)`, [id + 2]),
+          ]);
+        }, { idleTimeoutMs: 60_000 })
+      ));
+
+      assert.deepEqual(await notes(db, table), ["n", "n", "queued"]);
+      const [session] = await db.query("SELECT @@autocommit AS autocommit");
+      assert.equal(Number(session!["autocommit"]), 1);
+    });
+
+    on("fails after a snapshot conflict that the work has caught", async (db, table) => {
+      const settings = await db.query("SHOW VARIABLES LIKE 'innodb_snapshot_isolation'");
+      // Only MariaDB has this kind of conflict.
+      if (settings.length === 0) return;
+      await db.execute(`INSERT INTO ${table} VALUES (0, NULL, NULL)`);
+      // The pool has one connection so far, which the transaction takes.
+      await db.execute("SET innodb_snapshot_isolation = ON");
+
+      const transaction = db.transaction(async (tx) => {
+        await notes(tx, table);
+        await db.execute(`UPDATE ${table} SET note = 'other'`);
+        await tx.execute(`UPDATE ${table} SET note = 'own'`).catch(() => {});
+        await tx.execute(`INSERT INTO ${table} VALUES (1, 'after', NULL)`);
+      });
+
+      await assert.rejects(transaction, { code: "ER_CHECKREAD" });
+      assert.deepEqual(await notes(db, table), ["other"]);
+    });
   }
 
   on("runs ten transactions at a time", async (db, table) => {

@@ -256,6 +256,8 @@ const MAX_RECORDS_PER_WRITE = 200;
 const RETRY_INTERVAL_MS = 1_000;
 /** How long a shutdown waits for the pending writes to finish and the member to leave. */
 const DRAIN_TIMEOUT_MS = 10_000;
+/** Divides the group's shorter timeout, to give the time that a join waits for pending writes. */
+const JOIN_TIMEOUT_DIVISOR = 6;
 
 export interface ReinjectionSetup {
   /** The resolved options, including the tiers, the group and the consumer's settings. */
@@ -276,6 +278,10 @@ export class Reinjection {
   readonly #membership: Membership;
   /** The pending `#forward` calls, each of which handles one batch of a partition. */
   readonly #pendingForwards: Set<Promise<void>> = new Set();
+  /** The writes that have begun. Each resolves once it is committed or has failed. */
+  readonly #uncommittedWrites: Set<Promise<void>> = new Set();
+  /** Set during a join, and resolves when the join ends. No write begins meanwhile. */
+  #pendingJoin: Promise<void> | undefined;
   /** When each fetched record is due, by `Clock.now`. */
   readonly #dueAtMs: WeakMap<IncomingRecord, number> = new WeakMap();
   /** Aborts after the shutdown has drained or timed out, to abandon the remaining commits. */
@@ -310,6 +316,7 @@ export class Reinjection {
           clock: context.clock,
           events,
         }),
+      joining: () => this.#prepareForJoin(),
       received: (records) => this.#storeDueTimes(records),
       available: () => this.#forwardAvailable(),
       // Nothing to do when a partition is lost, because `#forward` checks its batch's `lost` flag.
@@ -359,6 +366,21 @@ export class Reinjection {
     } finally {
       await this.#shutDown();
     }
+  }
+
+  /**
+   * Suspends writing, and waits for the writes that have begun. A write during the join could not
+   * be committed, so the partition's next owner would repeat it.
+   */
+  async #prepareForJoin(): Promise<void> {
+    if (this.#pendingJoin !== undefined) return;
+    this.#pendingJoin = this.#membership.buffer.joined.then(() => {
+      this.#pendingJoin = undefined;
+    });
+    if (this.#uncommittedWrites.size === 0) return;
+    const { broker: { sessionTimeoutMs, rebalanceTimeoutMs }, context: { clock } } = this.#setup;
+    const timeoutMs = Math.min(sessionTimeoutMs, rebalanceTimeoutMs) / JOIN_TIMEOUT_DIVISOR;
+    await sleep(clock, timeoutMs, Promise.all(this.#uncommittedWrites));
   }
 
   /** Drains the pending writes and leaves the group, within a timeout. */
@@ -430,6 +452,12 @@ export class Reinjection {
     let committedCount = 0;
     let writesWholeBatch = true;
     while (!this.#stopSignal.aborted && !batch.lost) {
+      if (this.#pendingJoin !== undefined && writtenCount === committedCount) {
+        await firstOf(this.#pendingJoin, this.#stopSignal, () => {});
+        continue;
+      }
+      const finished = Promise.withResolvers<void>();
+      this.#uncommittedWrites.add(finished.promise);
       try {
         if (writtenCount === committedCount) {
           const end = writesWholeBatch ? batch.records.length : writtenCount + 1;
@@ -450,6 +478,9 @@ export class Reinjection {
             "the re-injector will retry",
         );
         await clock.sleep(RETRY_INTERVAL_MS, this.#stopSignal);
+      } finally {
+        this.#uncommittedWrites.delete(finished.promise);
+        finished.resolve();
       }
     }
   }

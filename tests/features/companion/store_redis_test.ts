@@ -296,3 +296,17 @@ redisTest("a scrape is three calls, whatever the number of timers", async (serve
   closing.push(bq);
   await assertScrapeCost(bq, "scraped", { count: () => calls, requests: 3, delayMs: DAY.delayMs });
 });
+
+redisTest("a resent swap reports success, and writes nothing again", async (_, closing) => {
+  const made = clientOf({ broker: broker(), client: "ioredis", layout: "zset" });
+  closing.push(made);
+  const { store } = createStore(made.given);
+  closing.push({ close: () => store.close?.() });
+  const swap = { expected: null, timers: [timer("job"), timer("message")] };
+  await store.swap!([swap], NEVER);
+  await store.remove([timer("message")], NEVER);
+
+  assert.deepEqual(await store.swap!([swap], NEVER), [true]);
+
+  assert.deepEqual(await store.list("q", { max: 9 }, NEVER), [timer("job")]);
+});

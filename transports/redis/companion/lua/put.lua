@@ -19,7 +19,10 @@ local held, skipped, place = {}, {}, start
 for at = first + 2, start - 1, 3 do
   local record = redis.call('HGET', timers, ARGV[at])
   local head = record and string.sub(record, 1, string.find(record, '\n', 1, true)) or ''
-  held[#held + 1] = head == ARGV[at + 1] and '1' or '0'
+  -- A client may resend a call whose reply was lost. The swap then finds its own first timer, with
+  -- its unique version. That counts as success, but nothing is written again.
+  local is_resent = ARGV[at + 2] ~= '0' and ARGV[place] == ARGV[at] and record == ARGV[place + 3]
+  held[#held + 1] = (head == ARGV[at + 1] or is_resent) and '1' or '0'
   for _ = 1, tonumber(ARGV[at + 2]) do
     skipped[place] = head ~= ARGV[at + 1]
     place = place + 4

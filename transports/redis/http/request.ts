@@ -67,10 +67,13 @@ export function errorFromResponse({ status, hasError, text }: HttpResponse): Err
   const message = isDenied
     ? `DENIED by HTTP status ${status}: check the token in 'credentials'`
     : text;
+  // All commands go to one URL, so a redirect or a missing route affects them all.
+  const isMisrouted = (status >= 300 && status < 400) || status === 404 || status === 405;
   // `refusesAll` tells the outbox that every publish would fail, so it waits instead of counting a
   // failure against each row. A denial of one key is excluded, because other queues may still work.
   const refusesAll = isDenied
     ? !isKeyRefused(text)
-    : isLoginRefused(text) || PUBLISH_FORBIDDEN.test(text) || QUOTA_EXCEEDED.test(text);
+    : isMisrouted || isLoginRefused(text) || PUBLISH_FORBIDDEN.test(text) ||
+      QUOTA_EXCEEDED.test(text);
   return Object.assign(new Error(message), { name: "ReplyError", refusesAll });
 }

@@ -11,6 +11,7 @@ import type { Transport } from "@bq/core/transport";
 import { redis } from "@bq/redis";
 import { redisHttp, type RedisHttpOptions } from "@bq/redis/http";
 import { Redis as Upstash } from "@upstash/redis/cloudflare";
+import { classifyFailure } from "../../../../outbox/rows.ts";
 import { HttpConnection } from "../../../../transports/redis/http/connection.ts";
 import { B0, B1, B2, U } from "../../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
@@ -178,4 +179,13 @@ httpTest("requests that are throttled together share one backoff", async (bridge
   assert.equal(connection.up, false);
   await clock.advance(100);
   assert.equal(connection.up, true);
+});
+
+httpTest("a gateway without a route is an outage for the outbox", async (bridge, fixture) => {
+  const { bq } = fixture.clientOn(over(bridge));
+  for (const status of [302, 404, 405, 413]) {
+    bridge.faults.push(new Response("", { status }));
+    const error = await bq.publish(U, {}).catch((error) => error);
+    assert.equal(classifyFailure(error, true) === "outage", status !== 413, `${status}`);
+  }
 });

@@ -78,6 +78,7 @@ export class Feeder {
   #lastReleaseAtMs = -Infinity;
   #backoffUntilMs = -Infinity;
   #nextRecoveryAtMs: number;
+  #hasSeenOutage = false;
   #nextTotalsSyncAtMs = -Infinity;
 
   constructor(
@@ -168,6 +169,7 @@ export class Feeder {
   tick(): void {
     const { calls, host: { clock } } = this.#parts;
     const [line, nowMs] = [this.#line, clock.elapsed()];
+    this.#hasSeenOutage ||= calls.isDown;
     if (calls.isDown) this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
     if (calls.isDown || this.#maintenance) return;
     if (line.isActive && nowMs >= this.#nextRecoveryAtMs) {
@@ -177,6 +179,15 @@ export class Feeder {
       this.#nextTotalsSyncAtMs = nowMs + TOTALS_INTERVAL_MS;
       this.#trackMaintenance(line.totals.exchange());
     }
+  }
+
+  /**
+   * Recovers expired claims now, for a worker that may stop before `tick` does so. After an outage
+   * it does nothing, because their owners may still be alive. It never rejects.
+   */
+  async recoverExpired(): Promise<void> {
+    if (this.#hasSeenOutage || this.#parts.calls.isDown) return;
+    await this.#line.recover().catch(() => {});
   }
 
   /** Resolves when the release in progress has finished. It never rejects. */

@@ -297,6 +297,7 @@ export class Intake {
       if (line.hasWaiting) this.#feeder.wake();
       this.#releaseIfNeeded();
       await this.#feeder.idle();
+      if (line.hasExpiredClaim) await this.#feeder.recoverExpired();
       const expectsMessages = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
       if (!expectsMessages && (!line.hasWaiting || this.#services.calls.isDown)) break;
       const deliveries = await this.#receiveFairly(max, ARRIVAL_TIMEOUT_MS);

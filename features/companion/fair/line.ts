@@ -77,6 +77,8 @@ export class Line {
   isActive = false;
   /** True while the line may have unclaimed entries. */
   hasWaiting = false;
+  /** True if the line was last seen with only claimed entries, and a lease had expired. */
+  hasExpiredClaim = false;
   readonly #parts: LineParts;
   /** Entries that must not be released again, but that the store has not removed yet. */
   #pendingRemovals: readonly StoredTimer[] = [];
@@ -114,6 +116,8 @@ export class Line {
   observe(lowestDueAt: number | undefined): void {
     this.isActive = lowestDueAt !== undefined;
     this.hasWaiting = lowestDueAt !== undefined && lowestDueAt < CLAIMED_OFFSET;
+    const expiredUpTo = CLAIMED_OFFSET + this.#parts.host.clock.now();
+    this.hasExpiredClaim = !this.hasWaiting && (lowestDueAt ?? Infinity) <= expiredUpTo;
     this.rounds.observe(this.hasWaiting ? lowestDueAt : undefined);
     this.#hasWarnedFull &&= this.isActive;
   }

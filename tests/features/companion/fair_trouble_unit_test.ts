@@ -96,3 +96,22 @@ test("a message that the broker takes back during its move leaves no entry in th
 
     assert.deepEqual((await line.claim(2)).map(({ data }) => data.at(-1)), [2]);
   }));
+
+test("a short consume() runs the entries that a dead worker had claimed", () =>
+  withFixture(BROKERS.redis, async ({ client, clock }) => {
+    const { bq: dead } = client();
+    await dead.publish(URN, { tenant: "a" }, { queue: "samples" });
+    const [sample] = await Array.fromAsync(dead.transport.peek!("samples"));
+    const delivery: Delivery = { queue: "default", body: sample!.body, headers: {}, counting: {} };
+    const line = new Line(await linkOf(dead), "default");
+    await line.add([{ delivery, key: "a", hasHadTurn: false }]);
+    await line.claim(1);
+    await clock.advance(120 * SECOND);
+    const { bq } = client({ concurrency: FAIR });
+    const tenants: unknown[] = [];
+    bq.handle(URN, ({ tenant }) => void tenants.push(tenant));
+
+    await Promise.all([bq.consume({ waitMs: 0 }), clock.advance(30 * SECOND)]);
+
+    assert.deepEqual(tenants, ["a"]);
+  }));

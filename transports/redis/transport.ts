@@ -39,7 +39,7 @@ import { legacyLayout } from "./layouts/legacy.ts";
 import { zsetKeys, zsetLayout } from "./layouts/zset.ts";
 import { QueueListCache } from "./admin/kept_lists.ts";
 import { type RedisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { type LayoutMove, moveMessages } from "./admin/other_layout.ts";
+import { type LayoutMove, moveMessages, requeueDue } from "./admin/other_layout.ts";
 import { ownCompanion } from "./companion/companion.ts";
 import { companionSupport } from "./policy.ts";
 import { refuseUrlParts } from "./connecting/url_parts.ts";
@@ -208,12 +208,13 @@ export function redis(
     async moveFromOtherLayout(queue: string): Promise<LayoutMove> {
       const action = `move '${queue}' from the other layout`;
       const openState = requireOpen(action, queue);
-      if (sharesReadyList) return { moved: 0, left: 0 };
       // Like a snapshot, the move reserves messages without incrementing their `attempts`.
       const sourceLayout = otherLayout.queue(queue, /* snapshot */ true);
       return await withConnectionError(
         action,
-        moveMessages(openState, queue, sourceLayout, config.layout === "zset"),
+        sharesReadyList
+          ? requeueDue(openState, sourceLayout)
+          : moveMessages(openState, queue, sourceLayout, config.layout === "zset"),
       );
     },
   })) as RedisTransport;

@@ -6,7 +6,7 @@
  */
 
 import { type Clock, countFaultOf, type PublishFunction } from "@bq/core/transport";
-import { countMessages } from "./admin.ts";
+import { countMessages, snapshotSize } from "./admin.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { BatchedScriptCalls } from "../receiving/fused_calls.ts";
 import type { QueueLayout } from "../layouts/layout.ts";
@@ -69,4 +69,19 @@ export async function moveMessages(
   }
   const { delayed, inFlight } = await countMessages(connection, sourceLayout);
   return { moved, left: delayed + inFlight };
+}
+
+/**
+ * The move for an empty prefix, with which both layouts share the ready list. Only the messages of
+ * `sourceLayout` that are due, or whose lease has expired, need to move.
+ */
+export async function requeueDue(
+  { connection, context: { clock } }: MoveSetup,
+  sourceLayout: QueueLayout,
+): Promise<LayoutMove> {
+  const before = await countMessages(connection, sourceLayout);
+  await snapshotSize(connection, sourceLayout, clock);
+  const after = await countMessages(connection, sourceLayout);
+  const left = after.delayed + after.inFlight;
+  return { moved: Math.max(0, before.delayed + before.inFlight - left), left };
 }

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { redis } from "@bq/redis";
-import { U } from "../../../contract/vectors.ts";
+import { B0, B1, U } from "../../../contract/vectors.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -78,6 +78,27 @@ test(
       const transport = await fixture.opened(redis({ url: broker().url, layout: "zset" }));
       await assert.rejects(transport.moveFromOtherLayout(fixture.queue), /WRONGTYPE/);
       assert.deepEqual(await server.list("LRANGE", fixture.queue, 0, -1), before);
+    }),
+  { ignore },
+);
+
+test(
+  "with an empty prefix, a move requeues expired messages and counts the rest",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const server = await RespClient.connect(broker().port);
+      fixture.onClose(() => server.close());
+      const processing = `${fixture.queue}:processing`;
+      const token = "a".repeat(32);
+      await server.call("RPUSH", processing, B0, B1);
+      await server.call("ZADD", `${processing}:deadlines`, 1, `${token}:${B0}`);
+      const transport = await fixture.opened(
+        redis({ url: broker().url, layout: "zset", prefix: "" }),
+      );
+
+      assert.deepEqual(await transport.moveFromOtherLayout(fixture.queue), { moved: 1, left: 1 });
+
+      assert.deepEqual(await server.list("LRANGE", fixture.queue, 0, -1), [B0]);
     }),
   { ignore },
 );

@@ -86,6 +86,7 @@ export async function* search(
  * If the export finishes with no error, no warning and no call of `onUnseen` or `onUnsure`, it
  * includes every message that was on the queue the whole time. For a fair queue, that is true only
  * while its workers are paused, because they move messages between the broker and the companion.
+ * On Redis, it can miss a message that is running, or that changes state during the export.
  *
  * @param bq The client.
  * @param queue A work queue or a dead-letter queue.
@@ -111,6 +112,7 @@ export async function* exportMessages(
   let remaining = Math.min(max, selection.max);
   let unseenCount = 0;
   const leftBehind = new LeftBehind();
+  const checkForRepeat = createRepeatCheck(bq, queue);
   const warnMayBeIncomplete = (workers: number): void =>
     warn(bq, `the export may be incomplete: ${describeHiddenMessages(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
@@ -137,6 +139,7 @@ export async function* exportMessages(
           copiesByRef = undefined;
         }
       }
+      if (readsInSteps) checkForRepeat(message.id, `${pass} ${message.state}`);
       addedCount++;
       leftBehind.add(message);
       yield exportLine(message, transport.name);
@@ -158,6 +161,27 @@ export async function* exportMessages(
     `a worker or another operator is holding about ${unseenCount} of its messages; run the ` +
     "export again";
   throw new BabelQueueError("lease_lost", `Cannot export all of '${queue}': ${why}`);
+}
+
+/**
+ * Returns a function that warns once if an id appears in two steps of an export. Both lines stay in
+ * the export, because different messages can share an id.
+ */
+function createRepeatCheck(bq: BabelQueue, queue: string): (id: string, step: string) => void {
+  const stepsById = new Map<string, string>();
+  let hasWarned = false;
+  return (id, step) => {
+    if (hasWarned || id === "") return;
+    const earlierStep = stepsById.get(id) ?? step;
+    if (stepsById.size < MAX_TRACKED_MESSAGES) stepsById.set(id, step);
+    if (earlierStep === step) return;
+    hasWarned = true;
+    warn(
+      bq,
+      `the export may repeat messages that workers took from '${queue}' meanwhile; for an exact ` +
+        "export, stop the workers",
+    );
+  };
 }
 
 /** Warns about delayed messages that the export cannot see, on the broker or in the companion. */

@@ -12,8 +12,9 @@ import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { exportMessages, planDrop, planRedrive } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
-import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
+import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { child, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
+import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { redisHarness } from "../../transports/redis/harness.ts";
 import { testBesideOthers } from "./beside_others.ts";
 import { testOperations } from "./on_broker.ts";
@@ -149,3 +150,46 @@ test("redis: an export has the messages that a worker returns meanwhile", async 
     await bq.close();
   }
 }, { ignore });
+
+test(
+  "redis: a live peek keeps its place while delayed messages fall due",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const server = await RespClient.connect(broker().port);
+      fixture.onClose(() => server.close());
+      const transport = await fixture.opened(redis(broker().url, { layout: "zset" }));
+      const key = `queues:${fixture.queue}:delayed`;
+      const numbers = Array.from({ length: 100 }, (_, n) => n);
+      await server.call("ZADD", key, ...numbers.flatMap((n) => [n, n]));
+      const peeked: number[] = [];
+
+      for await (const { body } of transport.peek!(fixture.queue, { max: 200 })) {
+        peeked.push(Number(new TextDecoder().decode(body)));
+        if (peeked.length === 10) await server.call("ZPOPMIN", key, 5);
+      }
+
+      assert.deepEqual(peeked, numbers);
+    }),
+  { ignore },
+);
+
+test(
+  "redis: a live export warns if it repeats a message that a worker took",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const server = await RespClient.connect(broker().port);
+      fixture.onClose(() => server.close());
+      const { queue } = fixture;
+      const { bq, seen } = fixture.clientOn(redis(broker().url));
+      await fill(bq, queue, records(600));
+
+      for await (const line of exportMessages(bq, queue)) {
+        if (JSON.parse(line).id !== "m1") continue;
+        await server.call("LMOVE", queue, `${queue}:processing`, "LEFT", "RIGHT");
+      }
+
+      const warnings = seen.of("warning").filter(({ message }) => message.includes("may repeat"));
+      assert.equal(warnings.length, 1);
+    }),
+  { ignore },
+);

@@ -9,7 +9,8 @@
  *   peek searches for it. If it cannot be identified, the peek steps back and skips the messages in
  *   its _trail_, the fingerprints of the messages that it has already yielded.
  *
- * Delayed and in-flight messages are paged by index alone, and cannot be removed.
+ * Delayed messages have an anchor but no trail, and in-flight messages are paged by index alone.
+ * Neither can be removed.
  *
  * @module
  */
@@ -139,6 +140,8 @@ export class Browser {
         const { start, members, moment, overlaps } = await this.#withLock("peek at", async () => {
           const page: Page = state === "ready"
             ? await this.#readFromAnchor(anchor, trail, count + 1)
+            : state === "delayed"
+            ? await this.#readDelayed(key, anchor, count + 1)
             : { start: anchor.index, members: await this.#readRange(key, anchor.index, count + 1) };
           return { ...page, moment: this.#revision };
         });
@@ -292,6 +295,27 @@ export class Browser {
       const start = Math.max(0, index - distance);
       const members = await this.#readRange(ready, start, count);
       if (start === 0 || trail.hasOnce(members[0])) return { start, members, overlaps: true };
+    }
+  }
+
+  /**
+   * Reads a page of delayed messages, which are unique, from wherever the anchor is now. If the
+   * anchor has fallen due, so have all messages before it, and the page starts at the head.
+   */
+  async #readDelayed(key: string, { index, stored }: Anchor, count: number): Promise<Page> {
+    const members = await this.#readRange(key, index, count);
+    if (stored === undefined || bytesEqual(members[0], stored)) return { start: index, members };
+    for (let distance = count;; distance *= 2) {
+      const start = Math.max(0, index - distance);
+      const lastOffset = index + distance - start;
+      const nearby = await this.#readRange(key, start, lastOffset + count);
+      const offset = nearby.findIndex((member) => bytesEqual(member, stored));
+      // A page that the range cuts short would look like the last one.
+      if (offset > lastOffset) continue;
+      if (offset >= 0) {
+        return { start: start + offset, members: nearby.slice(offset, offset + count) };
+      }
+      if (start === 0) return { start, members: nearby.slice(0, count) };
     }
   }
 

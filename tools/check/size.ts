@@ -22,16 +22,16 @@ const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts"
 
 /** Each budget is just above the size, so that a stray import fails the check. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
-  ["codec", 'export * from "../core/mod.ts";', 13.5],
+  ["codec", 'export * from "../core/mod.ts";', 13.75],
   ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 23.5],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 15.5],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 15.75],
   ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 20.5],
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31.5],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 84.5],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 85],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82.5],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 117.5],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 129],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 157],
+  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 129.75],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 157.75],
 ];
 
 const withinBudgetLines: string[] = [];

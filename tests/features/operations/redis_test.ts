@@ -174,6 +174,28 @@ test(
 );
 
 test(
+  "redis: a live peek repeats nothing when later delayed messages are deleted",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const server = await RespClient.connect(broker().port);
+      fixture.onClose(() => server.close());
+      const transport = await fixture.opened(redis(broker().url, { layout: "zset" }));
+      const key = `queues:${fixture.queue}:delayed`;
+      const numbers = Array.from({ length: 100 }, (_, n) => n);
+      await server.call("ZADD", key, ...numbers.flatMap((n) => [n, n]));
+      const peeked: number[] = [];
+
+      for await (const { body } of transport.peek!(fixture.queue, { max: 200 })) {
+        peeked.push(Number(new TextDecoder().decode(body)));
+        if (peeked.length === 10) await server.call("ZPOPMAX", key, 90);
+      }
+
+      assert.deepEqual(peeked, [...new Set(peeked)]);
+    }),
+  { ignore },
+);
+
+test(
   "redis: a live export warns if it repeats a message that a worker took",
   () =>
     new QueueFixture().run(async (fixture) => {

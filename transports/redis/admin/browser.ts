@@ -9,7 +9,7 @@
  *   peek searches for it. If it cannot be identified, the peek steps back and skips the messages in
  *   its _trail_, the fingerprints of the messages that it has already yielded.
  *
- * Delayed messages have an anchor but no trail, and in-flight messages are paged by index alone.
+ * Delayed messages have an anchor and a trail too. In-flight messages are paged by index alone.
  * Neither can be removed.
  *
  * @module
@@ -153,7 +153,7 @@ export class Browser {
           const member = members[i]!;
           pageBytes += member.length;
           // `add` records the message, and returns false if it was yielded before stepping back.
-          if (state === "ready" && !trail.add(member)) continue;
+          if ((state === "ready" || state === "delayed") && !trail.add(member)) continue;
           const { body, headers } = this.#unpack(member);
           const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
           if (state === "ready") {
@@ -300,7 +300,7 @@ export class Browser {
 
   /**
    * Reads a page of delayed messages, which are unique, from wherever the anchor is now. If the
-   * anchor has fallen due, so have all messages before it, and the page starts at the head.
+   * anchor has fallen due or was deleted, the page starts at the head.
    */
   async #readDelayed(key: string, { index, stored }: Anchor, count: number): Promise<Page> {
     const members = await this.#readRange(key, index, count);
@@ -315,7 +315,7 @@ export class Browser {
       if (offset >= 0) {
         return { start: start + offset, members: nearby.slice(offset, offset + count) };
       }
-      if (start === 0) return { start, members: nearby.slice(0, count) };
+      if (start === 0) return { start, members: nearby.slice(0, count), overlaps: true };
     }
   }
 

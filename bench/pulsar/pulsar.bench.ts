@@ -12,7 +12,7 @@ import type { PulsarClient } from "@bq/pulsar";
 import { absent, startPulsar } from "../../tests/fixtures/brokers/mod.ts";
 import { pulsarAddon } from "../../tests/fixtures/brokers/pulsar_addon.ts";
 import { absentPython } from "../../tests/fixtures/interop/python.ts";
-import { admin, topicPath } from "../../tests/transports/pulsar/peer.ts";
+import { callAdminApi, topicPath } from "../../tests/transports/pulsar/peer.ts";
 import { atDistance, AWAY } from "../support/distance.ts";
 import { median } from "../support/load.ts";
 import { platform, ratioInTurn, report } from "../support/measure.ts";
@@ -52,7 +52,7 @@ report(
 
 const backlog = newTopicName();
 // This subscription is never consumed, so Pulsar retains the backlog for every later consumer.
-await admin(broker, "PUT", `${topicPath(backlog)}/subscription/keep`);
+await callAdminApi(broker, "PUT", `${topicPath(backlog)}/subscription/keep`);
 await barePublish(url, backlog, JOBS, 500);
 const client = await tryNativeClient();
 /**

@@ -11,7 +11,7 @@ import { fileURLToPath } from "node:url";
 import { pulsar } from "@bq/pulsar";
 import { startPulsar } from "../../tests/fixtures/brokers/mod.ts";
 import { platformPath } from "../../tests/fixtures/harness.ts";
-import { admin, topicPath } from "../../tests/transports/pulsar/peer.ts";
+import { callAdminApi, topicPath } from "../../tests/transports/pulsar/peer.ts";
 import { bareData } from "../support/bare_message.ts";
 import { atDistance } from "../support/distance.ts";
 import { type Listener, startListener } from "../support/listener.ts";
@@ -31,7 +31,7 @@ export async function start(): Promise<Contest> {
   const createBacklog = async (count: number): Promise<string> => {
     const topic = `bench-${crypto.randomUUID()}`;
     // This subscription is never consumed, so Pulsar retains the backlog for every round.
-    await admin(broker, "PUT", `${topicPath(topic)}/subscription/keep`);
+    await callAdminApi(broker, "PUT", `${topicPath(topic)}/subscription/keep`);
     return await fillQueue(pulsar({ url: broker.url }), count, topic);
   };
   const topicsByWorkload: Record<string, Promise<string>> = {};

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended } from "./command.ts";
+import { assertExitCode, runBq } from "./command.ts";
 
 /** What the help of a command lists. */
 interface Grammar {
@@ -28,7 +28,7 @@ const INSERTED =
   /(?:\$\{(?:session\.name|command|programName)\}|(?:'| {2})\$\{name\}) (?=([a-z-][^`\n]*))/g;
 
 async function grammarOf(path: readonly string[]): Promise<Grammar> {
-  const { stdout } = ended(await bq([...path, "--help"]));
+  const { stdout } = assertExitCode(await runBq([...path, "--help"]));
   const commands = new Map<string, Grammar>();
   const list = /^Commands:\n(.*?)(\n\n|$(?!\n))/ms.exec(stdout)?.[1] ?? "";
   for (const entry of list.match(/(?<=^ {2})(?!help)[a-z|-]+/gm) ?? []) {

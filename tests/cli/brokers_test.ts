@@ -15,8 +15,8 @@ import { absentPeer, startPeer } from "../transports/azure-service-bus/peer/mod.
 import { openFixture } from "../transports/kafka/fixture.ts";
 import { optionsFor } from "../transports/sqs/harness.ts";
 import { Peer } from "../transports/sqs/peer.ts";
-import { ended, hasTerminals } from "./command.ts";
-import { atTerminal, type Night, night, piped } from "./night.ts";
+import { assertExitCode, hasTerminals } from "./command.ts";
+import { atTerminal, type Night, runIncidentCommands, runWithPipes } from "./night.ts";
 
 /** Makes a queue, and says what differs from the broker's own URL. */
 type Prepare = (broker: brokers.RunningBroker, queue: string) => Promise<Partial<Night>>;
@@ -36,12 +36,12 @@ function on(
         const made = { url: broker.url, queue, ...await prepare?.(broker, queue) };
         env = { BQ_URL: made.url, ...made.env };
         const transport = made.transport ?? await transportOf(made.url);
-        await night({ ...made, transport }, asks ? atTerminal : piped, asks);
+        await runIncidentCommands({ ...made, transport }, asks ? atTerminal : runWithPipes, asks);
       }
     } finally {
       await broker.stop();
     }
-    if (broker.owned) ended(await piped(["stats", "orders"], { cwd: ".", env }), 4);
+    if (broker.owned) assertExitCode(await runWithPipes(["stats", "orders"], { cwd: ".", env }), 4);
   }, { ignore, sanitize: false, timeoutMs: 500_000 });
 }
 

@@ -9,8 +9,8 @@ import { memory, MemoryStore } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
-import { bq, folderWithConfig } from "./command.ts";
-import { test, URN, Visit, words } from "./inspector/site.ts";
+import { folderWithConfig, runBq } from "./command.ts";
+import { test, URN, visibleText, Visit } from "./inspector/site.ts";
 
 const cipher = new AesGcmCipher(new Uint8Array(32));
 const schemas = mapProvider({ [URN]: { properties: { email: { "x-gdpr-sensitive": true } } } });
@@ -62,7 +62,7 @@ for (const { what, config, flags, isRefused = false, warnsOf = [] } of EDITS) {
     });
     const cwd = folderWithConfig({ ...config, transport: () => memory({ store }) });
 
-    const { stderr } = await bq(`dlq edit orders.dlq --yes ${flags}`.split(" "), { cwd });
+    const { stderr } = await runBq(`dlq edit orders.dlq --yes ${flags}`.split(" "), { cwd });
 
     const warnings = stderr.matchAll(/data\.(\w+) looks encrypted/g);
     assert.deepEqual(Array.from(warnings, ([, field]) => field), warnsOf);
@@ -75,5 +75,5 @@ test("the inspector's plan warns of an edit of a ciphertext with a key id", asyn
   const visit = new Visit();
   await visit.fail(1, { phone: `7:${TOKEN}` });
   const plan = await visit.post("/plan?queue=orders", { action: "edit", text: '{"phone":"1"}' });
-  assert.match(words(plan), /data\.phone looks encrypted/);
+  assert.match(visibleText(plan), /data\.phone looks encrypted/);
 });

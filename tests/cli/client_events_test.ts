@@ -7,10 +7,10 @@
 
 import assert from "node:assert/strict";
 import { memory } from "@bq/core";
-import { URN, warned } from "../fixtures/client.ts";
+import { captureConsoleWarnings, URN } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 import { ScriptedTransport } from "../runtime/scripted.ts";
-import { bq, ended, folderWithConfig } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq } from "./command.ts";
 
 const PUBLISH = ["publish", URN, "{}"];
 
@@ -18,13 +18,15 @@ test("a warning of the client is printed with one label", async () => {
   const transport = new ScriptedTransport({
     open: ({ emit }) => void emit({ type: "warning", code: "blocked", message: "low on disk" }),
   });
-  const { stderr } = ended(await bq(PUBLISH, { cwd: folderWithConfig({ transport }) }));
+  const { stderr } = assertExitCode(await runBq(PUBLISH, { cwd: folderWithConfig({ transport }) }));
   assert.match(stderr, /^warning: code=blocked message=low on disk$/m);
 });
 
 test("a command succeeds if the config's onEvent rejects", async () => {
   const onEvent = () => Promise.reject(new Error("down"));
   const cwd = folderWithConfig({ transport: memory(), options: { onEvent } });
-  const lines = await warned(async () => void ended(await bq(PUBLISH, { cwd })));
+  const lines = await captureConsoleWarnings(async () =>
+    void assertExitCode(await runBq(PUBLISH, { cwd }))
+  );
   assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: down"]);
 });

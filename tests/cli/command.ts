@@ -52,7 +52,7 @@ export function folderWithConfig(config: Config): string {
 }
 
 /** Runs a command in this process. */
-export async function bq(args: readonly string[], given: Surroundings = {}): Promise<Ran> {
+export async function runBq(args: readonly string[], given: Surroundings = {}): Promise<Ran> {
   const { cwd = ROOT, env = {}, stdin = "", columns, signal = new AbortController().signal } =
     given;
   const isTTY = columns !== undefined;
@@ -86,7 +86,7 @@ export async function bq(args: readonly string[], given: Surroundings = {}): Pro
 }
 
 /** Asserts the exit code, and shows the output when it differs. */
-export function ended(ran: Ran, code = 0): Ran {
+export function assertExitCode(ran: Ran, code = 0): Ran {
   assert.equal(ran.code, code, `exit code ${ran.code}\n${ran.stdout}\n${ran.stderr}`);
   return ran;
 }

@@ -23,25 +23,26 @@ import {
   startSql,
 } from "../fixtures/brokers/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { bq, ended, programOn, Running, valuesIn } from "./command.ts";
+import { assertExitCode, programOn, runBq, Running, valuesIn } from "./command.ts";
 import { crewTest, DAY_MS } from "./crew.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-const onRedis = (line: string, url = broker().url) => bq(line.split(" "), { env: { BQ_URL: url } });
+const onRedis = (line: string, url = broker().url) =>
+  runBq(line.split(" "), { env: { BQ_URL: url } });
 
 crewTest("pause and resume name the workers that have followed", async (crew) => {
   const [worker, other] = [await crew.worker("web-1"), await crew.worker("web-2", "mail")];
-  const paused = ended(await crew.bq("pause orders --reason migration --yes"));
+  const paused = assertExitCode(await crew.bq("pause orders --reason migration --yes"));
   assert.equal(paused.stdout, "Paused 'orders'.\n  confirmed: web-1 on 'orders'\n");
   assert.equal(other.health().queues[0]!.paused, undefined);
   await worker.publish(ORDER, { shop: 7 });
-  assert.match(ended(await crew.bq("workers orders")).stdout, /paused\b.*: migration/);
+  assert.match(assertExitCode(await crew.bq("workers orders")).stdout, /paused\b.*: migration/);
   assert.deepEqual(crew.handled, []);
 
-  const [report] = valuesIn(ended(await crew.bq("resume orders --yes --json")));
+  const [report] = valuesIn(assertExitCode(await crew.bq("resume orders --yes --json")));
   assert.deepEqual([report.changed, report.followed[0].name, report.pending], [
     true,
     "web-1",
@@ -57,14 +58,15 @@ test("a pause reaches a worker process, and outlasts its kill and restart", asyn
     join(import.meta.dirname!, "worker_program.ts"),
   ];
   const start = (): Running => new Running([...program, broker().url, queue]);
-  const workers = async () => valuesIn(ended(await onRedis(`workers ${queue} --json`)))[0].workers;
+  const workers = async () =>
+    valuesIn(assertExitCode(await onRedis(`workers ${queue} --json`)))[0].workers;
   const publish = async (shop: number) =>
-    ended(await onRedis(`publish ${ORDER} {"shop":${shop}} --queue ${queue}`));
+    assertExitCode(await onRedis(`publish ${ORDER} {"shop":${shop}} --queue ${queue}`));
   let worker = start();
   try {
     await publish(1);
     await worker.prints(/shop 1/);
-    const [{ followed }] = valuesIn(ended(await onRedis(`pause ${queue} --yes --json`)));
+    const [{ followed }] = valuesIn(assertExitCode(await onRedis(`pause ${queue} --yes --json`)));
     assert.equal(followed.length, 1);
     await publish(2);
     worker.child.kill("SIGKILL");
@@ -75,8 +77,8 @@ test("a pause reaches a worker process, and outlasts its kill and restart", asyn
       const [only, ...more] = await workers();
       return more.length === 0 && only.id !== followed[0].id && only.state === "paused";
     }, { timeoutMs: 60_000 });
-    assert.equal(valuesIn(ended(await onRedis(`stats ${queue} --json`)))[0].ready, 1);
-    assert.match(ended(await onRedis(`resume ${queue} --yes`)).stdout, /^ {2}confirmed:/m);
+    assert.equal(valuesIn(assertExitCode(await onRedis(`stats ${queue} --json`)))[0].ready, 1);
+    assert.match(assertExitCode(await onRedis(`resume ${queue} --yes`)).stdout, /^ {2}confirmed:/m);
     await worker.prints(/shop 2/);
   } finally {
     worker.child.kill("SIGKILL");
@@ -99,36 +101,42 @@ test("the broker's own server is only read, and a refusal of that breaks nothing
   const limited = await user("limited", `~${queue}*`);
   await server.close();
 
-  assert.match(ended(await onRedis(`stats ${queue}`, reader)).stdout, / 1 +in 2d\n/);
-  const peeked = ended(await onRedis(`peek ${queue} --json`, reader));
+  assert.match(assertExitCode(await onRedis(`stats ${queue}`, reader)).stdout, / 1 +in 2d\n/);
+  const peeked = assertExitCode(await onRedis(`peek ${queue} --json`, reader));
   assert.deepEqual([valuesIn(peeked).map(({ data }) => data.shop), peeked.stderr], [[1, 2], ""]);
 
-  const refused = ended(await onRedis(`stats ${queue} --json`, limited));
+  const refused = assertExitCode(await onRedis(`stats ${queue} --json`, limited));
   assert.deepEqual([valuesIn(refused)[0].ready, valuesIn(refused)[0].timers], [1, null]);
   assert.match(refused.stderr, /^warning: Cannot read the timers\. .*\n$/);
-  assert.equal(valuesIn(ended(await onRedis(`peek ${queue} --json`, limited))).length, 1);
+  assert.equal(valuesIn(assertExitCode(await onRedis(`peek ${queue} --json`, limited))).length, 1);
 
   // No worker may be there to release a timer, so a publish takes only a companion that was named.
   const delayed = `publish ${ORDER} {} --queue ${queue} --delay 60`;
   assert.notEqual((await onRedis(delayed)).code, 0);
-  ended(await onRedis(`${delayed} --companion ${broker().url}`));
-  assert.equal(valuesIn(ended(await onRedis(`stats ${queue} --json`)))[0].timers, 2);
+  assertExitCode(await onRedis(`${delayed} --companion ${broker().url}`));
+  assert.equal(valuesIn(assertExitCode(await onRedis(`stats ${queue} --json`)))[0].timers, 2);
 }, { ignore });
 
 /** A pause and timers go to the store of a URL, and come back from it. */
 async function keepsState(shop: Shop, url: string): Promise<void> {
   const given = { env: { BQ_COMPANION: url } };
-  ended(await shop.bq("pause orders --reason night --yes", given));
-  assert.equal(valuesIn(ended(await shop.bq("workers --json", given)))[0].pause.reason, "night");
-  assert.match(ended(await shop.bq("resume orders --yes", given)).stdout, /Resumed/);
+  assertExitCode(await shop.bq("pause orders --reason night --yes", given));
+  assert.equal(
+    valuesIn(assertExitCode(await shop.bq("workers --json", given)))[0].pause.reason,
+    "night",
+  );
+  assert.match(assertExitCode(await shop.bq("resume orders --yes", given)).stdout, /Resumed/);
   const stdin = ["a", "b", "c"].map((body) =>
     JSON.stringify({ queue: "timed", dueAtMs: 4e12, body })
   ).join("\n");
-  ended(await shop.bq("import - --yes", { ...given, stdin }));
-  ended(await shop.bq("timers now timed --where b --yes", given));
+  assertExitCode(await shop.bq("import - --yes", { ...given, stdin }));
+  assertExitCode(await shop.bq("timers now timed --where b --yes", given));
   assert.deepEqual(valuesIn(await shop.bq("export timed")).map(({ body }) => body), ["b"]);
-  assert.match(ended(await shop.bq("timers drop timed --yes", given)).stdout, /Dropped 2 of 2/);
-  assert.equal(ended(await shop.bq("timers export timed", given)).stdout, "");
+  assert.match(
+    assertExitCode(await shop.bq("timers drop timed --yes", given)).stdout,
+    /Dropped 2 of 2/,
+  );
+  assert.equal(assertExitCode(await shop.bq("timers export timed", given)).stdout, "");
 }
 
 test("a companion on Redis serves another broker", () => keepsState(new Shop(), broker().url), {
@@ -139,7 +147,10 @@ test("a companion in SQLite is used only when it has its tables", async () => {
   const shop = new Shop();
   const database = new DatabaseSync(join(shop.cwd, "shop.db"));
   try {
-    assert.match(ended(await shop.bq("workers --companion sqlite:shop.db"), 4).stderr, /table/);
+    assert.match(
+      assertExitCode(await shop.bq("workers --companion sqlite:shop.db"), 4).stderr,
+      /table/,
+    );
     await sqlCompanion(sqliteExecutor(database)).migrate();
   } finally {
     database.close();
@@ -159,7 +170,7 @@ for (const kind of ["postgres", "mariadb"] as const) {
         .migrate();
       await keepsState(new Shop(), url);
       const wrong = url.replace(/\/\/(.*@)?/, "//nobody:hunter22@");
-      const { stderr } = ended(await new Shop().bq(["workers", "--companion", wrong]), 4);
+      const { stderr } = assertExitCode(await new Shop().bq(["workers", "--companion", wrong]), 4);
       assert.match(stderr, /^error: .* in the companion .*nobody/);
       assert.doesNotMatch(stderr, /hunter22/);
     } finally {

@@ -11,7 +11,7 @@ import { barsOf, planPause, planResume, stats } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { chartLines } from "../../cli/terminal/work_chart.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { ended, type Surroundings, valuesIn } from "./command.ts";
+import { assertExitCode, type Surroundings, valuesIn } from "./command.ts";
 import { crewTest, DAY_MS } from "./crew.ts";
 import { ORDER, Shop } from "./shop.ts";
 
@@ -25,7 +25,7 @@ crewTest("workers shows who runs what, and the counts, but no payload", async (c
   const id = await producer.publish(ORDER, { hang: true, card: "4111-secret" });
   await crew.worker("web-1");
   await eventually(async () => {
-    const { stdout } = ended(await crew.bq("workers"));
+    const { stdout } = assertExitCode(await crew.bq("workers"));
     assert.match(
       stdout,
       /^orders {2}working\. 1 worker, 1 running handler\.\n.*\nweb-1 +working +\d+s +1\/2 +2 +1\n/,
@@ -33,7 +33,7 @@ crewTest("workers shows who runs what, and the counts, but no payload", async (c
     assert.match(stdout, new RegExp(`${id} +${ORDER} +1 +\\d+s +web-1`));
     assert.match(stdout, /Last hour: 2 handled, 1 failed[^]*Last day: 2 handled, 1 failed/);
   });
-  const ran = ended(await crew.bq("workers orders mail --json"));
+  const ran = assertExitCode(await crew.bq("workers orders mail --json"));
   const [orders, mail] = valuesIn(ran);
   assert.equal(orders.workers[0].running[0].messageId, id);
   const { status, ...rest } = mail;
@@ -74,7 +74,7 @@ crewTest("workers lists ten running messages on a terminal, and all in a pipe", 
   const row = JSON.stringify({ v: 1, id: "1", name: "busy", scope: "memory:", queues });
   await crew.store.report({ id: "1", row, nowMs, untilMs: nowMs + DAY_MS, counts: [] });
   const listed = async (given: Surroundings): Promise<number | undefined> =>
-    ended(await crew.bq("workers", given)).stdout.match(/^job-/gm)?.length;
+    assertExitCode(await crew.bq("workers", given)).stdout.match(/^job-/gm)?.length;
   assert.deepEqual({ terminal: await listed({ columns: 80 }), pipe: await listed({}) }, {
     terminal: 10,
     pipe: 15,
@@ -82,36 +82,42 @@ crewTest("workers lists ten running messages on a terminal, and all in a pipe", 
 });
 
 crewTest("pause asks first, and takes one queue or --all", async (crew) => {
-  assert.match(ended(await crew.bq("pause orders"), 2).stderr, /pass --yes/);
+  assert.match(assertExitCode(await crew.bq("pause orders"), 2).stderr, /pass --yes/);
   for (const line of ["pause -y", "resume -y", "pause orders --all -y", "pause -y "]) {
-    ended(await crew.bq(line), 2);
+    assertExitCode(await crew.bq(line), 2);
   }
-  ended(await crew.bq("pause orders", { columns: 80, stdin: "n\n" }), 1);
-  assert.match(ended(await crew.bq("pause --all --dry-run")).stdout, /Plan: pause all queues/);
+  assertExitCode(await crew.bq("pause orders", { columns: 80, stdin: "n\n" }), 1);
+  assert.match(
+    assertExitCode(await crew.bq("pause --all --dry-run")).stdout,
+    /Plan: pause all queues/,
+  );
   assert.deepEqual(await crew.store.pauses(), []);
 
-  const { stderr } = ended(await crew.bq("pause ordres", { columns: 80, stdin: "y\n" }));
+  const { stderr } = assertExitCode(await crew.bq("pause ordres", { columns: 80, stdin: "y\n" }));
   assert.match(stderr, /warning: No worker that uses this companion is consuming 'ordres'/);
-  assert.match(ended(await crew.bq("workers")).stdout, /^ordres {2}paused\. An operator/);
+  assert.match(assertExitCode(await crew.bq("workers")).stdout, /^ordres {2}paused\. An operator/);
 });
 
 crewTest("a second pause keeps the start and the reason of the first", async (crew) => {
   const admin = await companionAdmin(crew.client());
-  ended(await crew.bq("pause orders --reason first -y"));
+  assertExitCode(await crew.bq("pause orders --reason first -y"));
   const [first] = await admin.pauses();
-  assert.match(ended(await crew.bq("pause orders -y")).stdout, /Already paused/);
+  assert.match(assertExitCode(await crew.bq("pause orders -y")).stdout, /Already paused/);
   assert.deepEqual(await admin.pauses(), [first]);
-  ended(await crew.bq("pause orders --reason second -y"));
+  assertExitCode(await crew.bq("pause orders --reason second -y"));
   assert.deepEqual(await admin.pauses(), [{ ...first, reason: "second" }]);
 });
 
 crewTest("resume says which pause still holds", async (crew) => {
-  ended(await crew.bq("pause --all -y"));
-  assert.match(ended(await crew.bq("resume orders -y"), 1).stderr, /because all queues are/);
-  ended(await crew.bq("pause mail -y"));
-  assert.match(ended(await crew.bq("resume --all -y"), 3).stderr, /'mail' stays paused/);
-  ended(await crew.bq("resume mail -y"));
-  assert.match(ended(await crew.bq("resume mail -y")).stdout, /No pause was set/);
+  assertExitCode(await crew.bq("pause --all -y"));
+  assert.match(
+    assertExitCode(await crew.bq("resume orders -y"), 1).stderr,
+    /because all queues are/,
+  );
+  assertExitCode(await crew.bq("pause mail -y"));
+  assert.match(assertExitCode(await crew.bq("resume --all -y"), 3).stderr, /'mail' stays paused/);
+  assertExitCode(await crew.bq("resume mail -y"));
+  assert.match(assertExitCode(await crew.bq("resume mail -y")).stdout, /No pause was set/);
 });
 
 crewTest(
@@ -130,7 +136,7 @@ crewTest(
     const running = crew.bq("pause orders -y", { signal: stop.signal });
     await eventually(async () => (await crew.store.pauses()).length === 1);
     stop.abort();
-    const { stdout, stderr } = ended(await running, 130);
+    const { stdout, stderr } = assertExitCode(await running, 130);
     assert.match(stdout, /Paused 'orders'.\n {2}not confirmed: frozen/);
     assert.doesNotMatch(stderr, /Nothing was changed/);
 
@@ -144,7 +150,7 @@ crewTest(
 test("without a companion the commands say what is missing", async () => {
   const shop = Shop.withoutCompanion();
   for (const line of ["workers", "pause q -y", "resume --all", "timers run", "peek q --timers"]) {
-    const { stdout, stderr } = ended(await shop.bq(line), 2);
+    const { stdout, stderr } = assertExitCode(await shop.bq(line), 2);
     assert.deepEqual([
       stdout,
       /on 'memory' without the workers' companion.*--companion/.test(stderr),
@@ -153,7 +159,7 @@ test("without a companion the commands say what is missing", async () => {
       true,
     ]);
   }
-  assert.doesNotMatch(ended(await shop.bq("stats orders")).stdout, /TIMERS|unknown/);
+  assert.doesNotMatch(assertExitCode(await shop.bq("stats orders")).stdout, /TIMERS|unknown/);
 });
 
 test("a wrong companion is a usage error that shows no password", async () => {
@@ -165,8 +171,8 @@ test("a wrong companion is a usage error that shows no password", async () => {
     "sqlite:absent.db",
   ];
   for (const url of urls) {
-    const asOption = ended(await shop.bq(["workers", "--companion", url]), 2);
-    const asVariable = ended(await shop.bq("workers", { env: { BQ_COMPANION: url } }), 2);
+    const asOption = assertExitCode(await shop.bq(["workers", "--companion", url]), 2);
+    const asVariable = assertExitCode(await shop.bq("workers", { env: { BQ_COMPANION: url } }), 2);
     assert.equal(asOption.stderr, asVariable.stderr);
     assert.match(asOption.stderr, /companion/);
     assert.doesNotMatch(asOption.stderr, /hunter22/);
@@ -176,22 +182,22 @@ test("a wrong companion is a usage error that shows no password", async () => {
 crewTest("stats and peek show timers with their time", async (crew) => {
   const [later, sooner] = [await crew.timer(1, 5.5 * DAY_MS), await crew.timer(2, 3.5 * DAY_MS)];
   // The broker does not list a queue that has nothing but timers.
-  const { stdout } = ended(await crew.bq("stats"));
+  const { stdout } = assertExitCode(await crew.bq("stats"));
   assert.match(stdout, /TIMERS +NEXT DUE\norders +0 +2 +0 .* 2 +in 3d\n$/);
   const ready = await crew.client().publish(ORDER, { shop: 3 });
-  const [row] = valuesIn(ended(await crew.bq("stats orders --json")));
+  const [row] = valuesIn(assertExitCode(await crew.bq("stats orders --json")));
   assert.deepEqual([row.ready, row.delayed, row.timers], [1, 2, 2]);
 
-  const found = valuesIn(ended(await crew.bq("peek orders --json")));
+  const found = valuesIn(assertExitCode(await crew.bq("peek orders --json")));
   assert.deepEqual(found.map(({ id }) => id), [ready, sooner, later]);
   assert.deepEqual([found[0].dueAtMs, found[1].dueAtMs], [undefined, row.nextDueAtMs]);
-  const one = ended(await crew.bq("peek orders --timers --where data.shop:1")).stdout;
+  const one = assertExitCode(await crew.bq("peek orders --timers --where data.shop:1")).stdout;
   assert.match(one, new RegExp(`^TIMER .*\n${later} +${ORDER} +in 5d +\\S+Z +{"shop":1}\n$`));
   assert.match(
-    ended(await crew.bq("peek orders --max 1")).stderr,
+    assertExitCode(await crew.bq("peek orders --max 1")).stderr,
     /also has 2 timers \(next due in 3d/,
   );
-  assert.equal(valuesIn(ended(await crew.bq("peek orders --max 2 --json"))).length, 2);
+  assert.equal(valuesIn(assertExitCode(await crew.bq("peek orders --max 2 --json"))).length, 2);
 });
 
 crewTest(
@@ -200,11 +206,11 @@ crewTest(
     await crew.timer(1);
     await crew.client().publish(ORDER, { shop: 2 });
     crew.isDown = true;
-    const counted = ended(await crew.bq("stats"), 3);
+    const counted = assertExitCode(await crew.bq("stats"), 3);
     assert.match(counted.stdout, /\norders +≥ 1 +unknown +0 .* unknown +unknown\n$/);
-    const json = ended(await crew.bq("stats --json"), 3);
+    const json = assertExitCode(await crew.bq("stats --json"), 3);
     assert.equal(valuesIn(json)[0].timers, null);
-    const peeked = ended(await crew.bq("peek orders"), 3);
+    const peeked = assertExitCode(await crew.bq("peek orders"), 3);
     assert.match(peeked.stdout, /"shop":2/);
     const ofLine =
       /^warning: .*may be incomplete: if 'orders' is a fair queue, .* could not be read\. .*\n/;
@@ -217,7 +223,7 @@ crewTest(
       assert.doesNotMatch(stdout + stderr, /hunter22/);
     }
     for (const line of ["workers", "pause orders -y", "timers run", "peek orders --timers"]) {
-      const { stdout, stderr } = ended(await crew.bq(line), 4);
+      const { stdout, stderr } = assertExitCode(await crew.bq(line), 4);
       assert.match(stdout + stderr, /^error: .* in the companion .*\n$/);
     }
 
@@ -236,12 +242,12 @@ crewTest("a timer is no dead letter, and no writer or export touches it", async 
     await client.consume({ waitMs: 0 });
   };
   await fail();
-  assert.equal(valuesIn(ended(await crew.bq("stats orders --json")))[0].deadLetters, 1);
+  assert.equal(valuesIn(assertExitCode(await crew.bq("stats orders --json")))[0].deadLetters, 1);
   for (const line of ["export orders.dlq", "dlq ls orders.dlq --json"]) {
-    assert.equal(valuesIn(ended(await crew.bq(line))).length, 1);
+    assert.equal(valuesIn(assertExitCode(await crew.bq(line))).length, 1);
   }
   for (const action of ["drop", "redrive"]) {
-    const [report] = valuesIn(ended(await crew.bq(`dlq ${action} orders.dlq -y --json`)));
+    const [report] = valuesIn(assertExitCode(await crew.bq(`dlq ${action} orders.dlq -y --json`)));
     assert.deepEqual([report.examined, report.done, report.skipped], [1, 1, {}]);
     await fail();
   }
@@ -258,7 +264,7 @@ crewTest("timers run releases the due timers of its queues until it is stopped",
     await eventually(async () => (await client.size(queue)).ready === 1).finally(() =>
       stop.abort()
     );
-    assert.equal(ended(await running).stdout, "Released 1 timer.\n");
+    assert.equal(assertExitCode(await running).stdout, "Released 1 timer.\n");
   }
   assert.equal((await client.size("orders")).timers, 1);
 });
@@ -268,7 +274,7 @@ crewTest("a resume names the pause of a 429, which it cannot end", async (crew) 
   worker.handle("urn:babel:parcels:book", () => Promise.reject(new RateLimitError(DAY_MS)));
   await worker.publish("urn:babel:parcels:book", {});
   await eventually(async () => `${await crew.store.workers(Date.now())}`.includes("retryAfter"));
-  const { stdout } = ended(await crew.bq("resume orders -y"));
+  const { stdout } = assertExitCode(await crew.bq("resume orders -y"));
   assert.match(stdout, /still paused: refused on 'orders', .*RateLimitError/);
   assert.doesNotMatch(stdout, /confirmed/);
 });

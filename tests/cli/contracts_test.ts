@@ -14,12 +14,12 @@ import { type JsonSchema, validateSchema } from "@bq/core/schema";
 import fc from "fast-check";
 import { breakingChanges } from "../../cli/contracts/compare.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, folderWith, valuesIn } from "./command.ts";
+import { folderWith, runBq, valuesIn } from "./command.ts";
 
 /** Runs `bq contracts` in a new folder with these files. */
 async function withFiles(
   files: Record<string, string | Uint8Array | object>,
-  work: (contracts: (...args: string[]) => ReturnType<typeof bq>) => Promise<void>,
+  work: (contracts: (...args: string[]) => ReturnType<typeof runBq>) => Promise<void>,
 ): Promise<void> {
   const cwd = folderWith();
   for (const [name, content] of Object.entries(files)) {
@@ -28,7 +28,7 @@ async function withFiles(
     writeFileSync(`${cwd}/${name}`, isFile ? content : JSON.stringify(content));
   }
   try {
-    await work((...args) => bq(["contracts", ...args], { cwd }));
+    await work((...args) => runBq(["contracts", ...args], { cwd }));
   } finally {
     rmSync(cwd, { recursive: true });
   }

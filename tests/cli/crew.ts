@@ -7,7 +7,7 @@
 import { BabelQueue, type BabelQueueOptions, memory, MemoryStore } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { eventually, test as plainTest } from "../fixtures/harness.ts";
-import { bq, folderWithConfig, type Ran, type Surroundings } from "./command.ts";
+import { folderWithConfig, type Ran, runBq, type Surroundings } from "./command.ts";
 import { ORDER } from "./shop.ts";
 
 export const DAY_MS = 86_400_000;
@@ -32,7 +32,7 @@ export class Crew {
 
   /** Runs a command, split at its spaces. */
   bq(line: string, given: Surroundings = {}): Promise<Ran> {
-    return bq(line.split(" "), { cwd: this.#cwd, ...given });
+    return runBq(line.split(" "), { cwd: this.#cwd, ...given });
   }
 
   /** A client whose queue is `orders`. */

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { Shop } from "./shop.ts";
 
 test("lists and plans join the lines of an error, and --json keeps them", async () => {
@@ -18,7 +18,7 @@ test("lists and plans join the lines of an error, and --json keeps them", async 
   const [{ traceId, deadLetter }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
   assert.equal(deadLetter.error, fault);
   for (const line of ["dlq ls orders.dlq", `trace ${traceId}`, "dlq drop orders.dlq --dry-run"]) {
-    const { stdout } = ended(await shop.bq(line));
+    const { stdout } = assertExitCode(await shop.bq(line));
     assert.ok(stdout.includes(joined), stdout);
   }
 });

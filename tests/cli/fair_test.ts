@@ -14,7 +14,7 @@ import assert from "node:assert/strict";
 import { linkOf } from "../../features/companion/admin.ts";
 import { Line } from "../../features/companion/fair/line.ts";
 import { eventually } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { type Crew, crewTest } from "./crew.ts";
 import { ORDER } from "./shop.ts";
 
@@ -69,9 +69,12 @@ crewTest("a line counts as ready, and a peek or a search pages through it", asyn
   assert.equal(rest.length, 294);
   const { messages } = await findMessages(bq, rest[5]!.id);
   assert.deepEqual(messages.map(({ state }) => state), ["ready"]);
-  assert.equal(valuesIn(ended(await crew.bq("timers list --json"))).length, 1);
-  assert.equal(valuesIn(ended(await crew.bq("peek orders -w data.shop:2 --json"))).length, 3);
-  assert.equal(valuesIn(ended(await crew.bq("export orders"))).length, 304);
+  assert.equal(valuesIn(assertExitCode(await crew.bq("timers list --json"))).length, 1);
+  assert.equal(
+    valuesIn(assertExitCode(await crew.bq("peek orders -w data.shop:2 --json"))).length,
+    3,
+  );
+  assert.equal(valuesIn(assertExitCode(await crew.bq("export orders"))).length, 304);
 });
 
 crewTest("an old line without a worker is a backlog, and no overdue timer", async (crew) => {
@@ -101,7 +104,7 @@ crewTest("a companion that is down does not make a queue look empty", async (cre
   await move(bq);
   crew.isDown = true;
   assert.doesNotMatch(await scrape(bq), /state="ready"/);
-  assert.match(ended(await crew.bq("stats orders"), 3).stdout, /^orders +unknown/m);
+  assert.match(assertExitCode(await crew.bq("stats orders"), 3).stdout, /^orders +unknown/m);
   for (const command of ["export orders", "dlq drop orders --yes"]) {
     assert.match(
       (await crew.bq(command)).stderr,
@@ -113,7 +116,7 @@ crewTest("a companion that is down does not make a queue look empty", async (cre
 crewTest("the manual's recipe erases a customer from the line", async (crew) => {
   const { bq } = await backlog(crew);
   for (const place of ["timers drop orders", "dlq drop orders", "dlq drop orders.dlq"]) {
-    ended(await crew.bq(`${place} --where data.shop:1 --yes`));
+    assertExitCode(await crew.bq(`${place} --where data.shop:1 --yes`));
   }
   const left = await Array.fromAsync(search(bq, "orders"));
   assert.deepEqual(left.map(({ data }) => data!["shop"]), [2, 2, 2]);
@@ -129,13 +132,13 @@ crewTest("a drop keeps copies, follows a move, and leaves what is being released
   await line.claim(4);
   const { done, missing } = await plan.apply();
   assert.deepEqual({ done, missing, kept: kept.length }, { done: 300, missing: 4, kept: 300 });
-  ended(await crew.bq("import - --yes", { stdin: kept.join("\n") }));
+  assertExitCode(await crew.bq("import - --yes", { stdin: kept.join("\n") }));
   assert.equal((await bq.transport.size!("orders")).ready, 300);
 });
 
 crewTest("a redrive says that it skips the line", async (crew) => {
   await backlog(crew);
-  const { stderr } = ended(await crew.bq("dlq redrive orders --to other --yes"), 3);
+  const { stderr } = assertExitCode(await crew.bq("dlq redrive orders --to other --yes"), 3);
   assert.match(stderr, /302 skipped: inCompanion \(fair queueing moved them from the broker/);
 });
 
@@ -143,7 +146,7 @@ crewTest("cancels reach the line, and a drop ends its jobs", async (crew) => {
   const bq = crew.client();
   const jobs = new Jobs(bq);
   const id = await bq.publish(ORDER, { shop: 1 }, { cancelable: true });
-  ended(await crew.bq("timers now orders --yes"));
+  assertExitCode(await crew.bq("timers now orders --yes"));
   await jobs.publish(ORDER, { shop: 2 }, { messageId: "dropped" });
   await jobs.publish(ORDER, { shop: 3 }, { messageId: "cancelled" });
   await publish(bq, 4, 1);
@@ -151,7 +154,7 @@ crewTest("cancels reach the line, and a drop ends its jobs", async (crew) => {
   assert.equal((await crew.store.count(LINE)).count, 4);
   assert.equal(await bq.cancel(id), true);
   assert.equal(await jobs.cancel("cancelled"), true);
-  ended(await crew.bq("dlq drop orders --where data.shop:2 --yes"));
+  assertExitCode(await crew.bq("dlq drop orders --where data.shop:2 --yes"));
   assert.equal((await jobs.status("dropped"))?.state, "failed");
   const worker = crew.client("worker");
   new Jobs(worker).handle(ORDER, ({ shop }) => void crew.handled.push(shop));
@@ -162,7 +165,7 @@ crewTest("cancels reach the line, and a drop ends its jobs", async (crew) => {
 });
 
 crewTest("runTimers sends a line back to the broker, once no worker reports", async (crew) => {
-  ended(await crew.bq("pause orders --yes"));
+  assertExitCode(await crew.bq("pause orders --yes"));
   const worker = await crew.worker("paused");
   const { bq } = await backlog(crew);
   const [stop, rounds] = [new AbortController(), [] as number[]];

@@ -10,7 +10,7 @@ import { Buffer } from "node:buffer";
 import { readFileSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, valuesIn } from "./command.ts";
+import { assertExitCode, runBq, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 const source = await new Shop().fail({ name: 'Zoë 😀 "}]\\' }, { list: [{ a: 1 }, {}] }, { n: 3 });
@@ -39,12 +39,12 @@ for (const [name, form] of Object.entries(FORMS)) {
   test(`import and check read ${name}`, async () => {
     const shop = new Shop();
     writeFileSync(`${shop.cwd}/file`, form(exported));
-    ended(await shop.bq("import file -y"));
+    assertExitCode(await shop.bq("import file -y"));
     assert.deepEqual(await shop.bodies("orders.dlq"), envelopes);
     const stdin = form(envelopes);
-    ended(await shop.bq("import - -y -q plain", { stdin }));
+    assertExitCode(await shop.bq("import - -y -q plain", { stdin }));
     assert.deepEqual(parsed(await shop.bodies("plain")), parsed(envelopes));
-    const { stdout } = ended(await shop.bq("check file -", { stdin }));
+    const { stdout } = assertExitCode(await shop.bq("check file -", { stdin }));
     assert.equal(stdout, "6 envelopes: 6 valid, 0 invalid.\n");
   });
 }
@@ -65,9 +65,12 @@ test("import names the line and the cause, and sends nothing", async () => {
   ];
   const shop = new Shop();
   for (const [stdin, why] of wrong) {
-    assert.match(ended(await shop.bq("import - -y", { stdin }), 1).stderr, why);
+    assert.match(assertExitCode(await shop.bq("import - -y", { stdin }), 1).stderr, why);
   }
-  assert.match(ended(await shop.bq("import gone -y"), 1).stderr, /'gone': there is no such file/);
+  assert.match(
+    assertExitCode(await shop.bq("import gone -y"), 1).stderr,
+    /'gone': there is no such file/,
+  );
   assert.deepEqual(await shop.bodies("orders.dlq"), []);
 });
 
@@ -76,23 +79,32 @@ test("check judges each line on its own, and names the rule", async () => {
   const stdin = [valid, valid.slice(0, 90), valid.replace(ORDER, ""), "", "hello", valid].join(
     "\n",
   );
-  const verdicts = valuesIn(ended(await bq(["check", "--json"], { stdin }), 1));
+  const verdicts = valuesIn(assertExitCode(await runBq(["check", "--json"], { stdin }), 1));
   const seen = verdicts.map(({ line, valid }) => [line, valid]);
   assert.deepEqual(seen, [[1, true], [2, false], [3, false], [5, false], [6, true]]);
-  const { stdout } = ended(await bq(["check"], { stdin }), 1);
+  const { stdout } = assertExitCode(await runBq(["check"], { stdin }), 1);
   assert.match(stdout, /^stdin:3: error [A-Z]\d+\w?: .*job/m);
   assert.match(stdout, /5 envelopes: 2 valid, 3 invalid\.\n$/);
-  assert.match(ended(await bq(["check"], { stdin: "\n" }), 1).stderr, /contains no envelopes/);
-  ended(await bq(["check"], { columns: 80 }), 2);
+  assert.match(
+    assertExitCode(await runBq(["check"], { stdin: "\n" }), 1).stderr,
+    /contains no envelopes/,
+  );
+  assertExitCode(await runBq(["check"], { columns: 80 }), 2);
 });
 
 test("publish reads a saved file, and names the place of a fault", async () => {
   const shop = new Shop();
   writeFileSync(`${shop.cwd}/good`, utf16('\ufeff{\r\n "name": "Zoë"\r\n}\r\n'));
   writeFileSync(`${shop.cwd}/bad`, '{\n "a": 1,\n}');
-  ended(await shop.bq(`publish ${ORDER} @good`));
-  assert.match(ended(await shop.bq(`publish ${ORDER} @bad`), 1).stderr, /trailing comma at line 2/);
-  assert.match(ended(await shop.bq(`publish ${ORDER} [1]`), 2).stderr, /must be a JSON object/);
+  assertExitCode(await shop.bq(`publish ${ORDER} @good`));
+  assert.match(
+    assertExitCode(await shop.bq(`publish ${ORDER} @bad`), 1).stderr,
+    /trailing comma at line 2/,
+  );
+  assert.match(
+    assertExitCode(await shop.bq(`publish ${ORDER} [1]`), 2).stderr,
+    /must be a JSON object/,
+  );
   assert.deepEqual(await shop.data("orders"), [{ name: "Zoë" }]);
 });
 
@@ -105,7 +117,7 @@ test("the steps of the README lead to one redriven message", async () => {
   for (const [, line] of section.matchAll(/^bq (\w[^#\n]*)/gm)) {
     const args = line!.trim().replaceAll("'", "").split(" ")
       .map((word) => word.replace("../bq/", fileURLToPath(root)));
-    ended(await shop.bq(args, { columns: 80, stdin: "y\n" }));
+    assertExitCode(await shop.bq(args, { columns: 80, stdin: "y\n" }));
   }
   assert.deepEqual((await shop.data("orders")).map(({ shop }) => shop), [7]);
 });

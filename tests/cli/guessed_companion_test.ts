@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { createHandler } from "../../cli/inspector/inspector.ts";
 import { Site } from "../../cli/inspector/site.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended } from "./command.ts";
+import { assertExitCode } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 const HINT = /No companion store was specified.*--companion or set BQ_COMPANION/;
@@ -36,7 +36,7 @@ test("a command that finds nothing doubts a guessed companion, but not a named o
   ];
   for (const line of lines) {
     const expected = await named.bq(line);
-    const { stdout, stderr } = ended(await guessed.bq(line), expected.code);
+    const { stdout, stderr } = assertExitCode(await guessed.bq(line), expected.code);
     assert.match(stderr, HINT, line);
     assert.doesNotMatch(expected.stderr, HINT, line);
     assert.equal(stdout, expected.stdout, line);
@@ -49,7 +49,7 @@ test("a command that finds a job in a guessed companion gives no hint", async ()
   await new Jobs(bq).publish(ORDER, {}, { messageId: "export-1", delayMs: 60_000 });
   await bq.close();
   for (const line of ["jobs list --state waiting", "jobs show export-1", "timers list"]) {
-    assert.doesNotMatch(ended(await shop.bq(line)).stderr, HINT, line);
+    assert.doesNotMatch(assertExitCode(await shop.bq(line)).stderr, HINT, line);
   }
 });
 

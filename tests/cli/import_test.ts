@@ -10,19 +10,19 @@
 import { Jobs } from "@bq/core/jobs";
 import { planImport } from "@bq/core/operations";
 import assert from "node:assert/strict";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { type Crew, crewTest, DAY_MS } from "./crew.ts";
 import { ORDER } from "./shop.ts";
 
 async function timerIdsOn(crew: Crew, queue: string): Promise<string[]> {
-  return valuesIn(ended(await crew.bq(`timers list ${queue} --json`))).map(({ id }) => id);
+  return valuesIn(assertExitCode(await crew.bq(`timers list ${queue} --json`))).map(({ id }) => id);
 }
 
 /** Publishes the job `invoice` for tomorrow, and drops its timer into `kept.ndjson`. */
 async function dropDelayedJob(crew: Crew): Promise<Jobs> {
   const jobs = new Jobs(crew.client());
   await jobs.publish(ORDER, {}, { messageId: "invoice", delayMs: DAY_MS });
-  ended(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
+  assertExitCode(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
   return jobs;
 }
 
@@ -37,7 +37,7 @@ crewTest(
     const client = crew.client();
     const reminder = await client.publish(ORDER, {}, { delayMs: DAY_MS, cancelable: true });
     const free = await client.publish(ORDER, {}, { delayMs: 2 * DAY_MS, cancelable: true });
-    const lines = ended(await crew.bq("timers export orders")).stdout.split("\n");
+    const lines = assertExitCode(await crew.bq("timers export orders")).stdout.split("\n");
     await client.cancel(free);
 
     const plan = await planImport(client, () => lines, { queue: "sandbox" });
@@ -55,7 +55,7 @@ crewTest(
 crewTest("a restored job is waiting, and cancel() removes its timer", async (crew) => {
   const jobs = await dropDelayedJob(crew);
 
-  ended(await crew.bq("import kept.ndjson --yes"));
+  assertExitCode(await crew.bq("import kept.ndjson --yes"));
 
   const status = await jobs.status("invoice");
   assert.equal(status?.state, "waiting");
@@ -67,7 +67,7 @@ crewTest("a restored job is waiting, and cancel() removes its timer", async (cre
 crewTest("a dropped job stays failed if it is imported into another queue", async (crew) => {
   const jobs = await dropDelayedJob(crew);
 
-  ended(await crew.bq("import kept.ndjson --queue sandbox --yes"));
+  assertExitCode(await crew.bq("import kept.ndjson --queue sandbox --yes"));
 
   assert.equal((await jobs.status("invoice"))?.state, "failed");
 });
@@ -75,9 +75,9 @@ crewTest("a dropped job stays failed if it is imported into another queue", asyn
 crewTest("a restored parent stays failed, and a warning says how to start it", async (crew) => {
   const jobs = new Jobs(crew.client());
   await jobs.publish(ORDER, {}, { messageId: "report", after: [{ message: ORDER, data: {} }] });
-  ended(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
+  assertExitCode(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
 
-  const { stderr } = ended(await crew.bq("import kept.ndjson --yes"));
+  const { stderr } = assertExitCode(await crew.bq("import kept.ndjson --yes"));
 
   assert.match(stderr, /parent job.*'bq timers now orders report'/s);
   assert.equal((await jobs.status("report"))?.state, "failed");
@@ -92,8 +92,8 @@ crewTest("the plan warns if a line has no queue and its body is no envelope", as
 
 crewTest("the plan warns about the output of dlq ls --json, but not an export", async (crew) => {
   await crew.client().publish(ORDER, {}, { queue: "orders.dlq" });
-  const listing = ended(await crew.bq("dlq ls orders.dlq --json")).stdout;
-  const exported = ended(await crew.bq("export orders.dlq")).stdout;
+  const listing = assertExitCode(await crew.bq("dlq ls orders.dlq --json")).stdout;
+  const exported = assertExitCode(await crew.bq("export orders.dlq")).stdout;
 
   assert.match(await warningsFor(crew, listing), /from a listing/);
   assert.doesNotMatch(await warningsFor(crew, exported), /from a listing/);

@@ -6,7 +6,7 @@
 
 import { systemClock } from "@bq/core/transport";
 import { eventually } from "../fixtures/harness.ts";
-import { ended } from "./command.ts";
+import { assertExitCode } from "./command.ts";
 import type { Crew } from "./crew.ts";
 import { ORDER } from "./shop.ts";
 
@@ -52,7 +52,7 @@ export async function causeIncidents(crew: Crew): Promise<void> {
   for (const queue of ["invoices", "orders", "reports"]) {
     for (let n = 0; n < 5; n++) await producer.publish(ORDER, { hang: true }, { queue });
   }
-  ended(await crew.bq("pause invoices --reason migration -y", { env: { USER: "ada" } }));
+  assertExitCode(await crew.bq("pause invoices --reason migration -y", { env: { USER: "ada" } }));
   await killedWorker(crew, "web-2", "reports", 30_000);
   const clock = { ...systemClock, now: (): number => Date.now() - 3_600_000 };
   await crew.client("earlier", { clock }).publish(ORDER, {}, {

@@ -10,9 +10,9 @@ import { Jobs } from "@bq/core/jobs";
 import { findJob, type JobSearch, searchJobs } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { encodeRecord, expiryOf, type JobRecord } from "../../features/jobs/record_format.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { Crew, DAY_MS } from "./crew.ts";
-import { linksTo, test, Visit, words } from "./inspector/site.ts";
+import { linksTo, test, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
@@ -95,12 +95,12 @@ crewTest("the tools show a job's cause and earlier progress, but no stale cause"
   await store(crew, ["stale"], { ...fields, updatedAtMs: updatedAtMs + 1 });
   const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
   const shown = /90 \(in an earlier attempt\).*fetch failed.*certificate has expired/s;
-  assert.match(ended(await crew.bq("jobs show fresh")).stdout, shown);
-  assert.match(words(await visit.get("/jobs?id=fresh")), shown);
-  const list = ended(await crew.bq("jobs list --state failed"));
+  assert.match(assertExitCode(await crew.bq("jobs show fresh")).stdout, shown);
+  assert.match(visibleText(await visit.get("/jobs?id=fresh")), shown);
+  const list = assertExitCode(await crew.bq("jobs list --state failed"));
   assert.match(list.stdout, /fresh .*certificate/);
   assert.match(list.stderr, /a given cause: bq jobs retry --where 'error~/);
-  assert.doesNotMatch(ended(await crew.bq("jobs show stale")).stdout, /certificate/);
+  assert.doesNotMatch(assertExitCode(await crew.bq("jobs show stale")).stdout, /certificate/);
 });
 
 crewTest("the command says where it has stopped, and goes on there", async (crew) => {
@@ -112,12 +112,12 @@ crewTest("the command says where it has stopped, and goes on there", async (crew
   });
   await store(crew, ["other"], { parentId: "p" });
   const line = `jobs list --state failed --urn ${ORDER}`;
-  const [onward] = /--after \S+/.exec(ended(await crew.bq(line), 3).stderr)!;
-  const { stdout } = ended(await crew.bq(`${line} ${onward}`));
+  const [onward] = /--after \S+/.exec(assertExitCode(await crew.bq(line), 3).stderr)!;
+  const { stdout } = assertExitCode(await crew.bq(`${line} ${onward}`));
   assert.match(stdout, /part .* Error: no stock/);
   assert.doesNotMatch(stdout, /other/);
   for (const wrong of ["--state lost", "--max 1", `--state done ${onward}`]) {
-    ended(await crew.bq(`jobs list ${wrong}`), 2);
+    assertExitCode(await crew.bq(`jobs list ${wrong}`), 2);
   }
 });
 
@@ -136,7 +136,7 @@ crewTest("the page links onward, and refuses a wrong state or place", async (cre
   const onward = linksTo("jobs", await visit.get("/jobs?state=failed")).find((to) =>
     to.includes("after=")
   )!;
-  assert.match(words(await visit.get(onward)), /1 failed on this page .* job-1000000/);
+  assert.match(visibleText(await visit.get(onward)), /1 failed on this page .* job-1000000/);
   for (const query of ["state=lost", "state=done&after=x"]) {
     assert.equal((await visit.get(`/jobs?${query}`)).status, 400);
   }
@@ -144,15 +144,18 @@ crewTest("the page links onward, and refuses a wrong state or place", async (cre
 
 crewTest("an empty list for one URN does not deny that other jobs run", async (crew) => {
   await store(crew, ["other"], { state: "running" });
-  assert.match(ended(await crew.bq(`jobs list --urn ${ORDER}`)).stderr, /No job with this URN/);
+  assert.match(
+    assertExitCode(await crew.bq(`jobs list --urn ${ORDER}`)).stderr,
+    /No job with this URN/,
+  );
 });
 
 crewTest("a job that hangs stays in the list, or the list says how to find it", async (crew) => {
   await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
-  assert.equal(valuesIn(ended(await crew.bq("jobs list --json")))[0].id, "stuck");
+  assert.equal(valuesIn(assertExitCode(await crew.bq("jobs list --json")))[0].id, "stuck");
   await store(crew, many(2_000), { state: "waiting", updatedAtMs: Date.now() - DAY_MS });
-  assert.match(ended(await crew.bq("jobs list")).stderr, /--state running/);
-  assert.match(ended(await crew.bq("jobs list --state running")).stdout, /stuck/);
+  assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /--state running/);
+  assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
 });
 
 crewTest(
@@ -165,7 +168,10 @@ crewTest(
     const [queues, options] = [["orders"], { companion: crew.companion("tool") }];
     const cwd = folderWithConfig({ transport: () => memory(), options, queues });
     for (const flag of ["--dry-run", "--yes"]) {
-      const { stdout, stderr } = ended(await bq(["jobs", "cancel", id, flag], { cwd }), 2);
+      const { stdout, stderr } = assertExitCode(
+        await runBq(["jobs", "cancel", id, flag], { cwd }),
+        2,
+      );
       assert.match(stderr, /outside the allowed queues/);
       assert.doesNotMatch(stdout + stderr, /Plan/);
     }
@@ -186,50 +192,62 @@ crewTest("both lists match a URN as the filter does", async (crew) => {
   const counts = { "invoices:send": 1, "urn:babel:invoices:*": 1, "urn:babel:invoices:se": 0 };
   for (const [urn, count] of Object.entries(counts)) {
     for (const list of ["jobs list", "jobs list --state running"]) {
-      assert.equal(valuesIn(ended(await crew.bq(`${list} --json --urn ${urn}`))).length, count);
+      assert.equal(
+        valuesIn(assertExitCode(await crew.bq(`${list} --json --urn ${urn}`))).length,
+        count,
+      );
     }
   }
-  assert.match(words(await visitOf(crew).get("/jobs?state=running&urn=invoices:send")), /bill/);
+  assert.match(
+    visibleText(await visitOf(crew).get("/jobs?state=running&urn=invoices:send")),
+    /bill/,
+  );
 });
 
 crewTest("only a queue without workers and jobs gets a hint", async (crew) => {
   await store(crew, ["bill"], { state: "done" });
   await crew.worker("mailer", "mail");
   for (const list of ["jobs list", "jobs list --state failed"]) {
-    const { stdout, stderr } = ended(await crew.bq(`${list} odrers --json`));
+    const { stdout, stderr } = assertExitCode(await crew.bq(`${list} odrers --json`));
     assert.equal(stdout, "");
     assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
-    assert.doesNotMatch(ended(await crew.bq(`${list} orders mail`)).stderr, /name is wrong/);
+    assert.doesNotMatch(
+      assertExitCode(await crew.bq(`${list} orders mail`)).stderr,
+      /name is wrong/,
+    );
   }
-  assert.match(ended(await crew.bq("jobs list")).stderr, /add a state, such as --state/);
+  assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /add a state, such as --state/);
 });
 
 crewTest("finished jobs of a day do not cut a list of unfinished ones", async (crew) => {
   await store(crew, many(26_000), { state: "done" }, DAY_MS);
   await store(crew, ["recent"], { state: "waiting", updatedAtMs: Date.now() - 5 * DAY_MS });
   await store(crew, ["ancient"], { state: "waiting", updatedAtMs: Date.now() - 6.5 * DAY_MS });
-  const { stdout, stderr } = ended(await crew.bq("jobs list --state waiting"));
+  const { stdout, stderr } = assertExitCode(await crew.bq("jobs list --state waiting"));
   assert.match(stdout, /recent/);
   assert.match(stderr, /not changed for six days/);
   const [onward] = /--after \S+/.exec(stderr)!;
-  assert.match(ended(await crew.bq(`jobs list --state waiting ${onward}`)).stdout, /ancient/);
+  assert.match(
+    assertExitCode(await crew.bq(`jobs list --state waiting ${onward}`)).stdout,
+    /ancient/,
+  );
 
-  const page = words(await visitOf(crew).get("/jobs?state=retrying"));
+  const page = visibleText(await visitOf(crew).get("/jobs?state=retrying"));
   assert.match(page, /not changed for six days .* Search further/);
   assert.doesNotMatch(page, /Incomplete/);
 
   await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
   Object.assign(crew.store, { listBack: undefined });
-  assert.match(ended(await crew.bq("jobs list --state running")).stdout, /stuck/);
+  assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
 });
 
 crewTest("a longer keepMs or an old backlog still cuts such a list", async (crew) => {
   const progress = "x".repeat(60_000);
   await store(crew, many(400), { state: "done", progress }, 3 * DAY_MS);
-  ended(await crew.bq("jobs list --state running"), 3);
+  assertExitCode(await crew.bq("jobs list --state running"), 3);
   const updatedAtMs = Date.now() - 6.5 * DAY_MS;
   await store(crew, many(400), { state: "waiting", progress, updatedAtMs });
-  ended(await crew.bq("jobs list --state running"), 3);
+  assertExitCode(await crew.bq("jobs list --state running"), 3);
 });
 
 crewTest("a delayed job shows when it is due, and a ready one its wait", async (crew) => {
@@ -241,14 +259,14 @@ crewTest("a delayed job shows when it is due, and a ready one its wait", async (
     updatedAtMs: Date.now() - 5 * DAY_MS,
     expiresAtMs: Date.now() + 4.5 * DAY_MS,
   });
-  const { stdout } = ended(await crew.bq("jobs list --state waiting"));
+  const { stdout } = assertExitCode(await crew.bq("jobs list --state waiting"));
   assert.match(stdout, /later .* in 3d/);
   assert.match(stdout, /stuck .* waiting +2d +5d +-/);
-  assert.match(ended(await crew.bq("jobs show later")).stdout, /Due .*Z \(in 3d\)/);
+  assert.match(assertExitCode(await crew.bq("jobs show later")).stdout, /Due .*Z \(in 3d\)/);
   const visit = visitOf(crew);
-  assert.match(words(await visit.get("/jobs?state=waiting")), /later .* due in 3 d/);
-  assert.match(words(await visit.get("/jobs?id=later")), /Due .* in 3 d/);
-  assert.match(words(await visit.get("/jobs?id=stuck")), /waiting for 2 d/);
+  assert.match(visibleText(await visit.get("/jobs?state=waiting")), /later .* due in 3 d/);
+  assert.match(visibleText(await visit.get("/jobs?id=later")), /Due .* in 3 d/);
+  assert.match(visibleText(await visit.get("/jobs?id=stuck")), /waiting for 2 d/);
 });
 
 crewTest("a job that was sent early is no longer due later", async (crew) => {
@@ -261,7 +279,7 @@ crewTest("a job that was sent early is no longer due later", async (crew) => {
       const at = new Date(Date.now() + DAY_MS);
       const id = await new Jobs(client).publish(ORDER, {}, { ...options, at });
       assert.equal((await findJob(client, id))!.dueAtMs, at.getTime());
-      ended(await crew.bq(`timers now orders --where id=${id} --yes`));
+      assertExitCode(await crew.bq(`timers now orders --where id=${id} --yes`));
       assert.equal((await findJob(client, id))!.dueAtMs, undefined);
     }
   } finally {
@@ -282,9 +300,9 @@ crewTest("a failed job shows its message on a terminal, and how to retry it", as
   const error = { name: "NonRetriableError", message: "mailbox is full" };
   await store(crew, [id], { urn: ORDER, error });
   const list = "jobs list --state failed";
-  assert.match(ended(await crew.bq(list, { columns: 100 })).stdout, /mailbox is full/);
-  assert.match(ended(await crew.bq(list)).stdout, /NonRetriableError: mailbox is full/);
+  assert.match(assertExitCode(await crew.bq(list, { columns: 100 })).stdout, /mailbox is full/);
+  assert.match(assertExitCode(await crew.bq(list)).stdout, /NonRetriableError: mailbox is full/);
   const advice = new RegExp(`bq jobs retry ${id}`);
-  assert.match(ended(await crew.bq(`jobs show ${id}`)).stderr, advice);
-  assert.match(words(await visitOf(crew, { write: false }).get(`/jobs?id=${id}`)), advice);
+  assert.match(assertExitCode(await crew.bq(`jobs show ${id}`)).stderr, advice);
+  assert.match(visibleText(await visitOf(crew, { write: false }).get(`/jobs?id=${id}`)), advice);
 });

@@ -11,8 +11,22 @@ import { Jobs } from "@bq/core/jobs";
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig, type Ran, type Surroundings, valuesIn } from "./command.ts";
-import { altered, linksTo, linkTo, test, Visit, words } from "./inspector/site.ts";
+import {
+  assertExitCode,
+  folderWithConfig,
+  type Ran,
+  runBq,
+  type Surroundings,
+  valuesIn,
+} from "./command.ts";
+import {
+  linksTo,
+  linkTo,
+  memoryTransportWith,
+  test,
+  visibleText,
+  Visit,
+} from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 /** Jobs that always fail, and the tools that support has for them. */
@@ -58,7 +72,7 @@ class Desk {
       options: this.namesCompanion ? { companion: defineCompanion(this.#records) } : {},
       ...(this.queues && { queues: this.queues }),
     });
-    return bq(line.split(" "), { cwd, ...given });
+    return runBq(line.split(" "), { cwd, ...given });
   }
 
   visit({ write = true } = {}): Visit {
@@ -67,7 +81,7 @@ class Desk {
   }
 
   #transport(): Transport {
-    return altered((inner) => ({
+    return memoryTransportWith((inner) => ({
       capabilities: { ...inner.capabilities, peekReceives: this.browsingReceives },
       ...(!this.listsQueues && { queues: undefined }),
       peek: (...args: Parameters<NonNullable<Transport["peek"]>>) => {
@@ -87,12 +101,15 @@ function deskTest(name: string, run: (desk: Desk) => Promise<void>): void {
 }
 
 deskTest("the command shows its plan and asks before it retries", async (desk) => {
-  ended(await desk.bq("jobs retry may"), 2);
-  ended(await desk.bq("jobs retry may", { columns: 100, stdin: "n\n" }), 1);
-  assert.match(ended(await desk.bq("jobs retry may --dry-run")).stdout, /^Plan: retry 1 job /);
+  assertExitCode(await desk.bq("jobs retry may"), 2);
+  assertExitCode(await desk.bq("jobs retry may", { columns: 100, stdin: "n\n" }), 1);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry may --dry-run")).stdout,
+    /^Plan: retry 1 job /,
+  );
   assert.equal(await desk.stateOf("may"), "failed");
 
-  const agreed = ended(await desk.bq("jobs retry may", { columns: 100, stdin: "y\n" }));
+  const agreed = assertExitCode(await desk.bq("jobs retry may", { columns: 100, stdin: "y\n" }));
   assert.match(agreed.stderr, /Retry 1 job\?/);
   assert.equal(agreed.stdout, "Retried 1 of 1 job.\n");
   assert.equal(await desk.stateOf("may"), "waiting");
@@ -100,28 +117,40 @@ deskTest("the command shows its plan and asks before it retries", async (desk) =
 
 deskTest("the command selects by URN and queue, and its action is retry", async (desk) => {
   await desk.fail("letter", { queue: "mail" });
-  const none = ended(await desk.bq("jobs retry --urn other:* --yes"));
+  const none = assertExitCode(await desk.bq("jobs retry --urn other:* --yes"));
   assert.match(none.stderr, /No matching dead letters/);
   const ran = await desk.bq("jobs retry --urn orders:* --queue mail --rate 1000 --yes --json");
-  const [{ action, done, targets }] = valuesIn(ended(ran));
+  const [{ action, done, targets }] = valuesIn(assertExitCode(ran));
   assert.deepEqual({ action, done, targets }, { action: "retry", done: 1, targets: { mail: 1 } });
   assert.equal(await desk.stateOf("may"), "failed");
 });
 
 deskTest("the command refuses a missing or empty selection", async (desk) => {
   for (const selection of ["", " ", " --urn=", " --queue=", " --queue orders "]) {
-    assert.match(ended(await desk.bq(`jobs retry --yes${selection}`), 2).stderr, /Cannot retry/);
+    assert.match(
+      assertExitCode(await desk.bq(`jobs retry --yes${selection}`), 2).stderr,
+      /Cannot retry/,
+    );
   }
   assert.equal(await desk.stateOf("may"), "failed");
 });
 
 deskTest("an id without a dead letter gets a warning, and exit code 1", async (desk) => {
-  ended(await desk.bq("dlq drop orders.dlq --yes"));
+  assertExitCode(await desk.bq("dlq drop orders.dlq --yes"));
   for (const flag of ["--yes", "--dry-run"]) {
-    assert.match(ended(await desk.bq(`jobs retry may ${flag}`), 1).stderr, /has no dead letter/);
+    assert.match(
+      assertExitCode(await desk.bq(`jobs retry may ${flag}`), 1).stderr,
+      /has no dead letter/,
+    );
   }
-  assert.match(ended(await desk.bq("jobs retry typo --yes"), 1).stderr, /has the id 'typo'/);
-  assert.match(words(await desk.visit().post("/retry?id=may")), /no dead letter.* Nothing to do/);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry typo --yes"), 1).stderr,
+    /has the id 'typo'/,
+  );
+  assert.match(
+    visibleText(await desk.visit().post("/retry?id=may")),
+    /no dead letter.* Nothing to do/,
+  );
   assert.equal(await desk.stateOf("may"), "failed");
 });
 
@@ -129,7 +158,7 @@ deskTest("a record that a guessed companion lacks may be in another one", async 
   assert.doesNotMatch((await desk.bq("jobs retry typo --dry-run")).stderr, /--companion/);
   desk.namesCompanion = false;
   for (const selection of ["may", "--queue orders"]) {
-    const { stderr } = ended(await desk.bq(`jobs retry ${selection} --dry-run`));
+    const { stderr } = assertExitCode(await desk.bq(`jobs retry ${selection} --dry-run`));
     assert.match(stderr, /elsewhere, bq cannot see .* In that case, pass --companion/);
   }
 });
@@ -137,19 +166,25 @@ deskTest("a record that a guessed companion lacks may be in another one", async 
 deskTest("skipped dead letters are explained, with the exit codes of a redrive", async (desk) => {
   await desk.fail("may");
   const older = /older \(the job has since failed again/;
-  assert.match(words(await desk.visit().post("/retry?id=may")), older);
-  assert.match(ended(await desk.bq("jobs retry may --yes"), 3).stderr, older);
-  assert.match(ended(await desk.bq("jobs retry may --yes"), 1).stderr, /1 skipped: waiting \(/);
+  assert.match(visibleText(await desk.visit().post("/retry?id=may")), older);
+  assert.match(assertExitCode(await desk.bq("jobs retry may --yes"), 3).stderr, older);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry may --yes"), 1).stderr,
+    /1 skipped: waiting \(/,
+  );
 });
 
 deskTest("neither the command nor the page reaches beyond its queues", async (desk) => {
   await desk.fail("letter", { queue: "mail" });
   await desk.fail("parent", { partOn: "mail" });
   desk.queues = ["orders"];
-  ended(await desk.bq("jobs retry letter --yes"), 1);
-  ended(await desk.bq("jobs retry --queue mail --yes"), 2);
-  ended(await desk.bq("jobs retry parent --yes"), 2);
-  assert.match(ended(await desk.bq("jobs retry --urn * --yes"), 3).stderr, /partsElsewhere \(/);
+  assertExitCode(await desk.bq("jobs retry letter --yes"), 1);
+  assertExitCode(await desk.bq("jobs retry --queue mail --yes"), 2);
+  assertExitCode(await desk.bq("jobs retry parent --yes"), 2);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry --urn * --yes"), 3).stderr,
+    /partsElsewhere \(/,
+  );
   assert.equal((await desk.visit().post("/retry?id=letter")).status, 404);
   assert.equal((await desk.visit().post("/retry?id=parent")).status, 400);
   assert.equal((await desk.worker.size("mail.dlq")).ready, 2);
@@ -158,16 +193,22 @@ deskTest("neither the command nor the page reaches beyond its queues", async (de
 
 deskTest("where browsing receives, the command and the page ask first", async (desk) => {
   desk.browsingReceives = true;
-  assert.match(ended(await desk.bq("jobs retry may --dry-run"), 2).stderr, /pass --receive/);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry may --dry-run"), 2).stderr,
+    /pass --receive/,
+  );
   const visit = desk.visit();
   const page = await visit.get("/jobs?id=may");
   assert.match(page.text, /href="\/retry\?id=may"/);
   const question = await visit.get(linkTo("retry", page));
-  assert.match(words(question), /browsing requires receiving the messages/);
+  assert.match(visibleText(question), /browsing requires receiving the messages/);
   assert.equal(desk.looks, 0);
 
-  assert.match(words(await visit.post(linkTo("retry", question))), /Retry 1 job/);
-  assert.match(ended(await desk.bq("jobs retry may --dry-run --receive")).stdout, /retry 1 job/);
+  assert.match(visibleText(await visit.post(linkTo("retry", question))), /Retry 1 job/);
+  assert.match(
+    assertExitCode(await desk.bq("jobs retry may --dry-run --receive")).stdout,
+    /retry 1 job/,
+  );
 });
 
 deskTest("a read-only inspector and a request from another site cannot retry", async (desk) => {
@@ -183,7 +224,7 @@ deskTest("the plan of a parent counts its failed parts, and offers no redrive", 
   await desk.fail("parent", { partOn: "mail" });
   const visit = desk.visit();
   const plan = await visit.post(linkTo("retry", await visit.get("/jobs?id=parent")));
-  assert.match(words(plan), /Retry 2 jobs/);
+  assert.match(visibleText(plan), /Retry 2 jobs/);
   assert.deepEqual(linksTo("plan", plan), []);
   const letters = await Promise.all(linksTo("message", plan).map((link) => visit.get(link)));
   assert.deepEqual(letters.map(({ status }) => status), [200]);
@@ -193,11 +234,11 @@ deskTest("the command takes a filter and a maximum, but not with an id", async (
   for (const id of ["june", "july"]) await desk.fail(id);
   for (const option of ["--where error~stock", "--max 1"]) {
     assert.match(
-      ended(await desk.bq(`jobs retry may ${option} --yes`), 2).stderr,
+      assertExitCode(await desk.bq(`jobs retry may ${option} --yes`), 2).stderr,
       /a job id cannot be combined with/,
     );
   }
-  const { stdout } = ended(await desk.bq("jobs retry --where id:ju* --max 1 --yes"));
+  const { stdout } = assertExitCode(await desk.bq("jobs retry --where id:ju* --max 1 --yes"));
   assert.deepEqual({ stdout, june: await desk.stateOf("june") }, {
     stdout: "Retried 1 of 1 job.\n",
     june: "waiting",
@@ -208,17 +249,17 @@ deskTest("the command does not deny dead letters on a queue that it has not read
   desk.listsQueues = false;
   // The guessed companion has no records, as if they had expired.
   desk.namesCompanion = false;
-  const { stderr } = ended(await desk.bq("jobs retry --urn orders:* --yes"));
+  const { stderr } = assertExitCode(await desk.bq("jobs retry --urn orders:* --yes"));
   assert.match(stderr, /cannot list queues.*keepFailedMs.*--queue/);
   assert.doesNotMatch(stderr, /No matching dead letters/);
-  const named = ended(await desk.bq("jobs retry --queue orders --yes"), 1);
+  const named = assertExitCode(await desk.bq("jobs retry --queue orders --yes"), 1);
   assert.match(named.stderr, /1 skipped: noRecord .*keepFailedMs/);
 });
 
 deskTest("a retry and a redrive print the cost of browsing once", async (desk) => {
   desk.browsingReceives = true;
   for (const command of ["jobs retry may", "dlq redrive orders.dlq"]) {
-    const { stdout, stderr } = ended(await desk.bq(`${command} --dry-run --receive`));
+    const { stdout, stderr } = assertExitCode(await desk.bq(`${command} --dry-run --receive`));
     assert.equal((stdout + stderr).match(/browsing receives/g)?.length, 1);
   }
 });
@@ -231,7 +272,7 @@ deskTest(
     desk.queues = ["orders", "mail"];
     const visit = desk.visit();
     const plan = await visit.post(linkTo("retry", await visit.get("/jobs?state=failed")));
-    assert.match(words(plan), /Retry 2 jobs/);
+    assert.match(visibleText(plan), /Retry 2 jobs/);
     const letters = await Promise.all(linksTo("message", plan).map((link) => visit.get(link)));
     assert.deepEqual(letters.map(({ status }) => status), [200, 200]);
   },
@@ -243,7 +284,7 @@ deskTest("Retry all needs write access, and never widens a request with an id", 
   assert.deepEqual(linksTo("retry", await reader.get("/jobs?state=failed")), []);
   assert.equal((await reader.post("/retry?all=true")).status, 403);
   const visit = desk.visit();
-  assert.match(words(await visit.post("/retry?id=may&all=true&urn=*")), /Retry 1 job/);
+  assert.match(visibleText(await visit.post("/retry?id=may&all=true&urn=*")), /Retry 1 job/);
   for (const path of ["/retry", "/retry?id=&all=true"]) {
     assert.equal((await visit.post(path)).status, 400);
   }
@@ -256,5 +297,8 @@ deskTest("where browsing receives, Retry all asks first and keeps its URN", asyn
     linkTo("retry", await visit.get("/jobs?state=failed&urn=orders:*")),
   );
   assert.equal(desk.looks, 0);
-  assert.match(words(await visit.post(linkTo("retry", question))), /Retry 1 job.*URN orders:\*/);
+  assert.match(
+    visibleText(await visit.post(linkTo("retry", question))),
+    /Retry 1 job.*URN orders:\*/,
+  );
 });

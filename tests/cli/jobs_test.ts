@@ -10,9 +10,9 @@ import { Jobs } from "@bq/core/jobs";
 import { listJobs, planDrop, planDropTimers, planImport, planRedrive } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { Crew, DAY_MS } from "./crew.ts";
-import { linksTo, linkTo, test, Visit, words } from "./inspector/site.ts";
+import { linksTo, linkTo, test, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 function jobTest(name: string, run: (crew: Crew, jobs: Jobs) => Promise<void>): void {
@@ -68,26 +68,26 @@ async function storeRecords(crew: Crew, count: number, state: string, inMs: numb
 }
 
 jobTest("the commands list and show jobs, and never a result", async (crew, jobs) => {
-  assert.match(ended(await crew.bq("jobs list")).stderr, /No job is running/);
+  assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /No job is running/);
   await report(crew, jobs);
   await eventually(async () => {
-    const { stdout } = ended(await crew.bq("jobs list"));
+    const { stdout } = assertExitCode(await crew.bq("jobs list"));
     assert.match(stdout, /report .* waiting .* 2 of 4 parts finished, 1 failed/);
     assert.match(stdout, /running +\d.* \{"rows":"<10>"\}/);
   });
-  assert.equal(ended(await crew.bq("jobs list mail")).stdout, "");
-  const { stdout, stderr } = ended(await crew.bq("jobs show report"));
+  assert.equal(assertExitCode(await crew.bq("jobs list mail")).stdout, "");
+  const { stdout, stderr } = assertExitCode(await crew.bq("jobs show report"));
   assert.match(stdout, /Failed parts\n.*\norders .* Error: no stock/);
   const [hint] = /dlq show .*/.exec(stderr)!;
-  assert.match(ended(await crew.bq(hint.replaceAll("'", ""))).stdout, /no stock/);
+  assert.match(assertExitCode(await crew.bq(hint.replaceAll("'", ""))).stdout, /no stock/);
 
   const done = await jobs.publish(ORDER, {});
   await jobs.result(done);
-  const shown = ended(await crew.bq(`jobs show ${done} --json`));
+  const shown = assertExitCode(await crew.bq(`jobs show ${done} --json`));
   assert.equal(valuesIn(shown)[0].state, "done");
   assert.doesNotMatch(shown.stdout, /secret/);
   assert.match(
-    ended(await crew.bq(`jobs cancel ${done} --yes`), 1).stderr,
+    assertExitCode(await crew.bq(`jobs cancel ${done} --yes`), 1).stderr,
     /has already finished \(state: done\)/,
   );
 });
@@ -96,14 +96,20 @@ jobTest(
   "the command asks before it cancels, and leaves an unknown id alone",
   async (crew, jobs) => {
     await report(crew, jobs);
-    ended(await crew.bq("jobs cancel report"), 2);
-    ended(await crew.bq("jobs cancel report", { columns: 100, stdin: "n\n" }), 1);
-    assert.match(ended(await crew.bq("jobs cancel report --dry-run")).stdout, /2 unfinished parts/);
+    assertExitCode(await crew.bq("jobs cancel report"), 2);
+    assertExitCode(await crew.bq("jobs cancel report", { columns: 100, stdin: "n\n" }), 1);
+    assert.match(
+      assertExitCode(await crew.bq("jobs cancel report --dry-run")).stdout,
+      /2 unfinished parts/,
+    );
     assert.equal((await jobs.status("report"))?.state, "waiting");
-    ended(await crew.bq("jobs cancel report", { columns: 100, stdin: "y\n" }));
+    assertExitCode(await crew.bq("jobs cancel report", { columns: 100, stdin: "y\n" }));
     assert.equal((await jobs.status("report"))?.state, "cancelled");
-    assert.equal(ended(await crew.bq("jobs list")).stdout, "");
-    assert.match(ended(await crew.bq("jobs cancel typo --yes"), 2).stderr, /has no record/);
+    assert.equal(assertExitCode(await crew.bq("jobs list")).stdout, "");
+    assert.match(
+      assertExitCode(await crew.bq("jobs cancel typo --yes"), 2).stderr,
+      /has no record/,
+    );
     assert.equal(await jobs.status("typo"), undefined);
   },
 );
@@ -112,26 +118,26 @@ jobTest("the pages lead from the list to a failed part, and to a cancel", async 
   await report(crew, jobs);
   const visit = visitOf(crew);
   await eventually(async () => {
-    const text = words(await visit.get("/jobs"));
+    const text = visibleText(await visit.get("/jobs"));
     assert.match(
       text,
       /1 running .*&lt;10&gt;.* 1 waiting for parts .* 2 of 4 parts finished, 1 failed/,
     );
   });
   const page = await visit.get("/trace?id=report");
-  assert.match(words(page), /1 failed part .* Error: no stock Find its dead letter/);
+  assert.match(visibleText(page), /1 failed part .* Error: no stock Find its dead letter/);
   assert.match(linksTo("messages", page).at(-1)!, /queue=orders&dead=true&where=id%3D[\w-]{36}$/);
-  assert.match(words(await visit.get(linkTo("trace", page))), /Trace report Job waiting/);
+  assert.match(visibleText(await visit.get(linkTo("trace", page))), /Trace report Job waiting/);
   const question = await visit.get(linkTo("cancel", page));
   assert.equal((await jobs.status("report"))?.state, "waiting");
-  assert.match(words(await visit.post(linkTo("cancel", question))), /State cancelled/);
+  assert.match(visibleText(await visit.post(linkTo("cancel", question))), /State cancelled/);
 });
 
 jobTest("an inspector keeps to its queues, and cancels only with write", async (crew, jobs) => {
   await report(crew, jobs);
   const [mail, orders] = [["mail"], ["orders"]].map((queues) => visitOf(crew, { queues }));
   const reader = visitOf(crew, { write: false });
-  assert.match(words(await mail!.get("/jobs")), /No jobs in progress/);
+  assert.match(visibleText(await mail!.get("/jobs")), /No jobs in progress/);
   assert.deepEqual({
     hidden: (await mail!.get("/jobs?id=report")).status,
     ofOtherQueue: (await mail!.post("/cancel?id=report")).status,
@@ -157,7 +163,7 @@ jobTest(
     await jobs.publish(ORDER, {}, { messageId: "one", after: [{ message: ORDER, data: {} }] });
     const listed = countListed(crew);
     const page = await visitOf(crew).get("/trace?id=done-1000007");
-    assert.match(words(page), /State done/);
+    assert.match(visibleText(page), /State done/);
     assert.equal(listed.timers, 0);
     const listBack = crew.store.listBack.bind(crew.store);
     let olderPages = 0;
@@ -177,7 +183,7 @@ jobTest(
     await storeRecords(crew, 26_000, "waiting", 7 * DAY_MS);
     await report(crew, jobs);
     await eventually(async () => {
-      const ran = ended(await crew.bq("jobs list --json"), 3);
+      const ran = assertExitCode(await crew.bq("jobs list --json"), 3);
       assert.match(ran.stderr, /Incomplete/);
       assert.deepEqual(valuesIn(ran).map(({ state }) => state).sort(), ["running", "waiting"]);
     });

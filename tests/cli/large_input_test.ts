@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
-import { message } from "../features/operations/records.ts";
+import { redrivenBody } from "../features/operations/records.ts";
 import { child, test } from "../fixtures/harness.ts";
 import { folderWith } from "./command.ts";
 
@@ -54,7 +54,7 @@ for (
   ]] as const
 ) {
   test(`import of 60 MB that begin with ${start} does not run out of a small heap`, async () => {
-    const body = message("a", { data: `{"s":"${start}${"x".repeat(60_000_000)}"}` });
+    const body = redrivenBody("a", { data: `{"s":"${start}${"x".repeat(60_000_000)}"}` });
     const folder = folderWith({ "big.json": body, "bq.config.js": CONFIG });
     const { code, stdout, stderr } = await child("deno", [
       ...["run", "-A", "--v8-flags=--max-old-space-size=256", "cli/bin.ts"],

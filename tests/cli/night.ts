@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { eventually } from "../fixtures/harness.ts";
 import {
-  ended,
+  assertExitCode,
   folderWith,
   onTerminal,
   programOn,
@@ -36,7 +36,7 @@ export type Operator = (
 ) => Promise<Ran>;
 
 /** Runs a process with pipes. */
-export const piped: Operator = (args, given) =>
+export const runWithPipes: Operator = (args, given) =>
   new Running([...programOn("deno"), ...args], given).ended;
 
 /** Runs a process on a pseudo-terminal, and answers each question with yes. */
@@ -51,12 +51,16 @@ export const atTerminal: Operator = async (args, given) => {
 };
 
 /** Goes through the night. With `asks`, the commands get neither `--yes` nor `--receive`. */
-export async function night(broker: Night, operator: Operator, asks: boolean): Promise<void> {
+export async function runIncidentCommands(
+  broker: Night,
+  operator: Operator,
+  asks: boolean,
+): Promise<void> {
   const { url, queue, transport } = broker;
   const given = { cwd: folderWith(), env: { BQ_URL: url, ...broker.env } };
   const [yes, receive] = asks ? [[], []] : [["--yes"], ["--receive"]];
   const bq = async (...args: string[]): Promise<string> =>
-    ended(await operator(args, given)).stdout;
+    assertExitCode(await operator(args, given)).stdout;
 
   const options = { queue, maxAttempts: 1, deadLetter: true, onEvent: () => {} };
   const worker = new BabelQueue(transport, options);
@@ -87,7 +91,7 @@ export async function night(broker: Night, operator: Operator, asks: boolean): P
     // A yes in the terminal does not cover the live queue, so the search is then only partly done.
     const traced = await operator(["trace", trace, queue, "--json", ...receive], given);
     const isPartial = /Pass --receive/.test(traced.stdout + traced.stderr);
-    assert.match(ended(traced, asks && isPartial ? 3 : 0).stdout, /after 7 ms/);
+    assert.match(assertExitCode(traced, asks && isPartial ? 3 : 0).stdout, /after 7 ms/);
     const doctor = await operator(["doctor", queue], given);
     assert.ok(doctor.code <= 1, doctor.stdout + doctor.stderr);
     assert.match(doctor.stdout, /connection/);

@@ -11,7 +11,7 @@ import stringWidth from "string-width";
 import { progressText } from "../../cli/steps/progress.ts";
 import { maskEncrypted, redact } from "../../cli/text/secrets.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWith, valuesIn } from "./command.ts";
+import { assertExitCode, folderWith, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
 const LOOKS = ["stats", "peek orders.dlq", "dlq ls orders.dlq", "dlq groups orders.dlq"];
@@ -21,7 +21,7 @@ test("a table fits a terminal of any width, and a pipe gets it whole", async () 
   const shop = await new Shop().fail({ fault }, { shop: 7 });
   for (const look of LOOKS) {
     for (const columns of [24, 60, 80, 132]) {
-      const lines = ended(await shop.bq(look, { columns })).stdout.trimEnd().split("\n");
+      const lines = assertExitCode(await shop.bq(look, { columns })).stdout.trimEnd().split("\n");
       assert.deepEqual(lines.filter((line) => stringWidth(line) > columns), [], look);
     }
   }
@@ -52,7 +52,7 @@ test("no control character of a message is printed, and JSON keeps its value", a
   const text = "a\x1b]0;title\x07\x1b[2J\r\x7f\x9b31m\x85\u202e\u2066\u061c\u2028z";
   const shop = new Shop();
   const publish = ["publish", ORDER, JSON.stringify({ fault: text, [text]: 1 })];
-  ended(await shop.bq([...publish, "--key", text, "--header", `h=${text}`]));
+  assertExitCode(await shop.bq([...publish, "--key", text, "--header", `h=${text}`]));
   await shop.fail();
   const [{ traceId, data }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
   assert.deepEqual(data, { fault: text, [text]: 1 });
@@ -81,7 +81,7 @@ test("the command that dlq groups suggests lists its largest group", async () =>
 });
 
 test("a wrong filter is pointed at, before the broker is asked", async () => {
-  const { stderr } = ended(await bq(["peek", "orders", "-w", "urn:注文 agee>1h"]), 2);
+  const { stderr } = assertExitCode(await runBq(["peek", "orders", "-w", "urn:注文 agee>1h"]), 2);
   assert.match(stderr, /\n {2}urn:注文 agee>1h\n {11}\^+\n$/);
 });
 
@@ -110,7 +110,7 @@ test("no error of a wrong URL prints its secret", async () => {
         url,
       ]]
     ) {
-      const { stdout, stderr } = ended(await bq(args), 2);
+      const { stdout, stderr } = assertExitCode(await runBq(args), 2);
       assert.doesNotMatch(stdout + stderr, /hunter22/);
     }
   }
@@ -185,19 +185,22 @@ test("a wrong config is a usage error that names it and quotes no value", async 
   };
   for (const [text, why] of Object.entries(configs)) {
     const cwd = folderWith({ "bq.config.js": text });
-    const { stderr } = ended(await bq(["stats"], { cwd }), 2);
+    const { stderr } = assertExitCode(await runBq(["stats"], { cwd }), 2);
     assert.match(stderr, /^error: Cannot use the config 'bq.config.js': /);
     assert.match(stderr, why);
     assert.doesNotMatch(stderr, /hunter22/);
   }
-  assert.match(ended(await bq(["stats", "--config", "no.ts"]), 2).stderr, /no such file/);
-  assert.match(ended(await bq(["stats"]), 2).stderr, /--url.*BQ_URL.*bq\.config\.ts/);
+  assert.match(
+    assertExitCode(await runBq(["stats", "--config", "no.ts"]), 2).stderr,
+    /no such file/,
+  );
+  assert.match(assertExitCode(await runBq(["stats"]), 2).stderr, /--url.*BQ_URL.*bq\.config\.ts/);
 });
 
 test("the help of every command has examples, and the guide names the command", async () => {
   const guide = readFileSync(new URL("../../docs/reference/cli.md", import.meta.url), "utf8");
   const visit = async (path: readonly string[]): Promise<number> => {
-    const { stdout } = ended(await bq([...path, "--help"]));
+    const { stdout } = assertExitCode(await runBq([...path, "--help"]));
     const [, list = ""] = /\nCommands:\n([^]*?)(\n\n|$)/.exec(stdout) ?? [];
     const names = list.match(/(?<=^ {2})(?!help)[a-z]+/gm) ?? [];
     if (names.length === 0) assert.match(stdout, /\nExamples:\n.*bq /, path.join(" "));
@@ -207,13 +210,13 @@ test("the help of every command has examples, and the guide names the command", 
     return commands;
   };
   assert.ok(await visit([]) >= 17);
-  assert.match(ended(await bq([]), 2).stderr, /^Usage: bq/);
-  assert.match(ended(await bq(["dlq", "redriv"]), 2).stderr, /Did you mean redrive/);
+  assert.match(assertExitCode(await runBq([]), 2).stderr, /^Usage: bq/);
+  assert.match(assertExitCode(await runBq(["dlq", "redriv"]), 2).stderr, /Did you mean redrive/);
 });
 
 test("--version is that of the package", async () => {
   const manifest = readFileSync(new URL("../../cli/deno.json", import.meta.url), "utf8");
-  assert.equal((await bq(["--version"])).stdout, `${JSON.parse(manifest).version}\n`);
+  assert.equal((await runBq(["--version"])).stdout, `${JSON.parse(manifest).version}\n`);
 });
 
 test("the progress line has the rate and the time left", () => {
@@ -237,8 +240,8 @@ test("the body of a poison record is shown with masks, and says when it is cut",
   const ciphertext = btoa("Secret?".repeat(6)).replaceAll("/", "\\/");
   const raw = `{"data":{"email":"${ciphertext}","note":"${"and more ".repeat(300)}"`;
   const stdin = JSON.stringify({ queue: "orders.dlq", body: JSON.stringify({ raw }) });
-  ended(await shop.bq("import - -y", { stdin }));
-  const { stdout, stderr } = ended(await shop.bq("dlq show orders.dlq", { columns: 80 }));
+  assertExitCode(await shop.bq("import - -y", { stdin }));
+  const { stdout, stderr } = assertExitCode(await shop.bq("dlq show orders.dlq", { columns: 80 }));
   assert.ok(stdout.includes('\\"email\\":\\"[encrypted]\\"'), stdout);
   assert.match(
     stderr,
@@ -252,7 +255,7 @@ test("no command shortens a text that does not go to a terminal", async () => {
   );
   const shop = await new Shop().fail({ fault: fault!, note: note! });
   const stdin = JSON.stringify({ queue: "broken.dlq", body: raw });
-  ended(await shop.bq("import - -y", { stdin }));
+  assertExitCode(await shop.bq("import - -y", { stdin }));
   const [{ traceId }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
   const wanted = {
     "peek orders.dlq": [note],
@@ -267,7 +270,7 @@ test("no command shortens a text that does not go to a terminal", async () => {
     "dlq drop orders.dlq --yes": [fault],
   };
   for (const [line, texts] of Object.entries(wanted)) {
-    const { stdout, stderr } = ended(await shop.bq(line));
+    const { stdout, stderr } = assertExitCode(await shop.bq(line));
     const all = stdout + stderr;
     assert.deepEqual(
       { line, isWhole: texts.every((text) => all.includes(text!)), hasCut: all.includes("…") },

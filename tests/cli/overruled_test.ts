@@ -8,7 +8,7 @@
 import { memoryCompanion } from "@bq/core/companion";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq } from "./command.ts";
 import { Shop } from "./shop.ts";
 
 // Listing timers does not connect to the broker.
@@ -28,7 +28,7 @@ test("a variable that redirects a command is named, and one that agrees is not",
     ["--json", { BQ_URL: OTHER, BQ_COMPANION }],
   ];
   for (const [line, env, named] of lines) {
-    const { stderr } = await bq(`timers list ${line}`.split(" "), { cwd, env });
+    const { stderr } = await runBq(`timers list ${line}`.split(" "), { cwd, env });
     const warning = /^warning: (?:--url overrides .* still comes from )?(BQ_\w+)/m.exec(stderr);
     assert.deepEqual({ line, named: warning?.[1] }, { line, named });
   }
@@ -46,7 +46,7 @@ for (const [line, { warnings, sent }] of Object.entries(EDITS)) {
   test(`dlq edit ${line} gives ${warnings} warnings`, async () => {
     const order = { zip: "01011", price: 2 };
     const shop = await new Shop().fail(order, order);
-    const { stderr } = ended(await shop.bq(`dlq edit orders.dlq --yes ${line}`));
+    const { stderr } = assertExitCode(await shop.bq(`dlq edit orders.dlq --yes ${line}`));
     assert.equal(stderr.match(/^warning.*--(set|patch)/gm)?.length ?? 0, warnings);
     assert.deepEqual((await shop.data("orders"))[0], { ...order, ...sent });
   });

@@ -9,7 +9,14 @@ import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import type { RunningBroker } from "../fixtures/brokers/mod.ts";
 import { eventually, type Platform, test } from "../fixtures/harness.ts";
-import { ended, folderWith, hasTerminals, onTerminal, programOn, Running } from "./command.ts";
+import {
+  assertExitCode,
+  folderWith,
+  hasTerminals,
+  onTerminal,
+  programOn,
+  Running,
+} from "./command.ts";
 import { ORDER, orders } from "./shop.ts";
 
 const COUNT = 3_000;
@@ -41,10 +48,10 @@ export function processTests(
     `${platform}: a pipe gets every line, and one that closes is no error`,
     () =>
       withQueue(async (queue) => {
-        const whole = ended(await new Running(line(`export ${queue}`), given()).ended);
+        const whole = assertExitCode(await new Running(line(`export ${queue}`), given()).ended);
         assert.equal(whole.stdout.split("\n").length, COUNT + 1);
         const head = ["bash", "-o", "pipefail", "-c", '"$@" | head -n 1', "bash"];
-        const cut = ended(
+        const cut = assertExitCode(
           await new Running([...head, ...line(`dlq ls ${queue} --json`)], given()).ended,
         );
         assert.deepEqual([cut.stdout.split("\n").length, cut.stderr], [2, ""]);
@@ -60,14 +67,16 @@ export function processTests(
         const asking = onTerminal(redrive, given());
         await asking.prints(/\[y\/N\]/);
         asking.child.stdin.write("\x03");
-        assert.match(ended(await asking.ended, 130).stdout, /Nothing was changed/);
+        assert.match(assertExitCode(await asking.ended, 130).stdout, /Nothing was changed/);
 
         const running = onTerminal(redrive, given());
         await running.prints(/Redrive 3,000 messages\? \[y\/N\]/);
         running.child.stdin.write("y\n");
         await running.prints(/░ [1-9]\d*\/3,000 +\d+\/s +\w+ left/);
         running.child.stdin.write("\x03");
-        const [, done] = /Redrove ([\d,]+) of 3,000/.exec(ended(await running.ended, 130).stdout)!;
+        const [, done] = /Redrove ([\d,]+) of 3,000/.exec(
+          assertExitCode(await running.ended, 130).stdout,
+        )!;
         const moved = Number(done!.replace(",", ""));
         assert.deepEqual([await ready(`${queue}.to`), await ready(queue)], [moved, COUNT - moved]);
       }),
@@ -87,7 +96,7 @@ export function processTests(
         } finally {
           running.interrupt();
         }
-        ended(await running.ended);
+        assertExitCode(await running.ended);
       }),
     { ignore },
   );

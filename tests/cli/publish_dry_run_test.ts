@@ -9,7 +9,7 @@ import type { Config } from "@bq/cli";
 import { mapProvider } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 const MISSPELT = "urn:babel:orders:craeted";
@@ -21,7 +21,7 @@ const definitions: Config["definitions"] = [{
 }];
 
 async function dryRun(config: Config, urn: string): Promise<string> {
-  return ended(await new Shop(config).bq(`publish ${urn} {} --dry-run`)).stdout;
+  return assertExitCode(await new Shop(config).bq(`publish ${urn} {} --dry-run`)).stdout;
 }
 
 test("data that a definition, a schema or a plugin has accepted is valid", async () => {
@@ -38,6 +38,6 @@ test("data that nothing has checked is not called valid", async () => {
       `The data was not validated: no schema is configured for '${MISSPELT}'. Nothing was sent.\n`,
     );
   }
-  const json = ended(await new Shop().bq(`publish ${MISSPELT} {} --dry-run --json`));
+  const json = assertExitCode(await new Shop().bq(`publish ${MISSPELT} {} --dry-run --json`));
   assert.deepEqual(valuesIn(json), [{ urn: MISSPELT, dryRun: true }]);
 });

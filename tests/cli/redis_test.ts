@@ -10,8 +10,8 @@ import assert from "node:assert/strict";
 import { createServer, type Socket } from "node:net";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, test } from "../fixtures/harness.ts";
-import { bq, ended, programOn, Running, valuesIn } from "./command.ts";
-import { night } from "./night.ts";
+import { assertExitCode, programOn, runBq, Running, valuesIn } from "./command.ts";
+import { runIncidentCommands } from "./night.ts";
 import { pageAt, processTests } from "./processes.ts";
 
 const ignore = await absentRedis();
@@ -21,7 +21,7 @@ for (const layout of ["", "?layout=zset"]) {
   test(`every command works on Redis${layout}`, () => {
     const url = broker().url + layout;
     const queue = `q-${crypto.randomUUID()}`;
-    return night({ url, queue, transport: transportFromUrl(url) }, bq, false);
+    return runIncidentCommands({ url, queue, transport: transportFromUrl(url) }, runBq, false);
   }, { ignore });
 }
 
@@ -29,9 +29,12 @@ processTests("deno", broker, ignore);
 
 test("a refused login gives 4 and no password, and --url goes before BQ_URL", async () => {
   const env = { BQ_URL: broker().url.replace(/\/\/(.*@)?/, "//nobody:hunter22@") };
-  assert.doesNotMatch(ended(await bq(["stats"], { env }), 4).stderr, /hunter22/);
-  assert.equal(valuesIn(ended(await bq(["doctor", "--json"], { env }), 4))[0].check, "login");
-  ended(await bq(["stats", "--url", broker().url], { env }));
+  assert.doesNotMatch(assertExitCode(await runBq(["stats"], { env }), 4).stderr, /hunter22/);
+  assert.equal(
+    valuesIn(assertExitCode(await runBq(["doctor", "--json"], { env }), 4))[0].check,
+    "login",
+  );
+  assertExitCode(await runBq(["stats", "--url", broker().url], { env }));
 }, { ignore });
 
 test("a broker that is silent or down gives 4", async () => {
@@ -40,15 +43,15 @@ test("a broker that is silent or down gives 4", async () => {
   await new Promise<void>((listening) => server.listen(0, "127.0.0.1", listening));
   const env = { BQ_URL: `redis://127.0.0.1:${(server.address() as { port: number }).port}` };
   assert.match(
-    ended(await bq(["stats", "--timeout", "0.2"], { env }), 4).stderr,
+    assertExitCode(await runBq(["stats", "--timeout", "0.2"], { env }), 4).stderr,
     /gave up waiting for a response/,
   );
   for (const socket of sockets) socket.destroy();
   await new Promise((closed) => server.close(closed));
   // The first refusal ends it, however long it may wait.
-  const refused = ended(await bq(["peek", "q", "--timeout", "900"], { env }), 4);
+  const refused = assertExitCode(await runBq(["peek", "q", "--timeout", "900"], { env }), 4);
   assert.match(refused.stderr, /^error: .*(ECONNREFUSED|refused).*\n$/);
-  assert.match(ended(await bq(["doctor"], { env }), 4).stdout, /connection[^]*cure/);
+  assert.match(assertExitCode(await runBq(["doctor"], { env }), 4).stdout, /connection[^]*cure/);
 }, { sanitize: false });
 
 test("--help loads no broker's client, and no server", async () => {
@@ -57,14 +60,14 @@ test("--help loads no broker's client, and no server", async () => {
     registerHooks({ load: (url, context, next) => (console.error(url), next(url, context)) });`;
   const [node, ...rest] = programOn("node24");
   const hooked = [node!, "--import", `data:text/javascript,${encodeURIComponent(script)}`, ...rest];
-  const { stderr } = ended(await new Running([...hooked, "--help"]).ended);
+  const { stderr } = assertExitCode(await new Running([...hooked, "--help"]).ended);
   assert.match(stderr, /commander/);
   assert.doesNotMatch(stderr, /transports\/(?!kit|memory)|hono|ioredis|log-update/);
 }, { ignore: absentPlatforms("node24") });
 
 test("completion prints a script, which the hidden command serves", async () => {
   const run = async (...args: string[]) =>
-    ended(await new Running([...programOn("bun"), ...args]).ended).stdout;
+    assertExitCode(await new Running([...programOn("bun"), ...args]).ended).stdout;
   assert.match(await run("completion", "bash"), /complete .*bq/);
   assert.match(await run("complete", "--", "dlq", "re"), /^redrive\t/);
 });
@@ -76,5 +79,5 @@ test("demo serves a shop without a broker", async () => {
   } finally {
     running.interrupt();
   }
-  ended(await running.ended);
+  assertExitCode(await running.ended);
 });

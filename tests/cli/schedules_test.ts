@@ -11,14 +11,15 @@ import { diagnose, planPause, planRunSchedule, statuses } from "@bq/core/operati
 import { mapProvider } from "@bq/core/schema";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { type Crew, crewTest, DAY_MS } from "./crew.ts";
-import { linkTo, Visit, words } from "./inspector/site.ts";
+import { linkTo, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
 const RULE = { nextRun: () => new Date("2100-01-01"), getPattern: () => "0 0 1 1 *" };
 const textOf = (bytes: Uint8Array): string => new TextDecoder().decode(bytes);
-const listed = async (crew: Crew) => valuesIn(ended(await crew.bq("schedules list --json")));
+const listed = async (crew: Crew) =>
+  valuesIn(assertExitCode(await crew.bq("schedules list --json")));
 
 async function messagesOf(crew: Crew, wanted: string) {
   const all = await Array.fromAsync(crew.client().peek("orders"));
@@ -30,7 +31,7 @@ crewTest("a schedule that nobody declares shows in status, doctor and metrics", 
   const script = crew.client("script", { clock: fakeClock(Date.now() - 3.5 * DAY_MS) });
   await script.schedule("sync", { everyMs: 1_000 }, ORDER, {});
   await script.close();
-  ended(await crew.bq("timers drop orders -y"));
+  assertExitCode(await crew.bq("timers drop orders -y"));
   const bq = crew.client();
   const { state, condition, label, reason } = (await statuses(bq))[0]!.status;
   assert.deepEqual({ state, condition, label }, {
@@ -44,7 +45,7 @@ crewTest("a schedule that nobody declares shows in status, doctor and metrics", 
     "warning",
   );
   assert.match(
-    ended(await crew.bq("schedules run sync -y"), 2).stderr,
+    assertExitCode(await crew.bq("schedules run sync -y"), 2).stderr,
     /its next run is not stored/,
   );
 
@@ -60,7 +61,7 @@ crewTest("a schedule that nobody declares shows in status, doctor and metrics", 
     first: "paused",
     next: "scheduleLate",
   });
-  ended(await crew.bq("schedules remove sync -y"));
+  assertExitCode(await crew.bq("schedules remove sync -y"));
   assert.deepEqual((await statuses(bq))[0]!.further, []);
   assert.equal(await metric(), 0);
 });
@@ -102,7 +103,7 @@ for (const line of ["schedules run nightly", "timers now orders"]) {
       headers,
     });
     const [[tick], startMs] = [await messagesOf(crew, "delayed"), Date.now()];
-    ended(await crew.bq(`${line} -y`));
+    assertExitCode(await crew.bq(`${line} -y`));
     const [extra] = await messagesOf(crew, "ready");
     assert.notEqual(extra.meta.id, tick.meta.id);
     assert.notEqual(extra.trace_id, tick.trace_id);
@@ -128,7 +129,7 @@ crewTest(
       }
     }
     assert.equal((await messagesOf(crew, "delayed"))[0].meta.bq_schedule, undefined);
-    ended(await crew.bq("schedules run nightly -y"));
+    assertExitCode(await crew.bq("schedules run nightly -y"));
     assert.equal((await messagesOf(crew, "ready"))[0].meta.bq_schedule, "nightly");
   },
 );
@@ -137,7 +138,7 @@ crewTest("a run is sent even when the tick has left since its plan", async (crew
   const bq = crew.client();
   await bq.schedule("nightly", RULE, ORDER, {});
   const plan = await planRunSchedule(bq, "nightly");
-  ended(await crew.bq("timers drop orders -y"));
+  assertExitCode(await crew.bq("timers drop orders -y"));
   await plan.apply();
   assert.equal((await messagesOf(crew, "ready")).length, 1);
 });
@@ -146,8 +147,8 @@ crewTest("schedules list shows the rule and the ticks, and remove asks", async (
   const clock = fakeClock(DAY_MS);
   await crew.client("app", { clock }).schedule("sync", { everyMs: 60_000 }, ORDER, {});
   await clock.advance(61_000);
-  ended(await crew.bq("schedules remove sync"), 2);
-  ended(await crew.bq("schedules remove sync --dry-run"));
+  assertExitCode(await crew.bq("schedules remove sync"), 2);
+  assertExitCode(await crew.bq("schedules remove sync --dry-run"));
   await crew.bq("schedules remove sync", { columns: 80, stdin: "n\n" });
   assert.deepEqual(await listed(crew), [{
     name: "sync",
@@ -157,11 +158,17 @@ crewTest("schedules list shows the rule and the ticks, and remove asks", async (
     lastAtMs: DAY_MS + 60_000,
     nextAtMs: DAY_MS + 120_000,
   }]);
-  assert.match(ended(await crew.bq("schedules list orders")).stdout, /sync .* ago +every 60 s/);
-  ended(await crew.bq("schedules remove sync -y"));
+  assert.match(
+    assertExitCode(await crew.bq("schedules list orders")).stdout,
+    /sync .* ago +every 60 s/,
+  );
+  assertExitCode(await crew.bq("schedules remove sync -y"));
   assert.deepEqual(await listed(crew), []);
   for (const verb of ["run", "remove"]) {
-    assert.match(ended(await crew.bq(`schedules ${verb} sync -y`), 2).stderr, /no such schedule/);
+    assert.match(
+      assertExitCode(await crew.bq(`schedules ${verb} sync -y`), 2).stderr,
+      /no such schedule/,
+    );
   }
 });
 
@@ -175,9 +182,9 @@ crewTest("the page runs and removes a schedule, where it may", async (crew) => {
       assert.equal((await reader.post(path, { action: "now" })).status, 403);
       assert.equal((await limited.post(path, { action: "now" })).status, 404);
     }
-    assert.doesNotMatch(words(await reader.get("/")), /Remove/);
+    assert.doesNotMatch(visibleText(await reader.get("/")), /Remove/);
     const first = await visit.get("/");
-    assert.match(words(first), /nightly .* 0 0 1 1 \*/);
+    assert.match(visibleText(first), /nightly .* 0 0 1 1 \*/);
     const plan = await visit.post(linkTo("plan", first), { action: "now" });
     assert.match(await visit.apply(plan), /1 of 1 sent/);
     await visit.post(linkTo("unschedule", await visit.get(linkTo("unschedule", first))));

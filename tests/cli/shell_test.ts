@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import process from "node:process";
 import { shellFilter, shellWord } from "../../cli/text/shell.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
 const DROP = "dlq drop orders.dlq";
@@ -35,7 +35,7 @@ async function onWindows<Result>(work: () => Result): Promise<Awaited<Result>> {
 }
 
 async function refuses(shop: Shop, line: string, why: RegExp): Promise<void> {
-  assert.match(ended(await shop.bq(line), 2).stderr, why, line);
+  assert.match(assertExitCode(await shop.bq(line), 2).stderr, why, line);
 }
 
 test("every writer refuses a filter that a redirection has cut", async () => {
@@ -49,10 +49,10 @@ test("every writer refuses a filter that a redirection has cut", async () => {
       );
     }
   }
-  ended(await shop.bq("dlq ls orders.dlq -w attempts"));
-  ended(await shop.bq(`${DROP} --dry-run -w attempts`, { columns: 80 }));
+  assertExitCode(await shop.bq("dlq ls orders.dlq -w attempts"));
+  assertExitCode(await shop.bq(`${DROP} --dry-run -w attempts`, { columns: 80 }));
   assert.match(
-    ended(await shop.bq(`${DROP} --dry-run -w -age`)).stderr,
+    assertExitCode(await shop.bq(`${DROP} --dry-run -w -age`)).stderr,
     /warning: .*dropped the rest of the filter/,
   );
 });
@@ -79,23 +79,23 @@ test("every writer refuses what an empty variable leaves", async () => {
 test("a filter that only resembles a slip works, and the plan shows it", async () => {
   const shop = await new Shop().fail(...orders(2));
   for (const filter of ["-network", "-warning", "-yellow", '"attempts"', "error:*"]) {
-    const { stdout } = ended(await shop.bq(`${DROP} --dry-run -w ${filter}`));
+    const { stdout } = assertExitCode(await shop.bq(`${DROP} --dry-run -w ${filter}`));
     assert.match(stdout, /drop 2 /);
     assert.ok(stdout.includes(`  filter: ${filter}\n`));
   }
-  ended(await shop.bq(`${DROP} --dry-run --where=--yes`));
+  assertExitCode(await shop.bq(`${DROP} --dry-run --where=--yes`));
 });
 
 test("on Windows, a term or an assignment in single quotes is refused", async () => {
   const shop = await new Shop().fail(...orders(2));
   // This also loads the config, which needs the real platform's paths.
-  ended(await shop.bq("dlq ls orders.dlq"));
+  assertExitCode(await shop.bq("dlq ls orders.dlq"));
   await onWindows(async () => {
     for (const slip of ["-w 'data.shop:1'", "--where='-urn:a'", "-w 'id:1 b'", "--set 'a=1'"]) {
       await refuses(shop, `dlq edit orders.dlq --yes ${slip}`, /use double quotes/);
     }
     for (const phrase of ["'two words'", "'error: gone'", "'an error:5'", "'key:9' urn:*"]) {
-      ended(await shop.bq(["dlq", "ls", "orders.dlq", "-w", phrase]));
+      assertExitCode(await shop.bq(["dlq", "ls", "orders.dlq", "-w", phrase]));
     }
     assert.match((await shop.bq("dlq drop --help")).stdout, /--where "age>30d"/);
   });
@@ -112,8 +112,8 @@ test("on Windows, a hint keeps its meaning and has nothing that a shell expands"
 
 test("on Windows, an export to standard output is ASCII with the same values", async () => {
   const shop = await new Shop().fail({ name: "Zoë 🎈" });
-  const plain = ended(await shop.bq("export orders.dlq"));
-  const escaped = ended(await onWindows(() => shop.bq("export orders.dlq")));
+  const plain = assertExitCode(await shop.bq("export orders.dlq"));
+  const escaped = assertExitCode(await onWindows(() => shop.bq("export orders.dlq")));
   assert.match(escaped.stdout, /^[ -~]+\n$/);
   assert.deepEqual(valuesIn(escaped), valuesIn(plain));
 });
@@ -128,14 +128,14 @@ test("lists and plans omit passwords and frames, but exact output has both", asy
   await client.publish(ORDER, {});
   await client.consume({ waitMs: 0 });
   const run = (line: string) =>
-    bq(line.split(" "), { cwd: folderWithConfig({ transport: memory({ store }) }) });
+    runBq(line.split(" "), { cwd: folderWithConfig({ transport: memory({ store }) }) });
   for (const line of ["dlq ls orders.dlq", `${DROP} --dry-run`]) {
-    const { stdout } = ended(await run(line));
+    const { stdout } = assertExitCode(await run(line));
     assert.match(stdout, /not saved.*\*\*\*@db is down/);
     assert.doesNotMatch(stdout, /hunter22|shell_test/);
   }
   for (const line of ["dlq ls orders.dlq --json", "dlq show orders.dlq", "export orders.dlq"]) {
-    assert.match(ended(await run(line)).stdout, /shell_test[^]*hunter22/);
+    assert.match(assertExitCode(await run(line)).stdout, /shell_test[^]*hunter22/);
   }
   await client.close();
 });
@@ -143,14 +143,17 @@ test("lists and plans omit passwords and frames, but exact output has both", asy
 test("dlq groups prints a group's causes, and no part of a password", async () => {
   for (const url of ["mysql://app:hunter@db", "mysql://app:hunter!two@db.example.com"]) {
     const shop = await new Shop().fail({ fault: `${url} is down\n    Caused by: EPIPE` });
-    const { stdout, stderr } = ended(await shop.bq("dlq groups orders.dlq"));
+    const { stdout, stderr } = assertExitCode(await shop.bq("dlq groups orders.dlq"));
     assert.match(stderr, /EPIPE/);
     assert.doesNotMatch(stdout + stderr, /hunter/);
   }
 });
 
 test("a command without its group is answered with the whole name", async () => {
-  assert.match(ended(await bq(["redrive", "a", "-y"]), 2).stderr, /Did you mean dlq redrive\?/);
-  assert.match(ended(await bq(["drop"]), 2).stderr, /dlq drop or timers drop\?/);
-  assert.match(ended(await bq(["srve"]), 2).stderr, /Did you mean serve\?/);
+  assert.match(
+    assertExitCode(await runBq(["redrive", "a", "-y"]), 2).stderr,
+    /Did you mean dlq redrive\?/,
+  );
+  assert.match(assertExitCode(await runBq(["drop"]), 2).stderr, /dlq drop or timers drop\?/);
+  assert.match(assertExitCode(await runBq(["srve"]), 2).stderr, /Did you mean serve\?/);
 });

@@ -6,7 +6,7 @@
 
 import type { Config } from "@bq/cli";
 import { BabelQueue, type JsonObject, memory, MemoryStore } from "@bq/core";
-import { bq, folderWithConfig, type Ran, type Surroundings, valuesIn } from "./command.ts";
+import { folderWithConfig, type Ran, runBq, type Surroundings, valuesIn } from "./command.ts";
 
 export const ORDER = "urn:babel:orders:created";
 
@@ -28,7 +28,7 @@ export class Shop {
 
   /** Runs a command. A text is split at its spaces. */
   bq(args: string | readonly string[], given: Surroundings = {}): Promise<Ran> {
-    return bq(typeof args === "string" ? args.split(" ") : args, { cwd: this.cwd, ...given });
+    return runBq(typeof args === "string" ? args.split(" ") : args, { cwd: this.cwd, ...given });
   }
 
   /** Publishes orders, and lets everything in `orders` fail with the text of its `fault`. */

@@ -15,7 +15,7 @@ import { MASK, maskEncrypted } from "../../cli/text/secrets.ts";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { Chance } from "../simulation/chance.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 
 const URN = "urn:babel:files:stored";
 
@@ -54,11 +54,11 @@ test("a path or a name is not taken for a ciphertext, and every ciphertext is", 
 test("a text that only looks like a ciphertext is edited with --not-encrypted", async () => {
   const cwd = await deadLetterOf('{"key":"q8Zr1LmW0aTx7KbN3vYc5HdJ9sUe2GfP6oRi4XwB"}');
   const edit = ["dlq", "edit", "default.dlq", "--set", "key=k", "--yes"];
-  const refused = await bq(edit, { cwd });
+  const refused = await runBq(edit, { cwd });
   assert.notEqual(refused.code, 0);
   assert.match(refused.stdout + refused.stderr, /--not-encrypted/);
-  ended(await bq([...edit, "--not-encrypted"], { cwd }));
-  assert.deepEqual(valuesIn(await bq(["peek", "default", "--json"], { cwd }))[0].data, {
+  assertExitCode(await runBq([...edit, "--not-encrypted"], { cwd }));
+  assert.deepEqual(valuesIn(await runBq(["peek", "default", "--json"], { cwd }))[0].data, {
     key: "k",
   });
 });
@@ -67,7 +67,7 @@ test("dlq show cuts very long data on a terminal unless asked, and rounds no num
   const numbers = '"rate":0.12345678901234567890123,"ids":[9007199254740993]';
   const cwd = await deadLetterOf(`{${numbers},"file":"${"a b".repeat(100_000)}"}`);
   const show = async (...more: string[]) =>
-    ended(await bq(["dlq", "show", "default.dlq", ...more], { cwd, columns: 80 }));
+    assertExitCode(await runBq(["dlq", "show", "default.dlq", ...more], { cwd, columns: 80 }));
   const { stdout, stderr } = await show();
   assert.ok(stdout.length < 21_000);
   assert.match(stdout, /"rate": 0\.12345678901234567890123,/);
@@ -102,25 +102,25 @@ test("a record has the stack trace by an option, without personal data", async (
 
 test("completion prints to the streams of run()", async () => {
   for (let round = 0; round < 2; round++) {
-    assert.match(ended(await bq(["completion", "zsh"])).stdout, /compdef/);
-    const { stdout } = ended(await bq(["complete", "--", "dlq", "re"]));
+    assert.match(assertExitCode(await runBq(["completion", "zsh"])).stdout, /compdef/);
+    const { stdout } = assertExitCode(await runBq(["complete", "--", "dlq", "re"]));
     assert.equal(stdout.match(/^redrive\t/gm)?.length, 1);
   }
 });
 
 test("completion serves the name babelqueue, and then never calls bq", async () => {
   for (const shell of ["bash", "zsh", "fish", "powershell"]) {
-    const { stdout } = ended(await bq(["completion", shell, "--name", "babelqueue"]));
+    const { stdout } = assertExitCode(await runBq(["completion", shell, "--name", "babelqueue"]));
     assert.match(stdout, /\bbabelqueue complete\b/);
     assert.doesNotMatch(stdout, /\bbq\b/);
   }
-  const { stderr } = ended(await bq(["completion", "bash", "--name", "other"]), 2);
+  const { stderr } = assertExitCode(await runBq(["completion", "bash", "--name", "other"]), 2);
   assert.match(stderr, /bq, babelqueue/);
 });
 
 test("under the name babelqueue, no help shows a command line of bq", async () => {
   const helpOf = async (path: string[]): Promise<string[]> => {
-    const { stdout } = ended(await bq([...path, "--help"], { name: "babelqueue" }));
+    const { stdout } = assertExitCode(await runBq([...path, "--help"], { name: "babelqueue" }));
     assert.ok(stdout.startsWith(["Usage: babelqueue", ...path].join(" ")), stdout);
     const listed = stdout.split("\nCommands:\n")[1]?.split("\n\n")[0] ?? "";
     const helps = [stdout];
@@ -134,7 +134,7 @@ test("under the name babelqueue, no help shows a command line of bq", async () =
   assert.match(all, /\| babelqueue check --json/);
   assert.match(all, /\bbq\.config\.ts\b/);
   assert.deepEqual(all.match(/.*\bbq\s.*/g), null);
-  assert.match(ended(await bq(["--help"])).stdout, /^Usage: bq [^]*^ {2}bq stats$/m);
+  assert.match(assertExitCode(await runBq(["--help"])).stdout, /^Usage: bq [^]*^ {2}bq stats$/m);
 });
 
 test("a hint names the command as it was started, and leaves the user's text alone", async () => {
@@ -152,16 +152,19 @@ test("a hint names the command as it was started, and leaves the user's text alo
     cwd: folderWithConfig({ transport: () => memory({ store }) }),
     name: "babelqueue",
   } as const;
-  const groups = ended(await bq(["dlq", "groups", "default.dlq"], given));
+  const groups = assertExitCode(await runBq(["dlq", "groups", "default.dlq"], given));
   assert.match(groups.stdout, /bq load has failed/);
-  assert.match(ended(await bq(["bq stats"], given), 2).stderr, /unknown command 'bq stats'/);
+  assert.match(
+    assertExitCode(await runBq(["bq stats"], given), 2).stderr,
+    /unknown command 'bq stats'/,
+  );
   assert.match(groups.stderr, /^ {2}babelqueue dlq ls default\.dlq --where /m);
   const hints = [
     { command: ["ls"], hint: /Run 'babelqueue stats' to list/ },
     { command: ["redrive", "--yes"], hint: /'babelqueue stats' lists/ },
   ];
   for (const { command, hint } of hints) {
-    const { stderr } = await bq(["dlq", ...command, "other.dlq"], given);
+    const { stderr } = await runBq(["dlq", ...command, "other.dlq"], given);
     assert.match(stderr, hint);
   }
 });
@@ -188,8 +191,10 @@ test("stats --watch prints a round after another, and Ctrl-C ends it with 0", as
   };
   const cwd = folderWithConfig({ transport: () => transport });
   const args = ["stats", "q", "--watch", "--every", "0.01", "--json"];
-  const [first, second, ...more] = valuesIn(ended(await bq(args, { cwd, signal: stop.signal })));
+  const [first, second, ...more] = valuesIn(
+    assertExitCode(await runBq(args, { cwd, signal: stop.signal })),
+  );
   assert.deepEqual([first.readyPerSecond, second.ready, more], [null, 80, []]);
   assert.ok(second.readyPerSecond < 0 && second.emptyInMs > 0);
-  assert.equal((await bq(["stats", "--every", "1"], { cwd })).code, 2);
+  assert.equal((await runBq(["stats", "--every", "1"], { cwd })).code, 2);
 });

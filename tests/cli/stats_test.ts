@@ -10,13 +10,13 @@ import { diagnose, statsWithTimers } from "@bq/core/operations";
 import type { QueueSize, SizeOptions } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { crewTest } from "./crew.ts";
 import { Shop } from "./shop.ts";
 
 crewTest("an empty queue with a worker or a pause is listed", async (crew) => {
   await crew.worker("web-1", "invoices");
-  ended(await crew.bq("pause mail -y"));
+  assertExitCode(await crew.bq("pause mail -y"));
   const client = crew.client();
   // Redis has no key for an empty queue.
   client.transport.queues = async function* () {};
@@ -38,7 +38,9 @@ test("stats --watch counts cheaply, warns of an outage, and counts again after i
   const size = (_queue: string, options?: SizeOptions): Promise<QueueSize> =>
     Promise.resolve({ ready: options?.cheap ? 25 : 300, delayed: 0, inFlight: 0 });
   const shop = new Shop({ transport: () => Object.assign(memory(), { queues, size }) });
-  const ran = ended(await shop.bq("stats --watch --every 0.01 --json", { signal: stop.signal }));
+  const ran = assertExitCode(
+    await shop.bq("stats --watch --every 0.01 --json", { signal: stop.signal }),
+  );
   assert.deepEqual(valuesIn(ran).map(({ ready }) => ready), [25, 25]);
   assert.match(ran.stderr, /out of date\. the broker is down/);
 });

@@ -13,7 +13,7 @@ import { systemClock } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { RateMeter } from "../../cli/commands/stats_watch.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { crewTest, DAY_MS } from "./crew.ts";
 import { causeIncidents, CAUSES, killedWorker } from "./incidents.ts";
 import { ORDER } from "./shop.ts";
@@ -32,7 +32,7 @@ crewTest(
   async (crew) => {
     await causeIncidents(crew);
     for (const command of ["stats", "workers", "doctor"]) {
-      const { stdout } = ended(await crew.bq(command, { columns: 80 }));
+      const { stdout } = assertExitCode(await crew.bq(command, { columns: 80 }));
       for (const [queue, [label, reason]] of Object.entries(CAUSES)) {
         assert.match(stdout, new RegExp(`${queue}.*${label}\\. ${reason}`), command);
       }
@@ -47,7 +47,7 @@ crewTest(
     assert.equal(await stateOf(client), "idle");
     await client.publish(ORDER, {});
     assert.match(
-      ended(await crew.bq("workers")).stdout,
+      assertExitCode(await crew.bq("workers")).stdout,
       /^orders {2}no worker\. 1 message is waiting/,
     );
     crew.isDown = true;
@@ -63,7 +63,7 @@ crewTest("a silent worker is named for five minutes, and is not pending", async 
     live: [],
     silent: ["web-1"],
   });
-  const ran = ended(await crew.bq("pause orders -y --json"));
+  const ran = assertExitCode(await crew.bq("pause orders -y --json"));
   assert.match(ran.stderr, /warning: Worker web-1 on 'orders' has stopped reporting/);
   assert.deepEqual(valuesIn(ran)[0].pending, []);
 });
@@ -189,7 +189,7 @@ crewTest(
       /chip warn">failing.*0 handled and \d\d failed per minute.*chip ready">paused/s,
     );
     assert.match(
-      ended(await crew.bq("stats")).stdout,
+      assertExitCode(await crew.bq("stats")).stdout,
       /HANDLED\/MIN +FAILED\/MIN.*orders .* failing .* 0 +\d\d\n/s,
     );
   },
@@ -216,10 +216,10 @@ crewTest("stats, also named status, prints the cure below a problem", async (cre
   await crew.client().publish(ORDER, {});
   for (const command of ["stats", "status"]) {
     assert.match(
-      ended(await crew.bq(command)).stdout,
+      assertExitCode(await crew.bq(command)).stdout,
       /orders: no worker\..*\n +cure +Start a worker/,
     );
-    assert.equal(valuesIn(ended(await crew.bq(`${command} --json`))).length, 1);
+    assert.equal(valuesIn(assertExitCode(await crew.bq(`${command} --json`))).length, 1);
   }
 });
 
@@ -231,12 +231,12 @@ crewTest("a pause after a 429 shows when it ends", async (crew) => {
   const startMs = Date.now();
   void worker.run();
   await eventually(async () => await stateOf(worker) === "paused");
-  const { status } = valuesIn(ended(await crew.bq("stats --json")))[0];
+  const { status } = valuesIn(assertExitCode(await crew.bq("stats --json")))[0];
   const pausedAtMs = status.pausedUntilMs - 600_000;
   // The wall clock counts whole milliseconds.
   assert.ok(pausedAtMs >= startMs - 1 && pausedAtMs <= Date.now());
   assert.equal(status.reason, "Every worker has paused, because a handler requested a pause.");
   const end = /The pause ends at \S+Z \(in \d+m\)/;
-  assert.match(ended(await crew.bq("stats")).stdout, end);
+  assert.match(assertExitCode(await crew.bq("stats")).stdout, end);
   assert.match(await pageOf(worker, "/"), end);
 });

@@ -11,13 +11,13 @@ import { rabbitmq } from "@bq/rabbitmq";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
 import { PARKED_AT_MS } from "../../features/companion/timers/timer.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { type Crew, crewTest, DAY_MS } from "./crew.ts";
-import { linkTo, Visit, words } from "./inspector/site.ts";
+import { linkTo, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 const listed = async (crew: Crew, more = "") =>
-  valuesIn(ended(await crew.bq(`timers list --json ${more}`.trim())));
+  valuesIn(assertExitCode(await crew.bq(`timers list --json ${more}`.trim())));
 const shops = async (crew: Crew, more?: string) =>
   (await listed(crew, more)).map(({ data }) => data?.shop);
 
@@ -40,7 +40,7 @@ crewTest("no timers command shortens a text that does not go to a terminal", asy
   const note = "and more ".repeat(3_000) + "end";
   await crew.client().publish(ORDER, { note }, { delayMs: DAY_MS, cancelable: true });
   for (const line of ["list orders", "export orders", "drop orders --dry-run", "now orders -y"]) {
-    const { stdout, stderr } = ended(await crew.bq(`timers ${line}`));
+    const { stdout, stderr } = assertExitCode(await crew.bq(`timers ${line}`));
     assert.doesNotMatch(stdout + stderr, /…/, line);
     if (line.endsWith("orders")) assert.ok(stdout.includes(note), line);
   }
@@ -48,27 +48,30 @@ crewTest("no timers command shortens a text that does not go to a terminal", asy
 
 crewTest("timers drop asks, and an import of its copy restores time and id", async (crew) => {
   const [id] = [await crew.timer(1), await crew.timer(2, 2 * DAY_MS)];
-  const before = ended(await crew.bq("timers export orders")).stdout;
+  const before = assertExitCode(await crew.bq("timers export orders")).stdout;
   const line = "timers drop orders --where data.shop:1 --keep kept.ndjson";
-  ended(await crew.bq(line), 2);
-  assert.match(ended(await crew.bq(`${line} --dry-run`)).stdout, /drop 1 timer of 2 examined/);
+  assertExitCode(await crew.bq(line), 2);
+  assert.match(
+    assertExitCode(await crew.bq(`${line} --dry-run`)).stdout,
+    /drop 1 timer of 2 examined/,
+  );
   assert.match((await crew.bq(line, { columns: 80, stdin: "n\n" })).stderr, /Drop 1 timer\?/);
   assert.deepEqual(await shops(crew), [1, 2]);
-  assert.equal(ended(await crew.bq(`${line} --yes`)).stdout, "Dropped 1 of 1 timer.\n");
+  assert.equal(assertExitCode(await crew.bq(`${line} --yes`)).stdout, "Dropped 1 of 1 timer.\n");
   assert.deepEqual(await shops(crew), [2]);
-  ended(await crew.bq("import kept.ndjson --yes"));
-  assert.equal(ended(await crew.bq("timers export orders")).stdout, before);
+  assertExitCode(await crew.bq("import kept.ndjson --yes"));
+  assert.equal(assertExitCode(await crew.bq("timers export orders")).stdout, before);
   await crew.client().publish(ORDER, { shop: 3 }, {
     messageId: id,
     delayMs: DAY_MS,
     cancelable: true,
   });
-  ended(await crew.bq("import kept.ndjson --yes"));
+  assertExitCode(await crew.bq("import kept.ndjson --yes"));
   assert.deepEqual(await shops(crew), [3, 2]);
   assert.equal(await crew.client().cancel(id), true);
-  const stdin = ended(await crew.bq("timers export orders")).stdout;
+  const stdin = assertExitCode(await crew.bq("timers export orders")).stdout;
   assert.match(
-    ended(await new Shop().bq("import - --yes", { stdin }), 1).stderr,
+    assertExitCode(await new Shop().bq("import - --yes", { stdin }), 1).stderr,
     /the entry is a timer.*pass --companion/s,
   );
   const undelayed = new Shop({ transport: () => memory({ like: redis() }) });
@@ -80,7 +83,7 @@ crewTest("timers now sends only the chosen ones, in order and without a worker",
   await crew.timer(-1, 1);
   for (let shop = 249; shop >= 0; shop--) await crew.timer(shop, (shop + 1) * DAY_MS);
   assert.match(
-    ended(await crew.bq("timers now orders -w data.shop>0 -y")).stdout,
+    assertExitCode(await crew.bq("timers now orders -w data.shop>0 -y")).stdout,
     /Sent 249 of 249/,
   );
   assert.deepEqual(await shops(crew), [-1, 0]);
@@ -133,15 +136,15 @@ crewTest("parked and unreadable timers are shown, and can be dropped", async (cr
   await crew.timer(1);
   await crew.store.put([{ id: "x", version: "x", queue, dueAtMs: 1, data: Uint8Array.of(255) }]);
   await crew.store.postpone(await crew.store.list(queue, { max: 2 }), PARKED_AT_MS);
-  assert.match(ended(await crew.bq("stats")).stdout, / 2 +parked\n$/);
+  assert.match(assertExitCode(await crew.bq("stats")).stdout, / 2 +parked\n$/);
   await crew.timer(2);
   assert.match(
-    ended(await crew.bq("timers list")).stdout,
+    assertExitCode(await crew.bq("timers list")).stdout,
     /parked .* too large.*\n.* parked .* unreadable/,
   );
   const [{ count, skipped }] = valuesIn(await crew.bq("timers now orders --dry-run --json"));
   assert.deepEqual({ count, skipped }, { count: 2, skipped: { unreadable: 1 } });
-  ended(await crew.bq("timers drop orders -w state:parked -y"));
+  assertExitCode(await crew.bq("timers drop orders -w state:parked -y"));
   assert.deepEqual(await shops(crew), [2]);
 });
 
@@ -158,7 +161,7 @@ crewTest("an encrypted field is masked, and a plan warns of a filter on it", asy
 crewTest("a drop by filter on a queue says when matching timers remain", async (crew) => {
   await crew.timer(1);
   const drop = async (queue: string, shop: number) =>
-    ended(await crew.bq(`dlq drop ${queue} -w data.shop:${shop} -y`)).stderr;
+    assertExitCode(await crew.bq(`dlq drop ${queue} -w data.shop:${shop} -y`)).stderr;
   for (const queue of ["orders", "orders.dlq"]) {
     assert.match(await drop(queue, 1), /1 matching timer remains in the companion for 'orders'/);
     assert.doesNotMatch(await drop(queue, 2), /matching timer/i);
@@ -176,14 +179,14 @@ crewTest("publish takes a time, a duration, or seconds", async (crew) => {
   });
   const at = new Date(Date.now() + DAY_MS).toJSON();
   for (const option of ["--delay=5m", "--delay=1.5", `--at=${at}`]) {
-    ended(await bq(["publish", ORDER, "{}", option], { cwd }));
+    assertExitCode(await runBq(["publish", ORDER, "{}", option], { cwd }));
   }
   assert.deepEqual(times.slice(0, 2), [300_000, 1_500]);
   assert.equal(Math.round(times[2]! / 3_600_000), 24);
   for (
     const wrong of ["--delay 5x", "--delay 0s", "--at 2030-01-31T09:00", `--at ${at} --delay 1`]
-  ) ended(await publish(wrong), 2);
-  assert.match(ended(await publish("--at 2001-01-01")).stderr, /is in the past/);
+  ) assertExitCode(await publish(wrong), 2);
+  assert.match(assertExitCode(await publish("--at 2001-01-01")).stderr, /is in the past/);
 });
 
 crewTest("a companion belongs to the URL that it was configured with", async (crew) => {
@@ -191,16 +194,18 @@ crewTest("a companion belongs to the URL that it was configured with", async (cr
   const [own, other] = ["amqp://127.0.0.1/own", "amqp://127.0.0.1/other"];
   const cwd = folderWithConfig({ url: own, options: { companion: crew.companion("tool") } });
   const list = ["timers", "list"];
-  ended(await bq([...list, "--url", own], { cwd }));
+  assertExitCode(await runBq([...list, "--url", own], { cwd }));
   for (
     const ran of [
-      await bq([...list, "--url", other], { cwd }),
-      await bq(list, { cwd, env: { BQ_URL: other } }),
-      await bq([...list, "--url", other], { env: { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" } }),
+      await runBq([...list, "--url", other], { cwd }),
+      await runBq(list, { cwd, env: { BQ_URL: other } }),
+      await runBq([...list, "--url", other], {
+        env: { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" },
+      }),
     ]
   ) {
     assert.match(
-      ended(ran, 2).stderr,
+      assertExitCode(ran, 2).stderr,
       /belongs with a different broker URL[^]*without the workers' companion/,
     );
   }
@@ -218,17 +223,17 @@ crewTest("a companion applies to its broker under any login, and to no other", a
   const list = async (url: string, config: object, env: Record<string, string> = {}) => {
     const options = env["BQ_COMPANION"] ? {} : { companion: crew.companion("tool") };
     const cwd = folderWithConfig({ ...config, options });
-    return await bq(["timers", "list", ...url ? ["--url", url] : []], { cwd, env });
+    return await runBq(["timers", "list", ...url ? ["--url", url] : []], { cwd, env });
   };
   for (const [url, code] of Object.entries(codes)) {
-    ended(await list("", { url: own }, { BQ_URL: url }), code);
-    ended(await list(url, { transport: () => rabbitmq(own) }), code);
-    ended(await list(url, {}, { BQ_URL: own }), code);
-    ended(await list(url, {}));
+    assertExitCode(await list("", { url: own }, { BQ_URL: url }), code);
+    assertExitCode(await list(url, { transport: () => rabbitmq(own) }), code);
+    assertExitCode(await list(url, {}, { BQ_URL: own }), code);
+    assertExitCode(await list(url, {}));
     const { stderr } = await list(url, {}, { BQ_URL: own, BQ_COMPANION: "sqlite:own.db" });
     assert.equal(stderr.includes("belongs with a different broker URL"), code !== 0);
   }
-  ended(await list("kafka://127.0.0.1:1?group=a", { url: "kafka://127.0.0.1:1?group=b" }));
+  assertExitCode(await list("kafka://127.0.0.1:1?group=a", { url: "kafka://127.0.0.1:1?group=b" }));
 });
 
 crewTest("the command and the page show a schedule with its next time", async (crew) => {
@@ -236,17 +241,20 @@ crewTest("the command and the page show a schedule with its next time", async (c
   try {
     await visit.bq.schedule("nightly", { nextRun: () => new Date("2100-01-01") }, ORDER, {});
     assert.match(
-      ended(await crew.bq("timers list")).stdout,
+      assertExitCode(await crew.bq("timers list")).stdout,
       /orders +nightly .* 2100-01-01T00:00:00Z/,
     );
     assert.deepEqual(await listed(crew, "mail"), []);
     for (const path of ["/", "/messages?queue=orders&timers=true"]) {
       assert.match(
-        words(await visit.get(path)),
+        visibleText(await visit.get(path)),
         /1 schedule .* nightly .* 2100-01-01 00:00:00 UTC/,
       );
     }
-    assert.match(ended(await crew.bq("timers drop orders -y")).stderr, /a schedule's next tick/);
+    assert.match(
+      assertExitCode(await crew.bq("timers drop orders -y")).stderr,
+      /a schedule's next tick/,
+    );
     assert.deepEqual((await listed(crew)).map(({ name }) => name), ["nightly"]);
   } finally {
     await visit.bq.close();

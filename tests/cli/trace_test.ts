@@ -13,9 +13,9 @@ import { findMessages, planPause } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { Crew, crewTest } from "./crew.ts";
-import { linksTo, linkTo, test, URN, Visit, words } from "./inspector/site.ts";
+import { linksTo, linkTo, test, URN, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 /** A memory transport in which some members are replaced. */
@@ -44,15 +44,15 @@ crewTest(
     const timer = await producer.publish(ORDER, {}, later);
     await crew.worker("web-1");
     await eventually(async () => {
-      const { stdout } = ended(await crew.bq("trace t-1"));
+      const { stdout } = assertExitCode(await crew.bq("trace t-1"));
       assert.match(stdout, new RegExp(`orders.dlq +${dead} .* dead letter .* no stock`));
       assert.match(stdout, new RegExp(`idle +${ready} .* ready`));
       assert.match(stdout, new RegExp(`mail +${timer} .* timer, due in`));
       assert.match(stdout, new RegExp(`orders +${running} .* web-1`));
     });
-    const byId = valuesIn(ended(await crew.bq(`trace ${timer} --json`)));
+    const byId = valuesIn(assertExitCode(await crew.bq(`trace ${timer} --json`)));
     assert.deepEqual(byId.map(({ id }) => id), [timer]);
-    assert.equal(ended(await crew.bq(`trace ${timer} orders`)).stdout, "");
+    assert.equal(assertExitCode(await crew.bq(`trace ${timer} orders`)).stdout, "");
   },
 );
 
@@ -68,10 +68,10 @@ crewTest("the search shows a job's state, progress and error, and not its result
   const after = [{ message: ORDER, data: {} }];
   const parent = await jobs.publish(ORDER, {}, { after });
 
-  const printed = async (id: string) => ended(await crew.bq(`trace ${id}`)).stdout;
+  const printed = async (id: string) => assertExitCode(await crew.bq(`trace ${id}`)).stdout;
   assert.match(await printed(failed), /orders +\S+ +failed +1 .*\{"rows":"<10>"\} +no stock/);
   assert.match(await printed(parent), /waiting .* 0 of 1 parts finished/);
-  const json = ended(await crew.bq(`trace ${done} --json`));
+  const json = assertExitCode(await crew.bq(`trace ${done} --json`));
   assert.deepEqual(valuesIn(json).map(({ updatedAtMs: _, ...rest }) => rest), [
     { id: done, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
   ]);
@@ -79,9 +79,12 @@ crewTest("the search shows a job's state, progress and error, and not its result
 
   const options = { companion: crew.companion("inspector") };
   const page = await new Visit({}, memory(), options).get(`/trace?id=${failed}&messages=true`);
-  assert.match(words(page), /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/);
+  assert.match(
+    visibleText(page),
+    /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/,
+  );
   const limited = new Visit({ queues: ["mail"] }, memory(), options);
-  assert.match(words(await limited.get(`/trace?id=${failed}`)), /Nothing found/);
+  assert.match(visibleText(await limited.get(`/trace?id=${failed}`)), /Nothing found/);
 });
 
 for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
@@ -107,7 +110,7 @@ for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
 
 crewTest("an empty search says where it has looked, and where not", async (crew) => {
   await crew.timer(1);
-  const { stderr } = ended(await crew.bq("trace nothing orders"));
+  const { stderr } = assertExitCode(await crew.bq("trace nothing orders"));
   assert.deepEqual(stderr.split("\n").filter((line) => /^(Not s|S)earched/.test(line)), [
     "Searched the timers: 1 message",
     "Searched the queue 'orders': 0 messages",
@@ -119,7 +122,7 @@ crewTest("an empty search says where it has looked, and where not", async (crew)
   assert.notEqual(down.code, 0);
   assert.match(down.stderr, /Not searched: the timers: .*\nNot searched: the running handlers/);
   assert.doesNotMatch(down.stderr, /hunter22/);
-  const alone = ended(await Shop.withoutCompanion().bq("trace nothing orders"));
+  const alone = assertExitCode(await Shop.withoutCompanion().bq("trace nothing orders"));
   assert.match(alone.stderr, /Not searched: the timers: no companion is configured/);
 });
 
@@ -150,7 +153,7 @@ test("where looking means receiving, only --receive searches a live queue", asyn
   assert.match(piped.stderr, /Not searched: the queue 'orders': .*Pass --receive/s);
   assert.notEqual(piped.code, 0);
   const asked = await shop.bq("trace t --json", { columns: 200, stdin: "y\n" });
-  const all = ended(await shop.bq("trace t --json --receive"));
+  const all = assertExitCode(await shop.bq("trace t --json --receive"));
   assert.deepEqual(
     [piped, asked, all].map((ran) => valuesIn(ran).map(({ queue }) => queue).sort()),
     [[], ["orders.dlq"], ["orders", "orders.dlq"]],
@@ -163,14 +166,17 @@ test("the page finds a timer and a running handler by the message id", async () 
   try {
     const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
     const found = await visit.get(`/trace?id=${await crew.timer(1)}`);
-    assert.match(words(found), /timer orders .* due in/);
+    assert.match(visibleText(found), /timer orders .* due in/);
     assert.equal((await visit.get(linkTo("message", found))).status, 200);
     const id = await crew.client().publish(ORDER, { hang: true });
     await crew.worker("web-1");
     await eventually(async () =>
-      assert.match(words(await visit.get(`/trace?id=${id}`)), /running orders in web-1/)
+      assert.match(visibleText(await visit.get(`/trace?id=${id}`)), /running orders in web-1/)
     );
-    assert.match(words(await visit.get("/trace?id=x")), /Nothing found .* Searched the timers: 1/);
+    assert.match(
+      visibleText(await visit.get("/trace?id=x")),
+      /Nothing found .* Searched the timers: 1/,
+    );
   } finally {
     await crew.close();
   }
@@ -181,10 +187,10 @@ test("the page receives dead letters and live queues each with a button of its o
   await visit.fail(1);
   const id = await visit.bq.publish(URN, {});
   const first = await visit.get(`/trace?id=${id}`);
-  assert.match(words(first), /Not searched .* the queue 'orders'.* Search the dead letters/);
+  assert.match(visibleText(first), /Not searched .* the queue 'orders'.* Search the dead letters/);
   const second = await visit.post(linkTo("trace", first));
   assert.match(
-    words(second),
+    visibleText(second),
     /Searched the dead-letter queue 'orders.dlq': 1 .* Search live queues/,
   );
   const third = await visit.post(linksTo("trace", second).at(-1)!);
@@ -202,7 +208,7 @@ test("a long search shows its progress, and then its result", async () => {
   const visit = new Visit({}, slow);
   const id = await visit.bq.publish(URN, {});
   const page = await visit.get(`/trace?id=${id}`).finally(gate.resolve);
-  assert.match(words(page), /1 message read, now searching orders.dlq/);
+  assert.match(visibleText(page), /1 message read, now searching orders.dlq/);
   await eventually(async () => linksTo("message", await visit.get(page.path)).length === 1);
 });
 
@@ -214,15 +220,15 @@ test("a plan shows the status of its target, and warns of a pause", async () => 
     await crew.client().publish(ORDER, {}, { queue: "old.dlq" });
     await crew.timer(1);
     const redrive = "dlq redrive old.dlq --to orders --dry-run";
-    assert.match(ended(await crew.bq(redrive)).stdout, /Status of 'orders': idle/);
+    assert.match(assertExitCode(await crew.bq(redrive)).stdout, /Status of 'orders': idle/);
     await (await planPause(visit.bq, "orders", { reason: "migration" })).apply({ waitMs: 0 });
     for (const line of [redrive, "timers now orders --dry-run"]) {
-      const { stdout, stderr } = ended(await crew.bq(line));
+      const { stdout, stderr } = assertExitCode(await crew.bq(line));
       assert.match(stdout, /Status of 'orders': paused.*migration/);
       assert.match(stderr, /warning: 'orders' is paused/);
     }
     const page = await visit.post("/plan?queue=orders", { action: "redrive" });
-    assert.match(words(page), /'orders' is paused.* Status orders: paused.*migration/);
+    assert.match(visibleText(page), /'orders' is paused.* Status orders: paused.*migration/);
   } finally {
     await crew.close();
   }
@@ -260,9 +266,9 @@ crewTest("trace hides a password in a job's error, except with --json", async (c
   const id = await jobs.publish(ORDER, {});
   await bq.consume({ maxMessages: 1 });
 
-  const { stdout } = ended(await crew.bq(`trace ${id}`));
+  const { stdout } = assertExitCode(await crew.bq(`trace ${id}`));
   assert.match(stdout, /JOB .*\n.*no postgres:/);
   assert.doesNotMatch(stdout, /opensesame/);
-  const job = valuesIn(ended(await crew.bq(`trace ${id} --json`))).at(-1);
+  const job = valuesIn(assertExitCode(await crew.bq(`trace ${id} --json`))).at(-1);
   assert.match(job.error.message, /opensesame/);
 });

@@ -10,7 +10,7 @@ import { inspector } from "@bq/cli/inspector";
 import { BabelQueue, memory, monitor } from "@bq/core";
 import { notChecked, type QueueSize, type SizeOptions, type Transport } from "@bq/core/transport";
 import { test } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { Shop } from "./shop.ts";
 
 /** A broker that has only `orders`, and sees a part of its delayed messages and none in flight. */
@@ -36,11 +36,11 @@ function transport(): Transport {
 
 test("stats shows no 0 for a count that is unknown, and names a missing queue", async () => {
   const shop = new Shop({ transport });
-  const { stdout, stderr } = ended(await shop.bq("stats orders ordres"));
+  const { stdout, stderr } = assertExitCode(await shop.bq("stats orders ordres"));
   assert.match(stdout, /^orders +0 +≥ 2 +unknown /m);
   assert.match(stdout, /^ordres +no queue /m);
   assert.match(stderr, /'ordres' does not exist/);
-  const rows = valuesIn(ended(await shop.bq("stats orders refused --json"), 3));
+  const rows = valuesIn(assertExitCode(await shop.bq("stats orders refused --json"), 3));
   assert.deepEqual(rows.map(({ ready, delayed, inFlight }) => [ready, delayed, inFlight]), [[
     0,
     null,
@@ -76,7 +76,7 @@ test("the page and the metrics show no 0 for a count that is unknown", async () 
 test("doctor shows a setting that it has not read as unknown, and as a warning in JSON", async () => {
   const shop = new Shop({ transport });
   assert.match(
-    ended(await shop.bq("doctor orders")).stdout,
+    assertExitCode(await shop.bq("doctor orders")).stdout,
     /^unknown +policies: not checked: the TTL/m,
   );
   const { level, unchecked } = valuesIn(await shop.bq("doctor orders --json"))[1];

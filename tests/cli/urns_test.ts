@@ -8,7 +8,7 @@
 import { inspector } from "@bq/cli/inspector";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
-import { ended, valuesIn } from "./command.ts";
+import { assertExitCode, valuesIn } from "./command.ts";
 import { crewTest, DAY_MS } from "./crew.ts";
 import { ORDER } from "./shop.ts";
 
@@ -25,13 +25,13 @@ crewTest(
       assert.equal(valuesIn(await crew.bq("stats orders --json"))[0].urns?.[0].failed, 6)
     );
 
-    const { stdout } = ended(await crew.bq("stats orders"));
+    const { stdout } = assertExitCode(await crew.bq("stats orders"));
     assert.match(stdout, new RegExp(`${ORDER} +0 +6 +\\S+ m?s\n`));
     assert.match(stdout, new RegExp(`message ${id}:\n  <b>refused.* by smtp://\\*\\*\\*@mail`));
     assert.match(stdout, /See below for each URN's last error/);
-    assert.match(ended(await crew.bq("stats")).stdout, /Run 'bq stats orders'/);
+    assert.match(assertExitCode(await crew.bq("stats")).stdout, /Run 'bq stats orders'/);
     assert.ok(!stdout.includes("\x1b"));
-    assert.doesNotMatch(ended(await crew.bq("stats")).stdout, /refused/);
+    assert.doesNotMatch(assertExitCode(await crew.bq("stats")).stdout, /refused/);
 
     const serve = inspector(client, { authorize: () => true });
     const page = await (await serve(new Request("http://localhost/messages?queue=orders"))).text();

@@ -12,7 +12,7 @@ import assert from "node:assert/strict";
 import { transportOf } from "../../cli/setup/brokers.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -48,7 +48,7 @@ test("each broker names its place without a connection, and without its login", 
 test("every plan has the label, in its colour on a terminal", async () => {
   const shop = await new Shop({ label: "production" }).fail(...orders(2));
   for (const command of ["redrive", "drop", "edit --set shop=1"]) {
-    const { stdout } = ended(await shop.bq(`dlq ${command} orders.dlq --dry-run`));
+    const { stdout } = assertExitCode(await shop.bq(`dlq ${command} orders.dlq --dry-run`));
     assert.match(stdout, /^Plan: .*\n {2}on \[production\] memory\n/);
   }
   const plan = "dlq drop orders.dlq --dry-run";
@@ -60,7 +60,7 @@ test("every plan has the label, in its colour on a terminal", async () => {
   );
   assert.deepEqual([label, location.broker], ["qa", "memory"]);
   assert.match(
-    ended(await shop.bq(`${plan} --label qa:pink`), 2).stderr,
+    assertExitCode(await shop.bq(`${plan} --label qa:pink`), 2).stderr,
     /red, yellow, green, blue/,
   );
 });
@@ -68,11 +68,14 @@ test("every plan has the label, in its colour on a terminal", async () => {
 test("a target that the broker does not know gets a warning with the nearest name", async () => {
   const shop = await new Shop().fail(...orders(2));
   const plan = async (more: string) =>
-    valuesIn(ended(await shop.bq(`dlq redrive orders.dlq --dry-run --json${more}`)))[0];
+    valuesIn(assertExitCode(await shop.bq(`dlq redrive orders.dlq --dry-run --json${more}`)))[0];
   assert.match((await plan(" --to ordres")).warnings.join(), /'ordres'.*nearest name is 'orders'/);
   const { warnings, consumers } = await plan("");
   assert.deepEqual([warnings, consumers], [[], { orders: null }]);
-  assert.match(ended(await shop.bq("dlq ls ordres.dlq")).stderr, /nearest name is 'orders.dlq'/);
+  assert.match(
+    assertExitCode(await shop.bq("dlq ls ordres.dlq")).stderr,
+    /nearest name is 'orders.dlq'/,
+  );
 });
 
 test("a label does not pass to the broker of another URL", async () => {
@@ -81,9 +84,9 @@ test("a label does not pass to the broker of another URL", async () => {
   const plan = ["dlq", "drop", "none.dlq", "--dry-run", "--url", url];
   const env = { BQ_URL: other, BQ_LABEL: "staging" };
   const cwd = folderWithConfig({ url: other, label: "staging" });
-  assert.doesNotMatch(ended(await bq(plan, { env, cwd })).stdout, /staging/);
+  assert.doesNotMatch(assertExitCode(await runBq(plan, { env, cwd })).stdout, /staging/);
   assert.match(
-    ended(await bq(plan, { env: { ...env, BQ_URL: url } })).stdout,
+    assertExitCode(await runBq(plan, { env: { ...env, BQ_URL: url } })).stdout,
     /\[staging\] redis at/,
   );
 }, { ignore });
@@ -92,7 +95,7 @@ test("a pause and a resume name their broker and their companion", async () => {
   const { url } = broker();
   for (const action of ["pause", "resume"]) {
     const env = { BQ_URL: url, BQ_COMPANION: url, BQ_LABEL: "qa" };
-    const { stdout } = ended(await bq([action, "orders", "--dry-run"], { env }));
+    const { stdout } = assertExitCode(await runBq([action, "orders", "--dry-run"], { env }));
     assert.match(stdout, /on \[qa\] redis at .*layout legacy\n {2}through the companion redis:/);
   }
 }, { ignore });
@@ -100,9 +103,12 @@ test("a pause and a resume name their broker and their companion", async () => {
 test("a pause that leaves out a companion and reaches no worker does not exit with 0", async () => {
   const env = { BQ_URL: "redis://127.0.0.1:1", BQ_COMPANION: "redis://127.0.0.1:1" };
   const args = [`q-${crypto.randomUUID()}`, "--yes", "--url", broker().url];
-  assert.match(ended(await bq(["pause", ...args], { env }), 3).stderr, /Cannot confirm the pause/);
-  ended(await bq(["resume", ...args], { env }));
-  ended(await bq(["resume", ...args], { env }), 3);
+  assert.match(
+    assertExitCode(await runBq(["pause", ...args], { env }), 3).stderr,
+    /Cannot confirm the pause/,
+  );
+  assertExitCode(await runBq(["resume", ...args], { env }));
+  assertExitCode(await runBq(["resume", ...args], { env }), 3);
 }, { ignore });
 
 test("a look in the wrong layout names the right one, and a redrive there is refused", async () => {
@@ -114,7 +120,8 @@ test("a look in the wrong layout names the right one, and a redrive there is ref
     worker.handle(ORDER, () => Promise.reject(new Error("down")));
     await worker.publish(ORDER, {});
     await worker.consume({ waitMs: 0 });
-    const run = (args: string, query = "") => bq(args.split(" "), { env: { BQ_URL: url + query } });
+    const run = (args: string, query = "") =>
+      runBq(args.split(" "), { env: { BQ_URL: url + query } });
     const dead = `${queue}.dlq`;
     for (
       const look of [
@@ -126,7 +133,7 @@ test("a look in the wrong layout names the right one, and a redrive there is ref
       ]
     ) {
       assert.match(
-        ended(await run(look)).stderr,
+        assertExitCode(await run(look)).stderr,
         /warning: .*use layout=zset&prefix=queues:/,
         look,
       );
@@ -135,10 +142,13 @@ test("a look in the wrong layout names the right one, and a redrive there is ref
       (await run(`dlq ls ${dead}`, "?layout=zset&prefix=shop:")).stderr,
       /prefix=queues:/,
     );
-    assert.match(ended(await run(`dlq redrive queues:${dead} -y`), 2).stderr, /layout=zset/);
+    assert.match(
+      assertExitCode(await run(`dlq redrive queues:${dead} -y`), 2).stderr,
+      /layout=zset/,
+    );
     assert.equal((await worker.size(dead)).ready, 1);
 
-    const { stderr } = ended(await run(`dlq redrive ${dead} -y`, "?layout=zset"));
+    const { stderr } = assertExitCode(await run(`dlq redrive ${dead} -y`, "?layout=zset"));
     assert.doesNotMatch(stderr, /warning/);
     assert.equal((await worker.size(queue)).ready, 1);
   } finally {
@@ -150,9 +160,9 @@ test("with a companion, a plan knows that no worker consumes its target", async 
   const { url } = broker();
   const queue = `q-${crypto.randomUUID()}`;
   const env = { BQ_URL: url, BQ_COMPANION: url };
-  ended(await bq(["publish", ORDER, "{}", "-q", queue], { env }));
-  const { stdout: stdin } = ended(await bq(["export", queue], { env }));
-  const { stderr } = ended(await bq(["import", "-", "--dry-run"], { env, stdin }));
+  assertExitCode(await runBq(["publish", ORDER, "{}", "-q", queue], { env }));
+  const { stdout: stdin } = assertExitCode(await runBq(["export", queue], { env }));
+  const { stderr } = assertExitCode(await runBq(["import", "-", "--dry-run"], { env, stdin }));
   assert.match(stderr, new RegExp(`warning: No running worker was found on '${queue}'`));
 }, { ignore });
 
@@ -160,9 +170,9 @@ test("a look at a database without keys names those that have some", async () =>
   const own = await startRedis({ own: true });
   const on = (database: number) => ({ env: { BQ_URL: new URL(`/${database}`, own.url).href } });
   try {
-    ended(await bq(["publish", ORDER, "{}", "-q", "orders"], on(2)));
+    assertExitCode(await runBq(["publish", ORDER, "{}", "-q", "orders"], on(2)));
     assert.match(
-      ended(await bq(["stats"], on(0))).stderr,
+      assertExitCode(await runBq(["stats"], on(0))).stderr,
       /Database 0 is empty; these databases have keys: 2/,
     );
   } finally {

@@ -15,9 +15,17 @@ import type { FileHandle } from "node:fs/promises";
 import { open } from "node:fs/promises";
 import { join } from "node:path";
 import { fromJsonForm, toJsonForm } from "../../features/operations/model/native.ts";
-import { DLQ, fill, idsOn, record, records, URN, without } from "../features/operations/records.ts";
+import {
+  deadLetterBodies,
+  deadLetterBody,
+  DLQ,
+  idsOn,
+  publishBodies,
+  removeTransportFeatures,
+  URN,
+} from "../features/operations/records.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig, type Ran, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, type Ran, runBq, valuesIn } from "./command.ts";
 import { crewTest } from "./crew.ts";
 
 /** Dead letters in memory, a client of the test, and the command. */
@@ -41,16 +49,16 @@ function testDesk(
     const run: Desk["run"] = (line, change) => {
       transport = memory({ store });
       change?.(transport);
-      return bq(line.split(" "), { cwd });
+      return runBq(line.split(" "), { cwd });
     };
-    await fill(own, DLQ, bodies);
+    await publishBodies(own, DLQ, bodies);
     await use({ own, run, file: join(cwd, "kept") }).finally(() => own.close());
   });
 }
 
 testDesk(
   "a writer exits with 3 and the count when others have taken a part of its plan",
-  records(250),
+  deadLetterBodies(250),
   async ({ own, run }) => {
     const ran = await run(`dlq redrive ${DLQ} --yes --json`, (transport) => {
       const peek = transport.peek!.bind(transport);
@@ -62,7 +70,7 @@ testDesk(
         await (await planDrop(own, DLQ, { max: 20 })).apply();
       };
     });
-    const [{ done, missing }] = valuesIn(ended(ran, 3));
+    const [{ done, missing }] = valuesIn(assertExitCode(ran, 3));
     assert.deepEqual([done, missing], [230, 20]);
     assert.match(ran.stderr, /20 messages in the plan/);
   },
@@ -70,15 +78,15 @@ testDesk(
 
 testDesk(
   "where looking receives, each command counts the messages that others hold",
-  records(5),
+  deadLetterBodies(5),
   async ({ own, run }) => {
     const receiving = new AbortController().signal;
     const held = await own.transport.subscribe(DLQ, { prefetch: 2, receiving, lost: () => {} });
     assert.equal((await held.receive(2, 0)).length, 2);
     const receives = (transport: Transport): void =>
-      without({ transport } as BabelQueue, "peek", "remove");
+      removeTransportFeatures({ transport } as BabelQueue, "peek", "remove");
     for (const command of ["export", "dlq ls", "dlq groups", "dlq drop --yes"]) {
-      const { stderr } = ended(await run(`${command} ${DLQ} --receive`, receives), 3);
+      const { stderr } = assertExitCode(await run(`${command} ${DLQ} --receive`, receives), 3);
       assert.match(stderr, /is holding about 2 messages that could not be read/);
     }
     receives(own.transport);
@@ -91,7 +99,7 @@ testDesk(
 
 testDesk(
   "a drop on a full disk leaves only whole lines of removed messages",
-  records(150),
+  deadLetterBodies(150),
   async ({ own, run, file }) => {
     const probe = await open(file, "w");
     const handles: FileHandle = Object.getPrototypeOf(probe);
@@ -105,18 +113,21 @@ testDesk(
       },
     });
     const drop = `dlq drop ${DLQ} --keep kept --yes`;
-    const full = ended(await run(drop).finally(() => Object.assign(handles, { write })), 3);
+    const full = assertExitCode(
+      await run(drop).finally(() => Object.assign(handles, { write })),
+      3,
+    );
     assert.doesNotMatch(full.stderr, /also contains/);
     assert.match(readFileSync(file, "utf8"), /^(.+\}\n){100}$/);
-    ended(await run(drop));
-    ended(await run("import kept --yes"));
+    assertExitCode(await run(drop));
+    assertExitCode(await run("import kept --yes"));
     assert.equal((await idsOn(own, DLQ)).length, 150);
   },
 );
 
 testDesk(
   "a drop says how many messages of its --keep file it has not removed",
-  records(9),
+  deadLetterBodies(9),
   async ({ own, run, file }) => {
     const drop = (more: string, remove: (transport: Transport) => Promise<unknown>): Promise<Ran> =>
       run(`dlq drop ${DLQ} --yes --max 3${more}`, (transport) => {
@@ -125,14 +136,17 @@ testDesk(
       });
     const takeOne = async (): Promise<unknown> =>
       await (await planDrop(own, DLQ, { max: 1 })).apply();
-    assert.doesNotMatch(ended(await drop("", takeOne), 3).stderr, /import/);
-    const taken = ended(await drop(" --keep kept", takeOne), 3);
+    assert.doesNotMatch(assertExitCode(await drop("", takeOne), 3).stderr, /import/);
+    const taken = assertExitCode(await drop(" --keep kept", takeOne), 3);
     assert.match(taken.stderr, /'kept' also contains 1 message that this run did not remove/);
-    const failed = ended(await drop(" --keep kept", () => Promise.reject(new Error("no"))), 1);
+    const failed = assertExitCode(
+      await drop(" --keep kept", () => Promise.reject(new Error("no"))),
+      1,
+    );
     assert.match(failed.stderr, /'kept' also contains 3 messages/);
     assert.match(readFileSync(file, "utf8"), /^(.+\n){6}$/);
     assert.doesNotMatch(
-      ended(await run(`dlq drop ${DLQ} --yes --keep kept`)).stderr,
+      assertExitCode(await run(`dlq drop ${DLQ} --yes --keep kept`)).stderr,
       /also contains/,
     );
   },
@@ -146,7 +160,7 @@ testDesk(
       const lines = await Array.fromAsync(exportMessages(own, "orders"));
       return (await planImport(own, () => lines)).notes.join();
     };
-    ended(await run(`publish ${URN} {} --queue orders`));
+    assertExitCode(await run(`publish ${URN} {} --queue orders`));
     assert.doesNotMatch(await notes(), /delayed/);
     await own.publish(URN, {}, { queue: "orders", delayMs: 3_600_000 });
     assert.match(await notes(), /delayed when exported become ready immediately/);
@@ -154,28 +168,28 @@ testDesk(
 );
 
 crewTest("an export warns of the timers that it lacks", async (crew) => {
-  assert.doesNotMatch(ended(await crew.bq("export orders")).stderr, /omits/);
+  assert.doesNotMatch(assertExitCode(await crew.bq("export orders")).stderr, /omits/);
   await crew.timer(7);
   assert.match(
-    ended(await crew.bq("export orders")).stderr,
+    assertExitCode(await crew.bq("export orders")).stderr,
     /warning: .*are waiting in the companion \(currently 1 for 'orders'\)/,
   );
 });
 
 testDesk(
   "a drop takes back the half line of a killed run",
-  records(3),
+  deadLetterBodies(3),
   async ({ own, run, file }) => {
     const [line] = await Array.fromAsync(exportMessages(own, DLQ));
     writeFileSync(file, line!.slice(0, 90));
-    ended(await run(`dlq drop ${DLQ} --keep kept --yes`));
-    ended(await run("import kept --yes"));
+    assertExitCode(await run(`dlq drop ${DLQ} --keep kept --yes`));
+    assertExitCode(await run("import kept --yes"));
     assert.deepEqual(await idsOn(own, DLQ), ["m0", "m1", "m2"]);
   },
 );
 
 testDesk("an import passes over half a line that is repeated, and counts one at the end", [
-  record("é😀"),
+  deadLetterBody("é😀"),
 ], async ({ own, run, file }) => {
   const line = Buffer.from((await Array.fromAsync(exportMessages(own, DLQ)))[0]!);
   const cuts = Array.from({ length: line.length - 2 }, (_, at) => line.subarray(0, at + 2));
@@ -183,15 +197,18 @@ testDesk("an import passes over half a line that is repeated, and counts one at 
     file,
     Buffer.concat(cuts.flatMap((cut) => [cut, Buffer.of(10), line, Buffer.of(10)])),
   );
-  assert.equal(valuesIn(ended(await run("import kept --yes --json")))[0].done, cuts.length);
+  assert.equal(
+    valuesIn(assertExitCode(await run("import kept --yes --json")))[0].done,
+    cuts.length,
+  );
   writeFileSync(file, Buffer.concat([line, Buffer.of(10), line.subarray(0, 70)]));
-  const [{ done, skipped }] = valuesIn(ended(await run("import kept --yes --json"), 3));
+  const [{ done, skipped }] = valuesIn(assertExitCode(await run("import kept --yes --json"), 3));
   assert.deepEqual([done, skipped], [1, { cut: 1 }]);
 });
 
 testDesk(
   "an import says when it leaves out the native form of a line",
-  [record("a")],
+  [deadLetterBody("a")],
   async ({ own }) => {
     const peek = own.transport.peek!.bind(own.transport);
     own.transport.peek = async function* (queue, options) {

@@ -16,7 +16,7 @@ import { z } from "zod";
 import { loadApplication } from "../../cli/setup/application.ts";
 import type { Session } from "../../cli/setup/session.ts";
 import { test } from "../fixtures/harness.ts";
-import { bq, ended, folderWithConfig, valuesIn } from "./command.ts";
+import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
 test("a writer without a terminal and without --yes is a usage error", async () => {
@@ -29,7 +29,7 @@ test("a writer without a terminal and without --yes is a usage error", async () 
       "import -",
     ]
   ) {
-    assert.match(ended(await shop.bq(line, { stdin: "y\n" }), 2).stderr, /pass --yes/);
+    assert.match(assertExitCode(await shop.bq(line, { stdin: "y\n" }), 2).stderr, /pass --yes/);
   }
   assert.equal((await shop.data("orders.dlq")).length, 2);
 });
@@ -38,12 +38,15 @@ test("a writer shows its plan and asks, and only a yes changes something", async
   const shop = await new Shop().fail(...orders(3));
   const line = "dlq redrive orders.dlq --where data.shop:2";
   for (const stdin of ["n\n", "\n", "", "yy\n", "y"]) {
-    const { stderr } = ended(await shop.bq(line, { columns: 80, stdin }), 1);
+    const { stderr } = assertExitCode(await shop.bq(line, { columns: 80, stdin }), 1);
     assert.match(stderr, /Plan: redrive 1 message of 3 examined[^]*1 to 'orders'[^]*\[y\/N\]/);
   }
-  assert.match(ended(await shop.bq(`${line} --dry-run --yes`)).stdout, /Plan: redrive 1 message/);
+  assert.match(
+    assertExitCode(await shop.bq(`${line} --dry-run --yes`)).stdout,
+    /Plan: redrive 1 message/,
+  );
   assert.deepEqual(await shop.data("orders"), []);
-  const { stdout } = ended(await shop.bq(line, { columns: 80, stdin: "Yes\r\n" }));
+  const { stdout } = assertExitCode(await shop.bq(line, { columns: 80, stdin: "Yes\r\n" }));
   assert.equal(stdout, "Redrove 1 of 1 message.\n");
   assert.deepEqual(await shop.data("orders"), [{ shop: 2 }]);
   assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 1 }, { shop: 3 }]);
@@ -55,24 +58,24 @@ test("no slip on the command line widens what a writer touches", async () => {
   for (
     const slip of [["-w", ""], [""], ["--max", "0"], ["--max", "1,000"], ["-w", "a", "b", "c"]]
   ) {
-    ended(await shop.bq([...drop, ...slip]), 2);
+    assertExitCode(await shop.bq([...drop, ...slip]), 2);
   }
   for (const name of ["*", "ref:*", "ref:* urn:*", "reason:failed"]) {
-    assert.match(ended(await shop.bq([...drop, name])).stderr, /drop 0 [^]*use --where/);
+    assert.match(assertExitCode(await shop.bq([...drop, name])).stderr, /drop 0 [^]*use --where/);
   }
-  assert.match(ended(await shop.bq("dlq drop odrers.dlq -y")).stderr, /'bq stats' lists/);
-  ended(await shop.bq([...drop, "-w", "data.shop:1", "-w", "urn:orders:*"]));
+  assert.match(assertExitCode(await shop.bq("dlq drop odrers.dlq -y")).stderr, /'bq stats' lists/);
+  assertExitCode(await shop.bq([...drop, "-w", "data.shop:1", "-w", "urn:orders:*"]));
   const [{ id }, { ref }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
-  ended(await shop.bq([...drop, id]));
+  assertExitCode(await shop.bq([...drop, id]));
   assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 3 }]);
-  ended(await shop.bq([...drop, `ref:${ref}`]));
+  assertExitCode(await shop.bq([...drop, `ref:${ref}`]));
   assert.deepEqual(await shop.data("orders.dlq"), []);
 });
 
 test("redrive takes --max and --to, and reports as JSON", async () => {
   const shop = await new Shop().fail(...orders(3));
   const [report] = valuesIn(
-    ended(await shop.bq("dlq redrive orders.dlq -y -n 2 --to test --json")),
+    assertExitCode(await shop.bq("dlq redrive orders.dlq -y -n 2 --to test --json")),
   );
   assert.deepEqual([report.count, report.done, report.targets], [2, 2, { test: 2 }]);
   assert.deepEqual(await shop.data("test"), orders(2));
@@ -81,16 +84,19 @@ test("redrive takes --max and --to, and reports as JSON", async () => {
 test("drop --keep adds to an export that import puts back, and drops nothing that it cannot keep", async () => {
   const shop = await new Shop().fail(...orders(3));
   const before = await shop.bodies("orders.dlq");
-  ended(await shop.bq("dlq drop orders.dlq --keep kept --dry-run"));
+  assertExitCode(await shop.bq("dlq drop orders.dlq --keep kept --dry-run"));
   assert.ok(!existsSync(`${shop.cwd}/kept`));
-  const { stderr } = ended(await shop.bq("dlq drop orders.dlq -y --keep no/kept"), 1);
+  const { stderr } = assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep no/kept"), 1);
   assert.match(stderr, /Cannot write 'no\/kept': there is no such file or folder/);
-  ended(await shop.bq("dlq drop orders.dlq -y --keep kept --max 1"));
-  ended(await shop.bq("dlq drop orders.dlq -y --keep kept"));
+  assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep kept --max 1"));
+  assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep kept"));
   assert.deepEqual(await shop.bodies("orders.dlq"), []);
-  assert.match(ended(await shop.bq("export orders.dlq --out kept"), 1).stderr, /already exists/);
+  assert.match(
+    assertExitCode(await shop.bq("export orders.dlq --out kept"), 1).stderr,
+    /already exists/,
+  );
   assert.equal(readFileSync(`${shop.cwd}/kept`, "utf8").split("\n").length, 4);
-  ended(await shop.bq("import kept -y"));
+  assertExitCode(await shop.bq("import kept -y"));
   assert.deepEqual(await shop.bodies("orders.dlq"), before);
 });
 
@@ -98,10 +104,10 @@ test("edit sets, removes and patches, and keeps long integers", async () => {
   const shop = await new Shop().fail({ id: 9007199254740993n, items: [{ n: 1 }, 2], old: 1, b: 1 });
   const steps = "--set items.0.n=5 --set data.a.b=EUR --set c=null --set d=9007199254740995 " +
     '--set zip=01234 --unset old --unset items.1 --patch {"b":null}';
-  ended(await shop.bq(`dlq edit orders.dlq -y --set items.7=1`), 1);
-  ended(await shop.bq(`dlq edit orders.dlq -y --set a={b:1}`), 2);
-  ended(await shop.bq(`dlq edit orders.dlq -y`), 2);
-  ended(await shop.bq(`dlq edit orders.dlq -y ${steps}`));
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set items.7=1`), 1);
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set a={b:1}`), 2);
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y`), 2);
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y ${steps}`));
   const data = '{"id":9007199254740993,"items":[{"n":5}],"a":{"b":"EUR"},"c":null,' +
     '"d":9007199254740995,"zip":"01234"}';
   assert.ok((await shop.bodies("orders"))[0]!.includes(`"data":${data}`));
@@ -123,21 +129,30 @@ for (
 ) {
   test(`with ${name}, publish and edit check and encrypt, and only --reveal decrypts`, async () => {
     const shop = new Shop(config);
-    const refused = ended(await shop.bq(`publish ${ORDER} {"shop":"7","email":"a@b.de"}`), 1);
+    const refused = assertExitCode(
+      await shop.bq(`publish ${ORDER} {"shop":"7","email":"a@b.de"}`),
+      1,
+    );
     assert.match(refused.stderr, /shop: /);
-    ended(await shop.bq(`publish ${ORDER} ${ADA} --dry-run`));
-    ended(await shop.bq(`publish ${ORDER} -`, { stdin: ADA }));
+    assertExitCode(await shop.bq(`publish ${ORDER} ${ADA} --dry-run`));
+    assertExitCode(await shop.bq(`publish ${ORDER} -`, { stdin: ADA }));
     await shop.fail();
     const [{ email: ciphertext }] = await shop.data("orders.dlq") as [{ email: string }];
     assert.doesNotMatch(ciphertext, /ada@/);
     const looks = ["peek", "dlq ls --json", "dlq show", "dlq show --json", "dlq groups --json"];
     for (const look of looks) {
-      const masked = ended(await shop.bq(`${look} orders.dlq`)).stdout;
+      const masked = assertExitCode(await shop.bq(`${look} orders.dlq`)).stdout;
       assert.ok(masked.includes("[encrypted]") && !masked.includes(ciphertext), masked);
-      assert.match(ended(await shop.bq(`${look} orders.dlq --reveal`)).stdout, /ada@example/);
+      assert.match(
+        assertExitCode(await shop.bq(`${look} orders.dlq --reveal`)).stdout,
+        /ada@example/,
+      );
     }
-    assert.match(ended(await shop.bq("dlq edit orders.dlq -y --set email=bob"), 1).stderr, /email/);
-    ended(await shop.bq("dlq edit orders.dlq -y --set email=bob@example.com"));
+    assert.match(
+      assertExitCode(await shop.bq("dlq edit orders.dlq -y --set email=bob"), 1).stderr,
+      /email/,
+    );
+    assertExitCode(await shop.bq("dlq edit orders.dlq -y --set email=bob@example.com"));
     assert.doesNotMatch((await shop.bodies("orders")).join(), /bob@/);
     const sent = valuesIn(await shop.bq("peek orders --json --reveal")).map(({ data }) => data);
     assert.deepEqual(sent, [{ shop: 7, email: "bob@example.com" }]);
@@ -159,7 +174,7 @@ test("publish warns once of a marked field that the config does not encrypt, and
   ];
   for (const { config, data, warnings } of rows) {
     const shop = new Shop(config);
-    const { stderr } = ended(await shop.bq(`publish ${ORDER} ${data}`));
+    const { stderr } = assertExitCode(await shop.bq(`publish ${ORDER} ${data}`));
     const found = stderr.match(
       /('urn:\S+ has fields marked|sensitive fields of 'urn:).*gdpr\.md#turn-encryption-on/g,
     ) ?? [];
@@ -172,17 +187,20 @@ test("publish warns once of a marked field that the config does not encrypt, and
 
 test("without the right key, a ciphertext stays masked and is not replaced by a clear value", async () => {
   const shop = new Shop({ schemas, cipher });
-  ended(await shop.bq(`publish ${ORDER} ${ADA}`));
+  assertExitCode(await shop.bq(`publish ${ORDER} ${ADA}`));
   await shop.fail();
   const transport = () => memory({ store: shop.store });
   const other = new AesGcmCipher(new Uint8Array(32));
   let cwd = folderWithConfig({ transport, schemas, cipher: other });
-  const shown = ended(await shop.bq("dlq show orders.dlq --reveal", { cwd }), 3);
+  const shown = assertExitCode(await shop.bq("dlq show orders.dlq --reveal", { cwd }), 3);
   assert.match(shown.stdout + shown.stderr, /\[encrypted\][^]*Cannot decrypt 'email'/);
   cwd = folderWithConfig({ transport });
-  const { stderr } = ended(await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }), 1);
+  const { stderr } = assertExitCode(
+    await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }),
+    1,
+  );
   assert.match(stderr, /data\.email: the value is encrypted/);
-  ended(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
+  assertExitCode(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
   const [{ data }] = valuesIn(await shop.bq("peek orders --json --reveal"));
   assert.deepEqual(data, { shop: 8, email: "ada@example.com" });
 });
@@ -207,24 +225,27 @@ test("Ctrl-C ends a writer with 130 and its count, and a second run does the res
   const shop = await new Shop().fail(...orders(50));
   const interrupt = new AbortController();
   const given = { cwd: watched(shop, () => interrupt.abort()), signal: interrupt.signal };
-  const { stdout, stderr } = ended(
+  const { stdout, stderr } = assertExitCode(
     await shop.bq("dlq redrive orders.dlq -y --rate 10", given),
     130,
   );
   const moved = (await shop.data("orders")).length;
   assert.ok(moved > 0 && moved < 50);
   assert.match(stdout + stderr, new RegExp(`Redrove ${moved} of 50 [^]*Interrupted`));
-  ended(await shop.bq("dlq redrive orders.dlq -y"));
+  assertExitCode(await shop.bq("dlq redrive orders.dlq -y"));
   assert.deepEqual(await shop.data("orders"), orders(50));
 });
 
 test("an import that fails half-way exits with 3, and names the --skip that finishes it", async () => {
   const shop = await new Shop().fail(...orders(30));
-  const { stdout: stdin } = ended(await shop.bq("export orders.dlq"));
+  const { stdout: stdin } = assertExitCode(await shop.bq("export orders.dlq"));
   const cwd = watched(shop, (calls) => assert.ok(calls < 2, "the disk is full"));
-  const { stderr } = ended(await shop.bq("import - -y -q copy --rate 20", { stdin, cwd }), 3);
+  const { stderr } = assertExitCode(
+    await shop.bq("import - -y -q copy --rate 20", { stdin, cwd }),
+    3,
+  );
   const [, skip] = /the disk is full[^]*(--skip \d+)/.exec(stderr) ?? assert.fail(stderr);
-  ended(await shop.bq(`import - -y -q copy ${skip}`, { stdin }));
+  assertExitCode(await shop.bq(`import - -y -q copy ${skip}`, { stdin }));
   assert.deepEqual(await shop.bodies("copy"), await shop.bodies("orders.dlq"));
 });
 
@@ -239,32 +260,47 @@ test("where looking means receiving, a reader tells the cost and asks", async ()
   });
   for (const line of ["peek", "dlq ls", "dlq groups", "dlq show", "export", "dlq drop --dry-run"]) {
     const args = [...line.split(" "), "orders.dlq"];
-    assert.match(ended(await bq(args, { cwd }), 2).stderr, /receiv[^]*pass --receive/);
-    assert.equal(ended(await bq(args, { cwd, columns: 80, stdin: "n\n" }), 1).stdout, "");
+    assert.match(assertExitCode(await runBq(args, { cwd }), 2).stderr, /receiv[^]*pass --receive/);
+    assert.equal(
+      assertExitCode(await runBq(args, { cwd, columns: 80, stdin: "n\n" }), 1).stdout,
+      "",
+    );
     assert.match(
-      ended(await bq(args, { cwd, columns: 200, stdin: "y\n" })).stdout,
+      assertExitCode(await runBq(args, { cwd, columns: 200, stdin: "y\n" })).stdout,
       /orders:created/,
     );
-    assert.match(ended(await bq([...args, "--receive"], { cwd })).stdout, /orders:created/);
+    assert.match(
+      assertExitCode(await runBq([...args, "--receive"], { cwd })).stdout,
+      /orders:created/,
+    );
   }
-  ended(await shop.bq("dlq redrive orders.dlq", { cwd, columns: 80, stdin: "y\ny\n" }));
+  assertExitCode(await shop.bq("dlq redrive orders.dlq", { cwd, columns: 80, stdin: "y\ny\n" }));
   assert.deepEqual(await shop.data("orders"), orders(1));
 });
 
 test("a run with --max that ends early names the --max that is left", async () => {
   const shop = await new Shop().fail(...orders(50));
   const cwd = watched(shop, (calls) => assert.ok(calls < 3, "the disk is full"));
-  const { stderr } = ended(await shop.bq("dlq redrive orders.dlq -y -n 20 --rate 50", { cwd }), 3);
+  const { stderr } = assertExitCode(
+    await shop.bq("dlq redrive orders.dlq -y -n 20 --rate 50", { cwd }),
+    3,
+  );
   assert.match(stderr, /with --max 10\./);
   const { stdout: stdin } = await shop.bq("export orders.dlq");
   const line = "import - -y -q copy --skip 3 -n 20 --rate 50";
-  assert.match(ended(await shop.bq(line, { cwd, stdin }), 3).stderr, /with --skip 13 --max 10\./);
+  assert.match(
+    assertExitCode(await shop.bq(line, { cwd, stdin }), 3).stderr,
+    /with --skip 13 --max 10\./,
+  );
 });
 
 test("a plan says what to do with the messages that it leaves alone", async () => {
   const shop = new Shop();
-  ended(await shop.bq(`publish ${ORDER} {}`));
-  assert.match(ended(await shop.bq("dlq redrive orders -y"), 1).stderr, /noTarget .*pass --to/);
+  assertExitCode(await shop.bq(`publish ${ORDER} {}`));
+  assert.match(
+    assertExitCode(await shop.bq("dlq redrive orders -y"), 1).stderr,
+    /noTarget .*pass --to/,
+  );
 });
 
 test("a check that refuses an edit quotes no decrypted value", async () => {
@@ -272,9 +308,9 @@ test("a check that refuses an edit quotes no decrypted value", async () => {
     if (order.shop > 7) ctx.addIssue(`${order.email} is no customer of shop ${order.shop}`);
   });
   const shop = new Shop({ definitions: [defineMessage(ORDER, quoting)], schemas, cipher });
-  ended(await shop.bq(`publish ${ORDER} ${ADA}`));
+  assertExitCode(await shop.bq(`publish ${ORDER} ${ADA}`));
   await shop.fail();
-  const { stderr } = ended(await shop.bq("dlq edit orders.dlq -y --set shop=8"), 1);
+  const { stderr } = assertExitCode(await shop.bq("dlq edit orders.dlq -y --set shop=8"), 1);
   assert.match(stderr, /is no customer of shop 8/);
   assert.doesNotMatch(stderr, /ada@/);
 });
@@ -302,7 +338,7 @@ test("--bypass signs with the keys of the config, and without them says what a g
   ]] as const;
   for (const [config, plan, expected] of cases) {
     const shop = await new Shop(config).fail(...orders(1));
-    assert.match(ended(await shop.bq("dlq redrive orders.dlq -y --bypass")).stderr, plan);
+    assert.match(assertExitCode(await shop.bq("dlq redrive orders.dlq -y --bypass")).stderr, plan);
     const worker = new BabelQueue(memory({ store: shop.store }), {
       queue: "orders",
       onEvent: () => {},
@@ -321,7 +357,7 @@ test("a drop with a filter that has lost messages since 0.3.0 is a usage error, 
     fault: "no address",
   });
   const where = '--where=-cause="the\\u0020partner\\u0020answered\\u0020<n>"';
-  const { stderr } = ended(await shop.bq(`dlq drop orders.dlq ${where} --yes`), 2);
+  const { stderr } = assertExitCode(await shop.bq(`dlq drop orders.dlq ${where} --yes`), 2);
   assert.match(stderr, /now has "the partner answered 503".*'fingerprint'/);
   assert.equal((await shop.bodies("orders.dlq")).length, 2);
 });
@@ -330,9 +366,9 @@ test("publish uses the queue of a configured definition, unless the command name
   const shop = new Shop({
     definitions: [defineMessage(ORDER, z.object({ shop: z.int() }), { queue: "crm" })],
   });
-  ended(await shop.bq(["publish", ORDER, '{"shop":1}']));
-  ended(await shop.bq(["publish", ORDER, '{"shop":2}', "--queue", "sandbox"]));
-  ended(await shop.bq(["publish", "urn:babel:shops:closed", '{"shop":3}']));
+  assertExitCode(await shop.bq(["publish", ORDER, '{"shop":1}']));
+  assertExitCode(await shop.bq(["publish", ORDER, '{"shop":2}', "--queue", "sandbox"]));
+  assertExitCode(await shop.bq(["publish", "urn:babel:shops:closed", '{"shop":3}']));
   assert.deepEqual(
     await Promise.all(["crm", "sandbox", "orders"].map((queue) => shop.data(queue))),
     [[{ shop: 1 }], [{ shop: 2 }], [{ shop: 3 }]],
@@ -342,7 +378,7 @@ test("publish uses the queue of a configured definition, unless the command name
 test("the sample of a plan shows the causes of an error, but not its frames", async () => {
   const fault = "no stock\n    at reserve (shop.ts:4:9)\n    Caused by: Error: deadlock";
   const shop = await new Shop().fail({ fault });
-  const { stdout } = ended(await shop.bq("dlq redrive orders.dlq --dry-run"));
+  const { stdout } = assertExitCode(await shop.bq("dlq redrive orders.dlq --dry-run"));
   assert.match(stdout, /such as .*no stock.*deadlock/);
   assert.doesNotMatch(stdout, /shop\.ts/);
 });

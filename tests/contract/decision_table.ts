@@ -28,7 +28,14 @@ import {
 } from "../../runtime/delivery/decide.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import { NOW_MS, openEnvelope, options, RECEIVED_FROM, say, subject } from "./decisions.ts";
+import {
+  describeDecision,
+  NOW_MS,
+  openEnvelope,
+  optionsWith,
+  RECEIVED_FROM,
+  subjectWith,
+} from "./decisions.ts";
 
 const POISON = '{"x":1}';
 const GATED = '{ "job": "urn:babel:shop:paid", "meta": { "schema_version": 2 } }\n';
@@ -58,7 +65,7 @@ export function decisionTable(
         const what = `${label}, ${column}`;
         const { outcome, delivery } = happening(label);
         const decision = decide(outcome, delivery, policy, columnOptions(column));
-        assert.equal(say(outcome, decision), wanted[index], what);
+        assert.equal(describeDecision(outcome, decision), wanted[index], what);
         assert.equal(decision.requestedMs, undefined, what);
         checkBytes(what, outcome, delivery, decision.settlement, names);
       });
@@ -80,13 +87,13 @@ function columnOptions(column: string): DecideOptions {
       set.onUnknownUrn = word;
     } else assert.fail(`unknown column '${column}'`);
   }
-  return options(set);
+  return optionsWith(set);
 }
 
 function happening(label: string): { outcome: Outcome; delivery: Subject } {
   const [, what = "", at] = /^(.*?)(?: (\d)\/3)?$/.exec(label) ?? [];
   const reconciled = at === undefined ? 0 : Number(at) - 1;
-  const readable = subject({ reconciled });
+  const readable = subjectWith({ reconciled });
   switch (what) {
     case "ok":
       return { outcome: { kind: "handled" }, delivery: readable };
@@ -104,12 +111,12 @@ function happening(label: string): { outcome: Outcome; delivery: Subject } {
     case "poison":
       return {
         outcome: { kind: "poison", cause: "no identity" },
-        delivery: subject({ reconciled, body: bytes(POISON), metaQueue: null }),
+        delivery: subjectWith({ reconciled, body: bytes(POISON), metaQueue: null }),
       };
     case "gated":
       return {
         outcome: { kind: "gated", version: "2" },
-        delivery: subject({ reconciled, body: bytes(GATED), metaQueue: null }),
+        delivery: subjectWith({ reconciled, body: bytes(GATED), metaQueue: null }),
       };
     case "write fails":
       return { outcome: { kind: "writeFailed" }, delivery: readable };

@@ -48,7 +48,7 @@ export function openEnvelope(attempts: number): string {
 }
 
 /** A delivery of a canonical body, unless overridden. */
-export function subject(overrides: Partial<Subject> = {}): Subject {
+export function subjectWith(overrides: Partial<Subject> = {}): Subject {
   const reconciled = overrides.reconciled ?? 0;
   return {
     queue: RECEIVED_FROM,
@@ -62,18 +62,20 @@ export function subject(overrides: Partial<Subject> = {}): Subject {
 }
 
 /** The defaults of the library, unless overridden. */
-export function options(overrides: Partial<DecideOptions> = {}): DecideOptions {
+export function optionsWith(overrides: Partial<DecideOptions> = {}): DecideOptions {
   return {
     maxAttempts: 3,
     deadLetter: false,
-    retry: backoff(),
+    retry: backoffWith(),
     unknownUrnReleaseDelayMs: 0,
     ...overrides,
   };
 }
 
 /** The default backoff, unless overridden. */
-export function backoff(overrides: Partial<DecideOptions["retry"]> = {}): DecideOptions["retry"] {
+export function backoffWith(
+  overrides: Partial<DecideOptions["retry"]> = {},
+): DecideOptions["retry"] {
   return {
     baseMs: 0,
     multiplier: 1,
@@ -85,7 +87,7 @@ export function backoff(overrides: Partial<DecideOptions["retry"]> = {}): Decide
 }
 
 /** One decision in a few words, for instance `retry 1 +1s` or `failed 3`. */
-export function say(outcome: Outcome, { settlement, localDelayMs }: Decision): string {
+export function describeDecision(outcome: Outcome, { settlement, localDelayMs }: Decision): string {
   const localDelay = localDelayMs === 0 ? "" : ` +${localDelayMs / 1000}s`;
   switch (settlement.kind) {
     case "ack":

@@ -23,7 +23,7 @@ import {
 import { fakeClock, type Recorder, recorder } from "@bq/core/testing";
 import { text } from "../fixtures/bytes.ts";
 import { NOW_MS, RECEIVED_FROM as QUEUE } from "./decisions.ts";
-import { U } from "./vectors.ts";
+import { SAMPLE_URN } from "./vectors.ts";
 
 export { QUEUE };
 
@@ -51,7 +51,7 @@ export async function withFixture(
   const bq = new BabelQueue(transport, { queue: QUEUE, onEvent: seen, clock, ...options });
   const calls: [JsonObject | null, number][] = [];
   if (handler !== null) {
-    bq.handle(U, (data, ctx) => {
+    bq.handle(SAMPLE_URN, (data, ctx) => {
       calls.push([data, ctx.attempt]);
       return handler(data, ctx);
     });
@@ -64,21 +64,23 @@ export async function withFixture(
 }
 
 /** A handler that succeeds. */
-export const done: Handler<JsonObject> = () => {};
+export const succeedingHandler: Handler<JsonObject> = () => {};
 /** A handler that fails. */
-export const boom: Handler<JsonObject> = () => {
+export const failingHandler: Handler<JsonObject> = () => {
   throw new Error("boom");
 };
 
 /** The bodies on a queue, oldest first. */
-export async function bodies(transport: MemoryTransport, queue: string): Promise<string[]> {
+export async function queuedBodies(transport: MemoryTransport, queue: string): Promise<string[]> {
   const found: Peeked[] = [];
   for await (const message of transport.peek(queue)) found.push(message);
   return found.map(({ body }) => text(body));
 }
 
 /** The memory transport with settles that can be made to fail before they do anything. */
-export function faulty(fault: (settlement: Settlement) => Error | undefined): MemoryTransport {
+export function memoryWithFailingSettles(
+  fault: (settlement: Settlement) => Error | undefined,
+): MemoryTransport {
   const transport = memory();
   const subscribe = transport.subscribe.bind(transport);
   transport.subscribe = async (queue, options) => {
@@ -95,7 +97,7 @@ export function faulty(fault: (settlement: Settlement) => Error | undefined): Me
 }
 
 /** The memory transport with what other brokers add to a delivery, and with their rules. */
-export function dressed(
+export function memoryWithTraits(
   extra: Partial<Pick<Delivery, "schemaVersion" | "route">>,
   policy?: SettlementPolicy,
 ): MemoryTransport {
@@ -113,6 +115,6 @@ export function dressed(
 }
 
 /** Works off what is there. */
-export const once: ConsumeOptions = { waitMs: 0 };
+export const UNTIL_EMPTY: ConsumeOptions = { waitMs: 0 };
 /** One delivery only. */
-export const first: ConsumeOptions = { waitMs: 0, maxMessages: 1 };
+export const ONE_DELIVERY: ConsumeOptions = { waitMs: 0, maxMessages: 1 };

@@ -19,7 +19,14 @@ import {
 } from "../../runtime/delivery/decide.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
 import { test } from "../fixtures/harness.ts";
-import { blockOf, openEnvelope, options, POLICIES, say, subject } from "./decisions.ts";
+import {
+  blockOf,
+  describeDecision,
+  openEnvelope,
+  optionsWith,
+  POLICIES,
+  subjectWith,
+} from "./decisions.ts";
 
 const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
 const POISON: Outcome = { kind: "poison", cause: "not JSON" };
@@ -32,18 +39,21 @@ function on(
   body?: Uint8Array,
 ): Decision {
   const policy = POLICIES[broker] ?? assert.fail(broker);
-  const delivery = subject(body === undefined ? { reconciled } : { reconciled, body });
-  return decide(outcome, delivery, policy, options(overrides));
+  const delivery = subjectWith(body === undefined ? { reconciled } : { reconciled, body });
+  return decide(outcome, delivery, policy, optionsWith(overrides));
 }
 
 for (const broker of Object.keys(POLICIES).filter((name) => name !== "kafka without tiers")) {
   test(`three deliveries under a cap of 3 on ${broker}`, () => {
     const said = [0, 1, 2].map((reconciled) =>
-      say(BOOM, on(broker, BOOM, reconciled, { deadLetter: true }))
+      describeDecision(BOOM, on(broker, BOOM, reconciled, { deadLetter: true }))
     );
     assert.deepEqual(said, ["retry 1", "retry 2", "failed 3"]);
-    assert.equal(say(BOOM, on(broker, BOOM, 0, { deadLetter: true, maxAttempts: 1 })), "failed 1");
-    assert.equal(say(BOOM, on(broker, BOOM, 7, { deadLetter: true })), "failed 8");
+    assert.equal(
+      describeDecision(BOOM, on(broker, BOOM, 0, { deadLetter: true, maxAttempts: 1 })),
+      "failed 1",
+    );
+    assert.equal(describeDecision(BOOM, on(broker, BOOM, 7, { deadLetter: true })), "failed 8");
   });
 
   test(`both counters of a record on ${broker} say the same (G35)`, () => {
@@ -95,10 +105,13 @@ test("a count at the largest integer is past every cap and is not counted on", (
     assert(settlement.kind === "deadLetter");
     assert.match(text(settlement.record), /"attempts":9007199254740991,"dead_letter"/);
     assert.match(text(settlement.record), /"attempts":9007199254740991,"lang"/);
-    assert.equal(say(BOOM, on("memory", BOOM, reconciled, {}, body)), "drop");
+    assert.equal(describeDecision(BOOM, on("memory", BOOM, reconciled, {}, body)), "drop");
   }
   const cap = { deadLetter: true, maxAttempts: MAX_ATTEMPTS };
-  assert.equal(say(BOOM, on("memory", BOOM, MAX_ATTEMPTS, cap)), "failed 9007199254740991");
+  assert.equal(
+    describeDecision(BOOM, on("memory", BOOM, MAX_ATTEMPTS, cap)),
+    "failed 9007199254740991",
+  );
 });
 
 test("a negative count is retried as the first delivery", () => {
@@ -118,11 +131,13 @@ test("a retry copy differs from the body in attempts only", () => {
 test("a body known to be canonical gives the same copy and the same record", () => {
   const policy = POLICIES["rabbitmq"] ?? assert.fail();
   for (const canonical of [true, false, undefined]) {
-    const retry: Settlement = decide(BOOM, subject({ canonical }), policy, options()).settlement;
+    const retry: Settlement =
+      decide(BOOM, subjectWith({ canonical }), policy, optionsWith()).settlement;
     assert(retry.kind === "retry");
     assert.equal(text(retry.body), openEnvelope(1) + "}");
-    const last = subject({ canonical, reconciled: 2 });
-    const record: Settlement = decide(BOOM, last, policy, options({ deadLetter: true })).settlement;
+    const last = subjectWith({ canonical, reconciled: 2 });
+    const record: Settlement =
+      decide(BOOM, last, policy, optionsWith({ deadLetter: true })).settlement;
     assert(record.kind === "deadLetter");
     assert(text(record.record).startsWith(openEnvelope(3) + ',"dead_letter":{"reason":"failed"'));
   }
@@ -149,8 +164,8 @@ test("poison on pulsar is counted beside the body, which stays as it is", () => 
     assert.equal(settlement.attempts, counted);
     assert.equal(settlement.body, body);
   }
-  assert.equal(say(POISON, deliver("2", 0)), "drop");
-  assert.equal(say(POISON, deliver(undefined, 2)), "drop");
+  assert.equal(describeDecision(POISON, deliver("2", 0)), "drop");
+  assert.equal(describeDecision(POISON, deliver(undefined, 2)), "drop");
 });
 
 // Contract: C153, C156.
@@ -160,7 +175,7 @@ test("poison on rabbitmq, memory and kafka is delivered up to the cap, byte for 
     const said = [0, 1, 2].map((reconciled): string => {
       const decision = on(broker, POISON, reconciled, {}, body);
       if (decision.settlement.kind === "retry") assert.equal(decision.settlement.body, body);
-      return say(POISON, decision);
+      return describeDecision(POISON, decision);
     });
     assert.deepEqual(said, ["retry 1", "retry 2", "drop"], broker);
   }

@@ -15,7 +15,14 @@ import {
 } from "../../runtime/delivery/decide.ts";
 import { retryDelayMs } from "../../runtime/api/retry.ts";
 import { test } from "../fixtures/harness.ts";
-import { backoff, options, POLICIES, RECEIVED_FROM, say, subject } from "./decisions.ts";
+import {
+  backoffWith,
+  describeDecision,
+  optionsWith,
+  POLICIES,
+  RECEIVED_FROM,
+  subjectWith,
+} from "./decisions.ts";
 
 const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
 const UNKNOWN: Outcome = {
@@ -42,7 +49,7 @@ function on(
 ): Decision {
   const policy = POLICIES[broker];
   assert(policy !== undefined, broker);
-  return decide(outcome, subject({ reconciled }), policy, options(overrides));
+  return decide(outcome, subjectWith({ reconciled }), policy, optionsWith(overrides));
 }
 
 function delayOf({ settlement }: Decision): number {
@@ -53,41 +60,43 @@ function delayOf({ settlement }: Decision): number {
 // Contract: C325.
 test("retryDelayMs() grows by the multiplier and stops at the maximum", () => {
   const waits = (maxMs: number) =>
-    [1, 2, 3, 4].map((n) => retryDelayMs(backoff({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0));
+    [1, 2, 3, 4].map((n) =>
+      retryDelayMs(backoffWith({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0)
+    );
   assert.deepEqual(waits(10_000), [2_000, 6_000, 10_000, 10_000]);
   assert.deepEqual(waits(0), [2_000, 6_000, 18_000, 54_000]);
-  assert.deepEqual([1, 2, 3].map((n) => retryDelayMs(backoff(), n, 0.9)), [0, 0, 0]);
+  assert.deepEqual([1, 2, 3].map((n) => retryDelayMs(backoffWith(), n, 0.9)), [0, 0, 0]);
 });
 
 test("retryDelayMs() draws evenly below the wait with full jitter", () => {
-  const full = backoff({ baseMs: 4_000, jitter: "full" });
+  const full = backoffWith({ baseMs: 4_000, jitter: "full" });
   assert.equal(retryDelayMs(full, 1, 0.25), 1_000);
   assert.equal(retryDelayMs(full, 1, 0), 0);
-  assert.equal(retryDelayMs(backoff({ baseMs: 4_000 }), 1, 0.25), 4_000);
+  assert.equal(retryDelayMs(backoffWith({ baseMs: 4_000 }), 1, 0.25), 4_000);
 });
 
 test("retryDelayMs() draws from the capped wait, not from the one before the cap", () => {
-  const retry = backoff({ baseMs: 1_000, multiplier: 10, maxMs: 8_000, jitter: "full" });
+  const retry = backoffWith({ baseMs: 1_000, multiplier: 10, maxMs: 8_000, jitter: "full" });
   assert.equal(retryDelayMs(retry, 9, 0.5), 4_000);
 });
 
 // Contract: C163.
 test("retryDelayMs() does not round", () => {
-  assert.equal(retryDelayMs(backoff({ baseMs: 1.5 }), 1, 0), 1.5);
-  assert.equal(retryDelayMs(backoff({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
+  assert.equal(retryDelayMs(backoffWith({ baseMs: 1.5 }), 1, 0), 1.5);
+  assert.equal(retryDelayMs(backoffWith({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
 });
 
 test("retryDelayMs() stays a finite number when the factor overflows", () => {
   const counted = Number.MAX_SAFE_INTEGER;
   for (const jitter of ["none", "full"] as const) {
     for (const random of [0, 0.5]) {
-      const growing = backoff({ baseMs: 1, multiplier: 2, jitter });
+      const growing = backoffWith({ baseMs: 1, multiplier: 2, jitter });
       assert(Number.isFinite(retryDelayMs(growing, counted, random)));
-      assert.equal(retryDelayMs(backoff({ multiplier: 2, jitter }), counted, random), 0);
+      assert.equal(retryDelayMs(backoffWith({ multiplier: 2, jitter }), counted, random), 0);
     }
   }
   assert.equal(
-    retryDelayMs(backoff({ baseMs: 1, multiplier: 2, maxMs: 60_000 }), counted, 0),
+    retryDelayMs(backoffWith({ baseMs: 1, multiplier: 2, maxMs: 60_000 }), counted, 0),
     60_000,
   );
 });
@@ -95,7 +104,7 @@ test("retryDelayMs() stays a finite number when the factor overflows", () => {
 for (const broker of DELAYS) {
   // Contract: C160, G47.
   test(`decide() lets ${broker} delay a retry and a release`, () => {
-    const retry = backoff({ baseMs: 2_000, multiplier: 3 });
+    const retry = backoffWith({ baseMs: 2_000, multiplier: 3 });
     const second = on(broker, BOOM, { retry }, 1);
     assert.equal(second.localDelayMs, 0);
     assert.equal(delayOf(second), 6_000);
@@ -110,7 +119,7 @@ for (const broker of DELAYS) {
 for (const broker of LOCALLY_DELAYING) {
   // Contract: C160, G47.
   test(`decide() delays a retry locally on ${broker}`, () => {
-    const delayed = on(broker, BOOM, { retry: backoff({ baseMs: 2_000 }) });
+    const delayed = on(broker, BOOM, { retry: backoffWith({ baseMs: 2_000 }) });
     assert.equal(delayOf(delayed), 0);
     assert.equal(delayed.localDelayMs, 2_000);
     assert.equal(delayed.requestedMs, undefined);
@@ -118,12 +127,12 @@ for (const broker of LOCALLY_DELAYING) {
   });
 
   test(`decide() cuts a local delay at retry.maxLocalDelayMs on ${broker} and says so`, () => {
-    const cut = on(broker, BOOM, { retry: backoff({ baseMs: 120_000 }) });
+    const cut = on(broker, BOOM, { retry: backoffWith({ baseMs: 120_000 }) });
     assert.equal(delayOf(cut), 0);
     assert.equal(cut.localDelayMs, 30_000);
     assert.equal(cut.requestedMs, 120_000);
     const exact = on(broker, BOOM, {
-      retry: backoff({ baseMs: 120_000, maxLocalDelayMs: 120_000 }),
+      retry: backoffWith({ baseMs: 120_000, maxLocalDelayMs: 120_000 }),
     });
     assert.equal(exact.localDelayMs, 120_000);
     assert.equal(exact.requestedMs, undefined);
@@ -138,17 +147,17 @@ for (const broker of LOCALLY_DELAYING) {
     const delayed = on(broker, UNKNOWN, { ...release, unknownUrnReleaseDelayMs: 45_000 });
     assert.equal(delayed.localDelayMs, 30_000);
     assert.equal(delayed.requestedMs, 45_000);
-    const short = on(broker, UNKNOWN, { ...release, retry: backoff({ maxLocalDelayMs: 200 }) });
+    const short = on(broker, UNKNOWN, { ...release, retry: backoffWith({ maxLocalDelayMs: 200 }) });
     assert.equal(short.localDelayMs, 200);
     assert.equal(short.requestedMs, undefined);
   });
 }
 
 test("decide() leaves the delay to the tiers on kafka", () => {
-  const retry = backoff({ baseMs: 2_000 });
+  const retry = backoffWith({ baseMs: 2_000 });
   for (const outcome of [BOOM, { kind: "failed", error: new RetryAfterError(9_000) }] as const) {
     const decision = on("kafka", outcome, { retry });
-    assert.equal(say(outcome, decision), "retry 1");
+    assert.equal(describeDecision(outcome, decision), "retry 1");
     assert.equal(delayOf(decision), 0);
     assert.equal(decision.requestedMs, undefined);
   }
@@ -159,10 +168,10 @@ test("decide() leaves the delay to the tiers on kafka", () => {
 
 // Contract: C161.
 test("decide() cuts a delay at 12 hours on sqs and says so (S21)", () => {
-  const cut = on("sqs", BOOM, { retry: backoff({ baseMs: 43_200_001 }) });
+  const cut = on("sqs", BOOM, { retry: backoffWith({ baseMs: 43_200_001 }) });
   assert.equal(delayOf(cut), 43_200_000);
   assert.equal(cut.requestedMs, 43_200_001);
-  const exact = on("sqs", BOOM, { retry: backoff({ baseMs: 43_200_000 }) });
+  const exact = on("sqs", BOOM, { retry: backoffWith({ baseMs: 43_200_000 }) });
   assert.equal(delayOf(exact), 43_200_000);
   assert.equal(exact.requestedMs, undefined);
   const release = on("sqs", UNKNOWN, {
@@ -174,7 +183,7 @@ test("decide() cuts a delay at 12 hours on sqs and says so (S21)", () => {
 });
 
 test("decide() cuts a delay on rabbitmq at what a delay queue can wait", () => {
-  const cut = on("rabbitmq", BOOM, { retry: backoff({ baseMs: 2 ** 32 }) });
+  const cut = on("rabbitmq", BOOM, { retry: backoffWith({ baseMs: 2 ** 32 }) });
   assert.equal(delayOf(cut), 30 * 24 * 60 * 60 * 1_000);
   assert.equal(cut.requestedMs, 2 ** 32);
 });
@@ -183,9 +192,9 @@ test("decide() never hands a broker a delay that no clock can add", () => {
   for (const broker of DELAYS) {
     const endless = on(broker, BOOM, {
       maxAttempts: Number.MAX_SAFE_INTEGER,
-      retry: backoff({ baseMs: 1, multiplier: 10 }),
+      retry: backoffWith({ baseMs: 1, multiplier: 10 }),
     }, 400);
-    const end = subject().nowMs + delayOf(endless);
+    const end = subjectWith().nowMs + delayOf(endless);
     assert(Number.isSafeInteger(end), broker);
     assert(!Number.isNaN(new Date(end).getTime()), broker);
     assert(endless.requestedMs !== undefined && endless.requestedMs > delayOf(endless), broker);
@@ -193,19 +202,19 @@ test("decide() never hands a broker a delay that no clock can add", () => {
 });
 
 test("decide() rounds a delay up to whole milliseconds", () => {
-  const retry = backoff({ baseMs: 1_000, jitter: "full", multiplier: 1.1 });
+  const retry = backoffWith({ baseMs: 1_000, jitter: "full", multiplier: 1.1 });
   const { settlement } = decide(
     BOOM,
-    subject({ random: 0.3333 }),
+    subjectWith({ random: 0.3333 }),
     POLICIES["memory"] ?? assert.fail(),
-    options({ retry }),
+    optionsWith({ retry }),
   );
   assert(settlement.kind === "retry");
   assert.equal(settlement.delayMs, 334);
 });
 
 test("decide() puts the delay of a RetryAfterError in the place of the backoff", () => {
-  const retry = backoff({ baseMs: 2_000, maxMs: 3_000, jitter: "full" });
+  const retry = backoffWith({ baseMs: 2_000, maxMs: 3_000, jitter: "full" });
   const outcome: Outcome = { kind: "failed", error: new RetryAfterError(12_000) };
   assert.equal(delayOf(on("sqs", outcome, { retry })), 12_000);
   assert.equal(on("service bus", outcome, { retry }).localDelayMs, 12_000);
@@ -216,19 +225,19 @@ test("decide() puts the delay of a RetryAfterError in the place of the backoff",
 
 test("decide() counts a RetryAfterError like any failure", () => {
   const outcome: Outcome = { kind: "failed", error: new RetryAfterError(1) };
-  assert.equal(say(outcome, on("sqs", outcome, { deadLetter: true }, 1)), "retry 2");
-  assert.equal(say(outcome, on("sqs", outcome, { deadLetter: true }, 2)), "failed 3");
+  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true }, 1)), "retry 2");
+  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true }, 2)), "failed 3");
 });
 
 test("decide() obeys subclasses of NonRetriableError", () => {
   class GoneError extends NonRetriableError {}
   const outcome: Outcome = { kind: "failed", error: new GoneError("gone") };
-  assert.equal(say(outcome, on("sqs", outcome, { deadLetter: true })), "failed 1");
+  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true })), "failed 1");
 });
 
 test("decide() delays the bounded retries of poison like any failure", () => {
   const outcome: Outcome = { kind: "poison", cause: "not JSON" };
-  const retry = backoff({ baseMs: 2_000 });
+  const retry = backoffWith({ baseMs: 2_000 });
   assert.equal(delayOf(on("rabbitmq", outcome, { retry })), 2_000);
   assert.equal(on("pulsar exclusive", outcome, { retry }).localDelayMs, 2_000);
 });

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { decide, type DecideOptions, type Outcome } from "../../runtime/delivery/decide.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import { blockOf, options, POLICIES, subject } from "./decisions.ts";
+import { blockOf, optionsWith, POLICIES, subjectWith } from "./decisions.ts";
 
 const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
 const POISON: Outcome = { kind: "poison", cause: "not JSON" };
@@ -24,9 +24,9 @@ function destination(
   const policy = POLICIES[broker] ?? assert.fail(broker);
   const { settlement } = decide(
     outcome,
-    subject({ queue }),
+    subjectWith({ queue }),
     policy,
-    options({ maxAttempts: 1, deadLetter: true, ...overrides }),
+    optionsWith({ maxAttempts: 1, deadLetter: true, ...overrides }),
   );
   assert(settlement.kind === "deadLetter", `${broker}: ${settlement.kind}`);
   return settlement.queue;
@@ -109,9 +109,9 @@ test("original_queue is meta.queue when it is not blank, else the queue received
   for (const [broker, metaQueue, want] of cases) {
     const { settlement } = decide(
       BOOM,
-      subject({ metaQueue }),
+      subjectWith({ metaQueue }),
       POLICIES[broker] ?? assert.fail(broker),
-      options({ maxAttempts: 1, deadLetter: true }),
+      optionsWith({ maxAttempts: 1, deadLetter: true }),
     );
     assert(settlement.kind === "deadLetter");
     assert.equal(blockOf(settlement.record)["original_queue"], want, `${broker}, ${metaQueue}`);
@@ -121,9 +121,9 @@ test("original_queue is meta.queue when it is not blank, else the queue received
 test("original_queue of poison is the queue received from, whatever meta.queue says (C109)", () => {
   const { settlement } = decide(
     POISON,
-    subject({ metaQueue: "shop" }),
+    subjectWith({ metaQueue: "shop" }),
     POLICIES["memory"] ?? assert.fail(),
-    options({ deadLetter: true }),
+    optionsWith({ deadLetter: true }),
   );
   assert(settlement.kind === "deadLetter");
   assert.equal(blockOf(settlement.record)["original_queue"], "shop-eu");
@@ -131,8 +131,13 @@ test("original_queue of poison is the queue received from, whatever meta.queue s
 
 test("on Artemis, original_queue of address::queue is that queue, and the policy still says meta (C109)", () => {
   const policy = POLICIES["artemis"]!;
-  const of = subject({ queue: "events::billing", metaQueue: "events" });
-  const { settlement } = decide(BOOM, of, policy, options({ maxAttempts: 1, deadLetter: true }));
+  const of = subjectWith({ queue: "events::billing", metaQueue: "events" });
+  const { settlement } = decide(
+    BOOM,
+    of,
+    policy,
+    optionsWith({ maxAttempts: 1, deadLetter: true }),
+  );
   assert(settlement.kind === "deadLetter");
   assert.deepEqual(
     { queue: blockOf(settlement.record)["original_queue"], rule: policy.originalQueue },

@@ -11,7 +11,7 @@ import { bytes } from "../fixtures/bytes.ts";
 import { retryDelayMs } from "../../runtime/api/retry.ts";
 import type { UnknownUrnStrategy } from "../../runtime/api/options.ts";
 import { test } from "../fixtures/harness.ts";
-import { backoff } from "./decisions.ts";
+import { backoffWith } from "./decisions.ts";
 import { absentPublicSuite, PUBLIC_SUITE } from "./public_suite.ts";
 import { settleOutcome } from "./settle_outcome.ts";
 
@@ -108,7 +108,7 @@ for (const broker of ["pulsar", "artemis", "sqs", "asb"] as const) {
 
 for (const item of section<BackoffCase>("retry_backoff").cases) {
   test(`conformance retry_backoff: ${item.name}`, () => {
-    const retry = backoff({
+    const retry = backoffWith({
       baseMs: item.retry_backoff * 1_000,
       multiplier: item.retry_backoff_multiplier,
       maxMs: item.retry_backoff_max * 1_000,

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { IS_SHORT_RUN, test } from "../fixtures/harness.ts";
-import { canonical } from "../core/documents.ts";
+import { canonicalBodies } from "../core/documents.ts";
 import { absentPython } from "../fixtures/interop/python.ts";
 import { bodies, everyMember } from "./python_validation/bodies.ts";
 import { compare, type Disagreement } from "./python_validation/comparison.ts";
@@ -111,7 +111,7 @@ test(
   "validations equal those of the Python SDK on every prefix and every flipped bit of a body",
   () =>
     withValidator((validator) => {
-      const damaged = [canonical('{"n":"\u00e9","m":-1.5e3}'), SEVERAL].flatMap((text) => {
+      const damaged = [canonicalBodies('{"n":"\u00e9","m":-1.5e3}'), SEVERAL].flatMap((text) => {
         const body = bytes(text);
         return Array.from(body).flatMap((byte, at) => [
           body.slice(0, at),

@@ -18,7 +18,7 @@ import {
 } from "../../runtime/delivery/decide.ts";
 import type { UnknownUrnStrategy } from "../../runtime/api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
-import { blockOf, openEnvelope, options, POLICIES } from "./decisions.ts";
+import { blockOf, openEnvelope, optionsWith, POLICIES } from "./decisions.ts";
 
 /** The broker of a section, in the suite's spelling. */
 export type SettleBroker =
@@ -95,7 +95,7 @@ export function settleOutcome(settle: SettleCase): SettleResult {
   assert(policy !== undefined, settle.broker);
   const delivery = subjectOf(settle);
   const outcome = outcomeOf(settle, delivery.queue);
-  const set = options({
+  const set = optionsWith({
     deadLetter: settle.deadLetter,
     maxAttempts: settle.maxAttempts ?? 3,
     onUnknownUrn: settle.onUnknownUrn,

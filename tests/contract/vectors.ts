@@ -1,5 +1,5 @@
 /**
- * The shared values of the contract's worked cases, under the names that the cases use.
+ * The shared values of the contract's worked cases. Each comment gives the contract's name.
  *
  * @module
  */
@@ -14,39 +14,40 @@ import {
   type Subject,
 } from "../../runtime/delivery/decide.ts";
 import type { Settlement } from "../../transports/kit/transport.ts";
-import { NOW_MS, options, POLICIES } from "./decisions.ts";
+import { NOW_MS, optionsWith, POLICIES } from "./decisions.ts";
 
-/** The URN. */
-export const U = "urn:babel:shop:paid";
-/** The trace id. */
-export const TR = "11111111-2222-4333-8444-555555555555";
-/** `meta.id`. */
-export const ID = "aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee";
-/** A W3C trace parent. */
-export const TP = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+/** The URN (`U`). */
+export const SAMPLE_URN = "urn:babel:shop:paid";
+/** The trace id (`TR`). */
+export const SAMPLE_TRACE_ID = "11111111-2222-4333-8444-555555555555";
+/** `meta.id` (`ID`). */
+export const SAMPLE_MESSAGE_ID = "aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee";
+/** A W3C trace parent (`TP`). */
+export const SAMPLE_TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/** The `data` of {@linkcode B0}. */
-export const DATA = '"data":{"id":7,"tags":[]}';
-/** The `meta` of {@linkcode B0}. */
-export const META: string = `"meta":{"id":"${ID}","queue":"shop","lang":"go","schema_version":1,` +
+/** The `data` of {@linkcode SAMPLE_BODY}. */
+export const DATA_MEMBER = '"data":{"id":7,"tags":[]}';
+/** The `meta` of {@linkcode SAMPLE_BODY}. */
+export const META_MEMBER: string =
+  `"meta":{"id":"${SAMPLE_MESSAGE_ID}","queue":"shop","lang":"go","schema_version":1,` +
   '"created_at":1760000000123}';
 
-/** The canonical body, 244 bytes. */
-export const B0: string = b0({});
-/** The same after one failed delivery. */
-export const B1: string = b0({ attempts: '"attempts":1' });
-/** The same after two. */
-export const B2: string = b0({ attempts: '"attempts":2' });
+/** The canonical body, 244 bytes (`B0`). */
+export const SAMPLE_BODY: string = sampleBodyWith({});
+/** The same after one failed delivery (`B1`). */
+export const BODY_AFTER_ONE_ATTEMPT: string = sampleBodyWith({ attempts: '"attempts":1' });
+/** The same after two (`B2`). */
+export const BODY_AFTER_TWO_ATTEMPTS: string = sampleBodyWith({ attempts: '"attempts":2' });
 
 /** B0 with members spelled otherwise; an empty text leaves one out. */
-export function b0(
+export function sampleBodyWith(
   members: { job?: string; trace?: string; data?: string; meta?: string; attempts?: string },
 ): string {
   const {
-    job = `"job":"${U}"`,
-    trace = `"trace_id":"${TR}"`,
-    data = DATA,
-    meta = META,
+    job = `"job":"${SAMPLE_URN}"`,
+    trace = `"trace_id":"${SAMPLE_TRACE_ID}"`,
+    data = DATA_MEMBER,
+    meta = META_MEMBER,
     attempts = '"attempts":0',
   } = members;
   return `{${[job, trace, data, meta, attempts].filter((member) => member !== "").join(",")}}`;
@@ -92,7 +93,7 @@ export function poisonDeadLetter(attempts = 0): string {
 }
 
 /** A failed handler. */
-export const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
+export const FAILED_OUTCOME: Outcome = { kind: "failed", error: new Error("boom") };
 
 /** One decision on a broker, B0 from queue `shop` unless overridden. */
 export function decideOn(
@@ -112,7 +113,7 @@ export function decisionOn(
   delivery: Partial<Omit<Subject, "body">> & { body?: Uint8Array | string } = {},
 ): ReturnType<typeof decide> {
   const policy = POLICIES[broker] ?? assert.fail(`no broker '${broker}'`);
-  const { body = B0, ...rest } = delivery;
+  const { body = SAMPLE_BODY, ...rest } = delivery;
   return decide(
     outcome,
     {
@@ -125,7 +126,7 @@ export function decisionOn(
       body: typeof body === "string" ? bytes(body) : body,
     },
     policy,
-    options(overrides),
+    optionsWith(overrides),
   );
 }
 

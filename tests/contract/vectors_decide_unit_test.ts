@@ -15,31 +15,36 @@ import { UnknownUrnError } from "../../core/errors.ts";
 import { retryDelayMs } from "../../runtime/api/retry.ts";
 import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
-import { backoff, NOW_MS, POLICIES } from "./decisions.ts";
+import { backoffWith, NOW_MS, POLICIES } from "./decisions.ts";
 import {
-  B0,
-  b0,
-  B1,
-  B2,
-  BOOM,
-  DATA,
+  BODY_AFTER_ONE_ATTEMPT,
+  BODY_AFTER_TWO_ATTEMPTS,
+  DATA_MEMBER,
   deadLetterText,
   decideOn,
   decisionOn,
+  FAILED_OUTCOME,
   recordOf,
   retryOf,
-  U,
+  SAMPLE_BODY,
+  SAMPLE_URN,
+  sampleBodyWith,
 } from "./vectors.ts";
 
-const UNKNOWN = { kind: "unknown_urn", error: new UnknownUrnError(U, "shop") } as const;
+const UNKNOWN = { kind: "unknown_urn", error: new UnknownUrnError(SAMPLE_URN, "shop") } as const;
 
 /** The record of the third failure, as in the worked cases. */
-const EXHAUSTED = `${b0({ attempts: '"attempts":3' }).slice(0, -1)},${
+const EXHAUSTED = `${sampleBodyWith({ attempts: '"attempts":3' }).slice(0, -1)},${
   deadLetterText("failed", 3, "shop", "boom", "Error")
 }}`;
 
 test("the shared body has the length that the worked cases state", () => {
-  assert.deepEqual([B0, B1, B2].map((body) => bytes(body).length), [244, 244, 244]);
+  assert.deepEqual(
+    [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT, BODY_AFTER_TWO_ATTEMPTS].map((body) =>
+      bytes(body).length
+    ),
+    [244, 244, 244],
+  );
   assert.equal(NOW_MS, 1_760_000_005_000);
 });
 
@@ -48,15 +53,19 @@ test("the backoff grows by its factor up to its limit", () => {
     Array.from(
       { length: count },
       (_, index) =>
-        retryDelayMs({ ...backoff(), baseMs: 2_000, multiplier: 3, maxMs }, index + 1, 0.5),
+        retryDelayMs({ ...backoffWith(), baseMs: 2_000, multiplier: 3, maxMs }, index + 1, 0.5),
     );
   assert.deepEqual(waits(10_000, 4), [2_000, 6_000, 10_000, 10_000]);
   assert.deepEqual(waits(0, 4), [2_000, 6_000, 18_000, 54_000]);
-  assert.deepEqual([1, 2, 3].map((counted) => retryDelayMs(backoff(), counted, 0.5)), [0, 0, 0]);
+  assert.deepEqual([1, 2, 3].map((counted) => retryDelayMs(backoffWith(), counted, 0.5)), [
+    0,
+    0,
+    0,
+  ]);
 });
 
 test("full jitter draws evenly", () => {
-  assert.equal(retryDelayMs({ ...backoff(), baseMs: 4_000, jitter: "full" }, 1, 0.25), 1_000);
+  assert.equal(retryDelayMs({ ...backoffWith(), baseMs: 4_000, jitter: "full" }, 1, 0.25), 1_000);
 });
 
 // Contract: G41.
@@ -65,12 +74,14 @@ test("the third of three deliveries is the last, on every broker that can retry"
     if (POLICIES[broker]!.retry === "impossible") continue;
     const on = { deadLetter: true };
     const retries = [0, 1].map((reconciled) =>
-      retryOf(decideOn(broker, BOOM, on, { reconciled })).attempts
+      retryOf(decideOn(broker, FAILED_OUTCOME, on, { reconciled })).attempts
     );
     assert.deepEqual(retries, [1, 2], broker);
-    const { text, reason } = recordOf(decideOn(broker, BOOM, on, { body: B2, reconciled: 2 }));
+    const { text, reason } = recordOf(
+      decideOn(broker, FAILED_OUTCOME, on, { body: BODY_AFTER_TWO_ATTEMPTS, reconciled: 2 }),
+    );
     assert.deepEqual([text, reason], [EXHAUSTED, "failed"], broker);
-    const once = recordOf(decideOn(broker, BOOM, { deadLetter: true, maxAttempts: 1 }));
+    const once = recordOf(decideOn(broker, FAILED_OUTCOME, { deadLetter: true, maxAttempts: 1 }));
     assert.equal(JSON.parse(once.text).attempts, 1, broker);
   }
 });
@@ -79,44 +90,64 @@ test("the third of three deliveries is the last, on every broker that can retry"
 test("strategy dead_letter: at once, not counted, without an error", () => {
   for (const broker of Object.keys(POLICIES)) {
     const record = recordOf(decideOn(broker, UNKNOWN, { onUnknownUrn: "dead_letter" }));
-    assert.equal(record.text, `${B0.slice(0, -1)},${deadLetterText("unknown_urn", 0, "shop")}}`);
+    assert.equal(
+      record.text,
+      `${SAMPLE_BODY.slice(0, -1)},${deadLetterText("unknown_urn", 0, "shop")}}`,
+    );
   }
 });
 
 test("the retry copy keeps unknown members", () => {
-  const body = b0({ meta: b0({}).match(/"meta":\{[^}]*/)![0] + ',"vendor_flag":true}' })
+  const body = sampleBodyWith({
+    meta: sampleBodyWith({}).match(/"meta":\{[^}]*/)![0] + ',"vendor_flag":true}',
+  })
     .replace(/\}$/, ',"extra_top":"x"}');
-  const copy = retryOf(decideOn("memory", BOOM, {}, { body })).text;
+  const copy = retryOf(decideOn("memory", FAILED_OUTCOME, {}, { body })).text;
   assert.equal(copy, body.replace('"attempts":0', '"attempts":1'));
 });
 
 test("counts saturate, and the largest is past every cap", () => {
   for (const written of ["9007199254740991", "9007199254740993", "9223372036854775807"]) {
-    const body = b0({ attempts: `"attempts":${written}` });
+    const body = sampleBodyWith({ attempts: `"attempts":${written}` });
     const reconciled = reconcile(Number(written), {});
     assert.equal(reconciled, 9007199254740991);
-    const { text } = recordOf(decideOn("memory", BOOM, { deadLetter: true }, { body, reconciled }));
+    const { text } = recordOf(
+      decideOn("memory", FAILED_OUTCOME, { deadLetter: true }, { body, reconciled }),
+    );
     assert.ok(text.includes('},"attempts":9007199254740991,'), text);
     assert.ok(text.includes('"shop","attempts":9007199254740991,"lang"'), text);
-    assert.equal(decideOn("memory", BOOM, {}, { body, reconciled }).kind, "ack");
+    assert.equal(decideOn("memory", FAILED_OUTCOME, {}, { body, reconciled }).kind, "ack");
   }
-  const body = b0({ attempts: '"attempts":-4' });
+  const body = sampleBodyWith({ attempts: '"attempts":-4' });
   assert.equal(reconcile(-4, {}), 0);
-  assert.equal(retryOf(decideOn("memory", BOOM, {}, { body })).text, B1);
+  assert.equal(
+    retryOf(decideOn("memory", FAILED_OUTCOME, {}, { body })).text,
+    BODY_AFTER_ONE_ATTEMPT,
+  );
 });
 
 test("zset: the retry copy is the raw job counted on, not its cjson form", () => {
-  assert.deepEqual(retryOf(decideOn("redis zset", BOOM)), { text: B1, attempts: 1, delayMs: 0 });
+  assert.deepEqual(retryOf(decideOn("redis zset", FAILED_OUTCOME)), {
+    text: BODY_AFTER_ONE_ATTEMPT,
+    attempts: 1,
+    delayMs: 0,
+  });
 });
 
 test("zset: three failures make three deliveries and one record with 3", () => {
-  const first = retryOf(decideOn("redis zset", BOOM, { deadLetter: true }));
+  const first = retryOf(decideOn("redis zset", FAILED_OUTCOME, { deadLetter: true }));
   const second = retryOf(
-    decideOn("redis zset", BOOM, { deadLetter: true }, { body: first.text, reconciled: 1 }),
+    decideOn("redis zset", FAILED_OUTCOME, { deadLetter: true }, {
+      body: first.text,
+      reconciled: 1,
+    }),
   );
-  assert.deepEqual([first.text, second.text], [B1, B2]);
+  assert.deepEqual([first.text, second.text], [BODY_AFTER_ONE_ATTEMPT, BODY_AFTER_TWO_ATTEMPTS]);
   const third = recordOf(
-    decideOn("redis zset", BOOM, { deadLetter: true }, { body: second.text, reconciled: 2 }),
+    decideOn("redis zset", FAILED_OUTCOME, { deadLetter: true }, {
+      body: second.text,
+      reconciled: 2,
+    }),
   );
   assert.deepEqual(third, { queue: "shop.dlq", reason: "failed", text: EXHAUSTED });
 });
@@ -128,33 +159,47 @@ test("zset: the strategy with an opted-out queue acknowledges", () => {
 });
 
 test("legacy: the same copy and the same record", () => {
-  assert.equal(retryOf(decideOn("redis legacy", BOOM)).text, B1);
-  const last = decideOn("redis legacy", BOOM, { deadLetter: true }, { body: B2, reconciled: 2 });
+  assert.equal(retryOf(decideOn("redis legacy", FAILED_OUTCOME)).text, BODY_AFTER_ONE_ATTEMPT);
+  const last = decideOn("redis legacy", FAILED_OUTCOME, { deadLetter: true }, {
+    body: BODY_AFTER_TWO_ATTEMPTS,
+    reconciled: 2,
+  });
   assert.equal(recordOf(last).text, EXHAUSTED);
 });
 
 test("RabbitMQ: the record goes to shop.dlq", () => {
-  const last = decideOn("rabbitmq", BOOM, { deadLetter: true }, { body: B2, reconciled: 2 });
+  const last = decideOn("rabbitmq", FAILED_OUTCOME, { deadLetter: true }, {
+    body: BODY_AFTER_TWO_ATTEMPTS,
+    reconciled: 2,
+  });
   assert.deepEqual(recordOf(last), { queue: "shop.dlq", reason: "failed", text: EXHAUSTED });
 });
 
 // Contract: C139.
 test("SQS: a failure changes the visibility only", () => {
-  const retry = { ...backoff(), baseMs: 45_000 };
-  const decision = decisionOn("sqs", BOOM, { retry }, { reconciled: 1 });
+  const retry = { ...backoffWith(), baseMs: 45_000 };
+  const decision = decisionOn("sqs", FAILED_OUTCOME, { retry }, { reconciled: 1 });
   assert.ok(decision.settlement.kind === "retry");
   assert.deepEqual([decision.settlement.delayMs, decision.localDelayMs], [45_000, 0]);
 });
 
 test("SQS at the cap: the record, or a deletion", () => {
-  const last = decideOn("sqs", BOOM, { deadLetter: true }, { body: B2, reconciled: 2 });
+  const last = decideOn("sqs", FAILED_OUTCOME, { deadLetter: true }, {
+    body: BODY_AFTER_TWO_ATTEMPTS,
+    reconciled: 2,
+  });
   assert.deepEqual(recordOf(last), { queue: "shop-dlq", reason: "failed", text: EXHAUSTED });
-  assert.equal(decideOn("sqs", BOOM, {}, { body: B2, reconciled: 2 }).kind, "ack");
+  assert.equal(
+    decideOn("sqs", FAILED_OUTCOME, {}, { body: BODY_AFTER_TWO_ATTEMPTS, reconciled: 2 }).kind,
+    "ack",
+  );
 });
 
 test("SQS: the suffix stands before .fifo, a name of its own wins", () => {
   const name = (queue: string, set: { deadLetterSuffix?: string; deadLetterQueue?: string }) =>
-    recordOf(decideOn("sqs", BOOM, { deadLetter: true, maxAttempts: 1, ...set }, { queue })).queue;
+    recordOf(
+      decideOn("sqs", FAILED_OUTCOME, { deadLetter: true, maxAttempts: 1, ...set }, { queue }),
+    ).queue;
   assert.equal(name("shop", {}), "shop-dlq");
   assert.equal(name("shop.fifo", {}), "shop-dlq.fifo");
   assert.equal(name("shop.fifo", { deadLetterSuffix: "-bad" }), "shop-bad.fifo");
@@ -162,9 +207,12 @@ test("SQS: the suffix stands before .fifo, a name of its own wins", () => {
 });
 
 test("Service Bus at the cap: the record, or natively dead-lettered", () => {
-  const last = decideOn("service bus", BOOM, { deadLetter: true }, { body: B2, reconciled: 2 });
+  const last = decideOn("service bus", FAILED_OUTCOME, { deadLetter: true }, {
+    body: BODY_AFTER_TWO_ATTEMPTS,
+    reconciled: 2,
+  });
   assert.deepEqual(recordOf(last), { queue: "shop.dlq", reason: "failed", text: EXHAUSTED });
-  const off = decideOn("service bus", BOOM, {}, { reconciled: 2 });
+  const off = decideOn("service bus", FAILED_OUTCOME, {}, { reconciled: 2 });
   assert.ok(off.kind === "deadLetterNatively");
   assert.equal(off.reason, "max attempts exhausted");
 });
@@ -172,11 +220,15 @@ test("Service Bus at the cap: the record, or natively dead-lettered", () => {
 test("Pulsar at the cap: the record on the topic beside, or acknowledged", () => {
   const queue = "persistent://public/default/shop";
   const reconciled = reconcile(0, pulsarCounting(undefined, 2));
-  const on = recordOf(decideOn("pulsar shared", BOOM, { deadLetter: true }, { queue, reconciled }));
+  const on = recordOf(
+    decideOn("pulsar shared", FAILED_OUTCOME, { deadLetter: true }, { queue, reconciled }),
+  );
   assert.equal(on.queue, "persistent://public/default/shop.dlq");
   assert.equal(JSON.parse(on.text).dead_letter.attempts, 3);
-  assert.equal(decideOn("pulsar shared", BOOM, {}, { reconciled }).kind, "ack");
-  const once = recordOf(decideOn("pulsar shared", BOOM, { deadLetter: true, maxAttempts: 1 }));
+  assert.equal(decideOn("pulsar shared", FAILED_OUTCOME, {}, { reconciled }).kind, "ack");
+  const once = recordOf(
+    decideOn("pulsar shared", FAILED_OUTCOME, { deadLetter: true, maxAttempts: 1 }),
+  );
   assert.equal(JSON.parse(once.text).dead_letter.attempts, 1);
 });
 
@@ -184,7 +236,7 @@ test("Pulsar: a partition's queue and dead-letter topic have no partition number
   const queue = "persistent://t/ns/shop-partition-3";
   assert.equal(pulsarQueueName(queue), "shop");
   const set = { deadLetter: true, maxAttempts: 1 };
-  const { queue: target } = recordOf(decideOn("pulsar shared", BOOM, set, { queue }));
+  const { queue: target } = recordOf(decideOn("pulsar shared", FAILED_OUTCOME, set, { queue }));
   assert.equal(target, "persistent://t/ns/shop.dlq");
 });
 
@@ -202,18 +254,18 @@ test("Pulsar: poison is counted by the property alone", () => {
 });
 
 test("Kafka at the cap: the record on shop.dlq, or committed", () => {
-  const at = { body: B0, reconciled: reconcile(0, kafkaCounting("2")) };
-  const { queue, text } = recordOf(decideOn("kafka", BOOM, { deadLetter: true }, at));
+  const at = { body: SAMPLE_BODY, reconciled: reconcile(0, kafkaCounting("2")) };
+  const { queue, text } = recordOf(decideOn("kafka", FAILED_OUTCOME, { deadLetter: true }, at));
   assert.deepEqual([queue, text], ["shop.dlq", EXHAUSTED]);
-  assert.equal(decideOn("kafka", BOOM, {}, at).kind, "ack");
+  assert.equal(decideOn("kafka", FAILED_OUTCOME, {}, at).kind, "ack");
 });
 
 test("Artemis: counted by the broker below the cap, a record or accepted at it", () => {
-  const below = retryOf(decideOn("artemis", BOOM));
+  const below = retryOf(decideOn("artemis", FAILED_OUTCOME));
   assert.deepEqual([below.attempts, below.delayMs], [1, 0]);
-  const at = { body: B0, reconciled: reconcile(0, artemisCounting(2)) };
-  const { queue, text } = recordOf(decideOn("artemis", BOOM, { deadLetter: true }, at));
+  const at = { body: SAMPLE_BODY, reconciled: reconcile(0, artemisCounting(2)) };
+  const { queue, text } = recordOf(decideOn("artemis", FAILED_OUTCOME, { deadLetter: true }, at));
   assert.deepEqual([queue, text], ["shop.dlq", EXHAUSTED]);
-  assert.ok(text.includes(DATA));
-  assert.equal(decideOn("artemis", BOOM, {}, at).kind, "ack");
+  assert.ok(text.includes(DATA_MEMBER));
+  assert.equal(decideOn("artemis", FAILED_OUTCOME, {}, at).kind, "ack");
 });

@@ -14,7 +14,17 @@ import { identityVerdict } from "../../core/identity.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { B0, b0, B1, ID, META, poisonDeadLetter, poisonText, TR, U } from "./vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  META_MEMBER,
+  poisonDeadLetter,
+  poisonText,
+  SAMPLE_BODY,
+  SAMPLE_MESSAGE_ID,
+  SAMPLE_TRACE_ID,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "./vectors.ts";
 
 /** The retry copy of a body. */
 const again = (body: string): string => text(reemit(bytes(body), { attempts: 1 }));
@@ -26,20 +36,20 @@ const warned = (body: string): string[] =>
 test("integers are validated by their spelling", () => {
   const poison = [
     ...["4.0", "3E1", '"2"', "10000000000000000000"].map((n) =>
-      b0({ attempts: `"attempts":${n}` })
+      sampleBodyWith({ attempts: `"attempts":${n}` })
     ),
-    b0({ meta: META.replace("1760000000123", "1.76e12") }),
-    b0({ meta: META.replace('"schema_version":1', '"schema_version":1E0') }),
+    sampleBodyWith({ meta: META_MEMBER.replace("1760000000123", "1.76e12") }),
+    sampleBodyWith({ meta: META_MEMBER.replace('"schema_version":1', '"schema_version":1E0') }),
   ];
   for (const body of poison) assert.equal(identityVerdict(body).verdict, "poison", body);
   for (const n of ["-0", "-7", "9223372036854775807"]) {
-    const validation = readEnvelope(b0({ attempts: `"attempts":${n}` })).validate();
+    const validation = readEnvelope(sampleBodyWith({ attempts: `"attempts":${n}` })).validate();
     assert.deepEqual([validation.status, validation.versionSupported], ["ok", true], n);
   }
 });
 
 test("what an incomplete body lacks is named, and a retry copy changes attempts only", () => {
-  const body = b0({ trace: "", data: '"data":null', meta: "" });
+  const body = sampleBodyWith({ trace: "", data: '"data":null', meta: "" });
   const validation = readEnvelope(body).validate();
   assert.equal(validation.status, "ok");
   assert.deepEqual([validation.data, validation.meta, validation.envelopeAttempts], [null, {}, 0]);
@@ -51,54 +61,55 @@ test("what an incomplete body lacks is named, and a retry copy changes attempts 
 });
 
 test("the alias replaces an invalid job, and is never written again", () => {
-  const folded = b0({ job: `"job":7,"urn":"${U}"` });
-  assert.equal(readEnvelope(folded).urn, U);
+  const folded = sampleBodyWith({ job: `"job":7,"urn":"${SAMPLE_URN}"` });
+  assert.equal(readEnvelope(folded).urn, SAMPLE_URN);
   assert.deepEqual(warned(folded), ["/job"]);
-  assert.ok(again(folded).startsWith(`{"job":"${U}",`));
-  assert.equal(again(folded), B1);
+  assert.ok(again(folded).startsWith(`{"job":"${SAMPLE_URN}",`));
+  assert.equal(again(folded), BODY_AFTER_ONE_ATTEMPT);
 
-  const blank = b0({ job: `"job":" \\r","urn":"${U}"` });
-  assert.equal(readEnvelope(blank).urn, U);
+  const blank = sampleBodyWith({ job: `"job":" \\r","urn":"${SAMPLE_URN}"` });
+  assert.equal(readEnvelope(blank).urn, SAMPLE_URN);
   assert.deepEqual(warned(blank), []);
-  assert.equal(again(blank), B1);
+  assert.equal(again(blank), BODY_AFTER_ONE_ATTEMPT);
 
-  const beside = b0({ job: `"job":"${U}","urn":" "` });
-  assert.equal(readEnvelope(beside).urn, U);
+  const beside = sampleBodyWith({ job: `"job":"${SAMPLE_URN}","urn":" "` });
+  assert.equal(readEnvelope(beside).urn, SAMPLE_URN);
   assert.deepEqual(warned(beside), ["/urn"]);
-  assert.equal(again(beside), B1);
+  assert.equal(again(beside), BODY_AFTER_ONE_ATTEMPT);
 });
 
 test("every occurrence of a member must be well typed, and the last one counts", () => {
-  const twice = (first: string, rest: string): string => B0.replace("{", `{${first},`) + rest;
+  const twice = (first: string, rest: string): string =>
+    SAMPLE_BODY.replace("{", `{${first},`) + rest;
   const statusOf = (body: string): string => readEnvelope(body).validate().status;
   assert.equal(statusOf(twice('"attempts":"1"', "")), "poison");
   assert.equal(statusOf(twice('"data":[1]', "")), "poison");
   const data = readEnvelope(twice('"data":{"a":1}', "")).validate();
   assert.deepEqual([data.status, data.data], ["ok", { id: 7, tags: [] }]);
-  const identity = readEnvelope(b0({ job: `"job":{},"job":"${U}"` }));
-  assert.deepEqual([identity.validate().status, identity.urn], ["ok", U]);
-  assert.notEqual(statusOf(b0({ job: `"job":"${U}","job":{}` })), "ok");
+  const identity = readEnvelope(sampleBodyWith({ job: `"job":{},"job":"${SAMPLE_URN}"` }));
+  assert.deepEqual([identity.validate().status, identity.urn], ["ok", SAMPLE_URN]);
+  assert.notEqual(statusOf(sampleBodyWith({ job: `"job":"${SAMPLE_URN}","job":{}` })), "ok");
 });
 
 test("a number must be a finite double inside data only", () => {
   const long = "9".repeat(400);
   for (const token of ["-2e999", long]) {
-    const inside = b0({ data: `"data":{"a":[{"n":${token}}]}` });
+    const inside = sampleBodyWith({ data: `"data":{"a":[{"n":${token}}]}` });
     assert.equal(identityVerdict(inside).verdict, "poison", token);
     assert.ok(poisonText(inside).includes(token), token);
-    const outside = b0({
-      meta: META.replace("}", `,"x":${token}}`),
+    const outside = sampleBodyWith({
+      meta: META_MEMBER.replace("}", `,"x":${token}}`),
       attempts: `"attempts":0,"x":${token}`,
     });
     assert.equal(identityVerdict(outside).verdict, "ok", token);
     assert.equal(again(outside), outside.replace('"attempts":0', '"attempts":1'));
   }
-  assert.equal(identityVerdict(b0({ data: '"data":{"n":3e-999}' })).verdict, "ok");
+  assert.equal(identityVerdict(sampleBodyWith({ data: '"data":{"n":3e-999}' })).verdict, "ok");
 });
 
 test("a thousand levels are read, one more is wrapped, ten million are no trouble", () => {
   const nested = (lists: number): string =>
-    `{"job":"${U}","data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}}`;
+    `{"job":"${SAMPLE_URN}","data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}}`;
   assert.equal(identityVerdict(nested(998)).verdict, "ok");
   const deep = nested(999);
   assert.equal(identityVerdict(deep).verdict, "poison");
@@ -118,7 +129,7 @@ test("make trims six characters, of the URN and of the trace id", () => {
 
 test("encode names the first offending member and writes nothing", () => {
   const refused = (members: object, meta: object): string => {
-    const envelope = { ...JSON.parse(B0), ...members };
+    const envelope = { ...JSON.parse(SAMPLE_BODY), ...members };
     Object.assign(envelope.meta, meta);
     let pointer = "";
     assert.throws(() => EnvelopeCodec.encode(envelope as Envelope), (error) => {
@@ -128,17 +139,20 @@ test("encode names the first offending member and writes nothing", () => {
     });
     return pointer;
   };
-  assert.equal(refused({ urn: U, timestamp: 1 }, { ts: 1 }), "/timestamp");
-  assert.equal(refused({ urn: U }, { ts: 1 }), "/meta/ts");
-  assert.equal(refused({ urn: U }, {}), "/urn");
+  assert.equal(refused({ urn: SAMPLE_URN, timestamp: 1 }, { ts: 1 }), "/timestamp");
+  assert.equal(refused({ urn: SAMPLE_URN }, { ts: 1 }), "/meta/ts");
+  assert.equal(refused({ urn: SAMPLE_URN }, {}), "/urn");
 });
 
 test("the shared body is what this library makes, but for the language", () => {
-  const made = EnvelopeCodec.make(U, { id: 7, tags: [] }, {
+  const made = EnvelopeCodec.make(SAMPLE_URN, { id: 7, tags: [] }, {
     queue: "shop",
-    traceId: TR,
+    traceId: SAMPLE_TRACE_ID,
     now: 1_760_000_000_123,
   });
   const encoded = EnvelopeCodec.encode(made);
-  assert.equal(encoded.replace(made.meta.id, ID).replace('"lang":"node"', '"lang":"go"'), B0);
+  assert.equal(
+    encoded.replace(made.meta.id, SAMPLE_MESSAGE_ID).replace('"lang":"node"', '"lang":"go"'),
+    SAMPLE_BODY,
+  );
 });

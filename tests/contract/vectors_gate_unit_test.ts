@@ -11,17 +11,29 @@ import { versionGate } from "../../core/version_gate.ts";
 import { mergeHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
-import { b0, BOOM, decideOn, META, poisonDeadLetter, recordOf, TP, U } from "./vectors.ts";
+import {
+  decideOn,
+  FAILED_OUTCOME,
+  META_MEMBER,
+  poisonDeadLetter,
+  recordOf,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "./vectors.ts";
 
 const entries = (headers: object): [string, unknown][] => Object.entries(headers).sort();
 
 test("a contract slot beats a rider, and blank riders are dropped", () => {
-  const riders = { "": "x", a: "", traceparent: TP, "bq-job": "evil" };
-  assert.deepEqual(entries(mergeHeaders(riders, { "bq-job": U })), [
-    ["bq-job", U],
-    ["traceparent", TP],
+  const riders = { "": "x", a: "", traceparent: SAMPLE_TRACEPARENT, "bq-job": "evil" };
+  assert.deepEqual(entries(mergeHeaders(riders, { "bq-job": SAMPLE_URN })), [
+    ["bq-job", SAMPLE_URN],
+    ["traceparent", SAMPLE_TRACEPARENT],
   ]);
-  assert.deepEqual(entries(sanitizeHeaders(riders)), [["bq-job", "evil"], ["traceparent", TP]]);
+  assert.deepEqual(entries(sanitizeHeaders(riders)), [["bq-job", "evil"], [
+    "traceparent",
+    SAMPLE_TRACEPARENT,
+  ]]);
 });
 
 test("nothing is left of blank riders", () => {
@@ -58,7 +70,9 @@ test("a typed slot passes for the integer 1 only", () => {
 });
 
 test("behind a passed gate another body version is poison, not gated", () => {
-  const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
+  const body = sampleBodyWith({
+    meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+  });
   assert.equal(versionGate("1"), "pass");
   const validation = readEnvelope(body).validate();
   assert.deepEqual([validation.status, validation.versionSupported], ["ok", false]);
@@ -110,7 +124,7 @@ test("SQS, gated: raw record, left alone, or deleted, and the body is never read
 
 test("Service Bus, gated: raw record, natively dead-lettered, or completed", () => {
   const { text, queue } = recordOf(decideOn("service bus", GATED, { deadLetter: true }));
-  assert.deepEqual([text, queue], [b0({}), "shop.dlq"]);
+  assert.deepEqual([text, queue], [sampleBodyWith({}), "shop.dlq"]);
   const off = decideOn("service bus", GATED);
   assert.ok(off.kind === "deadLetterNatively");
   assert.equal(off.reason, "unsupported schema version");
@@ -132,7 +146,7 @@ test("Pulsar, gated: no counter and no cap changes the outcome", () => {
 
 test("Kafka, gated: raw record, dropped, or uncommitted after a failed write", () => {
   const { text, queue } = recordOf(decideOn("kafka", GATED, { deadLetter: true }));
-  assert.deepEqual([text, queue], [b0({}), "shop.dlq"]);
+  assert.deepEqual([text, queue], [sampleBodyWith({}), "shop.dlq"]);
   assert.equal(decideOn("kafka", GATED).kind, "ack");
   assert.equal(decideOn("kafka", { kind: "writeFailed" }).kind, "return");
   assert.equal(versionGate(null), "pass");
@@ -140,7 +154,9 @@ test("Kafka, gated: raw record, dropped, or uncommitted after a failed write", (
 
 // Contract: G20.
 test("RabbitMQ has no gate: a body of another version is poison", () => {
-  const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
+  const body = sampleBodyWith({
+    meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+  });
   assert.equal(readEnvelope(body).validate().versionSupported, false);
   const settlement = decideOn(
     "rabbitmq",
@@ -151,5 +167,5 @@ test("RabbitMQ has no gate: a body of another version is poison", () => {
     },
   );
   assert.equal(recordOf(settlement).reason, "poison");
-  assert.notEqual(decideOn("rabbitmq", BOOM).kind, "ack");
+  assert.notEqual(decideOn("rabbitmq", FAILED_OUTCOME).kind, "ack");
 });

@@ -11,7 +11,15 @@ import { identityVerdict } from "../../core/identity.ts";
 import { reemit } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
 import { POLICIES } from "./decisions.ts";
-import { B0, b0, decideOn, poisonDeadLetter, poisonText, recordOf, TP } from "./vectors.ts";
+import {
+  decideOn,
+  poisonDeadLetter,
+  poisonText,
+  recordOf,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  sampleBodyWith,
+} from "./vectors.ts";
 
 const DL = poisonDeadLetter();
 const POISON = { kind: "poison", cause: "CAUSE" } as const;
@@ -95,13 +103,13 @@ test("only the zset layout calls a body without attempts poison", () => {
   );
   assert.deepEqual(strict, ["redis zset"]);
   for (const attempts of ["true", '"abc"', "[1]"]) {
-    const body = b0({ attempts: `"attempts":${attempts}` });
+    const body = sampleBodyWith({ attempts: `"attempts":${attempts}` });
     assert.equal(identityVerdict(body).verdict, "poison", attempts);
   }
 });
 
 test("an overflowing number in data is poison, and the record keeps it", () => {
-  const body = b0({ data: '"data":{"n":1e400}' });
+  const body = sampleBodyWith({ data: '"data":{"n":1e400}' });
   assert.equal(identityVerdict(body).verdict, "poison");
   assert.equal(poisonText(body), `${body.slice(0, -1)},${DL}}`);
 });
@@ -114,25 +122,29 @@ test("a hexadecimal number is not JSON: poison, wrapped as text", () => {
 test("a thousand levels pass the core, one more does not", () => {
   const nested = (levels: number): string => {
     const lists = levels - 2;
-    return b0({ data: `"data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}` });
+    return sampleBodyWith({ data: `"data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}` });
   };
   assert.equal(identityVerdict(nested(1000)).verdict, "ok");
   assert.equal(identityVerdict(nested(1001)).verdict, "poison");
 });
 
 test("attempts in cjson's exponent form are poison by the literal", () => {
-  assert.equal(identityVerdict(b0({ attempts: '"attempts":1e+17' })).verdict, "poison");
+  assert.equal(identityVerdict(sampleBodyWith({ attempts: '"attempts":1e+17' })).verdict, "poison");
 });
 
 test("a frame is not an envelope", () => {
-  const frame = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B0 });
+  const frame = JSON.stringify({
+    __bq_frame: 1,
+    headers: { traceparent: SAMPLE_TRACEPARENT },
+    body: SAMPLE_BODY,
+  });
   assert.equal(frame.length, 388);
   assert.equal(identityVerdict(frame).verdict, "no_identity");
 });
 
 // Contract: C69.
 test("a retry copy keeps all digits of a long number", () => {
-  const body = b0({ data: '"data":{"n":123456789012345}' });
+  const body = sampleBodyWith({ data: '"data":{"n":123456789012345}' });
   const copy = text(reemit(bytes(body), { attempts: 1 }));
   assert.equal(copy, body.replace('"attempts":0', '"attempts":1'));
 });

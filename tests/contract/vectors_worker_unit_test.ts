@@ -9,26 +9,45 @@ import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/codec";
 import { inject } from "@bq/core/testing";
 import { test } from "../fixtures/harness.ts";
-import { bodies, boom, DLQ, done, faulty, first, once, QUEUE, withFixture } from "./fixture.ts";
-import { B0, b0, deadLetterText, META, TP, U } from "./vectors.ts";
+import {
+  DLQ,
+  failingHandler,
+  memoryWithFailingSettles,
+  ONE_DELIVERY,
+  QUEUE,
+  queuedBodies,
+  succeedingHandler,
+  UNTIL_EMPTY,
+  withFixture,
+} from "./fixture.ts";
+import {
+  deadLetterText,
+  META_MEMBER,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "./vectors.ts";
 
 test("a publish with blank riders is a publish without riders", async () => {
   await withFixture({}, null, async ({ bq, transport }) => {
-    await bq.publish(U, {}, { headers: { a: "" } });
-    await bq.publish(U, {}, { headers: { traceparent: TP } });
+    await bq.publish(SAMPLE_URN, {}, { headers: { a: "" } });
+    await bq.publish(SAMPLE_URN, {}, { headers: { traceparent: SAMPLE_TRACEPARENT } });
     const headers: object[] = [];
     for await (const message of transport.peek(QUEUE)) headers.push({ ...message.headers });
-    assert.deepEqual(headers, [{}, { traceparent: TP }]);
+    assert.deepEqual(headers, [{}, { traceparent: SAMPLE_TRACEPARENT }]);
   });
 });
 
 // Contract: C36.
 test("a body of another version never meets a handler", async () => {
-  const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
-  await withFixture({ deadLetter: true }, done, async ({ bq, transport, calls }) => {
+  const body = sampleBodyWith({
+    meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+  });
+  await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, transport, calls }) => {
     await inject(bq, QUEUE, body);
-    assert.equal((await bq.consume(once)).deadLettered, 1);
-    const [record] = await bodies(transport, DLQ);
+    assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, 1);
+    const [record] = await queuedBodies(transport, DLQ);
     assert.ok(record!.startsWith(`${body.slice(0, -1)},"dead_letter":{"reason":"poison",`));
     assert.equal(calls.length, 0);
   });
@@ -36,26 +55,28 @@ test("a body of another version never meets a handler", async () => {
 
 // Contract: C333, G42.
 test("a failed acknowledgement after success is reported and nothing else", async () => {
-  const transport = faulty(({ kind }) => kind === "ack" ? new Error("channel gone") : undefined);
-  await withFixture({ deadLetter: true }, done, async ({ bq, seen, calls }) => {
-    await inject(bq, QUEUE, B0);
-    await bq.consume(first);
+  const transport = memoryWithFailingSettles(({ kind }) =>
+    kind === "ack" ? new Error("channel gone") : undefined
+  );
+  await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, seen, calls }) => {
+    await inject(bq, QUEUE, SAMPLE_BODY);
+    await bq.consume(ONE_DELIVERY);
     assert.equal(calls.length, 1);
     assert.equal(seen.of("settleFailed")[0]?.error.message, "channel gone");
     for (const type of ["retried", "released", "returned", "deadLettered"] as const) {
       assert.equal(seen.of(type).length, 0, type);
     }
-    assert.deepEqual(await bodies(transport, DLQ), []);
+    assert.deepEqual(await queuedBodies(transport, DLQ), []);
   }, transport);
 });
 
 test("the retry copy keeps unknown members", async () => {
-  const body = b0({ meta: META.replace("}", ',"vendor_flag":true}') })
+  const body = sampleBodyWith({ meta: META_MEMBER.replace("}", ',"vendor_flag":true}') })
     .replace(/\}$/, ',"extra_top":"x"}');
-  await withFixture({}, boom, async ({ bq, transport }) => {
+  await withFixture({}, failingHandler, async ({ bq, transport }) => {
     await inject(bq, QUEUE, body);
-    await bq.consume(first);
-    assert.deepEqual(await bodies(transport, QUEUE), [
+    await bq.consume(ONE_DELIVERY);
+    assert.deepEqual(await queuedBodies(transport, QUEUE), [
       body.replace('"attempts":0', '"attempts":1'),
     ]);
   });
@@ -64,47 +85,53 @@ test("the retry copy keeps unknown members", async () => {
 // Contract: C111, C141, C332, G36.
 test("a failed dead-letter write keeps the message, and the worker continues", async () => {
   let broken = true;
-  const transport = faulty(({ kind }) =>
+  const transport = memoryWithFailingSettles(({ kind }) =>
     kind === "deadLetter" && broken ? new SettleWriteError("no space") : undefined
   );
-  await withFixture({ deadLetter: true, maxAttempts: 1 }, boom, async ({ bq, seen, calls }) => {
-    await inject(bq, QUEUE, B0);
-    await bq.consume(first);
-    assert.equal(calls.length, 1);
-    assert.equal(seen.of("writeFailed")[0]?.error.message, "no space");
-    assert.deepEqual(await bodies(transport, QUEUE), [B0]);
-    assert.deepEqual(await bodies(transport, DLQ), []);
-    broken = false;
-    await bq.consume(once);
-    assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 1]);
-    assert.deepEqual(await bodies(transport, QUEUE), []);
-    assert.deepEqual(await bodies(transport, DLQ), [
-      `${b0({ attempts: '"attempts":1' }).slice(0, -1)},${
-        deadLetterText("failed", 1, "shop", "boom", "Error")
-      }}`,
-    ]);
-  }, transport);
+  await withFixture(
+    { deadLetter: true, maxAttempts: 1 },
+    failingHandler,
+    async ({ bq, seen, calls }) => {
+      await inject(bq, QUEUE, SAMPLE_BODY);
+      await bq.consume(ONE_DELIVERY);
+      assert.equal(calls.length, 1);
+      assert.equal(seen.of("writeFailed")[0]?.error.message, "no space");
+      assert.deepEqual(await queuedBodies(transport, QUEUE), [SAMPLE_BODY]);
+      assert.deepEqual(await queuedBodies(transport, DLQ), []);
+      broken = false;
+      await bq.consume(UNTIL_EMPTY);
+      assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 1]);
+      assert.deepEqual(await queuedBodies(transport, QUEUE), []);
+      assert.deepEqual(await queuedBodies(transport, DLQ), [
+        `${sampleBodyWith({ attempts: '"attempts":1' }).slice(0, -1)},${
+          deadLetterText("failed", 1, "shop", "boom", "Error")
+        }}`,
+      ]);
+    },
+    transport,
+  );
 });
 
 test("wrongly spelled integers are poison, odd ones reach the handler", async () => {
-  const attempts = (literal: string): string => b0({ attempts: `"attempts":${literal}` });
-  await withFixture({ deadLetter: true }, done, async ({ bq, calls }) => {
+  const attempts = (literal: string): string =>
+    sampleBodyWith({ attempts: `"attempts":${literal}` });
+  await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
     const poison = [
       ...["4.0", "3E1", '"2"', "10000000000000000000"].map(attempts),
-      b0({ meta: META.replace("1760000000123", "1.76e12") }),
-      b0({ meta: META.replace('"schema_version":1', '"schema_version":1E0') }),
+      sampleBodyWith({ meta: META_MEMBER.replace("1760000000123", "1.76e12") }),
+      sampleBodyWith({ meta: META_MEMBER.replace('"schema_version":1', '"schema_version":1E0') }),
     ];
     for (const body of poison) await inject(bq, QUEUE, body);
-    assert.equal((await bq.consume(once)).deadLettered, poison.length);
+    assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, poison.length);
     assert.equal(calls.length, 0);
     for (const literal of ["-0", "-7"]) await inject(bq, QUEUE, attempts(literal));
-    assert.equal((await bq.consume(once)).handled, 2);
+    assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
     assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 1]);
   });
 });
 
 test("an incomplete body is handled with one warning, unless the worker is strict", async () => {
-  const body = b0({ trace: "", data: '"data":null', meta: "" });
+  const body = sampleBodyWith({ trace: "", data: '"data":null', meta: "" });
   let traceId = "";
   let meta: unknown;
   await withFixture({}, (_, ctx) => {
@@ -113,7 +140,7 @@ test("an incomplete body is handled with one warning, unless the worker is stric
     throw new Error("boom");
   }, async ({ bq, transport, seen, calls }) => {
     await inject(bq, QUEUE, body);
-    await bq.consume(first);
+    await bq.consume(ONE_DELIVERY);
     assert.deepEqual(calls, [[null, 1]]);
     assert.deepEqual(meta, {});
     assert.match(traceId, /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
@@ -122,18 +149,18 @@ test("an incomplete body is handled with one warning, unless the worker is stric
     for (const member of ["trace_id", "data", "meta"]) {
       assert.ok(warnings[0]!.message.includes(member), member);
     }
-    assert.deepEqual(await bodies(transport, QUEUE), [
+    assert.deepEqual(await queuedBodies(transport, QUEUE), [
       body.replace('"attempts":0', '"attempts":1'),
     ]);
   });
   await withFixture(
     { strict: true, deadLetter: true },
-    done,
+    succeedingHandler,
     async ({ bq, transport, calls }) => {
       await inject(bq, QUEUE, body);
-      await bq.consume(once);
+      await bq.consume(UNTIL_EMPTY);
       assert.equal(calls.length, 0);
-      const [record] = await bodies(transport, DLQ);
+      const [record] = await queuedBodies(transport, DLQ);
       assert.ok(record!.startsWith(`${body.slice(0, -1)},"dead_letter":{"reason":"poison",`));
     },
   );
@@ -141,14 +168,14 @@ test("an incomplete body is handled with one warning, unless the worker is stric
 
 test("the worker routes on the alias and warns once", async () => {
   const rows: [string, string[]][] = [
-    [`"job":7,"urn":"${U}"`, ["jobIgnored"]],
-    [`"job":" \\r","urn":"${U}"`, []],
-    [`"job":"${U}","urn":" "`, ["urnAlias"]],
+    [`"job":7,"urn":"${SAMPLE_URN}"`, ["jobIgnored"]],
+    [`"job":" \\r","urn":"${SAMPLE_URN}"`, []],
+    [`"job":"${SAMPLE_URN}","urn":" "`, ["urnAlias"]],
   ];
   for (const [job, codes] of rows) {
-    await withFixture({ deadLetter: true }, done, async ({ bq, seen, calls }) => {
-      await inject(bq, QUEUE, b0({ job }));
-      await bq.consume(once);
+    await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, seen, calls }) => {
+      await inject(bq, QUEUE, sampleBodyWith({ job }));
+      await bq.consume(UNTIL_EMPTY);
       assert.equal(calls.length, 1, job);
       assert.deepEqual(seen.of("warning").map(({ code }) => code), codes, job);
     });
@@ -156,46 +183,46 @@ test("the worker routes on the alias and warns once", async () => {
 });
 
 test("the worker takes the last occurrence, and types of all of them", async () => {
-  await withFixture({ deadLetter: true }, done, async ({ bq, calls }) => {
-    const front = (member: string): string => B0.replace("{", `{${member},`);
+  await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
+    const front = (member: string): string => SAMPLE_BODY.replace("{", `{${member},`);
     const poison = [
       front('"attempts":"1"'),
       front('"data":[1]'),
-      b0({ job: `"job":"${U}","job":{}` }),
+      sampleBodyWith({ job: `"job":"${SAMPLE_URN}","job":{}` }),
     ];
     for (const body of poison) await inject(bq, QUEUE, body);
-    assert.equal((await bq.consume(once)).deadLettered, 3);
+    assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, 3);
     await inject(bq, QUEUE, front('"data":{"a":1}'));
-    await inject(bq, QUEUE, b0({ job: `"job":{},"job":"${U}"` }));
-    assert.equal((await bq.consume(once)).handled, 2);
+    await inject(bq, QUEUE, sampleBodyWith({ job: `"job":{},"job":"${SAMPLE_URN}"` }));
+    assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
     assert.deepEqual(calls, [[{ id: 7, tags: [] }, 1], [{ id: 7, tags: [] }, 1]]);
   });
 });
 
 test("a job repeated behind data decides who handles the message", async () => {
-  const body = b0({ job: '"job":"urn:babel:shop:other"' }).replace(
+  const body = sampleBodyWith({ job: '"job":"urn:babel:shop:other"' }).replace(
     ',"meta"',
-    `,"job":"${U}","meta"`,
+    `,"job":"${SAMPLE_URN}","meta"`,
   );
-  await withFixture({ deadLetter: true }, done, async ({ bq, calls }) => {
+  await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
     const others: string[] = [];
     bq.handle("urn:babel:shop:other", (_, ctx) => {
       others.push(ctx.urn);
     });
     await inject(bq, QUEUE, body);
-    assert.equal((await bq.consume(once)).handled, 1);
+    assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 1);
     assert.deepEqual(others, []);
     assert.equal(calls.length, 1);
   });
 });
 
 test("overflowing numbers outside data survive a retry", async () => {
-  const body = b0({ attempts: '"attempts":0,"x":-2e999' });
-  await withFixture({}, boom, async ({ bq, transport, calls }) => {
+  const body = sampleBodyWith({ attempts: '"attempts":0,"x":-2e999' });
+  await withFixture({}, failingHandler, async ({ bq, transport, calls }) => {
     await inject(bq, QUEUE, body);
-    await bq.consume(first);
+    await bq.consume(ONE_DELIVERY);
     assert.equal(calls.length, 1);
-    assert.deepEqual(await bodies(transport, QUEUE), [
+    assert.deepEqual(await queuedBodies(transport, QUEUE), [
       body.replace('"attempts":0', '"attempts":1'),
     ]);
   });
@@ -203,39 +230,44 @@ test("overflowing numbers outside data survive a retry", async () => {
 
 test("a saturated count is past the cap, a negative one is the first delivery", async () => {
   for (const written of ["9007199254740991", "9007199254740993"]) {
-    const body = b0({ attempts: `"attempts":${written}` });
-    await withFixture({ deadLetter: true }, boom, async ({ bq, transport, calls }) => {
+    const body = sampleBodyWith({ attempts: `"attempts":${written}` });
+    await withFixture({ deadLetter: true }, failingHandler, async ({ bq, transport, calls }) => {
       await inject(bq, QUEUE, body);
-      await bq.consume(once);
+      await bq.consume(UNTIL_EMPTY);
       assert.equal(calls.length, 1);
-      const [record] = await bodies(transport, DLQ);
+      const [record] = await queuedBodies(transport, DLQ);
       assert.equal(record!.split('"attempts":9007199254740991,').length, 3, record);
     });
-    await withFixture({ deadLetter: false }, boom, async ({ bq }) => {
+    await withFixture({ deadLetter: false }, failingHandler, async ({ bq }) => {
       await inject(bq, QUEUE, body);
-      assert.equal((await bq.consume(once)).dropped, 1);
+      assert.equal((await bq.consume(UNTIL_EMPTY)).dropped, 1);
     });
   }
-  await withFixture({}, boom, async ({ bq, transport, calls }) => {
-    await inject(bq, QUEUE, b0({ attempts: '"attempts":-4' }));
-    await bq.consume(first);
+  await withFixture({}, failingHandler, async ({ bq, transport, calls }) => {
+    await inject(bq, QUEUE, sampleBodyWith({ attempts: '"attempts":-4' }));
+    await bq.consume(ONE_DELIVERY);
     assert.deepEqual(calls.map(([, attempt]) => attempt), [1]);
-    assert.deepEqual(await bodies(transport, QUEUE), [b0({ attempts: '"attempts":1' })]);
+    assert.deepEqual(await queuedBodies(transport, QUEUE), [
+      sampleBodyWith({ attempts: '"attempts":1' }),
+    ]);
   });
 });
 
 test("a failure goes to the tail counted on, the last one to the dead-letter queue", async () => {
-  const other = b0({ job: '"job":"urn:babel:shop:other"' });
-  await withFixture({ deadLetter: true }, boom, async ({ bq, transport, calls }) => {
-    bq.handle("urn:babel:shop:other", done);
-    await inject(bq, QUEUE, B0);
+  const other = sampleBodyWith({ job: '"job":"urn:babel:shop:other"' });
+  await withFixture({ deadLetter: true }, failingHandler, async ({ bq, transport, calls }) => {
+    bq.handle("urn:babel:shop:other", succeedingHandler);
+    await inject(bq, QUEUE, SAMPLE_BODY);
     await inject(bq, QUEUE, other);
-    await bq.consume(first);
-    assert.deepEqual(await bodies(transport, QUEUE), [other, b0({ attempts: '"attempts":1' })]);
-    await bq.consume(once);
+    await bq.consume(ONE_DELIVERY);
+    assert.deepEqual(await queuedBodies(transport, QUEUE), [
+      other,
+      sampleBodyWith({ attempts: '"attempts":1' }),
+    ]);
+    await bq.consume(UNTIL_EMPTY);
     assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 2, 3]);
-    assert.deepEqual(await bodies(transport, DLQ), [
-      `${b0({ attempts: '"attempts":3' }).slice(0, -1)},${
+    assert.deepEqual(await queuedBodies(transport, DLQ), [
+      `${sampleBodyWith({ attempts: '"attempts":3' }).slice(0, -1)},${
         deadLetterText("failed", 3, "shop", "boom", "Error")
       }}`,
     ]);
@@ -243,9 +275,9 @@ test("a failure goes to the tail counted on, the last one to the dead-letter que
 });
 
 test("poison without dead-lettering: three deliveries, then dropped and reported", async () => {
-  await withFixture({}, done, async ({ bq, seen, transport, calls }) => {
+  await withFixture({}, succeedingHandler, async ({ bq, seen, transport, calls }) => {
     await inject(bq, QUEUE, "not json");
-    const counts = await bq.consume(once);
+    const counts = await bq.consume(UNTIL_EMPTY);
     assert.equal(counts.dropped, 1);
     assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
     assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), ["poison"]);

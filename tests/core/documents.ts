@@ -8,7 +8,7 @@
 import fc from "fast-check";
 
 /** A canonical body. */
-export function canonical(data = '{"id":7,"tags":[]}', attempts = "0"): string {
+export function canonicalBodies(data = '{"id":7,"tags":[]}', attempts = "0"): string {
   return `{"job":"urn:babel:shop:paid","trace_id":"11111111-2222-4333-8444-555555555555",` +
     `"data":${data},"meta":{"id":"aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee","queue":"shop",` +
     `"lang":"go","schema_version":1,"created_at":1760000000123},"attempts":${attempts}}`;
@@ -98,7 +98,7 @@ const SCALARS = [
   "[]",
   "{}",
   "[1]",
-  canonical(),
+  canonicalBodies(),
 ];
 
 const space = fc.constantFrom("", "", "", "", " ", "\n", "\t\r\n ");
@@ -127,17 +127,17 @@ export const anyObject: fc.Arbitrary<string> = fc.tuple(space, object(NAMES, inn
   .map((parts) => parts.join(""));
 
 /** A canonical body with something between `data` and `meta`, or something odd as `data`. */
-export const disguised: fc.Arbitrary<string> = fc.tuple(
+export const nearlyCanonicalBodies: fc.Arbitrary<string> = fc.tuple(
   fc.oneof(object(NAMES, inner, 4), scalar),
   fc.array(fc.tuple(fc.constantFrom(...NAMES), inner), { maxLength: 2 }),
   fc.constantFrom("0", "1", "-3", "1.0", "12345678901234567", '"1"', "null"),
 ).map(([data, hidden, attempts]) =>
-  canonical(data + hidden.map(([name, value]) => `,"${name}":${value}`).join(""), attempts)
+  canonicalBodies(data + hidden.map(([name, value]) => `,"${name}":${value}`).join(""), attempts)
 );
 
 /** A body that is usually no JSON: cut off, or with one byte changed. */
-export const damaged: fc.Arbitrary<string> = fc.tuple(
-  fc.oneof(disguised, anyObject),
+export const damagedBodies: fc.Arbitrary<string> = fc.tuple(
+  fc.oneof(nearlyCanonicalBodies, anyObject),
   fc.nat(),
   fc.constantFrom("", "{", "}", '"', "\\", ",", ":", "[", "0", "\u0001", " ", "e"),
   fc.boolean(),
@@ -147,10 +147,15 @@ export const damaged: fc.Arbitrary<string> = fc.tuple(
 });
 
 /** Any of them. */
-export const documents: fc.Arbitrary<string> = fc.oneof(anyObject, disguised, disguised, damaged);
+export const documents: fc.Arbitrary<string> = fc.oneof(
+  anyObject,
+  nearlyCanonicalBodies,
+  nearlyCanonicalBodies,
+  damagedBodies,
+);
 
 /** A compact body that is accepted, its members in any order, with odd literals wherever they may stand. */
-export const accepted: fc.Arbitrary<{ readonly body: string; readonly attempts: number }> = fc
+export const acceptedBodies: fc.Arbitrary<{ readonly body: string; readonly attempts: number }> = fc
   .tuple(fc.nat({ max: 1000 }), scalar, scalar, scalar, fc.constantFrom("1e-400", "1.0", "-0", "7"))
   .chain(([attempts, unknown, extension, label, number]) => {
     const text = JSON.stringify(label);

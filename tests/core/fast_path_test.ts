@@ -14,7 +14,7 @@ import { orUndefined } from "../../core/thrown.ts";
 import { type DetailedValidation, PlainValidation } from "../../core/validation.ts";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical, documents } from "./documents.ts";
+import { canonicalBodies, documents } from "./documents.ts";
 
 const SEED = 20_261_226;
 const nested = (levels: number): string => "[".repeat(levels) + "]".repeat(levels);
@@ -145,7 +145,7 @@ test("the fast path gives the verdict of the exact path on misleading documents"
 });
 
 test("the fast path takes what other SDKs write", () => {
-  const own = canonical('{"url":"a/b","lines":[{"n":1.5},{"t":"{x}"}]}');
+  const own = canonicalBodies('{"url":"a/b","lines":[{"n":1.5},{"t":"{x}"}]}');
   const { job, trace_id, data, meta } = JSON.parse(own);
   const error = 'Failed at {"a"}:\n' + "  at run (file:///app.ts:1:2)\n".repeat(50);
   const bodies = {

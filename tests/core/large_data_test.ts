@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { readEnvelope } from "@bq/core/codec";
 import { bytes } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical } from "./documents.ts";
+import { canonicalBodies } from "./documents.ts";
 
 const nested = (levels: number): string => "[".repeat(levels) + "]".repeat(levels);
 
@@ -24,9 +24,9 @@ function* bodiesWith(value: string): Generator<Uint8Array> {
   for (let shift = 0; shift < 8; shift++) {
     const pad = `"pad":"${"\u00e9".repeat(3_000)}${"x".repeat(shift)}"`;
     for (const data of [`{"n":${value},${pad}}`, `{${pad},"n":${value}}`]) {
-      yield bytes(canonical(data));
-      yield bytes(` ${canonical(data)}`).subarray(1);
-      yield bytes(canonical(data).replace(/"(job|queue)":"/g, `$&${"\u20ac".repeat(20)}`));
+      yield bytes(canonicalBodies(data));
+      yield bytes(` ${canonicalBodies(data)}`).subarray(1);
+      yield bytes(canonicalBodies(data).replace(/"(job|queue)":"/g, `$&${"\u20ac".repeat(20)}`));
     }
   }
 }

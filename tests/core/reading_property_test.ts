@@ -11,8 +11,8 @@ import fc from "fast-check";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { type EnvelopeReading, readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical, documents } from "./documents.ts";
-import { reference } from "./reference.ts";
+import { canonicalBodies, documents } from "./documents.ts";
+import { referenceRead } from "./reference.ts";
 
 function routingFieldsOf(reading: EnvelopeReading): object {
   const { urn, traceId, messageId, metaQueue, attempts } = reading;
@@ -50,7 +50,7 @@ function check(text: string): void {
   const reading = readEnvelope(text);
   const before = routingFieldsOf(reading);
   const validation = reading.validate();
-  const expected = reference(text);
+  const expected = referenceRead(text);
   assert.equal(expected !== null, isObject(text) && text.isWellFormed(), text);
   if (expected === null) {
     assert.notEqual(validation.status, "ok", text);
@@ -82,12 +82,12 @@ test("readEnvelope() agrees with a simple reader and with itself on misleading d
 });
 
 test("readEnvelope() agrees with itself on every prefix of a body", () => {
-  const body = canonical('{"a":[1,{"b":"c\\"}"}],"d":1.5e3}');
+  const body = canonicalBodies('{"a":[1,{"b":"c\\"}"}],"d":1.5e3}');
   for (let length = 0; length <= body.length; length++) check(body.slice(0, length));
 });
 
 const FLIPPED: readonly string[] = [
-  canonical('{"n":"\u00e9","m":12}'),
+  canonicalBodies('{"n":"\u00e9","m":12}'),
   '{"urn":"u","d\\u0061ta":{"job":"x","n":[1.5e3,null]},"meta":{"id":"\u00e9","schema_version":1},' +
   '"attempts":3,"attempts":4,"dead_letter":null}',
 ];

@@ -12,7 +12,7 @@ import { EnvelopeCodec } from "../../core/codec.ts";
 import { type EnvelopeReading, readEnvelope } from "../../core/reading.ts";
 import { reemitText } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical } from "./documents.ts";
+import { canonicalBodies } from "./documents.ts";
 
 function facts(reading: EnvelopeReading): unknown[] {
   const { urn, traceId, messageId, metaQueue, attempts } = reading;
@@ -32,7 +32,7 @@ const ID = "aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee";
 const PLAIN = [URN, TRACE, ID, "shop", 0];
 
 test("a reading routes without looking at data", () => {
-  const broken = canonical("{this is no JSON");
+  const broken = canonicalBodies("{this is no JSON");
   assert.deepEqual(route(broken), PLAIN);
   for (const body of [broken, bytes(broken)]) {
     const reading = readEnvelope(body);
@@ -40,49 +40,52 @@ test("a reading routes without looking at data", () => {
     assert.equal(reading.validate().status, "poison");
     assert.deepEqual(facts(reading), ["", null, "", null, null]);
   }
-  const overflow = readEnvelope(canonical('{"n":1e400}', "3"));
+  const overflow = readEnvelope(canonicalBodies('{"n":1e400}', "3"));
   assert.equal(overflow.validate().status, "poison");
   assert.deepEqual(facts(overflow), [URN, TRACE, ID, "shop", 3]);
 });
 
 test("a reading routes bodies of every shape alike", () => {
-  const parsed = JSON.parse(canonical());
+  const parsed = JSON.parse(canonicalBodies());
   const shapes = [
-    canonical(),
+    canonicalBodies(),
     JSON.stringify(parsed, null, 2),
     JSON.stringify(Object.fromEntries(Object.entries(parsed).reverse())),
-    canonical().replace('"job"', '"j\\u006fb"'),
-    canonical().replace('"job"', '"urn"'),
-    canonical().replace('"job":', '"job":7,"urn":'),
-    canonical().replace('"urn:babel', '"\\u0075rn:babel'),
-    canonical().replace('"queue":"shop"', '"queue":"\\u0073hop"'),
-    canonical().replace('"created_at":', '"ext":{},"created_at":'),
-    canonical().replace('"attempts":0', '"attempts":0,"dead_letter":{"reason":"failed"}'),
-    canonical().replace('"data":{', '"data":null,"x":{'),
-    canonical('{"a":1},"timestamp":5'),
+    canonicalBodies().replace('"job"', '"j\\u006fb"'),
+    canonicalBodies().replace('"job"', '"urn"'),
+    canonicalBodies().replace('"job":', '"job":7,"urn":'),
+    canonicalBodies().replace('"urn:babel', '"\\u0075rn:babel'),
+    canonicalBodies().replace('"queue":"shop"', '"queue":"\\u0073hop"'),
+    canonicalBodies().replace('"created_at":', '"ext":{},"created_at":'),
+    canonicalBodies().replace('"attempts":0', '"attempts":0,"dead_letter":{"reason":"failed"}'),
+    canonicalBodies().replace('"data":{', '"data":null,"x":{'),
+    canonicalBodies('{"a":1},"timestamp":5'),
   ];
   for (const body of shapes) assert.deepEqual(route(body), PLAIN, body);
 });
 
 test("a reading finds the frame of a long body, and of one with long members", () => {
   const filler = JSON.stringify({ text: "\u00e9\u2615 x".repeat(20_000) });
-  assert.deepEqual(route(canonical(filler)), PLAIN);
-  assert(readEnvelope(bytes(canonical(filler))).validate().canonical);
-  const nested = JSON.stringify({ copy: canonical(filler), inner: JSON.parse(canonical()) });
-  assert.deepEqual(route(canonical(nested)), PLAIN);
+  assert.deepEqual(route(canonicalBodies(filler)), PLAIN);
+  assert(readEnvelope(bytes(canonicalBodies(filler))).validate().canonical);
+  const nested = JSON.stringify({
+    copy: canonicalBodies(filler),
+    inner: JSON.parse(canonicalBodies()),
+  });
+  assert.deepEqual(route(canonicalBodies(nested)), PLAIN);
   for (const length of [300, 480, 511, 512, 513, 700, 3000]) {
     const urn = `urn:babel:\u00e9${"\u2615".repeat(length)}`;
-    const body = canonical(filler).replace(URN, urn);
+    const body = canonicalBodies(filler).replace(URN, urn);
     assert.equal(route(body)[0], urn);
     const queue = "q\u00e9".repeat(length);
-    assert.equal(route(canonical(filler).replace('"shop"', JSON.stringify(queue)))[3], queue);
+    assert.equal(route(canonicalBodies(filler).replace('"shop"', JSON.stringify(queue)))[3], queue);
   }
 });
 
 test("a reading keeps a replacement character apart from a byte that is not UTF-8", () => {
-  const body = canonical().replace(URN, "urn:\ufffd");
+  const body = canonicalBodies().replace(URN, "urn:\ufffd");
   assert.equal(route(body)[0], "urn:\ufffd");
-  const encoded = bytes(canonical());
+  const encoded = bytes(canonicalBodies());
   encoded[12] = 0xff;
   const reading = readEnvelope(encoded);
   assert.equal(reading.urn, "");
@@ -90,7 +93,7 @@ test("a reading keeps a replacement character apart from a byte that is not UTF-
 });
 
 test("a member hidden behind data shows once the whole body is parsed", () => {
-  const body = canonical('{"id":7},"job":"urn:other","trace_id":"t2"');
+  const body = canonicalBodies('{"id":7},"job":"urn:other","trace_id":"t2"');
   const reading = readEnvelope(bytes(body));
   assert.equal(reading.urn, URN);
   const validation = reading.validate();
@@ -100,7 +103,7 @@ test("a member hidden behind data shows once the whole body is parsed", () => {
 });
 
 test("blank members read as absent", () => {
-  const blank = canonical().replace(TRACE, " \\t").replace('"queue":"shop"', '"queue":" "');
+  const blank = canonicalBodies().replace(TRACE, " \\t").replace('"queue":"shop"', '"queue":" "');
   assert.deepEqual(route(blank), [URN, null, ID, null, 0]);
   const bare = '{"job":"u"}';
   assert.deepEqual(route(bare), ["u", null, "", null, null]);
@@ -111,11 +114,11 @@ test("blank members read as absent", () => {
     null,
     null,
   ]);
-  assert.deepEqual(route(canonical().replace('"queue":"shop"', '"queue":" "'))[3], null);
+  assert.deepEqual(route(canonicalBodies().replace('"queue":"shop"', '"queue":" "'))[3], null);
 });
 
 test("attempts count from 0 to 2^53-1, and are null when the body does not say", () => {
-  const counted = (literal: string): unknown => route(canonical("{}", literal))[4];
+  const counted = (literal: string): unknown => route(canonicalBodies("{}", literal))[4];
   assert.equal(counted("7"), 7);
   assert.equal(counted("-7"), 0);
   assert.equal(counted("-0"), 0);
@@ -125,8 +128,8 @@ test("attempts count from 0 to 2^53-1, and are null when the body does not say",
   for (const odd of ["1.0", "1e2", '"1"', "null", "true", "9223372036854775808"]) {
     assert.equal(counted(odd), null, odd);
   }
-  assert.equal(readEnvelope(canonical("{}", "-7")).validate().envelopeAttempts, -7);
-  assert.equal(readEnvelope(canonical("{}", "null")).validate().envelopeAttempts, 0);
+  assert.equal(readEnvelope(canonicalBodies("{}", "-7")).validate().envelopeAttempts, -7);
+  assert.equal(readEnvelope(canonicalBodies("{}", "null")).validate().envelopeAttempts, 0);
 });
 
 test("a reading never throws, and parses once", () => {
@@ -157,7 +160,7 @@ test("the validation gives data, meta and the folded envelope", () => {
 
 // Contract: C8.
 test("a lang that no SDK writes is read and kept", () => {
-  const body = canonical().replace('"lang":"go"', '"lang":"cobol"');
+  const body = canonicalBodies().replace('"lang":"go"', '"lang":"cobol"');
   const validation = readEnvelope(body).validate();
   assert.deepEqual([validation.status, validation.canonical, validation.missing], ["ok", true, []]);
   assert.equal(validation.meta["lang"], "cobol");
@@ -172,7 +175,13 @@ test("a number in data that is not a finite double is poison with bigint too", (
   const digits = "9".repeat(400);
   for (const literal of ["1e400", "-1e400", digits, `-${digits}`]) {
     for (const data of [`{"n":${literal}}`, `{"a":[12345678901234567890,{"n":${literal}}]}`]) {
-      for (const body of [canonical(data), ` ${canonical(data)}`, `{"job":"u","data":${data}}`]) {
+      for (
+        const body of [
+          canonicalBodies(data),
+          ` ${canonicalBodies(data)}`,
+          `{"job":"u","data":${data}}`,
+        ]
+      ) {
         for (const given of [body, bytes(body)]) {
           const validation = readEnvelope(given, { bigint: true }).validate();
           assert.equal(validation.status, "poison", body);
@@ -205,7 +214,7 @@ test("integers beyond 2^53 are reported, and are bigint on demand", () => {
   ];
   for (const [literal, inexact] of rows) {
     const data = `{"n":[${literal}],"m":1}`;
-    for (const body of [canonical(data), ` ${canonical(data)}`]) {
+    for (const body of [canonicalBodies(data), ` ${canonicalBodies(data)}`]) {
       for (const given of [body, bytes(body)]) {
         const plain = readEnvelope(given).validate();
         assert.equal(plain.inexactIntegers, inexact, literal);

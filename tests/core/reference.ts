@@ -156,7 +156,7 @@ export interface Reference {
 }
 
 /** Reads a body by the contract; null when it is not one strict JSON object. */
-export function reference(text: string): Reference | null {
+export function referenceRead(text: string): Reference | null {
   if (!text.isWellFormed()) return null;
   let root: Node;
   try {

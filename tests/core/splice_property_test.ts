@@ -13,8 +13,8 @@ import type { DeadLetter } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { type Edit, reemit, reemitText } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { accepted, canonical, documents } from "./documents.ts";
-import { type Node, parseJson, reference } from "./reference.ts";
+import { acceptedBodies, canonicalBodies, documents } from "./documents.ts";
+import { type Node, parseJson, referenceRead } from "./reference.ts";
 
 const BLOCK: DeadLetter = {
   reason: "failed",
@@ -90,7 +90,7 @@ const edits: fc.Arbitrary<Edit> = fc.record({
 test("reemit() changes what the edit says, drops what is forbidden and keeps every literal", () => {
   fc.assert(
     fc.property(documents, edits, (json, edit) => {
-      const facts = reference(json);
+      const facts = referenceRead(json);
       if (facts === null) {
         assert.throws(() => reemitText(json, edit), { code: "invalid_envelope" });
         return;
@@ -119,8 +119,8 @@ test("reemit() carries any JSON value through, byte for byte", () => {
   fc.assert(
     fc.property(json, fc.nat({ max: 1_000_000 }), (data, attempts) => {
       const payload = JSON.stringify(data);
-      const before = bytes(canonical(payload, "0"));
-      const after = bytes(canonical(payload, String(attempts)));
+      const before = bytes(canonicalBodies(payload, "0"));
+      const after = bytes(canonicalBodies(payload, String(attempts)));
       assert.deepEqual(reemit(before, { attempts }), after);
       assert.deepEqual(reemit(before, { attempts, canonical: true }), after);
       const unknown = `{"x":${payload},"job":"u","attempts":1}`;
@@ -131,7 +131,7 @@ test("reemit() carries any JSON value through, byte for byte", () => {
 
 test("reemit() with an unchanged count returns a compact body byte for byte", () => {
   fc.assert(
-    fc.property(accepted, ({ body, attempts }) => {
+    fc.property(acceptedBodies, ({ body, attempts }) => {
       assert.equal(readEnvelope(body).validate().status, "ok");
       assert.equal(reemitText(body, { attempts }), body);
       assert.equal(reemitText(body, {}), body);

@@ -12,7 +12,7 @@ import { EnvelopeCodec } from "../../core/codec.ts";
 import { deadLetterBlock } from "../../core/dead_letter.ts";
 import { type Edit, reemit, reemitText, resetForRedrive } from "../../core/splice.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical } from "./documents.ts";
+import { canonicalBodies } from "./documents.ts";
 
 const BLOCK = deadLetterBlock({
   reason: "failed",
@@ -36,12 +36,12 @@ function rows(table: readonly (readonly [body: string, edit: Edit, result: strin
 test("reemit() changes the digits of attempts and nothing else", () => {
   const data = '{"a":1.0,"b":12345678901234567890,"c":1E2,"2":"\\u00e9","1":[-0,"\\/"],"a":2}';
   for (const [before, after] of [["0", 1], ["9", 10], ["10", 0], ["-4", 1], ["99", 100]] as const) {
-    const expected = canonical(data, String(after));
-    assert.equal(both(canonical(data, before), { attempts: after }), expected);
+    const expected = canonicalBodies(data, String(after));
+    assert.equal(both(canonicalBodies(data, before), { attempts: after }), expected);
     const hinted = { attempts: after, canonical: true };
-    assert.equal(both(canonical(data, before), hinted), expected);
+    assert.equal(both(canonicalBodies(data, before), hinted), expected);
   }
-  const wide = canonical('{"t":"\u00e9\u2615\u{1f600}"}', "0");
+  const wide = canonicalBodies('{"t":"\u00e9\u2615\u{1f600}"}', "0");
   assert.equal(both(wide, { attempts: 12, canonical: true }), wide.replace(/0\}$/, "12}"));
 });
 
@@ -82,13 +82,21 @@ test("reemit() appends a count that is missing, before a dead letter", () => {
 
 test("reemit() adds, replaces and removes a dead letter", () => {
   rows([
-    [canonical("{}", "2"), { attempts: 3, deadLetter: BLOCK }, canonical("{}", `3,${D}`)],
-    [canonical("{}", "2"), { deadLetter: BLOCK }, canonical("{}", `2,${D}`)],
-    [canonical("{}", "2"), { deadLetter: BLOCK, canonical: true }, canonical("{}", `2,${D}`)],
     [
-      canonical("{}", "2"),
+      canonicalBodies("{}", "2"),
+      { attempts: 3, deadLetter: BLOCK },
+      canonicalBodies("{}", `3,${D}`),
+    ],
+    [canonicalBodies("{}", "2"), { deadLetter: BLOCK }, canonicalBodies("{}", `2,${D}`)],
+    [
+      canonicalBodies("{}", "2"),
+      { deadLetter: BLOCK, canonical: true },
+      canonicalBodies("{}", `2,${D}`),
+    ],
+    [
+      canonicalBodies("{}", "2"),
       { attempts: 3, deadLetter: BLOCK, canonical: true },
-      canonical("{}", `3,${D}`),
+      canonicalBodies("{}", `3,${D}`),
     ],
     ['{"dead_letter":{"a":1},"job":"u"}', { deadLetter: BLOCK }, `{${D},"job":"u"}`],
     ['{"dead_letter":1,"job":"u","dead\\u005fletter":2}', { deadLetter: null }, '{"job":"u"}'],
@@ -139,8 +147,16 @@ test("reemit() drops forbidden members, every occurrence, at any position", () =
       {},
       '{"meta":[1],"x":{"timestamp":1,"meta":{"ts":1}}}',
     ],
-    [canonical('{"a":1},"timestamp":{"b":2}'), { attempts: 1 }, canonical('{"a":1}', "1")],
-    [canonical('{"a":1},"urn":"x","z":{}'), { attempts: 1 }, canonical('{"a":1},"z":{}', "1")],
+    [
+      canonicalBodies('{"a":1},"timestamp":{"b":2}'),
+      { attempts: 1 },
+      canonicalBodies('{"a":1}', "1"),
+    ],
+    [
+      canonicalBodies('{"a":1},"urn":"x","z":{}'),
+      { attempts: 1 },
+      canonicalBodies('{"a":1},"z":{}', "1"),
+    ],
   ]);
 });
 
@@ -178,19 +194,19 @@ test("reemit() does not follow a hint that the end of the body contradicts", () 
 });
 
 test("reemit() writes no count outside 0 to 2^53-1", () => {
-  const largest = canonical("{}", "9007199254740991");
-  assert.equal(both(canonical("{}"), { attempts: 2 ** 60, canonical: true }), largest);
-  assert.equal(both(canonical("{}"), { attempts: -3 }), canonical("{}", "0"));
+  const largest = canonicalBodies("{}", "9007199254740991");
+  assert.equal(both(canonicalBodies("{}"), { attempts: 2 ** 60, canonical: true }), largest);
+  assert.equal(both(canonicalBodies("{}"), { attempts: -3 }), canonicalBodies("{}", "0"));
 });
 
 test("reemit() leaves the bytes it was given alone, also a view of a larger buffer", () => {
-  const buffer = bytes(`xx${canonical()}yy`);
+  const buffer = bytes(`xx${canonicalBodies()}yy`);
   const body = buffer.subarray(2, -2);
   const before = body.slice();
   for (const hint of [true, false]) {
     for (const attempts of [5, 12]) {
       const result = reemit(body, { attempts, canonical: hint });
-      assert.equal(text(result), canonical(undefined, String(attempts)));
+      assert.equal(text(result), canonicalBodies(undefined, String(attempts)));
       assert.deepEqual(body, before);
       assert.notEqual(result.buffer, buffer.buffer);
     }
@@ -199,9 +215,9 @@ test("reemit() leaves the bytes it was given alone, also a view of a larger buff
 
 // Contract: C189, C190, C329.
 test("resetForRedrive() takes the dead letter away and starts the count again", () => {
-  const record = canonical('{"n":1.0}', `3,${D}`).replace("}}", '},"x":1e400}');
-  const reset = canonical('{"n":1.0}', "0");
-  assert.equal(resetForRedrive(canonical('{"n":1.0}', `3,${D}`)), reset);
+  const record = canonicalBodies('{"n":1.0}', `3,${D}`).replace("}}", '},"x":1e400}');
+  const reset = canonicalBodies('{"n":1.0}', "0");
+  assert.equal(resetForRedrive(canonicalBodies('{"n":1.0}', `3,${D}`)), reset);
   assert.equal(
     text(resetForRedrive(bytes(record))),
     reset.replace(/\}$/, ',"x":1e400}'),

@@ -11,7 +11,7 @@ import { bytes } from "../fixtures/bytes.ts";
 import { identityVerdict } from "../../core/identity.ts";
 import { readEnvelope, type Validation } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
-import { canonical } from "./documents.ts";
+import { canonicalBodies } from "./documents.ts";
 
 function statusOf(body: string | Uint8Array): Validation["status"] {
   const { verdict: status, cause } = identityVerdict(body);
@@ -107,25 +107,28 @@ test("identity, unknown members, forbidden members and other spellings have no t
 test("a canonical shape does not hide what is wrong with its fields", () => {
   const URN = "urn:babel:shop:paid";
   all("poison", [
-    canonical("{}", "007"),
-    canonical("{}", "-01"),
-    canonical("{}", "--1"),
-    canonical("{}", "1.0"),
-    canonical().replace("1760000000123", "01760000000123"),
-    canonical().replace("1760000000123", "1.7e12"),
-    canonical().replace("1760000000123", "9223372036854775808"),
-    canonical().replace("1760000000123", "17600000001230000000"),
-    canonical().replace("1760000000123", "1".repeat(40)),
-    canonical("{}", "9223372036854775808"),
-    canonical().replace(URN, "a\u0001b"),
-    canonical().replace('"shop"', '"sh\top"'),
-    canonical().replace('"shop"', "null,"),
+    canonicalBodies("{}", "007"),
+    canonicalBodies("{}", "-01"),
+    canonicalBodies("{}", "--1"),
+    canonicalBodies("{}", "1.0"),
+    canonicalBodies().replace("1760000000123", "01760000000123"),
+    canonicalBodies().replace("1760000000123", "1.7e12"),
+    canonicalBodies().replace("1760000000123", "9223372036854775808"),
+    canonicalBodies().replace("1760000000123", "17600000001230000000"),
+    canonicalBodies().replace("1760000000123", "1".repeat(40)),
+    canonicalBodies("{}", "9223372036854775808"),
+    canonicalBodies().replace(URN, "a\u0001b"),
+    canonicalBodies().replace('"shop"', '"sh\top"'),
+    canonicalBodies().replace('"shop"', "null,"),
   ]);
-  all("no_identity", [" ", ""].map((job) => canonical().replace(URN, job)));
-  all("ok", [canonical("{}", "-0"), canonical().replace(URN, " padded")]);
-  all("ok", ["9223372036854775807", "-1"].map((at) => canonical().replace("1760000000123", at)));
+  all("no_identity", [" ", ""].map((job) => canonicalBodies().replace(URN, job)));
+  all("ok", [canonicalBodies("{}", "-0"), canonicalBodies().replace(URN, " padded")]);
+  all(
+    "ok",
+    ["9223372036854775807", "-1"].map((at) => canonicalBodies().replace("1760000000123", at)),
+  );
   for (const trace of [" ", ""]) {
-    const body = canonical().replace(/"trace_id":"[^"]*"/, `"trace_id":"${trace}"`);
+    const body = canonicalBodies().replace(/"trace_id":"[^"]*"/, `"trace_id":"${trace}"`);
     assert.deepEqual(readEnvelope(body).validate().missing, ["trace_id"]);
     assert.equal(readEnvelope(body).traceId, null);
   }
@@ -209,14 +212,17 @@ test("a number inside data has to be a finite double", () => {
   ];
   const good = ["1e308", "1e-400", "3e-999", "0e999", "9".repeat(308), `0.${long}`, "1e00099"];
   for (const data of ['{"n":#}', '{"a":[{"n":#}]}', '{"a":[1,#]}', '{"a":{"b": # }}']) {
-    const fill = (number: string): string => canonical(data.replace("#", number));
+    const fill = (number: string): string => canonicalBodies(data.replace("#", number));
     all("poison", bad.map(fill));
     all("ok", good.map(fill));
     all("poison", bad.map((number) => ` ${fill(number)}`));
     all("ok", good.map((number) => ` ${fill(number)}`));
   }
   all("ok", bad.map((number) => `{"job":"u","x":${number},"meta":{"x":[${number}]}}`));
-  all("ok", bad.map((number) => canonical(JSON.stringify({ n: number, m: `a ${number}, b` }))));
+  all(
+    "ok",
+    bad.map((number) => canonicalBodies(JSON.stringify({ n: number, m: `a ${number}, b` }))),
+  );
 });
 
 test("containers nest 1000 levels deep, the root counted", () => {
@@ -224,15 +230,15 @@ test("containers nest 1000 levels deep, the root counted", () => {
     open.repeat(levels) + close.repeat(levels);
   const object = (levels: number): string => `${'{"a":'.repeat(levels)}1${"}".repeat(levels)}`;
   all("ok", [
-    canonical(`{"a":${nested(998)}}`),
-    canonical(object(999)),
+    canonicalBodies(`{"a":${nested(998)}}`),
+    canonicalBodies(object(999)),
     `{"job":"u","x":${nested(999)}}`,
-    canonical(`{"a":[${"{},".repeat(3000)}[]]}`),
-    canonical(`{"a":"${nested(2000)}"}`),
+    canonicalBodies(`{"a":[${"{},".repeat(3000)}[]]}`),
+    canonicalBodies(`{"a":"${nested(2000)}"}`),
   ]);
   all("poison", [
-    canonical(`{"a":${nested(999)}}`),
-    canonical(object(1000)),
+    canonicalBodies(`{"a":${nested(999)}}`),
+    canonicalBodies(object(1000)),
     `{"job":"u","x":${nested(1000)}}`,
     `{"job":"u","meta":{"x":${nested(999)}}}`,
   ]);
@@ -240,7 +246,7 @@ test("containers nest 1000 levels deep, the root counted", () => {
 
 test("the version is the second step: present and not 1 is not supported", () => {
   const read = (version: string): Validation =>
-    readEnvelope(canonical().replace('"schema_version":1', `"schema_version":${version}`))
+    readEnvelope(canonicalBodies().replace('"schema_version":1', `"schema_version":${version}`))
       .validate();
   assert.deepEqual([read("1").status, read("1").versionSupported], ["ok", true]);
   assert.deepEqual([read("2").status, read("2").versionSupported], ["ok", false]);
@@ -251,8 +257,8 @@ test("the version is the second step: present and not 1 is not supported", () =>
 
 test("validation names the missing members of an incomplete envelope", () => {
   const rows: [string, string[]][] = [
-    [canonical(), []],
-    [` ${canonical()}`, []],
+    [canonicalBodies(), []],
+    [` ${canonicalBodies()}`, []],
     ['{"job":"u"}', ["trace_id", "data", "meta", "attempts"]],
     ['{"job":"u","trace_id":null,"data":null,"meta":null,"attempts":null}', [
       "trace_id",

@@ -16,7 +16,7 @@ import { findMessages } from "@bq/core/operations";
 import { runThreads } from "@bq/core/process";
 import { mapProvider, schema, standardSchema } from "@bq/core/schema";
 import { receiveMessages } from "@bq/core/webhook";
-import { B0, envelope, URN, warned } from "../fixtures/client.ts";
+import { captureConsoleWarnings, DEFAULT_BODY, envelope, URN } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
 interface HookCase {
@@ -97,7 +97,7 @@ const CASES: readonly HookCase[] = [
     name: "onWaited",
     async trigger(onWaited, bq) {
       bq.handle(URN, () => Promise.reject(new DeferError(5_000)));
-      await receiveMessages(bq, [{ body: B0 }], { onWaited });
+      await receiveMessages(bq, [{ body: DEFAULT_BODY }], { onWaited });
     },
   },
   {
@@ -126,7 +126,7 @@ const CASES: readonly HookCase[] = [
 
 for (const { name, trigger } of CASES) {
   test(`if the ${name} hook rejects, the work continues and one warning is logged`, async () => {
-    const lines = await warned(async () => {
+    const lines = await captureConsoleWarnings(async () => {
       const bq = new BabelQueue(memory(), { companion: true, deadLetter: true, onEvent() {} });
       try {
         await trigger(() => Promise.reject(new Error("the log service is down")), bq);

@@ -17,7 +17,7 @@ import { replayGuard } from "@bq/core/redrive";
 import { mapProvider, schema } from "@bq/core/schema";
 import { openSqlite } from "../fixtures/databases.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { traced, URN } from "../otel/traced.ts";
+import { URN, withTracedClient } from "../otel/traced.ts";
 
 const USER = { email: "ada@example.com", iban: "XX00 1234" };
 const IDS = ["first", "second", "third"];
@@ -147,7 +147,7 @@ for (
   test(`${from}: otel() warns once when it records twice, in a publisher and in a worker`, async () => {
     const pair = [otel(), second.otel()];
     assert.deepEqual(await trial(pair, pair), HEALTHY, "without a provider");
-    await traced(async ({ spans }) => {
+    await withTracedClient(async ({ spans }) => {
       assert.deepEqual(await trial(pair, []), { right: 3, warned: ["otel"] });
       assert.deepEqual(await trial([], pair), { right: 3, warned: ["otel"] });
       assert.equal(spans().length, 12);
@@ -160,7 +160,9 @@ for (
     );
     assert.deepEqual(await trial(apart, apart), HEALTHY);
     const contracts = [otel(), second.otel({ contract: "1.9" })];
-    await traced(async () => assert.deepEqual(await trial(contracts, contracts), HEALTHY));
+    await withTracedClient(async () =>
+      assert.deepEqual(await trial(contracts, contracts), HEALTHY)
+    );
   });
 
   test(`${from}: a repeated schema() or replayGuard() does no harm`, async () => {
@@ -175,7 +177,7 @@ for (
 test("a plugin that is switched off makes no pair", async () => {
   const off = { ...otel(), active: () => false };
   for (const pair of [[off, otel()], [otel(), off]]) {
-    await traced(async () => assert.deepEqual(await trial(pair, pair), HEALTHY));
+    await withTracedClient(async () => assert.deepEqual(await trial(pair, pair), HEALTHY));
   }
 });
 

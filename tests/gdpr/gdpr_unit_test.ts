@@ -19,7 +19,7 @@ import {
   unprotect,
 } from "../../gdpr/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { visible } from "./visible_cipher.ts";
+import { visibleCipher } from "./visible_cipher.ts";
 
 const MARK = { "x-gdpr-sensitive": true };
 const KEY = new Uint8Array(32).map((_, index) => index);
@@ -40,7 +40,7 @@ test("when one member fails, none is changed", async () => {
   const calls: Promise<Uint8Array>[] = [];
   const decrypt = (sealed: string) => calls[calls.push(cipher.decrypt(sealed)) - 1]!;
   const expected = { name: "DecryptError", code: "decrypt_failed", message: /'b'/ };
-  await assert.rejects(unprotect(half, schema, { ...visible, decrypt }), expected);
+  await assert.rejects(unprotect(half, schema, { ...visibleCipher, decrypt }), expected);
   // The decryption of 'a' may end after the rejection.
   await Promise.allSettled(calls);
   assert.deepEqual(half, { a: data.a, b: "clear" });
@@ -136,9 +136,9 @@ test("no error holds clear text or a ciphertext", async () => {
     [{ a: canary }, cipher],
     [sealed, other],
     [{ a: sealed.a.slice(0, -8) + "AAAAAAA=" }, cipher],
-    [{ a: "x" }, { ...visible, decrypt: () => bytes(`{"${canary}`) }],
+    [{ a: "x" }, { ...visibleCipher, decrypt: () => bytes(`{"${canary}`) }],
     // Engines quote what is not JSON at all.
-    [{ a: "x" }, { ...visible, decrypt: () => bytes(canary) }],
+    [{ a: "x" }, { ...visibleCipher, decrypt: () => bytes(canary) }],
   ];
   for (const [data, with_] of cases) {
     const error: unknown = await unprotect(data, schema, with_).catch((thrown: unknown) => thrown);

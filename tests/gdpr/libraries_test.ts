@@ -19,7 +19,7 @@ import { z as oldZod } from "zod-4.2";
 import { z as zod3 } from "zod/v3";
 import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { visible as cipher } from "./visible_cipher.ts";
+import { visibleCipher as cipher } from "./visible_cipher.ts";
 
 const URN = "urn:babel:users:created";
 const MARK = { "x-gdpr-sensitive": true };

@@ -11,7 +11,7 @@ import { Jobs } from "@bq/core/jobs";
 import { definitionProvider, mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
-import { ended, URN, withClient } from "../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
 const cipher = new AesGcmCipher(new Uint8Array(32));
@@ -51,7 +51,7 @@ for (const { kind, field, warnings: expected } of WORKERS) {
       if (kind === "batch") bq.handleBatch(User, () => {}, { maxSize: 2 });
       else if (kind === "job") new Jobs(bq).handle(User, () => {});
       else bq.handle(User, () => {});
-      const { handled } = await ended(bq.consume({ waitMs: 0 }), clock);
+      const { handled } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual({ handled, warnings: warnings.length }, { handled: 2, warnings: expected });
       for (const text of warnings) assert.match(text, /orders:created.*'name'.*'schemas'/);
     }));

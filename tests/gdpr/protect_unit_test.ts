@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { audit, type Cipher, mask, protect, sensitivePaths, unprotect } from "../../gdpr/mod.ts";
 import { bytes, text } from "../fixtures/bytes.ts";
-import { visible } from "./visible_cipher.ts";
+import { visibleCipher } from "./visible_cipher.ts";
 import { test } from "../fixtures/harness.ts";
 
 const MARK = { "x-gdpr-sensitive": true };
@@ -170,23 +170,23 @@ for (const { name, schema, paths, data, encrypted } of ROWS) {
     const found = sensitivePaths(schema).map(({ path, category }) => [path, category]);
     assert.deepEqual(found, paths);
     const copy = structuredClone(data);
-    await protect(copy, schema, visible);
+    await protect(copy, schema, visibleCipher);
     assert.deepEqual(copy, encrypted);
-    await unprotect(copy, schema, visible);
+    await unprotect(copy, schema, visibleCipher);
     assert.deepEqual(copy, data);
   });
 }
 
 test("protect() writes a bigint as an integer, and unprotect() changes no digit", async () => {
   const data = { n: 9007199254740993n };
-  await protect(data, { properties: { n: MARK } }, visible);
+  await protect(data, { properties: { n: MARK } }, visibleCipher);
   assert.deepEqual(data, { n: "<9007199254740993>" });
   const schema = { additionalProperties: MARK };
   const sent = { n: -9007199254740993n, list: [{ n: 2n ** 70n + 1n }], number: 1e20 };
   const opened = async (options?: { bigint: boolean }) => {
     const copy = structuredClone(sent);
-    await protect(copy, schema, visible);
-    await unprotect(copy, schema, visible, options);
+    await protect(copy, schema, visibleCipher);
+    await unprotect(copy, schema, visibleCipher, options);
     return copy;
   };
   assert.deepEqual(await opened(), sent);
@@ -197,7 +197,7 @@ test("protect() writes a bigint as an integer, and unprotect() changes no digit"
 test("protect() and unprotect() reach an own member '__proto__'", async () => {
   const schema = JSON.parse('{"properties":{"__proto__":{"x-gdpr-sensitive":true}}}');
   const data = JSON.parse('{"__proto__":"x"}');
-  await protect(data, schema, visible);
+  await protect(data, schema, visibleCipher);
   assert.equal(JSON.stringify(data), '{"__proto__":"<\\"x\\">"}');
   assert.equal(Object.getPrototypeOf(data), Object.prototype);
 });
@@ -205,10 +205,13 @@ test("protect() and unprotect() reach an own member '__proto__'", async () => {
 test("protect() refuses what JSON would change, and passes over an undefined member", async () => {
   const schema = { properties: { a: MARK } };
   for (const a of [NaN, [new Map([[1, 2]])], () => {}]) {
-    await assert.rejects(protect({ a }, schema, visible), { code: "invalid_data", message: /'a'/ });
+    await assert.rejects(protect({ a }, schema, visibleCipher), {
+      code: "invalid_data",
+      message: /'a'/,
+    });
   }
   const data = { a: undefined };
-  await protect(data, schema, visible);
+  await protect(data, schema, visibleCipher);
   assert.deepEqual(data, { a: undefined });
 });
 
@@ -230,10 +233,10 @@ test("protect() and mask() refuse a marked member that only toJSON() gives", asy
     code: "invalid_data",
     message: /'users\[0\]\.email' is only available through toJSON\(\)/,
   };
-  await assert.rejects(protect({ users: [new Model()] }, schema, visible), expected);
+  await assert.rejects(protect({ users: [new Model()] }, schema, visibleCipher), expected);
   assert.throws(() => mask({ users: [new Model()] }, schema), expected);
   const data = { users: [new Plain(), new Date(0)] };
-  await protect(data, schema, visible);
+  await protect(data, schema, visibleCipher);
   assert.deepEqual(JSON.parse(JSON.stringify(data.users)), [
     { email: '<"ada@example.com">' },
     "1970-01-01T00:00:00.000Z",
@@ -261,16 +264,16 @@ test("protect() and mask() refuse deep nesting with their own error", async () =
   const expected = { code: "invalid_data", message: /nests deeper than 1000 levels/ };
   const recursive = { properties: { email: MARK, next: { $ref: "#" } } };
   for (const schema of [recursive, { properties: { next: MARK } }, { properties: { a: MARK } }]) {
-    await assert.rejects(protect(nested(100_000), schema, visible), expected);
+    await assert.rejects(protect(nested(100_000), schema, visibleCipher), expected);
     assert.throws(() => mask(nested(100_000), schema), expected);
-    await protect(nested(1_000), schema, visible);
+    await protect(nested(1_000), schema, visibleCipher);
     mask(nested(1_000), schema);
   }
   const cycle: { next?: object } = {};
   cycle.next = cycle;
-  await assert.rejects(protect(cycle, recursive, visible), expected);
+  await assert.rejects(protect(cycle, recursive, visibleCipher), expected);
   const deep = { next: `<${"[".repeat(5_000)}${"]".repeat(5_000)}>` };
-  await assert.rejects(unprotect(deep, { properties: { next: MARK } }, visible), {
+  await assert.rejects(unprotect(deep, { properties: { next: MARK } }, visibleCipher), {
     name: "DecryptError",
     message: /nests deeper/,
   });

@@ -12,7 +12,7 @@ import { Buffer } from "node:buffer";
 import { serviceBus } from "@bq/azure-service-bus";
 import { serviceBusRest } from "@bq/azure-service-bus/rest";
 import { testTransport, type TransportHarness } from "@bq/core/testing";
-import { B0, TP } from "../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_TRACEPARENT } from "../contract/vectors.ts";
 import { bodyText, bytes } from "../fixtures/bytes.ts";
 import { environment, test } from "../fixtures/harness.ts";
 import { freshQueue, QueueFixture } from "../fixtures/queue_fixture.ts";
@@ -77,7 +77,7 @@ if (url) {
     await new QueueFixture(await harness.queue()).run(async (fixture) => {
       fixture.onClose(() => harness.close?.());
       const rest = await fixture.opened(serviceBusRest(url));
-      const message = { body: bytes(B0), headers: { traceparent: TP } };
+      const message = { body: bytes(SAMPLE_BODY), headers: { traceparent: SAMPLE_TRACEPARENT } };
       await rest.publish(fixture.queue, [message]);
       await rest.publish(fixture.queue, [message, message]);
       const subscription = await fixture.subscribe(await fixture.opened(harness.transport()));
@@ -87,7 +87,7 @@ if (url) {
           bodyText(delivery),
           delivery.schemaVersion,
           delivery.headers["traceparent"],
-        ], [B0, 1, TP]);
+        ], [SAMPLE_BODY, 1, SAMPLE_TRACEPARENT]);
       }
     });
   }, OPTIONS);

@@ -13,7 +13,7 @@ import { fakeClock } from "@bq/core/testing";
 import { otel } from "../../otel/mod.ts";
 import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 
 function inSpan<T>(run: () => T): T {
   return trace.getTracer("test").startActiveSpan("request", run);
@@ -31,7 +31,7 @@ function watch<T extends object>(owner: T, method: keyof T): boolean[] {
 }
 
 test("with three instances, each tick is one send and has its own trace", async () => {
-  await traced(async ({ spans, measured }) => {
+  await withTracedClient(async ({ spans, measured }) => {
     const [clock, store] = [fakeClock(), new MemoryStore()];
     const fleet = [1, 2, 3].map(() =>
       new BabelQueue(memory({ store }), { clock, companion: true, deadLetter: true })
@@ -64,7 +64,7 @@ test("with three instances, each tick is one send and has its own trace", async 
 
 test("run() in a span receives, releases timers and reports outside it", async () => {
   const [clock, transport] = [fakeClock(), memory()];
-  await traced(
+  await withTracedClient(
     async ({ bq }) => {
       bq.handle(URN, () => {});
       await bq.publish(URN, {}, { delayMs: 5_000, cancelable: true });
@@ -85,7 +85,7 @@ test("run() in a span receives, releases timers and reports outside it", async (
 
 test("consume() stays in its span, but the loops that it shares with other workers do not", async () => {
   const [clock, transport] = [fakeClock(), memory()];
-  await traced(
+  await withTracedClient(
     async ({ bq }) => {
       bq.handle(URN, () => {});
       const subscribes = watch(transport, "subscribe");
@@ -109,7 +109,7 @@ test("consume() stays in its span, but the loops that it shares with other worke
 test("the connection is not in the trace of the publish that opens it", async () => {
   const transport = memory();
   const [opens, sends] = [watch(transport, "open"), watch(transport, "publish")];
-  await traced(
+  await withTracedClient(
     async ({ bq }) => {
       await inSpan(() => bq.publish(URN, {}));
       assert.deepEqual({ opens, sends }, { opens: [false], sends: [true] });
@@ -121,7 +121,7 @@ test("the connection is not in the trace of the publish that opens it", async ()
 
 test("a relay that starts in a span runs outside it", async () => {
   const clock = fakeClock();
-  await traced(
+  await withTracedClient(
     async ({ bq }) => {
       const [waits, stop] = [watch(clock, "sleep"), new AbortController()];
       const running = inSpan(() =>
@@ -139,7 +139,7 @@ test("a relay that starts in a span runs outside it", async () => {
 });
 
 test("a loop keeps the other values of its context, such as the one that suppresses tracing", async () => {
-  await traced(async () => {
+  await withTracedClient(async () => {
     const [bq, key] = [new BabelQueue(memory(), { deadLetter: true }), createContextKey("mine")];
     const seen = Promise.withResolvers<unknown>();
     bq.handle(

@@ -10,7 +10,7 @@ import { context, createTraceState, trace, TraceFlags } from "@opentelemetry/api
 import type { HandlerContext } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
 import { spanIdOf, uuidOf } from "../../otel/mod.ts";
-import { BAGGAGE, traced, URN } from "./traced.ts";
+import { BAGGAGE, URN, withTracedClient } from "./traced.ts";
 
 /**
  * Publishes a message with baggage and a tracestate, fails it up to the dead-letter queue, and handles it there.
@@ -25,7 +25,7 @@ export async function assertCarried(
   queue: string,
   headers: boolean,
 ): Promise<void> {
-  await traced(
+  await withTracedClient(
     async ({ bq, spans, span }) => {
       const seen: unknown[] = [];
       const look = (_: unknown, ctx: HandlerContext): void => {

@@ -11,7 +11,7 @@ import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
 import { otel, publish, wrapHandler } from "@bq/core/otel";
 import type { Transport } from "@bq/core/transport";
 import { test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 
 const NEW = { contract: "1.9" } as const;
 const QUIET = { onEvent(): void {} };
@@ -37,7 +37,7 @@ function body(meta: object, traceId: string = crypto.randomUUID()): Uint8Array {
 }
 
 test("a publish and a delivery have exactly the attributes of the contract", () =>
-  traced(async ({ bq, span }) => {
+  withTracedClient(async ({ bq, span }) => {
     let traceId = "";
     bq.handle(URN, (_, ctx) => void (traceId = ctx.traceId));
     const id = await bq.publish(URN, {});
@@ -72,7 +72,7 @@ test("a publish and a delivery have exactly the attributes of the contract", () 
   }, { ...NEW, consumerGroup: "billing" }));
 
 test("a blank queue and a missing id are left out", () =>
-  traced(
+  withTracedClient(
     async ({ bq, span, measured }) => {
       bq.handle(URN, () => {});
       await bq.publishRaw("orders", body({ queue: " \t", schema_version: 1 }));
@@ -93,7 +93,7 @@ test("a blank queue and a missing id are left out", () =>
   ));
 
 test("the metrics count failures, retries and dead letters, and have only the labels of the contract", () =>
-  traced(
+  withTracedClient(
     async ({ bq, spans, measured }) => {
       bq.handle(URN, () => Promise.reject(new LedgerError("down")));
       await bq.publish(URN, {});
@@ -129,7 +129,7 @@ test("the metrics count failures, retries and dead letters, and have only the la
   ));
 
 test("the span of a refused publish has both ids", () =>
-  traced(
+  withTracedClient(
     async ({ bq, span }) => {
       await assert.rejects(bq.publish(URN, {}, { messageId: "m-1" }));
       const sent = span("send orders");
@@ -155,7 +155,7 @@ for (
   ] as const
 ) {
   test(`the system of '${name}' with ${JSON.stringify(options)} is ${system}`, () =>
-    traced(
+    withTracedClient(
       async ({ bq, spans }) => {
         await bq.publish(URN, {});
         assert.equal(spans()[0]!.attributes["messaging.system"], system);
@@ -166,7 +166,7 @@ for (
 }
 
 test("a plugin that serves two brokers names neither", () =>
-  traced(async ({ spans }) => {
+  withTracedClient(async ({ spans }) => {
     const plugin = otel(NEW);
     const clients = ["redis", "kafka"].map((name) =>
       new BabelQueue(transportWith({ name })).use(plugin)
@@ -178,7 +178,7 @@ test("a plugin that serves two brokers names neither", () =>
 
 test("a trace_id that is not a UUID reaches a follow-up unchanged, and is warned of once where it is hashed", () => {
   const events: BabelQueueEvent[] = [];
-  return traced(
+  return withTracedClient(
     async ({ bq }) => {
       const followUps: string[] = [];
       bq.handle(URN, (_, ctx) => ctx.publish("urn:babel:mail:send", {}));
@@ -200,7 +200,7 @@ test("a trace_id that is not a UUID reaches a follow-up unchanged, and is warned
 });
 
 test("publish() and wrapHandler() take the contract too", () =>
-  traced(async ({ span }) => {
+  withTracedClient(async ({ span }) => {
     const tracer = trace.getTracer("test");
     const names = { ...NEW, system: "kafka" };
     const handler = wrapHandler(tracer, ({ meta }) => meta.id, {}, names);

@@ -14,7 +14,7 @@ import type { SettleEntry, Transport } from "@bq/core/transport";
 import { bytes } from "../fixtures/bytes.ts";
 import { otel } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 import { fakeClock } from "@bq/core/testing";
 
 /** A body of somebody who does not trace. */
@@ -22,7 +22,7 @@ const UNTRACED =
   `{"job":"${URN}","trace_id":"t-1","data":{},"meta":{"schema_version":1,"id":"m-1"},"attempts":0}`;
 
 test("detail 'all': a receive is linked to the publishes, a settle is the child of its handler", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, spans, span }) => {
       bq.handle(URN, (data) => {
         if (data["fail"] === true) throw new Error("no");
@@ -67,7 +67,7 @@ test("detail 'all': a receive is linked to the publishes, a settle is the child 
 });
 
 test("detail 'all': the settle of a message without a handler is a child of its publish", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, spans, span }) => {
       bq.handle("urn:other", () => {});
       await bq.publish(URN, {});
@@ -116,7 +116,7 @@ test("detail 'all': an empty receive has no span; failures are on the spans and 
     capabilities: { value: inner.capabilities },
     name: { value: inner.name },
   });
-  await traced(async ({ spans }) => {
+  await withTracedClient(async ({ spans }) => {
     const seen: string[] = [];
     const bq = new BabelQueue(flaky, {
       queue: "orders",
@@ -155,7 +155,7 @@ test("detail 'all': an empty receive has no span; failures are on the spans and 
 });
 
 test("without detail 'all' receives and settles have no spans", async () => {
-  await traced(async ({ bq, spans }) => {
+  await withTracedClient(async ({ bq, spans }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
@@ -185,7 +185,7 @@ function pointOf(
 }
 
 test("each way that a delivery ends is counted, with its URN, its queue and its reason", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, measured }) => {
       const babel = { "messaging.destination.name": URN, "messaging.babelqueue.queue": "orders" };
       let inside: number | undefined;
@@ -220,7 +220,7 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
 });
 
 test("a lease that ends before its handler is counted", async () => {
-  await traced(async ({ measured }) => {
+  await withTracedClient(async ({ measured }) => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory({ leaseMs: 50 }), {
       queue: "orders",
@@ -246,7 +246,7 @@ test("a lease that ends before its handler is counted", async () => {
 });
 
 test("the age of a message is measured at its first delivery alone, in seconds since created_at", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, measured }) => {
       bq.handle(URN, () => {
         throw new Error("no");
@@ -273,7 +273,7 @@ test("the age of a message is measured at its first delivery alone, in seconds s
 });
 
 test("a deferred delivery is counted and is not a failure; its age is measured when it is handled", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, spans, measured }) => {
       let calls = 0;
       bq.handle(URN, () => {
@@ -306,7 +306,7 @@ test("histograms advise boundaries, and a view of the SDK makes them exponential
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
   };
-  await traced(async ({ bq, metrics }) => {
+  await withTracedClient(async ({ bq, metrics }) => {
     await work(bq);
     for (const name of ["messaging.process.duration", "messaging.babelqueue.lag"]) {
       const { dataPointType, dataPoints } = (await metrics()).get(name)!;
@@ -316,7 +316,7 @@ test("histograms advise boundaries, and a view of the SDK makes them exponential
       assert.equal(buckets.boundaries.at(-1), 86_400);
     }
   });
-  await traced(
+  await withTracedClient(
     async ({ bq, metrics }) => {
       await work(bq);
       for (const name of ["messaging.process.duration", "messaging.babelqueue.lag"]) {

@@ -23,7 +23,7 @@ import { parseTracestate } from "../../otel/tracestate.ts";
 import { encodeUtf8 } from "../../core/text.ts";
 import { traceScope } from "../../internal/util/trace_context.ts";
 import { test } from "../fixtures/harness.ts";
-import { BAGGAGE, traced, URN } from "./traced.ts";
+import { BAGGAGE, URN, withTracedClient } from "./traced.ts";
 
 const traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const QUIET = { maxAttempts: 1, onEvent() {} };
@@ -44,7 +44,7 @@ test("a tracestate keeps its valid members, within the limits of the standard", 
 });
 
 test("an invalid tracestate or baggage reaches neither the handler's context nor its publishes", async () => {
-  await traced(async ({ bq }) => {
+  await withTracedClient(async ({ bq }) => {
     const seen: unknown[] = [];
     bq.handle(URN, async (_, ctx) => {
       const state = trace.getActiveSpan()!.spanContext().traceState?.serialize();
@@ -97,7 +97,7 @@ test("without a traceparent the user's sampler decides, for the trace of the tra
 });
 
 test("a handler that times out and never ends has a failed span, and is not in flight", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, span, measured }) => {
       bq.handle(URN, () => new Promise(() => {}), { timeoutMs: 1 });
       await bq.publish(URN, {});
@@ -115,7 +115,7 @@ test("a handler that times out and never ends has a failed span, and is not in f
 });
 
 test("URNs without a handler share one series", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, measured }) => {
       bq.handle(URN, () => Promise.reject(new RangeError("no stock")));
       for (const urn of ["urn:a", URN, "urn:b", "urn:c"]) {
@@ -134,7 +134,7 @@ test("URNs without a handler share one series", async () => {
 });
 
 test("the context around consume() reaches no handler and none of its messages", async () => {
-  await traced(async ({ bq }) => {
+  await withTracedClient(async ({ bq }) => {
     const seen: unknown[] = [];
     bq.handle(URN, async (_, ctx) => {
       seen.push(context.active().getValue(BAGGAGE));
@@ -152,7 +152,7 @@ test("the context around consume() reaches no handler and none of its messages",
 
 test("a transport that sends later sends each message in its own context", async () => {
   assert.equal(traceScope(), undefined);
-  await traced(() => {
+  await withTracedClient(() => {
     const as = <T>(baggage: string, run: () => T): T =>
       context.with(context.active().setValue(BAGGAGE, baggage), run);
     const scope = as("caller", traceScope)!;

@@ -19,7 +19,7 @@ import {
   wrapHandler,
 } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 
 // Contract: C322.
 test("ids of a trace and of a message belong together", async () => {
@@ -81,7 +81,7 @@ test("injectTraceparent() writes flags, and a tracestate only where there is one
 });
 
 test("wrapHandler() and publish() do the same for envelopes", async () => {
-  await traced(async ({ span }) => {
+  await withTracedClient(async ({ span }) => {
     const tracer = trace.getTracer("app");
     const headers: Record<string, string> = {};
     const envelope = await publish(tracer, URN, { a: 1 }, (made) => {

@@ -23,10 +23,10 @@ import { BabelQueue, memory } from "@bq/core";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { otel, uuidOf } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { BAGGAGE, traced, URN } from "./traced.ts";
+import { BAGGAGE, URN, withTracedClient } from "./traced.ts";
 
 test("a publish and its handler are one trace, and what they are is on the spans", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     let active: string | undefined;
     bq.handle(URN, () => void (active = trace.getActiveSpan()?.spanContext().spanId));
     const id = await bq.publish(URN, { order_id: 1042 });
@@ -65,7 +65,7 @@ test("a publish and its handler are one trace, and what they are is on the spans
 });
 
 test("a retry is in the same trace, and baggage and tracestate survive it and a dead letter", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, spans }) => {
       const seen: unknown[] = [];
       bq.handle(URN, (_, ctx) => {
@@ -102,7 +102,7 @@ test("a retry is in the same trace, and baggage and tracestate survive it and a 
 });
 
 test("ctx.publish is a child of the handler's span and keeps a trace id that is not a UUID", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     const next = "urn:babel:mail:send";
     bq.handle(URN, async (_, ctx) => {
       await ctx.publish(next, {}, { queue: "mail" });
@@ -126,7 +126,7 @@ test("ctx.publish is a child of the handler's span and keeps a trace id that is 
 
 test("a message without a trace id begins a trace; the relation 'link' begins one and links", async () => {
   for (const relation of ["parent", "link"] as const) {
-    await traced(async ({ bq, spans }) => {
+    await withTracedClient(async ({ bq, spans }) => {
       bq.handle(URN, () => {});
       await bq.publishRaw(
         "orders",
@@ -155,7 +155,7 @@ test("a message without a trace id begins a trace; the relation 'link' begins on
 });
 
 test("the span around consume() is not a parent of what it handles", async () => {
-  await traced(async ({ bq, spans, span }) => {
+  await withTracedClient(async ({ bq, spans, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`;
     await bq.publishRaw("orders", bytes(body));
@@ -176,7 +176,7 @@ test("the span around consume() is not a parent of what it handles", async () =>
 });
 
 test("a malformed traceparent is not an error: the trace is that of the trace id", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
     await bq.publishRaw(
@@ -194,7 +194,7 @@ test("a malformed traceparent is not an error: the trace is that of the trace id
 });
 
 test("missing members of a message are empty on its span, and its attempts are 0", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1}}`;
     await bq.publishRaw("orders", bytes(body));
@@ -209,7 +209,7 @@ test("missing members of a message are empty on its span, and its attempts are 0
 });
 
 test("the trace of the publish wins over a trace id that the caller gives", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     await bq.publish(URN, {}, { traceId: "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b" });
     const { traceId } = span(`publish ${URN}`).spanContext();
     for await (const { body } of bq.peek()) {
@@ -221,7 +221,7 @@ test("the trace of the publish wins over a trace id that the caller gives", asyn
 
 for (const thrown of ["a text", undefined, null, { code: 5 }]) {
   test(`a handler that throws ${JSON.stringify(thrown)} is an error on an ended span`, async () => {
-    await traced(
+    await withTracedClient(
       async ({ bq, span }) => {
         bq.handle(URN, () => {
           throw thrown;
@@ -240,7 +240,7 @@ for (const thrown of ["a text", undefined, null, { code: 5 }]) {
 }
 
 test("a publish that fails is an error on its span", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     bq.use({ name: "failing", publish: () => Promise.reject(new TypeError("no vault")) });
     await assert.rejects(bq.publish(URN, {}), /no vault/);
     const sent = span(`publish ${URN}`);
@@ -250,7 +250,7 @@ test("a publish that fails is an error on its span", async () => {
 });
 
 test("metrics count sent, handled, retried and dead-lettered messages", async () => {
-  await traced(
+  await withTracedClient(
     async ({ bq, measured }) => {
       let fail = false;
       bq.handle(URN, () => {
@@ -291,7 +291,7 @@ test("metrics count sent, handled, retried and dead-lettered messages", async ()
 });
 
 test("publishMany() has a span for each message, and each carries its own", async () => {
-  await traced(async ({ bq, spans }) => {
+  await withTracedClient(async ({ bq, spans }) => {
     bq.handle(URN, () => {});
     const ids = await bq.publishMany([1, 2, 3].map((n) => ({ message: URN, data: { n } })));
     await bq.consume({ waitMs: 0 });
@@ -381,7 +381,7 @@ test("otel() refuses another relation", () => {
 });
 
 test("each item of a batch has a span in its own trace, and only a failed one has an error", async () => {
-  await traced(async ({ bq, spans }) => {
+  await withTracedClient(async ({ bq, spans }) => {
     bq.handleBatch(URN, ([first]) => first!.fail(new Error("no")), { maxAttempts: 1 });
     for (const n of [0, 1]) await bq.publish(URN, { n });
     await bq.consume({ waitMs: 0 });
@@ -395,7 +395,7 @@ test("each item of a batch has a span in its own trace, and only a failed one ha
 });
 
 test("what an item of a batch publishes continues its own trace, and the handler is in none", async () => {
-  await traced(async ({ bq, spans }) => {
+  await withTracedClient(async ({ bq, spans }) => {
     let active: unknown = "no call";
     bq.handleBatch(URN, async (items) => {
       active = trace.getActiveSpan();

@@ -9,10 +9,10 @@
 import assert from "node:assert/strict";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 
 test("the trace goes through the outbox: the handler's span is the child of the write's", async () => {
-  await traced(async ({ bq, span }) => {
+  await withTracedClient(async ({ bq, span }) => {
     const store = new InMemoryOutboxStore();
     await new Outbox(bq, store).publish(null, URN, { order_id: 1 });
     await new OutboxRelay(bq, store).drain();
@@ -25,7 +25,7 @@ test("the trace goes through the outbox: the handler's span is the child of the 
 });
 
 test("the events of an outbox are metrics, by the name of its table", async () => {
-  await traced(async ({ bq, measured }) => {
+  await withTracedClient(async ({ bq, measured }) => {
     const store = new InMemoryOutboxStore();
     const outbox = new Outbox(bq, store);
     await outbox.publish(null, URN, {});

@@ -9,11 +9,11 @@ import assert from "node:assert/strict";
 import { type Context, context, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { test } from "../fixtures/harness.ts";
-import { traced, URN } from "./traced.ts";
+import { URN, withTracedClient } from "./traced.ts";
 
 /** Asserts that a propagator which serves only some contexts writes the span of the publish. */
 function assertCarried(setUp: () => void, serves: (given: Context) => boolean): Promise<void> {
-  return traced(async ({ bq, spans }) => {
+  return withTracedClient(async ({ bq, spans }) => {
     context.disable();
     propagation.disable();
     setUp();

@@ -69,7 +69,7 @@ interface Point {
 }
 
 /** A client with a provider registered for the time of the test. */
-export async function traced(
+export async function withTracedClient(
   work: (scenario: Traced) => Promise<void>,
   options: OtelOptions = {},
   client: BabelQueueOptions & { readonly transport?: Transport } = {},

@@ -12,7 +12,7 @@ import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
 import type { PublishOutcome } from "../../transports/kit/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { FAST, on, running } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, withOutbox } from "./fixture.ts";
 
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, n) => n);
 
@@ -37,7 +37,7 @@ const OUTCOMES = {
 
 for (const [verb, outcome] of Object.entries(OUTCOMES)) {
   for (const bad of [[3], [0, 1]]) {
-    on(
+    withOutbox(
       `parks only rows ${bad} when the broker ${verb} their whole request`,
       () => "confirmed",
       async ({ bq, store, write, published }) => {
@@ -51,7 +51,7 @@ for (const [verb, outcome] of Object.entries(OUTCOMES)) {
   }
 }
 
-on("finds good rows behind many large ones", () => "confirmed", async (fixture) => {
+withOutbox("finds good rows behind many large ones", () => "confirmed", async (fixture) => {
   const { bq, store, client, published } = fixture;
   failTogether(bq, upTo(5), OUTCOMES.refuses);
   for (const n of upTo(7)) {
@@ -66,14 +66,18 @@ on("finds good rows behind many large ones", () => "confirmed", async (fixture) 
   assert.deepEqual(await published(), [5, 6]);
 });
 
-on("sends only three rows alone to a queue that takes none", () => "confirmed", async (fixture) => {
-  const sizes = failTogether(fixture.bq, upTo(50), OUTCOMES.refuses);
-  for (const n of upTo(50)) await fixture.write(n);
-  assert.equal((await new OutboxRelay(fixture.bq, fixture.store).flush()).failed, 50);
-  assert.deepEqual(sizes, [50, 1, 1, 1]);
-});
+withOutbox(
+  "sends only three rows alone to a queue that takes none",
+  () => "confirmed",
+  async (fixture) => {
+    const sizes = failTogether(fixture.bq, upTo(50), OUTCOMES.refuses);
+    for (const n of upTo(50)) await fixture.write(n);
+    assert.equal((await new OutboxRelay(fixture.bq, fixture.store).flush()).failed, 50);
+    assert.deepEqual(sizes, [50, 1, 1, 1]);
+  },
+);
 
-on("counts no row while every publish is uncertain", () => "uncertain", async (fixture) => {
+withOutbox("counts no row while every publish is uncertain", () => "uncertain", async (fixture) => {
   const { bq, store, write, eventsOf } = fixture;
   for (const n of upTo(5)) await write(n);
   await assert.rejects(new OutboxRelay(bq, store, { maxAttempts: 1 }).flush(), /no answer/);
@@ -81,7 +85,7 @@ on("counts no row while every publish is uncertain", () => "uncertain", async (f
 });
 
 for (const backoffStepMs of [0, 60_000]) {
-  on(
+  withOutbox(
     `drains the rows behind batches that are all refused, with a backoff of ${backoffStepMs} ms`,
     (n) => n < 25 ? "refused" : "confirmed",
     async ({ bq, store, write, published }) => {
@@ -95,7 +99,7 @@ for (const backoffStepMs of [0, 60_000]) {
 }
 
 for (const method of ["drain", "run"] as const) {
-  on(
+  withOutbox(
     `finds a row behind more blocked rows than one claim reads, in ${method}()`,
     () => "confirmed",
     async ({ bq, store, client, write, published }) => {
@@ -106,12 +110,12 @@ for (const method of ["drain", "run"] as const) {
       );
       await write(1);
       const relay = new OutboxRelay(bq, store, {
-        ...FAST,
+        ...FAST_RELAY,
         batchSize: 1,
         pollIntervalMs: 3_600_000,
       });
       if (method === "drain") await relay.drain();
-      else await running(relay, async () => assert.equal((await bq.size()).ready, 1));
+      else await runRelayUntil(relay, async () => assert.equal((await bq.size()).ready, 1));
       assert.deepEqual(await published(), [1]);
     },
   );

@@ -13,7 +13,7 @@ import { redis } from "../../transports/redis/mod.ts";
 import { absentRabbitmq, absentRedis, startRabbitmq, startRedis } from "../fixtures/brokers/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { openSqlite } from "../fixtures/databases.ts";
-import { FAST, running, URN } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, URN } from "./fixture.ts";
 
 const BROKERS = [
   {
@@ -44,8 +44,8 @@ for (const { name, ignore, start, transport } of BROKERS) {
           text: n === 5 ? "x".repeat(2e6) : "",
         });
       }
-      await running(
-        new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 }),
+      await runRelayUntil(
+        new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 }),
         async () => assert.equal((await store.backlog()).pending, 0),
       );
       assert.deepEqual((await store.parked()).map(({ id }) => id), ["5"]);

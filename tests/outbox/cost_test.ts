@@ -10,8 +10,8 @@ import { systemClock } from "../../core/clock.ts";
 import type { SqlRunner } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { clientsOfFile, openSqlite, tableName } from "../fixtures/databases.ts";
-import { fill, reads } from "./rows_read.ts";
-import { MAKE } from "./sql_fixture.ts";
+import { countRowsRead, insertRows } from "./rows_read.ts";
+import { STORE_FACTORIES } from "./sql_fixture.ts";
 
 const BACKLOG = 10_000;
 const BATCH = 10;
@@ -47,7 +47,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
         Object.assign(systemClock, { elapsed: () => 0 });
         let db: SqlRunner = executor;
         const statements: string[] = [];
-        const store = MAKE[dialect]({
+        const store = STORE_FACTORIES[dialect]({
           dialect,
           query: (sql: string, values: []) => (statements.push(sql), db.query(sql, values)),
           execute: (sql: string, values: []) => (statements.push(sql), db.execute(sql, values)),
@@ -60,11 +60,11 @@ for (const { name, ignore, open } of await clientsOfFile()) {
           for (let claim = 0; claim < claims; claim++) {
             await executor.transaction(async (tx) => {
               db = tx;
-              const before = await reads(tx, table);
+              const before = await countRowsRead(tx, table);
               ids = (await store.markAndClaim(ids, BATCH, 60_000, true)).records.map(({ id }) =>
                 id
               );
-              sum.reads += await reads(tx, table) - before;
+              sum.reads += await countRowsRead(tx, table) - before;
             });
             sum.rows += ids.length;
           }
@@ -72,10 +72,12 @@ for (const { name, ignore, open } of await clientsOfFile()) {
         };
         try {
           await store.migrate();
-          await fill(executor, table, 10, "'quiet'");
+          await insertRows(executor, table, 10, "'quiet'");
           await executor.query(analyze);
           assert.equal((await relay(12)).rows, 10);
-          for (const [count, key, status] of parts) await fill(executor, table, count, key, status);
+          for (const [count, key, status] of parts) {
+            await insertRows(executor, table, count, key, status);
+          }
           // The first claims pass the blocked rows once.
           await relay(CLAIMS);
           for (const statistics of ["old", "new"]) {
@@ -105,7 +107,7 @@ test("a claim looks up the next row of a key only after the position has moved, 
   const { elapsed } = systemClock;
   Object.assign(systemClock, { elapsed: () => 0 });
   let lookUps = 0;
-  const store = MAKE.sqlite({
+  const store = STORE_FACTORIES.sqlite({
     ...executor,
     query(sql: string, values: []) {
       lookUps += Number(sql.includes("next_id"));
@@ -116,7 +118,7 @@ test("a claim looks up the next row of a key only after the position has moved, 
     (await store.markAndClaim(published, BATCH, 60_000, true)).records.map(({ id }) => id);
   try {
     await store.migrate();
-    await fill(executor, store.table, BACKLOG, `n % ${BATCH}`);
+    await insertRows(executor, store.table, BACKLOG, `n % ${BATCH}`);
     let ids = await claim([]);
     assert.equal(lookUps, 0);
     // Every key is in flight, so the position passes their next rows.

@@ -14,7 +14,7 @@ import {
   type SqlOutboxStore,
 } from "../../outbox/mod.ts";
 import { redis } from "../../transports/redis/mod.ts";
-import { OPEN, type OpenDatabase, openSqlite } from "../fixtures/databases.ts";
+import { CLIENT_OPENERS, type OpenDatabase, openSqlite } from "../fixtures/databases.ts";
 
 /** A client of a database. */
 export type Kind = "postgres" | "pg" | "mysql2" | "sqlite";
@@ -27,7 +27,7 @@ export interface OutboxDatabase extends OpenDatabase {
 
 /** Opens a database; `url` is a path for SQLite. */
 export async function openOutbox(kind: Kind, url: string, table: string): Promise<OutboxDatabase> {
-  const opened = kind === "sqlite" ? await openSqlite(url) : OPEN[kind](url);
+  const opened = kind === "sqlite" ? await openSqlite(url) : CLIENT_OPENERS[kind](url);
   const make = kind === "sqlite" ? sqliteStore : kind === "mysql2" ? mysqlStore : postgresStore;
   return { ...opened, db: opened.executor, store: make(opened.client, { table }) };
 }

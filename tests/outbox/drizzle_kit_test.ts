@@ -15,9 +15,9 @@ import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { root, run } from "../../tools/shell.ts";
 import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
-import { OPEN, openSqlite } from "../fixtures/databases.ts";
+import { CLIENT_OPENERS, openSqlite } from "../fixtures/databases.ts";
 import { child, test } from "../fixtures/harness.ts";
-import { MAKE } from "./sql_fixture.ts";
+import { STORE_FACTORIES } from "./sql_fixture.ts";
 
 const PACKAGES = ["drizzle-kit@0.31", "drizzle-orm@0.45", "pg@8", "@libsql/client@0"];
 const PROJECT = `${root}.out/drizzle-kit`;
@@ -62,7 +62,7 @@ async function assertKept(
   pushing: () => Promise<void>,
 ): Promise<void> {
   const tables = async () => (await db.query(listing)).map(({ name }) => name).sort();
-  const store = MAKE[db.dialect](db, options);
+  const store = STORE_FACTORIES[db.dialect](db, options);
   await store.migrate();
   for (const make of [sqlStore, sqlRateLimitStore, sqlCompanion]) await make(db, options).migrate();
   const ours = await tables();
@@ -78,7 +78,7 @@ async function assertKept(
 test("drizzle-kit push keeps every table on PostgreSQL", async () => {
   await (installing ??= install());
   const database = await startSql("postgres", { own: true });
-  const { executor, close } = OPEN.postgres(database.url);
+  const { executor, close } = CLIENT_OPENERS.postgres(database.url);
   try {
     await executor.execute("CREATE SCHEMA bq");
     const listing = "SELECT tablename AS name FROM pg_tables WHERE schemaname IN ('public', 'bq')";

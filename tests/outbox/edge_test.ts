@@ -18,23 +18,27 @@ import { withClient } from "../fixtures/client.ts";
 import { child, eventually, test } from "../fixtures/harness.ts";
 import { absentWorkerd, startWorkerd } from "../fixtures/workerd_program.ts";
 import { type Bridge, withBridge } from "../transports/redis/http_bridge.ts";
-import { FAST, on, running, URN } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, URN, withOutbox } from "./fixture.ts";
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 for (const method of ["flush", "drain"] as const) {
-  on(`${method}() on a closed client releases its rows`, () => "confirmed", async (fixture) => {
-    const { bq, store, write } = fixture;
-    for (const n of [1, 2, 3]) await write(n);
-    await bq.close();
-    await assert.rejects(new OutboxRelay(bq, store, { maxAttempts: 1 })[method](), {
-      code: "closed",
-    });
-    await withClient({}, async (next) => {
-      assert.equal((await new OutboxRelay(next.bq, store).drain()).published, 3);
-    });
-  });
+  withOutbox(
+    `${method}() on a closed client releases its rows`,
+    () => "confirmed",
+    async (fixture) => {
+      const { bq, store, write } = fixture;
+      for (const n of [1, 2, 3]) await write(n);
+      await bq.close();
+      await assert.rejects(new OutboxRelay(bq, store, { maxAttempts: 1 })[method](), {
+        code: "closed",
+      });
+      await withClient({}, async (next) => {
+        assert.equal((await new OutboxRelay(next.bq, store).drain()).published, 3);
+      });
+    },
+  );
 }
 
 test("only drain() without a limit deletes kept rows, 10,000 at most, and a refusal only warns", () =>
@@ -81,7 +85,7 @@ async function outboxOver({ url, token }: Bridge) {
   for (const options of [{}, {}, { queue: "audit" }]) {
     await new Outbox(bq, store).publish(db, URN, {}, options);
   }
-  const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 });
+  const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
   return { bq, store, relay, blocked };
 }
 
@@ -105,7 +109,7 @@ for (
           blocked.length > 0 ? run() : Response.json({ error }, { status });
         await assert.rejects(relay.flush(), /Cannot publish/);
         await assert.rejects(relay.drain(), /Cannot publish/);
-        await running(relay, async () => (await store.backlog()).pending === 0);
+        await runRelayUntil(relay, async () => (await store.backlog()).pending === 0);
         assert.deepEqual(await store.parked(), []);
         await bq.close();
       }),

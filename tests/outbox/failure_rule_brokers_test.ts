@@ -29,7 +29,7 @@ import { withPeer } from "../transports/artemis/harness.ts";
 import { absentPeer, controlOf, startPeer } from "../transports/azure-service-bus/peer/mod.ts";
 import { withSignatures } from "../transports/azure-service-bus/signatures.ts";
 import { kafkaOf } from "../transports/kafka/fixture.ts";
-import { admin as pulsarAdmin } from "../transports/pulsar/peer.ts";
+import { callAdminApi as pulsarAdmin } from "../transports/pulsar/peer.ts";
 import { awsError, withFaultProxy } from "../transports/sqs/fault_proxy.ts";
 import { optionsFor } from "../transports/sqs/harness.ts";
 import { URN } from "./fixture.ts";

@@ -25,7 +25,7 @@ import { eventually, test } from "../fixtures/harness.ts";
 import { openSqlite } from "../fixtures/databases.ts";
 
 export const URN = "urn:babel:orders:created";
-export const FAST: OutboxRelayOptions = {
+export const FAST_RELAY: OutboxRelayOptions = {
   pollIntervalMs: 5,
   backoffStepMs: 1,
   backlogIntervalMs: 0,
@@ -34,7 +34,7 @@ export const FAST: OutboxRelayOptions = {
 export type Answer = "confirmed" | "refused" | "denied" | "unsupported" | "uncertain" | "down";
 
 /** Memory whose answer to each publish the test chooses. */
-export function scripted(answer: (message: Outgoing, queue: string) => Answer): Transport {
+export function scriptedTransport(answer: (message: Outgoing, queue: string) => Answer): Transport {
   const inner = memory();
   let emit: (event: { type: "connected" } | { type: "disconnected" }) => void;
   return {
@@ -103,14 +103,14 @@ export interface Fixture {
 }
 
 /** Runs a test on SQLite and a scripted transport. */
-export function on(
+export function withOutbox(
   behaviour: string,
   answer: (n: number, times: number) => Answer,
   body: (fixture: Fixture) => Promise<void>,
 ): void {
   test(`OutboxRelay ${behaviour}`, async () => {
     const times: Map<number, number> = new Map();
-    const transport = scripted(({ body }) => {
+    const transport = scriptedTransport(({ body }) => {
       const { n } = JSON.parse(text(body)).data;
       times.set(n, (times.get(n) ?? 0) + 1);
       return answer(n, times.get(n)!);
@@ -150,7 +150,7 @@ async function numbersOn(bq: BabelQueue): Promise<number[]> {
 }
 
 /** Runs a relay until `until` holds. */
-export async function running(
+export async function runRelayUntil(
   relay: OutboxRelay,
   until: () => unknown,
 ): Promise<void> {

@@ -11,11 +11,11 @@ import { systemClock } from "../../core/clock.ts";
 import type { BabelQueue } from "../../mod.ts";
 import { InMemoryOutboxStore, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
-import { FAST, on, running } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, withOutbox } from "./fixture.ts";
 import { untilAfter } from "../fixtures/timers.ts";
 
 /** No publish times out and no lease ends during a test. */
-const LONG = { ...FAST, timeoutMs: 3_600_000, leaseMs: 7_200_000 };
+const LONG = { ...FAST_RELAY, timeoutMs: 3_600_000, leaseMs: 7_200_000 };
 const BODY = '{"data":{"n":0}}';
 const hang = (): Promise<never> => new Promise(() => {});
 
@@ -31,7 +31,7 @@ function blockSlowQueue({ transport }: BabelQueue): () => void {
 }
 
 for (const method of ["run", "flush"] as const) {
-  on(
+  withOutbox(
     `marks confirmed, refused and invalid rows while another queue hangs, in ${method}()`,
     (n) => n === 2 ? "refused" : "confirmed",
     async ({ bq, store, client, write, published }) => {
@@ -54,7 +54,7 @@ for (const method of ["run", "flush"] as const) {
   );
 }
 
-on(
+withOutbox(
   "marks a batch while the next one hangs",
   () => "confirmed",
   async ({ bq, store, client, write }) => {
@@ -70,7 +70,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "keeps every result when a mark fails while another queue hangs",
   () => "confirmed",
   async ({ bq, store, client, write, published, eventsOf }) => {
@@ -85,7 +85,7 @@ on(
       return Promise.reject(new Error("it is down"));
     };
     const relay = new OutboxRelay(bq, store, LONG);
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1]);
     assert.deepEqual(eventsOf("outboxBlocked").map(({ error }) => error.message), ["it is down"]);
   },
@@ -94,7 +94,7 @@ on(
 for (
   const call of ["claim", "markAndClaim", "published", "failed", "release", "backlog", "purge"]
 ) {
-  on(
+  withOutbox(
     `emits outboxBlocked and stops when the store's ${call}() and listen() hang`,
     (n) => call === "release" ? "down" : n === 1 ? "refused" : "confirmed",
     async ({ bq, store, write, eventsOf }) => {
@@ -110,7 +110,7 @@ for (
         return claimed;
       };
       const relay = new OutboxRelay(bq, store, { databaseTimeoutMs: 20, backlogIntervalMs: 5 });
-      await running(relay, () =>
+      await runRelayUntil(relay, () =>
         assert.match(
           eventsOf("outboxBlocked")[0]?.error.message ?? "",
           /^Cannot \w+ rows of 'babelqueue_outbox': .* 20 ms \(databaseTimeoutMs\)$/,
@@ -119,7 +119,7 @@ for (
   );
 }
 
-on(
+withOutbox(
   "releases the rows of a claim that answers after its timeout",
   () => "confirmed",
   async ({ bq, store, write }) => {
@@ -135,7 +135,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "does not publish a row again that was marked during a fetch",
   () => "confirmed",
   async ({ bq, published }) => {
@@ -153,12 +153,12 @@ on(
       return rows;
     };
     const relay = new OutboxRelay(bq, store, { ...LONG, batchSize: 2 });
-    await running(relay, () => assert.equal(store.pendingCount(), 0));
+    await runRelayUntil(relay, () => assert.equal(store.pendingCount(), 0));
     assert.deepEqual(await published(), [0]);
   },
 );
 
-on(
+withOutbox(
   "keeps the order of a key when a store that picks its rows answers late",
   () => "confirmed",
   async ({ bq, published, eventsOf }) => {
@@ -172,12 +172,12 @@ on(
       return rows;
     };
     const relay = new OutboxRelay(bq, store, { ...LONG, batchSize: 1, databaseTimeoutMs: 20 });
-    await running(relay, () => assert.equal(store.pendingCount(), 0));
+    await runRelayUntil(relay, () => assert.equal(store.pendingCount(), 0));
     assert.deepEqual(await published(), [1, 2]);
   },
 );
 
-on(
+withOutbox(
   "publishes when every claim answers after its timeout",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
@@ -189,24 +189,24 @@ on(
     store.markAndClaim = (...args) =>
       claim(...args).finally(() => systemClock.sleep(30, end.signal));
     const relay = new OutboxRelay(bq, store, { ...LONG, databaseTimeoutMs: 5 });
-    await running(relay, async () => assert.deepEqual(await published(), [1, 2])).finally(() =>
-      end.abort()
+    await runRelayUntil(relay, async () => assert.deepEqual(await published(), [1, 2])).finally(
+      () => end.abort(),
     );
   },
 );
 
-on(
+withOutbox(
   "replaces a claim that does not answer within its lease",
   () => "confirmed",
   async ({ bq, store }) => {
     let claims = 0;
     store.claim = () => (claims++, hang());
-    const options = { ...FAST, databaseTimeoutMs: 20, timeoutMs: 50, leaseMs: 100 };
-    await running(new OutboxRelay(bq, store, options), () => assert.ok(claims >= 2));
+    const options = { ...FAST_RELAY, databaseTimeoutMs: 20, timeoutMs: 50, leaseMs: 100 };
+    await runRelayUntil(new OutboxRelay(bq, store, options), () => assert.ok(claims >= 2));
   },
 );
 
-on("purges chunk by chunk until the stop", () => "confirmed", async ({ bq, client }) => {
+withOutbox("purges chunk by chunk until the stop", () => "confirmed", async ({ bq, client }) => {
   const store = sqliteStore(client as Parameters<typeof sqliteStore>[0], { keepPublishedMs: 1 });
   for (let n = 0; n < 3_001; n++) {
     await store.published([await store.save(BODY, "orders", {}, client)]);

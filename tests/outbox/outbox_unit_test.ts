@@ -29,12 +29,12 @@ import { fakeClock } from "../../features/testing/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { bodyText } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { FAST, running, scripted, URN } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, scriptedTransport, URN } from "./fixture.ts";
 
 test("Outbox.publish() writes what publish() would have sent", async () => {
   const sent: Outgoing[] = [];
   const bq = new BabelQueue(
-    scripted((message) => {
+    scriptedTransport((message) => {
       sent.push(message);
       return "confirmed";
     }),
@@ -129,7 +129,7 @@ test("Outbox.write() takes an envelope of its own; the queue is the envelope's, 
 test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
   const clock = fakeClock();
   const bq = new BabelQueue(
-    scripted(({ body }) => {
+    scriptedTransport(({ body }) => {
       const { n } = JSON.parse(text(body)).data;
       return n === 1 ? "refused" : "confirmed";
     }),
@@ -203,8 +203,8 @@ test("OutboxRelay publishes every row that the contract's store has claimed for 
   for (let n = 0; n < 9; n++) await store.save("{}", "orders");
   const unclaimed = [...await store.fetchUnpublished(9)];
   store.fetchUnpublished = (limit) => Promise.resolve(unclaimed.splice(0, limit));
-  const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 2 });
-  await running(relay, () => assert.equal(store.pendingCount(), 0));
+  const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 2 });
+  await runRelayUntil(relay, () => assert.equal(store.pendingCount(), 0));
   await bq.close();
 });
 

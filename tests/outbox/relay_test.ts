@@ -13,21 +13,21 @@ import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
 import { InMemoryOutboxStore, Outbox, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { FAST, on, running } from "./fixture.ts";
+import { FAST_RELAY, runRelayUntil, withOutbox } from "./fixture.ts";
 
-on(
+withOutbox(
   "publishes in the order of writing, however many batches that takes",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 95; n++) await write(n);
-    const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 10 });
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 10 });
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), Array.from({ length: 95 }, (_, n) => n));
     assert.equal(eventsOf("outboxPublished").reduce((sum, { count }) => sum + count, 0), 95);
   },
 );
 
-on(
+withOutbox(
   "tries a refused row again with backoff; its key waits for it, and no other",
   (n, times) => n === 1 && times < 4 ? "refused" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
@@ -35,8 +35,8 @@ on(
     await write(2, "b");
     await write(3, "a");
     await write(4);
-    await running(
-      new OutboxRelay(bq, store, FAST),
+    await runRelayUntil(
+      new OutboxRelay(bq, store, FAST_RELAY),
       async () => assert.equal((await store.backlog()).pending, 0),
     );
     assert.deepEqual(await published(), [2, 4, 1, 3]);
@@ -49,14 +49,14 @@ on(
   },
 );
 
-on(
+withOutbox(
   "parks a row after maxAttempts, with an event, and publishes it once it is unparked",
   (n, times) => n === 1 && times <= 3 ? "refused" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "a");
-    const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 3 });
-    await running(relay, async () => assert.equal((await store.backlog()).parked, 1));
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 3 });
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).parked, 1));
     assert.deepEqual(await published(), []);
     const [event, ...more] = eventsOf("outboxParked");
     assert.deepEqual([event?.rowId, event?.attempts, event?.level, more.length], [
@@ -67,59 +67,59 @@ on(
     ]);
     assert.match((await store.parked())[0]!.lastError, /^Error: refused|refused$/);
     await store.unpark();
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1, 2]);
   },
 );
 
-on(
+withOutbox(
   "parks a row at once after a permanent error",
   (n) => n === 1 ? "unsupported" : "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1);
     await write(2);
-    const done = await new OutboxRelay(bq, store, FAST).drain();
+    const done = await new OutboxRelay(bq, store, FAST_RELAY).drain();
     assert.deepEqual(done, { published: 1, failed: 1, attempted: 2 });
     assert.deepEqual([await published(), (await store.backlog()).parked], [[2], 1]);
   },
 );
 
-on(
+withOutbox(
   "polls again soon after it found a row",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
     let written = 1;
     await write(0);
-    await running(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
+    await runRelayUntil(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
       if (written < 4 && (await store.backlog()).pending === 0) await write(written++);
       assert.equal((await published()).length, 4);
     });
   },
 );
 
-on(
+withOutbox(
   "parks a row whose queue is missing or forbidden, and publishes the others",
   (n) => n === 1 ? "denied" : "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1);
     await write(2);
-    const relay = new OutboxRelay(bq, store, { ...FAST, batchSize: 1, maxAttempts: 2 });
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 1, maxAttempts: 2 });
     assert.equal((await relay.flush()).failed, 1);
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual([await published(), (await store.backlog()).parked], [[2], 1]);
   },
 );
 
 let cut = true;
-on(
+withOutbox(
   "neither counts nor parks anything while the broker is down",
   () => cut ? "down" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     cut = true;
     for (let n = 0; n < 5; n++) await write(n, "a");
-    const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 });
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
     await assert.rejects(relay.flush(), /the line is cut/);
-    await running(relay, async () => {
+    await runRelayUntil(relay, async () => {
       if (eventsOf("outboxBlocked").length >= 3) cut = false;
       assert.equal((await store.backlog()).pending, 0);
     });
@@ -130,14 +130,14 @@ on(
   },
 );
 
-on(
+withOutbox(
   "publishes an uncertain row again, uncounted, and later ones of its key after it",
   (n, times) => n === 1 && times < 3 ? "uncertain" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "a");
-    const relay = new OutboxRelay(bq, store, { ...FAST, maxAttempts: 1 });
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1, 1, 1, 2]);
     assert.deepEqual(
       eventsOf("outboxFailed").map(({ uncertain, attempts }) => [uncertain, attempts]),
@@ -150,7 +150,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "sends nothing of a claim that could end before the broker answers, and gives it back",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
@@ -166,7 +166,7 @@ on(
       },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, slow, { ...FAST, timeoutMs: 100, leaseMs: 200 });
+    const relay = new OutboxRelay(bq, slow, { ...FAST_RELAY, timeoutMs: 100, leaseMs: 200 });
     assert.deepEqual(await relay.flush(), { published: 0, failed: 0, attempted: 0 });
     assert.deepEqual(await published(), []);
     const { records } = await store.claim(1, 1_000);
@@ -174,7 +174,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "marks what it published as soon as the database answers, and publishes it once",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
@@ -189,14 +189,14 @@ on(
       claim: { value: store.claim.bind(store) },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, shaky, { ...FAST, batchSize: 2 });
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    const relay = new OutboxRelay(bq, shaky, { ...FAST_RELAY, batchSize: 2 });
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [0, 1, 2, 3, 4]);
     assert.equal(eventsOf("outboxBlocked").length, 3);
   },
 );
 
-on(
+withOutbox(
   "continues when the database was down at a claim",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
@@ -214,19 +214,19 @@ on(
       published: { value: store.published.bind(store) },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, shaky, { ...FAST, batchSize: 2 });
+    const relay = new OutboxRelay(bq, shaky, { ...FAST_RELAY, batchSize: 2 });
     await assert.rejects(relay.flush(), /the database is down/);
-    await running(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual((await published()).sort(), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
     assert.ok(eventsOf("outboxBlocked").length > 0);
   },
 );
 
-on(
+withOutbox(
   "stops at once when it is idle, and marks what it has published when it is not",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
-    const relay = new OutboxRelay(bq, store, { ...FAST, pollIntervalMs: 60_000 });
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, pollIntervalMs: 60_000 });
     const stop = new AbortController();
     const run = relay.run({ signal: stop.signal });
     await assert.rejects(relay.run(), /it is already running/);
@@ -234,7 +234,7 @@ on(
     await run;
     for (let n = 0; n < 50; n++) await write(n);
     const again = new AbortController();
-    const small = new OutboxRelay(bq, store, { ...FAST, batchSize: 1 }).run({
+    const small = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 1 }).run({
       signal: again.signal,
     });
     await eventually(async () => assert.ok((await published()).length > 5));
@@ -248,7 +248,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "ends with the error when the client is closed or the broker reports a fatal error",
   () => "confirmed",
   async ({ bq, store, write }) => {
@@ -261,12 +261,12 @@ on(
       open: () => Promise.reject(new ConnectionError("wrong password", { fatal: true })),
       close: () => Promise.resolve(),
     } as unknown as Transport, { onEvent: () => {} });
-    await assert.rejects(new OutboxRelay(wrong, store, FAST).run(), /wrong password/);
+    await assert.rejects(new OutboxRelay(wrong, store, FAST_RELAY).run(), /wrong password/);
     await wrong.close();
     assert.equal((await store.claim(1, 1)).records.length, 1);
     await bq.close();
     await eventually(async () => assert.equal((await store.claim(1, 1)).records.length, 1));
-    await assert.rejects(new OutboxRelay(bq, store, FAST).run(), /closed/);
+    await assert.rejects(new OutboxRelay(bq, store, FAST_RELAY).run(), /closed/);
   },
 );
 

@@ -7,7 +7,7 @@
 import type { SqlRunner } from "../../outbox/mod.ts";
 
 /** Adds rows; `key` and `status` are SQL, and may use the number `n` of the row. */
-export function fill(
+export function insertRows(
   db: SqlRunner,
   table: string,
   count: number,
@@ -26,7 +26,7 @@ export function fill(
 }
 
 /** Rows and index entries that this connection has read. SQLite does not count them. */
-export async function reads(db: SqlRunner, table: string): Promise<number> {
+export async function countRowsRead(db: SqlRunner, table: string): Promise<number> {
   if (db.dialect === "sqlite") return 0;
   const rows = await db.query(
     db.dialect === "mysql"

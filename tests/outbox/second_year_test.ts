@@ -11,8 +11,8 @@ import assert from "node:assert/strict";
 import { sqlStore } from "../features/companion/store_sql_suite.ts";
 import { clientsOfFile, tableName } from "../fixtures/databases.ts";
 import { test } from "../fixtures/harness.ts";
-import { fill, reads } from "./rows_read.ts";
-import { MAKE } from "./sql_fixture.ts";
+import { countRowsRead, insertRows } from "./rows_read.ts";
+import { STORE_FACTORIES } from "./sql_fixture.ts";
 
 const ROWS = 10_000;
 
@@ -32,10 +32,10 @@ function metered(executor: SqlExecutor<unknown>) {
     return await executor.transaction(async (tx) => {
       measured = tx;
       plans = "";
-      const before = await reads(tx, table);
+      const before = await countRowsRead(tx, table);
       await work();
       measured = undefined;
-      return { rows: await reads(tx, table) - before, plans };
+      return { rows: await countRowsRead(tx, table) - before, plans };
     });
   };
   return { executor: { ...executor, query }, costOf };
@@ -46,7 +46,7 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     const database = await open();
     const { executor, costOf } = metered(database.executor);
     const table = tableName();
-    const store = MAKE[executor.dialect](executor, { table });
+    const store = STORE_FACTORIES[executor.dialect](executor, { table });
     const assertCheap = async () => {
       const { rows, plans } = await costOf(table, async () => {
         const { pending, parked } = await store.backlog();
@@ -57,9 +57,9 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     };
     try {
       await store.migrate();
-      await fill(executor, table, ROWS, "NULL", "'published'");
-      await fill(executor, table, 3, "NULL", "'parked'");
-      await fill(executor, table, 2, "NULL");
+      await insertRows(executor, table, ROWS, "NULL", "'published'");
+      await insertRows(executor, table, 3, "NULL", "'parked'");
+      await insertRows(executor, table, 2, "NULL");
       await assertCheap();
       if (executor.dialect === "mysql") return;
       // The manual's statement would fail if `migrate` had built the index on this older table.

@@ -19,7 +19,7 @@ import { test } from "../fixtures/harness.ts";
 import { type Client, tableName } from "../fixtures/databases.ts";
 
 /** The stores by dialect. */
-export const MAKE: Record<SqlDialect, typeof postgresStore> = {
+export const STORE_FACTORIES: Record<SqlDialect, typeof postgresStore> = {
   postgres: postgresStore,
   mysql: mysqlStore,
   sqlite: sqliteStore,
@@ -51,7 +51,7 @@ export function testsOver(
       const { executor: db, client, close } = await open();
       const table = tableName();
       const another = (more: SqlOutboxOptions = {}): SqlOutboxStore =>
-        MAKE[db.dialect](client, { table, ...options, ...more });
+        STORE_FACTORIES[db.dialect](client, { table, ...options, ...more });
       const store = another();
       const events: BabelQueueEvent[] = [];
       const bq = new BabelQueue(memory(), {

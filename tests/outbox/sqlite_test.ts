@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { defineMessage } from "../../mod.ts";
 import { Outbox, OutboxRelay, sqliteRunner } from "../../outbox/mod.ts";
-import { type Fixture, on, URN } from "./fixture.ts";
+import { type Fixture, URN, withOutbox } from "./fixture.ts";
 
 /** Its schema answers only after a synchronous transaction has ended. */
 const Order = defineMessage<{ n: number }, { n: number }>(URN, {
@@ -35,7 +35,7 @@ function transaction<T>({ client }: Fixture, end: "COMMIT" | "ROLLBACK", work: (
 
 for (const [kind, message] of [["a URN", URN], ["a definition", Order]] as const) {
   for (const through of ["database", "runner"]) {
-    on(
+    withOutbox(
       `publishes ${kind} only if the synchronous transaction of a ${through} commits`,
       () => "confirmed",
       async (fixture) => {
@@ -61,14 +61,18 @@ for (const [kind, message] of [["a URN", URN], ["a definition", Order]] as const
   }
 }
 
-on("leaves no row of a message that its schema refuses", () => "confirmed", async (fixture) => {
-  const { bq, store, client } = fixture;
-  const write = () => new Outbox(bq, store).publish(client, Order, { n: -1 });
-  await assert.rejects(transaction(fixture, "COMMIT", write), { code: "invalid_payload" });
-  assert.deepEqual(await store.backlog(), { pending: 0, parked: 0, oldestMs: 0 });
-});
+withOutbox(
+  "leaves no row of a message that its schema refuses",
+  () => "confirmed",
+  async (fixture) => {
+    const { bq, store, client } = fixture;
+    const write = () => new Outbox(bq, store).publish(client, Order, { n: -1 });
+    await assert.rejects(transaction(fixture, "COMMIT", write), { code: "invalid_payload" });
+    assert.deepEqual(await store.backlog(), { pending: 0, parked: 0, oldestMs: 0 });
+  },
+);
 
-on(
+withOutbox(
   "shows a committed row whose message never came as parked",
   () => "confirmed",
   async (fixture) => {
@@ -87,7 +91,7 @@ on(
   },
 );
 
-on(
+withOutbox(
   "lets no row overtake an earlier one of its key that waits for a plugin",
   () => "confirmed",
   async (fixture) => {

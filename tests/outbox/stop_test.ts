@@ -10,9 +10,14 @@ import assert from "node:assert/strict";
 import { ConnectionError, monitor } from "@bq/core";
 import { InMemoryOutboxStore, OutboxRelay } from "@bq/core/outbox";
 import type { PublishOutcome } from "@bq/core/transport";
-import { B0, type ClientFixture, ended, withClient } from "../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  type ClientFixture,
+  DEFAULT_BODY,
+  withClient,
+} from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
-import { never, type Script, ScriptedTransport } from "../runtime/scripted.ts";
+import { hangForever, type Script, ScriptedTransport } from "../runtime/scripted.ts";
 
 interface RelayFixture extends ClientFixture<ScriptedTransport> {
   readonly store: InMemoryOutboxStore;
@@ -27,7 +32,7 @@ interface RelayFixture extends ClientFixture<ScriptedTransport> {
 function withRelay(script: Script, work: (fixture: RelayFixture) => Promise<void>): Promise<void> {
   return withClient({ transport: new ScriptedTransport(script) }, async (fixture) => {
     const store = new InMemoryOutboxStore();
-    await store.save(B0, "orders");
+    await store.save(DEFAULT_BODY, "orders");
     const relay = new OutboxRelay(fixture.bq, store, { maxAttempts: 1 });
     const [stop, force] = [new AbortController(), new AbortController()];
     let run = Promise.resolve();
@@ -43,7 +48,7 @@ function withRelay(script: Script, work: (fixture: RelayFixture) => Promise<void
       await work({ ...fixture, store, relay, stop, force, start });
     } finally {
       force.abort();
-      await ended(run, fixture.clock);
+      await advanceUntilSettled(run, fixture.clock);
     }
   });
 }
@@ -53,7 +58,7 @@ async function publishesLater({ relay, store, transport, clock, seen }: RelayFix
   assert.deepEqual([store.pendingCount(), seen.of("outboxParked")], [1, []]);
   transport.script = {};
   await clock.advance(30_000);
-  assert.equal((await ended(relay.drain(), clock)).published, 1);
+  assert.equal((await advanceUntilSettled(relay.drain(), clock)).published, 1);
 }
 
 test("a relay stops after a second while the broker cannot be reached", () =>
@@ -66,7 +71,7 @@ test("a relay stops after a second while the broker cannot be reached", () =>
   }));
 
 test("a stopping relay waits for a connected broker, and no longer once it is lost", () =>
-  withRelay({ publish: never }, async (fixture) => {
+  withRelay({ publish: hangForever }, async (fixture) => {
     const { stop, clock, transport, seen } = fixture;
     const hasEnded = await fixture.start();
     stop.abort();
@@ -99,7 +104,7 @@ test("a forced stop of a relay cancels a publish, and that is no refusal of the 
 for (const call of ["fetchUnpublished", "markPublished"] as const) {
   test(`a forced stop ends a relay after two seconds while ${call}() hangs`, () =>
     withRelay({}, async ({ store, stop, force, clock, start }) => {
-      store[call] = never;
+      store[call] = hangForever;
       const hasEnded = await start();
       stop.abort();
       await clock.advance(3_000);

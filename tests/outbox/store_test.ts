@@ -12,8 +12,8 @@ import type { BabelQueueError } from "../../mod.ts";
 import { OutboxRelay, postgresStore } from "../../outbox/mod.ts";
 import { sqlStore } from "../../features/idempotency/mod.ts";
 import { bodyText } from "../fixtures/bytes.ts";
-import { FAST, running } from "./fixture.ts";
-import { MAKE, testsOver } from "./sql_fixture.ts";
+import { FAST_RELAY, runRelayUntil } from "./fixture.ts";
+import { STORE_FACTORIES, testsOver } from "./sql_fixture.ts";
 import { eventually } from "../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../fixtures/databases.ts";
 import { queryBuilders } from "../internal/sql/query_builders.ts";
@@ -405,7 +405,10 @@ for (const database of await clientsOfFile()) {
           /undo/,
         );
         assert.equal(await builder.runner.execute(`UPDATE ${store.table} SET last_error = '?'`), 1);
-        const relay = new OutboxRelay(bq, MAKE[db.dialect](builder.runner, { table: store.table }));
+        const relay = new OutboxRelay(
+          bq,
+          STORE_FACTORIES[db.dialect](builder.runner, { table: store.table }),
+        );
         assert.equal((await relay.drain()).published, 1);
       }
     },
@@ -427,7 +430,7 @@ for (const database of await clientsOfFile()) {
         listen: (wake: () => void, signal: AbortSignal) => listen(listening(wake), signal),
       });
       const written = idle.promise.then(() => db.transaction((tx) => outbox.publish(tx, URN, {})));
-      await running(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
+      await runRelayUntil(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
         await written;
         assert.equal((await bq.size()).ready, 1);
       });
@@ -439,8 +442,8 @@ for (const database of await clientsOfFile()) {
   on("relays over a pool of one connection", async ({ outbox, client, store, bq }) => {
     await outbox.publish(client, URN, {});
     const pool = new pg.Pool({ ...(client as pg.Pool).options, max: 1 });
-    const relay = new OutboxRelay(bq, postgresStore(pool, { table: store.table }), FAST);
-    await running(relay, async () => assert.equal((await bq.size()).ready, 1))
+    const relay = new OutboxRelay(bq, postgresStore(pool, { table: store.table }), FAST_RELAY);
+    await runRelayUntil(relay, async () => assert.equal((await bq.size()).ready, 1))
       .finally(() => pool.end());
   });
 }

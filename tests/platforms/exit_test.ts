@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { absent, PLATFORMS, start } from "./start.ts";
+import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
 const PROGRAMS: readonly [what: string, program: string][] = [
   ["imports every entry point", "import.ts"],
@@ -18,10 +18,10 @@ const PROGRAMS: readonly [what: string, program: string][] = [
 ];
 
 for (const platform of PLATFORMS) {
-  const ignore = absent(platform);
+  const ignore = isPlatformMissing(platform);
   for (const [what, program] of PROGRAMS) {
     test(`a process on ${platform} that ${what} exits by itself`, async () => {
-      const ended = await start(platform, program);
+      const ended = await runProgram(platform, program);
       assert.equal(ended.timedOut, false, `still running: ${ended.stdout}${ended.stderr}`);
       assert.equal(ended.code, 0, ended.stdout + ended.stderr);
       assert.equal(ended.stdout.trim(), "done");

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { test, testedPlatforms } from "../fixtures/harness.ts";
-import { absent, PLATFORMS, start } from "./start.ts";
+import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
 /** The program handles 40 MB of messages between its two measurements; a twentieth of them shows. */
 const ALLOWED_BYTES = 2_000_000;
@@ -16,7 +16,7 @@ const ALLOWED_OBJECTS = 40;
 
 for (const platform of testedPlatforms(PLATFORMS)) {
   test(`memory and open handles return to where they were on ${platform}`, async () => {
-    const ended = await start(platform, "leak.ts");
+    const ended = await runProgram(platform, "leak.ts");
     assert.equal(ended.code, 0, ended.stdout + ended.stderr);
     const { before, after } = JSON.parse(ended.stdout);
     assert.deepEqual(after.handles, before.handles);
@@ -26,5 +26,5 @@ for (const platform of testedPlatforms(PLATFORMS)) {
     }
     const growth = after.bytes - before.bytes;
     assert.ok(growth < ALLOWED_BYTES, `${growth} bytes more are retained`);
-  }, { ignore: absent(platform), timeoutMs: 90_000 });
+  }, { ignore: isPlatformMissing(platform), timeoutMs: 90_000 });
 }

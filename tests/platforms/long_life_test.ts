@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { BLOCKED_TIMEOUT_MS } from "./programs/progress.ts";
 import type { Left } from "./programs/verbs.ts";
-import { absent, PLATFORMS, start } from "./start.ts";
+import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
 /**
  * A listener that is never taken back costs 200 to 1,500 bytes a call; what the engine keeps by itself,
@@ -23,7 +23,7 @@ for (const platform of PLATFORMS) {
     test(
       `100,000 calls of each verb leave nothing behind, ${state}, on ${platform}`,
       async () => {
-        const ended = await start(platform, "long_life.ts", {
+        const ended = await runProgram(platform, "long_life.ts", {
           args: [state],
           timeoutMs: BLOCKED_TIMEOUT_MS,
         });
@@ -35,7 +35,7 @@ for (const platform of PLATFORMS) {
           assert.equal(listeners, 0, `${verb} listens to the signal of the caller`);
         }
       },
-      { ignore: absent(platform), timeoutMs: BLOCKED_TIMEOUT_MS },
+      { ignore: isPlatformMissing(platform), timeoutMs: BLOCKED_TIMEOUT_MS },
     );
   }
 }

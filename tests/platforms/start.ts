@@ -36,7 +36,7 @@ export interface StartOptions {
 }
 
 /** Runs a program to its end. It has a minute, or the time given, and then did not exit by itself. */
-export function start(
+export function runProgram(
   platform: Platform,
   program: string,
   { args = [], timeoutMs = 60_000 }: StartOptions = {},
@@ -46,6 +46,6 @@ export function start(
 }
 
 /** Checks whether tests on a platform have to be skipped because it is not installed. */
-export function absent(platform: Platform): boolean {
+export function isPlatformMissing(platform: Platform): boolean {
   return requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
 }

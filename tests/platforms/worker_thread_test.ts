@@ -7,12 +7,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
-import { absent, PLATFORMS, start } from "./start.ts";
+import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
 for (const platform of PLATFORMS) {
   test(`a Worker of ${platform} publishes and handles`, async () => {
-    const ended = await start(platform, "start_worker.ts");
+    const ended = await runProgram(platform, "start_worker.ts");
     assert.equal(ended.code, 0, ended.stdout + ended.stderr);
     assert.deepEqual(JSON.parse(ended.stdout), [{ order_id: 1042 }]);
-  }, { ignore: absent(platform), timeoutMs: 90_000 });
+  }, { ignore: isPlatformMissing(platform), timeoutMs: 90_000 });
 }

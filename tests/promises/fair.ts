@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import type { BabelQueue } from "@bq/core";
 import type { RunningBroker } from "../fixtures/brokers/mod.ts";
-import { inLine } from "../fixtures/fair_line.ts";
+import { countFairBacklog } from "../fixtures/fair_line.ts";
 import { jobClientOf } from "./job_plan.ts";
 import { Ledger } from "./ledger.ts";
 import { type Booking, traceIdOf, URNS } from "./plan.ts";
@@ -51,7 +51,7 @@ export async function playFair(
     await withoutCrashes(stage);
     await withKills(stage);
     await workers.stopAll();
-    audit(ledger, await inLine(bq, queue));
+    audit(ledger, await countFairBacklog(bq, queue));
   } finally {
     await workers.killAll();
     await close();
@@ -110,7 +110,7 @@ function bookingOf(n: number): Booking {
 
 function hasMoved({ bq, queue, ledger }: Stage, count: number): Promise<void> {
   const check = (): Promise<boolean> =>
-    inLine(bq, queue).then((moved) => moved >= count, () => false);
+    countFairBacklog(bq, queue).then((moved) => moved >= count, () => false);
   return ledger.until(`${count} messages are in the line`, check);
 }
 

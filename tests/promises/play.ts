@@ -36,7 +36,7 @@ export interface Played {
 }
 
 /** Plays a trial. It rejects for one that does not end. */
-export async function play(
+export async function runTrial(
   trial: Trial,
   broker: LedgerBroker,
   store: RunningBroker,

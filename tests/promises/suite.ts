@@ -15,7 +15,7 @@ import {
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
 import { playFair } from "./fair.ts";
 import { playJobs } from "./jobs.ts";
-import { type LedgerBroker, play } from "./play.ts";
+import { type LedgerBroker, runTrial } from "./play.ts";
 import { SET_UP_BY_NAME } from "./setups.ts";
 import {
   companionTrialsOf,
@@ -54,7 +54,7 @@ export async function ledgerTests(
         const own = trial.event === STORE_KILL
           ? await startRedis({ own: true, persistent: true })
           : undefined;
-        const { findings, window } = await play(trial, broker(), own ?? store())
+        const { findings, window } = await runTrial(trial, broker(), own ?? store())
           .finally(() => own?.stop());
         if (UNBOUNDED.includes(trial.feature)) ahead.push(window - trial.handlers);
         const complaints = findings.map(({ check, found }) =>

@@ -14,18 +14,18 @@ import { DEFAULT_FLOW } from "../../runtime/api/flow_options.ts";
 import { DEFAULTS, resolveOptions } from "../../runtime/api/options.ts";
 import { test } from "../fixtures/harness.ts";
 import {
-  B0,
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
+  DEFAULT_BODY,
   envelope,
   NO_COUNTS,
   NOW_MS,
-  parsed,
+  parseBody,
   URN,
   withClient,
 } from "../fixtures/client.ts";
 import { documentedDefaults } from "./documented.ts";
-import { never, ScriptedTransport } from "../runtime/scripted.ts";
+import { hangForever, ScriptedTransport } from "../runtime/scripted.ts";
 
 const documented = new Map(
   ["options", "router", "publish_options", "run_options"].flatMap((file) => [
@@ -107,7 +107,7 @@ test("a client without options publishes to and works on 'default'", async () =>
   const transport = new ScriptedTransport();
   await withClient({ transport, queue: undefined as never }, async ({ bq, clock }) => {
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(transport.published[0]?.queue, "default");
     assert.equal(transport.receives[0]?.queue, "default");
   });
@@ -128,7 +128,7 @@ const BEHAVIOUR: Readonly<
     bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
     for (const queue of ["shop", "video"]) {
       transport.put(queue);
-      await ended(bq.consume({ queue, waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ queue, waitMs: 0 }), clock);
     }
     assert.deepEqual(queues, ["shop", "video"]);
   }],
@@ -137,13 +137,13 @@ const BEHAVIOUR: Readonly<
       throw new Error("boom");
     });
     for (const attempts of ["5", "6"]) transport.put("shop", envelope({ attempts }));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transport.settlements, ["retry", "ack"]);
   }],
   "HandleOptions.onFinalFailure": ["undefined", async ({ bq, transport, clock }) => {
     bq.handle(URN, () => Promise.reject(new Error("boom")), { maxAttempts: 1 });
     transport.put("shop");
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transport.settlements, ["ack"]);
   }],
   "HandleOptions.retry": [
@@ -152,30 +152,30 @@ const BEHAVIOUR: Readonly<
       withClient({ retry: { baseMs: 555 } }, async ({ bq, clock, seen }) => {
         bq.handle(URN, () => Promise.reject(new Error("boom")));
         await bq.publish(URN, {});
-        await ended(bq.consume({ waitMs: 0 }), clock);
+        await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [555]);
       }),
   ],
   "HandleOptions.timeoutMs": ["the client's handlerTimeoutMs", async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     transport.put("shop");
     const working = bq.consume({ waitMs: 0, maxMessages: 1 });
     await clock.advance(7_776);
     assert.equal(transport.settled.length, 0);
     await clock.advance(1);
     assert.deepEqual(transport.settlements, ["retry"]);
-    await ended(working, clock);
+    await advanceUntilSettled(working, clock);
   }],
   "HandleOptions.bigint": ["false", async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data) => void seen.push(data.n));
     transport.put("shop", envelope({ data: '{"n":9007199254740993}' }));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [9007199254740992]);
   }],
   "SendOptions.timeoutMs": ["30000", async ({ bq, transport, clock }) => {
     let signal: AbortSignal | undefined;
-    transport.script = { publish: (_queue, _messages, given) => (signal = given, never()) };
+    transport.script = { publish: (_queue, _messages, given) => (signal = given, hangForever()) };
     const publishing = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
     await clock.advance(28_999);
     assert.equal(signal?.aborted, false);
@@ -204,7 +204,9 @@ const BEHAVIOUR: Readonly<
   ...notSent("headers", "undefined"),
   "MessageOptions.traceId": ["a new UUID", async ({ bq, transport }) => {
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
-    const ids = transport.published.map(({ messages }) => parsed(text(messages[0]!.body)).trace_id);
+    const ids = transport.published.map(({ messages }) =>
+      parseBody(text(messages[0]!.body)).trace_id
+    );
     for (const id of ids) assert.match(String(id), /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
     assert.notEqual(ids[0], ids[1]);
   }],
@@ -217,19 +219,19 @@ const BEHAVIOUR: Readonly<
     const sizes: number[] = [];
     bq.handleBatch(URN, ({ length }) => void sizes.push(length));
     for (let n = 0; n < 101; n++) transport.put("shop");
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(sizes, [100, 1]);
   }],
   "HandleBatchOptions.maxWaitMs": ["100", async ({ bq, transport, clock }) => {
     const timesMs: number[] = [];
     bq.handleBatch(URN, () => void timesMs.push(clock.now() - NOW_MS));
     transport.put("shop");
-    await ended(bq.consume(), clock);
+    await advanceUntilSettled(bq.consume(), clock);
     assert.deepEqual(timesMs, [100]);
   }],
   "MessageOptions.meta": ["undefined", async ({ bq, transport }) => {
     const id = await bq.publish(URN, {});
-    const { meta } = parsed(text(transport.published[0]!.messages[0]!.body));
+    const { meta } = parseBody(text(transport.published[0]!.messages[0]!.body));
     assert.deepEqual(meta, {
       id,
       queue: "shop",
@@ -242,41 +244,41 @@ const BEHAVIOUR: Readonly<
     const running = bq.run();
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   }],
   "RunOptions.queues": ["the client's queue", async ({ bq, transport, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     assert.deepEqual(transport.receives.map(({ queue }) => queue), ["shop"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   }],
   "RunOptions.concurrency": ["the client's concurrency", async ({ bq, transport, clock }) => {
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     assert.deepEqual(transport.receives.map(({ max }) => max), [3, 3]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   }],
   "RunOptions.signal": ["undefined", runsUntilStopped],
   "RunOptions.forceSignal": ["undefined", runsUntilStopped],
   "ConsumeOptions.queue": ["the client's queue", async ({ bq, transport, clock }) => {
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(transport.receives[0]?.queue, "shop");
   }],
   "ConsumeOptions.maxMessages": ["undefined", async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {});
     for (let n = 0; n < 50; n++) transport.put("shop");
-    assert.equal((await ended(bq.consume(), clock)).handled, 50);
+    assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 50);
   }],
   "ConsumeOptions.waitMs": ["the client's pollTimeoutMs", async ({ bq, transport, clock }) => {
-    await ended(bq.consume(), clock);
+    await advanceUntilSettled(bq.consume(), clock);
     assert.deepEqual(transport.receives.map(({ waitMs }) => waitMs), [444]);
   }],
   "ConsumeOptions.concurrency": ["the client's concurrency", async ({ bq, transport, clock }) => {
-    await ended(bq.consume(), clock);
+    await advanceUntilSettled(bq.consume(), clock);
     assert.deepEqual(transport.receives.map(({ max }) => max), [3]);
   }],
   "ConsumeOptions.signal": ["undefined", async ({ bq, clock }) => {
-    assert.equal((await ended(bq.consume(), clock)).handled, 0);
+    assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 0);
   }],
 };
 
@@ -297,7 +299,7 @@ async function runsUntilStopped(
   await clock.advance(3_600_000);
   assert.equal(over, false);
   assert.ok(transport.receives.length > 3_000);
-  await ended(Promise.all([bq.stop(), running]), clock);
+  await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
 }
 
 test("every default of a call is documented and tested", () => {
@@ -327,7 +329,7 @@ for (const [name, [value, check]] of Object.entries(BEHAVIOUR)) {
 test("without a strategy an unknown URN fails like any other message", async () => {
   await withClient({}, async ({ bq, seen, clock }) => {
     await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, retried: 2, dropped: 1 });
     assert.deepEqual(seen.of("unknown_urn").map(({ attempt }) => attempt), [1, 2, 3]);
     assert.equal(seen.of("dropped")[0]?.reason, "unknown_urn");
@@ -337,13 +339,13 @@ test("without a strategy an unknown URN fails like any other message", async () 
 test("without a prefetch a broker may keep as many messages as there are handlers", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, concurrency: 3 }, async ({ bq, clock }) => {
-    await ended(bq.consume({ waitMs: 0 }), clock);
-    await ended(bq.consume({ waitMs: 0, concurrency: 8 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, concurrency: 8 }), clock);
     assert.deepEqual(transport.subscriptions.map(({ prefetch }) => prefetch), [3, 8]);
   });
   const other = new ScriptedTransport();
   await withClient({ transport: other, concurrency: 3, prefetch: 20 }, async ({ bq, clock }) => {
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(other.subscriptions.map(({ prefetch }) => prefetch), [20]);
   });
 });
@@ -354,8 +356,8 @@ test("by default a message gets three deliveries and is then dropped", async () 
     bq.handle(URN, () => {
       throw new Error("boom");
     });
-    await bq.publishRaw("shop", bytes(B0));
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    await bq.publishRaw("shop", bytes(DEFAULT_BODY));
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 3, retried: 2, dropped: 1 });
     assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [0, 0]);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });

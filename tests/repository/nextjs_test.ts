@@ -12,7 +12,7 @@ import { Redis } from "ioredis";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { chromium, type Page } from "playwright-core";
-import { QUIET } from "../cli/inspector/browser.ts";
+import { OFFLINE_FLAGS } from "../cli/inspector/browser.ts";
 import { absentChromium, chromiumProgram } from "../fixtures/brokers/chromium.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, eventually, platformPath, test } from "../fixtures/harness.ts";
@@ -94,7 +94,10 @@ async function checkApplication(
 }
 
 async function inBrowser(baseURL: string, use: (page: Page) => Promise<void>): Promise<void> {
-  const browser = await chromium.launch({ executablePath: await chromiumProgram(), args: QUIET });
+  const browser = await chromium.launch({
+    executablePath: await chromiumProgram(),
+    args: OFFLINE_FLAGS,
+  });
   try {
     const page = await browser.newPage({ baseURL });
     const errors: Error[] = [];

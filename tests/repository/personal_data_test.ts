@@ -23,7 +23,7 @@ import type { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync, rmSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { root } from "../../tools/shell.ts";
-import { bq as command, folderWith, folderWithConfig, type Ran } from "../cli/command.ts";
+import { folderWith, folderWithConfig, type Ran, runBq as command } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { eventually, test } from "../fixtures/harness.ts";

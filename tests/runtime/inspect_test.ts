@@ -10,8 +10,8 @@ import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
 import { text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
-import { ended, NOW_MS, URN, withClient } from "../fixtures/client.ts";
-import { never, ScriptedTransport } from "./scripted.ts";
+import { advanceUntilSettled, NOW_MS, URN, withClient } from "../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "./scripted.ts";
 
 test("peek() and size() connect by themselves, and remove nothing", async () => {
   await withClient({}, async ({ bq }) => {
@@ -70,9 +70,9 @@ test("peek() and size() refuse what they cannot do, with the reason", async () =
 function silent(): ScriptedTransport {
   const transport = new ScriptedTransport();
   return Object.assign(transport, {
-    size: () => never(),
+    size: () => hangForever(),
     peek: () => ({
-      [Symbol.asyncIterator]: () => ({ next: () => never(), return: () => never() }),
+      [Symbol.asyncIterator]: () => ({ next: () => hangForever(), return: () => hangForever() }),
     }),
   });
 }
@@ -99,7 +99,7 @@ test("close() ends peek() and size()", async () => {
       assert.rejects(look, { code: "closed" })
     );
     await clock.advance(0);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     await Promise.all(looks);
     assert.equal(clock.pending, 0);
   });

@@ -21,7 +21,7 @@ import {
 } from "@bq/core/transport";
 import { memory } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
-import { B0 } from "../fixtures/client.ts";
+import { DEFAULT_BODY } from "../fixtures/client.ts";
 
 /** Answers in place of the default ones; `undefined` is the default answer. */
 export interface Script {
@@ -53,7 +53,7 @@ export interface ScriptedOptions {
 }
 
 /** Never ends. */
-export function never<T>(): Promise<T> {
+export function hangForever<T>(): Promise<T> {
   return new Promise(() => {});
 }
 
@@ -87,7 +87,7 @@ export class ScriptedTransport implements Transport {
   }
 
   /** Makes a delivery wait on a queue. */
-  put(queue: string, body: string = B0, extra: Partial<Delivery> = {}): Delivery {
+  put(queue: string, body: string = DEFAULT_BODY, extra: Partial<Delivery> = {}): Delivery {
     const { leaseMs } = this.#options;
     const delivery: Delivery = {
       queue,

@@ -16,7 +16,7 @@ import { pulsar } from "@bq/pulsar";
 import { rabbitmq } from "@bq/rabbitmq";
 import { redis } from "@bq/redis";
 import { sqs, type SqsTransport } from "@bq/sqs";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import * as brokers from "../fixtures/brokers/mod.ts";
 import { freePort } from "../fixtures/brokers/port.ts";
 import type { Proxy } from "../fixtures/brokers/proxy.ts";
@@ -42,14 +42,14 @@ async function surviveDrop(proxy: Proxy, queue: string, transportOf: () => Trans
   const [publisher, worker] = [clientOf("publisher"), clientOf("worker")];
   try {
     const handled = new Set<unknown>();
-    void worker.handle(U, ({ step }) => void handled.add(step)).run();
+    void worker.handle(SAMPLE_URN, ({ step }) => void handled.add(step)).run();
     // Pulsar keeps nothing until the worker has subscribed.
     await eventually(async () => {
-      await publisher.publish(U, { step: "before" });
+      await publisher.publish(SAMPLE_URN, { step: "before" });
       assert.ok(handled.has("before"));
     }, WAIT);
     proxy.forget();
-    await eventually(() => publisher.publish(U, { step: "after" }).then(() => true), WAIT);
+    await eventually(() => publisher.publish(SAMPLE_URN, { step: "after" }).then(() => true), WAIT);
     await eventually(
       () => handled.has("after") && publisher.health().ok && worker.health().ok,
       WAIT,
@@ -135,8 +135,8 @@ for (const client of ["kafkajs", "@platformatic/kafka"]) {
     const bq = new BabelQueue(transportOf(), { queue, onEvent() {} });
     const signals: AbortSignal[] = [];
     const ended = Promise.withResolvers<void>();
-    await bq.publish(U, {});
-    void bq.handle(U, (_, { signal }) => (signals.push(signal), ended.promise)).run();
+    await bq.publish(SAMPLE_URN, {});
+    void bq.handle(SAMPLE_URN, (_, { signal }) => (signals.push(signal), ended.promise)).run();
     try {
       await eventually(() => signals.length > 0, WAIT);
       proxy.forget();

@@ -14,9 +14,9 @@ import { type Companion, memoryCompanion } from "@bq/core/companion";
 import type { QueueSize, Transport } from "@bq/core/transport";
 import { pulsar } from "@bq/pulsar";
 import { rabbitmq } from "@bq/rabbitmq";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import * as brokers from "../fixtures/brokers/mod.ts";
-import { inLine } from "../fixtures/fair_line.ts";
+import { countFairBacklog } from "../fixtures/fair_line.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { QueueFixture } from "../fixtures/queue_fixture.ts";
 import { companionAt } from "../promises/companion_at.ts";
@@ -84,7 +84,7 @@ async function takeTurns(fixture: QueueFixture, place: Place, variant: Variant =
     key: hasKeys ? tenantOf(n) : undefined,
   }));
   await plain.bq.publishMany(sent.map(({ n, header, key }) => ({
-    message: U,
+    message: SAMPLE_URN,
     data: { n, tenant: tenantOf(n) },
     ...(header && { headers: { "x-page": header } }),
     ...(key && { key }),
@@ -94,7 +94,7 @@ async function takeTurns(fixture: QueueFixture, place: Place, variant: Variant =
   const [moved, stopping] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
   fixture.onClose(() => [moved, stopping].forEach(({ resolve }) => resolve()));
   for (const { bq } of [fair, plain]) {
-    bq.handle(U, ({ n }, { attempt, headers, key }) => {
+    bq.handle(SAMPLE_URN, ({ n }, { attempt, headers, key }) => {
       const kept = { header: headers["x-page"], key: hasKeys ? key : undefined };
       const count = runs.push({ n: Number(n), attempt, ...kept });
       return (count < STARTS ? moved : stopping).promise;
@@ -102,7 +102,7 @@ async function takeTurns(fixture: QueueFixture, place: Place, variant: Variant =
   }
   const first = fair.bq.run();
   await eventually(async () => {
-    const count = await inLine(fair.bq, place.queue);
+    const count = await countFairBacklog(fair.bq, place.queue);
     assert.ok(count > SMALL, `${count} messages have moved`);
   }, PATIENT);
   moved.resolve();
@@ -111,7 +111,7 @@ async function takeTurns(fixture: QueueFixture, place: Place, variant: Variant =
   const stopped = fair.bq.stop();
   stopping.resolve();
   await Promise.all([stopped, first]);
-  const hasLeftLine = await inLine(fair.bq, place.queue) > 0;
+  const hasLeftLine = await countFairBacklog(fair.bq, place.queue) > 0;
   const ofFair = runs.length;
 
   const second = plain.bq.run();
@@ -124,7 +124,7 @@ async function takeTurns(fixture: QueueFixture, place: Place, variant: Variant =
   assert.deepEqual({
     hasOvertaken,
     hasLeftLine,
-    inLine: await inLine(plain.bq, place.queue),
+    inLine: await countFairBacklog(plain.bq, place.queue),
     runs: runs.length,
     changed: runs.filter((run) => !isDeepStrictEqual(run, sent[run.n])),
     trouble: [...fair.seen.events, ...plain.seen.events].filter(isTrouble),
@@ -190,7 +190,7 @@ onBroker("rabbitmq classic", await brokers.absentRabbitmq(), brokers.startRabbit
     takeTurns(fixture, place, { options: { prefetch: SLOTS } }),
   async "what a wide window has brought is not redelivered"(fixture, { url, queue }) {
     const { bq } = fixture.clientOn(rabbitmq(url));
-    await bq.publishMany(Array.from({ length: 20 }, () => ({ message: U, data: {} })));
+    await bq.publishMany(Array.from({ length: 20 }, () => ({ message: SAMPLE_URN, data: {} })));
     const transport = await fixture.opened(rabbitmq(url));
     const { signal: receiving } = new AbortController();
     const options = { prefetch: 1, window: 20, fair: true, receiving, lost() {} };
@@ -239,12 +239,12 @@ onBroker("pulsar shared", await brokers.absentPulsar(), brokers.startPulsar, {
       const client = subscription
         ? fixture.clientOn(pulsar(url, { subscription }))
         : fixture.clientOn(pulsar(url), options);
-      client.bq.handle(U, () => {});
+      client.bq.handle(SAMPLE_URN, () => {});
       return client;
     };
     const { bq, seen } = clientOf();
     const running = bq.run();
-    await bq.publish(U, { tenant: "a" });
+    await bq.publish(SAMPLE_URN, { tenant: "a" });
     await eventually(() => seen.of("handled").length === 1, PATIENT);
     await clientOf("audit").bq.consume({ waitMs: 0 });
     const reason = /the topic's other subscriptions \('audit'\) would receive those messages/;
@@ -252,7 +252,7 @@ onBroker("pulsar shared", await brokers.absentPulsar(), brokers.startPulsar, {
 
     await Promise.all([bq.stop(), running]);
     const again = bq.run();
-    await bq.publish(U, { tenant: "a" });
+    await bq.publish(SAMPLE_URN, { tenant: "a" });
     await eventually(() => seen.of("handled").length === 2, PATIENT);
     await Promise.all([bq.stop(), again]);
     assert.equal(seen.of("warning").filter(({ message }) => reason.test(message)).length, 1);

@@ -12,9 +12,9 @@ import assert from "node:assert/strict";
 import type { Transport } from "@bq/core/transport";
 import { rabbitmq } from "@bq/rabbitmq";
 import { redis, redisCompanion } from "@bq/redis";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import * as brokers from "../fixtures/brokers/mod.ts";
-import { inLine } from "../fixtures/fair_line.ts";
+import { countFairBacklog } from "../fixtures/fair_line.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { QueueFixture } from "../fixtures/queue_fixture.ts";
 
@@ -51,7 +51,7 @@ async function shareFleet(fixture: QueueFixture, transport: () => Transport, sto
   const publish = async (tenant: string, length: number): Promise<void> => {
     const all = Array.from({ length }, (_, at) => ({ n: sent.length + at, tenant }));
     sent.push(...all);
-    await staying.publishMany(all.map((data) => ({ message: U, data })));
+    await staying.publishMany(all.map((data) => ({ message: SAMPLE_URN, data })));
   };
   await publish("long", LONG);
   await publish("failing", FAILING);
@@ -63,7 +63,7 @@ async function shareFleet(fixture: QueueFixture, transport: () => Transport, sto
   const endLongJobs = (): void => longEnds.forEach(({ resolve }) => resolve());
   fixture.onClose(endLongJobs);
   const running = workers.map(({ bq }, at) =>
-    bq.handle(U, async ({ n, tenant }, { attempt }) => {
+    bq.handle(SAMPLE_URN, async ({ n, tenant }, { attempt }) => {
       (attempts[Number(n)] ??= []).push(attempt);
       if (tenant === "failing") throw new Error("its service is down");
       if (tenant !== "long") return;
@@ -93,7 +93,7 @@ async function shareFleet(fixture: QueueFixture, transport: () => Transport, sto
   await Promise.all([...workers.map(({ bq }) => bq.stop()), ...running]);
   assert.deepEqual(attempts, sent.map(({ tenant }) => tenant === "failing" ? [1, 2] : [1]));
   assert.deepEqual({
-    inLine: await inLine(staying, fixture.queue),
+    inLine: await countFairBacklog(staying, fixture.queue),
     ready: (await staying.size()).ready,
     dead: (await staying.size(fixture.dead)).ready,
   }, { inLine: 0, ready: 0, dead: FAILING });

@@ -13,7 +13,7 @@ import type { Transport } from "@bq/core/transport";
 import { kafka } from "@bq/kafka";
 import { pulsar } from "@bq/pulsar";
 import { sqs, sqsLambda } from "@bq/sqs";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import { test } from "../fixtures/harness.ts";
 
 const FAIR: BabelQueueOptions = {
@@ -54,7 +54,7 @@ const REFUSED: Record<string, { make(): Transport; queue?: string; reason?: RegE
 for (const [name, { make, queue = "orders", reason = ORDER }] of Object.entries(REFUSED)) {
   test(`${name}: a fair queue is refused with the reason`, async () => {
     const bq = new BabelQueue(make(), { queue, companion: memoryCompanion(), onEvent() {} });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     await assert.rejects(async () => await bq.run(FAIR), {
       code: "invalid_option",
       message: reason,
@@ -65,7 +65,7 @@ for (const [name, { make, queue = "orders", reason = ORDER }] of Object.entries(
 
 test("Lambda: a fair queue is refused with the reason", async () => {
   const bq = new BabelQueue(sqs(SQS), { ...FAIR, companion: memoryCompanion(), onEvent() {} });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.throws(() => sqsLambda(bq), {
     code: "invalid_option",
     message: /Lambda only receives pushed/,

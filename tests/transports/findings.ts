@@ -62,12 +62,16 @@ export async function uncheckedOf(transport: Transport, queue: string): Promise<
 }
 
 /** Waits until a queue has a fault. */
-export async function seeFault(transport: Transport, queue: string, fault: RegExp): Promise<void> {
+export async function waitForFault(
+  transport: Transport,
+  queue: string,
+  fault: RegExp,
+): Promise<void> {
   await eventually(async () => assert.match((await faultsOf(transport, queue)).join("\n"), fault));
 }
 
 /** Publishes messages one by one, each of which the broker must confirm. */
-export async function confirm(
+export async function publishConfirmed(
   transport: Transport,
   queue: string,
   count: number,
@@ -83,7 +87,11 @@ export async function confirm(
 }
 
 /** Waits until a queue has fewer than `count` messages, though nobody reads it. */
-export async function seeLoss(transport: Transport, queue: string, count: number): Promise<void> {
+export async function waitForLoss(
+  transport: Transport,
+  queue: string,
+  count: number,
+): Promise<void> {
   await eventually(async () => (await transport.size!(queue)).ready < count, {
     timeoutMs: 100_000,
   });

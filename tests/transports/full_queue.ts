@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import { eventually } from "../fixtures/harness.ts";
 
 const DELAY_MS = 300;
@@ -40,7 +40,7 @@ export async function assertRetriesInWorker(
       isDead ||= event.type === "deadLettered";
     },
   });
-  bq.handle(U, async (_, { attempt, envelope }) => {
+  bq.handle(SAMPLE_URN, async (_, { attempt, envelope }) => {
     if ((id ??= envelope.meta.id) !== envelope.meta.id) return;
     attempts.push(attempt);
     if (failedAtMs !== undefined) waitsMs.push(performance.now() - failedAtMs);

@@ -14,7 +14,7 @@ import { rabbitmq } from "@bq/rabbitmq";
 import { redis } from "@bq/redis";
 import { Redis } from "ioredis";
 import { root } from "../../tools/shell.ts";
-import { U } from "../contract/vectors.ts";
+import { SAMPLE_URN } from "../contract/vectors.ts";
 import {
   absent,
   absentRabbitmq,
@@ -56,13 +56,13 @@ async function assertRenewalArrives(
   }));
   const { bq: publisher } = fixture.clientOn(plain);
   const handled = new Set<unknown>();
-  const running = worker.handle(U, ({ when }) => void handled.add(when)).run();
-  await worker.publish(U, { when: "before" });
+  const running = worker.handle(SAMPLE_URN, ({ when }) => void handled.add(when)).run();
+  await worker.publish(SAMPLE_URN, { when: "before" });
   await eventually(() => handled.has("before"));
 
   mounted = await makeCertificates();
   await trustOnly(mounted.ca);
-  await publisher.publish(U, { when: "after" });
+  await publisher.publish(SAMPLE_URN, { when: "after" });
   await eventually(() => handled.has("after"), { timeoutMs: 60_000 });
   await Promise.all([worker.close(), running]);
 }

@@ -23,7 +23,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
 import { shell } from "../../fixtures/brokers/shell.ts";
-import { type ClientFixture, ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, type ClientFixture, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { folderWith } from "../command.ts";
 
@@ -117,7 +117,7 @@ test(
   () =>
     assertAlerts({ companion: memoryCompanion() }, async ({ bq, clock }, minute) => {
       for (const queue of ["shop", "mail"]) {
-        if (minute === 0) await ended((await planPause(bq, queue)).apply(), clock);
+        if (minute === 0) await advanceUntilSettled((await planPause(bq, queue)).apply(), clock);
         await bq.publish(URN, {}, { queue });
       }
     }, []),

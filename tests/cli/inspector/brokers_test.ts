@@ -15,7 +15,7 @@ import {
   startRedis,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { DEAD, linksTo, linkTo, test, URN, Visit, words } from "./site.ts";
+import { DEAD_LETTER_QUEUE, linksTo, linkTo, test, URN, visibleText, Visit } from "./site.ts";
 
 async function failThree({ bq }: Visit): Promise<void> {
   for (const n of [0, 1, 2]) await bq.publish(URN, { n });
@@ -27,11 +27,13 @@ test("on Redis a message is redriven, and the page follows an outage", async () 
   const visit = new Visit({}, redis(broker.url));
   try {
     await failThree(visit);
-    const message = await visit.get(linkTo("message", await visit.get(DEAD)));
+    const message = await visit.get(linkTo("message", await visit.get(DEAD_LETTER_QUEUE)));
     await visit.apply(await visit.post(linkTo("plan", message), { action: "redrive" }));
-    assert.match(words(await visit.get("/")), /Ready 1 In flight 0 Delayed 0 Dead letters 2/);
+    assert.match(visibleText(await visit.get("/")), /Ready 1 In flight 0 Delayed 0 Dead letters 2/);
     await broker.kill();
-    for (const path of ["/", DEAD]) assert.equal((await visit.get(path)).status, 503, path);
+    for (const path of ["/", DEAD_LETTER_QUEUE]) {
+      assert.equal((await visit.get(path)).status, 503, path);
+    }
     await broker.restart();
     await eventually(async () => assert.equal((await visit.get("/")).status, 200));
   } finally {
@@ -44,12 +46,15 @@ test("on RabbitMQ the page asks before it looks, and redrives what it showed", a
   const broker = await startRabbitmq({ own: true });
   const visit = new Visit({}, rabbitmq(broker.url));
   const shows = (text: RegExp) =>
-    eventually(async () => assert.match(words(await visit.get("/")), text));
+    eventually(async () => assert.match(visibleText(await visit.get("/")), text));
   try {
     await failThree(visit);
     await shows(/Ready 0 .* Dead letters 3 .*cannot list this broker's queues/);
-    assert.match(words(await visit.get(DEAD)), /browsing requires receiving the messages/);
-    const links = linksTo("message", await visit.post(DEAD));
+    assert.match(
+      visibleText(await visit.get(DEAD_LETTER_QUEUE)),
+      /browsing requires receiving the messages/,
+    );
+    const links = linksTo("message", await visit.post(DEAD_LETTER_QUEUE));
     assert.equal(links.length, 3);
     const plan = await visit.post(linkTo("plan", await visit.get(links[1]!)), {
       action: "redrive",

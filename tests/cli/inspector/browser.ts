@@ -12,7 +12,7 @@ import { serveInspector } from "../../../cli/inspector/serve.ts";
 import { chromiumProgram } from "../../fixtures/brokers/chromium.ts";
 
 /** The browser resolves no name, so it cannot ask any service of its maker. */
-export const QUIET: string[] = [
+export const OFFLINE_FLAGS: string[] = [
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
   "--no-proxy-server",
   "--disable-background-networking",
@@ -34,7 +34,7 @@ export async function inChromium(
   try {
     const browser = await chromium.launch({
       executablePath: await chromiumProgram(),
-      args: QUIET,
+      args: OFFLINE_FLAGS,
     });
     await run(async (options = {}) => {
       const page = await browser.newPage(options);
@@ -57,7 +57,7 @@ export async function inChromium(
 }
 
 /** Keeps live updates from replacing the elements that `look` measures, as a pressed pointer does. */
-export async function whileStill<T>(page: Page, look: () => Promise<T>): Promise<T> {
+export async function withoutLiveUpdates<T>(page: Page, look: () => Promise<T>): Promise<T> {
   await page.dispatchEvent("body", "pointerdown");
   return await look().finally(() => page.dispatchEvent("body", "pointerup"));
 }
@@ -66,7 +66,7 @@ export async function whileStill<T>(page: Page, look: () => Promise<T>): Promise
 export async function assertAccessible(page: Page): Promise<void> {
   await page.waitForLoadState();
   await page.evaluate(axe.source);
-  const found = await whileStill(
+  const found = await withoutLiveUpdates(
     page,
     () =>
       page.evaluate(`axe.run({ preload: false }).then(({ violations }) =>

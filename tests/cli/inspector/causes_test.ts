@@ -10,7 +10,15 @@ import { Jobs } from "@bq/core/jobs";
 import { groups } from "@bq/core/operations";
 import assert from "node:assert/strict";
 import { eventually } from "../../fixtures/harness.ts";
-import { type Answer, DEAD, linksTo, linkTo, test, Visit, words } from "./site.ts";
+import {
+  type Answer,
+  DEAD_LETTER_QUEUE,
+  linksTo,
+  linkTo,
+  test,
+  visibleText,
+  Visit,
+} from "./site.ts";
 
 const HOOK = "urn:shop:hooks:send";
 const REDRIVE = { action: "redrive" };
@@ -30,7 +38,9 @@ async function failedWith(causes: readonly string[]): Promise<Visit> {
 
 async function applied(visit: Visit, plan: Answer): Promise<Answer> {
   await visit.post(linkTo("apply", plan));
-  await eventually(async () => words(await visit.get(plan.path)).includes("Back to the failed"));
+  await eventually(async () =>
+    visibleText(await visit.get(plan.path)).includes("Back to the failed")
+  );
   return await visit.get(plan.path);
 }
 
@@ -48,7 +58,7 @@ test("lists and plans show a cause without its password and frames", async () =>
   assert.equal(group?.causes?.[0]?.error, "Error: no route to postgres://***@ledger/shop");
   const pages = [
     await visit.get("/causes?queue=orders"),
-    await visit.get(DEAD),
+    await visit.get(DEAD_LETTER_QUEUE),
     await visit.get("/jobs?state=failed"),
     await visit.post("/plan?queue=orders", { action: "drop" }),
     await visit.post("/retry?all=true"),
@@ -63,20 +73,20 @@ test("a retry keeps the queue and the filter of a redrive through a trial and th
   const visit = await failedWith([...Array(7).fill("refused"), "declined"]);
   const redrive = await visit.post("/plan?queue=orders&where=error~refused", REDRIVE);
   const retry = await visit.post(linkTo("retry", redrive));
-  assert.match(words(retry), /Retry 7 jobs.*Filter error~refused.*Try 5 first/);
+  assert.match(visibleText(retry), /Retry 7 jobs.*Filter error~refused.*Try 5 first/);
   const trial = await applied(visit, await visit.post(linkTo("retry", retry), { trial: "true" }));
-  assert.match(words(trial), /Done 5 of 5 retried.*Current status: 5 still waiting/);
+  assert.match(visibleText(trial), /Done 5 of 5 retried.*Current status: 5 still waiting/);
   const rest = await applied(visit, await visit.post(linkTo("retry", trial)));
-  assert.match(words(rest), /Done 2 of 2 retried/);
+  assert.match(visibleText(rest), /Done 2 of 2 retried/);
   assert.equal((await visit.bodies("orders.dlq")).length, 1);
   assert.equal((await visit.bodies("mail.dlq")).length, 1);
 });
 
 test("a retry takes only the ticked row, and neither another target nor a hidden queue", async () => {
   const visit = await failedWith(["refused", "refused"]);
-  const ref = /name="ref" value="([^"]+)"/.exec((await visit.get(DEAD)).text)![1]!;
+  const ref = /name="ref" value="([^"]+)"/.exec((await visit.get(DEAD_LETTER_QUEUE)).text)![1]!;
   const picked = await visit.post("/plan?queue=orders&picked=true", { ...REDRIVE, ref });
-  assert.match(words(await visit.post(linkTo("retry", picked))), /Retry 1 job /);
+  assert.match(visibleText(await visit.post(linkTo("retry", picked))), /Retry 1 job /);
   const moved = await visit.post("/plan?queue=orders", { ...REDRIVE, to: "mail" });
   assert.deepEqual(linksTo("retry", moved), []);
   assert.equal((await visit.post("/retry?all=true&queue=payroll")).status, 404);
@@ -90,16 +100,18 @@ test("beside a plain message, the failed list leads to its own URN, and a retry 
   for (const urn of [HOOK, "hooks:*"]) {
     const list = await visit.get(`/jobs?state=failed&urn=${urn}`);
     const link = linksTo("causes", list).find((one) => one.includes("queue=orders"))!;
-    assert.match(words(await visit.get(link)), /1 dead letter, 1 cause/);
+    assert.match(visibleText(await visit.get(link)), /1 dead letter, 1 cause/);
   }
   const report = await applied(visit, await visit.post("/retry?all=true&queue=orders"));
-  assert.match(words(report), /Done 1 of 1 retried\. The plan skipped 1 more/);
+  assert.match(visibleText(report), /Done 1 of 1 retried\. The plan skipped 1 more/);
 });
 
 /** The main buttons and the notices of a plan. */
 function adviceOn(page: Answer): { main: string[]; notices: string[] } {
   const texts = (pattern: RegExp): string[] =>
-    [...page.text.matchAll(pattern)].map(([, text]) => words({ ...page, text: text! }).trim());
+    [...page.text.matchAll(pattern)].map(([, text]) =>
+      visibleText({ ...page, text: text! }).trim()
+    );
   return {
     main: texts(/class="button primary"[^>]*>([^<]*)/g),
     notices: texts(/class="notice"[^>]*>(.*?)<\/(?:p|span)>/gs).map((text) =>

@@ -6,12 +6,20 @@
  */
 
 import assert from "node:assert/strict";
-import { type Answer, DEAD, linksTo, linkTo, test, Visit, words } from "./site.ts";
+import {
+  type Answer,
+  DEAD_LETTER_QUEUE,
+  linksTo,
+  linkTo,
+  test,
+  visibleText,
+  Visit,
+} from "./site.ts";
 
 const PLAN = "/plan?queue=orders";
 const numbersOf = (bodies: string[]): number[] => bodies.map((body) => JSON.parse(body).data.n);
 const listed = (page: Answer): number[] =>
-  [...words(page).matchAll(/timeout in order (\d+)/g)].map(([, n]) => Number(n));
+  [...visibleText(page).matchAll(/timeout in order (\d+)/g)].map(([, n]) => Number(n));
 
 /** Sends the form of a page that has this button, with its hidden fields. */
 function press(
@@ -33,19 +41,19 @@ function press(
 test("the head of each page, and each plan, has the label and the broker", async () => {
   const visit = new Visit({ label: "staging:yellow" });
   await visit.fail(1);
-  for (const path of ["/", DEAD, "/workers", "/nowhere"]) {
+  for (const path of ["/", DEAD_LETTER_QUEUE, "/workers", "/nowhere"]) {
     const page = await visit.get(path);
     assert.match(page.text, /<title>\[staging\] [^]*class="whereabouts yellow"/);
-    assert.match(words(page), /staging memory/);
+    assert.match(visibleText(page), /staging memory/);
   }
-  assert.match(words(await visit.post(PLAN, { action: "drop" })), /On \[staging\] memory/);
+  assert.match(visibleText(await visit.post(PLAN, { action: "drop" })), /On \[staging\] memory/);
   assert.throws(() => new Visit({ label: "staging:pink" }), /label/);
 });
 
 test("only the checked rows are planned, and none is not all", async () => {
   const visit = new Visit();
   await visit.fail(4);
-  const page = await visit.get(DEAD);
+  const page = await visit.get(DEAD_LETTER_QUEUE);
   const refs = [...page.text.matchAll(/name="ref"\s+value="(\w+)"/g)].map(([, ref]) => ref!);
   const action = linksTo("plan", page).find((link) => link.includes("picked"))!;
   assert.equal((await visit.post(action, { action: "drop" })).status, 400);
@@ -59,7 +67,7 @@ test("only the checked rows are planned, and none is not all", async () => {
 
   const reader = new Visit({ write: false });
   await reader.fail(1);
-  assert.doesNotMatch((await reader.get(DEAD)).text, /checkbox/);
+  assert.doesNotMatch((await reader.get(DEAD_LETTER_QUEUE)).text, /checkbox/);
 });
 
 test("a trial takes five, and its report leads to the rest with the same filter, change and target", async () => {
@@ -67,7 +75,7 @@ test("a trial takes five, and its report leads to the rest with the same filter,
   await visit.fail(16);
   const all = await visit.post(`${PLAN}&where=data.shop:7`, { action: "edit", text: '{"ok":1}' });
   const elsewhere = await press(visit, all, "this target", { to: "ordres" });
-  assert.match(words(elsewhere), /nearest name is 'orders'/);
+  assert.match(visibleText(elsewhere), /nearest name is 'orders'/);
   const trial = await press(visit, elsewhere, "Try 5 first", { trial: "true" });
   assert.match(await visit.apply(trial), /5 of 5/);
   assert.match(
@@ -89,20 +97,22 @@ test("newest first goes through every page", async () => {
   const visit = new Visit();
   await visit.fail(60);
   const first = await visit.get(
-    linksTo("messages", await visit.get(DEAD)).find((link) => link.includes("newest"))!,
+    linksTo("messages", await visit.get(DEAD_LETTER_QUEUE)).find((link) =>
+      link.includes("newest")
+    )!,
   );
   const next = await visit.get(linksTo("messages", first).find((link) => link.includes("after"))!);
   assert.deepEqual(
     [...listed(first), ...listed(next)],
     Array.from({ length: 60 }, (_, at) => 59 - at),
   );
-  assert.equal((await visit.get(`${DEAD}&newest=true&after=x`)).status, 400);
+  assert.equal((await visit.get(`${DEAD_LETTER_QUEUE}&newest=true&after=x`)).status, 400);
 });
 
 test("a download is named for its queue and its time", async () => {
   const visit = new Visit();
   await visit.fail(1);
-  const page = await visit.get(DEAD);
+  const page = await visit.get(DEAD_LETTER_QUEUE);
   const nameOf = async (path: string) =>
     (await visit.get(path)).headers.get("content-disposition")!;
   assert.match(await nameOf(linkTo("export", page)), /"orders\.dlq-\d{8}T\d{6}Z\.ndjson"$/);
@@ -115,13 +125,16 @@ test("the chart has a scale, the empty filter says that it is none, and an empty
   const visit = new Visit();
   await visit.fail(1);
   for (let n = 0; n < 15; n++) await visit.bq.publishRaw("orders", new Uint8Array([1]));
-  const page = await visit.get(DEAD);
+  const page = await visit.get(DEAD_LETTER_QUEUE);
   assert.match(
-    words(page),
+    visibleText(page),
     /Depth .* 20 0 Ready messages over the last [^,]+, peaking at 15 .* ago now/,
   );
   assert.match(page.text, /placeholder="No filter is set/);
-  assert.match(words(await visit.get("/causes?queue=ordres")), /nearest name is 'orders.dlq'/);
+  assert.match(
+    visibleText(await visit.get("/causes?queue=ordres")),
+    /nearest name is 'orders.dlq'/,
+  );
 });
 
 test("of equal copies, as many go as are checked", async () => {
@@ -129,7 +142,7 @@ test("of equal copies, as many go as are checked", async () => {
   for (const body of ["a", "a", "b"]) {
     await visit.bq.publishRaw("orders.dlq", new TextEncoder().encode(body));
   }
-  const { text } = await visit.get(DEAD);
+  const { text } = await visit.get(DEAD_LETTER_QUEUE);
   const refs = [...text.matchAll(/name="ref"\s+value="(\w+)"/g)].map(([, ref]) => ref!);
   const body = new URLSearchParams([["action", "drop"], ["ref", refs[0]!], ["ref", refs[2]!]]);
   const init = { method: "POST", headers: { origin: "http://localhost" }, body };

@@ -13,7 +13,7 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { Crew } from "../crew.ts";
 import { causeIncidents, CAUSES } from "../incidents.ts";
 import { ORDER } from "../shop.ts";
-import { assertAccessible, inChromium, whileStill } from "./browser.ts";
+import { assertAccessible, inChromium, withoutLiveUpdates } from "./browser.ts";
 
 const viewport = { width: 1280, height: 800 };
 
@@ -29,7 +29,7 @@ test(
           const status = page.getByRole("row", { name: new RegExp(`^${queue}`) }).locator(".status")
             .first();
           assert.match(await status.innerText(), new RegExp(`${label}\\s+${reason}`));
-          const { y, height } = (await whileStill(page, () => status.boundingBox()))!;
+          const { y, height } = (await withoutLiveUpdates(page, () => status.boundingBox()))!;
           assert.ok(y + height <= viewport.height, `${queue} is below the first screen`);
         }
         await assertAccessible(page);

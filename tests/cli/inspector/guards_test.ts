@@ -11,7 +11,7 @@ import { mapProvider } from "@bq/core/schema";
 import { inject } from "@bq/core/testing";
 import { inspector, type InspectorOptions } from "@bq/cli/inspector";
 import assert from "node:assert/strict";
-import { DEAD, linksTo, linkTo, test, URN, Visit, words } from "./site.ts";
+import { DEAD_LETTER_QUEUE, linksTo, linkTo, test, URN, visibleText, Visit } from "./site.ts";
 
 test("inspector() needs authorize, and refuses a wrong option by its name", () => {
   const bq = new BabelQueue(memory());
@@ -45,7 +45,9 @@ test("only true from authorize lets a request in, on every path", async () => {
     const verdict of [false, undefined, null, "yes", 1, { status: 200 }, Promise.resolve(false)]
   ) {
     const visit = new Visit({ authorize: () => verdict as boolean });
-    for (const path of ["/", DEAD, "/inspector.js", "/export?queue=orders", "/unknown"]) {
+    for (
+      const path of ["/", DEAD_LETTER_QUEUE, "/inspector.js", "/export?queue=orders", "/unknown"]
+    ) {
       assert.equal((await visit.get(path)).status, 403);
     }
     assert.equal((await visit.post("/plan?queue=orders", { action: "drop" })).status, 403);
@@ -105,9 +107,9 @@ test("without write the server refuses every change, and the pages offer none", 
   for (const path of ["/plan?queue=orders", "/apply?id=1", "/stop?id=1"]) {
     const answer = await visit.post(path, { action: "drop" });
     assert.equal(answer.status, 403);
-    assert.match(words(answer), /read-only/);
+    assert.match(visibleText(answer), /read-only/);
   }
-  const list = await visit.get(DEAD);
+  const list = await visit.get(DEAD_LETTER_QUEUE);
   for (const page of [list, await visit.get(linkTo("message", list))]) {
     assert.doesNotMatch(page.text, /method="post"/);
   }
@@ -196,7 +198,7 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
   visit.bq.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32)) }));
   await visit.fail(1, { email: "customer@example.com" });
   const stored = JSON.parse((await visit.bodies("orders.dlq"))[0]!).data.email;
-  const list = await visit.get(DEAD);
+  const list = await visit.get(DEAD_LETTER_QUEUE);
   const message = await visit.get(linkTo("message", list));
   const editor = await visit.get(linkTo("edit", message));
   const edit = (data: object) =>
@@ -210,8 +212,11 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
     assert.match(text, /\[encrypted\]/);
     assert.ok(!text.includes(stored.slice(0, 16)) && !text.includes("customer@"));
   }
-  assert.match(words(await edit({ email: "other@example.com" })), /data.email is encrypted/);
-  assert.match(words(await edit({ mail: "[encrypted]" })), /data.mail contains the placeholder/);
+  assert.match(visibleText(await edit({ email: "other@example.com" })), /data.email is encrypted/);
+  assert.match(
+    visibleText(await edit({ mail: "[encrypted]" })),
+    /data.mail contains the placeholder/,
+  );
   await visit.apply(plan);
   assert.deepEqual(JSON.parse((await visit.bodies("orders"))[0]!).data, { n: 5, email: stored });
 });
@@ -226,8 +231,8 @@ test("an edit that reorders a list gives no item the ciphertext of another", asy
       action: "edit",
       text: JSON.stringify({ to: names.map((name) => ({ name, iban: "[encrypted]" })) }),
     });
-  assert.match(words(await edit("Bob", "Ada")), /data.to.0.iban contains the placeholder/);
-  assert.match(words(await edit("Ada", "Robert")), /Nothing has changed yet/);
+  assert.match(visibleText(await edit("Bob", "Ada")), /data.to.0.iban contains the placeholder/);
+  assert.match(visibleText(await edit("Ada", "Robert")), /Nothing has changed yet/);
 });
 
 test("a message of 10 MB makes small pages, and downloads exactly", async () => {
@@ -238,11 +243,11 @@ test("a message of 10 MB makes small pages, and downloads exactly", async () => 
   ) {
     const visit = new Visit();
     await visit.fail(1, data);
-    const list = await visit.get(DEAD);
+    const list = await visit.get(DEAD_LETTER_QUEUE);
     const message = await visit.get(linkTo("message", list));
     const editor = await visit.get(linkTo("edit", message));
-    assert.match(words(message), /Only the start of this 10\.\d MB message is shown/);
-    assert.match(words(editor), /Patch/);
+    assert.match(visibleText(message), /Only the start of this 10\.\d MB message is shown/);
+    assert.match(visibleText(editor), /Patch/);
     for (const { text } of [list, message, editor]) assert.ok(text.length < 300_000);
     const bytes = await visit.get(linkTo("bytes", message));
     assert.match(bytes.headers.get("content-disposition")!, /^attachment/);

@@ -14,10 +14,10 @@ import { once } from "node:events";
 import { request } from "node:http";
 import { text } from "node:stream/consumers";
 import { serveInspector } from "../../../cli/inspector/serve.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { never, ScriptedTransport } from "../../runtime/scripted.ts";
-import { bq as command, folderWith, folderWithConfig, programOn, Running } from "../command.ts";
+import { hangForever, ScriptedTransport } from "../../runtime/scripted.ts";
+import { folderWith, folderWithConfig, programOn, runBq as command, Running } from "../command.ts";
 import { crewTest } from "../crew.ts";
 import { causeIncidents } from "../incidents.ts";
 
@@ -128,7 +128,7 @@ test("a broker that cannot list its queues gives those of the companion, also af
       const running = bq.handle(URN, () => {}).run({ queues: ["mail"] });
       await clock.advance(3_000);
       assert.ok((await scrape()).includes('status{queue="mail",state="idle"} 1'));
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       await bq.publish(URN, {}, { queue: "mail" });
       await clock.advance(6_000);
       assert.ok((await scrape()).includes('status{queue="mail",state="noWorker"} 1'));
@@ -160,7 +160,7 @@ test("a companion that hangs does not hold a scrape up, and is named by the next
   const store = new Proxy(new MemoryCompanionStore(), {
     get: (target, name) =>
       typeof Reflect.get(target, name) === "function" && name !== "close"
-        ? never
+        ? hangForever
         : Reflect.get(target, name),
   });
   return withClient({ companion: defineCompanion(store) }, async ({ bq, clock }) => {
@@ -179,14 +179,14 @@ test("a companion that hangs does not hold a scrape up, and is named by the next
 test("a broker that refuses the connection gives up 0", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, clock, transport }) => {
     transport.script = { open: () => Promise.reject(new ConnectionError("refused")) };
-    assert.deepEqual(await ended(scraperOf(bq)(), clock), ["up 0"]);
+    assert.deepEqual(await advanceUntilSettled(scraperOf(bq)(), clock), ["up 0"]);
   }));
 
 test("scrapes share one count, and a broker that falls silent never looks healthy", () => {
   let [counts, isSilent] = [0, false];
   const transport = counting((queue) => {
     if (queue === "shop.dlq") counts++;
-    return isSilent && never();
+    return isSilent && hangForever();
   });
   return withClient({ transport }, async ({ bq, clock }) => {
     const scrape = scraperOf(bq, { queues: ["shop"] });

@@ -17,7 +17,14 @@ import { createApp } from "../../../cli/inspector/inspector.ts";
 import { Site } from "../../../cli/inspector/site.ts";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { altered, DEAD, linkTo, type Memory, test, Visit } from "./site.ts";
+import {
+  DEAD_LETTER_QUEUE,
+  linkTo,
+  type Memory,
+  memoryTransportWith,
+  test,
+  Visit,
+} from "./site.ts";
 
 const JOB = "urn:shop:reports:build";
 
@@ -59,7 +66,9 @@ const BROKERS = [
   {
     broker: "that cannot peek",
     create: () =>
-      altered(({ capabilities }) => ({ capabilities: { ...capabilities, peek: false } })),
+      memoryTransportWith(({ capabilities }) => ({
+        capabilities: { ...capabilities, peek: false },
+      })),
   },
 ];
 
@@ -118,7 +127,7 @@ test("a letter that records no queue is listed, even behind a page of hidden let
   // A page has 50 rows.
   for (let count = 0; count < 60; count++) await visit.bq.publishRaw("failed", foreign.body);
   await visit.bq.publishRaw("failed", bytes('{"job":"urn:shop:nameless","data":{}}'));
-  assert.match((await visit.get(DEAD)).text, /nameless/);
+  assert.match((await visit.get(DEAD_LETTER_QUEUE)).text, /nameless/);
 });
 
 test("a redrive of all letters still leaves a poison message", async () => {
@@ -131,5 +140,5 @@ test("a redrive of all letters still leaves a poison message", async () => {
 
 test("listing the dead-letter queue itself in 'queues' shows all of its letters", async () => {
   const { visit } = await setUp(memory(), ["orders", "failed"]);
-  assert.match((await visit.get(DEAD)).text, /payroll-secret/);
+  assert.match((await visit.get(DEAD_LETTER_QUEUE)).text, /payroll-secret/);
 });

@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { eventually, test as plainTest, type TestOptions } from "../../fixtures/harness.ts";
 
 export const URN = "urn:shop:orders:placed";
-export const DEAD = "/messages?queue=orders&dead=true";
+export const DEAD_LETTER_QUEUE = "/messages?queue=orders&dead=true";
 
 const clients: BabelQueue[] = [];
 
@@ -86,7 +86,7 @@ export class Visit {
 
   report(plan: Answer): Promise<string> {
     return eventually(async () => {
-      const text = words(await this.get(plan.path));
+      const text = visibleText(await this.get(plan.path));
       assert.match(text, /Back to the (dead letters|timers)/);
       return text;
     });
@@ -101,11 +101,11 @@ export function linksTo(name: string, { text }: Answer): string[] {
 
 /** The first of them. */
 export function linkTo(name: string, answer: Answer): string {
-  return linksTo(name, answer)[0] ?? assert.fail(`no link to '${name}' in: ${words(answer)}`);
+  return linksTo(name, answer)[0] ?? assert.fail(`no link to '${name}' in: ${visibleText(answer)}`);
 }
 
 /** The text of a page without its tags. */
-export function words({ text }: Answer): string {
+export function visibleText({ text }: Answer): string {
   return text.replace(/<[^>]*>/g, " ").replace(/\s+/g, " ")
     .replaceAll("&quot;", '"').replaceAll("&#39;", "'");
 }
@@ -113,7 +113,10 @@ export function words({ text }: Answer): string {
 export type Memory = ReturnType<typeof memory>;
 
 /** The memory transport with some members replaced. */
-export function altered(members: (inner: Memory) => object, inner: Memory = memory()): Memory {
+export function memoryTransportWith(
+  members: (inner: Memory) => object,
+  inner: Memory = memory(),
+): Memory {
   const own = members(inner);
   return new Proxy(inner, {
     get(_, name) {

@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { eventually } from "../../fixtures/harness.ts";
 import { Crew, DAY_MS } from "../crew.ts";
 import { ORDER } from "../shop.ts";
-import { linksTo, linkTo, test, Visit, words } from "./site.ts";
+import { linksTo, linkTo, test, visibleText, Visit } from "./site.ts";
 
 function visitTest(
   name: string,
@@ -35,7 +35,7 @@ visitTest("the page shows workers as text, and a chart with its scale", async (c
   const counts = [{ queue: "memory:orders", minuteMs, handled: 530, failed: 0 }];
   await crew.store.report({ id: "gone", row: null, nowMs, untilMs: nowMs, counts });
   await eventually(async () => {
-    const text = words(await visit.get("/workers"));
+    const text = visibleText(await visit.get("/workers"));
     assert.match(text, /last hour 4 handled 1 failed/);
     assert.match(
       text,
@@ -43,20 +43,23 @@ visitTest("the page shows workers as text, and a chart with its scale", async (c
     );
   });
   const day = await visit.get("/workers?span=day");
-  assert.match(words(day), /last day 534 handled 1 failed 600 300 0 24 h ago/);
+  assert.match(visibleText(day), /last day 534 handled 1 failed 600 300 0 24 h ago/);
   assert.match(day.text, /aria-label="Messages per minute over the last day, peaking at 530"/);
 });
 
 visitTest("a pause is confirmed first, reaches the worker, and is resumed", async (crew, visit) => {
   const worker = await crew.worker("web-1");
   const plan = await visit.get(linksTo("pause", await visit.get("/workers"))[1]!);
-  assert.match(words(plan), /Pause orders .* will reach 1 worker .* web-1 on orders/);
+  assert.match(visibleText(plan), /Pause orders .* will reach 1 worker .* web-1 on orders/);
   assert.deepEqual(await crew.store.pauses(), []);
   const paused = await visit.post(linkTo("pause", plan), { reason: "<i>migration" });
-  assert.match(words(paused), /orders paused .*: &lt;i&gt;migration Resume orders/);
+  assert.match(visibleText(paused), /orders paused .*: &lt;i&gt;migration Resume orders/);
   await eventually(() => worker.health().queues[0]!.paused === "manual");
-  assert.doesNotMatch(words(await visit.post(linkTo("resume", paused))), /Resume/);
-  assert.match(words(await visit.post("/pause?all=true")), /All queues were paused .* Resume all/);
+  assert.doesNotMatch(visibleText(await visit.post(linkTo("resume", paused))), /Resume/);
+  assert.match(
+    visibleText(await visit.post("/pause?all=true")),
+    /All queues were paused .* Resume all/,
+  );
 });
 
 visitTest("a pause needs the inspector's own page, and a queue", async (crew, visit) => {
@@ -77,7 +80,7 @@ visitTest("a read-only inspector neither offers nor takes a pause", async (crew,
 
 visitTest("an inspector of some queues shows and pauses no other", async (crew, visit) => {
   await crew.worker("web-2", "mail");
-  assert.doesNotMatch(words(await visit.get("/workers")), /mail|web-2|Pause all/);
+  assert.doesNotMatch(visibleText(await visit.get("/workers")), /mail|web-2|Pause all/);
   assert.equal((await visit.get("/workers?queue=mail")).status, 404);
   assert.equal((await visit.post("/pause?queue=mail")).status, 404);
   assert.equal((await visit.post("/pause?all=true")).status, 403);
@@ -88,16 +91,16 @@ visitTest("a queue's page leads to its timers, in pages, and to each one", async
   for (let shop = 0; shop < 51; shop++) await crew.timer(shop, 2.5 * DAY_MS + shop * 60_000);
   const queue = await visit.get(linkTo("messages", await visit.get("/")));
   assert.match(
-    words(queue),
+    visibleText(queue),
     /51 timers in the companion store, where delayed messages wait; the next is due in 2 d/,
   );
   const first = await visit.get("/messages?queue=orders&timers=true");
-  assert.match(words(first), /First 50 timers .* Due .* timer 0 in 2 d/);
+  assert.match(visibleText(first), /First 50 timers .* Due .* timer 0 in 2 d/);
   assert.deepEqual(linksTo("export", first), ["/export?queue=orders&timers=true"]);
   const next = await visit.get(linksTo("messages", first).find((link) => link.includes("after="))!);
-  assert.match(words(next), /Next 1 timer /);
+  assert.match(visibleText(next), /Next 1 timer /);
   const one = await visit.get(linkTo("message", next));
-  assert.match(words(one), /Due \d{4}-.* UTC/);
+  assert.match(visibleText(one), /Due \d{4}-.* UTC/);
   assert.match((await visit.get(linkTo("bytes", one))).text, /"shop":50/);
 });
 
@@ -106,16 +109,16 @@ visitTest("while the companion is down, workers and timers are unknown", async (
   crew.isDown = true;
   const [workers, queue] = [await visit.get("/workers"), await visit.get("/messages?queue=orders")];
   assert.deepEqual([workers.status, queue.status], [503, 200]);
-  assert.match(words(workers), /Cannot list the workers .* no route/);
-  assert.match(words(queue), /Delayed unknown .* Cannot read the timers.* 1 message/);
+  assert.match(visibleText(workers), /Cannot list the workers .* no route/);
+  assert.match(visibleText(queue), /Delayed unknown .* Cannot read the timers.* 1 message/);
   assert.doesNotMatch(workers.text + queue.text, /hunter22/);
   const timers = await visit.get("/messages?queue=orders&timers=true");
-  assert.match(words(timers), /The companion store cannot be reached/);
+  assert.match(visibleText(timers), /The companion store cannot be reached/);
 });
 
 test("without a companion the page says that it cannot know the workers", async () => {
   const visit = new Visit();
-  assert.match(words(await visit.get("/workers")), /Cannot list the workers .* --companion/);
+  assert.match(visibleText(await visit.get("/workers")), /Cannot list the workers .* --companion/);
   assert.equal((await visit.post("/pause?queue=orders")).status, 400);
-  assert.doesNotMatch(words(await visit.get("/messages?queue=orders")), /Timers/);
+  assert.doesNotMatch(visibleText(await visit.get("/messages?queue=orders")), /Timers/);
 });

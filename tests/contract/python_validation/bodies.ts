@@ -8,7 +8,7 @@
 
 import fc from "fast-check";
 import { bytes } from "../../fixtures/bytes.ts";
-import { accepted, canonical, documents } from "../../core/documents.ts";
+import { acceptedBodies, canonicalBodies, documents } from "../../core/documents.ts";
 
 /** A placeholder for optional white space. */
 const GAP = "\ue000";
@@ -225,15 +225,15 @@ const extreme = fc.tuple(
 ).map(([value, place]) => {
   switch (place) {
     case "data":
-      return canonical(`{"a":${value}}`);
+      return canonicalBodies(`{"a":${value}}`);
     case "inner":
-      return canonical(`{"a":[{"b":${value}}]}`);
+      return canonicalBodies(`{"a":[{"b":${value}}]}`);
     case "unknown":
       return `{"job":"u","x":${value},"attempts":4}`;
     case "meta":
       return `{"urn":"u","meta":{"ext":${value}},"attempts":4}`;
     case "attempts":
-      return canonical("{}", value);
+      return canonicalBodies("{}", value);
     case "job":
       return `{"job":${value},"urn":"u"}`;
     default:
@@ -293,7 +293,7 @@ export function everyMember(): Uint8Array[] {
 const texts: fc.Arbitrary<string> = fc.oneof(
   { weight: 12, arbitrary: spaced(envelope) },
   { weight: 2, arbitrary: documents },
-  { weight: 2, arbitrary: accepted.map(({ body }) => body) },
+  { weight: 2, arbitrary: acceptedBodies.map(({ body }) => body) },
   { weight: 1, arbitrary: spaced(anyValue) },
 );
 

@@ -22,7 +22,7 @@ import {
   warningsOf,
   withFixture,
 } from "./fixture.ts";
-import { NEVER, timer } from "./store_suite.ts";
+import { NEVER_ABORTED, timer } from "./store_suite.ts";
 
 /** Returns a client on memory with the location of a transport, which is never opened. */
 function at({ client }: Fixture, { forTools }: Transport) {
@@ -92,7 +92,7 @@ test("doctor finds overdue and parked timers, also of a queue that the broker do
     await fixture.clock.advance(2 * HOUR);
     assert.deepEqual(await faultsOf(fixture), ["timersOverdue"]);
     const queue = (await companionAdmin(bq)).fullNameOf("mail");
-    await fixture.store.put([timer("unreadable", { queue, dueAtMs: 0 })], NEVER);
+    await fixture.store.put([timer("unreadable", { queue, dueAtMs: 0 })], NEVER_ABORTED);
     bq.handle(URN, () => {});
     await start(bq, fixture.clock);
     await fixture.clock.advance(5 * SECOND);

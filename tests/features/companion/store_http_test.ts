@@ -10,7 +10,7 @@ import { HttpCompanionStore } from "../../../transports/redis/http/store.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withBridge } from "../../transports/redis/http_bridge.ts";
-import { NEVER, type StorePlace, testStore, timer } from "./store_suite.ts";
+import { NEVER_ABORTED, type StorePlace, testStore, timer } from "./store_suite.ts";
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -40,8 +40,8 @@ test(
       const store = new HttpCompanionStore({ url, credentials: { token } }, crypto.randomUUID());
       const data = Uint8Array.from({ length: 256 }, (_, byte) => byte);
       const timers = [timer("OK", { queue: "é" }), timer("é😀", { queue: "é", data })];
-      await store.put(timers, NEVER);
-      assert.deepEqual(await store.list("é", { max: 10 }, NEVER), timers);
+      await store.put(timers, NEVER_ABORTED);
+      assert.deepEqual(await store.list("é", { max: 10 }, NEVER_ABORTED), timers);
     }),
   { ignore },
 );

@@ -20,7 +20,7 @@ import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts"
 import { openSqlite } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { testSqlStore } from "./store_sql_suite.ts";
-import { NEVER, testStore, timer } from "./store_suite.ts";
+import { NEVER_ABORTED, testStore, timer } from "./store_suite.ts";
 
 testStore("memory", () => {
   const store = new MemoryCompanionStore();
@@ -43,12 +43,12 @@ test("a companion stays out of a transaction that the user has begun on its conn
   for (const id of ["a", "b"]) {
     await user.execute("BEGIN");
     tries = 0;
-    const put = store.put([timer(id)], NEVER);
+    const put = store.put([timer(id)], NEVER_ABORTED);
     await eventually(() => tries > 1);
     await user.execute("ROLLBACK");
     await put;
   }
-  assert.equal((await store.count("q", NEVER)).count, 2);
+  assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
   await close();
 });
 

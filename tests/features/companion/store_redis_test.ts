@@ -21,7 +21,7 @@ import {
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientOf } from "../../transports/redis/harness.ts";
-import { claimOf, NEVER, NOW, testStore, timer } from "./store_suite.ts";
+import { claimOf, NEVER_ABORTED, NOW, testStore, timer } from "./store_suite.ts";
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
 
 const URN = "urn:babel:test:remind";
@@ -115,18 +115,18 @@ redisTest("the key prefix is the hash tag, unless it has one", async (server, cl
 redisTest("timers and pauses never expire, and all else does", async (server, closing) => {
   const { store } = createStore(broker().url, { keyPrefix: "p" });
   closing.push(store);
-  await store.put([timer("a")], NEVER);
-  await store.claim(claimOf(), NEVER);
-  await store.setPause("q", "", NEVER);
-  await store.change([{ key: "k", by: 1 }], NOW, NEVER);
+  await store.put([timer("a")], NEVER_ABORTED);
+  await store.claim(claimOf(), NEVER_ABORTED);
+  await store.setPause("q", "", NEVER_ABORTED);
+  await store.change([{ key: "k", by: 1 }], NOW, NEVER_ABORTED);
   const counts = [{ queue: "q", minuteMs: NOW, handled: 1, failed: 0 }];
-  await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER);
+  await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER_ABORTED);
   const lasting = [];
   for (const key of await keysOf(server)) {
     if (await server.text("PTTL", key) === "-1") lasting.push(key.slice("{p}:".length));
   }
   assert.deepEqual(lasting, ["claimed", "due:q", "pauses", "queues", "timers"]);
-  await store.remove([timer("a")], NEVER);
+  await store.remove([timer("a")], NEVER_ABORTED);
   assert.deepEqual(
     (await keysOf(server)).map((key) => key.slice("{p}:".length)),
     ["counter:k", "minutes:q", "pauses", "worker_ends", "workers"],
@@ -140,7 +140,7 @@ for (const when of ["before its first call", "later"]) {
       const proxy = await startProxy(broker().port);
       const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
       closing.push(proxy, store);
-      if (when === "later") await store.count("q", NEVER);
+      if (when === "later") await store.count("q", NEVER_ABORTED);
       proxy.refuse();
       // A call before the loss is noticed would be sent.
       await eventually(() =>
@@ -152,7 +152,7 @@ for (const when of ["before its first call", "later"]) {
       const over = new AbortController();
       const [late, patient] = [
         store.put([timer("late")], over.signal),
-        store.put([timer("a")], NEVER),
+        store.put([timer("a")], NEVER_ABORTED),
       ];
       over.abort();
       await assert.rejects(late, {
@@ -161,7 +161,7 @@ for (const when of ["before its first call", "later"]) {
       });
       proxy.resume();
       await patient;
-      assert.deepEqual(await store.list("q", { max: 9 }, NEVER), [timer("a")]);
+      assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("a")]);
     },
   );
 }
@@ -170,24 +170,26 @@ redisTest("a write whose answer is lost is uncertain", async (_, closing) => {
   const proxy = await startProxy(broker().port);
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
   closing.push(proxy, store);
-  await store.put([timer("a")], NEVER);
+  await store.put([timer("a")], NEVER_ABORTED);
   const cut = proxy.cutAnswer({
     request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
   });
-  await assert.rejects(store.put([timer("unanswered")], NEVER), { code: "publish_uncertain" });
+  await assert.rejects(store.put([timer("unanswered")], NEVER_ABORTED), {
+    code: "publish_uncertain",
+  });
   await cut;
-  assert.equal((await store.count("q", NEVER)).count, 2);
+  assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
 });
 
 redisTest("a change of a counter is uncertain if its reply is lost", async (_, closing) => {
   const proxy = await startProxy(broker().port);
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
   closing.push(proxy, store);
-  await store.change([{ key: "answered", by: 1 }], NOW, NEVER);
+  await store.change([{ key: "answered", by: 1 }], NOW, NEVER_ABORTED);
   const cut = proxy.cutAnswer({
     request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
   });
-  await assert.rejects(store.change([{ key: "unanswered", by: 1 }], NOW, NEVER), {
+  await assert.rejects(store.change([{ key: "unanswered", by: 1 }], NOW, NEVER_ABORTED), {
     code: "publish_uncertain",
   });
   await cut;
@@ -198,7 +200,7 @@ redisTest("a close ends the calls that wait for the server", async (_, closing) 
   closing.push(proxy);
   proxy.refuse();
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-  const ended = assert.rejects(store.put([timer("a")], NEVER), /the companion is closed/);
+  const ended = assert.rejects(store.put([timer("a")], NEVER_ABORTED), /the companion is closed/);
   await store.close();
   await ended;
 });
@@ -211,17 +213,17 @@ redisTest("the rights that the documentation names are enough", async (server, c
     clientOptions: { enableReadyCheck: false },
   });
   closing.push(store);
-  await store.put([timer("a")], NEVER);
-  await store.remove((await store.claim(claimOf(), NEVER)).timers, NEVER);
+  await store.put([timer("a")], NEVER_ABORTED);
+  await store.remove((await store.claim(claimOf(), NEVER_ABORTED)).timers, NEVER_ABORTED);
   const counts = [{ queue: "q", minuteMs: NOW, handled: 1, failed: 0 }];
-  await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER);
-  assert.deepEqual(await store.queues(NEVER), []);
+  await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER_ABORTED);
+  assert.deepEqual(await store.queues(NEVER_ABORTED), []);
 });
 
 redisTest("a wrong login fails without a wait", async (_, closing) => {
   const { store } = createStore(broker().url, { credentials: { username: "none", password: "x" } });
   closing.push(store);
-  await assert.rejects(store.put([timer("a")], NEVER), {
+  await assert.rejects(store.put([timer("a")], NEVER_ABORTED), {
     code: "connection",
     message: /WRONGPASS/,
   });
@@ -232,22 +234,25 @@ redisTest(
   async (server, closing) => {
     const { store } = createStore(broker().url);
     closing.push(store, { close: () => server.text("CONFIG", "SET", "maxmemory", "0") });
-    await store.put([timer("a")], NEVER);
+    await store.put([timer("a")], NEVER_ABORTED);
     await server.text("CONFIG", "SET", "maxmemory", "1");
-    await assert.rejects(store.put([timer("b")], NEVER), { code: "connection", message: /OOM/ });
-    await store.setPause("q", "", NEVER);
+    await assert.rejects(store.put([timer("b")], NEVER_ABORTED), {
+      code: "connection",
+      message: /OOM/,
+    });
+    await store.setPause("q", "", NEVER_ABORTED);
     const report = { id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts: [] };
-    assert.deepEqual(await store.report(report, NEVER), ["q"]);
-    await store.put([timer("b")], NEVER, true);
+    assert.deepEqual(await store.report(report, NEVER_ABORTED), ["q"]);
+    await store.put([timer("b")], NEVER_ABORTED, true);
     const swap = { expected: null, timers: [timer("c")] };
-    await assert.rejects(store.swap([swap], NEVER), { message: /OOM/ });
-    assert.deepEqual(await store.swap([swap], NEVER, true), [true]);
-    assert.deepEqual(await store.change([{ key: "crashes", by: 1 }], NOW, NEVER), [1]);
-    await store.postpone([timer("a")], 0, NEVER);
-    const { timers } = await store.claim(claimOf(), NEVER);
+    await assert.rejects(store.swap([swap], NEVER_ABORTED), { message: /OOM/ });
+    assert.deepEqual(await store.swap([swap], NEVER_ABORTED, true), [true]);
+    assert.deepEqual(await store.change([{ key: "crashes", by: 1 }], NOW, NEVER_ABORTED), [1]);
+    await store.postpone([timer("a")], 0, NEVER_ABORTED);
+    const { timers } = await store.claim(claimOf(), NEVER_ABORTED);
     assert.deepEqual(timers.map(({ id }) => id), ["a", "b", "c"]);
-    await store.remove(timers, NEVER);
-    assert.deepEqual(await store.queues(NEVER), []);
+    await store.remove(timers, NEVER_ABORTED);
+    assert.deepEqual(await store.queues(NEVER_ABORTED), []);
   },
 );
 
@@ -303,10 +308,10 @@ redisTest("a resent swap reports success, and writes nothing again", async (_, c
   const { store } = createStore(made.given);
   closing.push({ close: () => store.close?.() });
   const swap = { expected: null, timers: [timer("job"), timer("message")] };
-  await store.swap!([swap], NEVER);
-  await store.remove([timer("message")], NEVER);
+  await store.swap!([swap], NEVER_ABORTED);
+  await store.remove([timer("message")], NEVER_ABORTED);
 
-  assert.deepEqual(await store.swap!([swap], NEVER), [true]);
+  assert.deepEqual(await store.swap!([swap], NEVER_ABORTED), [true]);
 
-  assert.deepEqual(await store.list("q", { max: 9 }, NEVER), [timer("job")]);
+  assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("job")]);
 });

@@ -18,11 +18,11 @@ import {
   startSql,
 } from "../../fixtures/brokers/mod.ts";
 import { absentPgbouncer, startPgbouncer } from "../../fixtures/brokers/pgbouncer.ts";
-import { clientsOfFile, OPEN, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientOf } from "../../transports/redis/harness.ts";
 import { sqlStore, testSqlStore } from "./store_sql_suite.ts";
-import { claimOf, NEVER, testStore, timer } from "./store_suite.ts";
+import { claimOf, NEVER_ABORTED, testStore, timer } from "./store_suite.ts";
 
 const ignore = await absentRedis({ cluster: true });
 const cluster = brokerOfFile(ignore, () => startRedis({ cluster: true }));
@@ -40,8 +40,8 @@ test("a companion finds its master by a Sentinel, and waits for the replica", as
   const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
   const { store } = createStore({ clientOptions, minReplicas: 1 });
   try {
-    await eventually(() => store.put([timer("a")], NEVER));
-    assert.equal((await store.count("q", NEVER)).count, 1);
+    await eventually(() => store.put([timer("a")], NEVER_ABORTED));
+    assert.equal((await store.count("q", NEVER_ABORTED)).count, 1);
   } finally {
     await store.close();
     await stop();
@@ -51,15 +51,18 @@ test("a companion finds its master by a Sentinel, and waits for the replica", as
 test("behind PgBouncer in transaction mode, 30 stores share the timers of 50 queues", async () => {
   const database = await startSql("postgres");
   const pooler = await startPgbouncer(database);
-  const [clients, table] = [Array.from({ length: 30 }, () => OPEN.pg(pooler.url)), tableName()];
+  const [clients, table] = [
+    Array.from({ length: 30 }, () => CLIENT_OPENERS.pg(pooler.url)),
+    tableName(),
+  ];
   try {
     const stores = clients.map(({ executor }) => sqlStore(executor, table));
     const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
-    await stores[0]!.put(queues.map((queue) => timer(queue, { queue })), NEVER);
+    await stores[0]!.put(queues.map((queue) => timer(queue, { queue })), NEVER_ABORTED);
     const claimed = await Promise.all(stores.map(async (store) => {
-      const counts = await store.countEach(queues, NEVER, 100);
+      const counts = await store.countEach(queues, NEVER_ABORTED, 100);
       assert.deepEqual(counts.map(({ count }) => count), Array(50).fill(1));
-      return (await store.claim(claimOf({ queues }), NEVER)).timers.map(({ id }) => id);
+      return (await store.claim(claimOf({ queues }), NEVER_ABORTED)).timers.map(({ id }) => id);
     }));
     assert.deepEqual(claimed.flat().sort(), queues.toSorted());
   } finally {
@@ -84,11 +87,14 @@ for (const { name, ignore, url, open } of await clientsOfFile()) {
       });
     try {
       const store = sqlStore(executor, table);
-      await store.put([..."abcde"].map((id) => timer(id)), NEVER);
+      await store.put([..."abcde"].map((id) => timer(id)), NEVER_ABORTED);
       const claim = claimOf({ max: 2 });
-      const hanging = sqlStore({ ...executor, transaction }, table).claim(claim, NEVER);
+      const hanging = sqlStore({ ...executor, transaction }, table).claim(claim, NEVER_ABORTED);
       await locked.promise;
-      assert.deepEqual((await store.claim(claim, NEVER)).timers.map(({ id }) => id), ["c", "d"]);
+      assert.deepEqual((await store.claim(claim, NEVER_ABORTED)).timers.map(({ id }) => id), [
+        "c",
+        "d",
+      ]);
       freed.resolve();
       assert.deepEqual((await hanging).timers.map(({ id }) => id), ["a", "b"]);
     } finally {
@@ -103,7 +109,9 @@ for (const { name, ignore, url, open } of await clientsOfFile()) {
       const direct = new URL(url());
       const proxy = await startProxy(Number(direct.port));
       direct.port = `${proxy.port}`;
-      const { executor, close } = OPEN[name.split(" ")[0] as keyof typeof OPEN](direct.href);
+      const { executor, close } = CLIENT_OPENERS[name.split(" ")[0] as keyof typeof CLIENT_OPENERS](
+        direct.href,
+      );
       const store = sqlStore(executor, tableName());
       try {
         proxy.refuse();
@@ -112,15 +120,15 @@ for (const { name, ignore, url, open } of await clientsOfFile()) {
           (error: { code?: unknown }) => error.code !== "publish_uncertain",
         );
         proxy.resume();
-        await eventually(() => store.count("q", NEVER));
+        await eventually(() => store.count("q", NEVER_ABORTED));
         const cut = proxy.cutAnswer({
           request: (bytes) => /commit/i.test(new TextDecoder().decode(bytes)),
         });
-        await assert.rejects(store.put([timer("b")], NEVER), { code: "publish_uncertain" });
+        await assert.rejects(store.put([timer("b")], NEVER_ABORTED), { code: "publish_uncertain" });
         await cut;
         await eventually(async () => {
-          const { count } = await store.count("q", NEVER);
-          assert.ok(count <= 1 && !await store.cancel("a", NEVER));
+          const { count } = await store.count("q", NEVER_ABORTED);
+          assert.ok(count <= 1 && !await store.cancel("a", NEVER_ABORTED));
         });
       } finally {
         await close();

@@ -12,7 +12,7 @@ import { BabelQueue, memory } from "@bq/core";
 import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
 import { type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test, type TestOptions } from "../../fixtures/harness.ts";
-import { claimOf, NEVER, NOW, testStore, timer } from "./store_suite.ts";
+import { claimOf, NEVER_ABORTED, NOW, testStore, timer } from "./store_suite.ts";
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
 import { BROKERS, HOUR, SECOND, URN } from "./fixture.ts";
 
@@ -45,18 +45,20 @@ export function testSqlStore(
 
 const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise<void>>> = {
   async "stores that start at once make the tables together"(db, table) {
-    await Promise.all([..."abcdef"].map((id) => sqlStore(db, table).put([timer(id)], NEVER)));
-    assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 6);
+    await Promise.all(
+      [..."abcdef"].map((id) => sqlStore(db, table).put([timer(id)], NEVER_ABORTED)),
+    );
+    assert.equal((await sqlStore(db, table).count("q", NEVER_ABORTED)).count, 6);
   },
 
   async "lists of 1 to 64 ids are found with seven statements"(db, table) {
     const ids = Array.from({ length: 64 }, (_, n) => `id${n}`);
-    await sqlStore(db, table).put(ids.map((id) => timer(id)), NEVER);
+    await sqlStore(db, table).put(ids.map((id) => timer(id)), NEVER_ABORTED);
     const texts = new Set<string>();
     const query: SqlExecutor["query"] = (sql, values) => (texts.add(sql), db.query(sql, values));
     const store = sqlStore({ ...db, query }, table, false);
     for (const some of ids.map((_, at) => ids.slice(at))) {
-      assert.deepEqual((await store.find(some, NEVER)).map((found) => found?.id), some);
+      assert.deepEqual((await store.find(some, NEVER_ABORTED)).map((found) => found?.id), some);
     }
     assert.equal(texts.size, 7);
   },
@@ -83,7 +85,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
   },
 
   async "an idle claim of 50 queues is one statement, which has one part on PostgreSQL"(db, table) {
-    await sqlStore(db, table).put([timer("a", { queue: "q49", dueAtMs: NOW + 1 })], NEVER);
+    await sqlStore(db, table).put([timer("a", { queue: "q49", dueAtMs: NOW + 1 })], NEVER_ABORTED);
     const statements: string[] = [];
     const query: SqlExecutor["query"] = (sql, values) => {
       statements.push(sql);
@@ -91,7 +93,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     };
     const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
     assert.deepEqual(
-      await sqlStore({ ...db, query }, table, false).claim(claimOf({ queues }), NEVER),
+      await sqlStore({ ...db, query }, table, false).claim(claimOf({ queues }), NEVER_ABORTED),
       { timers: [], nextDueAtMs: NOW + 1 },
     );
     assert.equal(statements.length, 1);
@@ -126,7 +128,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     const times: Record<string, number> = {};
     worker!.handle(URN, ({ queue }) => void (times[String(queue)] = clock.elapsed()));
     try {
-      await store.count("q", NEVER);
+      await store.count("q", NEVER_ABORTED);
       void worker!.run({ queues: Array.from({ length: 50 }, (_, at) => `q${at}`) });
       await advance(0);
       for (const [queue, delayMs] of Object.entries({ q0: 100, q31: 650, q49: 1_200 })) {
@@ -143,22 +145,22 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     const table = short.padEnd(50, "X");
     for (const sql of sqlCompanionDdl(db.dialect, { table })) await db.execute(sql);
     const store = sqlStore(db, table, false);
-    await store.put([timer("a")], NEVER);
-    assert.deepEqual(await store.change([{ key: "a", by: 1 }], NOW, NEVER), [1]);
+    await store.put([timer("a")], NEVER_ABORTED);
+    assert.deepEqual(await store.change([{ key: "a", by: 1 }], NOW, NEVER_ABORTED), [1]);
   },
 
   async "reports delete the rows, minutes and counters that have expired, and no timer"(db, table) {
     const store = sqlStore(db, table);
     const report = (id: string, nowMs: number): Promise<unknown> => {
       const counts = [{ queue: "q", minuteMs: nowMs, handled: 1, failed: 0 }];
-      return store.report({ id, row: "{}", nowMs, untilMs: nowMs + 10_000, counts }, NEVER);
+      return store.report({ id, row: "{}", nowMs, untilMs: nowMs + 10_000, counts }, NEVER_ABORTED);
     };
-    await store.put([timer("a")], NEVER);
+    await store.put([timer("a")], NEVER_ABORTED);
     await report("dead", NOW);
     await store.change(
       Array.from({ length: 600 }, (_, at) => ({ key: `${at}`, by: 1 })),
       NOW,
-      NEVER,
+      NEVER_ABORTED,
     );
     await report("live", NOW + 2 * KEPT_MS);
     await report("live", NOW + 2 * KEPT_MS);
@@ -170,7 +172,7 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
   },
 
   async "a write whose signal aborts before its commit is never made"(db, table) {
-    await sqlStore(db, table).put([timer("a")], NEVER);
+    await sqlStore(db, table).put([timer("a")], NEVER_ABORTED);
     const [waiting, turn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
     let late: Promise<unknown> | undefined;
     const transaction: SqlExecutor["transaction"] = (work, options) => {
@@ -186,6 +188,6 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     await assert.rejects(put, { code: "connection", message: /is still open|did not respond/ });
     turn.resolve();
     await assert.rejects(late!);
-    assert.equal((await sqlStore(db, table).count("q", NEVER)).count, 1);
+    assert.equal((await sqlStore(db, table).count("q", NEVER_ABORTED)).count, 1);
   },
 };

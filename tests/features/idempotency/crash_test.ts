@@ -29,7 +29,7 @@ import {
   startSql,
 } from "../../fixtures/brokers/mod.ts";
 import { child, eventually, test } from "../../fixtures/harness.ts";
-import { OPEN, openSqlite, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, openSqlite, tableName } from "../../fixtures/databases.ts";
 import type { Plan } from "./programs/idempotent_worker.ts";
 
 const noRedis = await absentRedis({ own: true });
@@ -100,7 +100,7 @@ async function withPlace(
   if (client === "sqlite") mkdirSync(OUT, { recursive: true });
   const { executor, close } = client === "sqlite"
     ? await openSqlite(plan.storeUrl)
-    : OPEN[client](plan.storeUrl);
+    : CLIENT_OPENERS[client](plan.storeUrl);
   await sqlStore(executor, { table }).migrate();
   await executor.execute(`CREATE TABLE ${table}_effects (message_id VARCHAR(255))`);
   await use({
@@ -207,7 +207,7 @@ const DOWN: readonly {
     ignore: client === "mysql2" ? noMariadb : noPostgres,
     server: client === "mysql2" ? mariadbServer : postgresServer,
     open(url: string) {
-      const { executor, close } = OPEN[client](url);
+      const { executor, close } = CLIENT_OPENERS[client](url);
       return { store: sqlStore(executor, { table: tableName() }), close };
     },
   })),

@@ -19,8 +19,8 @@ import {
 } from "../../../features/idempotency/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   envelope,
   latch,
   META,
@@ -62,7 +62,7 @@ async function withPlugin(
       await handler?.(clock);
     });
     const receive = async (): Promise<Record<string, number>> => ({
-      ...await ended(bq.consume({ waitMs: 0 }), clock),
+      ...await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock),
     });
     const deliver = async (body = B): Promise<Record<string, number>> => {
       await bq.publishRaw("shop", bytes(body));
@@ -190,7 +190,7 @@ test("a claim lasts as long as its handler runs, however long that is", async ()
         assert.ok(result.kind === "inProgress" && result.forMs >= 1_500, JSON.stringify(result));
       }
       door.open();
-      await ended(working, clock);
+      await advanceUntilSettled(working, clock);
       assert.equal(store.seen(ID), true);
       assert.deepEqual([runs.length, seen.of("handled").length], [1, 1]);
     },
@@ -207,7 +207,7 @@ test("two deliveries at a time in one worker run the handler once", async () => 
       await clock.advance(0);
       await seen.waitFor("released");
       door.open();
-      await ended(working, clock);
+      await advanceUntilSettled(working, clock);
       await clock.advance(5_000);
       await receive();
       assert.deepEqual(runs, [1]);
@@ -338,7 +338,7 @@ test("a claim is extended again after a store that was down for a moment", async
         if (runs.length > 0) assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
       }
       door.open();
-      await ended(working, clock);
+      await advanceUntilSettled(working, clock);
       assert.ok(calls > 6, `${calls}`);
     },
   );
@@ -351,7 +351,7 @@ test("a handler past its timeout loses its claim when the lease is over, and not
     const door = latch();
     bq.handle(URN, () => door.opened);
     await bq.publishRaw("shop", bytes(B));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(seen.of("failed").length, 1);
     assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
     await clock.advance(6_000);

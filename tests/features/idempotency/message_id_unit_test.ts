@@ -11,7 +11,7 @@ import { publishOnce } from "@bq/core/edge";
 import { idempotent, InMemoryStore, uuidFor } from "@bq/core/idempotency";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import assert from "node:assert/strict";
-import { bodies, ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, queuedBodies, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 test("every way to publish writes the messageId, and an idempotent handler runs the message once", () => {
@@ -27,12 +27,12 @@ test("every way to publish writes the messageId, and an idempotent handler runs 
       await new Outbox(bq, outbox).publish(null, URN, {}, { messageId }),
     );
     await new OutboxRelay(bq, outbox).flush();
-    const written = (await bodies(transport, "shop")).map((body) => JSON.parse(body));
+    const written = (await queuedBodies(transport, "shop")).map((body) => JSON.parse(body));
     assert.deepEqual([...ids, ...written.map(({ meta }) => meta.id)], Array(8).fill(messageId));
     assert.equal(new Set(written.map(({ trace_id }) => trace_id)).size, 4);
     const runs: string[] = [];
     bq.use(idempotent(new InMemoryStore())).handle(URN, (_, ctx) => void runs.push(ctx.messageId));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(runs, [messageId]);
     assert.equal(await publishOnce(memory(), URN, {}, { messageId }), messageId);
   });

@@ -18,12 +18,16 @@ import pg from "pg";
 import { createClient } from "redis";
 import { absentRedis, absentSql, startRedis, startSql } from "../../fixtures/brokers/mod.ts";
 import { IS_BUN } from "../../fixtures/bun_clients.ts";
-import { OPEN } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const SERVERS = [
-  ["postgres", [OPEN.pg, OPEN.postgres, ...IS_BUN ? [OPEN["Bun.sql"]] : []]],
-  ["mariadb", [OPEN.mysql2]],
+  ["postgres", [
+    CLIENT_OPENERS.pg,
+    CLIENT_OPENERS.postgres,
+    ...IS_BUN ? [CLIENT_OPENERS["Bun.sql"]] : [],
+  ]],
+  ["mariadb", [CLIENT_OPENERS.mysql2]],
 ] as const;
 
 for (const [kind, clients] of SERVERS) {

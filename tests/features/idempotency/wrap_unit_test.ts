@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import { InMemoryStore, type Store, wrap } from "../../../features/idempotency/mod.ts";
-import { ended, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const down = (): Promise<never> => Promise.reject(new Error("store down"));
@@ -79,7 +79,7 @@ test("a store that is down in wrap() uses no attempt, and the caller gets the st
         throw error;
       }));
     for (const n of [1, 2]) await bq.publish(URN, { n });
-    const counts = await ended(bq.consume({ waitMs: 0, concurrency: 1 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0, concurrency: 1 }), clock);
     assert.deepEqual({ ...counts }, { ...NO_COUNTS, failed: 1, deadLettered: 1, handled: 1 });
     assert.ok(errors.every((error, index) => caught[index] === error));
     const causes = seen.of("dependencyFailed").map(({ error }) => error.cause);

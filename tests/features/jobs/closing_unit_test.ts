@@ -8,7 +8,7 @@
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 /** A broker that takes each message at once, and confirms it when the promise resolves. */
 const confirmingAt = (confirmed: Promise<void>) => (inner: Transport): Transport => ({
@@ -40,7 +40,7 @@ for (const options of [{}, { key: "user-7" }]) {
 for (const [store, left] of [["is back", 0], ["stays down", 1]] as const) {
   test(`close() tries a failed removal again, with a store that ${store}`, () =>
     withJobs({}, async (fixture) => {
-      fixture.fault = (method) => method === "remove" ? down() : undefined;
+      fixture.fault = (method) => method === "remove" ? rejectAsStoreDown() : undefined;
       await Promise.all([
         fixture.jobs.publish(JOB, {}, { messageId: "a" }),
         fixture.clock.advance(5_000),

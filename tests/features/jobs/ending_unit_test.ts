@@ -12,7 +12,7 @@ import { findJob, planRetryJobs, workers } from "@bq/core/operations";
 import { type Delivery, SettleWriteError, type Subscription } from "@bq/core/transport";
 import { type PushedMessage, receiveMessages } from "@bq/core/webhook";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PLAIN = "urn:babel:users:mail";
 
@@ -188,7 +188,7 @@ test("the job has failed before its message is settled", () =>
 
 for (
   const { how, fault, withinMs } of [
-    { how: "refuses", fault: down, withinMs: 10 },
+    { how: "refuses", fault: rejectAsStoreDown, withinMs: 10 },
     { how: "is silent", fault: () => new Promise<never>(() => {}), withinMs: 1_010 },
   ]
 ) {

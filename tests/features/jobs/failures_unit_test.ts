@@ -12,7 +12,7 @@ import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import assert from "node:assert/strict";
 import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
-import { down, JOB, withJobs } from "./fixture.ts";
+import { JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const RETRIES = { maxAttempts: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
 
@@ -109,7 +109,7 @@ test("when the result cannot be written, only that write is repeated, and the ma
     bq.use(idempotent(marks, { clock }));
     jobs.handle(JOB, () => ++runs, { timeoutMs: 1_000 });
     const id = await jobs.publish(JOB, {});
-    fixture.fault = (method) => method === "swap" ? down() : undefined;
+    fixture.fault = (method) => method === "swap" ? rejectAsStoreDown() : undefined;
     await run(20_000);
     assert.deepEqual({ marked: marks.seen(id), handled: seen.of("handled") }, {
       marked: false,
@@ -129,7 +129,7 @@ test("a failure is stored before its dead letter, also after an outage", () =>
     const { jobs, clock, run, seen } = fixture;
     jobs.handle(JOB, () => Promise.reject(new Error("no")));
     const id = await jobs.publish(JOB, {});
-    fixture.fault = (method) => method === "swap" ? down() : undefined;
+    fixture.fault = (method) => method === "swap" ? rejectAsStoreDown() : undefined;
     await run(20_000);
     assert.deepEqual(seen.of("deadLettered"), []);
     fixture.fault = undefined;
@@ -166,7 +166,7 @@ test("a job that an ordinary companion has not confirmed fails with 'connection'
 test("a publish that fails leaves no job that waits forever", () =>
   withJobs({}, async (fixture) => {
     const { jobs, bq, records } = fixture;
-    fixture.fault = down;
+    fixture.fault = rejectAsStoreDown;
     await assert.rejects(jobs.publish(JOB, {}), { code: "connection" });
     fixture.fault = undefined;
     bq.transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);

@@ -33,7 +33,7 @@ export interface Fixture extends Client {
   records(): Promise<number>;
 }
 
-export const down = (): Promise<never> => Promise.reject(new Error("store down"));
+export const rejectAsStoreDown = (): Promise<never> => Promise.reject(new Error("store down"));
 
 /** Runs a test, and closes its clients. `alter` changes the transport of each. */
 export async function withJobs(

@@ -10,9 +10,9 @@ import { NonRetriableError } from "@bq/core";
 import type { JobPart, Jobs } from "@bq/core/jobs";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
-import { ended } from "../../fixtures/client.ts";
+import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { down, HOUR, withJobs } from "./fixture.ts";
+import { HOUR, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const [RESIZE, ZIP] = ["urn:babel:photos:resize", "urn:babel:albums:zip"];
 
@@ -109,7 +109,7 @@ test("a repeated publish completes a group that was half stored", () =>
     const publish = (length: number) =>
       jobs.publish(ZIP, {}, { messageId: "album", after: partsOf(length) });
     let swaps = 0;
-    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? down() : undefined;
+    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? rejectAsStoreDown() : undefined;
     await assert.rejects(publish(700), { code: "connection" });
     fixture.fault = undefined;
     assert.equal((await bq.size()).delayed, 501);
@@ -158,7 +158,7 @@ test('restart "finished" waits for a concurrent publish to store its parts', () 
     const first = publishAlbum(jobs, 2);
     await eventually(() => swaps > 1);
     const both = Promise.all([first, publishAlbum(jobs, 3)]);
-    await ended(both, clock);
+    await advanceUntilSettled(both, clock);
     await run(5_000);
     assert.deepEqual({ ids: await both, runs }, {
       ids: ["album", "album"],
@@ -170,7 +170,7 @@ test('restart "finished" refuses other parts if the waiting job is missing some'
   withJobs({}, async (fixture) => {
     const { jobs, clock } = fixture;
     let swaps = 0;
-    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? down() : undefined;
+    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? rejectAsStoreDown() : undefined;
     await assert.rejects(publishAlbum(jobs, 700), { code: "connection" });
     fixture.fault = undefined;
     const refusal = assert.rejects(publishAlbum(jobs, 3), {
@@ -178,7 +178,7 @@ test('restart "finished" refuses other parts if the waiting job is missing some'
       message:
         /some of which are not stored\. To store the missing parts, publish the job again with its original 700 parts$/,
     });
-    await ended(refusal, clock);
+    await advanceUntilSettled(refusal, clock);
     await refusal;
   }));
 
@@ -187,7 +187,8 @@ test("a half-stored group whose id the caller never gets is cancelled", () =>
     const { jobs, bq, run } = fixture;
     const runs = serve(jobs);
     let swaps = 0;
-    fixture.fault = (method) => method === "swap" && ++swaps === 3 ? down() : undefined;
+    fixture.fault = (method) =>
+      method === "swap" && ++swaps === 3 ? rejectAsStoreDown() : undefined;
     await assert.rejects(jobs.publish(ZIP, {}, { after: partsOf(700) }), { code: "connection" });
     await run(5_000);
     assert.deepEqual({ ...runs, delayed: (await bq.size()).delayed }, {

@@ -8,7 +8,7 @@
 import { memoryCompanion } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import assert from "node:assert/strict";
-import { bodies, ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, queuedBodies, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const TEXTS = ["connect ECONNREFUSED ::1:5432", "connect ECONNREFUSED 127.0.0.1:5432"];
@@ -23,9 +23,9 @@ test("a job's error quotes the failed connects alone, and its dead letter stays 
     async ({ bq, transport, clock }) => {
       const jobs = new Jobs(bq).handle(URN, () => Promise.reject(refused));
       const id = await jobs.publish(URN, {});
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.equal((await jobs.status(id))?.error?.message, TEXTS.join("; "));
-      const [letter] = await bodies(transport, "shop.dlq");
+      const [letter] = await queuedBodies(transport, "shop.dlq");
       assert.equal(JSON.parse(letter!).dead_letter.error, "");
     },
   ));

@@ -14,7 +14,7 @@ import { redrive } from "@bq/core/redrive";
 import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PART = "urn:babel:photos:resize";
 const ID = { messageId: "export-7" };
@@ -52,7 +52,7 @@ test("a failed look for a cancel does not postpone the mark", () =>
   withJobs({}, async (fixture) => {
     const marks = new InMemoryStore();
     fixture.bq.use({ name: "tracing", handle: (_, next) => next() }).use(idempotent(marks));
-    fixture.jobs.handle(JOB, () => void (fixture.fault = down));
+    fixture.jobs.handle(JOB, () => void (fixture.fault = rejectAsStoreDown));
     await fixture.jobs.publish(JOB, {}, ID);
     await fixture.run(100);
     assert.equal(await marks.seen(ID.messageId), true);

@@ -17,7 +17,7 @@ import {
 import assert from "node:assert/strict";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, HOUR, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PART = "urn:babel:photos:resize";
 type Options = Parameters<typeof planRetryJobs>[1];
@@ -247,7 +247,7 @@ test("planRetryJobs() is finished by a repeat, after whichever call the store wa
       await s.failAlbum();
       const plan = await s.plan({ id: "album" });
       let left = calls;
-      fixture.fault = () => left-- > 0 ? undefined : down();
+      fixture.fault = () => left-- > 0 ? undefined : rejectAsStoreDown();
       wasCut = (await plan.apply()).error !== undefined;
       fixture.fault = undefined;
       await s.work();
@@ -292,7 +292,7 @@ on("is named by the plan of a redrive, where that sends jobs home", async (s, fi
   const names = async (options = {}) =>
     /jobs retry/.test((await planRedrive(s.tool, "default.dlq", options)).notes.join());
   const [home, elsewhere] = [await names(), await names({ toQueue: "archive" })];
-  fixture.fault = down;
+  fixture.fault = rejectAsStoreDown;
   assert.deepEqual({ home, elsewhere, unread: await names() }, {
     home: true,
     elsewhere: false,

@@ -13,7 +13,7 @@ import { redrive } from "@bq/core/redrive";
 import { fakeClock } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
-import { down, HOUR, JOB, withJobs } from "./fixture.ts";
+import { HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PART = "urn:babel:photos:resize";
 
@@ -168,7 +168,7 @@ test("a spare timer whose removal has failed does not repeat its job", () =>
     const { jobs, clock, run } = fixture;
     let runs = 0;
     jobs.handle(JOB, () => ++runs);
-    fixture.fault = (method) => method === "remove" ? down() : undefined;
+    fixture.fault = (method) => method === "remove" ? rejectAsStoreDown() : undefined;
     await Promise.all([jobs.publish(JOB, {}, { messageId: "a" }), run(10_000)]);
     fixture.fault = undefined;
     await clock.advance(120_000);

@@ -14,11 +14,11 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
 import { test } from "../../fixtures/harness.ts";
-import { down, type Fixture, JOB, withJobs } from "./fixture.ts";
+import { type Fixture, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PLAIN = "urn:babel:mails:send";
 
-const refusesWrites = (method: string) => method === "swap" ? down() : undefined;
+const refusesWrites = (method: string) => method === "swap" ? rejectAsStoreDown() : undefined;
 
 const PLUGINS: Record<string, (fixture: Fixture) => unknown> = {
   "no plugin": () => {},
@@ -141,7 +141,7 @@ test("jobs that cannot be read do not use up a shared limit", () =>
     bq.handle(PLAIN, () => void plain++);
     for (let n = 0; n < 50; n++) await jobs.publish(JOB, {});
     await bq.publish(PLAIN, {});
-    fixture.fault = down;
+    fixture.fault = rejectAsStoreDown;
     void bq.run({ concurrency: 2, rateLimit: { max: 2, perMs: 1_000, store } });
     await clock.advance(3_000);
     assert.equal(plain, 1);
@@ -177,7 +177,7 @@ test("a tick that waits for the companion leaves its slot to plain messages", ()
     await bq.schedule("sync", { everyMs: 2_000 }, PLAIN, { kind: "tick" }, { overlap: "skip" });
     await bq.publish(PLAIN, { kind: "first" });
     await run(2_900);
-    fixture.fault = down;
+    fixture.fault = rejectAsStoreDown;
     await bq.publish(PLAIN, { kind: "last" });
     await clock.advance(5_000);
     assert.deepEqual(
@@ -203,7 +203,9 @@ test("results that fail for a cause of their own hold up no other job", () =>
   withJobs({ concurrency: 2 }, async ({ bq, jobs, store, clock, run }) => {
     const swap = store.swap.bind(store);
     store.swap = (swaps) =>
-      swaps.some(({ timers }) => timers[0]!.id.includes("bad-")) ? down() : swap(swaps);
+      swaps.some(({ timers }) => timers[0]!.id.includes("bad-"))
+        ? rejectAsStoreDown()
+        : swap(swaps);
     jobs.handle(JOB, () => "sent");
     for (const messageId of ["bad-1", "bad-2"]) await bq.publish(JOB, {}, { messageId });
     await run(1_000);

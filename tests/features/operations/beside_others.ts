@@ -11,7 +11,7 @@ import type { TransportHarness } from "@bq/core/testing";
 import fc from "fast-check";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
-import { fill, idsOn, record, URN } from "./records.ts";
+import { deadLetterBody, idsOn, publishBodies, URN } from "./records.ts";
 
 const { exportMessages, planDrop, planEdit, planRedrive, search } = operations;
 const receive = true;
@@ -91,7 +91,11 @@ async function play(
   const dlq = own.internals.deadLetterQueueOf(queue);
   const ids = Array.from({ length: messages }, (_, n) => `m${n}`);
   const shopOf = (id: string): number => Number(id.slice(1)) % SHOPS;
-  await fill(own, dlq, ids.map((id) => record(id, { queue, data: `{"shop":${shopOf(id)}}` })));
+  await publishBodies(
+    own,
+    dlq,
+    ids.map((id) => deadLetterBody(id, { queue, data: `{"shop":${shopOf(id)}}` })),
+  );
   await eventually(async () => assert.equal((await own.size(dlq)).ready, messages));
 
   const handled: string[] = [];
@@ -184,7 +188,7 @@ async function keepOrder(client: () => BabelQueue, queue: string): Promise<void>
   const key = keys ? { key: "customer" } : {};
   await bq.transport.publish(
     dlq,
-    ids.map((id) => ({ body: bytes(record(id, { queue })), ...key })),
+    ids.map((id) => ({ body: bytes(deadLetterBody(id, { queue })), ...key })),
   );
   await eventually(async () => assert.equal((await bq.size(dlq)).ready, ids.length));
   assert.equal((await Array.fromAsync(search(bq, dlq, { max: 1, receive }))).length, 1);

@@ -17,10 +17,10 @@ import { withoutFrames } from "../../../features/operations/model/frames.ts";
 import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { DLQ, record } from "./records.ts";
+import { deadLetterBody, DLQ } from "./records.ts";
 
 function letter(id: string, error: string, data: object = {}): ParsedMessage {
-  const body = bytes(record(id, { data: JSON.stringify(data), block: { error } }));
+  const body = bytes(deadLetterBody(id, { data: JSON.stringify(data), block: { error } }));
   return new ParsedMessage(DLQ, { body, headers: {} }, DEFAULT_LIMITS);
 }
 

@@ -15,7 +15,7 @@ import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { DLQ, message, record } from "./records.ts";
+import { deadLetterBody, DLQ, redrivenBody } from "./records.ts";
 
 const NOW_MS = 10 * 3_600_000;
 const SEED = { seed: 31, numRuns: 3_000 };
@@ -26,19 +26,19 @@ function examined(body: string, beside: object = {}): ParsedMessage {
 
 const MESSAGES = Object.entries({
   a: examined(
-    record("a", {
+    deadLetterBody("a", {
       data: '{"shop":7,"n":9007199254740993,"items":[{"sku":"X"},{"sku":"Y"}],"a.b":true}',
       block: { error: "Timeout after 30 s", exception: "App\\Slow", failed_at: NOW_MS - 7_200_000 },
     }),
     { headers: { "X-Tenant": "acme" }, key: bytes("k1") },
   ),
-  b: examined(record("b", {
+  b: examined(deadLetterBody("b", {
     urn: "urn:babel:mail:send",
     queue: "mail",
     data: '{"shop":"7","n":9007199254740992,"name":"Ren\\u00e9","tags":["x",null]}',
     block: { reason: "unknown_urn", attempts: 1, failed_at: NOW_MS - 60_000 },
   })),
-  c: examined(message("c", { data: '{"shop":70,"zip":"007"}' }), { state: "delayed" }),
+  c: examined(redrivenBody("c", { data: '{"shop":70,"zip":"007"}' }), { state: "delayed" }),
   d: examined("not json"),
 });
 
@@ -179,7 +179,7 @@ test("a quoted value is read back as it was", () => {
 });
 
 test("a pattern of many stars ends on a long value that nearly matches", () => {
-  const long = examined(message("x", { data: `{"s":"${"a".repeat(200_000)}"}` }));
+  const long = examined(redrivenBody("x", { data: `{"s":"${"a".repeat(200_000)}"}` }));
   assert.equal(compileFilter(`data.s:${"*a".repeat(500)}*b`, 0).matches(long), false);
   assert.equal(compileFilter(`data.s:${"*a".repeat(500)}`, 0).matches(long), true);
 });
@@ -190,7 +190,9 @@ test("the parts of a wildcard match in order, and never share a character", () =
       ? []
       : ["", ...wordsOf(letters, max - 1)].flatMap((start) => letters.map((one) => start + one));
   const texts = wordsOf(["a", "b"], 4);
-  const messages = texts.map((text) => examined(message("a", { data: JSON.stringify({ text }) })));
+  const messages = texts.map((text) =>
+    examined(redrivenBody("a", { data: JSON.stringify({ text }) }))
+  );
   for (const pattern of wordsOf(["a", "b", "*"], 5)) {
     const selection = compileFilter(`data.text:${pattern}`, NOW_MS);
     const model = new RegExp(`^${pattern.replaceAll("*", ".*")}$`);

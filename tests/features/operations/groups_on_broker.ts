@@ -11,7 +11,7 @@ import { redrive } from "@bq/core/redrive";
 import type { Transport } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { record } from "./records.ts";
+import { deadLetterBody } from "./records.ts";
 
 const URN = "urn:babel:orders:created";
 const PATIENT = { timeoutMs: 90_000 };
@@ -93,7 +93,7 @@ export async function redriveInGroups(
     await eventually(async () =>
       assert.deepEqual((await planRedrive(tool, dlq)).groups, { billing: 1 })
     );
-    await tool.publishRaw(dlq, bytes(record("m", { queue })));
+    await tool.publishRaw(dlq, bytes(deadLetterBody("m", { queue })));
     await eventually(async () =>
       assert.match(
         (await planRedrive(tool, dlq)).warnings.join(),

@@ -12,7 +12,7 @@ import { compileFilter } from "../../../features/operations/filter/match.ts";
 import { ParsedMessage } from "../../../features/operations/model/message.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { DLQ, idsOn, message, record, testWith } from "./records.ts";
+import { deadLetterBody, DLQ, idsOn, redrivenBody, testWithDeadLetters } from "./records.ts";
 
 const ERRORS = {
   status: "the partner answered 503",
@@ -20,34 +20,40 @@ const ERRORS = {
   address: "no such address",
   stack: "no stock\n    at reserve (file:///shop.ts:4:9)",
 };
-const RECORDS = Object.entries(ERRORS).map(([id, error]) => record(id, { block: { error } }));
+const RECORDS = Object.entries(ERRORS).map(([id, error]) =>
+  deadLetterBody(id, { block: { error } })
+);
 const OLD = 'cause="the partner answered <n>"';
 
-testWith("a filter that has lost a message is refused by every operation", RECORDS, async (bq) => {
-  const filters = [
-    OLD,
-    `-${OLD}`,
-    OLD.replace("=", "!="),
-    'cause:"the * <n>"',
-    'cause~"answered <n>"',
-    `urn=urn:babel:orders:created reason=failed ${OLD}`,
-    'cause="no stock at reserve (file:///shop.ts:<n>)"',
-  ];
-  for (const where of filters) {
-    const refusal = {
-      name: "FilterError",
-      code: "invalid_option",
-      position: where.indexOf("cause"),
-    };
-    await assert.rejects(planDrop(bq, DLQ, { where }), refusal, where);
-    await assert.rejects(planRedrive(bq, DLQ, { where }), refusal, where);
-    await assert.rejects(groups(bq, DLQ, { where }), refusal, where);
-    await assert.rejects(idsOn(bq, DLQ, where), refusal, where);
-  }
-  assert.deepEqual(await idsOn(bq, DLQ), Object.keys(ERRORS));
-});
+testWithDeadLetters(
+  "a filter that has lost a message is refused by every operation",
+  RECORDS,
+  async (bq) => {
+    const filters = [
+      OLD,
+      `-${OLD}`,
+      OLD.replace("=", "!="),
+      'cause:"the * <n>"',
+      'cause~"answered <n>"',
+      `urn=urn:babel:orders:created reason=failed ${OLD}`,
+      'cause="no stock at reserve (file:///shop.ts:<n>)"',
+    ];
+    for (const where of filters) {
+      const refusal = {
+        name: "FilterError",
+        code: "invalid_option",
+        position: where.indexOf("cause"),
+      };
+      await assert.rejects(planDrop(bq, DLQ, { where }), refusal, where);
+      await assert.rejects(planRedrive(bq, DLQ, { where }), refusal, where);
+      await assert.rejects(groups(bq, DLQ, { where }), refusal, where);
+      await assert.rejects(idsOn(bq, DLQ, where), refusal, where);
+    }
+    assert.deepEqual(await idsOn(bq, DLQ), Object.keys(ERRORS));
+  },
+);
 
-testWith("the refusal names two cures, and both work", RECORDS, async (bq) => {
+testWithDeadLetters("the refusal names two cures, and both work", RECORDS, async (bq) => {
   const { message } = await idsOn(bq, DLQ, OLD).catch((error) => error);
   const [, both] = /write (cause:.*) or a pattern/.exec(message)!;
   assert.match(message, /write 'fingerprint' instead of 'cause'/);
@@ -58,7 +64,7 @@ testWith("the refusal names two cures, and both work", RECORDS, async (bq) => {
   }, { both: ["status", "number"], others: ["address", "stack"], first: ["number"] });
 });
 
-testWith("a filter that has lost no message still works", RECORDS, async (bq) => {
+testWithDeadLetters("a filter that has lost no message still works", RECORDS, async (bq) => {
   const wanted = {
     'cause="the partner answered 503"': ["status"],
     '-cause="the partner answered 503"': ["number", "address", "stack"],
@@ -71,7 +77,7 @@ testWith("a filter that has lost no message still works", RECORDS, async (bq) =>
   }
 });
 
-testWith("the filter of a group selects exactly that group", RECORDS, async (bq) => {
+testWithDeadLetters("the filter of a group selects exactly that group", RECORDS, async (bq) => {
   const found = (await groups(bq, DLQ)).groups;
   assert.deepEqual(
     await Promise.all(found.map(({ filter }) => idsOn(bq, DLQ, filter))),
@@ -82,7 +88,7 @@ testWith("the filter of a group selects exactly that group", RECORDS, async (bq)
 test("a filter for messages without a record is refused where the broker has one", () => {
   const cause = { reason: "rejected", error: "by a consumer", queue: "orders", atMs: 5 };
   const stored = {
-    body: bytes(message("a")),
+    body: bytes(redrivenBody("a")),
     headers: {},
     original: { cause, native: () => null },
   };
@@ -103,28 +109,32 @@ test("a filter for messages without a record is refused where the broker has one
 
 const ACCOUNT = "https://sqs.eu-west-1.example.com/123456789012";
 const FROM_LARAVEL = ["invoices", "mail", "mail-eu"].map((queue) =>
-  record(queue, { block: { original_queue: `${ACCOUNT}/${queue}` } })
+  deadLetterBody(queue, { block: { original_queue: `${ACCOUNT}/${queue}` } })
 );
 
-testWith("queue: matches an SQS URL by its name, or with a slash", FROM_LARAVEL, async (bq) => {
-  const wanted = {
-    [`queue="${ACCOUNT}/invoices"`]: ["invoices"],
-    "queue:invoices": ["invoices"],
-    "queue:*/invoices": ["invoices"],
-    "-queue:*/invoices": ["mail", "mail-eu"],
-    "queue~eu": ["mail-eu"],
-    "queue:*eu*,*/invoices": ["invoices", "mail-eu"],
-  };
-  for (const [where, ids] of Object.entries(wanted)) {
-    assert.deepEqual(await idsOn(bq, DLQ, where), ids, where);
-  }
-});
+testWithDeadLetters(
+  "queue: matches an SQS URL by its name, or with a slash",
+  FROM_LARAVEL,
+  async (bq) => {
+    const wanted = {
+      [`queue="${ACCOUNT}/invoices"`]: ["invoices"],
+      "queue:invoices": ["invoices"],
+      "queue:*/invoices": ["invoices"],
+      "-queue:*/invoices": ["mail", "mail-eu"],
+      "queue~eu": ["mail-eu"],
+      "queue:*eu*,*/invoices": ["invoices", "mail-eu"],
+    };
+    for (const [where, ids] of Object.entries(wanted)) {
+      assert.deepEqual(await idsOn(bq, DLQ, where), ids, where);
+    }
+  },
+);
 
 const QUERIES = ["ada", "bob"].map((name) =>
-  record(name, { block: { error: `Failed query: select $1\nparams: ${name}` } })
+  deadLetterBody(name, { block: { error: `Failed query: select $1\nparams: ${name}` } })
 );
 
-testWith(
+testWithDeadLetters(
   "a query is one group, and a filter with its params still matches",
   QUERIES,
   async (bq) => {

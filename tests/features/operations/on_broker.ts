@@ -11,7 +11,7 @@ import type { TransportHarness } from "@bq/core/testing";
 import type { Transport } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { bodiesOn, idsOn, message, record, URN } from "./records.ts";
+import { bodiesOn, deadLetterBody, idsOn, redrivenBody, URN } from "./records.ts";
 
 const { diagnose, exportMessages, groups, mergePatch, search, stats, trace } = operations;
 const { planDrop, planEdit, planImport, planRedrive } = operations;
@@ -66,7 +66,12 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
   const headers = capabilities.headers ? { tenant: "acme" } : {};
   const key = capabilities.keys ? { key: "k1" } : {};
   const bodies = [0, 1, 2, 3].map((n) =>
-    record(`m${n}`, { queue, trace: "t", data: data(n), block: { error: `late by ${n} s` } })
+    deadLetterBody(`m${n}`, {
+      queue,
+      trace: "t",
+      data: data(n),
+      block: { error: `late by ${n} s` },
+    })
   );
   for (const body of [...bodies, "not json"]) {
     await bq.publishRaw(dlq, bytes(body), { headers, ...key });
@@ -100,8 +105,8 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
   const change: operations.EditOptions["change"] = (data) => mergePatch(data, { shop: 9 });
   await applied(planEdit(bq, dlq, { where: `ref:${one!.ref}`, change, receive }), 1);
   assert.deepEqual((await bodiesOn(bq, queue)).sort(), [
-    message("m2", { queue, trace: "t", data: data(2) }),
-    message("m1", { queue, trace: "t", data: data(9) }),
+    redrivenBody("m2", { queue, trace: "t", data: data(2) }),
+    redrivenBody("m1", { queue, trace: "t", data: data(9) }),
   ]);
   const beside = JSON.parse(before[0]!);
   assert.deepEqual(beside.headers, headers);

@@ -16,14 +16,14 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   bodiesOn,
+  deadLetterBodies,
+  deadLetterBody,
   DLQ,
-  fill,
   idsOn,
-  message,
-  record,
-  records,
-  testWith,
-  without,
+  publishBodies,
+  redrivenBody,
+  removeTransportFeatures,
+  testWithDeadLetters,
 } from "./records.ts";
 
 const { checkEnvelope, diagnose, groups, lookCost, search, stats, trace } = operations;
@@ -37,57 +37,74 @@ const block = poisonBlock({
 const ODD = [
   poisonRecord(bytes("<xml>"), block),
   '{"job":"u","meta":{"schema_version":2}}',
-  message("moved by the broker"),
+  redrivenBody("moved by the broker"),
   Uint8Array.of(0xff, 0),
   "",
   `${"[".repeat(2_000)}${"]".repeat(2_000)}`,
   '{"job":7,"data":[],"meta":{"created_at":1e300},"dead_letter":{"reason":1,"failed_at":"x"}}',
-  record("huge", { data: `{"s":"${"x".repeat(5_000)}"}` }),
+  deadLetterBody("huge", { data: `{"s":"${"x".repeat(5_000)}"}` }),
 ];
 
-testWith("search() finds any bytes, and says why they are no envelope", ODD, async (bq) => {
-  const found = await Array.fromAsync(search(bq, DLQ));
-  assert.deepEqual(found.map(({ problem }) => problem), [
-    "the record wraps a body that is no envelope, in its member 'raw'",
-    "meta.schema_version is not 1",
-    null,
-    "the body is not valid UTF-8",
-    "the body is empty",
-    "the body is no JSON object",
-    "data is not an object but []; PHP's json_encode writes {} for (object) []",
-    `the body has ${ODD[7]!.length} bytes, limits.maxBytes is 4096`,
-  ]);
-  assert.deepEqual([found[0]!.deadLetter?.reason, found[2]!.deadLetter], ["poison", null]);
-  assert.deepEqual([found[6]!.createdAtMs, found[7]!.data], [null, null]);
-  for (const { ref, body } of found) {
-    const again = await Array.fromAsync(search(bq, DLQ, { where: `ref:${ref}` }));
-    assert.deepEqual(again.map(({ body }) => body), [body]);
-  }
-}, { limits: { maxBytes: 4_096 } });
+testWithDeadLetters(
+  "search() finds any bytes, and says why they are no envelope",
+  ODD,
+  async (bq) => {
+    const found = await Array.fromAsync(search(bq, DLQ));
+    assert.deepEqual(found.map(({ problem }) => problem), [
+      "the record wraps a body that is no envelope, in its member 'raw'",
+      "meta.schema_version is not 1",
+      null,
+      "the body is not valid UTF-8",
+      "the body is empty",
+      "the body is no JSON object",
+      "data is not an object but []; PHP's json_encode writes {} for (object) []",
+      `the body has ${ODD[7]!.length} bytes, limits.maxBytes is 4096`,
+    ]);
+    assert.deepEqual([found[0]!.deadLetter?.reason, found[2]!.deadLetter], ["poison", null]);
+    assert.deepEqual([found[6]!.createdAtMs, found[7]!.data], [null, null]);
+    for (const { ref, body } of found) {
+      const again = await Array.fromAsync(search(bq, DLQ, { where: `ref:${ref}` }));
+      assert.deepEqual(again.map(({ body }) => body), [body]);
+    }
+  },
+  { limits: { maxBytes: 4_096 } },
+);
 
-testWith("search() stops at max, and continues behind a cursor", records(9), async (bq) => {
-  const look = { where: "data.shop:1", max: 2 };
-  const first = await Array.fromAsync(search(bq, DLQ, look));
-  const next = await Array.fromAsync(search(bq, DLQ, { ...look, after: first[1]!.cursor }));
-  assert.deepEqual([...first, ...next].map(({ id }) => id), ["m1", "m3", "m5", "m7"]);
-});
+testWithDeadLetters(
+  "search() stops at max, and continues behind a cursor",
+  deadLetterBodies(9),
+  async (bq) => {
+    const look = { where: "data.shop:1", max: 2 };
+    const first = await Array.fromAsync(search(bq, DLQ, look));
+    const next = await Array.fromAsync(search(bq, DLQ, { ...look, after: first[1]!.cursor }));
+    assert.deepEqual([...first, ...next].map(({ id }) => id), ["m1", "m3", "m5", "m7"]);
+  },
+);
 
-testWith("a reader rejects with the reason of its signal", records(600), async (bq) => {
-  const stop = new AbortController();
-  const onProgress = (): void => stop.abort(new Error("enough"));
-  await assert.rejects(groups(bq, DLQ, { signal: stop.signal, onProgress }), /enough/);
-});
+testWithDeadLetters(
+  "a reader rejects with the reason of its signal",
+  deadLetterBodies(600),
+  async (bq) => {
+    const stop = new AbortController();
+    const onProgress = (): void => stop.abort(new Error("enough"));
+    await assert.rejects(groups(bq, DLQ, { signal: stop.signal, onProgress }), /enough/);
+  },
+);
 
-testWith("a reader receives only when it is asked to", records(120), async (bq) => {
-  assert.equal(lookCost(bq), undefined);
-  without(bq, "peek", "remove");
-  assert.match(lookCost(bq)!, /receives each message/);
-  await assert.rejects(groups(bq, DLQ), { code: "unsupported", message: /'receive'/ });
-  await assert.rejects(trace(bq, "t"), { code: "unsupported" });
-  assert.equal((await stats(bq, { queues: [DLQ] }))[0]!.oldestAgeMs, null);
-  assert.deepEqual(await bodiesOn(bq, DLQ), records(120));
-  assert.deepEqual(await bq.size(DLQ), { ready: 120, delayed: 0, inFlight: 0 });
-});
+testWithDeadLetters(
+  "a reader receives only when it is asked to",
+  deadLetterBodies(120),
+  async (bq) => {
+    assert.equal(lookCost(bq), undefined);
+    removeTransportFeatures(bq, "peek", "remove");
+    assert.match(lookCost(bq)!, /receives each message/);
+    await assert.rejects(groups(bq, DLQ), { code: "unsupported", message: /'receive'/ });
+    await assert.rejects(trace(bq, "t"), { code: "unsupported" });
+    assert.equal((await stats(bq, { queues: [DLQ] }))[0]!.oldestAgeMs, null);
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetterBodies(120));
+    assert.deepEqual(await bq.size(DLQ), { ready: 120, delayed: 0, inFlight: 0 });
+  },
+);
 
 test("an error is folded to its cause", () => {
   const cases = {
@@ -112,11 +129,13 @@ test("an error is folded to its cause", () => {
   assert.equal(foldError("x".repeat(1_000_000)).length, 201);
 });
 
-testWith("groups() counts each cause, and its filter selects exactly that group", [
+testWithDeadLetters("groups() counts each cause, and its filter selects exactly that group", [
   ...ODD,
-  ...[30, 10, 20].map((n) => record(`t${n}`, { block: { error: `late by ${n} s`, failed_at: n } })),
-  record("star", { urn: "urn:babel:*", block: { error: 'it\'s "*"\n\x1b[0m, C:\\u1234' } }),
-  record("short", { urn: "orders:created", block: { error: "late by 1 s" } }),
+  ...[30, 10, 20].map((n) =>
+    deadLetterBody(`t${n}`, { block: { error: `late by ${n} s`, failed_at: n } })
+  ),
+  deadLetterBody("star", { urn: "urn:babel:*", block: { error: 'it\'s "*"\n\x1b[0m, C:\\u1234' } }),
+  deadLetterBody("short", { urn: "orders:created", block: { error: "late by 1 s" } }),
 ], async (bq) => {
   const result = await groups(bq, DLQ);
   const { error, count, firstAtMs, lastAtMs, sample } = result.groups[0]!;
@@ -134,20 +153,20 @@ function word(n: number): string {
   return String(n).replace(/\d/g, (digit) => "ghijklmnop"[Number(digit)]!);
 }
 
-testWith("groups() keeps 1,000 groups, with a large one that comes last", [
-  ...Array.from({ length: 2_500 }, (_, n) => record("x", { block: { error: word(n) } })),
-  ...Array.from({ length: 40 }, () => record("y", { block: { error: "common" } })),
+testWithDeadLetters("groups() keeps 1,000 groups, with a large one that comes last", [
+  ...Array.from({ length: 2_500 }, (_, n) => deadLetterBody("x", { block: { error: word(n) } })),
+  ...Array.from({ length: 40 }, () => deadLetterBody("y", { block: { error: "common" } })),
 ], async (bq) => {
   const { groups: found, matched, ungrouped } = await groups(bq, DLQ);
   assert.deepEqual([found.length, found[0]!.error, found[0]!.count], [1_000, "common", 40]);
   assert.deepEqual([matched, ungrouped], [2_540, 2_500 - 999]);
 });
 
-testWith(
+testWithDeadLetters(
   "stats() finds the queues, also by their dead letters alone",
-  records(2),
+  deadLetterBodies(2),
   async (bq, clock) => {
-    await fill(bq, "mail", [message("a", { createdAtMs: clock.now() })]);
+    await publishBodies(bq, "mail", [redrivenBody("a", { createdAtMs: clock.now() })]);
     await bq.publish("urn:babel:mail:send", {}, { queue: "mail", delayMs: 60_000 });
     await clock.advance(5_000);
     const none = { ready: 0, delayed: 0, inFlight: 0, deadLetters: 0, oldestAgeMs: null };
@@ -162,7 +181,7 @@ testWith(
       },
       { ...none, queue: "orders", deadLetterQueue: DLQ, deadLetters: 2 },
     ]);
-    without(bq, "queues");
+    removeTransportFeatures(bq, "queues");
     await assert.rejects(stats(bq), { code: "unsupported", message: /specify the queue names/ });
     bq.transport.size = () => Promise.reject(new Error("no such queue"));
     const [failed] = await stats(bq, { queues: ["x"] });
@@ -170,11 +189,15 @@ testWith(
   },
 );
 
-testWith("trace() finds one trace on all queues, the oldest first", [
-  record("second", { trace: "a b*", createdAtMs: 2 }),
-  record("other", { trace: "a bc" }),
+testWithDeadLetters("trace() finds one trace on all queues, the oldest first", [
+  deadLetterBody("second", { trace: "a b*", createdAtMs: 2 }),
+  deadLetterBody("other", { trace: "a bc" }),
 ], async (bq) => {
-  await fill(bq, "mail", [3, 1].map((n) => message(`m${n}`, { trace: "a b*", createdAtMs: n })));
+  await publishBodies(
+    bq,
+    "mail",
+    [3, 1].map((n) => redrivenBody(`m${n}`, { trace: "a b*", createdAtMs: n })),
+  );
   assert.deepEqual((await trace(bq, "a b*")).map(({ id }) => id), ["m1", "second", "m3"]);
   assert.deepEqual((await trace(bq, "a b*", { queues: ["orders"] })).map(({ id }) => id), [
     "second",
@@ -182,18 +205,18 @@ testWith("trace() finds one trace on all queues, the oldest first", [
 });
 
 test("checkEnvelope() names the rule of each fault", () => {
-  const valid = message("a");
+  const valid = redrivenBody("a");
   const cases: [string | Uint8Array, string][] = [
     [valid, ""],
-    [record("a"), ""],
+    [deadLetterBody("a"), ""],
     ["{", "error C44"],
     ["{}", "error C45"],
     [`\ufeff${valid}`, "error C1"],
     [Uint8Array.of(0xff), "error C66"],
-    [message("a", { data: "[]" }), "error C35"],
-    [message("a", { data: '{"n":1e999}' }), "error C70"],
-    [message("a", { data: `{"n":${"[".repeat(1_000)}${"]".repeat(1_000)}}` }), "error C68"],
-    [message("a", { urn: " " }), "error C45"],
+    [redrivenBody("a", { data: "[]" }), "error C35"],
+    [redrivenBody("a", { data: '{"n":1e999}' }), "error C70"],
+    [redrivenBody("a", { data: `{"n":${"[".repeat(1_000)}${"]".repeat(1_000)}}` }), "error C68"],
+    [redrivenBody("a", { urn: " " }), "error C45"],
     [valid.replace('"attempts":0', '"attempts":1.0'), "error C46"],
     [valid.replace('"schema_version":1', '"schema_version":2'), "error C47"],
     [valid.replace('"schema_version":1', '"schema_version":"1"'), "error C46"],
@@ -208,11 +231,11 @@ test("checkEnvelope() names the rule of each fault", () => {
   assert.match(checkEnvelope(valid, { maxBytes: 10 })[0]!.message, /limits.maxBytes/);
 });
 
-testWith(
+testWithDeadLetters(
   "diagnose() adds dead letters and a backlog to the broker's findings",
-  records(2),
+  deadLetterBodies(2),
   async (bq, clock) => {
-    await fill(bq, "orders", [message("old", { createdAtMs: clock.now() })]);
+    await publishBodies(bq, "orders", [redrivenBody("old", { createdAtMs: clock.now() })]);
     await clock.advance(3_600_000);
     bq.transport.diagnose = ({ queues }) =>
       Promise.resolve([{ level: "error", check: "own", message: queues[0]!.deadLetterQueue }]);
@@ -278,18 +301,22 @@ test("each search that finds nothing names a field that looks encrypted, and one
   await bq.close();
 });
 
-testWith("a drop counts the delayed messages that the broker hides from it", [], async (bq) => {
-  for (const customer of [7, 8]) {
-    await bq.publish("urn:babel:mail:send", { customer }, { delayMs: 600_000 });
-  }
-  const plan = () => operations.planDrop(bq, "default", { where: "data.customer:7" });
-  assert.deepEqual((await plan()).warnings, []);
-  Object.assign(bq.transport, { forLooks: { peekHidesDelayed: true } });
-  assert.match(
-    (await plan()).warnings.join(),
-    /The broker hides delayed messages and retries of 'default' \(currently 2\)/,
-  );
-});
+testWithDeadLetters(
+  "a drop counts the delayed messages that the broker hides from it",
+  [],
+  async (bq) => {
+    for (const customer of [7, 8]) {
+      await bq.publish("urn:babel:mail:send", { customer }, { delayMs: 600_000 });
+    }
+    const plan = () => operations.planDrop(bq, "default", { where: "data.customer:7" });
+    assert.deepEqual((await plan()).warnings, []);
+    Object.assign(bq.transport, { forLooks: { peekHidesDelayed: true } });
+    assert.match(
+      (await plan()).warnings.join(),
+      /The broker hides delayed messages and retries of 'default' \(currently 2\)/,
+    );
+  },
+);
 
 test("an export warns once of the jobs and schedules that stay behind, and only if it has some", async () => {
   const urn = "urn:babel:mail:send";

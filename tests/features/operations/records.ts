@@ -27,30 +27,30 @@ export interface Parts {
 }
 
 /** An envelope, as it is after a redrive. */
-export function message(id: string, parts: Parts = {}, attempts = 0): string {
+export function redrivenBody(id: string, parts: Parts = {}, attempts = 0): string {
   const { queue = "orders", urn = URN, trace = `t-${id}`, data = "{}", createdAtMs = 1 } = parts;
   const meta = { id, queue, lang: "php", schema_version: 1, created_at: createdAtMs };
   return `{"job":${JSON.stringify(urn)},"trace_id":"${trace}","data":${data},` +
     `"meta":${JSON.stringify(meta)},"attempts":${attempts}}`;
 }
 
-/** The dead-letter record of {@linkcode message}. */
-export function record(id: string, parts: Parts = {}): string {
+/** The dead-letter record of {@linkcode redrivenBody}. */
+export function deadLetterBody(id: string, parts: Parts = {}): string {
   const { queue: original_queue = "orders" } = parts;
   const block = { reason: "failed", failed_at: 2, original_queue, attempts: 3, ...parts.block };
-  return `${message(id, parts, 3).slice(0, -1)},"dead_letter":${JSON.stringify(block)}}`;
+  return `${redrivenBody(id, parts, 3).slice(0, -1)},"dead_letter":${JSON.stringify(block)}}`;
 }
 
 /** Records `m0`, `m1` and so on, whose `data.shop` is 0 and 1 in turn. */
-export function records(count: number, queue = "orders"): string[] {
+export function deadLetterBodies(count: number, queue = "orders"): string[] {
   return Array.from(
     { length: count },
-    (_, n) => record(`m${n}`, { queue, data: `{"shop":${n % 2}}` }),
+    (_, n) => deadLetterBody(`m${n}`, { queue, data: `{"shop":${n % 2}}` }),
   );
 }
 
 /** Publishes bodies as they are. */
-export async function fill(
+export async function publishBodies(
   bq: BabelQueue,
   queue: string,
   bodies: readonly (string | Uint8Array)[],
@@ -72,7 +72,7 @@ export async function idsOn(bq: BabelQueue, queue: string, where = ""): Promise<
 }
 
 /** Registers a test with a client in memory whose dead-letter queue has these bodies. */
-export function testWith(
+export function testWithDeadLetters(
   title: string,
   bodies: readonly (string | Uint8Array)[],
   run: (bq: BabelQueue, clock: FakeClock) => Promise<void>,
@@ -81,13 +81,16 @@ export function testWith(
   test(title, async () => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory(), { clock, ...options });
-    await fill(bq, DLQ, bodies);
+    await publishBodies(bq, DLQ, bodies);
     await run(bq, clock).finally(() => bq.close());
   });
 }
 
 /** Takes optional members and capabilities from a client's transport. */
-export function without(bq: BabelQueue, ...names: ("peek" | "remove" | "queues")[]): void {
+export function removeTransportFeatures(
+  bq: BabelQueue,
+  ...names: ("peek" | "remove" | "queues")[]
+): void {
   const capabilities = { ...bq.transport.capabilities, peek: !names.includes("peek") };
   Object.assign(bq.transport, Object.fromEntries(names.map((name) => [name, undefined])), {
     capabilities,

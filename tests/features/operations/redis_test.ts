@@ -18,7 +18,7 @@ import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { redisHarness } from "../../transports/redis/harness.ts";
 import { testBesideOthers } from "./beside_others.ts";
 import { testOperations } from "./on_broker.ts";
-import { bodiesOn, fill, idsOn, records } from "./records.ts";
+import { bodiesOn, deadLetterBodies, idsOn, publishBodies } from "./records.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -50,7 +50,7 @@ for (const dropped of ["data.shop:0", "data.shop:1", "-id:m7,m900,m1999"]) {
       ];
       try {
         const dlq = `${crypto.randomUUID()}.dlq`;
-        await fill(bq, dlq, records(2_000));
+        await publishBodies(bq, dlq, deadLetterBodies(2_000));
         const ids: string[] = [];
         for await (const line of exportMessages(bq, dlq)) {
           if (ids.push(JSON.parse(line).id) !== 300) continue;
@@ -75,8 +75,8 @@ for (const name of ["memory", "redis"]) {
       try {
         const queue = crypto.randomUUID();
         const dlq = `${queue}.dlq`;
-        const bodies = records(MANY, queue);
-        await fill(bq, dlq, bodies);
+        const bodies = deadLetterBodies(MANY, queue);
+        await publishBodies(bq, dlq, bodies);
         const { transport } = bq;
         const publish = transport.publish.bind(transport);
         transport.publish = (to, ...rest) =>
@@ -107,7 +107,7 @@ test("nothing is lost when a writer's process is killed, and a second run finish
     for (const step of IS_SHORT_RUN ? [5] : [0, 1, 2, 3, 4, 5, 6, 7]) {
       const queue = crypto.randomUUID();
       const dlq = `${queue}.dlq`;
-      await fill(bq, dlq, records(300, queue));
+      await publishBodies(bq, dlq, deadLetterBodies(300, queue));
       const [stay, go] = [await idsOn(bq, dlq, "data.shop:0"), await idsOn(bq, dlq, "data.shop:1")];
       const { code, stderr } = await child("deno", [
         "run",
@@ -133,7 +133,7 @@ test("redis: an export has the messages that a worker returns meanwhile", async 
   const bq = new BabelQueue(redis(broker().url));
   try {
     const queue = crypto.randomUUID();
-    await fill(bq, queue, records(600, queue));
+    await publishBodies(bq, queue, deadLetterBodies(600, queue));
     const receiving = new AbortController().signal;
     const worker = await bq.transport.subscribe(queue, { prefetch: 5, receiving, lost() {} });
     const held = [];
@@ -203,7 +203,7 @@ test(
       fixture.onClose(() => server.close());
       const { queue } = fixture;
       const { bq, seen } = fixture.clientOn(redis(broker().url));
-      await fill(bq, queue, records(600));
+      await publishBodies(bq, queue, deadLetterBodies(600));
 
       for await (const line of exportMessages(bq, queue)) {
         if (JSON.parse(line).id !== "m1") continue;

@@ -12,7 +12,7 @@ import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodiesOn, fill, idsOn, records } from "./records.ts";
+import { bodiesOn, deadLetterBodies, idsOn, publishBodies } from "./records.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
@@ -24,8 +24,8 @@ for (const layout of ["legacy", "zset"] as const) {
       const bq = new BabelQueue(redis({ url: broker().url, layout }));
       try {
         const queue = crypto.randomUUID();
-        const [dlq, bodies] = [`${queue}.dlq`, records(LENGTH, queue)];
-        await fill(bq, dlq, bodies);
+        const [dlq, bodies] = [`${queue}.dlq`, deadLetterBodies(LENGTH, queue)];
+        await publishBodies(bq, dlq, bodies);
         const ids = await idsOn(bq, dlq, "data.shop:0");
         const { transport } = bq;
         const remove = transport.remove!.bind(transport);
@@ -54,14 +54,14 @@ test("redis: a redrive that starts over leaves a dead letter that arrived meanwh
   try {
     const queue = crypto.randomUUID();
     const dlq = `${queue}.dlq`;
-    const bodies = records(LENGTH, queue);
-    await fill(bq, dlq, bodies);
+    const bodies = deadLetterBodies(LENGTH, queue);
+    await publishBodies(bq, dlq, bodies);
 
     const { redriven, skipped } = await redrive(bq, dlq, {
       select: ({ data }) => data["shop"] === 0,
       async onProgress({ item, redriven }): Promise<void> {
         // The first message fails again as soon as it has been moved.
-        if (item.redriven && redriven === 1) await fill(bq, dlq, bodies.slice(0, 1));
+        if (item.redriven && redriven === 1) await publishBodies(bq, dlq, bodies.slice(0, 1));
       },
     });
 

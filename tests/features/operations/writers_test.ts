@@ -18,23 +18,23 @@ import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   bodiesOn,
+  deadLetterBodies,
+  deadLetterBody,
   DLQ,
-  fill,
   idsOn,
-  message,
-  record,
-  records,
-  testWith,
-  without,
+  publishBodies,
+  redrivenBody,
+  removeTransportFeatures,
+  testWithDeadLetters,
 } from "./records.ts";
 
 const { exportMessages, mergePatch, planDrop, planEdit, planImport, planRedrive, search } =
   operations;
 
-testWith("a plan counts, changes nothing, and applies once", [
-  record("a"),
-  record("b", { queue: "mail" }),
-  record("p", { block: { reason: "poison" } }),
+testWithDeadLetters("a plan counts, changes nothing, and applies once", [
+  deadLetterBody("a"),
+  deadLetterBody("b", { queue: "mail" }),
+  deadLetterBody("p", { block: { reason: "poison" } }),
   "not json",
   '{"job":"u"}',
 ], async (bq) => {
@@ -51,42 +51,50 @@ testWith("a plan counts, changes nothing, and applies once", [
   assert.equal((await planRedrive(bq, DLQ, { where: "reason:poison" })).count, 1);
 });
 
-testWith("apply() touches no message that came after its plan", records(3), async (bq) => {
-  const plan = await planDrop(bq, DLQ);
-  await (await planDrop(bq, DLQ, { max: 2 })).apply();
-  await fill(bq, DLQ, [record("new")]);
-  assert.equal((await plan.apply()).done, 1);
-  assert.deepEqual(await idsOn(bq, DLQ), ["new"]);
-});
+testWithDeadLetters(
+  "apply() touches no message that came after its plan",
+  deadLetterBodies(3),
+  async (bq) => {
+    const plan = await planDrop(bq, DLQ);
+    await (await planDrop(bq, DLQ, { max: 2 })).apply();
+    await publishBodies(bq, DLQ, [deadLetterBody("new")]);
+    assert.equal((await plan.apply()).done, 1);
+    assert.deepEqual(await idsOn(bq, DLQ), ["new"]);
+  },
+);
 
-testWith(
+testWithDeadLetters(
   "a plan of more than 10,000 messages touches no more than its count",
-  records(10_050),
+  deadLetterBodies(10_050),
   async (bq) => {
     const plan = await planDrop(bq, DLQ, { where: "-id:m7" });
-    await fill(bq, DLQ, [record("new")]);
+    await publishBodies(bq, DLQ, [deadLetterBody("new")]);
     assert.equal((await plan.apply()).done, 10_049);
     assert.deepEqual(await idsOn(bq, DLQ), ["m7", "new"]);
   },
 );
 
-testWith("a ref drops one of several equal copies", ["x", "y", "x"], async (bq) => {
+testWithDeadLetters("a ref drops one of several equal copies", ["x", "y", "x"], async (bq) => {
   const [found] = await Array.fromAsync(search(bq, DLQ));
   assert.equal((await (await planDrop(bq, DLQ, { where: `ref:${found!.ref}` })).apply()).done, 1);
   assert.deepEqual((await bodiesOn(bq, DLQ)).sort(), ["x", "y"]);
 });
 
-testWith("a drop removes nothing that keep has not taken", records(150), async (bq) => {
-  let calls = 0;
-  const keep = () => ++calls === 2 ? Promise.reject(new Error("disk full")) : undefined;
-  const { done, error } = await (await planDrop(bq, DLQ, { keep })).apply();
-  assert.deepEqual([done, error?.message], [100, "disk full"]);
-  assert.deepEqual(await bodiesOn(bq, DLQ), records(150).slice(100));
-});
+testWithDeadLetters(
+  "a drop removes nothing that keep has not taken",
+  deadLetterBodies(150),
+  async (bq) => {
+    let calls = 0;
+    const keep = () => ++calls === 2 ? Promise.reject(new Error("disk full")) : undefined;
+    const { done, error } = await (await planDrop(bq, DLQ, { keep })).apply();
+    assert.deepEqual([done, error?.message], [100, "disk full"]);
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetterBodies(150).slice(100));
+  },
+);
 
-testWith(
+testWithDeadLetters(
   "a writer keeps its rate, and says what it did before the signal",
-  records(20),
+  deadLetterBodies(20),
   async (bq, clock) => {
     const stop = new AbortController();
     const run = (await planRedrive(bq, DLQ)).apply({ rate: 2, signal: stop.signal });
@@ -97,40 +105,48 @@ testWith(
   },
 );
 
-testWith(
+testWithDeadLetters(
   "a writer ends at a refused publish, and leaves the queue as it was",
-  records(3),
+  deadLetterBodies(3),
   async (bq) => {
     const plan = await planRedrive(bq, DLQ);
     bq.transport.publish = () => Promise.reject(new Error("full"));
     const { done, failed, error } = await plan.apply();
     assert.deepEqual([done, failed, error?.message], [0, 3, "full"]);
-    assert.deepEqual(await bodiesOn(bq, DLQ), records(3));
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetterBodies(3));
   },
 );
 
-testWith("of two writers at once, the second stops after one batch", records(450), async (bq) => {
-  const plans = [await planRedrive(bq, DLQ), await planRedrive(bq, DLQ)];
-  const [first, second] = await Promise.all(plans.map((plan) => plan.apply()));
-  assert.deepEqual([first!.done, second!.done], [450, 100]);
-  assert.match(second!.error!.message, /another operation/);
-});
+testWithDeadLetters(
+  "of two writers at once, the second stops after one batch",
+  deadLetterBodies(450),
+  async (bq) => {
+    const plans = [await planRedrive(bq, DLQ), await planRedrive(bq, DLQ)];
+    const [first, second] = await Promise.all(plans.map((plan) => plan.apply()));
+    assert.deepEqual([first!.done, second!.done], [450, 100]);
+    assert.match(second!.error!.message, /another operation/);
+  },
+);
 
-testWith("two runs of redrive() with select share all but one batch", records(900), async (bq) => {
-  const runs = [0, 1].map(() => redrive(bq, DLQ, { select: ({ data }) => data["shop"] === 1 }));
-  const twice = (await Promise.all(runs)).reduce((sum, run) => sum + run.unacknowledged, 0);
-  const ids = await idsOn(bq, "orders");
-  assert.deepEqual([new Set(ids).size, ids.length], [450, 450 + twice]);
-  assert.ok(twice <= 100, `${twice} copies`);
-  assert.equal((await idsOn(bq, DLQ, "data.shop:0")).length, 450);
-});
+testWithDeadLetters(
+  "two runs of redrive() with select share all but one batch",
+  deadLetterBodies(900),
+  async (bq) => {
+    const runs = [0, 1].map(() => redrive(bq, DLQ, { select: ({ data }) => data["shop"] === 1 }));
+    const twice = (await Promise.all(runs)).reduce((sum, run) => sum + run.unacknowledged, 0);
+    const ids = await idsOn(bq, "orders");
+    assert.deepEqual([new Set(ids).size, ids.length], [450, 450 + twice]);
+    assert.ok(twice <= 100, `${twice} copies`);
+    assert.equal((await idsOn(bq, DLQ, "data.shop:0")).length, 450);
+  },
+);
 
 const EXACT = '{ "id":12345678901234567890, "r":1.0,"s":"\\u00e9\\/","9":1E2,' +
   '"to":{"zip":"0","x":[1.10, {"k":-0}]},"gone":1 }';
 
-testWith(
+testWithDeadLetters(
   "an edit keeps the bytes of all that it does not change",
-  [record("a", { data: EXACT })],
+  [deadLetterBody("a", { data: EXACT })],
   async (bq) => {
     const checked: unknown[] = [];
     const plan = await planEdit(bq, DLQ, {
@@ -140,7 +156,7 @@ testWith(
     });
     await plan.apply();
     const data = EXACT.replace('"0"', '"1"').replace('"gone":1 ', '"n":18446744073709551616');
-    assert.deepEqual(await bodiesOn(bq, "orders"), [message("a", { data })]);
+    assert.deepEqual(await bodiesOn(bq, "orders"), [redrivenBody("a", { data })]);
     assert.deepEqual(checked, [12345678901234567890n, 12345678901234567890n]);
   },
 );
@@ -167,23 +183,27 @@ test("an edit keeps moved items, rounded integers, and a member named __proto__"
   );
 });
 
-testWith("an edit that fails for one message has no plan", records(3), async (bq) => {
-  const check = (_: string, data: JsonObject): boolean => data["shop"] === 0;
-  const refused = { code: "invalid_data", message: /'m1': 'check' rejected/ };
-  await assert.rejects(planEdit(bq, DLQ, { change: (data) => data, check }), refused);
-  await assert.rejects(planEdit(bq, DLQ, { change: () => [] as never }), /must return an object/);
-  await assert.rejects(planEdit(bq, DLQ, { change: () => ({ n: NaN }) }), /'m0'/);
-  await assert.rejects(planEdit(bq, DLQ, {} as never), { code: "invalid_option" });
-});
+testWithDeadLetters(
+  "an edit that fails for one message has no plan",
+  deadLetterBodies(3),
+  async (bq) => {
+    const check = (_: string, data: JsonObject): boolean => data["shop"] === 0;
+    const refused = { code: "invalid_data", message: /'m1': 'check' rejected/ };
+    await assert.rejects(planEdit(bq, DLQ, { change: (data) => data, check }), refused);
+    await assert.rejects(planEdit(bq, DLQ, { change: () => [] as never }), /must return an object/);
+    await assert.rejects(planEdit(bq, DLQ, { change: () => ({ n: NaN }) }), /'m0'/);
+    await assert.rejects(planEdit(bq, DLQ, {} as never), { code: "invalid_option" });
+  },
+);
 
-testWith("export and import keep bytes and headers", [], async (bq) => {
+testWithDeadLetters("export and import keep bytes and headers", [], async (bq) => {
   const bodies = [
     Uint8Array.of(0xff, 0, 10),
     "",
     "\ufeff{\r\n}\u2028\x9b",
-    record("a", { data: EXACT }),
+    deadLetterBody("a", { data: EXACT }),
   ];
-  await fill(bq, DLQ, bodies);
+  await publishBodies(bq, DLQ, bodies);
   await bq.publishRaw(DLQ, Uint8Array.of(1), { headers: { tenant: "é" } });
   const lines = await Array.fromAsync(exportMessages(bq, DLQ));
   assert.doesNotMatch(lines.join(""), /[\p{Cc}\u2028]/u);
@@ -194,11 +214,11 @@ testWith("export and import keep bytes and headers", [], async (bq) => {
   assert.deepEqual(await refs("copy"), await refs(DLQ));
 });
 
-testWith(
+testWithDeadLetters(
   "an import takes plain envelopes, and names a wrong line before it writes",
   [],
   async (bq) => {
-    const good = [`\ufeff${message("a")}\r`, "", message("b", { queue: "mail" })];
+    const good = [`\ufeff${redrivenBody("a")}\r`, "", redrivenBody("b", { queue: "mail" })];
     const cases: [string, RegExp][] = [
       ["{", /line 4: the entry is not valid JSON/],
       ["[]", /line 4: the entry is not a JSON object/],
@@ -217,24 +237,28 @@ testWith(
     const plan = await planImport(bq, () => good);
     assert.deepEqual(plan.targets, { orders: 1, mail: 1 });
     await plan.apply();
-    assert.deepEqual(await bodiesOn(bq, "orders"), [message("a")]);
+    assert.deepEqual(await bodiesOn(bq, "orders"), [redrivenBody("a")]);
   },
 );
 
-testWith("an import that ends early says where the next one continues", [], async (bq) => {
-  const stop = new AbortController();
-  const options = { queue: DLQ, skip: 10 };
-  const plan = await planImport(bq, () => records(250), options);
-  const { skip, stopped } = await plan.apply({
-    signal: stop.signal,
-    onProgress: () => stop.abort(),
-  });
-  assert.deepEqual([skip, stopped], [110, true]);
-  await (await planImport(bq, () => records(250), { ...options, skip })).apply();
-  assert.deepEqual(await bodiesOn(bq, DLQ), records(250).slice(10));
-  const once = records(2).values();
-  assert.match((await (await planImport(bq, () => once)).apply()).error!.message, /had only 0/);
-});
+testWithDeadLetters(
+  "an import that ends early says where the next one continues",
+  [],
+  async (bq) => {
+    const stop = new AbortController();
+    const options = { queue: DLQ, skip: 10 };
+    const plan = await planImport(bq, () => deadLetterBodies(250), options);
+    const { skip, stopped } = await plan.apply({
+      signal: stop.signal,
+      onProgress: () => stop.abort(),
+    });
+    assert.deepEqual([skip, stopped], [110, true]);
+    await (await planImport(bq, () => deadLetterBodies(250), { ...options, skip })).apply();
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetterBodies(250).slice(10));
+    const once = deadLetterBodies(2).values();
+    assert.match((await (await planImport(bq, () => once)).apply()).error!.message, /had only 0/);
+  },
+);
 
 /** Lets a client die at a step: before and after each write. From then on no call has an effect. */
 function killAt(bq: BabelQueue, steps: number): <T>(call: () => Promise<T>) => Promise<T> {
@@ -264,7 +288,7 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
   for (const removes of action === "import" ? [true] : [true, false]) {
     const how = removes ? "" : ", without remove";
     test(`nothing is lost when ${action} is killed at any step, and a second run finishes${how}`, async () => {
-      const bodies = records(210);
+      const bodies = deadLetterBodies(210);
       const ids = (shop: number): string[] =>
         bodies.map((_, n) => `m${n}`).filter((_, n) => n % 2 === shop);
       for (let steps = 0, killed = true; killed; steps++) {
@@ -272,7 +296,7 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
         const run = async (steps: number): Promise<operations.Report> => {
           const bq = new BabelQueue(memory({ store, leaseMs: 1_000 }), { clock });
           try {
-            if (!removes) without(bq, "remove");
+            if (!removes) removeTransportFeatures(bq, "remove");
             const step = killAt(bq, steps);
             const where = "data.shop:1";
             const keep = (lines: readonly string[]) =>
@@ -281,7 +305,7 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
               redrive: () => planRedrive(bq, DLQ, { where }),
               edit: () => planEdit(bq, DLQ, { where, change: () => ({}) }),
               drop: () => planDrop(bq, DLQ, { where, keep }),
-              import: () => planImport(bq, () => ids(1).map((id) => message(id))),
+              import: () => planImport(bq, () => ids(1).map((id) => redrivenBody(id))),
             }[action]();
             return await plan.apply();
           } finally {
@@ -290,7 +314,7 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
         };
         const bq = new BabelQueue(memory({ store }), { clock });
         try {
-          await fill(bq, DLQ, bodies);
+          await publishBodies(bq, DLQ, bodies);
           killed = (await run(steps)).error !== undefined;
           assert.ok(killed || steps > 3);
           await clock.advance(2_000);
@@ -309,27 +333,31 @@ for (const action of ["redrive", "edit", "drop", "import"] as const) {
   }
 }
 
-testWith(
+testWithDeadLetters(
   "a plan of more than 10,000 messages spares what has failed since, when its own are gone",
-  records(10_050),
+  deadLetterBodies(10_050),
   async (bq) => {
     const plan = await planDrop(bq, DLQ);
     await (await planDrop(bq, DLQ, { max: 50 })).apply();
-    await fill(bq, DLQ, [record("new", { block: { failed_at: 3 } })]);
+    await publishBodies(bq, DLQ, [deadLetterBody("new", { block: { failed_at: 3 } })]);
     assert.equal((await plan.apply()).done, 10_000);
     assert.deepEqual(await idsOn(bq, DLQ), ["new"]);
   },
 );
 
-testWith("a plan says when its messages are no dead letters", [message("a")], async (bq) => {
-  await fill(bq, "orders", [message("b")]);
-  assert.match((await planDrop(bq, "orders")).notes.join(), /work queue: 1 of the plan/);
-  assert.doesNotMatch((await planDrop(bq, DLQ)).notes.join(), /work queue/);
-});
+testWithDeadLetters(
+  "a plan says when its messages are no dead letters",
+  [redrivenBody("a")],
+  async (bq) => {
+    await publishBodies(bq, "orders", [redrivenBody("b")]);
+    assert.match((await planDrop(bq, "orders")).notes.join(), /work queue: 1 of the plan/);
+    assert.doesNotMatch((await planDrop(bq, DLQ)).notes.join(), /work queue/);
+  },
+);
 
-testWith("a ref chooses among equal bodies the one with its headers", [], async (bq) => {
+testWithDeadLetters("a ref chooses among equal bodies the one with its headers", [], async (bq) => {
   const lines = ["a", "b"].map((tenant) =>
-    JSON.stringify({ queue: DLQ, body: record("m"), headers: { tenant } })
+    JSON.stringify({ queue: DLQ, body: deadLetterBody("m"), headers: { tenant } })
   );
   await (await operations.planImport(bq, () => lines)).apply();
   const [, second] = await Array.fromAsync(operations.search(bq, DLQ));

@@ -9,13 +9,13 @@ import assert from "node:assert/strict";
 import { monitor } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { runThreads } from "@bq/core/process";
-import { latch, warned } from "../../fixtures/client.ts";
+import { captureConsoleWarnings, latch } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const MODULE = new URL("../../platforms/programs/faulty_thread.ts", import.meta.url);
 
 test("a crash with a database driver's fatal flag is not final, and its stack is logged", async () => {
-  const lines = await warned(async () => {
+  const lines = await captureConsoleWarnings(async () => {
     const threads = runThreads(`${MODULE}?fault=crash`, { threads: 1 });
     // The promise rejects if the restarted thread crashes during the stop.
     threads.catch(() => {});

@@ -19,7 +19,7 @@ import {
 import { eventually, test } from "../../fixtures/harness.ts";
 import { tableName } from "../../fixtures/databases.ts";
 import { runLimitedWorkers } from "./limited_workers.ts";
-import { mostWithin, openStore, startsOf } from "./fixture.ts";
+import { maxStartsWithin, openStore, startsOf } from "./fixture.ts";
 
 const URN = "urn:babel:orders:created";
 const OUT = fileURLToPath(new URL("../../../.out/", import.meta.url));
@@ -55,7 +55,7 @@ for (const [client, server, absent] of [...SERVERS, ["sqlite", undefined, false]
       });
     }
     assert.equal(reports.flatMap(({ starts }) => starts).length, messages);
-    const most = mostWithin(perMs, reports.flatMap(({ grants }) => grants));
+    const most = maxStartsWithin(perMs, reports.flatMap(({ grants }) => grants));
     assert.ok(most <= max, `${most} starts within ${perMs} ms`);
   }, { ignore: noRedis || absent, timeoutMs: 180_000 });
 }

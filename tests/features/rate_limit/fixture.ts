@@ -10,11 +10,11 @@ import {
   redisRateLimitStore,
   sqlRateLimitStore,
 } from "../../../features/rate_limit/mod.ts";
-import { OPEN, openSqlite } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, openSqlite } from "../../fixtures/databases.ts";
 
 /** Where a store is. */
 export interface StorePlace {
-  readonly client: "redis" | keyof typeof OPEN | "sqlite";
+  readonly client: "redis" | keyof typeof CLIENT_OPENERS | "sqlite";
   /** A URL, or the path of a file. */
   readonly url: string;
   /** The table, or the prefix of the keys. */
@@ -30,7 +30,9 @@ export async function openStore(
     const store = redisRateLimitStore(connection, { prefix: `${table}:` });
     return { store, close: () => connection.disconnect() };
   }
-  const { executor, close } = client === "sqlite" ? await openSqlite(url) : OPEN[client](url);
+  const { executor, close } = client === "sqlite"
+    ? await openSqlite(url)
+    : CLIENT_OPENERS[client](url);
   const store = sqlRateLimitStore(executor, { table });
   await store.migrate();
   return { store, close };
@@ -44,7 +46,7 @@ export interface Granted {
 }
 
 /** Returns a store that also writes each grant to `grants`. */
-export function recording(store: RateLimitStore, grants: Granted[]): RateLimitStore {
+export function recordingStore(store: RateLimitStore, grants: Granted[]): RateLimitStore {
   return {
     async take(name, request) {
       const askedAtMs = Date.now();
@@ -61,7 +63,7 @@ export function startsOf(grants: readonly Granted[]): number {
 }
 
 /** Returns the most starts that were surely granted within one span. A slow machine can only lower it. */
-export function mostWithin(spanMs: number, grants: readonly Granted[]): number {
+export function maxStartsWithin(spanMs: number, grants: readonly Granted[]): number {
   const from = (startMs: number): Granted[] =>
     grants.filter((one) => one.askedAtMs >= startMs && one.answeredAtMs < startMs + spanMs);
   return Math.max(0, ...grants.map(({ askedAtMs }) => startsOf(from(askedAtMs))));

@@ -21,7 +21,7 @@ import {
 } from "../../../features/rate_limit/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
-import { type Granted, mostWithin, recording, startsOf } from "./fixture.ts";
+import { type Granted, maxStartsWithin, recordingStore, startsOf } from "./fixture.ts";
 import { redisClientsOfFile } from "../idempotency/stores.ts";
 
 const URN = "urn:babel:orders:created";
@@ -65,7 +65,7 @@ function everyStore(on: On<Opened>): void {
   on("never passes the limit while the window slides", async ({ store }) => {
     const [max, perMs] = [6, 40];
     const grants: Granted[] = [];
-    const recorded = recording(store, grants);
+    const recorded = recordingStore(store, grants);
     // One early start puts the others out of step with any fixed window.
     await recorded.take("a", { count: 1, max, perMs });
     await systemClock.sleep(perMs / 2);
@@ -74,7 +74,7 @@ function everyStore(on: On<Opened>): void {
         await systemClock.sleep((await recorded.take("a", { count, max, perMs })).waitMs);
       }
     }));
-    assert.ok(mostWithin(perMs, grants) <= max, JSON.stringify(grants));
+    assert.ok(maxStartsWithin(perMs, grants) <= max, JSON.stringify(grants));
   });
 
   on("frees each start by itself, and follows a limit that is lowered", async ({ store }) => {

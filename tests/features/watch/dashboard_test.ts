@@ -12,7 +12,7 @@ import { monitor } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { absentPromtool, startPrometheus } from "../../fixtures/brokers/promtool.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withHttp } from "../../fixtures/http.ts";
 
@@ -87,7 +87,7 @@ test(
           }
         });
         stop.abort();
-        await ended(running, clock);
+        await advanceUntilSettled(running, clock);
         database.close();
       },
     ),

@@ -12,7 +12,7 @@ import { BabelQueue, type BabelQueueEvent, logEvents, memory } from "@bq/core";
 import { configureSync, getLogger, type LogRecord, resetSync } from "@logtape/logtape";
 import { Logger } from "@nestjs/common";
 import { pino } from "pino";
-import { warned } from "../../fixtures/client.ts";
+import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const SUBJECT = { queue: "shop", urn: "urn:a:b", messageId: "m1", attempt: 1, durationMs: 3 };
@@ -101,7 +101,7 @@ test("control characters stay text on the console, and a stack trace keeps its l
   const reworded = Object.assign(new Error(), { stack: "Error: a\u001b\nBabelQueue stopped" });
   for (const options of [{}, { onEvent: logEvents(console) }]) {
     const bq = new BabelQueue(memory(), options);
-    const [plain, other] = (await warned(() => {
+    const [plain, other] = (await captureConsoleWarnings(() => {
       bq.internals.emit({ ...FAILED, error, urn: text });
       bq.internals.emit({ ...FAILED, error: reworded });
     })).map((printed) => printed.replace(/^%s /, "").split("\n"));

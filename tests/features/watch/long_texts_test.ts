@@ -18,7 +18,7 @@ import { recordFailure } from "../../../otel/functions.ts";
 import { Conventions } from "../../../otel/conventions.ts";
 import type { Span } from "../../../otel/api.ts";
 import { EventHub } from "../../../runtime/api/events.ts";
-import { warned } from "../../fixtures/client.ts";
+import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const LONG = "🦀".repeat(100_000);
@@ -56,7 +56,7 @@ test("the lines of the console are short, with and without logEvents", async () 
   const stream = new Writable({ write: (chunk, _, done) => (lines.push(`${chunk}`), done()) });
   EVENTS.forEach(logEvents(new Console(stream)));
   const emitAll = (): void => EVENTS.forEach((event) => new EventHub().emit({ ...event }));
-  lines.push(...await warned(() => Promise.resolve(emitAll())));
+  lines.push(...await captureConsoleWarnings(() => Promise.resolve(emitAll())));
   assert.equal(lines.length, 6);
   lines.forEach(assertShort);
 });

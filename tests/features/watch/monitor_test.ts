@@ -13,9 +13,9 @@ import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
 import { shell } from "../../fixtures/brokers/shell.ts";
 import { bytes } from "../../fixtures/bytes.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { never, ScriptedTransport } from "../../runtime/scripted.ts";
+import { hangForever, ScriptedTransport } from "../../runtime/scripted.ts";
 
 const ignore = await absentPromtool();
 
@@ -43,7 +43,7 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
     assert.deepEqual(await probes(), [OK, OK]);
 
     // The second receive hangs, so the worker is between two backoffs.
-    const answers = [Promise.reject(new Error("channel gone")), never<never>()];
+    const answers = [Promise.reject(new Error("channel gone")), hangForever<never>()];
     answers[0]!.catch(() => {});
     transport.script = { receive: () => answers.shift() };
     await clock.advance(5_000);
@@ -57,7 +57,7 @@ test("a broker that is down fails /ready with the reasons, and not /live", () =>
     transport.script = {
       receive: () => Promise.reject(new ConnectionError("denied", { fatal: true })),
     };
-    await assert.rejects(ended(run, clock));
+    await assert.rejects(advanceUntilSettled(run, clock));
     const DEAD = [503, "the worker for 'shop' has stopped: denied\n"];
     assert.deepEqual(await probes(), [DEAD, DEAD]);
     transport.script = {};
@@ -77,7 +77,7 @@ test("a worker that stops is not ready, and stays live until it is closed", () =
     assert.deepEqual(await ask(fetch, "/ready"), [503, "the client is stopping\n"]);
     assert.deepEqual(await ask(fetch, "/live"), [200, "ok\n"]);
     busy.resolve();
-    await ended(closed, clock);
+    await advanceUntilSettled(closed, clock);
     assert.deepEqual(await ask(fetch, "/live"), [503, "the client is closed\n"]);
     assert.equal((await ask(fetch, "/alive"))[0], 404);
     assert.equal((await ask(fetch, "/live", "POST"))[0], 405);
@@ -138,7 +138,7 @@ test("URNs beyond a hundred share one label", () =>
   withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     for (let n = 0; n < 105; n++) await bq.handle(`urn:a:${n}`, () => {}).publish(`urn:a:${n}`, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [, text] = await ask(fetch, "/metrics");
     assert.equal(text.match(/^bq_deliveries_total/gm)?.length, 101);
     assert.match(text, /urn="other",outcome="handled"\} 5$/m);
@@ -147,7 +147,7 @@ test("URNs beyond a hundred share one label", () =>
 test("a scrape answers without the depth while the broker is silent, and asks it only once", () => {
   let asked = 0;
   const transport = Object.assign(new ScriptedTransport(), {
-    size: () => (asked++, never<never>()),
+    size: () => (asked++, hangForever<never>()),
   });
   return withClient({ transport }, async ({ bq, clock }) => {
     const fetch = monitor(bq, { queues: ["shop"] });
@@ -188,7 +188,7 @@ test("a paused queue stays ready, and shows in the metrics with its reason", () 
     bq.pause();
     assert.deepEqual(await paused(), ['bq_paused{queue="shop",reason="manual"} 1']);
     assert.deepEqual(await ask(fetch, "/ready"), [200, "ok\n"]);
-    await ended(bq.stop(), clock);
+    await advanceUntilSettled(bq.stop(), clock);
     await running;
   }));
 
@@ -266,7 +266,7 @@ test("with a monitor, the items of a failed batch still rerun with fresh data", 
     }, { maxSize: 2 });
     await bq.publish(URN, { amount: 1 });
     await bq.publish(URN, { amount: 2 });
-    await ended(bq.consume({ waitMs: 100 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 100 }), clock);
     assert.deepEqual(storedCents, [100, 200]);
   }));
 
@@ -284,7 +284,7 @@ for (const { counter, clients, counts } of RELAY_CASES) {
         const relay = new OutboxRelay(own, store);
         const monitors = clients.map((name) => monitor({ own, other }[name], { relays: [relay] }));
         await new Outbox(own, store).publish(null, URN, {});
-        await ended(relay.drain(), clock);
+        await advanceUntilSettled(relay.drain(), clock);
         const scrapes = await Promise.all(monitors.map((fetch) => ask(fetch, "/metrics")));
         const published = scrapes.map(([, text]) =>
           Number(/^bq_outbox_published_total\S* (\d+)/m.exec(text)?.[1] ?? 0)

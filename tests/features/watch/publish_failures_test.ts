@@ -10,9 +10,9 @@ import { type BabelQueue, ConnectionError, DependencyError, monitor } from "@bq/
 import { defineCompanion, memoryCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { Jobs } from "@bq/core/jobs";
 import { bytes } from "../../fixtures/bytes.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { never, ScriptedTransport } from "../../runtime/scripted.ts";
+import { hangForever, ScriptedTransport } from "../../runtime/scripted.ts";
 
 /** Returns a function that scrapes the counter of each queue. */
 function failuresOf(bq: BabelQueue): () => Promise<Record<string, number>> {
@@ -55,10 +55,10 @@ test("no connection and a timeout count, but not invalid data or a cancel", () =
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport, clock }) => {
     const failures = failuresOf(bq);
     transport.script = { open: () => Promise.reject(new ConnectionError("refused")) };
-    await assert.rejects(ended(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
+    await assert.rejects(advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
     assert.deepEqual(await failures(), { shop: 1 });
-    transport.script = { publish: () => never() };
-    await assert.rejects(ended(bq.publish(URN, {}), clock));
+    transport.script = { publish: () => hangForever() };
+    await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock));
     const timedOut = AbortSignal.abort(new DOMException("late", "TimeoutError"));
     await assert.rejects(bq.publish(URN, {}, { signal: timedOut }));
     assert.deepEqual(await failures(), { shop: 3 });
@@ -72,7 +72,7 @@ test("a plugin that is slow or lacks its dependency counts once, and its refusal
     const failures = failuresOf(bq);
     let before = (): Promise<unknown> => clock.sleep(1_000);
     bq.use({ name: "keys", publish: (_, next) => before().then(() => next()) });
-    await assert.rejects(ended(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
+    await assert.rejects(advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
     await clock.advance(1_000);
     assert.deepEqual(await failures(), { shop: 1 });
     before = () => Promise.reject(new DependencyError("the key service is down"));
@@ -93,7 +93,7 @@ test("delayed messages and jobs count while the companion is down", () => {
   });
   return withClient({ companion: defineCompanion(failing) }, async ({ bq, clock }) => {
     const [failures, jobs] = [failuresOf(bq), new Jobs(bq)];
-    await ended(jobs.publish(URN, {}), clock);
+    await advanceUntilSettled(jobs.publish(URN, {}), clock);
     isDown = true;
     const publishes = [
       () => bq.publish(URN, {}, { delayMs: 60_000, cancelable: true }),
@@ -101,7 +101,7 @@ test("delayed messages and jobs count while the companion is down", () => {
       () => jobs.publish(URN, {}, { after: TWO }),
     ];
     for (const [earlier, publish] of publishes.entries()) {
-      await assert.rejects(ended(publish(), clock));
+      await assert.rejects(advanceUntilSettled(publish(), clock));
       assert.deepEqual(await failures(), { shop: earlier + 1 });
     }
     isDown = false;
@@ -113,7 +113,7 @@ test("a tick that the broker refuses counts", () =>
     { transport: new ScriptedTransport(), companion: memoryCompanion() },
     async ({ bq, transport, clock }) => {
       const failures = failuresOf(bq);
-      await ended(bq.schedule("report", { everyMs: 60_000 }, URN, {}), clock);
+      await advanceUntilSettled(bq.schedule("report", { everyMs: 60_000 }, URN, {}), clock);
       void bq.handle(URN, () => {}).run();
       assert.deepEqual(await failures(), { shop: 0 });
       transport.script = { publish: refuse };

@@ -10,7 +10,7 @@ import { monitor } from "@bq/core";
 import { InMemoryStore } from "@bq/core/idempotency";
 import { receiveWebhook, signWebhook } from "@bq/core/webhook";
 import { Hono } from "hono";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { NOW_MS, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -41,9 +41,9 @@ test("receiveWebhook says what to pass instead of a framework's request", () =>
 
 test("receiveWebhook accepts an object that has the members of a Request", () =>
   withClient({}, async ({ bq }) => {
-    bq.handle(U, () => {});
-    const headers = new Headers(await signWebhook(B0, { secret, nowMs: NOW_MS }));
-    const request = { method: "POST", headers, body: new Response(B0).body } as Request;
+    bq.handle(SAMPLE_URN, () => {});
+    const headers = new Headers(await signWebhook(SAMPLE_BODY, { secret, nowMs: NOW_MS }));
+    const request = { method: "POST", headers, body: new Response(SAMPLE_BODY).body } as Request;
     const options = { secret, replayCache: new InMemoryStore() };
     assert.equal((await receiveWebhook(bq, request, options)).status, 200);
     assert.equal((await receiveWebhook(bq, { method: "GET" } as Request, options)).status, 405);

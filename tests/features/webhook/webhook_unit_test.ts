@@ -16,9 +16,20 @@ import {
   type WebhookOptions,
 } from "@bq/core/webhook";
 import { Webhook } from "standardwebhooks";
-import { B0, b0, TP, U } from "../../contract/vectors.ts";
+import {
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../contract/vectors.ts";
 import { latin } from "../../fixtures/bytes.ts";
-import { bodies, ended, latch, NOW_MS, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  latch,
+  NOW_MS,
+  queuedBodies,
+  withClient,
+} from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const secret = `whsec_${btoa("the secret of these tests")}`;
@@ -51,10 +62,10 @@ async function send(bq: BabelQueue, request: Request, more: Partial<WebhookOptio
 }
 
 test("webhook: the library of Standard Webhooks and this one accept each other's signatures", async () => {
-  const body = b0({ data: '"data":{"name":"é😀"}' });
+  const body = sampleBodyWith({ data: '"data":{"name":"é😀"}' });
   new Webhook(secret).verify(body, await signWebhook(body, { secret: [OTHER, secret] }));
   await withClient({}, async ({ bq }) => {
-    bq.handle(U, ({ name }) => assert.equal(name, "é😀"));
+    bq.handle(SAMPLE_URN, ({ name }) => assert.equal(name, "é😀"));
     const request = post(body, {
       "webhook-id": "msg_1",
       "webhook-timestamp": `${NOW_MS / 1_000}`,
@@ -68,27 +79,39 @@ test("webhook: the library of Standard Webhooks and this one accept each other's
 test("webhook: a refused request runs no handler", async () => {
   await withClient({}, async ({ bq }) => {
     let calls = 0;
-    bq.handle(U, () => calls++);
-    const headers = await signWebhook(B0, { secret, nowMs: NOW_MS });
+    bq.handle(SAMPLE_URN, () => calls++);
+    const headers = await signWebhook(SAMPLE_BODY, { secret, nowMs: NOW_MS });
     const endless = new ReadableStream({ pull: (stream) => stream.enqueue(new Uint8Array(512)) });
     const refusals: [Request, number, RegExp][] = [
       [new Request("https://shop.example/"), 405, /POST/],
-      [post(B0, {}), 401, /missing/],
-      [await signed(B0, { "webhook-signature": "v1,!" }), 401, /malformed/],
-      [await signed(B0, { "webhook-timestamp": "NaN" }), 401, /malformed/],
-      [await signed(B0, { "webhook-id": "a.1" }), 401, /malformed/],
-      [await signed(B0, { "webhook-signature": "v1," }), 401, /does not match/],
-      [await signed(B0, { "webhook-id": "other" }), 401, /does not match/],
-      [await signed(B0, { "webhook-timestamp": `${NOW_MS / 1_000 + 1}` }), 401, /does not match/],
-      [post(`${B0} `, headers), 401, /does not match/],
-      [post(B0, await signWebhook(B0, { secret: OTHER, nowMs: NOW_MS })), 401, /does not match/],
-      [await signed(B0, {}, NOW_MS - 301_000), 401, /clock by 301000 ms; the limit is 300000/],
-      [await signed(B0, {}, NOW_MS + 301_000), 401, /clock by 301000 ms/],
+      [post(SAMPLE_BODY, {}), 401, /missing/],
+      [await signed(SAMPLE_BODY, { "webhook-signature": "v1,!" }), 401, /malformed/],
+      [await signed(SAMPLE_BODY, { "webhook-timestamp": "NaN" }), 401, /malformed/],
+      [await signed(SAMPLE_BODY, { "webhook-id": "a.1" }), 401, /malformed/],
+      [await signed(SAMPLE_BODY, { "webhook-signature": "v1," }), 401, /does not match/],
+      [await signed(SAMPLE_BODY, { "webhook-id": "other" }), 401, /does not match/],
+      [
+        await signed(SAMPLE_BODY, { "webhook-timestamp": `${NOW_MS / 1_000 + 1}` }),
+        401,
+        /does not match/,
+      ],
+      [post(`${SAMPLE_BODY} `, headers), 401, /does not match/],
+      [
+        post(SAMPLE_BODY, await signWebhook(SAMPLE_BODY, { secret: OTHER, nowMs: NOW_MS })),
+        401,
+        /does not match/,
+      ],
+      [
+        await signed(SAMPLE_BODY, {}, NOW_MS - 301_000),
+        401,
+        /clock by 301000 ms; the limit is 300000/,
+      ],
+      [await signed(SAMPLE_BODY, {}, NOW_MS + 301_000), 401, /clock by 301000 ms/],
       [post(endless, headers), 413, /limit is 1000 bytes/],
-      [await signed(`[${B0},`), 400, /malformed/],
-      [await signed(new Uint8Array(latin(`[${B0},{"a":"é"}]`))), 400, /not UTF-8/],
-      [await signed(`[${B0},7]`), 400, /item 1 is not an object/],
-      [await signed(`[${B0},{"body":{}}]`), 400, /messages\[1\].body/],
+      [await signed(`[${SAMPLE_BODY},`), 400, /malformed/],
+      [await signed(new Uint8Array(latin(`[${SAMPLE_BODY},{"a":"é"}]`))), 400, /not UTF-8/],
+      [await signed(`[${SAMPLE_BODY},7]`), 400, /item 1 is not an object/],
+      [await signed(`[${SAMPLE_BODY},{"body":{}}]`), 400, /messages\[1\].body/],
       [await signed(`[{"body":"","attempt":0}]`), 400, /messages\[0\].attempt/],
     ];
     for (const [request, wanted, why] of refusals) {
@@ -97,36 +120,37 @@ test("webhook: a refused request runs no handler", async () => {
       assert.equal(status, wanted, error);
     }
     const replayCache = { claim: () => Promise.reject(new Error("store down")) };
-    await assert.rejects(send(bq, await signed(B0), { replayCache }), /store down/);
+    await assert.rejects(send(bq, await signed(SAMPLE_BODY), { replayCache }), /store down/);
     assert.equal(calls, 0);
   });
 });
 
 test("webhook: a request works once in its whole time window, and a forgery does not block it", async () => {
   await withClient({}, async ({ bq, clock }) => {
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     const replayCache = new InMemoryStore({ clock });
-    let headers = await signWebhook(B0, { secret, id: "one", nowMs: NOW_MS + 300_000 });
-    const status = async (body = B0) => (await send(bq, post(body, headers), { replayCache }))[0];
+    let headers = await signWebhook(SAMPLE_BODY, { secret, id: "one", nowMs: NOW_MS + 300_000 });
+    const status = async (body = SAMPLE_BODY) =>
+      (await send(bq, post(body, headers), { replayCache }))[0];
     assert.equal(await status("forged"), 401);
     assert.deepEqual((await Promise.all([status(), status()])).sort(), [200, 409]);
     await clock.advance(600_000);
     assert.equal(await status(), 409);
     await clock.advance(1);
     assert.equal(await status(), 401);
-    headers = await signWebhook(B0, { secret, id: "one", nowMs: clock.now() });
+    headers = await signWebhook(SAMPLE_BODY, { secret, id: "one", nowMs: clock.now() });
     assert.equal(await status(), 200, "the sender's retry has a new signature");
   });
 });
 
 test("webhook: a batch gets one result for each message, and the status of the worst", async () => {
   await withClient({ maxAttempts: 3, concurrency: 2 }, async ({ bq }) => {
-    bq.handle(U, ({ fail }) => {
+    bq.handle(SAMPLE_URN, ({ fail }) => {
       if (fail) throw new RetryAfterError(2_500);
     });
-    const failing = b0({ data: '"data":{"fail":"}]\\"{"}' });
+    const failing = sampleBodyWith({ data: '"data":{"fail":"}]\\"{"}' });
     const last = JSON.stringify({ body: failing, attempt: 3 });
-    const request = await signed(` [${failing} ,\n${B0},{},${last}]`);
+    const request = await signed(` [${failing} ,\n${SAMPLE_BODY},{},${last}]`);
     const response = await receiveWebhook(bq, request, {
       secret,
       replayCache: new InMemoryStore(),
@@ -153,9 +177,9 @@ test("webhook: a batch gets one result for each message, and the status of the w
 test("webhook: a dead-letter record keeps the bytes of its envelope", async () => {
   await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, transport }) => {
     const data = '"data":{"id": 9007199254740993,"price":1.10}';
-    const request = await signed(`[${b0({ data })}]`);
+    const request = await signed(`[${sampleBodyWith({ data })}]`);
     assert.deepEqual(await send(bq, request, { queue: "in" }), [200, [{ status: "deadLettered" }]]);
-    assert.ok((await bodies(transport, "in.dlq"))[0]!.includes(data));
+    assert.ok((await queuedBodies(transport, "in.dlq"))[0]!.includes(data));
   });
 });
 
@@ -169,27 +193,31 @@ test("webhook: the sender keeps a message whose record cannot be written", async
 test("webhook: plugins see the trace context and signed headers, but no replay marker", async () => {
   await withClient({}, async ({ bq }) => {
     const seen: unknown[] = [];
-    bq.handle(U, () => {}).use((ctx, next) => {
+    bq.handle(SAMPLE_URN, () => {}).use((ctx, next) => {
       seen.push([{ ...ctx.headers }, ctx.replay, ctx.attempt]);
       return next();
     });
     const headers = { "bq-replay-bypass": "1", tenant: "7" };
-    const batch = `[${B0},${JSON.stringify({ body: B0, headers, attempt: 2 })}]`;
-    await send(bq, await signed(batch, { ...headers, traceparent: TP }));
-    assert.deepEqual(seen, [[{ traceparent: TP }, false, 1], [{ tenant: "7" }, false, 2]]);
+    const batch = `[${SAMPLE_BODY},${JSON.stringify({ body: SAMPLE_BODY, headers, attempt: 2 })}]`;
+    await send(bq, await signed(batch, { ...headers, traceparent: SAMPLE_TRACEPARENT }));
+    assert.deepEqual(seen, [[{ traceparent: SAMPLE_TRACEPARENT }, false, 1], [
+      { tenant: "7" },
+      false,
+      2,
+    ]]);
   });
 });
 
 test("webhook: the 503 of a closed client names that cause, and an ordinary retry does not", async () => {
   await withClient({}, async ({ bq, clock }) => {
-    bq.handle(U, () => Promise.reject(new RetryAfterError(0)));
+    bq.handle(SAMPLE_URN, () => Promise.reject(new RetryAfterError(0)));
     const push = async () => {
       const options = { secret, replayCache: new InMemoryStore() };
-      const response = await receiveWebhook(bq, await signed(B0), options);
+      const response = await receiveWebhook(bq, await signed(SAMPLE_BODY), options);
       return { status: response.status, ...await response.json() };
     };
     assert.deepEqual(await push(), { status: 503, results: [RETRY] });
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     const { error, ...rest } = await push();
     assert.deepEqual(rest, { status: 503, results: [RETRY] });
     assert.match(error, /client is closed; await receiveWebhook\(\) before calling close\(\)/);
@@ -200,15 +228,15 @@ test("webhook: calls overlap, close() waits for their handlers, and the rest get
   await withClient({}, async ({ bq, clock }) => {
     const { opened, open } = latch();
     let started = 0;
-    bq.handle(U, () => ++started === 1 ? opened : latch().opened);
-    const push = () => receiveMessages(bq, [{ body: B0 }, { body: B0 }]);
+    bq.handle(SAMPLE_URN, () => ++started === 1 ? opened : latch().opened);
+    const push = () => receiveMessages(bq, [{ body: SAMPLE_BODY }, { body: SAMPLE_BODY }]);
     const calls = Promise.all([push(), push()]);
     await eventually(() => started === 2);
     const closing = bq.close();
     await clock.advance(1_000);
     assert.equal(bq.health().state, "stopping");
     open();
-    await ended(closing, clock);
+    await advanceUntilSettled(closing, clock);
     assert.deepEqual([...await calls, await push()], [[DONE, RETRY], [RETRY, RETRY], [
       RETRY,
       RETRY,
@@ -221,17 +249,20 @@ test("webhook: a wrong setup throws, and the error contains no secret", async ()
   await withClient({}, async ({ bq }) => {
     const error = { code: "invalid_option", message: /^(?!.*hunter)/ };
     for (const wrong of [undefined, "", [], "hunter22", [secret, "hunter"]]) {
-      await assert.rejects(send(bq, await signed(B0), { secret: wrong as never }), error);
+      await assert.rejects(send(bq, await signed(SAMPLE_BODY), { secret: wrong as never }), error);
     }
-    await assert.rejects(send(bq, await signed(B0), { replayCache: undefined as never }), error);
-    const used = await signed(B0);
+    await assert.rejects(
+      send(bq, await signed(SAMPLE_BODY), { replayCache: undefined as never }),
+      error,
+    );
+    const used = await signed(SAMPLE_BODY);
     await used.text();
     await assert.rejects(send(bq, used), /its body has already been read/);
   });
 });
 
 test("signWebhook() refuses a body that is neither text nor bytes", async () => {
-  for (const body of [JSON.parse(B0), [B0], new ArrayBuffer(2), undefined]) {
+  for (const body of [JSON.parse(SAMPLE_BODY), [SAMPLE_BODY], new ArrayBuffer(2), undefined]) {
     await assert.rejects(signWebhook(body, { secret }), {
       code: "invalid_option",
       message: /a string or a Uint8Array/,
@@ -241,22 +272,25 @@ test("signWebhook() refuses a body that is neither text nor bytes", async () => 
 
 test("webhook: the headers may have the names of Svix", async () => {
   await withClient({}, async ({ bq }) => {
-    const headers = Object.entries(await signWebhook(B0, { secret, nowMs: NOW_MS }))
+    const headers = Object.entries(await signWebhook(SAMPLE_BODY, { secret, nowMs: NOW_MS }))
       .map(([name, value]) => [name.replace("webhook", "svix"), value]);
-    const request = post(B0, Object.fromEntries(headers));
-    assert.deepEqual(await send(bq.handle(U, () => {}), request), [200, [DONE]]);
+    const request = post(SAMPLE_BODY, Object.fromEntries(headers));
+    assert.deepEqual(await send(bq.handle(SAMPLE_URN, () => {}), request), [200, [DONE]]);
   });
 });
 
 test("webhook: the messages of a key run in order, and stop at its first failure", async () => {
   await withClient({}, async ({ bq }) => {
     const ran: unknown[] = [];
-    bq.handle(U, ({ name }) => {
+    bq.handle(SAMPLE_URN, ({ name }) => {
       ran.push(name);
       if (name === "a2") throw new RetryAfterError(5_000);
     });
     const pushed = ["a1", "a2", "a3", "b1", "a4", "b2"]
-      .map((name) => ({ body: b0({ data: `"data":{"name":"${name}"}` }), key: name[0]! }));
+      .map((name) => ({
+        body: sampleBodyWith({ data: `"data":{"name":"${name}"}` }),
+        key: name[0]!,
+      }));
     const later = { status: "retry", delayMs: 5_000 };
     const results = await receiveMessages(bq, pushed, { concurrency: 6 });
     assert.deepEqual(results, [DONE, later, later, DONE, later, DONE]);
@@ -266,9 +300,12 @@ test("webhook: the messages of a key run in order, and stop at its first failure
 
 test("webhook: a key waits for a handler of any length, without an error", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
-    bq.handle(U, () => clock.sleep(45_000));
-    const pushed = [{ body: B0, key: "a" }, { body: B0, key: "a" }];
-    const results = await ended(receiveMessages(bq, pushed, { concurrency: 2 }), clock);
+    bq.handle(SAMPLE_URN, () => clock.sleep(45_000));
+    const pushed = [{ body: SAMPLE_BODY, key: "a" }, { body: SAMPLE_BODY, key: "a" }];
+    const results = await advanceUntilSettled(
+      receiveMessages(bq, pushed, { concurrency: 2 }),
+      clock,
+    );
     assert.deepEqual([results, seen.of("receiveFailed")], [[DONE, DONE], []]);
   });
 });
@@ -279,10 +316,10 @@ for (const concurrency of [1, 2, 4]) {
     transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);
     await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       let runs = 0;
-      bq.handle(U, () => void runs++);
-      const pushed = ["not json", B0, B0].map((body) => ({ body, key: "a" }));
-      const results = await ended(
-        receiveMessages(bq, [...pushed, { body: B0 }], { concurrency }),
+      bq.handle(SAMPLE_URN, () => void runs++);
+      const pushed = ["not json", SAMPLE_BODY, SAMPLE_BODY].map((body) => ({ body, key: "a" }));
+      const results = await advanceUntilSettled(
+        receiveMessages(bq, [...pushed, { body: SAMPLE_BODY }], { concurrency }),
         clock,
       );
       assert.deepEqual([results, runs, seen.of("leaseLost")], [[RETRY, RETRY, RETRY, DONE], 1, []]);

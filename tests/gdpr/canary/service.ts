@@ -22,8 +22,8 @@ import { redis } from "@bq/redis";
 import { inspect } from "node:util";
 import pg from "pg";
 import { z } from "zod";
-import { bq as runCommand, ended, folderWithConfig } from "../../cli/command.ts";
-import { type Traced, traced } from "../../otel/traced.ts";
+import { assertExitCode, folderWithConfig, runBq as runCommand } from "../../cli/command.ts";
+import { type Traced, withTracedClient } from "../../otel/traced.ts";
 import { MARKED, READABLE } from "./values.ts";
 
 const MARK = { "x-gdpr-sensitive": true };
@@ -109,7 +109,10 @@ export async function withService(
   };
   const cwd = folderWithConfig({ url: setup.redisUrl, options, definitions, cipher });
   const command: Service["command"] = async (line, { stdin = "", code = 0 } = {}) => {
-    const { stdout, stderr } = ended(await runCommand(line.split(" "), { cwd, stdin }), code);
+    const { stdout, stderr } = assertExitCode(
+      await runCommand(line.split(" "), { cwd, stdin }),
+      code,
+    );
     terminal.push(stdout, stderr);
     return stdout + stderr;
   };
@@ -144,7 +147,7 @@ export async function withService(
     });
   };
   try {
-    await traced(serve, { detail: "all" }, client);
+    await withTracedClient(serve, { detail: "all" }, client);
   } finally {
     Object.assign(console, realConsole);
     await pool.end();

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { warnOfOldBun } from "../../../internal/sql/bun_version.ts";
-import { warned } from "../../fixtures/client.ts";
+import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const BUN_SQL = { driver: "Bun.sql", options: { adapter: "postgres" } };
@@ -23,7 +23,7 @@ const CASES = [
 for (const { driver, options, userAgent, warns } of CASES) {
   test(`a ${driver} client on ${userAgent} gets ${warns ? "one" : "no"} warning`, async () => {
     const client = { options };
-    const warnings = await warned(() => {
+    const warnings = await captureConsoleWarnings(() => {
       warnOfOldBun(client, { navigator: { userAgent } });
       warnOfOldBun(client, { navigator: { userAgent } });
     });

@@ -15,7 +15,7 @@ import { drizzleRunner, type SqlExecutor } from "@bq/core/sql";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
-import { OPEN, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
@@ -35,7 +35,7 @@ interface Setup {
 }
 
 async function within(
-  { executor: db, client, close }: ReturnType<typeof OPEN.pg>,
+  { executor: db, client, close }: ReturnType<typeof CLIENT_OPENERS.pg>,
   body: (setup: Setup) => Promise<void>,
 ): Promise<void> {
   const warnings: BabelQueueEvent[] = [];
@@ -63,11 +63,11 @@ async function countOf(db: SqlExecutor, from: string): Promise<number> {
 for (const level of ["repeatable read", "serializable"]) {
   const on = (behaviour: string, body: (setup: Setup) => Promise<void>): void =>
     test(`on PostgreSQL with the default ${level}, ${behaviour}`, async () => {
-      const admin = OPEN.pg(postgres().url);
+      const admin = CLIENT_OPENERS.pg(postgres().url);
       await admin.executor.execute(
         `ALTER DATABASE postgres SET default_transaction_isolation = '${level}'`,
       ).finally(admin.close);
-      await within(OPEN.pg(postgres().url), body);
+      await within(CLIENT_OPENERS.pg(postgres().url), body);
     }, { ignore: noPostgres });
 
   /** Lets a statement wait for rows that another transaction changes and then commits. */
@@ -227,7 +227,7 @@ for (const level of ["repeatable read", "serializable"]) {
 test(
   "on MySQL, an outbox marks its rows although it loses a deadlock",
   () =>
-    within(OPEN.mysql2(mysql().url), async ({ db, client, table }) => {
+    within(CLIENT_OPENERS.mysql2(mysql().url), async ({ db, client, table }) => {
       const store = mysqlStore(client, { table });
       await store.migrate();
       const ids: string[] = [];
@@ -255,7 +255,7 @@ test(
 test(
   "on MySQL, discard() does not commit alone after a deadlock of the caller's transaction",
   () =>
-    within(OPEN.mysql2(mysql().url), async ({ db, client, table }) => {
+    within(CLIENT_OPENERS.mysql2(mysql().url), async ({ db, client, table }) => {
       const store = mysqlStore(client, { table });
       await store.migrate();
       const ids: string[] = [];

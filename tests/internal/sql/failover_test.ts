@@ -19,7 +19,7 @@ import { renewAndShouldClose } from "../../../internal/sql/failover.ts";
 import { isReadOnly } from "../../../internal/util/sql_errors.ts";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
-import { OPEN, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const [noPostgres, noMariadb] = [await absentSql("postgres"), await absentSql("mariadb")];
@@ -49,7 +49,9 @@ for (const name of ["pg", "postgres", "mysql2"] as const) {
   const isMysql = name === "mysql2";
   for (const writer of ["transaction", "relay"]) {
     test(`${name}: one refused write of a ${writer} renews the whole pool`, async () => {
-      const { executor, client, close } = OPEN[name]((isMysql ? mariadb : postgres)().url);
+      const { executor, client, close } = CLIENT_OPENERS[name](
+        (isMysql ? mariadb : postgres)().url,
+      );
       const table = tableName();
       const store = (isMysql ? mysqlStore : postgresStore)(client, { table });
       const write = `DELETE FROM ${table} WHERE id = 1`;
@@ -69,7 +71,7 @@ for (const name of ["pg", "postgres", "mysql2"] as const) {
 }
 
 test("the renewal of postgres 4 fails no query or transaction of the application", async () => {
-  const { executor, close } = OPEN.postgres(postgres().url);
+  const { executor, close } = CLIENT_OPENERS.postgres(postgres().url);
   try {
     await failOver(executor);
     const numbers = Array.from({ length: 300 }, (_, n) => n);
@@ -131,7 +133,7 @@ test("while a server stays read-only, a pool is renewed once a second", () => {
 test(
   "a relay tries again within two seconds, however long its server stays read-only",
   async () => {
-    const { client, executor, close } = OPEN.pg(postgres().url);
+    const { client, executor, close } = CLIENT_OPENERS.pg(postgres().url);
     const table = tableName();
     await postgresStore(client, { table }).migrate();
     const query: SqlExecutor["query"] = (sql, values) =>
@@ -163,7 +165,7 @@ test(
 );
 
 test("a rate limit backs off to two seconds while its server answers only reads", async () => {
-  const { executor, close } = OPEN.pg(postgres().url);
+  const { executor, close } = CLIENT_OPENERS.pg(postgres().url);
   try {
     const table = tableName();
     await sqlRateLimitStore(executor, { table }).migrate();

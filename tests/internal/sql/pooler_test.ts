@@ -17,7 +17,7 @@ import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts
 import { absentPgbouncer, startPgbouncer } from "../../fixtures/brokers/pgbouncer.ts";
 import { IS_BUN } from "../../fixtures/bun_clients.ts";
 import { URN } from "../../fixtures/client.ts";
-import { OPEN, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const ignore = await absentSql("postgres", { own: true });
@@ -26,7 +26,7 @@ const NUMBERS = Array.from({ length: 200 }, (_, n) => n);
 
 /** Gives work a table, and returns the numbers that another session finds in it afterwards. */
 async function committedBy(work: (table: string) => Promise<unknown>): Promise<unknown[]> {
-  const { executor, close } = OPEN.pg(database().url);
+  const { executor, close } = CLIENT_OPENERS.pg(database().url);
   const table = tableName();
   try {
     await executor.execute(`CREATE TABLE ${table} (n int)`);
@@ -45,7 +45,7 @@ const PIPELINE_OF_ONE = { prepare: false, max_pipeline: 1, max_lifetime: null };
 
 /** The rows of the table in docs/brokers/hosted.md. */
 const RECOMMENDED: Record<string, (url: string) => OpenDatabase> = {
-  pg: OPEN.pg,
+  pg: CLIENT_OPENERS.pg,
   "postgres 4": (url) => opened(postgres(url, PIPELINE_OF_ONE)),
   ...IS_BUN && {
     "Bun.SQL": (url: string) => opened(new (Object(globalThis).Bun.SQL)(url, { prepare: false })),

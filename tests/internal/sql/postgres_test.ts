@@ -26,7 +26,7 @@ import { absentPgbouncer, startPgbouncer } from "../../fixtures/brokers/pgbounce
 import { bunSql, IS_BUN } from "../../fixtures/bun_clients.ts";
 import { latch, URN } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { OPEN, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 
 const ignore = await absentSql("postgres", { own: true });
 const database = brokerOfFile(ignore, () => startSql("postgres", { own: true }));
@@ -41,14 +41,14 @@ function openWith(make: unknown, url: string, options: object = {}): OpenDatabas
 }
 
 const CLIENTS: Record<string, (url: string) => OpenDatabase> = {
-  postgres: OPEN.postgres,
+  postgres: CLIENT_OPENERS.postgres,
   "postgres 3": (url) => openWith(postgres3, url),
-  pg: OPEN.pg,
-  ...IS_BUN ? { "Bun.sql": OPEN["Bun.sql"] } : {},
+  pg: CLIENT_OPENERS.pg,
+  ...IS_BUN ? { "Bun.sql": CLIENT_OPENERS["Bun.sql"] } : {},
 };
 
 async function setUp({ executor, close }: OpenDatabase) {
-  const admin = OPEN.pg(database().url);
+  const admin = CLIENT_OPENERS.pg(database().url);
   const table = tableName();
   const store = sqlStore(executor, { table });
   await store.migrate();
@@ -259,11 +259,11 @@ for (const name of ["camel", "pascal", "kebab"] as const) {
 
 on(
   "migrate() with nothing to do waits for no lock and needs no ownership",
-  OPEN.pg,
+  CLIENT_OPENERS.pg,
   async (setup) => {
     const { store: { executor }, table } = setup;
     await executor.execute(`CREATE ROLE ${table} LOGIN`);
-    const app = OPEN.postgres(database().url.replace("test@", `${table}@`));
+    const app = CLIENT_OPENERS.postgres(database().url.replace("test@", `${table}@`));
     await executor.transaction(async (tx) => {
       await tx.execute(`LOCK TABLE ${table} IN ACCESS EXCLUSIVE MODE`);
       await sqlStore(app.executor, { table }).migrate().finally(app.close);

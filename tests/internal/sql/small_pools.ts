@@ -14,7 +14,7 @@ import postgres3 from "postgres-3";
 import { numberPlaceholders } from "../../../internal/sql/placeholders.ts";
 import { inTransaction } from "../../../internal/sql/sqlite_busy.ts";
 import { bunSql } from "../../fixtures/bun_clients.ts";
-import { OPEN, openSqlite, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, openSqlite, tableName } from "../../fixtures/databases.ts";
 
 /** The number of connections in each pool. */
 export const POOL_SIZE = 3;
@@ -90,10 +90,10 @@ export async function onPostgres(
   open: (url: string) => SmallPool,
 ): Promise<WatchedPool> {
   const name = tableName();
-  const server = OPEN.pg(serverUrl);
+  const server = CLIENT_OPENERS.pg(serverUrl);
   await server.executor.execute(`CREATE DATABASE ${name}`);
   const url = new URL(`/${name}`, serverUrl).href;
-  const observer = OPEN.pg(`${url}?application_name=observer`);
+  const observer = CLIENT_OPENERS.pg(`${url}?application_name=observer`);
   const pool = open(url);
   const sessions = `SELECT pid FROM pg_stat_activity WHERE datname = '${name}' ` +
     "AND backend_type = 'client backend' AND application_name <> 'observer'";
@@ -118,10 +118,10 @@ export async function onPostgres(
 /** Opens a pool of `mysql2` on a new database of a server. */
 export async function onMysql(serverUrl: string): Promise<WatchedPool> {
   const name = tableName();
-  const server = OPEN.mysql2(serverUrl);
+  const server = CLIENT_OPENERS.mysql2(serverUrl);
   await server.executor.execute(`CREATE DATABASE ${name}`).finally(server.close);
   const uri = new URL(`/${name}`, serverUrl).href;
-  const observer = OPEN.mysql2(uri);
+  const observer = CLIENT_OPENERS.mysql2(uri);
   const pool = mysql.createPool({ uri, connectionLimit: POOL_SIZE });
   const threads: number[] = [];
   pool.on("connection", ({ threadId }) => threads.push(threadId));

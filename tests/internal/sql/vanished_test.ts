@@ -10,7 +10,7 @@ import { systemClock } from "../../../core/clock.ts";
 import { boundedTransaction } from "../../../features/idempotency/bounded_transaction.ts";
 import type { SqlExecutor } from "../../../internal/sql/mod.ts";
 import { sqlStore } from "../../features/companion/store_sql_suite.ts";
-import { claimOf, NEVER, timer } from "../../features/companion/store_suite.ts";
+import { claimOf, NEVER_ABORTED, timer } from "../../features/companion/store_suite.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
@@ -42,10 +42,10 @@ function onEachServer(title: string, work: (db: SqlExecutor) => Promise<void>) {
 onEachServer("another worker gets the timers that a vanished one had locked", async (db) => {
   const [table, gone] = [tableName(), vanishing(db)];
   const store = sqlStore(db, table);
-  await store.put([timer("a")], NEVER);
-  const lost = assert.rejects(sqlStore(gone.db, table).claim(claimOf(), NEVER));
+  await store.put([timer("a")], NEVER_ABORTED);
+  const lost = assert.rejects(sqlStore(gone.db, table).claim(claimOf(), NEVER_ABORTED));
   await gone.silent;
-  await eventually(async () => (await store.claim(claimOf(), NEVER)).timers.length === 1);
+  await eventually(async () => (await store.claim(claimOf(), NEVER_ABORTED)).timers.length === 1);
   gone.comeBack();
   await lost;
 });
@@ -56,12 +56,17 @@ onEachServer(
     const [table, gone] = [tableName(), vanishing(db)];
     await db.execute(`CREATE TABLE ${table} (id INT PRIMARY KEY)`);
     const insert = `INSERT INTO ${table} VALUES (?)`;
-    const living = boundedTransaction(db, 10_000, NEVER, async (tx) => {
+    const living = boundedTransaction(db, 10_000, NEVER_ABORTED, async (tx) => {
       await tx.execute(insert, [1]);
       await systemClock.sleep(12_000);
     });
     const lost = assert.rejects(
-      boundedTransaction(gone.db, 10_000, NEVER, async (tx) => void await tx.execute(insert, [2])),
+      boundedTransaction(
+        gone.db,
+        10_000,
+        NEVER_ABORTED,
+        async (tx) => void await tx.execute(insert, [2]),
+      ),
     );
     await gone.silent;
     await db.execute(insert, [2]);

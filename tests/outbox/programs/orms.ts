@@ -11,7 +11,7 @@ import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { sqlStore } from "@bq/core/idempotency";
 import { mysqlStore, Outbox, OutboxRelay, postgresStore, sqliteStore } from "@bq/core/outbox";
 import { type SqlDialect, sqliteExecutor, type SqlRunner } from "@bq/core/sql";
-import { OPEN, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
+import { CLIENT_OPENERS, type OpenDatabase, tableName } from "../../fixtures/databases.ts";
 import { ORMS } from "../orms.ts";
 
 const URN = "urn:babel:orders:created";
@@ -26,7 +26,7 @@ async function openBetterSqlite(): Promise<OpenDatabase> {
 
 const { executor, client, close } = dialect === "sqlite"
   ? await openBetterSqlite()
-  : OPEN[dialect === "mysql" ? "mysql2" : "pg"](url);
+  : CLIENT_OPENERS[dialect === "mysql" ? "mysql2" : "pg"](url);
 if (dialect === "sqlite") await executor.query("PRAGMA journal_mode = WAL");
 const table = tableName();
 const make = { postgres: postgresStore, mysql: mysqlStore, sqlite: sqliteStore }[dialect];

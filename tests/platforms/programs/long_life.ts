@@ -8,7 +8,7 @@
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
-import { emptied, exitWhenStalled } from "./progress.ts";
+import { exitWhenStalled, waitUntilEmpty } from "./progress.ts";
 import {
   handleVerbs,
   type Left,
@@ -59,7 +59,7 @@ async function connected(): Promise<Left[]> {
       run: (signal) => bq.publish(URN, {}, { delayMs: 1, timeoutMs: 5_000, signal }),
     },
   ];
-  const left = await measure(verbs, CALLS, () => emptied(bq, "work"));
+  const left = await measure(verbs, CALLS, () => waitUntilEmpty(bq, "work"));
   await bq.stop();
   await running;
   await bq.close();
@@ -93,7 +93,7 @@ async function unconnected(): Promise<Left> {
   open();
   await Promise.all(publishes);
   publishes.length = 0;
-  await emptied(bq, "work");
+  await waitUntilEmpty(bq, "work");
   const bytes = await retainedBytes() - before;
   await bq.stop();
   await running;

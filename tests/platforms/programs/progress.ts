@@ -18,7 +18,7 @@ const MAX_IDLE_SECONDS = 120;
 let lastStep = "the start";
 let idleSeconds = 0;
 
-/** From now on, the program fails unless it keeps calling {@linkcode progressed} until it exits. */
+/** From now on, the program fails unless it keeps calling {@linkcode recordProgress} until it exits. */
 export function exitWhenStalled(): void {
   // It counts ticks, so that a pause of the whole machine is not taken for a stall.
   setInterval(() => {
@@ -29,17 +29,17 @@ export function exitWhenStalled(): void {
 }
 
 /** Records that a step has ended. */
-export function progressed(step: string): void {
+export function recordProgress(step: string): void {
   lastStep = step;
   idleSeconds = 0;
 }
 
 /** Waits until a queue is empty. Only a new lowest size is progress, so endless retries are a stall. */
-export async function emptied(bq: BabelQueue, queue: string): Promise<void> {
+export async function waitUntilEmpty(bq: BabelQueue, queue: string): Promise<void> {
   for (let lowest = Infinity;;) {
     const { ready, delayed, inFlight } = await bq.size(queue);
     const size = ready + delayed + inFlight;
-    if (size < lowest) progressed(`a backlog of ${size}`);
+    if (size < lowest) recordProgress(`a backlog of ${size}`);
     if (size === 0) return;
     lowest = Math.min(lowest, size);
     await systemClock.sleep(20);

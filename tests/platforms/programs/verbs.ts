@@ -10,7 +10,7 @@ import type { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bytes } from "../../fixtures/bytes.ts";
 import { CountedAbort } from "../../fixtures/counted_abort.ts";
-import { progressed } from "./progress.ts";
+import { recordProgress } from "./progress.ts";
 
 export const URN = "urn:babel:orders:created";
 
@@ -41,7 +41,7 @@ async function repeat(verb: Verb, calls: number, signal: AbortSignal): Promise<v
   const { atATime = 500, run } = verb;
   for (let done = 0; done < calls; done += atATime) {
     await Promise.all(Array.from({ length: atATime }, () => run(signal)));
-    progressed(verb.name);
+    recordProgress(verb.name);
   }
 }
 
@@ -113,7 +113,7 @@ export function verbsOf(bq: BabelQueue, queue: string): Verb[] {
 export function handleVerbs(bq: BabelQueue, queue: string, long: AbortSignal): void {
   bq.handle(URN, async (data, ctx) => {
     // A retry or a publish replaces its message, so the size of the queue does not show this step.
-    if (ctx.attempt === 1) progressed("a first attempt");
+    if (ctx.attempt === 1) recordProgress("a first attempt");
     if (data["fails"] && ctx.attempt === 1) throw new Error("once");
     if (data["publishes"]) await ctx.publish(URN, {}, { queue, signal: long });
   });

@@ -14,13 +14,13 @@ import { z } from "zod";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
+  DEFAULT_BODY,
   envelope,
   META,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -38,7 +38,7 @@ async function inHandler(
     const { bq, clock, seen } = fixture;
     bq.handle(URN, (data, ctx) => look(ctx, data, fixture));
     await inject(bq, "shop", body, options);
-    await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     const [failed] = seen.of("failed");
     if (failed) throw failed.error;
     assert.equal(seen.of("handled").length, 1);
@@ -46,7 +46,7 @@ async function inHandler(
 }
 
 test("the context has the fields of the message", async () => {
-  await inHandler(B0, (ctx, data) => {
+  await inHandler(DEFAULT_BODY, (ctx, data) => {
     assert.deepEqual(data, { order_id: 1042 });
     assert.equal(ctx.urn, URN);
     assert.equal(ctx.queue, "shop");
@@ -56,7 +56,7 @@ test("the context has the fields of the message", async () => {
     assert.equal(ctx.replay, false);
     assert.equal(ctx.signal.aborted, false);
     assert.equal(ctx.signal, ctx.signal);
-    assert.deepEqual(ctx.envelope, JSON.parse(B0));
+    assert.deepEqual(ctx.envelope, JSON.parse(DEFAULT_BODY));
     assert.equal(ctx.envelope, ctx.envelope);
     assert.equal(ctx.envelope.data, data);
   });
@@ -83,7 +83,7 @@ test("ctx.attempt counts from 1, the envelope keeps the number in the bytes", as
       const got: unknown[] = [];
       bq.handle(URN, (_, ctx) => void got.push(ctx.attempt, ctx.envelope.attempts));
       transport.put("shop", envelope({ attempts: literal }), { counting });
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(got, [attempt, own], JSON.stringify([literal, counting]));
       assert.equal(seen.of("handled")[0]?.attempt, attempt);
     });
@@ -130,13 +130,13 @@ test("ctx.traceId is a fresh one when the message has none, the same throughout 
 // Contract: C133, G9.
 test("ctx.headers are the foreign headers, without a prototype", async () => {
   const headers = { tenant: "7", traceparent: "00-abc", constructor: "mine" };
-  await inHandler(B0, (ctx) => {
+  await inHandler(DEFAULT_BODY, (ctx) => {
     assert.equal(Object.getPrototypeOf(ctx.headers), null);
     assert.deepEqual({ ...ctx.headers }, headers);
     assert.equal(ctx.headers["toString"], undefined);
     assert.equal("hasOwnProperty" in ctx.headers, false);
   }, { headers });
-  await inHandler(B0, (ctx) => {
+  await inHandler(DEFAULT_BODY, (ctx) => {
     assert.equal(Object.getPrototypeOf(ctx.headers), null);
     assert.deepEqual(Object.keys(ctx.headers), []);
   });
@@ -154,7 +154,7 @@ test("ctx.effect() runs the effect and gives what it gives, unless the message i
   ];
   for (const [headers, replay] of rows) {
     let ran = 0;
-    await inHandler(B0, async (ctx) => {
+    await inHandler(DEFAULT_BODY, async (ctx) => {
       assert.equal(ctx.replay, replay, JSON.stringify(headers));
       assert.equal(await ctx.effect(() => ++ran), replay ? undefined : 1);
       assert.equal(await ctx.effect(() => Promise.resolve(++ran)), replay ? undefined : 2);
@@ -172,7 +172,7 @@ test("ctx.effect() runs the effect and gives what it gives, unless the message i
 // Contract: C97.
 test("ctx.publish() continues the trace, with an id of its own, and carries no header on", async () => {
   const headers = { "bq-replay-bypass": "1", traceparent: "00-abc", tenant: "7" };
-  await inHandler(B0, async (ctx, _, { transport }) => {
+  await inHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
     const id = await ctx.publish("urn:babel:orders:paid", { n: 1 });
     await ctx.publish("urn:babel:orders:paid", {}, {
       queue: "video",
@@ -180,8 +180,8 @@ test("ctx.publish() continues the trace, with an id of its own, and carries no h
       headers: { tenant: "8" },
       delayMs: 5,
     });
-    const [next] = await bodies(transport, "shop");
-    const { trace_id, meta } = parsed(next);
+    const [next] = await queuedBodies(transport, "shop");
+    const { trace_id, meta } = parseBody(next);
     assert.equal(trace_id, ctx.traceId);
     assert.equal((meta as JsonObject).id, id);
     assert.notEqual(id, ctx.messageId);
@@ -194,28 +194,28 @@ test("ctx.publish() continues the trace, with an id of its own, and carries no h
     assert.deepEqual({ ...plain?.headers }, {});
     assert.deepEqual({ ...other?.headers }, { tenant: "8" });
     assert.equal(other?.state, "delayed");
-    assert.equal(parsed(text(other.body)).trace_id, "another");
+    assert.equal(parseBody(text(other.body)).trace_id, "another");
   }, { headers });
 });
 
 test("ctx.publish() continues a fresh trace where the message has none", async () => {
   await inHandler(envelope({ trace_id: null }), async (ctx, _, { transport }) => {
     await ctx.publish("urn:babel:orders:paid", {}, { queue: "video" });
-    assert.equal(parsed((await bodies(transport, "video"))[0]).trace_id, ctx.traceId);
+    assert.equal(parseBody((await queuedBodies(transport, "video"))[0]).trace_id, ctx.traceId);
   });
 });
 
 test("ctx.publish() takes definitions, refuses bad data, and its failure is the handler's", async () => {
   const Paid = defineMessage("urn:babel:orders:paid", z.object({ id: z.number() }));
-  await inHandler(B0, async (ctx, _, { transport }) => {
+  await inHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
     await assert.rejects(ctx.publish(Paid, { id: "seven" } as never), { code: "invalid_payload" });
     await ctx.publish(Paid, { id: 7 });
-    assert.equal((await bodies(transport, "shop")).length, 2);
+    assert.equal((await queuedBodies(transport, "shop")).length, 2);
   });
   await withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("", {}));
-    await inject(bq, "shop", B0);
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).failed, 1);
+    await inject(bq, "shop", DEFAULT_BODY);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).failed, 1);
     assert.equal((seen.of("failed")[0]?.error as { code: string }).code, "invalid_envelope");
   });
 });
@@ -228,7 +228,7 @@ test("a message published inside a handler, to its own queue, is handled in its 
       if (Number(n) < 5) await ctx.publish(URN, { n: Number(n) + 1 });
     });
     await bq.publish(URN, { n: 0 });
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 6);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 6);
     assert.deepEqual(order, [0, 1, 2, 3, 4, 5]);
   });
 });

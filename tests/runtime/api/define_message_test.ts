@@ -14,11 +14,11 @@ import { z } from "zod";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
-  bodies,
-  ended,
+  advanceUntilSettled,
   envelope,
   NO_COUNTS,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -58,9 +58,9 @@ test("publish() writes the schema's input unchanged; a handler gets its output",
     const seen: unknown[] = [];
     bq.handle(Order, (order, ctx) => void seen.push([order, ctx.envelope.data]));
     await bq.publish(Order, { id: "1042" });
-    const [body] = await bodies(transport, "shop");
-    assert.deepEqual(parsed(body).data, { id: "1042" });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    const [body] = await queuedBodies(transport, "shop");
+    assert.deepEqual(parseBody(body).data, { id: "1042" });
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [[{ id: 1042, currency: "EUR" }, { id: "1042" }]]);
   });
 });
@@ -75,7 +75,7 @@ test("publish() refuses data that the schema refuses, and sends nothing", async 
       assert.equal(error.message, `Cannot accept data of '${URN}': ${error.violation}`);
       return true;
     });
-    assert.deepEqual(await bodies(transport, "shop"), []);
+    assert.deepEqual(await queuedBodies(transport, "shop"), []);
   });
 });
 
@@ -84,12 +84,12 @@ test("a message whose data the schema refuses takes the failure route, unhandled
     let handled = 0;
     bq.handle(Order, () => void handled++);
     await bq.publish(URN, { id: 7 });
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 2, retried: 1, deadLettered: 1 });
     assert.equal(handled, 0);
     assert.ok(seen.of("failed").every(({ error }) => error instanceof InvalidPayloadError));
-    const [record] = await bodies(transport, "shop.dlq");
-    const block = parsed(record).dead_letter as Record<string, unknown>;
+    const [record] = await queuedBodies(transport, "shop.dlq");
+    const block = parseBody(record).dead_letter as Record<string, unknown>;
     assert.deepEqual([block.reason, block.exception], ["failed", "InvalidPayloadError"]);
     assert.match(String(block.error), /^Cannot accept data of '.*': id: /);
   });
@@ -110,11 +110,11 @@ test("a schema may take its time on both sides", async () => {
     const seen: unknown[] = [];
     bq.handle(Slow, (data) => void seen.push(data));
     const from = clock.now();
-    await ended(bq.publish(Slow, { n: 1 }), clock);
-    await assert.rejects(ended(bq.publish(Slow, { n: 0 }), clock), {
+    await advanceUntilSettled(bq.publish(Slow, { n: 1 }), clock);
+    await assert.rejects(advanceUntilSettled(bq.publish(Slow, { n: 0 }), clock), {
       violation: "<root>: too small",
     });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(asked.length, 3);
     assert.equal(seen.length, 1);
     assert.ok((seen[0] as { at: number }).at > from);
@@ -150,7 +150,7 @@ test("a schema that throws fails the publish, and on the other side the message"
       bq.handle(Broken, () => {});
       await assert.rejects(bq.publish(Broken, {}), (error) => error === broken);
       await bq.publish(URN, {});
-      assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).failed, 1);
+      assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).failed, 1);
       assert.equal(seen.of("failed")[0]?.error, broken);
     });
   }
@@ -162,7 +162,7 @@ test("a schema that gives undefined gives its handler undefined", async () => {
     const seen: unknown[] = [];
     bq.handle(Void, (data) => void seen.push(data));
     await bq.publish(Void, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [undefined]);
   });
 });
@@ -173,7 +173,7 @@ test("a handler of a definition that asks for bigint gets exact integers to its 
     const seen: bigint[] = [];
     bq.handle(Entry, ({ amount }) => void seen.push(amount), { bigint: true });
     await bq.publish(Entry, { amount: 9007199254740993n });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [9007199254740993n]);
   });
 });
@@ -183,7 +183,7 @@ test("a definition is handled by its URN, also for a message that was published 
     const seen: unknown[] = [];
     bq.handle(Order, (order) => void seen.push(order.id));
     await bq.publishRaw("shop", bytes(envelope({ data: '{"id":"7"}' })));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [7]);
   });
 });

@@ -11,8 +11,8 @@ import type { BabelQueueOptions } from "@bq/core";
 import type { Delivery, SettlementPolicy } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, URN, withClient } from "../../fixtures/client.ts";
-import { never, type Script, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, DEFAULT_BODY, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, type Script, ScriptedTransport } from "../scripted.ts";
 
 /** One message and its expected events. */
 interface Row {
@@ -105,7 +105,7 @@ const ROWS: Readonly<Record<string, Row>> = {
   },
   "is taken away by the end of its lease": {
     leaseMs: 1_000,
-    handler: never,
+    handler: hangForever,
     emitted: ["warn leaseLost"],
   },
   "outlasts its timeout": {
@@ -125,8 +125,8 @@ for (const [what, row] of Object.entries(ROWS)) {
       const over = Promise.withResolvers<void>();
       const { handler } = row;
       if (handler) bq.handle(URN, () => handler(over.promise));
-      transport.put("shop", row.body ?? B0, row.delivery ?? {});
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      transport.put("shop", row.body ?? DEFAULT_BODY, row.delivery ?? {});
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       over.resolve();
       await clock.advance(0);
       const about = seen.events.filter((event) => "messageId" in event);

@@ -10,7 +10,14 @@ import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent, describeEvent, memory } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, NOW_MS, URN, warned, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  captureConsoleWarnings,
+  DEFAULT_BODY,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
 /** Everything an iterator gives until it ends. */
@@ -25,8 +32,8 @@ test("the events of a message come in the order of what happens, each with its l
     bq.handle(URN, (_, ctx) => {
       if (ctx.attempt > 0) throw new Error("boom");
     });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await bq.close();
     assert.deepEqual(seen.events.map(({ type, level }) => `${level} ${type}`), [
       "info connected",
@@ -55,7 +62,7 @@ test("the event of a handled message has its duration", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(250));
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("handled").map(({ durationMs, attempt }) => [durationMs, attempt]), [
       [250, 1],
     ]);
@@ -141,17 +148,17 @@ async function life(
   options: { readonly onEvent?: (event: BabelQueueEvent) => void },
   during: (bq: BabelQueue) => void = () => {},
 ): Promise<string[]> {
-  return await warned(async () => {
+  return await captureConsoleWarnings(async () => {
     const clock = fakeClock(NOW_MS);
     const bq = new BabelQueue(memory(), { queue: "shop", clock, maxAttempts: 2, ...options });
     during(bq);
     bq.handle(URN, () => {
       throw new Error("boom");
     });
-    await inject(bq, "shop", B0);
+    await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
   });
 }
 
@@ -195,7 +202,7 @@ test("with a listener nothing goes to the console", async () => {
 
 test("once the last reader has left, warnings go to the console again", async () => {
   const transport = new ScriptedTransport();
-  const lines = await warned(async () => {
+  const lines = await captureConsoleWarnings(async () => {
     const bq = new BabelQueue(transport);
     await bq.connect();
     const events = bq.events();
@@ -243,7 +250,7 @@ test("a callback may stop the client, publish, and look at its health", async ()
   bq.handle(URN, () => {});
   await bq.publish(URN, {});
   const running = bq.run();
-  await ended(running, clock);
+  await advanceUntilSettled(running, clock);
   assert.equal(done.length, 2);
   await Promise.all(done);
 });

@@ -11,8 +11,16 @@ import { BabelQueue, defineMessage, memory } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
-import { B0, bodies, ended, envelope, parsed, URN, withClient } from "../../fixtures/client.ts";
-import { never } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  envelope,
+  parseBody,
+  queuedBodies,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { hangForever } from "../scripted.ts";
 
 const nothing = (): void => {};
 const Order = defineMessage(URN, z.object({}));
@@ -75,7 +83,7 @@ test("a handler that was refused leaves the first one in its place", async () =>
     assert.throws(() => bq.handle(URN, () => void seen.push("second")));
     assert.throws(() => bq.handle(URN, () => void seen.push("third"), { maxAttempts: 0 }));
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, ["first"]);
   });
 });
@@ -87,10 +95,10 @@ test("a handler bound to a queue handles messages from there only", async () => 
     bq.handle(URN, (_, ctx) => void seen.push(["on video", ctx.queue]), { queue: "video" });
     for (const queue of ["shop", "video", "mail"]) await bq.publish(URN, {}, { queue });
     for (const queue of ["shop", "video", "mail"]) {
-      await ended(bq.consume({ queue, waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ queue, waitMs: 0 }), clock);
     }
     assert.deepEqual(seen, [["on shop", "shop"], ["on video", "video"]]);
-    assert.equal((await bodies(transport, "mail.dlq")).length, 1);
+    assert.equal((await queuedBodies(transport, "mail.dlq")).length, 1);
   });
 });
 
@@ -102,7 +110,7 @@ test("a URN is matched exactly: no case, no prefix, no blank", async () => {
     for (const job of [URN.toUpperCase(), `${URN}:x`, URN.slice(0, -1), `${URN}\u00a0`]) {
       await inject(bq, "shop", envelope({ job: JSON.stringify(job) }));
     }
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).dropped, 4);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).dropped, 4);
     assert.equal(handled, 0);
     assert.equal(seen.of("unknown_urn").length, 4);
   });
@@ -113,10 +121,10 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
   await withClient({ onUnknownUrn: "dead_letter" }, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {});
     for (const name of names) await inject(bq, "shop", envelope({ job: `"${name}"` }));
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.deadLettered, counts.handled], [names.length, 0]);
     assert.deepEqual(seen.of("unknown_urn").map(({ urn }) => urn), names);
-    const records = (await bodies(transport, "shop.dlq")).map(parsed);
+    const records = (await queuedBodies(transport, "shop.dlq")).map(parseBody);
     assert.deepEqual(records.map(({ job }) => job), names);
   });
   await withClient({}, async ({ bq, clock }) => {
@@ -125,7 +133,7 @@ test("a URN that is the name of an object's member is an unknown URN like any ot
       bq.handle(name, (_, ctx) => void seen.push(ctx.urn));
       await bq.publish(name, {});
     }
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, names);
   });
 });
@@ -140,10 +148,10 @@ test("a handler's own maxAttempts overrides the client's, above and below it", a
         throw new Error("boom");
       };
       bq.handle(URN, fail, maxAttempts === undefined ? {} : { maxAttempts });
-      await inject(bq, "shop", B0);
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await inject(bq, "shop", DEFAULT_BODY);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(attempts, Array.from({ length: deliveries }, (_, n) => n + 1));
-      const record = parsed((await bodies(transport, "shop.dlq"))[0]);
+      const record = parseBody((await queuedBodies(transport, "shop.dlq"))[0]);
       assert.deepEqual(
         [record.attempts, (record.dead_letter as { attempts: number }).attempts],
         [deliveries, deliveries],
@@ -154,8 +162,8 @@ test("a handler's own maxAttempts overrides the client's, above and below it", a
 
 test("a handler's own timeoutMs overrides the client's", async () => {
   await withClient({ handlerTimeoutMs: 60_000, maxAttempts: 1 }, async ({ bq, seen, clock }) => {
-    bq.handle(URN, () => never(), { timeoutMs: 500 });
-    bq.handle("urn:babel:slow", () => never());
+    bq.handle(URN, () => hangForever(), { timeoutMs: 500 });
+    bq.handle("urn:babel:slow", () => hangForever());
     await bq.publish(URN, {});
     await bq.publish("urn:babel:slow", {});
     const working = bq.consume({ waitMs: 0, concurrency: 2 });
@@ -165,7 +173,7 @@ test("a handler's own timeoutMs overrides the client's", async () => {
     ]);
     await clock.advance(59_500);
     assert.deepEqual(seen.of("failed").map(({ durationMs }) => durationMs), [500, 60_000]);
-    await ended(working, clock);
+    await advanceUntilSettled(working, clock);
   });
 });
 
@@ -176,7 +184,7 @@ test("a handler that asks for bigint gets every integer beyond 2^53 exactly, oth
     const got: unknown[] = [];
     bq.handle(URN, (data, ctx) => void got.push(data, ctx.envelope.data), { bigint: true });
     await inject(bq, "shop", envelope({ data }));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const exact = {
       big: 9007199254740993n,
       neg: -12345678901234567890n,
@@ -201,7 +209,7 @@ test("a handler registered while the worker is at work handles what comes from t
     bq.handle(URN, () => void handled++);
     await clock.advance(500);
     assert.equal(handled, 1);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -214,7 +222,7 @@ test("a warning about rounded integers comes once a URN", async () => {
         await inject(bq, "shop", envelope({ job: `"${urn}"`, data: '{"n":9007199254740993}' }));
       }
     }
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(got, Array(6).fill(9007199254740992));
     const warnings = seen.of("warning");
     assert.deepEqual(warnings.map(({ code, subject }) => [code, subject?.urn]), [

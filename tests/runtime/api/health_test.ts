@@ -10,8 +10,15 @@ import assert from "node:assert/strict";
 import { ConnectionError, RetryAfterError } from "@bq/core";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
-import { ended, envelope, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  envelope,
+  latch,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const IDLE = { inFlight: 0, delayedLocally: 0, settling: 0, lateResults: 0 };
 
@@ -48,7 +55,7 @@ test("health() goes with the client from idle to closed", async () => {
     assert.deepEqual([state, connected], ["stopping", true]);
     assert.deepEqual([queues[0]?.state, queues[0]?.inFlight], ["stopping", 1]);
     working.open();
-    await ended(Promise.all([closing, running]), clock);
+    await advanceUntilSettled(Promise.all([closing, running]), clock);
     assert.deepEqual(bq.health(), {
       ok: false,
       reasons: ["the client is closed"],
@@ -76,7 +83,7 @@ test("health() says stopping after stop(), close() or the signal", async () => {
       await clock.advance(100);
       assert.deepEqual([bq.health().state, bq.health().queues[0]?.state], ["stopping", "stopping"]);
       working.open();
-      await ended(Promise.all([stopping, running]), clock);
+      await advanceUntilSettled(Promise.all([stopping, running]), clock);
       assert.equal(bq.health().state, way === "close" ? "closed" : "idle");
     });
   }
@@ -86,7 +93,7 @@ test("health() says working while one queue of several continues", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     const stop = new AbortController();
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     const first = bq.run({ queues: ["shop"], signal: stop.signal });
     const second = bq.run({ queues: ["video"] });
     await clock.advance(0);
@@ -99,7 +106,7 @@ test("health() says working while one queue of several continues", async () => {
       "working",
       ["stopping", "working"],
     ]);
-    await ended(Promise.all([bq.stop(), first, second]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), first, second]), clock);
   });
 });
 
@@ -131,12 +138,12 @@ test("health() of a queue says what its worker is doing", async () => {
     assert.equal(await state(), "working");
     // What went wrong last stays to be read.
     assert.equal(bq.health().queues[0]?.lastError, broken);
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     transport.put("shop");
     await clock.advance(0);
     const stopping = bq.stop();
     assert.equal(await state(), "stopping");
-    await ended(Promise.all([stopping, running]), clock);
+    await advanceUntilSettled(Promise.all([stopping, running]), clock);
     assert.equal(await state(), undefined);
   });
 });
@@ -150,7 +157,7 @@ test("health() says backingOff while a queue cannot be subscribed to", async () 
     await clock.advance(0);
     const [health] = bq.health().queues;
     assert.deepEqual([health?.state, health?.lastError?.message], ["backingOff", "no such queue"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -161,7 +168,7 @@ test("health() counts what is in flight, delayed locally and settling, and resul
     const settling = latch();
     const late = latch();
     const deeds: Record<string, () => unknown> = {
-      hangs: () => never(),
+      hangs: () => hangForever(),
       delays: () => {
         throw new RetryAfterError(20_000);
       },
@@ -192,7 +199,7 @@ test("health() counts what is in flight, delayed locally and settling, and resul
     assert.deepEqual(numbers(), { inFlight: 2, delayedLocally: 1, settling: 0, lateResults: 1 });
     await clock.advance(20_000);
     assert.deepEqual(numbers(), { inFlight: 2, delayedLocally: 0, settling: 0, lateResults: 1 });
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -210,10 +217,10 @@ test("health() says when a receive last answered, empty or not", async () => {
     transport.put("shop");
     await clock.advance(0);
     assert.equal(polled(), NOW_MS + 800);
-    transport.script.receive = () => never();
+    transport.script.receive = () => hangForever();
     await clock.advance(20_000);
     assert.ok(polled()! <= NOW_MS + 1_500);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
   });
 });
 
@@ -225,7 +232,7 @@ test("health() shows a consume() like a run()", async () => {
     assert.deepEqual(bq.health().queues.map(({ queue, state }) => [queue, state]), [
       ["video", "working"],
     ]);
-    await ended(consuming, clock);
+    await advanceUntilSettled(consuming, clock);
     assert.deepEqual(bq.health().queues, []);
   });
 });
@@ -233,7 +240,7 @@ test("health() shows a consume() like a run()", async () => {
 test("health() returns a snapshot", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     const running = bq.run();
     await clock.advance(0);
     const before = bq.health();
@@ -241,7 +248,7 @@ test("health() returns a snapshot", async () => {
     await clock.advance(0);
     assert.equal(before.queues[0]?.inFlight, 0);
     assert.equal(bq.health().queues[0]?.inFlight, 1);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 

@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import type { HandlerContext } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
 test("middlewares wrap every handler, the first one outermost", async () => {
   await withClient({}, async ({ bq, clock }) => {
@@ -28,7 +28,7 @@ test("middlewares wrap every handler, the first one outermost", async () => {
         steps.push(`handler ${urn}`);
       });
       await bq.publish(urn, {});
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(steps.splice(0), [
         `outer before ${urn}`,
         `inner before ${urn}`,
@@ -49,7 +49,7 @@ test("a middleware gets the context that the handler gets", async () => {
     });
     bq.handle(URN, (_, ctx) => void contexts.push(ctx));
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(contexts.length, 2);
     assert.equal(contexts[0], contexts[1]);
   });
@@ -62,7 +62,7 @@ test("a middleware that does not call next() has handled the message", async () 
     bq.use((_, next) => next());
     bq.handle(URN, () => void handled++);
     await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.handled, handled, seen.of("handled").length], [1, 0, 1]);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
   });
@@ -80,7 +80,7 @@ test("an error of a middleware, before or after next(), takes the failure route"
       });
       bq.handle(URN, () => void handled++);
       await bq.publish(URN, {});
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual([counts.failed, counts.retried, counts.dropped], [2, 1, 1]);
       assert.equal(handled, when === "after" ? 2 : 0);
       assert.ok(seen.of("failed").every(({ error }) => error === failure));
@@ -106,7 +106,7 @@ test("a middleware sees what the handler throws, and may swallow or replace it",
         throw thrown;
       });
       await bq.publish(URN, {});
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(caught, [thrown]);
       assert.equal(counts.handled, swallows ? 1 : 0);
       assert.equal(seen.of("failed")[0]?.error, swallows ? undefined : other);
@@ -124,7 +124,7 @@ test("next() called twice by one middleware is an error, and the handler runs on
     bq.use((_, next) => next());
     bq.handle(URN, () => void handled++);
     await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, handled], [1, 1]);
     assert.match(String(seen.of("failed")[0]?.error), /next\(\) was called twice/);
   });
@@ -139,7 +139,7 @@ test("a middleware does not run for a message that meets no handler", async () =
     });
     await bq.publish(URN, {});
     await bq.publishRaw("shop", bytes("not json"));
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).dropped, 2);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).dropped, 2);
     assert.equal(ran, 0);
   });
 });
@@ -158,7 +158,7 @@ test("a middleware that is added to a running worker applies to later messages",
     });
     bq.use((_, next) => next());
     for (const n of [1, 2]) await bq.publish(URN, { n });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(steps, ["handler 1", "added", "handler 2"]);
   });
 });
@@ -186,7 +186,7 @@ test("next() that is called after its middleware ended runs no handler, and says
     });
     bq.handle(URN, () => void handled++);
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transported(seen.events), ["handled"]);
     await clock.advance(100);
     await assert.rejects(calls[0]!, /^Error: next\(\) was called after its plugin had ended$/);
@@ -211,7 +211,7 @@ test("a middleware that takes longer than the handler's timeout, or the worker's
       await clock.advance(1_000);
       assert.equal(handled, 0);
       assert.equal(seen.of(ends === "force" ? "returned" : "deadLettered").length, 1);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });
@@ -231,7 +231,7 @@ test("a middleware that is added while a message is inside others waits for the 
       steps.push("added");
       return next();
     });
-    await ended(working, clock);
+    await advanceUntilSettled(working, clock);
     assert.deepEqual(steps, ["handler", "added", "handler"]);
   });
 });

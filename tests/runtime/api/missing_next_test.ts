@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import type { Middleware, Plugin } from "@bq/core";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const filter: Middleware = (ctx, next) => ctx.urn === URN ? undefined : next();
@@ -40,7 +40,7 @@ for (const [habit, [handle, expected]] of Object.entries(MIDDLEWARE)) {
       await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, seen, clock }) => {
         bq.use(plugin).handle(URN, () => assert.fail("broken"));
         for (const n of [1, 2]) await bq.publish(URN, { n });
-        const { failed } = await ended(bq.consume({ waitMs: 0 }), clock);
+        const { failed } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
         assert.equal(failed, expected instanceof RegExp ? 2 : 0);
         for (const { error } of seen.of("failed")) assert.match(String(error), expected as RegExp);
         const codes = seen.of("warning").map(({ code }) => code);

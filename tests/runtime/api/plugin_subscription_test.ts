@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
 test("subscription: plugins see every receive and settle, the first one outermost", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
@@ -38,8 +38,8 @@ test("subscription: plugins see every receive and settle, the first one outermos
     });
     await bq.publish(URN, {});
     await bq.publish(URN, { fail: true });
-    await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, [
       "inner shop receive 1",
       "outer shop receive 1",

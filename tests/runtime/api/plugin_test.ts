@@ -16,7 +16,7 @@ import {
 } from "@bq/core";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
 async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
   const found: string[] = [];
@@ -48,7 +48,7 @@ test("handle: data that one plugin hands on is what the inner ones, the schema a
     });
     bq.handle(doubled, (data, ctx) => void seen.push(["handler", data, ctx.data]));
     await bq.publish(URN, { n: 1 });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const changed = { n: 1, outer: 1 };
     assert.deepEqual(seen, [
       ["outer", { n: 1 }],
@@ -68,7 +68,7 @@ test("handle: next(undefined) hands on undefined, next() hands on nothing", asyn
     bq.handle(URN, (data) => void seen.push(data));
     for (pass of [false, true]) {
       await bq.publish(URN, { n: 1 });
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     }
     assert.deepEqual(seen, [undefined, { n: 1 }]);
   });
@@ -87,8 +87,8 @@ test("handle: a plugin's error takes the failure route, and the bytes stay uncha
       `{"job":"${URN}","trace_id":"t","data":{"n":1.0,"n":2},"meta":{"schema_version":1},` +
       `"attempts":0}`;
     await bq.publishRaw("shop", bytes(body));
-    await ended(bq.consume({ waitMs: 0 }), clock);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [record] = await bodiesOn(bq, "shop.dlq");
     assert.ok(record!.startsWith(body.replace('"attempts":0}', '"attempts":2')), record);
     assert.ok(!record!.includes("canary"));
@@ -127,7 +127,7 @@ test("use() keeps a plugin's own this", async () => {
     const counting = new Counting();
     bq.use(counting).handle(URN, () => {});
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counting.published, counting.handled], [1, 1]);
   });
 });
@@ -145,7 +145,7 @@ test("check: sees clear data in both directions, at any position of the plugin",
       for (const plugin of first ? [looking, sealing] : [sealing, looking]) bq.use(plugin);
       bq.handle(URN, (data) => void seen.push(data));
       await bq.publish(` ${URN} `, { at: new Date(0) });
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const clear = { at: "1970-01-01T00:00:00.000Z" };
       assert.deepEqual(seen, [[URN, clear], [URN, clear], clear]);
     });
@@ -168,7 +168,7 @@ test("check: its error fails the publish, and takes the failure route on the way
       "shop",
       bytes(`{"job":"${URN}","trace_id":"t","data":{},"meta":{"schema_version":1},"attempts":0}`),
     );
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(handled, 0);
     assert.equal(seen.of("deadLettered").length, 1);
     assert.equal((await bodiesOn(bq, "shop.dlq")).length, 1);

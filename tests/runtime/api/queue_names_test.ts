@@ -11,12 +11,12 @@ import type { BabelQueueOptions } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   envelope,
   META,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -33,12 +33,12 @@ async function block(body: string, options: BabelQueueOptions = {}): Promise<unk
         throw new Error("boom");
       });
       await inject(bq, "shop", body);
-      const counts = await ended(bq.consume({ queue: "shop", waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ queue: "shop", waitMs: 0 }), clock);
       assert.equal(counts.deadLettered, 1);
-      const records = await bodies(transport, "shop.dlq");
+      const records = await queuedBodies(transport, "shop.dlq");
       assert.equal(records.length, 1);
-      assert.equal((await bodies(transport, "billing.dlq")).length, 0);
-      found = parsed(records[0]).dead_letter;
+      assert.equal((await queuedBodies(transport, "billing.dlq")).length, 0);
+      found = parseBody(records[0]).dead_letter;
     },
   );
   return found;
@@ -50,7 +50,7 @@ test("a record names the queue in the message's meta, and lies beside the queue 
     return [reason, original_queue];
   };
   const unknown = envelope({ job: '"urn:babel:unknown"' });
-  assert.deepEqual(await of(B0), ["failed", "billing"]);
+  assert.deepEqual(await of(DEFAULT_BODY), ["failed", "billing"]);
   assert.deepEqual(await of(unknown), ["unknown_urn", "billing"]);
   assert.deepEqual(await of(unknown, { onUnknownUrn: "dead_letter" }), ["unknown_urn", "billing"]);
   // Nothing in a body that is refused is believed.
@@ -70,8 +70,8 @@ test("events, the context and a handler's queue name the queue received from", a
     const met: string[] = [];
     bq.handle(URN, (_, ctx) => void met.push(`shop ${ctx.queue}`), { queue: "shop" });
     bq.handle(URN, (_, ctx) => void met.push(`billing ${ctx.queue}`), { queue: "billing" });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ queue: "shop", waitMs: 0 }), clock);
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ queue: "shop", waitMs: 0 }), clock);
     assert.deepEqual(met, ["shop shop"]);
     assert.deepEqual(seen.of("handled").map(({ queue }) => queue), ["shop"]);
   });
@@ -80,8 +80,8 @@ test("events, the context and a handler's queue name the queue received from", a
 test("a handler bound to the queue in meta does not meet a message from another one", async () => {
   await withClient({ onUnknownUrn: "delete" }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("it met the handler of 'billing'"), { queue: "billing" });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("unknown_urn").map(({ queue }) => queue), ["shop"]);
   });
 });
@@ -89,12 +89,12 @@ test("a handler bound to the queue in meta does not meet a message from another 
 test("ctx.publish() without a queue goes to the client's own, wherever the message came from", async () => {
   await withClient({ queue: "home" }, async ({ bq, transport, clock }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("urn:babel:next", {}));
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ queue: "shop", waitMs: 0 }), clock);
-    const [next] = await bodies(transport, "home");
-    assert.equal((parsed(next).meta as { queue: string }).queue, "home");
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ queue: "shop", waitMs: 0 }), clock);
+    const [next] = await queuedBodies(transport, "home");
+    assert.equal((parseBody(next).meta as { queue: string }).queue, "home");
     for (const queue of ["shop", "billing"]) {
-      assert.deepEqual(await bodies(transport, queue), [], queue);
+      assert.deepEqual(await queuedBodies(transport, queue), [], queue);
     }
   });
 });
@@ -104,8 +104,8 @@ test("a retry stays on the queue received from, its meta untouched", async () =>
     bq.handle(URN, () => {
       throw new Error("boom");
     });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ queue: "shop", maxMessages: 1, waitMs: 0 }), clock);
-    assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "1" })]);
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ queue: "shop", maxMessages: 1, waitMs: 0 }), clock);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "1" })]);
   });
 });

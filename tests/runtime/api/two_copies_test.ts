@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
 /** An error as another copy of this library makes it, for instance of another version. */
@@ -41,7 +41,7 @@ test("a failed write before the acknowledgement is one, whichever copy says so",
   await withClient({ transport, deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no stock"));
     transport.put("shop");
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transport.settlements, ["deadLetter", "return"]);
     assert.equal(seen.of("writeFailed").length, 1);
   });
@@ -62,7 +62,7 @@ test("a fatal error ends connecting, whichever copy says so, and no other error 
       const connecting = bq.connect();
       await Promise.all([
         assert.rejects(connecting, (thrown) => thrown === error),
-        ended(connecting.catch(() => {}), clock),
+        advanceUntilSettled(connecting.catch(() => {}), clock),
       ]);
       assert.equal(transport.opens === 1, final, error.message);
     });
@@ -85,7 +85,7 @@ test("the worker recognises a handler's error from another copy of the library",
         throw error;
       });
       await bq.publish(URN, {});
-      await ended(bq.consume({ waitMs: 1_000 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 1_000 }), clock);
       assert.equal(seen.of("failed").length, delivered, error.message);
       assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), retriedAfter);
       assert.equal(seen.of("deadLettered").length, 1);

@@ -9,8 +9,8 @@
 import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
-import { ended, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("close() ends every wait for the connection, even for an open that ignores its signal", async () => {
   for (const ignores of [false, true]) {
@@ -18,7 +18,7 @@ test("close() ends every wait for the connection, even for an open that ignores 
     const transport = new ScriptedTransport({
       open: (_context, given) => {
         signal = given;
-        if (ignores) return never();
+        if (ignores) return hangForever();
         return new Promise((_, reject) =>
           given!.addEventListener("abort", () => reject(new Error("aborted")))
         );
@@ -37,7 +37,7 @@ test("close() ends every wait for the connection, even for an open that ignores 
       await clock.advance(900);
       assert.equal(signal?.aborted, true);
       await waiting;
-      await ended(closing, clock);
+      await advanceUntilSettled(closing, clock);
       assert.ok(clock.now() <= NOW_MS + 2_000);
       assert.equal(transport.published.length, 0);
     });
@@ -71,7 +71,7 @@ test("an open that is under way ends before the transport is closed, and counts 
 test("a transport whose open never ends is still closed by the deadline", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({
-    open: () => never(),
+    open: () => hangForever(),
     close: (given) => (signal = given, undefined),
   });
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {

@@ -9,8 +9,8 @@
 import assert from "node:assert/strict";
 import { BabelQueue, BabelQueueError, ConnectionError, memory } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
-import { ended, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
 
@@ -30,7 +30,7 @@ test("connect() opens once for any number of callers", async () => {
     assert.deepEqual([transport.opens, transport.published.length], [1, 0]);
     assert.equal(bq.health().connected, false);
     opening.open();
-    await ended(asking, clock);
+    await advanceUntilSettled(asking, clock);
     await bq.connect();
     assert.equal(transport.opens, 1);
     assert.equal(bq.health().connected, true);
@@ -67,8 +67,8 @@ test("a permission error of the platform is fatal, also when it is wrapped", asy
     const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       const isIt = (error: Error): boolean => error === failure || error.cause === failure;
-      await assert.rejects(ended(bq.connect(), clock), isIt);
-      await assert.rejects(ended(bq.publish(URN, {}), clock), isIt);
+      await assert.rejects(advanceUntilSettled(bq.connect(), clock), isIt);
+      await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock), isIt);
       const stop = new AbortController();
       const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
       await clock.advance(0);
@@ -87,8 +87,8 @@ test("a programming error ends connect() and run() at once, and is named", async
     const transport = new ScriptedTransport({ open: () => Promise.reject(mistake) });
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       const isIt = (error: unknown): boolean => error === mistake;
-      await assert.rejects(ended(bq.connect(), clock), isIt);
-      await assert.rejects(ended(bq.publish(URN, {}), clock), isIt);
+      await assert.rejects(advanceUntilSettled(bq.connect(), clock), isIt);
+      await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock), isIt);
       const stop = new AbortController();
       const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
       await clock.advance(0);
@@ -114,7 +114,7 @@ test("an error whose cause is itself or cannot be looked at, or that a network r
   for (const failure of [circular, opaque, blocked]) {
     const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
     await withClient({ transport }, async ({ bq, clock }) => {
-      await assert.rejects(ended(bq.connect(), clock), (error) => error === failure);
+      await assert.rejects(advanceUntilSettled(bq.connect(), clock), (error) => error === failure);
       assert.ok(transport.opens > 2);
     });
   }
@@ -130,7 +130,7 @@ test("connect() doubles its backoff and emits every failure", async () => {
     },
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
-    await ended(bq.connect(), clock);
+    await advanceUntilSettled(bq.connect(), clock);
     assert.deepEqual(at, [0, 100, 300, 700, 1_500, 3_100]);
     assert.deepEqual(seen.of("disconnected").map(({ error }) => error), Array(5).fill(failure));
     assert.equal(seen.events.at(-1)?.type, "connected");
@@ -146,7 +146,7 @@ test("connect() shortens each backoff by up to 50 % jitter", async () => {
     },
   });
   await withClient({ transport, random: () => 0.5 }, async ({ bq, clock }) => {
-    await ended(bq.connect(), clock);
+    await advanceUntilSettled(bq.connect(), clock);
     assert.deepEqual(at, [0, 75, 225]);
   });
 });
@@ -170,7 +170,7 @@ test("connect() gives up after 30 s with the last error", async () => {
 });
 
 test("connect() does not wait for an open that never answers", async () => {
-  const transport = new ScriptedTransport({ open: () => never() });
+  const transport = new ScriptedTransport({ open: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "connection", message: /'scripted'/ });
     await clock.advance(30_000);
@@ -180,7 +180,7 @@ test("connect() does not wait for an open that never answers", async () => {
 
 test("connect() ends with its signal: before, while it opens, while it waits", async () => {
   const aborted = AbortSignal.abort();
-  const hanging = new ScriptedTransport({ open: () => never() });
+  const hanging = new ScriptedTransport({ open: () => hangForever() });
   await withClient({ transport: hanging }, async ({ bq, clock }) => {
     await assert.rejects(bq.connect({ signal: aborted }), ConnectionError);
     const abort = new AbortController();
@@ -236,7 +236,7 @@ test("a thrown value of a transport is reported as an Error", async () => {
 test("an open without an answer is given up after 30 s, and the next one may succeed", async () => {
   const signals: (AbortSignal | undefined)[] = [];
   const transport = new ScriptedTransport({
-    open: (_context, signal) => signals.push(signal) === 1 ? never() : undefined,
+    open: (_context, signal) => signals.push(signal) === 1 ? hangForever() : undefined,
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
@@ -247,7 +247,7 @@ test("an open without an answer is given up after 30 s, and the next one may suc
     assert.match(seen.of("disconnected")[0]!.error!.message, /timed out$/);
     await clock.advance(100);
     assert.deepEqual([transport.opens, bq.health().connected], [2, true]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -264,7 +264,7 @@ test("an open that was given up and succeeds late is a connection, whatever the 
     answering.open();
     await clock.advance(0);
     assert.deepEqual([bq.health().connected, bq.health().queues[0]?.state], [true, "working"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -350,6 +350,6 @@ test("one waiting caller reports a failed attempt, and the next takes over if it
     assert.notEqual(seen.of("disconnected").length, 1);
 
     transport.script = {};
-    await ended(publishes, clock);
+    await advanceUntilSettled(publishes, clock);
   });
 });

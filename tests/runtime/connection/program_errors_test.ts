@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
-import { ended, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
@@ -31,7 +31,7 @@ test("an error of the program ends connecting at once, also when it is wrapped",
     for (const thrown of [cause, wrapped(wrapped(cause))]) {
       const transport = new ScriptedTransport({ open: () => Promise.reject(thrown) });
       await withClient({ transport }, async ({ bq, clock }) => {
-        await assert.rejects(ended(bq.run(), clock), fatalFor(cause));
+        await assert.rejects(advanceUntilSettled(bq.run(), clock), fatalFor(cause));
         assert.equal(transport.opens, 1);
       });
     }
@@ -53,7 +53,7 @@ test("the TypeError with which fetch reports the network is retried", async () =
       open: () => transport.opens < 3 ? Promise.reject(wrapped(failure)) : undefined,
     });
     await withClient({ transport }, async ({ bq, clock }) => {
-      await ended(bq.connect(), clock);
+      await advanceUntilSettled(bq.connect(), clock);
       assert.equal(transport.opens, 3);
     });
   }
@@ -65,7 +65,7 @@ test("an error of the program that repeats ends a running worker", async () => {
     await withClient({ transport }, async ({ bq, clock }) => {
       const outcome = assert.rejects(bq.run(), fatalFor(bug));
       await clock.advance(60_000);
-      await ended(outcome, clock);
+      await advanceUntilSettled(outcome, clock);
       assert.equal(transport.receives.length, tries);
     });
   }
@@ -84,7 +84,7 @@ test("a TypeError between successes or other failures does not end a worker", as
       const running = bq.run();
       await clock.advance(60_000);
       assert.ok(transport.receives.length > 9);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });

@@ -10,9 +10,15 @@ import assert from "node:assert/strict";
 import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
 import fc from "fast-check";
 import { bytes, text } from "../../fixtures/bytes.ts";
-import { canonical, documents } from "../../core/documents.ts";
+import { canonicalBodies, documents } from "../../core/documents.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodies, ended, envelope, parsed, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  envelope,
+  parseBody,
+  queuedBodies,
+  withClient,
+} from "../../fixtures/client.ts";
 
 /** Two of the URNs that the generated documents have. */
 const KNOWN = ["urn:babel:shop:paid", "u"];
@@ -23,7 +29,7 @@ const body: fc.Arbitrary<Uint8Array> = fc.oneof(
   document,
   document,
   fc.constantFrom("0", "2", "null").map((version) =>
-    bytes(canonical().replace('"schema_version":1', `"schema_version":${version}`))
+    bytes(canonicalBodies().replace('"schema_version":1', `"schema_version":${version}`))
   ),
   fc.tuple(document, fc.nat(), fc.nat(255)).map(([whole, place, value]) => {
     const changed = whole.slice();
@@ -42,7 +48,7 @@ function urnOf(sent: Uint8Array, strict: boolean): string | null {
 
 /** Asserts that a poison record holds the body: wrapped as it came, or spliced behind its last member. */
 function holds(record: string, sent: Uint8Array): void {
-  const { raw, raw_encoding } = parsed(record);
+  const { raw, raw_encoding } = parseBody(record);
   if (raw_encoding === "base64") {
     assert.deepEqual(Uint8Array.from(atob(String(raw)), (byte) => byte.charCodeAt(0)), sent);
   } else if (typeof raw === "string") {
@@ -67,11 +73,11 @@ for (const strict of [false, true]) {
         for (const urn of [...KNOWN, "last"]) bq.handle(urn, (_, ctx) => void met.push(ctx.urn));
         for (const one of sent) await bq.publishRaw("shop", one);
         await bq.publishRaw("shop", bytes(envelope({ job: '"last"' })));
-        await ended(bq.consume({ waitMs: 0 }), clock);
+        await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
 
         const urns = sent.map((one) => urnOf(one, strict));
         assert.deepEqual(met, [...urns.filter((urn) => KNOWN.includes(urn ?? "")), "last"]);
-        const records = await bodies(transport, "shop.dlq");
+        const records = await queuedBodies(transport, "shop.dlq");
         assert.equal(met.length + records.length, sent.length + 1);
         const poison = records.filter((record) => /"dead_letter":\{"reason":"poison"/.test(record));
         const refused = sent.filter((_, n) => urns[n] === null);

@@ -10,7 +10,7 @@ import { defineMessage, DependencyError, NonRetriableError } from "@bq/core";
 import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
 import { z } from "zod";
-import { B0, URN, withClient } from "../../fixtures/client.ts";
+import { DEFAULT_BODY, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import * as traits from "../traits/brokers.ts";
 import { withBroker } from "../traits/fixture.ts";
@@ -148,6 +148,6 @@ test("the hook runs for a pushed message", () =>
   withClient({ maxAttempts: 1 }, async ({ bq }) => {
     let hooks = 0;
     bq.handle(URN, fail, { onFinalFailure: () => hooks++ });
-    await receiveMessages(bq, [{ body: B0 }]);
+    await receiveMessages(bq, [{ body: DEFAULT_BODY }]);
     assert.equal(hooks, 1);
   }));

@@ -13,14 +13,14 @@ import type { RetryOptions } from "@bq/core/types";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  captureConsoleWarnings,
+  DEFAULT_BODY,
   envelope,
   NO_COUNTS,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
-  warned,
   withClient,
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
@@ -84,9 +84,9 @@ for (const [name, thrown, error, type] of THROWN) {
           });
           let others = 0;
           bq.handle("urn:babel:other", () => void others++);
-          await inject(bq, "shop", B0);
+          await inject(bq, "shop", DEFAULT_BODY);
           await bq.publish("urn:babel:other", {});
-          const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+          const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
           assert.deepEqual(counts, {
             ...NO_COUNTS,
             handled: 1,
@@ -96,7 +96,7 @@ for (const [name, thrown, error, type] of THROWN) {
           });
           assert.equal(others, 1);
           assert.ok(seen.of("failed").every((event) => Object.is(event.error, thrown)));
-          const record = parsed((await bodies(transport, "shop.dlq"))[0]);
+          const record = parseBody((await queuedBodies(transport, "shop.dlq"))[0]);
           const block = record.dead_letter as Record<string, unknown>;
           assert.deepEqual([block.reason, block.attempts, record.attempts], ["failed", 2, 2]);
           if (error !== undefined) assert.equal(block.error, error);
@@ -109,14 +109,18 @@ for (const [name, thrown, error, type] of THROWN) {
 
 test("any value that a handler throws can be printed on the console", async () => {
   for (const [name, thrown] of THROWN) {
-    const lines = await warned(async () => {
+    const lines = await captureConsoleWarnings(async () => {
       const clock = fakeClock();
       const bq = new BabelQueue(memory(), { clock, maxAttempts: 1, deadLetter: true });
       bq.handle(URN, () => {
         throw thrown;
       });
       await bq.publish(URN, {});
-      assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1, name);
+      assert.equal(
+        (await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered,
+        1,
+        name,
+      );
       await bq.close();
     });
     assert.equal(lines.length, 2, name);
@@ -134,7 +138,7 @@ test("a handler that fails twice has failed once", async () => {
         throw new Error("third");
       }));
     await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, counts.dropped], [1, 1]);
     assert.match(String(seen.of("failed")[0]?.error), /first/);
   });
@@ -146,7 +150,10 @@ test("a handler's result is of no interest, whatever it is", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => results[n as number]);
     for (let n = 0; n < results.length; n++) await bq.publish(URN, { n });
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, results.length);
+    assert.equal(
+      (await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled,
+      results.length,
+    );
   });
 });
 
@@ -159,7 +166,7 @@ test("a thenable that a handler gives is waited for", async () => {
       },
     }));
     for (const fails of [true, false]) await bq.publish(URN, { fails });
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.handled, counts.failed], [1, 1]);
   });
 });
@@ -174,10 +181,10 @@ test("a handler that changes its data and headers changes nothing of the retry",
       (ctx.envelope.meta as { queue: string }).queue = "changed";
       throw new Error("boom");
     });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
-    assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "1" })]);
-    await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "1" })]);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     assert.deepEqual(seen, [{ order_id: 1042 }, { order_id: 1042 }]);
   });
 });
@@ -201,7 +208,7 @@ test("the backoff before a retry grows as configured, with jitter", async () => 
           throw new Error("boom");
         });
         await bq.publish(URN, {});
-        await ended(bq.consume({ waitMs: 10_000 }), clock);
+        await advanceUntilSettled(bq.consume({ waitMs: 10_000 }), clock);
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), delays);
         assert.deepEqual(at.slice(1).map((time, n) => time - at[n]!), delays);
       },
@@ -220,10 +227,10 @@ test("RetryAfterError is waited for in place of the options, below the cap only"
         throw new RetryAfterError(ctx.attempt === 1 ? 7_000 : 0, "busy");
       });
       await bq.publish(URN, {});
-      await ended(bq.consume({ waitMs: 10_000 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 10_000 }), clock);
       assert.deepEqual(at.map((time) => time - at[0]!), [0, 7_000, 7_000]);
       assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [7_000, 0]);
-      const block = parsed((await bodies(transport, "shop.dlq"))[0]).dead_letter;
+      const block = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
       assert.deepEqual((block as { error: string }).error, "busy");
     },
   );
@@ -238,13 +245,13 @@ test("NonRetriableError ends a message at once, with a record or without", async
         handled++;
         throw new NonRetriableError("no such order", { cause });
       });
-      await inject(bq, "shop", B0);
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      await inject(bq, "shop", DEFAULT_BODY);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual([handled, counts.failed, counts.retried], [1, 1, 0]);
       assert.deepEqual([counts.deadLettered, counts.dropped], deadLetter ? [1, 0] : [0, 1]);
-      const [record] = await bodies(transport, "shop.dlq");
+      const [record] = await queuedBodies(transport, "shop.dlq");
       if (!deadLetter) return assert.equal(record, undefined);
-      const { attempts, dead_letter } = parsed(record);
+      const { attempts, dead_letter } = parseBody(record);
       const { reason, exception, error } = dead_letter as JsonObject;
       assert.deepEqual([attempts, reason, exception, error], [
         1,
@@ -270,8 +277,8 @@ test("a handler cannot change its headers: a retry carries the original ones", a
     });
     // Not frozen by the transport, as those of most clients are.
     const headers = Object.assign(Object.create(null), { tenant: "7" });
-    const delivery = transport.put("shop", B0, { headers });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    const delivery = transport.put("shop", DEFAULT_BODY, { headers });
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.ok(
       seen.of("failed")[0]?.error instanceof TypeError,
       String(seen.of("failed")[0]?.error),
@@ -292,7 +299,7 @@ test("a broker's limit cuts a retry's delay, with one warning for each queue", a
     });
     for (const queue of ["shop", "video", "shop"]) {
       for (let n = 0; n < 2; n++) transport.put(queue);
-      await ended(bq.consume({ queue, waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ queue, waitMs: 0 }), clock);
     }
     assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), Array(6).fill(5_000));
     const cuts = seen.of("warning").filter(({ code }) => code === "delayCut");
@@ -309,9 +316,11 @@ test("a count past the cap when it comes is the last delivery, counted on", asyn
       throw new Error("boom");
     });
     await inject(bq, "shop", envelope({ attempts: "7" }));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(attempts, [8]);
-    const { attempts: count, dead_letter } = parsed((await bodies(transport, "shop.dlq"))[0]);
+    const { attempts: count, dead_letter } = parseBody(
+      (await queuedBodies(transport, "shop.dlq"))[0],
+    );
     assert.deepEqual([count, (dead_letter as JsonObject).attempts], [8, 8]);
   });
 });

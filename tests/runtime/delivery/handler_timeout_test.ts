@@ -11,17 +11,17 @@ import { HandlerTimeoutError } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   envelope,
   latch,
   NOW_MS,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("a handler past its timeout: its message takes the failure route at once, its signal is aborted", async () => {
   await withClient(
@@ -30,9 +30,9 @@ test("a handler past its timeout: its message takes the failure route at once, i
       const signals: AbortSignal[] = [];
       bq.handle(URN, (_, ctx) => {
         signals.push(ctx.signal);
-        return never();
+        return hangForever();
       });
-      await inject(bq, "shop", B0);
+      await inject(bq, "shop", DEFAULT_BODY);
       const working = bq.consume({ maxMessages: 1, waitMs: 0 });
       await clock.advance(499);
       assert.deepEqual([signals[0]?.aborted, seen.of("failed").length], [false, 0]);
@@ -43,8 +43,8 @@ test("a handler past its timeout: its message takes the failure route at once, i
       assert.equal(reason.message, `Cannot finish the handler of '${URN}': it ran past 500 ms`);
       const [failed] = seen.of("failed");
       assert.deepEqual([failed?.error, failed?.durationMs], [reason, 500]);
-      await ended(working, clock);
-      assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "1" })]);
+      await advanceUntilSettled(working, clock);
+      assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "1" })]);
     },
   );
 });
@@ -52,14 +52,14 @@ test("a handler past its timeout: its message takes the failure route at once, i
 test("a handler past its timeout gives its slot to the next message", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
-    bq.handle(URN, ({ n }) => n === 0 ? never() : handled.push(n));
+    bq.handle(URN, ({ n }) => n === 0 ? hangForever() : handled.push(n));
     for (let n = 0; n < 3; n++) await bq.publish(URN, { n });
     const running = bq.run();
     await clock.advance(499);
     assert.deepEqual(handled, []);
     await clock.advance(1);
     assert.deepEqual(handled, [1, 2]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -89,17 +89,17 @@ test("the late result of a handler is ignored and counted, a late failure too", 
         [seen.of("lateResult").length, seen.of("failed").length, seen.of("handled").length],
         [2, 2, 0],
       );
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     },
   );
 });
 
 test("a handler that never returns is dead-lettered at its last attempt with the timeout", async () => {
   await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => never(), { timeoutMs: 100 });
-    await inject(bq, "shop", B0);
-    await ended(bq.consume({ waitMs: 1_000 }), clock);
-    const block = parsed((await bodies(transport, "shop.dlq"))[0]).dead_letter;
+    bq.handle(URN, () => hangForever(), { timeoutMs: 100 });
+    await inject(bq, "shop", DEFAULT_BODY);
+    await advanceUntilSettled(bq.consume({ waitMs: 1_000 }), clock);
+    const block = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
     const { reason, exception, error, failed_at } = block as Record<string, unknown>;
     assert.deepEqual([reason, exception, failed_at], [
       "failed",
@@ -118,7 +118,7 @@ test("a handler that ends in time has no timeout afterwards", async () => {
       await clock.sleep(499);
     });
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await clock.advance(10_000);
     assert.deepEqual([signals[0]?.aborted, seen.of("failed").length], [false, 0]);
   });
@@ -138,7 +138,7 @@ test("a handler that ended in time has no timeout while its message is being set
     await clock.advance(0);
     assert.equal(signal?.aborted, false);
     assert.deepEqual([seen.of("lateResult").length, bq.health().queues[0]?.lateResults], [0, 0]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -154,7 +154,7 @@ test("the timeout covers middlewares and the schema", async () => {
     const working = bq.consume({ waitMs: 0 });
     await clock.advance(500);
     assert.equal(seen.of("failed").length, 1);
-    await ended(working, clock);
+    await advanceUntilSettled(working, clock);
     await clock.advance(100);
     // The message is dropped already, and a handler that has not begun never sees it.
     assert.deepEqual([handled, seen.of("dropped").length, seen.of("lateResult").length], [0, 1, 1]);
@@ -172,7 +172,7 @@ test("a signal that is asked for late is aborted already", async () => {
     await bq.publish(URN, {});
     const working = bq.consume({ waitMs: 0 });
     await clock.advance(500);
-    await ended(working, clock);
+    await advanceUntilSettled(working, clock);
     late.open();
     await clock.advance(0);
     assert.ok(reason instanceof HandlerTimeoutError);
@@ -185,13 +185,13 @@ test("the first reason of an abort stays: a timeout is not replaced by the shutd
     let signal: AbortSignal | undefined;
     bq.handle(URN, (_, ctx) => {
       signal = ctx.signal;
-      return never();
+      return hangForever();
     });
     const running = bq.run();
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(500);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
     assert.ok(signal?.reason instanceof HandlerTimeoutError);
   });
 });
@@ -207,7 +207,7 @@ test("a wall clock that is set back or forward changes no timeout", async () => 
         sleep: (ms: number, signal?: AbortSignal) => clock.sleep(ms, signal),
       };
       await withClient({ clock: wall }, async ({ bq, seen }) => {
-        bq.handle(URN, () => never(), { timeoutMs: 500 });
+        bq.handle(URN, () => hangForever(), { timeoutMs: 500 });
         await bq.publish(URN, {});
         const working = bq.consume({ waitMs: 0, maxMessages: 1 });
         await clock.advance(250);
@@ -216,7 +216,7 @@ test("a wall clock that is set back or forward changes no timeout", async () => 
         assert.equal(seen.of("failed").length, 0, String(setMs));
         await clock.advance(1);
         assert.equal(seen.of("failed").length, 1, String(setMs));
-        await ended(working, clock);
+        await advanceUntilSettled(working, clock);
       });
     });
   }

@@ -5,7 +5,13 @@
  */
 
 import type { BabelQueueOptions } from "@bq/core";
-import { type ClientFixture, ended, latch, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  type ClientFixture,
+  latch,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
 /** The fixture of a lease test. */
@@ -16,7 +22,7 @@ export interface LeaseFixture extends ClientFixture<ScriptedTransport> {
 }
 
 /** Runs a test with a running worker. The test decides when the handlers return. */
-export async function onLease(
+export async function withLeaseWorker(
   options: BabelQueueOptions & ScriptedOptions,
   work: (fixture: LeaseFixture) => Promise<void>,
 ): Promise<void> {
@@ -34,6 +40,6 @@ export async function onLease(
     const running = bq.run();
     await clock.advance(0);
     await work({ ...fixture, finish: working.open, signals });
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 }

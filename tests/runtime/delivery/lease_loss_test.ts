@@ -10,9 +10,15 @@ import assert from "node:assert/strict";
 import { BabelQueueError } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, latch, URN, withClient } from "../../fixtures/client.ts";
-import { type LeaseFixture, onLease } from "./lease.ts";
-import { never } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  latch,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { type LeaseFixture, withLeaseWorker } from "./lease.ts";
+import { hangForever } from "../scripted.ts";
 
 /** Asserts that a message was lost, once, and that nothing was or will be settled. */
 async function lostFor(fixture: LeaseFixture, cause?: Error): Promise<void> {
@@ -30,7 +36,7 @@ async function lostFor(fixture: LeaseFixture, cause?: Error): Promise<void> {
 }
 
 test("a lease that cannot be extended is lost when it ends", async () => {
-  await onLease({ leaseMs: 10_000, extends: false }, async (fixture) => {
+  await withLeaseWorker({ leaseMs: 10_000, extends: false }, async (fixture) => {
     const { transport, clock, seen, signals } = fixture;
     transport.put("shop");
     await clock.advance(9_999);
@@ -41,7 +47,7 @@ test("a lease that cannot be extended is lost when it ends", async () => {
 });
 
 test("a lease is lost when extend() gives null", async () => {
-  await onLease({}, async (fixture) => {
+  await withLeaseWorker({}, async (fixture) => {
     const { transport, clock } = fixture;
     transport.script.extend = () => Promise.resolve(null);
     transport.put("shop");
@@ -53,7 +59,7 @@ test("a lease is lost when extend() gives null", async () => {
 
 test("a lease is lost when the transport says so", async () => {
   const cause = new Error("partition revoked");
-  await onLease({}, async (fixture) => {
+  await withLeaseWorker({}, async (fixture) => {
     const { transport, clock } = fixture;
     const delivery = transport.put("shop");
     await clock.advance(1_234);
@@ -65,9 +71,9 @@ test("a lease is lost when the transport says so", async () => {
 });
 
 test("a lease is lost at its end when extend() never answers", async () => {
-  await onLease({}, async (fixture) => {
+  await withLeaseWorker({}, async (fixture) => {
     const { transport, clock, seen } = fixture;
-    transport.script.extend = () => never();
+    transport.script.extend = () => hangForever();
     transport.put("shop");
     await clock.advance(9_999);
     assert.equal(seen.of("leaseLost").length, 0);
@@ -78,7 +84,7 @@ test("a lease is lost at its end when extend() never answers", async () => {
 });
 
 test("extend() that fails to the end loses the lease then, not sooner", async () => {
-  await onLease({}, async (fixture) => {
+  await withLeaseWorker({}, async (fixture) => {
     const { transport, clock, seen } = fixture;
     const failure = new Error("reset by peer");
     transport.script.extend = () => Promise.reject(failure);
@@ -93,7 +99,7 @@ test("extend() that fails to the end loses the lease then, not sooner", async ()
 });
 
 test("a message whose lease was lost frees its slot, and its next delivery is another one", async () => {
-  await onLease({}, async ({ transport, clock, signals, finish, seen }) => {
+  await withLeaseWorker({}, async ({ transport, clock, signals, finish, seen }) => {
     const first = transport.put("shop");
     await clock.advance(0);
     transport.subscriptions[0]!.lost(first, new Error("gone"));
@@ -109,10 +115,10 @@ test("a message whose lease was lost frees its slot, and its next delivery is an
 });
 
 test("a message that is lost before it was received, or that comes too late, meets no handler", async () => {
-  await onLease({}, async ({ transport, clock, signals, seen }) => {
+  await withLeaseWorker({}, async ({ transport, clock, signals, seen }) => {
     const early = transport.put("elsewhere");
     transport.subscriptions[0]!.lost(early, new Error("revoked"));
-    const stale = transport.put("elsewhere", B0, { leaseUntilMs: clock.now() - 1 });
+    const stale = transport.put("elsewhere", DEFAULT_BODY, { leaseUntilMs: clock.now() - 1 });
     transport.script.receive = () => {
       delete transport.script.receive;
       return Promise.resolve([early, stale]);
@@ -125,7 +131,7 @@ test("a message that is lost before it was received, or that comes too late, mee
 });
 
 test("a report of a loss after the settle was issued changes nothing", async () => {
-  await onLease({}, async ({ transport, clock, finish, seen, signals }) => {
+  await withLeaseWorker({}, async ({ transport, clock, finish, seen, signals }) => {
     const settling = latch();
     transport.script.settle = () => settling.opened.then(() => "settled");
     const delivery = transport.put("shop");
@@ -155,7 +161,7 @@ test("on memory a message whose lease ran out is handled again, and only its new
       subscription.extend = () => Promise.reject(new Error("cannot be reached"));
       return subscription;
     };
-    await bq.publishRaw("shop", bytes(B0));
+    await bq.publishRaw("shop", bytes(DEFAULT_BODY));
     const running = bq.run();
     await clock.advance(29_999);
     assert.deepEqual(attempts, [1]);
@@ -165,6 +171,6 @@ test("on memory a message whose lease ran out is handled again, and only its new
     await clock.advance(0);
     assert.deepEqual([seen.of("handled").length, seen.of("lateResult").length], [1, 1]);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });

@@ -10,12 +10,19 @@ import assert from "node:assert/strict";
 import type { Clock } from "@bq/core/transport";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { onLease } from "./lease.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  latch,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { withLeaseWorker } from "./lease.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("a lease is extended at half of what is left, again and again, until the settle", async () => {
-  await onLease({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
+  await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
     const delivery = transport.put("shop");
     await clock.advance(4_999);
     assert.equal(transport.extended.length, 0);
@@ -34,7 +41,7 @@ test("a lease is extended at half of what is left, again and again, until the se
 });
 
 test("a lease is not extended once the settle was issued, however long the answer takes", async () => {
-  await onLease({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
+  await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
     const settling = latch();
     transport.script.settle = () => settling.opened.then(() => "settled");
     transport.put("shop");
@@ -48,19 +55,22 @@ test("a lease is not extended once the settle was issued, however long the answe
 });
 
 test("a lease is extended until the handler's timeout, not beyond", async () => {
-  await onLease({ leaseMs: 10_000, handlerTimeoutMs: 60_000 }, async ({ transport, clock }) => {
-    transport.put("shop");
-    await clock.advance(60_000);
-    assert.deepEqual(transport.settlements, ["retry"]);
-    const extended = transport.extended.length;
-    assert.ok(extended >= 11);
-    await clock.advance(60_000);
-    assert.equal(transport.extended.length, extended);
-  });
+  await withLeaseWorker(
+    { leaseMs: 10_000, handlerTimeoutMs: 60_000 },
+    async ({ transport, clock }) => {
+      transport.put("shop");
+      await clock.advance(60_000);
+      assert.deepEqual(transport.settlements, ["retry"]);
+      const extended = transport.extended.length;
+      assert.ok(extended >= 11);
+      await clock.advance(60_000);
+      assert.equal(transport.extended.length, extended);
+    },
+  );
 });
 
 test("the lease of a message that waits for its slot is extended too", async () => {
-  await onLease({ leaseMs: 10_000 }, async ({ transport, clock, finish }) => {
+  await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish }) => {
     const two = [transport.put("a"), transport.put("b")];
     transport.script.receive = () => {
       delete transport.script.receive;
@@ -76,14 +86,14 @@ test("the lease of a message that waits for its slot is extended too", async () 
 });
 
 test("the lease of a message is extended while the worker drains after the request to stop", async () => {
-  await onLease({ leaseMs: 10_000 }, async ({ bq, transport, clock, finish, seen }) => {
+  await withLeaseWorker({ leaseMs: 10_000 }, async ({ bq, transport, clock, finish, seen }) => {
     const delivery = transport.put("shop");
     await clock.advance(0);
     const stopping = bq.stop();
     await clock.advance(20_000);
     assert.deepEqual(transport.extended, Array(4).fill(delivery));
     finish();
-    await ended(stopping, clock);
+    await advanceUntilSettled(stopping, clock);
     assert.deepEqual([transport.settlements, seen.of("leaseLost").length], [["ack"], 0]);
   });
 });
@@ -97,7 +107,7 @@ test("extend() that fails is tried again while there is time, and its answer cou
     },
   ];
   for (const failure of failures) {
-    await onLease({}, async ({ transport, clock, finish, seen }) => {
+    await withLeaseWorker({}, async ({ transport, clock, finish, seen }) => {
       let fails = 3;
       const at: number[] = [];
       transport.script.extend = () => {
@@ -116,7 +126,7 @@ test("extend() that fails is tried again while there is time, and its answer cou
 });
 
 test("extend() is not tried again within 20 ms, and not at all when less is left", async () => {
-  await onLease({ leaseMs: 1_000 }, async ({ transport, clock, seen }) => {
+  await withLeaseWorker({ leaseMs: 1_000 }, async ({ transport, clock, seen }) => {
     const at: number[] = [];
     transport.script.extend = () => {
       at.push(clock.now() - NOW_MS);
@@ -154,7 +164,7 @@ test("the lease is kept through the pause that follows a failed write", async ()
     await clock.advance(5_000);
     assert.equal(transport.extended.length, 3);
     assert.equal(seen.of("leaseLost").length, 0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -168,7 +178,7 @@ test("an unsettled message without a lease is kept as long as it takes", async (
     await clock.advance(1_000_000);
     assert.deepEqual([transport.extended.length, seen.of("leaseLost").length], [0, 0]);
     assert.deepEqual(transport.settlements, ["ack"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -202,10 +212,10 @@ test("a handler that blocks the event loop past its lease settles nothing", asyn
       assert.equal(bq.health().queues[0]?.inFlight, 0);
       // The next one is handled in time.
       bq.handle("urn:babel:quick", () => clock.jump(9_999));
-      transport.put("shop", B0.replace(URN, "urn:babel:quick"));
+      transport.put("shop", DEFAULT_BODY.replace(URN, "urn:babel:quick"));
       await base.advance(0);
       assert.deepEqual(transport.settlements, ["ack"]);
-      await ended(Promise.all([bq.stop(), running]), base);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), base);
     });
   });
 });
@@ -216,7 +226,7 @@ test("a wall clock that is set neither ends nor prolongs a lease", async () => {
     await withClient({}, async ({ clock: base }) => {
       const clock = jumping(base);
       await withClient({ transport, clock }, async ({ bq, seen }) => {
-        bq.handle(URN, () => never());
+        bq.handle(URN, () => hangForever());
         const running = bq.run();
         await base.advance(0);
         for (let round = 1; round <= 2; round++) {
@@ -228,14 +238,14 @@ test("a wall clock that is set neither ends nor prolongs a lease", async () => {
           await base.advance(1);
           assert.equal(seen.of("leaseLost").length, round, String(setMs));
         }
-        await ended(Promise.all([bq.stop(), running]), base);
+        await advanceUntilSettled(Promise.all([bq.stop(), running]), base);
       });
     });
   }
 });
 
 test("a lease that is extended to Infinity is neither lost nor extended again", async () => {
-  await onLease({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
+  await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
     transport.script.extend = () => Promise.resolve(Infinity);
     transport.put("shop");
     await clock.advance(20_000);

@@ -16,7 +16,7 @@ import { receiveWebhook, signWebhook } from "@bq/core/webhook";
 import { decodeUtf8, encodeUtf8 } from "../../../core/text.ts";
 import { frame, unframe } from "../../../transports/redis/message.ts";
 import { test } from "../../fixtures/harness.ts";
-import { visible } from "../../gdpr/visible_cipher.ts";
+import { visibleCipher } from "../../gdpr/visible_cipher.ts";
 
 const URN = "urn:babel:orders:created";
 const TOO_MANY = `[${"0,".repeat(2_000_000)}0]`;
@@ -60,7 +60,7 @@ test("the limits hold inside encrypted members, for all of them together", async
     onEvent: (event) => event.type === "failed" && errors.push(String(event.error)),
   });
   const schema = { properties: { list: { items: { "x-gdpr-sensitive": true } } } };
-  bq.use(gdpr({ schemas: mapProvider({ [URN]: schema }), cipher: visible }));
+  bq.use(gdpr({ schemas: mapProvider({ [URN]: schema }), cipher: visibleCipher }));
   const seen: unknown[] = [];
   bq.handle(URN, ({ list }) => seen.push(list));
   const zeros = (count: number) => Array(count).fill(0);

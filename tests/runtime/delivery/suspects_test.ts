@@ -14,10 +14,10 @@ import { text } from "../../fixtures/bytes.ts";
 import { type CrashVerdict, crashVerdict } from "../../../runtime/isolation/verdict.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   envelope,
-  parsed,
+  parseBody,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -114,7 +114,7 @@ async function delivered(
     fixture.bq.handle(URN, () => {}, own);
     await fixture.bq.connect();
     transport.put("shop", delivery.body, { counting: delivery.counting ?? {} });
-    await ended(fixture.bq.consume({ waitMs: 0 }), fixture.clock);
+    await advanceUntilSettled(fixture.bq.consume({ waitMs: 0 }), fixture.clock);
     await check(fixture, handled);
   });
 }
@@ -125,7 +125,7 @@ test("a message that was never settled, also when it ran alone, meets no handler
     const { settlement } = transport.settled[0]!;
     assert.ok(settlement.kind === "deadLetter");
     assert.deepEqual([settlement.queue, settlement.reason], ["shop.dlq", "failed"]);
-    const { attempts, dead_letter } = parsed(text(settlement.record)) as {
+    const { attempts, dead_letter } = parseBody(text(settlement.record)) as {
       attempts: number;
       dead_letter: Record<string, unknown>;
     };
@@ -204,7 +204,7 @@ test("a record that cannot be written leaves the message, and the next delivery 
     bq.handle(URN, () => assert.fail("no handler"));
     await bq.connect();
     for (let n = 0; n < 2; n++) transport.put("shop", undefined, { counting: { floor: 4 } });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(transport.settlements, ["deadLetter", "return", "deadLetter"]);
     assert.equal(seen.of("writeFailed").length, 1);
   });

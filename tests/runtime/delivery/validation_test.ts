@@ -12,13 +12,13 @@ import { inject } from "@bq/core/testing";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   envelope,
   META,
   NO_COUNTS,
-  parsed,
+  parseBody,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -34,11 +34,13 @@ async function assertConsumed(
     let handled = 0;
     bq.handle(URN, () => void handled++);
     for (const body of sent) await inject(bq, "shop", body);
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(handled, expected.handled, String(sent[0]));
     const poisoned = sent.length - expected.handled;
     assert.deepEqual([counts.deadLettered, seen.of("poison").length], [poisoned, poisoned]);
-    const records = (await bodies(transport, "shop.dlq")).map((body) => parsed(body).dead_letter);
+    const records = (await queuedBodies(transport, "shop.dlq")).map((body) =>
+      parseBody(body).dead_letter
+    );
     for (const record of records) {
       assert.equal((record as { reason: string }).reason, "poison");
     }
@@ -71,7 +73,7 @@ test("an incomplete message is handled, with one warning that names what is miss
       let handled = 0;
       bq.handle(URN, () => void handled++);
       for (let n = 0; n < 2; n++) await inject(bq, "shop", body);
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.equal(handled, 2);
       const warnings = seen.of("warning");
       assert.deepEqual(warnings.map(({ code }) => code), Array(2).fill("incompleteEnvelope"));
@@ -94,7 +96,7 @@ test("an incomplete message is warned about once at each delivery that meets a h
     });
     // It comes in with a count, as from another consumer.
     await inject(bq, "shop", envelope({ trace_id: null, data: null, attempts: "1" }));
-    await ended(bq.consume({ maxMessages: 3, waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ maxMessages: 3, waitMs: 0 }), clock);
     assert.equal(seen.of("retried").length, 2);
     assert.deepEqual(
       seen.of("warning").map(({ code, message, subject }) => [code, message, subject?.attempt]),
@@ -108,7 +110,7 @@ test("an incomplete message without a handler is redelivered without a warning",
     await withClient({ onUnknownUrn, deadLetter: false }, async ({ bq, clock, seen }) => {
       bq.handle("urn:babel:other", () => {});
       await inject(bq, "shop", envelope({ trace_id: null, data: null }));
-      await ended(bq.consume({ maxMessages: 5, waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ maxMessages: 5, waitMs: 0 }), clock);
       if (onUnknownUrn === "release") assert.equal(seen.of("released").length, 5);
       assert.ok(seen.of("unknown_urn").length > 0);
       assert.deepEqual(seen.of("warning"), []);
@@ -126,7 +128,7 @@ test("the handler of a message without data gets null, and its meta is empty", a
     for (const none of [null, "null"]) {
       await inject(bq, "shop", envelope({ data: none, meta: none, attempts: none }));
     }
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(got, Array(2).fill([null, null, {}, 0]));
   });
 });
@@ -144,12 +146,12 @@ test("a body without attempts is poison where the broker's rules say so, another
       let handled = 0;
       bq.handle(URN, () => void handled++);
       transport.put("shop", envelope({ trace_id: null, attempts }));
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual([handled, seen.of("poison").length], [1 - poisoned, poisoned]);
       const settlement = transport.settled[0]?.settlement;
       if (poisoned === 0) return assert.equal(settlement?.kind, "ack");
       assert.ok(settlement?.kind === "deadLetter" && settlement.reason === "poison");
-      const { dead_letter } = parsed(text(settlement.record));
+      const { dead_letter } = parseBody(text(settlement.record));
       assert.equal(
         (dead_letter as { error: string }).error,
         "Undecodable BabelQueue body: attempts is missing",
@@ -195,12 +197,12 @@ test("forbidden members are named in a warning each, and are removed from the re
     });
     const body = envelope({ timestamp: "5", meta: meta("}", ',"ts":1,"attempts":2}') });
     await inject(bq, "shop", body);
-    await ended(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     const warnings = seen.of("warning");
     assert.deepEqual(warnings.map(({ code }) => code), Array(3).fill("forbiddenKey"));
     const emitted = warnings.map(({ message }) => message).join(" ");
     for (const name of ["timestamp", "ts", "attempts"]) assert.ok(emitted.includes(name), emitted);
-    assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "1" })]);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "1" })]);
   });
 });
 
@@ -251,9 +253,9 @@ test("version and strictness are checked before the route, so a message without 
       const all = { ...options, ...strategy, deadLetter: true };
       await withClient(all, async ({ bq, transport, clock, seen }) => {
         await inject(bq, "shop", body);
-        await ended(bq.consume({ maxMessages: 1, waitMs: 0 }), clock);
+        await advanceUntilSettled(bq.consume({ maxMessages: 1, waitMs: 0 }), clock);
         assert.deepEqual([seen.of("poison").length, seen.of("unknown_urn").length], [1, 0]);
-        const { dead_letter } = parsed((await bodies(transport, "shop.dlq"))[0]);
+        const { dead_letter } = parseBody((await queuedBodies(transport, "shop.dlq"))[0]);
         assert.equal((dead_letter as { reason: string }).reason, "poison");
       });
     }
@@ -269,16 +271,16 @@ test("poison takes its route on its first delivery, whatever its count says", as
   for (const [options, body] of rows) {
     await withClient({ ...options, deadLetter: true }, async ({ bq, transport, clock, seen }) => {
       await inject(bq, "shop", body);
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const [event] = seen.of("deadLettered");
       assert.deepEqual([event?.attempt, event?.urn, event?.reason], [1, URN, "poison"]);
-      const { attempts, dead_letter } = parsed((await bodies(transport, "shop.dlq"))[0]);
+      const { attempts, dead_letter } = parseBody((await queuedBodies(transport, "shop.dlq"))[0]);
       assert.deepEqual([attempts, (dead_letter as { attempts: number }).attempts], [99, 0]);
     });
     // Without a record it is tried as often as any other, however high the body counts.
     await withClient(options, async ({ bq, clock, seen }) => {
       await inject(bq, "shop", body);
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(seen.of("poison").map(({ attempt }) => attempt), [1, 2, 3]);
       assert.deepEqual(seen.of("dropped").map(({ attempt }) => attempt), [3]);
     });
@@ -288,7 +290,10 @@ test("poison takes its route on its first delivery, whatever its count says", as
 test("a delivery that the transport marks undecodable is poison, even with a valid body", async () => {
   const latin1 = Uint8Array.of(0xe9);
   const rows = [
-    [bytes(B0), (record: string) => record.startsWith(`${B0.slice(0, -1)},"dead_letter":{`)],
+    [
+      bytes(DEFAULT_BODY),
+      (record: string) => record.startsWith(`${DEFAULT_BODY.slice(0, -1)},"dead_letter":{`),
+    ],
     [latin1, (record: string) => record.startsWith('{"raw":"6Q==","raw_encoding":"base64",')],
   ] as const;
   for (const [body, isRecord] of rows) {
@@ -296,8 +301,8 @@ test("a delivery that the transport marks undecodable is poison, even with a val
     await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
       await bq.connect();
       bq.handle(URN, () => assert.fail("it met a handler"));
-      transport.put("shop", B0, { body, undecodable: true });
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      transport.put("shop", DEFAULT_BODY, { body, undecodable: true });
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.equal(seen.of("poison").length, 1);
       const settlement = transport.settled[0]?.settlement;
       assert.ok(settlement?.kind === "deadLetter");
@@ -311,7 +316,7 @@ test("a delivery that the transport marks undecodable is poison, even with a val
 test("a message that a broker counted is reported with its number, an unknown URN too", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"', attempts: "2" }));
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, counts.deadLettered], [0, 1]);
     assert.equal(seen.of("unknown_urn")[0]?.attempt, 3);
     assert.equal(seen.of("deadLettered")[0]?.reason, "unknown_urn");
@@ -333,11 +338,11 @@ test("each strategy for an unknown URN settles as its name says", async () => {
     await withClient(options, async ({ bq, transport, clock, seen }) => {
       bq.handle(URN, () => {});
       await inject(bq, "shop", body);
-      const got = await ended(bq.consume({ waitMs: 0 }), clock);
+      const got = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const none = NO_COUNTS;
       assert.deepEqual(got, { ...none, ...counts }, onUnknownUrn);
       assert.equal(seen.of(event).length, 1, onUnknownUrn);
-      assert.deepEqual(await bodies(transport, "shop"), left, onUnknownUrn);
+      assert.deepEqual(await queuedBodies(transport, "shop"), left, onUnknownUrn);
     });
   }
 });

@@ -10,7 +10,13 @@ import assert from "node:assert/strict";
 import type { Delivery } from "@bq/core/transport";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, envelope, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  envelope,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
 /** Delivers one message with an unsupported native version. */
@@ -22,8 +28,8 @@ async function gated(
   await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     await bq.connect();
     bq.handle(URN, () => assert.fail("a gated message met a handler"));
-    transport.put("shop", B0, { schemaVersion: "2", ...delivery });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    transport.put("shop", DEFAULT_BODY, { schemaVersion: "2", ...delivery });
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("failed"), []);
     look(transport, seen.of("gated"));
   });
@@ -52,7 +58,7 @@ test("the event of a gated message has the broker's count", async () => {
 
 // Contract: C58, C123, G21.
 test("the worker does not parse a gated body, and forwards an unreadable one unchanged", async () => {
-  const unreadable = new Proxy(bytes(B0), {
+  const unreadable = new Proxy(bytes(DEFAULT_BODY), {
     get(target, name) {
       if (name === "length") return target.length;
       // A promise asks what it resolves with whether it is a promise.

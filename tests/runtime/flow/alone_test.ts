@@ -7,9 +7,9 @@
  */
 
 import assert from "node:assert/strict";
-import { ended, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { distant, upTo } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
 const isSuspect = (n: unknown): boolean => (n as number) >= 15 && (n as number) < 25;
@@ -17,7 +17,7 @@ const marks = (n: number) => isSuspect(n) ? { crashes: 1 } : {};
 
 for (const batches of [false, true]) {
   test(`suspects run once, the announced ones alone, and the window opens again${batches ? ", with batches" : ""}`, () => {
-    const { transport, calls } = distant({ marks, roundTripMs: 2, resizes: true });
+    const { transport, calls } = transportWithLatency({ marks, roundTripMs: 2, resizes: true });
     return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put, start, seen }) => {
       const [handled, beside]: [number[], number[]] = [[], []];
       const run = async (numbers: number[]) => {
@@ -32,7 +32,7 @@ for (const batches of [false, true]) {
       await start();
       // One at a time, all of them would take 12.5 s.
       await clock.advance(5_000);
-      assert.deepEqual(handled.toSorted((a, b) => a - b), upTo(125));
+      assert.deepEqual(handled.toSorted((a, b) => a - b), numbersBelow(125));
       assert.deepEqual({ beside: [...new Set(beside)], first: calls.alone[0] }, {
         beside: [0],
         first: 15,
@@ -44,11 +44,14 @@ for (const batches of [false, true]) {
 }
 
 test("consume() handles a suspect, also when it was asked for one message", () => {
-  const { transport } = distant({ marks: () => ({ crashes: 1 }) });
+  const { transport } = transportWithLatency({ marks: () => ({ crashes: 1 }) });
   return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put }) => {
     bq.handle(URN, () => {});
     await put(4);
-    assert.equal((await ended(bq.consume({ maxMessages: 1, waitMs: 0 }), clock)).handled, 1);
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 3);
+    assert.equal(
+      (await advanceUntilSettled(bq.consume({ maxMessages: 1, waitMs: 0 }), clock)).handled,
+      1,
+    );
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 3);
   });
 });

@@ -15,7 +15,7 @@ import {
 } from "@bq/core";
 import { idempotent, InMemoryStore, withTransaction } from "@bq/core/idempotency";
 import assert from "node:assert/strict";
-import { B0, ended, latch, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, DEFAULT_BODY, latch, URN } from "../../fixtures/client.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withFlow } from "./fixture.ts";
@@ -56,7 +56,7 @@ test("a failed item has its own attempts and dead letter, and a throw fails all"
     const running = bq.run({ signal: stop.signal });
     await clock.advance(1_000);
     stop.abort();
-    await ended(running, clock);
+    await advanceUntilSettled(running, clock);
     assert.deepEqual(calls, ["0/1 1/1 2/1", "1/2 2/2", "1/3"]);
     assert.equal((await bq.size("shop.dlq")).ready, 2);
     assert.throws(() => late!.fail(new Error("late")), /the batch handler has finished/);
@@ -78,10 +78,10 @@ test("each item passes its schema and its plugins alone", () =>
     bq.use(idempotent(new InMemoryStore()));
     bq.handleBatch(even, (items) => void calls.push(items.map(({ data }) => data)));
     await put(3);
-    await bq.publishRaw("shop", bytes(B0));
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
-    await bq.publishRaw("shop", bytes(B0));
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
+    await bq.publishRaw("shop", bytes(DEFAULT_BODY));
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
+    await bq.publishRaw("shop", bytes(DEFAULT_BODY));
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 1);
     assert.deepEqual(calls, [[0, 2, 8]]);
   }));
 
@@ -90,7 +90,7 @@ test("withTransaction() refuses a batch, whose messages it could not mark", () =
     const store = Object.assign(new InMemoryStore(), { complete() {} });
     bq.handleBatch(URN, withTransaction(store as never, () => assert.fail("it ran")) as never);
     await put(1);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.match(`${seen.of("failed")[0]!.error}`, /Cannot use 'withTransaction' for a batch/);
   }));
 
@@ -178,7 +178,7 @@ test("a stop returns a batch that still gathers, and a rate limit counts message
     await put(10);
     await start();
     await clock.advance(5_000);
-    await ended(bq.stop(), clock);
+    await advanceUntilSettled(bq.stop(), clock);
     assert.deepEqual([calls, (await bq.size()).ready], [["0123", "4567"], 2]);
   }));
 

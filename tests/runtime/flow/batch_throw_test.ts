@@ -12,10 +12,10 @@ import { NonRetriableError, RateLimitError } from "@bq/core";
 import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
 import { mapProvider } from "@bq/core/schema";
 import type { MessageContext } from "../../../runtime/api/context.ts";
-import { bodies, URN } from "../../fixtures/client.ts";
+import { queuedBodies, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { never } from "../scripted.ts";
-import { distant } from "./distant.ts";
+import { hangForever } from "../scripted.ts";
+import { transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
 for (
@@ -43,7 +43,7 @@ test("each single run has the whole timeout, and one that hangs fails alone", ()
     bq.handleBatch(URN, async (items) => {
       await clock.sleep(800);
       if (items.length > 1) throw new Error("no");
-      if (items[0]!.data.n === 1) await never();
+      if (items[0]!.data.n === 1) await hangForever();
     }, { maxSize: 5, timeoutMs: 1_000 });
     await put(5);
     await start();
@@ -109,13 +109,13 @@ test("each member of an item's context is that of its own message", () =>
       ) => [2, id, traceIdOf(n), { tenant: `tenant ${n}` }, `key ${n}`, { n }, { n }]),
     );
     assert.equal(signals.size, 2);
-    const sent = (await bodies(transport, "mail")).map((body) => JSON.parse(body).trace_id);
+    const sent = (await queuedBodies(transport, "mail")).map((body) => JSON.parse(body).trace_id);
     assert.deepEqual(sent, [traceIdOf(0), traceIdOf(1)]);
   }));
 
 test("the replay marker of an item skips its own effects, and no others", () => {
   const marks = (n: number) => n === 1 ? { headers: { "bq-replay-bypass": "1" } } : {};
-  return withFlow({ transport: distant({ marks }).transport }, async ({ bq, put }) => {
+  return withFlow({ transport: transportWithLatency({ marks }).transport }, async ({ bq, put }) => {
     const found: unknown[] = [];
     bq.handleBatch(URN, async (items) => {
       for (const { ctx } of items) found.push([ctx.replay, await ctx.effect(() => items.length)]);
@@ -146,7 +146,7 @@ for (const how of ["throws it", "fails each item with a text of its own"]) {
       const errors = seen.of("failed").map(({ error }) => (error as Error).message);
       assert.ok(errors.length >= 4);
       assert.deepEqual([...new Set(errors)], ["Duplicate entry '[redacted]'"]);
-      assert.doesNotMatch((await bodies(transport, "shop.dlq")).join(), /zed@|'zed/);
+      assert.doesNotMatch((await queuedBodies(transport, "shop.dlq")).join(), /zed@|'zed/);
     }));
 }
 

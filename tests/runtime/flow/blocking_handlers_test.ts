@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
-import { ended, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { REDIS } from "../traits/brokers.ts";
 import { SimulatedBroker } from "../traits/simulated_broker.ts";
@@ -50,7 +50,7 @@ async function heldAt(watched: number[], blocking: number[], options: BabelQueue
   broker.put(watched.at(-1)! + 100);
   const running = bq.run();
   while (held.length < watched.length) await fake.advance(100);
-  await ended(Promise.all([bq.close(), running]), fake);
+  await advanceUntilSettled(Promise.all([bq.close(), running]), fake);
   return held;
 }
 

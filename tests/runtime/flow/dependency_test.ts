@@ -10,7 +10,14 @@ import assert from "node:assert/strict";
 import { type BabelQueue, DependencyError } from "@bq/core";
 import { receiveMessages } from "@bq/core/webhook";
 import { POLICIES } from "../../contract/decisions.ts";
-import { B0, ended, latch, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  latch,
+  NO_COUNTS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
@@ -34,7 +41,7 @@ test("under every policy, an outage settles nothing, receives nothing more and u
       const outage = withOutage(bq);
       await bq.connect();
       for (let n = 0; n < 5; n++) {
-        transport.put("shop", B0, n < 2 ? {} : { leaseUntilMs: Infinity });
+        transport.put("shop", DEFAULT_BODY, n < 2 ? {} : { leaseUntilMs: Infinity });
       }
       void bq.run();
       await clock.advance(600_000);
@@ -64,7 +71,7 @@ test("a stop returns the messages that wait for a dependency at once, and those 
   const transport = new ScriptedTransport();
   await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
     const door = latch();
-    const slow = transport.put("shop", B0.replace("1042", "0"));
+    const slow = transport.put("shop", DEFAULT_BODY.replace("1042", "0"));
     transport.put("shop");
     bq.handle(URN, async ({ order_id }) => {
       if (order_id === 0) await door.opened;
@@ -151,11 +158,14 @@ test("consume() waits for a short outage, and ends in a long one with the messag
   await withClient({ maxAttempts: 1, deadLetter: true, concurrency: 4 }, async ({ bq, clock }) => {
     const outage = withOutage(bq);
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
-    assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), { ...NO_COUNTS, returned: 2 });
+    assert.deepEqual(await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock), {
+      ...NO_COUNTS,
+      returned: 2,
+    });
     const consuming = bq.consume({ waitMs: 0, maxMessages: 2 });
     await clock.advance(5_000);
     outage.down = false;
-    assert.deepEqual(await ended(consuming, clock), { ...NO_COUNTS, handled: 2 });
+    assert.deepEqual(await advanceUntilSettled(consuming, clock), { ...NO_COUNTS, handled: 2 });
     assert.deepEqual(outage.attempts, [1, 1]);
   });
 });
@@ -163,7 +173,10 @@ test("consume() waits for a short outage, and ends in a long one with the messag
 test("the sender of a pushed message is asked at once to try later, at any attempt", async () => {
   await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, seen }) => {
     withOutage(bq);
-    const results = await receiveMessages(bq, [{ body: B0 }, { body: B0, attempt: 9 }]);
+    const results = await receiveMessages(bq, [{ body: DEFAULT_BODY }, {
+      body: DEFAULT_BODY,
+      attempt: 9,
+    }]);
     assert.deepEqual(results, Array(2).fill({ status: "retry", delayMs: 10_000 }));
     assert.deepEqual([seen.of("dependencyFailed").length, seen.of("failed").length], [2, 0]);
   });

@@ -40,7 +40,9 @@ export interface Calls {
 const numberOf = ({ body }: Delivery): number => JSON.parse(text(body)).data.n;
 
 /** Makes the transport, and the record of its calls. */
-export function distant(traits: Traits = {}): { transport: MemoryTransport; calls: Calls } {
+export function transportWithLatency(
+  traits: Traits = {},
+): { transport: MemoryTransport; calls: Calls } {
   const inner = memory({ leaseMs: 100 * 3_600_000 });
   const calls: Calls = {
     asked: [],
@@ -84,6 +86,6 @@ export function distant(traits: Traits = {}): { transport: MemoryTransport; call
 }
 
 /** Returns 0, 1, … below `count`. */
-export function upTo(count: number): number[] {
+export function numbersBelow(count: number): number[] {
   return Array.from({ length: count }, (_, n) => n);
 }

@@ -47,7 +47,7 @@ export async function withFlow(
 }
 
 /** The most times that lie within one span. */
-export function mostWithin(timesMs: readonly number[], spanMs: number): number {
+export function maxCountWithin(timesMs: readonly number[], spanMs: number): number {
   const within = (from: number) => timesMs.filter((at) => at >= from && at < from + spanMs).length;
   return Math.max(0, ...timesMs.map(within));
 }

@@ -9,9 +9,9 @@
 import assert from "node:assert/strict";
 import { RateLimitError } from "@bq/core";
 import { receiveMessages } from "@bq/core/webhook";
-import { B0, URN } from "../../fixtures/client.ts";
+import { DEFAULT_BODY, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { distant, upTo } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
 const concurrency = {
@@ -22,7 +22,7 @@ const concurrency = {
 const circuitBreaker = { window: 1, openMs: 1_000, maxOpenMs: 1_000 };
 
 test("a key keeps its order through many 429, and nothing goes back", () => {
-  const { transport, calls } = distant();
+  const { transport, calls } = transportWithLatency();
   return withFlow({ transport, concurrency }, async ({ bq, clock, put, start }) => {
     const handled: unknown[] = [];
     let runs = 0;
@@ -33,12 +33,12 @@ test("a key keeps its order through many 429, and nothing goes back", () => {
     await put("aaaaaa");
     await start();
     await clock.advance(60_000);
-    assert.deepEqual([handled, calls.returned], [upTo(6).map((n) => [n, 1]), []]);
+    assert.deepEqual([handled, calls.returned], [numbersBelow(6).map((n) => [n, 1]), []]);
   });
 });
 
 test("a message without an order goes back after its third 429", () => {
-  const { transport, calls } = distant();
+  const { transport, calls } = transportWithLatency();
   return withFlow({ transport }, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, () => Promise.reject(new RateLimitError(1_000)));
     await put(1);
@@ -49,7 +49,7 @@ test("a message without an order goes back after its third 429", () => {
 });
 
 test("where only the end of a subscription returns a message, one runs again after its third 429", () => {
-  const { transport } = distant({ policy: { shutdown: "leave" } });
+  const { transport } = transportWithLatency({ policy: { shutdown: "leave" } });
   return withFlow({ transport }, async ({ bq, clock, put, start, seen }) => {
     let runs = 0;
     bq.handle(URN, () => ++runs <= 3 && Promise.reject(new RateLimitError(1_000)));
@@ -218,7 +218,7 @@ test("two broken messages in a row end the open circuit, and the next outage beg
 
 test("without an order, no failed probe uses an attempt, however long the outage", async () => {
   for (const returnCounts of [false, true]) {
-    const { transport, calls } = distant({ policy: { returnCounts } });
+    const { transport, calls } = transportWithLatency({ policy: { returnCounts } });
     await withFlow({ transport, circuitBreaker }, async ({ bq, clock, put, start, seen }) => {
       let isDown = true;
       bq.handle(URN, () => isDown && Promise.reject(new Error("down")));
@@ -241,7 +241,13 @@ test("pushed messages that a 429 keeps from running come again after its wait", 
   withFlow({}, async ({ bq, clock }) => {
     bq.handle(URN, () => Promise.reject(new RateLimitError(10_000)));
     const waits = (delayMs: number) => Array(2).fill({ status: "retry", delayMs });
-    assert.deepEqual(await receiveMessages(bq, [{ body: B0 }, { body: B0 }]), waits(10_000));
+    assert.deepEqual(
+      await receiveMessages(bq, [{ body: DEFAULT_BODY }, { body: DEFAULT_BODY }]),
+      waits(10_000),
+    );
     await clock.advance(4_000);
-    assert.deepEqual(await receiveMessages(bq, [{ body: B0 }, { body: B0 }]), waits(6_000));
+    assert.deepEqual(
+      await receiveMessages(bq, [{ body: DEFAULT_BODY }, { body: DEFAULT_BODY }]),
+      waits(6_000),
+    );
   }));

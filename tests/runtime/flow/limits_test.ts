@@ -9,9 +9,9 @@
 import { BabelQueue, type BabelQueueOptions, memory } from "@bq/core";
 import type { KeyOf, RateLimitStore } from "@bq/core/types";
 import assert from "node:assert/strict";
-import { ended, latch, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { mostWithin, withFlow } from "./fixture.ts";
+import { maxCountWithin, withFlow } from "./fixture.ts";
 
 const tenant: KeyOf = ({ data }) => data.tenant;
 
@@ -27,7 +27,7 @@ test("a rate limit lets its maximum start in each span, and receives no message 
     await clock.advance(0);
     assert.deepEqual(await bq.size(), { ready: 90, delayed: 0, inFlight: 0 });
     await clock.advance(9_000);
-    assert.deepEqual([times.length, mostWithin(times, 1_000)], [100, 10]);
+    assert.deepEqual([times.length, maxCountWithin(times, 1_000)], [100, 10]);
   }));
 
 test("several limits all hold, and limits with one name count together across queues and calls", () =>
@@ -40,9 +40,13 @@ test("several limits all hold, and limits with one name count together across qu
       await put(7, "a");
       await put(7, "b");
       const both = ["a", "b"].map((queue) => bq.consume({ queue, waitMs: 0 }));
-      await ended(Promise.all(both), clock);
+      await advanceUntilSettled(Promise.all(both), clock);
     }
-    assert.deepEqual([times.length, mostWithin(times, 100), mostWithin(times, 1_000)], [28, 2, 5]);
+    assert.deepEqual([times.length, maxCountWithin(times, 100), maxCountWithin(times, 1_000)], [
+      28,
+      2,
+      5,
+    ]);
   }));
 
 test("a limit by key holds for each key, and a long backlog of one key delays no other", () =>
@@ -58,7 +62,7 @@ test("a limit by key holds for each key, and a long backlog of one key delays no
       assert.deepEqual([times.a!.length, times.b!.length], [10, 1]);
       assert.ok((await bq.size()).inFlight <= 101);
       await clock.advance(60_000);
-      assert.deepEqual([times.a!.length, mostWithin(times.a!, 1_000)], [500, 10]);
+      assert.deepEqual([times.a!.length, maxCountWithin(times.a!, 1_000)], [500, 10]);
       assert.ok(seen.of("deferred").length < 500, "a message goes back about once");
       assert.deepEqual(seen.of("handled").filter(({ attempt }) => attempt > 1), []);
     },

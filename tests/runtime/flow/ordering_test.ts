@@ -8,7 +8,13 @@
 
 import assert from "node:assert/strict";
 import type { Delivery } from "@bq/core/transport";
-import { type ClientFixture, ended, envelope, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  type ClientFixture,
+  envelope,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
@@ -107,7 +113,7 @@ test("a stop returns the queued deliveries in their order, and lets the running 
     void bq.stop();
     await clock.advance(0);
     await finish("a1");
-    await ended(run, clock);
+    await advanceUntilSettled(run, clock);
     assert.deepEqual(started, ["a1"]);
     assert.deepEqual(transport.settled.map(({ delivery }) => delivery), [...queued, first]);
     assert.deepEqual(transport.settlements, ["return", "return", "ack"]);
@@ -119,7 +125,7 @@ test("consume() handles the queued deliveries that it has taken", () =>
     const counts = bq.consume({ maxMessages: 3 });
     await clock.advance(0);
     for (const name of ["a1", "a2", "a3"]) await finish(name);
-    assert.equal((await ended(counts, clock)).handled, 3);
+    assert.equal((await advanceUntilSettled(counts, clock)).handled, 3);
   }));
 
 test("behind a plugin that passes on neither lookAhead nor cumulative, free keys pass and a stop leaves no gap", () =>
@@ -140,6 +146,6 @@ test("behind a plugin that passes on neither lookAhead nor cumulative, free keys
     assert.deepEqual(started, ["a1", "b1"]);
     void bq.stop();
     for (const name of ["b1", "a1", "a2"]) await finish(name);
-    await ended(run, clock);
+    await advanceUntilSettled(run, clock);
     assert.deepEqual(transport.settlements, ["ack", "ack", "ack"]);
   }));

@@ -8,7 +8,7 @@
 
 import { NonRetriableError, RateLimitError } from "@bq/core";
 import assert from "node:assert/strict";
-import { ended, latch, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withFlow } from "./fixture.ts";
 
@@ -63,7 +63,7 @@ test("a pause of all queues holds for a later run, and resume(queue) ends it for
     await put(1, "a");
     await put(1, "b");
     bq.pause();
-    assert.equal((await ended(bq.consume({ queue: "a" }), clock)).handled, 0);
+    assert.equal((await advanceUntilSettled(bq.consume({ queue: "a" }), clock)).handled, 0);
     await start({ queues: ["a", "b"] });
     bq.resume("b");
     await clock.advance(5_000);
@@ -163,6 +163,6 @@ test("consume() gives up on a circuit that stays open", () =>
   withFlow({ circuitBreaker: { window: 1 } }, async ({ bq, clock, put }) => {
     bq.handle(URN, () => Promise.reject(new Error("down")));
     await put(5);
-    assert.equal((await ended(bq.consume(), clock)).failed, 1);
+    assert.equal((await advanceUntilSettled(bq.consume(), clock)).failed, 1);
     assert.equal((await bq.size()).ready, 5);
   }));

@@ -9,10 +9,16 @@
 import { DependencyError, RateLimitError } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
 import assert from "node:assert/strict";
-import { B0, ended, latch, URN, withClient } from "../../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  DEFAULT_BODY,
+  latch,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withFlow } from "./fixture.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const grant = { taken: 100, left: 100, waitMs: 0 };
 
@@ -144,7 +150,7 @@ test("pushed work does not wait for the limit of a key for longer than maxLocalD
   return withClient({ transport, ...flow }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     await bq.connect();
-    for (let i = 0; i < 2; i++) transport.put("shop", B0);
+    for (let i = 0; i < 2; i++) transport.put("shop", DEFAULT_BODY);
     void bq.internals.consumeFrom(transport, { maxMessages: 2 });
     await clock.advance(0);
     assert.deepEqual(transport.settlements, ["ack", "return"]);
@@ -159,7 +165,7 @@ test("pushed work counts in the limits of a run on its queue", () =>
     await start({ rateLimit: { max: 1, perMs: 1_000 } });
     source.put("shop");
     await source.open({ clock } as never);
-    await ended(bq.internals.consumeFrom(source, { maxMessages: 1 }), clock);
+    await advanceUntilSettled(bq.internals.consumeFrom(source, { maxMessages: 1 }), clock);
     await put(1);
     await clock.advance(0);
     assert.equal(calls, 1);
@@ -169,7 +175,7 @@ test("a grant is not used after it has waited for a request that hangs", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
     let [hangs, calls] = [true, 0];
     const take = (name: string) =>
-      hangs && name.endsWith("/b") ? never<never>() : Promise.resolve(grant);
+      hangs && name.endsWith("/b") ? hangForever<never>() : Promise.resolve(grant);
     bq.handleBatch(URN, (items) => void (calls += items.length), { maxSize: 2 });
     await put("ab");
     await start({

@@ -10,10 +10,14 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { distant } from "./distant.ts";
+import { transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
-type Case = [options: BabelQueueOptions, traits: Parameters<typeof distant>[0], warns: boolean];
+type Case = [
+  options: BabelQueueOptions,
+  traits: Parameters<typeof transportWithLatency>[0],
+  warns: boolean,
+];
 
 const key = ({ data }: { data: Record<string, unknown> }): unknown => data.tenant;
 const marks = () => ({ key: "a" });
@@ -28,7 +32,7 @@ const CASES: Readonly<Record<string, Case>> = {
 
 for (const [name, [options, traits, warns]] of Object.entries(CASES)) {
   test(`retries of ${name} give ${warns ? "one" : "no"} warning`, () => {
-    const { transport } = distant(traits);
+    const { transport } = transportWithLatency(traits);
     return withFlow({ ...options, transport }, async ({ bq, clock, put, start, seen }) => {
       bq.handle(URN, (_, { attempt }) => assert.ok(attempt > 1));
       await put("aa");

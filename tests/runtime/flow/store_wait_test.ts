@@ -8,7 +8,7 @@
 
 import type { RateLimitStore } from "@bq/core/rate-limit";
 import assert from "node:assert/strict";
-import { down, JOB, withJobs } from "../../features/jobs/fixture.ts";
+import { JOB, rejectAsStoreDown, withJobs } from "../../features/jobs/fixture.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -28,7 +28,7 @@ test("a tick that waits for its store takes no start of a shared limit for each 
     await clock.advance(0);
     bq.pause();
     await clock.advance(61_000);
-    fixture.fault = down;
+    fixture.fault = rejectAsStoreDown;
     bq.resume();
     await clock.advance(30_000);
     assert.deepEqual(counts, { taken: 1, runs: 0 });
@@ -39,7 +39,7 @@ test("a job that waits for its store stays in the worker until a pause", () =>
     const { bq, jobs, clock, run } = fixture;
     jobs.handle(JOB, () => {});
     await jobs.publish(JOB, {});
-    fixture.fault = down;
+    fixture.fault = rejectAsStoreDown;
     const ready = async () => (await bq.transport.size!("default")).ready;
     await run(40_000);
     const waiting = await ready();

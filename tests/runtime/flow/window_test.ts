@@ -10,10 +10,10 @@ import assert from "node:assert/strict";
 import { BabelQueue, DependencyError, monitor, RateLimitError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import type { RateLimitStore } from "@bq/core/rate-limit";
-import { ended, latch, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
-import { distant, upTo } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
 const HOUR = 3_600_000;
@@ -21,7 +21,7 @@ const FAR = { roundTripMs: 2, policy: { maxLookAhead: 1_000 } };
 const [CLICK, VIEW] = ["urn:babel:site:click", "urn:babel:site:view"];
 
 test("quick handlers open the window, and one handler keeps the order of its queue", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport }, async ({ bq, clock, put, start }) => {
     const handled: unknown[] = [];
     bq.handle(URN, ({ n }) => void handled.push(n));
@@ -29,14 +29,14 @@ test("quick handlers open the window, and one handler keeps the order of its que
     await start();
     // One round trip for each message would take ten seconds.
     await clock.advance(100);
-    assert.deepEqual(handled, upTo(5_000));
+    assert.deepEqual(handled, numbersBelow(5_000));
     assert.ok(calls.asked.every((max, at) => max <= 2 ** at), `${calls.asked}`);
     assert.ok(calls.mostUnsettled <= 1_001, `${calls.mostUnsettled}`);
   });
 });
 
 test("slow handlers get no look-ahead", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport, concurrency: 4 }, async ({ bq, clock, put, start }) => {
     bq.handle(URN, () => clock.sleep(500));
     await put(40);
@@ -51,7 +51,7 @@ test("slow handlers get no look-ahead", () => {
 });
 
 test("handlers of 5 ms do not wait for the round trip", () => {
-  const { transport } = distant(FAR);
+  const { transport } = transportWithLatency(FAR);
   return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, () => clock.sleep(5));
     await put(3_000);
@@ -63,7 +63,7 @@ test("handlers of 5 ms do not wait for the round trip", () => {
 });
 
 test("health() and the metric show the window as it opens and closes", () => {
-  const { transport } = distant(FAR);
+  const { transport } = transportWithLatency(FAR);
   return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put, start }) => {
     const ask = monitor(bq, { queues: [] });
     const shown = async (): Promise<number> => {
@@ -86,7 +86,7 @@ test("health() and the metric show the window as it opens and closes", () => {
 
 test("where a return counts, one receive asks for a whole round of the handlers", () => {
   const policy = { maxLookAhead: 10, returnCounts: true };
-  const { transport, calls } = distant({ roundTripMs: 4, policy });
+  const { transport, calls } = transportWithLatency({ roundTripMs: 4, policy });
   return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put, start, seen }) => {
     // Handlers that end one after another make room for a few messages at a time.
     bq.handle(URN, ({ n }) => clock.sleep(5 + Number(n) % 10 / 50));
@@ -101,7 +101,7 @@ test("where a return counts, one receive asks for a whole round of the handlers"
 });
 
 test("when handlers turn slow, the surplus goes back once, within a second and in order", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport }, async ({ bq, clock, put, start, seen }) => {
     const started: unknown[] = [];
     bq.handle(
@@ -115,13 +115,13 @@ test("when handlers turn slow, the surplus goes back once, within a second and i
     assert.deepEqual([calls.unsettled, (await bq.size()).ready], [1, 399]);
     assert.deepEqual(new Set(seen.of("returned").map(({ cause }) => cause)), new Set(["surplus"]));
     await clock.advance(12_000);
-    assert.deepEqual(started, upTo(700));
+    assert.deepEqual(started, numbersBelow(700));
     assert.equal(new Set(calls.returned).size, calls.returned.length);
   });
 });
 
 test("a message that waits for a dependency keeps its slot, and the look-ahead does not pass it", () => {
-  const { transport } = distant(FAR);
+  const { transport } = transportWithLatency(FAR);
   return withFlow({ transport }, async ({ bq, clock, put, start }) => {
     const handled: unknown[] = [];
     let failures = 0;
@@ -132,12 +132,12 @@ test("a message that waits for a dependency keeps its slot, and the look-ahead d
     await put(700);
     await start();
     await clock.advance(5_000);
-    assert.deepEqual(handled, upTo(700));
+    assert.deepEqual(handled, numbersBelow(700));
   });
 });
 
 test("a consume that has taken its last message still gives a surplus back, and reports a stall", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport, stallAfterMs: 1_000 }, async ({ bq, clock, put, seen }) => {
     bq.handle(URN, ({ n }) => n === 300 ? clock.sleep(5_000) : undefined);
     await put(700);
@@ -150,7 +150,7 @@ test("a consume that has taken its last message still gives a surplus back, and 
 });
 
 test("a consume without a wait runs its own retries, also beside several open receives", () => {
-  const { transport: far } = distant(FAR);
+  const { transport: far } = transportWithLatency(FAR);
   const subscribe: typeof far.subscribe = async (...args) =>
     withOverrides(await far.subscribe(...args), { maxConcurrentReceives: 2 });
   return withFlow({ transport: withOverrides(far, { subscribe }) }, async ({ bq, clock, put }) => {
@@ -164,13 +164,13 @@ test("a consume without a wait runs its own retries, also beside several open re
 });
 
 test("handlers that compute let timers run between the messages of the look-ahead", async () => {
-  const { transport } = distant(FAR);
+  const { transport } = transportWithLatency(FAR);
   let computedMs = 0;
   const { elapsed } = systemClock;
   // A clock of the user that follows the real time.
   const clock = { ...systemClock, elapsed: () => elapsed() + computedMs };
   const bq = new BabelQueue(transport, { clock, onEvent() {} });
-  await bq.publishMany(upTo(2_000).map((n) => ({ message: URN, data: { n } })));
+  await bq.publishMany(numbersBelow(2_000).map((n) => ({ message: URN, data: { n } })));
   let [inARow, most] = [0, 0];
   bq.handle(URN, ({ n }) => {
     if (Number(n) < 1_900) return;
@@ -186,7 +186,7 @@ test("handlers that compute let timers run between the messages of the look-ahea
 });
 
 test("the look-ahead stays within 8 MiB", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport }, async ({ bq, clock, start, seen }) => {
     bq.handle(URN, () => {});
     const large = "x".repeat(2 ** 20);
@@ -198,7 +198,7 @@ test("the look-ahead stays within 8 MiB", () => {
 });
 
 test("an explicit prefetch is the window, whatever the handlers take", () => {
-  const { transport, calls } = distant({ ...FAR, resizes: true });
+  const { transport, calls } = transportWithLatency({ ...FAR, resizes: true });
   return withFlow(
     { transport, prefetch: 20, concurrency: 2 },
     async ({ bq, clock, put, start }) => {
@@ -212,16 +212,19 @@ test("an explicit prefetch is the window, whatever the handlers take", () => {
 });
 
 test("consume() takes no more than it was asked for, and ends only when its retries are done", () => {
-  const { transport, calls } = distant(FAR);
+  const { transport, calls } = transportWithLatency(FAR);
   return withFlow({ transport }, async ({ bq, clock, put }) => {
     bq.handle(
       URN,
       ({ n }, { attempt }) => n === 499 && attempt < 3 && Promise.reject(new Error("no")),
     );
     await put(500);
-    assert.equal((await ended(bq.consume({ maxMessages: 300, waitMs: 0 }), clock)).handled, 300);
+    assert.equal(
+      (await advanceUntilSettled(bq.consume({ maxMessages: 300, waitMs: 0 }), clock)).handled,
+      300,
+    );
     assert.deepEqual([calls.returned, (await bq.size()).ready], [[], 200]);
-    const { handled, retried } = await ended(bq.consume({ waitMs: 0 }), clock);
+    const { handled, retried } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([handled, retried], [200, 2]);
   });
 });
@@ -230,7 +233,7 @@ test("where a return is harmless, no handler starts after a stop, an abort or a 
   for (const action of ["stop", "abort", "pause"] as const) {
     // Some of these handlers are the first of several that start in one go, while a receive is open.
     for (const [concurrency, last] of [[1, 100], [8, 100], [8, 203], [8, 306]] as const) {
-      const { transport, calls } = distant(FAR);
+      const { transport, calls } = transportWithLatency(FAR);
       await withFlow({ transport, concurrency }, async ({ bq, clock, put, start }) => {
         const handled: unknown[] = [];
         const aborter = new AbortController();
@@ -242,7 +245,7 @@ test("where a return is harmless, no handler starts after a stop, an abort or a 
         const { ready } = await bq.size();
         assert.deepEqual(
           { action, handled, ready, hadPrefetched: calls.returned.length > 0 },
-          { action, handled: upTo(last + 1), ready: 999 - last, hadPrefetched: true },
+          { action, handled: numbersBelow(last + 1), ready: 999 - last, hadPrefetched: true },
         );
       });
     }
@@ -250,7 +253,7 @@ test("where a return is harmless, no handler starts after a stop, an abort or a 
 });
 
 test("a message for which a shared limit answers after the stop does not start", () => {
-  const { transport, calls } = distant({ roundTripMs: 50 });
+  const { transport, calls } = transportWithLatency({ roundTripMs: 50 });
   const answer = Promise.withResolvers<void>();
   let asked = 0;
   const store: RateLimitStore = {
@@ -269,7 +272,7 @@ test("a message for which a shared limit answers after the stop does not start",
     await clock.advance(60);
     const stopped = bq.stop();
     answer.resolve();
-    await ended(stopped, clock);
+    await advanceUntilSettled(stopped, clock);
     assert.deepEqual({ asked, starts, returned: calls.returned }, {
       asked: 1,
       starts: 0,
@@ -279,19 +282,21 @@ test("a message for which a shared limit answers after the stop does not start",
 });
 
 test("where a return counts, a stop runs what waits, but starts nothing that its deadline would cut off", () => {
-  const { transport, calls } = distant({ policy: { returnCounts: true, returnsInPlace: false } });
+  const { transport, calls } = transportWithLatency({
+    policy: { returnCounts: true, returnsInPlace: false },
+  });
   const concurrency = { max: 2, perKey: 1, key: () => "one" };
   return withFlow({ transport, concurrency }, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, () => clock.sleep(6_000));
     await put(5);
     await start();
-    await ended(bq.stop(), clock);
+    await advanceUntilSettled(bq.stop(), clock);
     assert.deepEqual([seen.of("handled").length, calls.returned], [3, [3, 4]]);
   });
 });
 
 test("a batch handler does not make the worker hoard another kind", () => {
-  const { transport, calls } = distant();
+  const { transport, calls } = transportWithLatency();
   return withFlow({ transport }, async ({ bq, clock, put, start }) => {
     bq.handleBatch(CLICK, () => {});
     bq.handle(URN, () => clock.sleep(1_000));
@@ -311,7 +316,7 @@ test("two kinds fill their batches without a wait, also beside a plain handler",
       }
       if (hasPlain) bq.handle(URN, () => {});
       await bq.publishMany(
-        upTo(1_000).map((n) => ({ message: n % 2 ? CLICK : VIEW, data: { n } })),
+        numbersBelow(1_000).map((n) => ({ message: n % 2 ? CLICK : VIEW, data: { n } })),
       );
       await start();
       assert.deepEqual(sizes, Array(10).fill(100));
@@ -320,11 +325,13 @@ test("two kinds fill their batches without a wait, also beside a plain handler",
 });
 
 test("what came in place of a batch's kind goes back", () => {
-  const { transport, calls } = distant();
+  const { transport, calls } = transportWithLatency();
   return withFlow({ transport }, async ({ bq, clock, start }) => {
     bq.handleBatch(CLICK, () => {});
     bq.handle(URN, () => clock.sleep(10_000));
-    await bq.publishMany(upTo(400).map((n) => ({ message: n < 200 ? CLICK : URN, data: { n } })));
+    await bq.publishMany(
+      numbersBelow(400).map((n) => ({ message: n < 200 ? CLICK : URN, data: { n } })),
+    );
     await start();
     await clock.advance(1_000);
     assert.equal(calls.unsettled, 1);
@@ -332,7 +339,7 @@ test("what came in place of a batch's kind goes back", () => {
 });
 
 test("a broker that pushes hears of room for keys only while a key is blocked", () => {
-  const { transport, calls } = distant({ resizes: true });
+  const { transport, calls } = transportWithLatency({ resizes: true });
   const concurrency = {
     max: 4,
     perKey: 1,
@@ -355,7 +362,10 @@ test("a broker that pushes hears of room for keys only while a key is blocked", 
 });
 
 test("under a limit that outlasts the broker's timeout, the worker has no consumer between its turns", () => {
-  const { transport, calls } = distant({ resizes: true, policy: { maxHoldMs: HOUR / 4 } });
+  const { transport, calls } = transportWithLatency({
+    resizes: true,
+    policy: { maxHoldMs: HOUR / 4 },
+  });
   const options = { transport, concurrency: 20, rateLimit: { max: 5, perMs: HOUR } };
   return withFlow(options, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, () => {});
@@ -368,7 +378,7 @@ test("under a limit that outlasts the broker's timeout, the worker has no consum
 });
 
 test("what has waited until near the broker's timeout goes back in its order", () => {
-  const { transport, calls } = distant({ policy: { maxHoldMs: 60_000 } });
+  const { transport, calls } = transportWithLatency({ policy: { maxHoldMs: 60_000 } });
   const key = () => "one";
   const options = {
     transport,
@@ -388,7 +398,7 @@ test("what has waited until near the broker's timeout goes back in its order", (
 });
 
 test("a batch does not wait for the broker's timeout, and the worker says so", () => {
-  const { transport, calls } = distant({ policy: { maxHoldMs: 60_000 } });
+  const { transport, calls } = transportWithLatency({ policy: { maxHoldMs: 60_000 } });
   return withFlow({ transport }, async ({ bq, clock, put, start, seen }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR });
     await put(3);
@@ -406,7 +416,10 @@ test("where a return counts, a limit by key gives a message back at its first de
     deliveries.set(n, floor + 1);
     return { counting: { floor } };
   };
-  const { transport } = distant({ marks, policy: { returnCounts: true, returnsInPlace: false } });
+  const { transport } = transportWithLatency({
+    marks,
+    policy: { returnCounts: true, returnsInPlace: false },
+  });
   const rateLimit = { max: 1, perMs: 20_000, key: () => "one" };
   return withFlow({ transport, rateLimit }, async ({ bq, clock, put, start, seen }) => {
     // Each 429 delays all turns, so the messages that went back come too early.

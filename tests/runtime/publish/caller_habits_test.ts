@@ -13,10 +13,10 @@ import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import {
-  bodies,
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   NOW_MS,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -52,7 +52,7 @@ for (const [title, messages, atError] of TICKS) {
     withClient({}, async (fixture) => {
       const { outbox, now } = slowOutbox(fixture);
       const all = Promise.all(messages.map((data) => outbox.publish({}, URN, data)));
-      assert.deepEqual(await ended(all.catch(now), fixture.clock), atError);
+      assert.deepEqual(await advanceUntilSettled(all.catch(now), fixture.clock), atError);
     }));
 }
 
@@ -111,7 +111,7 @@ test("the dead letter of a thrown object shows its status, and no other field", 
   withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, transport }) => {
     await bq.handle(URN, () => Promise.reject({ status: 502, token: "secret" })).publish(URN, {});
     await bq.consume({ waitMs: 0 });
-    const [letter] = await bodies(transport, "shop.dlq");
+    const [letter] = await queuedBodies(transport, "shop.dlq");
     assert.equal(JSON.parse(letter!).dead_letter.error, '{"status":502}');
   }));
 
@@ -181,7 +181,7 @@ test("a first job keeps raw JSON, and an inherited getter fails no publish", () 
       },
     });
     await new Jobs(bq).publish(URN, { price, model: Object.assign(model, { id: 7 }) });
-    assert.match((await bodies(transport, "shop"))[0]!, /{"price":1.10,"model":{"id":7}}/);
+    assert.match((await queuedBodies(transport, "shop"))[0]!, /{"price":1.10,"model":{"id":7}}/);
   }));
 
 test("the single run of a batch's item has the same context, with a fresh envelope", () =>
@@ -195,6 +195,6 @@ test("the single run of a batch's item has the same context, with a fresh envelo
       if (items.length > 1) throw new Error("a bad row");
     });
     for (const amount of [1, 2]) await bq.publish(URN, { amount });
-    const { handled } = await ended(bq.consume({ waitMs: 0 }), clock);
+    const { handled } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual({ handled, amounts: [...amounts.values()] }, { handled: 2, amounts: [1, 2] });
   }));

@@ -17,7 +17,7 @@ import {
 } from "@bq/core";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
 /** Everything that lies on a queue, as it was written. */
 async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
@@ -96,7 +96,7 @@ test("publish: the message has a plugin's changes and keeps its other fields", a
         }),
     });
     await bq.publish(URN, { n: 1 }, { headers: { b: "2" } });
-    await ended(clock.advance(60_000), clock);
+    await advanceUntilSettled(clock.advance(60_000), clock);
     const found = [];
     for await (const one of bq.peek("other")) found.push(one);
     const [one] = found;
@@ -304,7 +304,7 @@ test("ctx.publish passes the plugins and continues the trace", async () => {
       await ctx.publish("urn:babel:next", {}, { queue: "next" });
     });
     await bq.publish(URN, {}, { traceId: "t-1" });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(traces, ["t-1", "t-1"]);
   });
 });

@@ -10,8 +10,8 @@ import assert from "node:assert/strict";
 import { BabelQueueError, PublishUncertainError } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 /** Asserts that the publish is not there. */
 function notSent(error: unknown): boolean {
@@ -36,7 +36,7 @@ test("a publish whose deadline passes before it is sent is an error, and is neve
 });
 
 test("a publish that was sent and is not confirmed in time is uncertain", async () => {
-  const transport = new ScriptedTransport({ publish: () => never() });
+  const transport = new ScriptedTransport({ publish: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();
     for (const timeoutMs of [1, 500, 45_000]) {
@@ -60,7 +60,7 @@ test("a publish is aborted a tenth of its time before the end, at most a second"
   for (const [timeoutMs, calledOffMs] of [[100, 90], [5_000, 4_500], [60_000, 59_000]] as const) {
     let signal: AbortSignal | undefined;
     const transport = new ScriptedTransport({
-      publish: (_queue, _messages, given) => (signal = given, never()),
+      publish: (_queue, _messages, given) => (signal = given, hangForever()),
     });
     await withClient({ transport }, async ({ bq, clock }) => {
       const outcome = assert.rejects(bq.publish(URN, {}, { timeoutMs }), PublishUncertainError);
@@ -95,7 +95,7 @@ test("the transport's answer counts if it arrives within a second of the abort",
         () => "confirmed",
         (error) => error.code,
       );
-      assert.equal(await ended(outcome, clock), expected);
+      assert.equal(await advanceUntilSettled(outcome, clock), expected);
     });
   }
 });
@@ -150,7 +150,7 @@ test("a publish whose signal is aborted while it connects sends nothing", async 
 test("a publish whose signal is aborted once it was sent is uncertain a second later", async () => {
   let given: AbortSignal | undefined;
   const transport = new ScriptedTransport({
-    publish: (_queue, _messages, signal) => (given = signal, never()),
+    publish: (_queue, _messages, signal) => (given = signal, hangForever()),
   });
   await withClient({ transport }, async ({ bq, clock }) => {
     const abort = new AbortController();
@@ -168,7 +168,7 @@ test("a publish whose signal is aborted once it was sent is uncertain a second l
 });
 
 test("a publish whose signal is aborted takes no longer for it than its timeout", async () => {
-  const transport = new ScriptedTransport({ publish: () => never() });
+  const transport = new ScriptedTransport({ publish: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     // Before it is aborted, and after that.
     for (const abortedAtMs of [4_400, 4_600]) {
@@ -189,7 +189,7 @@ test("a publish whose signal is aborted takes no longer for it than its timeout"
 });
 
 test("close() ends a publish that hangs for five seconds: it is uncertain", async () => {
-  const transport = new ScriptedTransport({ publish: () => never() });
+  const transport = new ScriptedTransport({ publish: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.publish(URN, {}), {
       code: "publish_uncertain",
@@ -262,10 +262,10 @@ test("no call leaves a listener on the signal it was given, or a wait behind", a
       await bq.publishMany([{ message: URN, data: {} }], { signal });
       await bq.publishRaw("shop", bytes("x"), { signal });
       await assert.rejects(bq.publish(URN, {}, { queue: "bad", signal }));
-      await ended(bq.consume({ waitMs: 0, signal }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0, signal }), clock);
       const running = bq.run({ signal, forceSignal: signal });
       await clock.advance(0);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     }
     assert.equal(watched.count, 0);
     await clock.advance(1_000);

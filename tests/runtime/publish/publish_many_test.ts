@@ -12,8 +12,15 @@ import type { PublishOutcome } from "@bq/core/transport";
 import { z } from "zod";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodies, ended, NOW_MS, parsed, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  NOW_MS,
+  parseBody,
+  queuedBodies,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const item = (n: number, queue?: string) => ({
   message: URN,
@@ -34,7 +41,7 @@ test("publishMany() keeps the order within a queue and gives the ids in the orde
     const sent = transport.published.map(({ queue, messages }) =>
       [
         queue,
-        messages.map(({ body }) => parsed(text(body))),
+        messages.map(({ body }) => parseBody(text(body))),
       ] as const
     );
     assert.deepEqual(
@@ -59,9 +66,9 @@ test("publishMany() takes each message's own options, and definitions beside URN
     ]);
     const [first, second] = transport.published[0]!.messages;
     assert.deepEqual([first?.delayMs, first?.key, first?.headers?.a], [5, "k", "1"]);
-    assert.equal(parsed(text(first!.body)).trace_id, "t");
+    assert.equal(parseBody(text(first!.body)).trace_id, "t");
     assert.deepEqual(Object.keys(second!), ["body", "canonical"]);
-    const { job, data, meta } = parsed(text(second!.body));
+    const { job, data, meta } = parseBody(text(second!.body));
     assert.deepEqual([job, data], ["urn:babel:orders:paid", { id: 7 }]);
     assert.deepEqual((meta as { ext: unknown }).ext, { a: 1 });
   });
@@ -135,7 +142,7 @@ test("publishMany() throws one error that says what became of each message", asy
       assert.match(errors[4]!, /connection cut/);
       assert.deepEqual(errors[5], "connection cut");
       const sent = transport.published.flatMap(({ messages }) =>
-        messages.map(({ body }) => (parsed(text(body)).meta as { id: string }).id)
+        messages.map(({ body }) => (parseBody(text(body)).meta as { id: string }).id)
       );
       assert.deepEqual(error.results.map(({ id }) => id).sort(), sent.sort());
       assert.match(error.message, /^Cannot publish 4 of 7 messages; first error: queue full$/);
@@ -147,7 +154,7 @@ test("publishMany() throws one error that says what became of each message", asy
 
 test("publishMany() has one deadline for the whole", async () => {
   const transport = new ScriptedTransport({
-    publish: (queue) => queue === "slow" ? never() : undefined,
+    publish: (queue) => queue === "slow" ? hangForever() : undefined,
   });
   await withClient({ transport }, async ({ bq, clock }) => {
     const publishing = bq.publishMany([item(0, "slow"), item(1, "video")], { timeoutMs: 2_000 });
@@ -168,9 +175,9 @@ test("publishMany() puts hundreds of messages on memory in their order", async (
     assert.equal(new Set(ids).size, 300);
     const seen: unknown[] = [];
     bq.handle(URN, ({ n }) => void seen.push(n));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen, Array.from({ length: 300 }, (_, n) => n));
-    assert.deepEqual(await bodies(transport, "shop"), []);
+    assert.deepEqual(await queuedBodies(transport, "shop"), []);
   });
 });
 

@@ -13,10 +13,10 @@ import type { Outgoing } from "@bq/core/transport";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   latch,
-  parsed,
+  parseBody,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -44,7 +44,7 @@ async function published(
     const publishing = work(fixture);
     await fixture.clock.advance(0);
     opening.open();
-    await ended(publishing, fixture.clock);
+    await advanceUntilSettled(publishing, fixture.clock);
   });
   return transport.published.flatMap(({ messages }) => messages);
 }
@@ -59,7 +59,7 @@ test("publishMany() publishes what it was given, whatever becomes of the array a
       items.length = 0;
       return publishing;
     });
-    const seen = sent.map(({ body, delayMs = 0 }) => [parsed(text(body))["data"], delayMs]);
+    const seen = sent.map(({ body, delayMs = 0 }) => [parseBody(text(body))["data"], delayMs]);
     assert.deepEqual(seen, [[{ n: 0 }, 0], [{ n: 1 }, 1_000], [{ n: 2 }, 2_000]]);
   }
 });
@@ -84,7 +84,7 @@ test("a publish takes the data as they are in the call, with a schema that answe
   });
   assert.equal(sent.length, 3);
   for (const { body, key, headers } of sent) {
-    assert.deepEqual(parsed(text(body))["data"], { n: 0 });
+    assert.deepEqual(parseBody(text(body))["data"], { n: 0 });
     assert.deepEqual([key, { ...headers }], [new Uint8Array([1]), { tenant: "7" }]);
   }
 });

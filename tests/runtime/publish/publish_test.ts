@@ -12,7 +12,7 @@ import type { Capabilities, Outgoing, PublishOutcome } from "@bq/core/transport"
 import { EnvelopeKeyError } from "@bq/core/codec";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { bodies, NOW_MS, parsed, URN, withClient } from "../../fixtures/client.ts";
+import { NOW_MS, parseBody, queuedBodies, URN, withClient } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
 const UUID = /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
@@ -61,7 +61,7 @@ test("publish() gives every message its own id, and replaces a blank trace id", 
   await withClient({}, async ({ bq, transport }) => {
     const ids = [];
     for (const traceId of ["", " \t"]) ids.push(await bq.publish(URN, {}, { traceId }));
-    const sent = (await bodies(transport, "shop")).map(parsed);
+    const sent = (await queuedBodies(transport, "shop")).map(parseBody);
     assert.equal(new Set(ids).size, 2);
     for (const { trace_id } of sent) assert.match(String(trace_id), UUID);
   });
@@ -115,7 +115,7 @@ test("publish() writes null data as an empty object, and a bigint as an integer"
     await bq.publish(URN, null as never);
     await bq.publish(URN, undefined as never);
     await bq.publish(URN, { n: 12345678901234567890n, gone: undefined });
-    const data = (await bodies(transport, "shop")).map((body) =>
+    const data = (await queuedBodies(transport, "shop")).map((body) =>
       /"data":(\{.*?\})/.exec(body)?.[1]
     );
     assert.deepEqual(data, ["{}", "{}", '{"n":12345678901234567890}']);
@@ -131,7 +131,7 @@ test("publish() takes the data as it is when it is called", async () => {
     headers.tenant = "8";
     await publishing;
     for await (const message of transport.peek("shop")) {
-      assert.deepEqual(parsed(text(message.body)).data, { n: 1 });
+      assert.deepEqual(parseBody(text(message.body)).data, { n: 1 });
       assert.equal(message.headers.tenant, "7");
     }
   });
@@ -229,7 +229,7 @@ test("publishRaw() sends the bytes, the key and the headers, and nothing of its 
 test("messages published without waiting arrive in the order of the calls", async () => {
   await withClient({}, async ({ bq, transport }) => {
     await Promise.all(Array.from({ length: 50 }, (_, n) => bq.publish(URN, { n })));
-    const order = (await bodies(transport, "shop")).map((body) => parsed(body).data);
+    const order = (await queuedBodies(transport, "shop")).map((body) => parseBody(body).data);
     assert.deepEqual(order, Array.from({ length: 50 }, (_, n) => ({ n })));
   });
 });

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { SettleWriteError } from "@bq/core/codec";
 import { rabbitmqPolicy } from "../../../transports/rabbitmq/policy.ts";
-import { ended, envelope, latch, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, envelope, latch, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
@@ -53,7 +53,7 @@ for (
       assert.equal(await keptAfter(5_000), 0);
       const written = transport.settled.filter(({ settlement }) => settlement.kind === kind);
       assert.equal(written.length, kept + bound + 50);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   });
 }

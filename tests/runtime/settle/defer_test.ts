@@ -16,9 +16,9 @@ import {
   type Decision,
   thrownOutcome,
 } from "../../../runtime/delivery/decide.ts";
-import { options, POLICIES, subject } from "../../contract/decisions.ts";
+import { optionsWith, POLICIES, subjectWith } from "../../contract/decisions.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
 
 function deferred(
   broker: string,
@@ -27,7 +27,7 @@ function deferred(
   overrides: Partial<DecideOptions> = {},
 ): Decision {
   const outcome = { kind: "deferred", error } as const;
-  return decide(outcome, subject({ reconciled }), POLICIES[broker]!, options(overrides));
+  return decide(outcome, subjectWith({ reconciled }), POLICIES[broker]!, optionsWith(overrides));
 }
 
 test("a deferred message is released where the broker can, and copied with its count elsewhere, at any count", () => {
@@ -58,7 +58,7 @@ test("the wait of a deferral is the broker's where it delays, and the worker's e
   assert.deepEqual(waits("memory", 500), [500, 0, undefined]);
   assert.deepEqual(waits("redis legacy", 500), [0, 500, undefined]);
   assert.deepEqual(waits("redis legacy", 0), [0, 1_000, undefined], "no tight loop");
-  const { maxLocalDelayMs } = options().retry;
+  const { maxLocalDelayMs } = optionsWith().retry;
   const cut = [0, maxLocalDelayMs, maxLocalDelayMs + 1];
   assert.deepEqual(waits("redis legacy", maxLocalDelayMs + 1), cut);
 });
@@ -109,13 +109,13 @@ test("a deferred message is redelivered after its wait, as the same attempt; the
     bq.handle(URN, (_, ctx) => void attempts.push(ctx.attempt));
     await bq.publish(URN, {});
     for (let n = 0; n < 3; n++) {
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, released: 1 });
       await clock.advance(999);
-      assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 0);
+      assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 0);
       await clock.advance(1);
     }
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 1);
     assert.deepEqual(attempts, [0, 0, 0, 1]);
     const emitted = seen.of("deferred").map(({ level, attempt, error }) => [
       level,

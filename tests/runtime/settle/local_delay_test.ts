@@ -12,15 +12,15 @@ import type { Settlement, SettlementPolicy } from "@bq/core/transport";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   envelope,
   NOW_MS,
-  parsed,
+  parseBody,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
-import { never, type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
+import { hangForever, type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
 const cannotDelay: ScriptedOptions = { policy: { retryDelay: { kind: "local" } } };
 
@@ -38,7 +38,7 @@ async function whileDelayed(
     const running = bq.run();
     await clock.advance(0);
     await work(fixture, running);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 }
 
@@ -47,7 +47,7 @@ const after = (ms: number): string => envelope({ data: `{"afterMs":${ms}}` });
 /** The count that a retry writes. */
 function written(settlement: Settlement | undefined): unknown {
   assert.equal(settlement?.kind, "retry");
-  return [settlement.attempts, settlement.delayMs, parsed(text(settlement.body)).attempts];
+  return [settlement.attempts, settlement.delayMs, parseBody(text(settlement.body)).attempts];
 }
 
 test("where the broker cannot delay, the worker delays locally without a handler slot, then retries", async () => {
@@ -110,7 +110,7 @@ test("stop() cuts local delays short: the messages are retried, counted, at once
     for (let n = 0; n < 2; n++) transport.put("shop", after(10_000));
     await clock.advance(1_000);
     assert.equal(bq.health().queues[0]!.delayedLocally, 2);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.equal(clock.now(), NOW_MS + 1_000);
     for (const { settlement } of transport.settled) {
       assert.deepEqual(written(settlement), [1, 0, 1]);
@@ -178,7 +178,7 @@ test("a message that cannot be retried waits before its return, also beyond a th
     assert.equal(transport.settled.length, 0);
     await clock.advance(1);
     assert.deepEqual(transport.settlements, Array(1_010).fill("return"));
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -225,7 +225,7 @@ test("a message that is lost while it is delayed locally is not settled", async 
       await clock.advance(500);
     },
     "the lease runs out": async ({ transport, clock }) => {
-      transport.script.extend = () => never();
+      transport.script.extend = () => hangForever();
       await clock.advance(1_000);
     },
   };
@@ -274,7 +274,7 @@ test("an event says how long a message waits in all, in the worker and at the br
       await clock.advance(10_000);
       assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [waitsMs]);
       assert.equal(seen.of("warning").some(({ code }) => code === "delayCut"), false);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });
@@ -288,11 +288,11 @@ test("a local delay that a stop cuts short reports its real length, with a warni
         throw new RetryAfterError(20_000);
       });
       transport.put("shop");
-      if (verb === "consume") await ended(bq.consume({ waitMs: 0 }), clock);
+      if (verb === "consume") await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       else {
         const running = bq.run();
         await clock.advance(3_000);
-        await ended(Promise.all([bq.stop(), running]), clock);
+        await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       }
       const delayMs = seen.of("retried")[0]!.delayMs;
       assert.ok(verb === "stop" ? delayMs > 0 && delayMs <= 3_000 : delayMs < 20_000, `${delayMs}`);

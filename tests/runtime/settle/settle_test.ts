@@ -13,8 +13,8 @@ import { SettleWriteError } from "@bq/core/codec";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
+  advanceUntilSettled,
   type ClientFixture,
-  ended,
   envelope,
   latch,
   NO_COUNTS,
@@ -22,7 +22,7 @@ import {
   URN,
   withClient,
 } from "../../fixtures/client.ts";
-import { never, type Script, type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
+import { hangForever, type Script, type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
 /** Runs a test with a handler that throws where the data says so. */
 async function onScript(
@@ -65,7 +65,7 @@ test("a failed settle is reported and not repeated, and the next message is hand
       { script: { settle }, deadLetter: true },
       async ({ bq, transport, clock, seen }) => {
         for (let n = 0; n < 2; n++) transport.put("shop");
-        const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+        const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
         assert.deepEqual(counts, { ...NO_COUNTS, handled: 2 });
         assert.deepEqual(transport.settlements, ["ack", "ack"]);
         assert.deepEqual(
@@ -84,7 +84,7 @@ test("a retry that fails on the way is reported, and counted as no retry", async
   const settle = (): Promise<never> => Promise.reject(new Error("channel gone"));
   await onScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", fails);
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 1 });
     assert.deepEqual(transport.settlements, ["retry"]);
     assert.deepEqual([seen.of("retried").length, seen.of("settleFailed").length], [0, 1]);
@@ -104,7 +104,7 @@ test("a write that fails keeps the message in the broker's way, once", async () 
     const wanted: Settlement["kind"] = deadLetter ? "deadLetter" : "retry";
     await onScript({ script: writes(1), ...options }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", fails);
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, returned: 1 });
       assert.deepEqual(transport.settlements, [wanted, "return"]);
       assert.deepEqual(seen.of("writeFailed").map(({ error }) => error.message), ["disk full"]);
@@ -113,7 +113,7 @@ test("a write that fails keeps the message in the broker's way, once", async () 
     });
     await onScript({ script: writes(2), ...options }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", fails);
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(transport.settlements, [wanted, "return"]);
       assert.deepEqual([seen.of("writeFailed").length, seen.of("settleFailed").length], [1, 1]);
     });
@@ -135,7 +135,7 @@ test("a decision that cannot be made keeps the message, and is reported", async 
     await onScript({ policy, ...options }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
       transport.put("shop");
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual([counts.deadLettered, counts.dropped, counts.handled], [0, 0, 1]);
       assert.equal(transport.settled.length, 2);
       const first = transport.settled.find(({ delivery }) => text(delivery.body) === body);
@@ -168,7 +168,7 @@ test("a broker that would give the message back at once is asked after a pause",
     assert.equal(bq.health().queues[0]?.delayedLocally, 1);
     await clock.advance(1);
     assert.deepEqual(transport.settlements, ["retry", "leave"]);
-    await ended(Promise.all([bq.stop(), working]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
   });
 });
 
@@ -199,7 +199,7 @@ test("the worker repeats a failed write with backoff, keeps the delivery and doe
       assert.equal(seen.of("failed").length, 1, "the handler ran once");
       assert.equal(seen.of(deadLetter ? "deadLettered" : "retried").length, 1);
       assert.equal(seen.of("returned").length, 0);
-      await ended(Promise.all([bq.stop(), working]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
     });
   }
 });
@@ -214,12 +214,12 @@ test("a message whose write fails is returned when the worker stops or its time 
       const working = bq.run();
       await clock.advance(stops ? 3_500 : 19_000);
       assert.equal(seen.of("returned").length, 0);
-      if (stops) await ended(Promise.all([bq.stop(), working]), clock);
+      if (stops) await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
       else await clock.advance(8_000);
       assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
       assert.equal(transport.settlements.at(-1), "return");
       assert.equal(seen.of("failed").length, 1);
-      if (!stops) await ended(Promise.all([bq.stop(), working]), clock);
+      if (!stops) await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
     });
   }
 });
@@ -238,7 +238,7 @@ test("while a thousand messages cannot be written no further one is taken, and o
     await clock.advance(10_000);
     assert.equal(seen.of("deadLettered").length, 1_200);
     assert.equal(seen.of("failed").length, 1_200, "each handler ran once");
-    await ended(Promise.all([bq.stop(), working]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
   });
 });
 
@@ -250,7 +250,7 @@ test("an expired settle is reported and not counted", async () => {
       transport.put("shop");
       transport.put("shop", fails);
       transport.put("shop", "not json");
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, handled: 1, failed: 1 });
       assert.deepEqual(seen.of("expired").map(({ level }) => level), ["warn", "warn", "warn"]);
       assert.deepEqual([seen.of("retried").length, seen.of("deadLettered").length], [0, 0]);
@@ -283,13 +283,13 @@ test("a settle without an answer is given up after 30 s, and a late answer chang
       assert.equal(bq.health().queues[0]?.settling, 0);
       assert.deepEqual([seen.of("settleFailed").length, transport.settled.length], [1, 1]);
       assert.deepEqual([seen.of("expired").length, seen.of("writeFailed").length], [0, 0]);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });
 
 test("a worker whose settles all hang continues once they are given up", async () => {
-  const script = { settle: () => never<"settled">() };
+  const script = { settle: () => hangForever<"settled">() };
   await onScript({ script }, async ({ bq, transport, clock, seen }) => {
     const running = bq.run();
     await clock.advance(0);
@@ -298,7 +298,7 @@ test("a worker whose settles all hang continues once they are given up", async (
     assert.equal(seen.of("handled").length, 2);
     await clock.advance(1);
     assert.equal(seen.of("handled").length, 4);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -351,7 +351,7 @@ test("every end of a message that meets no handler is one call and one event", a
   for (const [policy, body, settlement, event, count] of rows) {
     await onScript({ policy }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
-      const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, ...count }, settlement);
       assert.deepEqual(transport.settlements, [settlement]);
       assert.equal(seen.of(event).length, 1, event);
@@ -364,7 +364,7 @@ test("an event names the place of a dead-lettered message and why it is there", 
   const policy = { poison: { deletable: true, off: "native", optedOut: "native" } } as const;
   await onScript({ policy }, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", "[]");
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [event] = seen.of("deadLettered");
     assert.deepEqual([event?.reason, event?.deadLetterQueue], ["native", ""]);
     const [poison] = seen.of("poison");
@@ -385,7 +385,7 @@ test("an event names the place of a dead-lettered message and why it is there", 
   ) {
     await onScript(options, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", "[]");
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const [event] = seen.of("deadLettered");
       assert.deepEqual([event?.reason, event?.deadLetterQueue], ["poison", queue]);
     });

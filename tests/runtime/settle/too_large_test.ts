@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { type BabelQueueOptions, DeferError } from "@bq/core";
 import { type Settlement, SettleWriteError } from "@bq/core/transport";
 import { text } from "../../fixtures/bytes.ts";
-import { B0, ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, DEFAULT_BODY, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
@@ -22,7 +22,9 @@ interface Setup extends BabelQueueOptions, Pick<ScriptedOptions, "policy"> {
 }
 
 /** Consumes one failing message from a broker that refuses writes as too large. */
-async function consumeOne({ body = B0, thrown, policy = {}, refuses, ...options }: Setup) {
+async function consumeOne(
+  { body = DEFAULT_BODY, thrown, policy = {}, refuses, ...options }: Setup,
+) {
   refuses ??= (settlement) => settlement.kind !== "deadLetter" || text(settlement.record) !== body;
   const transport = new ScriptedTransport({
     settle: (_, settlement) =>
@@ -38,7 +40,7 @@ async function consumeOne({ body = B0, thrown, policy = {}, refuses, ...options 
     });
     transport.put("shop", body);
     // The worker has stopped receiving when the write fails.
-    const counts = await ended(bq.consume({ maxMessages: 1 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ maxMessages: 1 }), clock);
     result = {
       kinds: transport.settlements,
       deadLettered: counts.deadLettered,

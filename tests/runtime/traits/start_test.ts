@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
-import { ended, URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS, RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";
 import { withBroker } from "./fixture.ts";
@@ -59,7 +59,7 @@ test("Redis: with companion true, the broker's own store keeps a delayed message
     { ...REDIS, capabilities, forCompanion },
     { companion: true },
     async ({ bq, clock }) => {
-      await ended(bq.publish(URN, {}, { delayMs: 60_000 }), clock);
+      await advanceUntilSettled(bq.publish(URN, {}, { delayMs: 60_000 }), clock);
       assert.equal((await bq.size()).timers, 1);
     },
   );

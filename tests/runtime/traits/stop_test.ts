@@ -7,7 +7,7 @@
  */
 
 import assert from "node:assert/strict";
-import { ended, NOW_MS } from "../../fixtures/client.ts";
+import { advanceUntilSettled, NOW_MS } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { PULSAR_KEY_SHARED, REDIS, SQS } from "./brokers.ts";
 import { keyed, withBroker } from "./fixture.ts";
@@ -32,7 +32,7 @@ for (
       withBroker(traits, { prefetch: 3 }, async ({ bq, broker, clock, start, started }) => {
         broker.put(3);
         await start(() => clock.sleep(100));
-        await ended(bq.stop(), clock);
+        await advanceUntilSettled(bq.stop(), clock);
         assert.deepEqual({ started, requeued: broker.requeued }, expected);
       }),
   );
@@ -45,7 +45,7 @@ test("Pulsar: a stop requeues a waiting message, also one that another key has p
     async ({ bq, broker, clock, start, started }) => {
       broker.put(keyed("aab"));
       await start(() => clock.sleep(100));
-      await ended(bq.stop(), clock);
+      await advanceUntilSettled(bq.stop(), clock);
       assert.deepEqual({ started, requeued: broker.requeued }, { started: [0, 2], requeued: [1] });
     },
   ));
@@ -55,7 +55,7 @@ test("SQS: a message that arrives after the stop is requeued only while its leas
     const { bq, broker, clock, seen, start } = fixture;
     broker.put([{ leaseUntilMs: NOW_MS + 30_000 }, { leaseUntilMs: NOW_MS + 90_000 }]);
     await start(() => {});
-    await ended(bq.stop(), clock);
+    await advanceUntilSettled(bq.stop(), clock);
     await clock.advance(60_000);
     const lost = seen.of("leaseLost").length;
     assert.deepEqual({ requeued: broker.requeued, lost }, { requeued: [1], lost: 1 });

@@ -10,8 +10,15 @@ import assert from "node:assert/strict";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
 import { fakeClock, inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
-import { B0, ended, NOW_MS, URN, warned, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  captureConsoleWarnings,
+  DEFAULT_BODY,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("close() before any use closes the transport, once for all callers", async () => {
   const transport = new ScriptedTransport();
@@ -51,7 +58,7 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
     assert.equal(clock.now(), NOW_MS + 2_000);
     assert.equal(transport.published.length, 1);
     assert.deepEqual(transport.log, [
@@ -67,12 +74,12 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
 test("close() gives back what a handler cannot finish, then disconnects, within its time", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, shutdownTimeoutMs: 3_000 }, async ({ bq, clock, seen }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     const running = bq.run();
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
     assert.ok(clock.now() <= NOW_MS + 3_000);
     assert.deepEqual(transport.settlements, ["return"]);
     assert.equal(transport.log.at(-1), "close");
@@ -83,7 +90,7 @@ test("close() gives back what a handler cannot finish, then disconnects, within 
 test("close() ends within its time although the transport never does, and says so", async () => {
   for (const [shutdownTimeoutMs, within] of [[4_000, 4_000], [0, 1_000]] as const) {
     let signal: AbortSignal | undefined;
-    const transport = new ScriptedTransport({ close: (given) => (signal = given, never()) });
+    const transport = new ScriptedTransport({ close: (given) => (signal = given, hangForever()) });
     await withClient({ transport, shutdownTimeoutMs }, async ({ bq, clock, seen }) => {
       await bq.connect();
       let over = false;
@@ -102,12 +109,12 @@ test("close() ends within its time although the transport never does, and says s
 test("close() ends within its time although a subscription never does", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({
-    endSubscription: (_queue, given) => (signal = given, never()),
+    endSubscription: (_queue, given) => (signal = given, hangForever()),
   });
   await withClient({ transport, shutdownTimeoutMs: 4_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
     assert.ok(clock.now() <= NOW_MS + 4_000);
     assert.equal(signal?.aborted, true);
     assert.equal(transport.log.at(-1), "close");
@@ -119,7 +126,7 @@ test("a subscription that fails to close causes a warning, and consume() still r
     endSubscription: () => Promise.reject(new Error("refused")),
   });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const warnings = seen.of("warning").filter(({ code }) => code === "transport");
     assert.deepEqual(warnings.map(({ message }) => message), [
       "the subscription to 'shop' did not close: refused",
@@ -167,7 +174,7 @@ test("close() awaited inside a handler ends at the deadline, its message given b
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    await ended(running, clock);
+    await advanceUntilSettled(running, clock);
     await clock.advance(0);
     assert.equal(after, true);
     assert.ok(clock.now() <= NOW_MS + 5_000);
@@ -188,7 +195,7 @@ test("close() while the worker backs off ends at once", async () => {
 
 test("a stop() that is under way and close() end together", async () => {
   await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     await bq.publish(URN, {});
     const running = bq.run();
     await clock.advance(0);
@@ -204,20 +211,20 @@ test("a stop() that is under way and close() end together", async () => {
 test("a closed client leaves no wait behind", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 60_000 });
   await withClient({ transport, shutdownTimeoutMs: 1_000 }, async ({ bq, clock }) => {
-    bq.handle(URN, ({ n }) => n === 0 ? never() : undefined);
+    bq.handle(URN, ({ n }) => n === 0 ? hangForever() : undefined);
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     for (let n = 0; n < 3; n++) transport.put("shop");
-    transport.script.publish = () => never();
+    transport.script.publish = () => hangForever();
     const outcome = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
     await clock.advance(10);
-    await ended(Promise.all([bq.close(), running, outcome]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running, outcome]), clock);
     assert.equal(clock.pending, 0);
   });
 });
 
 test("a client that closes gracefully emits no warning", async () => {
-  const lines = await warned(async () => {
+  const lines = await captureConsoleWarnings(async () => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory(), { clock, deadLetter: true });
     bq.handle(URN, () => {});
@@ -226,7 +233,7 @@ test("a client that closes gracefully emits no warning", async () => {
     await clock.advance(0);
     await bq.stop();
     await running;
-    await ended(bq.consume(), clock);
+    await advanceUntilSettled(bq.consume(), clock);
     await bq.close();
     const early = new BabelQueue(memory());
     await early.close();
@@ -238,16 +245,16 @@ test("the next client receives a message that close() left, as its first attempt
   const store = new MemoryStore();
   const first = { transport: memory({ store }), shutdownTimeoutMs: 1_000 };
   await withClient(first, async ({ bq, clock }) => {
-    bq.handle(URN, () => never());
-    await inject(bq, "shop", B0);
+    bq.handle(URN, () => hangForever());
+    await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
   });
   await withClient({ transport: memory({ store }) }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => void attempts.push(ctx.attempt));
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(attempts, [1]);
   });
 });

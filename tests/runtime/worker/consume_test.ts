@@ -10,13 +10,13 @@ import assert from "node:assert/strict";
 import { inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   envelope,
   latch,
   NO_COUNTS,
   NOW_MS,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -32,14 +32,14 @@ test("consume() counts what became of every delivery", async () => {
     await inject(bq, "shop", envelope({ data: '{"fails":9}' }));
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"' }));
     await inject(bq, "shop", "not json");
-    assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), {
+    assert.deepEqual(await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock), {
       ...NO_COUNTS,
       handled: 2,
       failed: 4,
       retried: 3,
       deadLettered: 3,
     });
-    assert.deepEqual(await ended(bq.consume({ waitMs: 0 }), clock), NO_COUNTS);
+    assert.deepEqual(await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock), NO_COUNTS);
   });
 });
 
@@ -48,10 +48,10 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
     bq.handle(URN, () => {
       throw new Error("boom");
     });
-    for (const body of [B0, "not json", envelope({ job: '"urn:babel:unknown"' })]) {
+    for (const body of [DEFAULT_BODY, "not json", envelope({ job: '"urn:babel:unknown"' })]) {
       await inject(bq, "shop", body);
     }
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, dropped: 3 });
     assert.deepEqual(seen.of("dropped").map(({ reason }) => reason), [
       "failed",
@@ -81,7 +81,7 @@ test("consume() waits for each next message again, and ends after an empty recei
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (const delayMs of [80, 160, 261]) await bq.publish(URN, {}, { delayMs });
-    const counts = await ended(bq.consume({ waitMs: 100 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 100 }), clock);
     assert.equal(counts.handled, 2);
   });
 });
@@ -104,7 +104,10 @@ test("consume() takes exactly maxMessages, whatever the concurrency and the rece
         });
         for (let n = 0; n < 20; n++) transport.put("shop");
         const working = bq.consume({ concurrency, maxMessages, waitMs: 1_000 });
-        assert.deepEqual(await ended(working, clock), { ...NO_COUNTS, handled: maxMessages });
+        assert.deepEqual(await advanceUntilSettled(working, clock), {
+          ...NO_COUNTS,
+          handled: maxMessages,
+        });
         assert.equal(transport.settled.length, maxMessages);
         assert.ok(transport.settlements.every((kind) => kind === "ack"));
         assert.equal(most, Math.min(concurrency, maxMessages));
@@ -117,7 +120,10 @@ test("consume() with a maximum ends early on an empty queue", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ maxMessages: 5, concurrency: 4, waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(
+      bq.consume({ maxMessages: 5, concurrency: 4, waitMs: 0 }),
+      clock,
+    );
     assert.equal(counts.handled, 2);
   });
 });
@@ -129,11 +135,11 @@ test("every delivery counts towards maxMessages, a repeated one too", async () =
       attempts.push(ctx.attempt);
       throw new Error("boom");
     });
-    await inject(bq, "shop", B0);
-    const counts = await ended(bq.consume({ maxMessages: 2, waitMs: 0 }), clock);
+    await inject(bq, "shop", DEFAULT_BODY);
+    const counts = await advanceUntilSettled(bq.consume({ maxMessages: 2, waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 2, retried: 2 });
     assert.deepEqual(attempts, [1, 2]);
-    assert.deepEqual(await bodies(transport, "shop"), [envelope({ attempts: "2" })]);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "2" })]);
   });
 });
 
@@ -147,7 +153,7 @@ test("consume() ends when its signal is aborted: what is in flight is finished, 
     await clock.advance(0);
     stop.abort();
     working.open();
-    assert.equal((await ended(consuming, clock)).handled, 2);
+    assert.equal((await advanceUntilSettled(consuming, clock)).handled, 2);
     assert.deepEqual(await transport.size("shop"), { ready: 3, delayed: 0, inFlight: 0 });
   });
 });
@@ -158,7 +164,10 @@ test("consume() works on the queue it is given", async () => {
     bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
     await bq.publish(URN, {});
     await bq.publish(URN, {}, { queue: "video" });
-    assert.equal((await ended(bq.consume({ queue: "video", waitMs: 0 }), clock)).handled, 1);
+    assert.equal(
+      (await advanceUntilSettled(bq.consume({ queue: "video", waitMs: 0 }), clock)).handled,
+      1,
+    );
     assert.deepEqual(queues, ["video"]);
     assert.equal((await transport.size("shop")).ready, 1);
   });
@@ -168,9 +177,9 @@ test("the counts of one consume() are its own and do not change later", async ()
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
-    const first = await ended(bq.consume({ waitMs: 0 }), clock);
+    const first = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await bq.publish(URN, {});
-    const second = await ended(bq.consume({ waitMs: 0 }), clock);
+    const second = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([first.handled, second.handled], [1, 1]);
   });
 });
@@ -179,7 +188,7 @@ test("consume() does not wait for a message that is delayed beyond its wait", as
   await withClient({}, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {}, { delayMs: 5_000 });
-    assert.deepEqual(await ended(bq.consume(), clock), NO_COUNTS);
+    assert.deepEqual(await advanceUntilSettled(bq.consume(), clock), NO_COUNTS);
     assert.equal(clock.now(), NOW_MS + 1_000);
     assert.equal((await transport.size("shop")).delayed, 1);
   });

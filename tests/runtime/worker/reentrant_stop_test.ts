@@ -8,9 +8,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
-import { onLease } from "../delivery/lease.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
+import { withLeaseWorker } from "../delivery/lease.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("a handler that forces the stop when its time is over leaves its own message to its fault", async () => {
   const transport = new ScriptedTransport();
@@ -19,10 +19,10 @@ test("a handler that forces the stop when its time is over leaves its own messag
   await withClient(options, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       ctx.signal.addEventListener("abort", () => force.abort());
-      return never();
+      return hangForever();
     });
     transport.put("shop");
-    await ended(bq.run({ forceSignal: force.signal }), clock);
+    await advanceUntilSettled(bq.run({ forceSignal: force.signal }), clock);
     assert.deepEqual(transport.settlements, ["deadLetter"]);
     assert.equal(seen.of("failed").length, 1);
     assert.equal(seen.of("lateResult").length, 0);
@@ -30,7 +30,7 @@ test("a handler that forces the stop when its time is over leaves its own messag
 });
 
 test("a handler that forces the stop when its lease is lost is not settled, and the others are returned", async () => {
-  await onLease({ concurrency: 2 }, async ({ bq, transport, clock, seen, signals }) => {
+  await withLeaseWorker({ concurrency: 2 }, async ({ bq, transport, clock, seen, signals }) => {
     const first = transport.put("shop");
     transport.put("shop");
     await clock.advance(0);
@@ -39,7 +39,7 @@ test("a handler that forces the stop when its lease is lost is not settled, and 
     signals[0]!.addEventListener("abort", () => inFlight = bq.health().queues[0]?.inFlight);
     transport.subscriptions[0]!.lost(first, new Error("gone"));
     assert.equal(inFlight, 1);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.deepEqual(transport.settlements, ["return"]);
     assert.equal(seen.of("leaseLost").length, 1);
     assert.equal(seen.of("lateResult").length, 0);
@@ -54,13 +54,13 @@ test("handlers that force the stop at its deadline give back each message once",
   await withClient(options, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       ctx.signal.addEventListener("abort", () => force.abort());
-      return never();
+      return hangForever();
     });
     for (let n = 0; n < 3; n++) transport.put("shop");
     const running = bq.run({ signal: stop.signal, forceSignal: force.signal });
     await clock.advance(0);
     stop.abort();
-    await ended(running, clock);
+    await advanceUntilSettled(running, clock);
     assert.deepEqual(transport.settlements, ["return", "return", "return"]);
     assert.equal(seen.of("lateResult").length, 0);
   });

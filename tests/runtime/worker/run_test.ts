@@ -11,12 +11,12 @@ import type { RunOptions } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   latch,
   NO_COUNTS,
   NOW_MS,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
@@ -60,7 +60,7 @@ test("run() has as many handlers at work as each queue was given, and never more
       for (const queue of Object.keys(most)) {
         assert.deepEqual(await transport.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
       }
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });
@@ -88,7 +88,7 @@ test("run() asks for its free slots only, in no more receives at a time than the
         assert.equal(asked, 7);
       }
       assert.equal(most, maxConcurrentReceives);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
   }
 });
@@ -117,7 +117,7 @@ test("a slot is free when the settle is issued: the next receive goes out in the
     await clock.advance(0);
     await clock.advance(0);
     assert.deepEqual(order, ["settle", "receive", "next turn"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -138,7 +138,7 @@ test("receiving pauses once as many settles are open as there are slots and pref
     settling.open();
     await clock.advance(1_000);
     assert.equal(handled, 20);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -161,13 +161,13 @@ test("a queue is worked on once at a time; another run for another queue is lega
     const counts = bq.consume({ queue: "mail", waitMs: 0 });
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop", "video"]);
-    assert.equal((await ended(counts, clock)).handled, 0);
-    await ended(bq.stop(), clock);
+    assert.equal((await advanceUntilSettled(counts, clock)).handled, 0);
+    await advanceUntilSettled(bq.stop(), clock);
     await Promise.all([first, second]);
     const again = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ state }) => state), ["working", "working"]);
-    await ended(Promise.all([bq.stop(), again]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), again]), clock);
   });
 });
 
@@ -193,9 +193,9 @@ test("a derived dead-letter queue may be worked on", async () => {
       throw new Error("boom");
     });
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
-    await ended(bq.consume({ queue: "shop.dlq", waitMs: 0 }), clock);
-    assert.equal((await bodies(transport, "shop.dlq.dlq")).length, 1);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ queue: "shop.dlq", waitMs: 0 }), clock);
+    assert.equal((await queuedBodies(transport, "shop.dlq.dlq")).length, 1);
   });
 });
 
@@ -203,14 +203,14 @@ test("run() with a signal that was aborted before takes nothing and resolves", a
   await withClient({}, async ({ bq, transport, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
-    await bq.publishRaw("shop", bytes(B0));
+    await bq.publishRaw("shop", bytes(DEFAULT_BODY));
     const signal = AbortSignal.abort();
-    await ended(bq.run({ signal }), clock);
-    await ended(bq.run({ forceSignal: signal }), clock);
-    assert.deepEqual(await ended(bq.consume({ signal }), clock), NO_COUNTS);
+    await advanceUntilSettled(bq.run({ signal }), clock);
+    await advanceUntilSettled(bq.run({ forceSignal: signal }), clock);
+    assert.deepEqual(await advanceUntilSettled(bq.consume({ signal }), clock), NO_COUNTS);
     assert.equal(clock.now(), NOW_MS);
     assert.equal(handled, 0);
-    assert.deepEqual(await bodies(transport, "shop"), [B0]);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [DEFAULT_BODY]);
     assert.equal(seen.of("returned").length, 0);
   });
 });
@@ -244,7 +244,7 @@ test("run() reports when it starts and stops, and on which queues", async () => 
     await clock.advance(0);
     assert.deepEqual(seen.of("started").map(({ queues }) => queues), [["shop", "video"]]);
     assert.equal(seen.of("stopped").length, 0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.deepEqual(seen.of("stopped").map(({ queues }) => queues), [["shop", "video"]]);
   });
 });
@@ -255,7 +255,7 @@ test("thousands of messages that meet no handler are settled, however many come 
   await withClient({ transport, concurrency: count, deadLetter: true }, async ({ bq, clock }) => {
     await bq.connect();
     for (let n = 0; n < count; n++) transport.put("shop", "not json");
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(counts.deadLettered, count);
     assert.equal(new Set(transport.settled.map(({ delivery }) => delivery)).size, count);
   });

@@ -10,8 +10,8 @@ import assert from "node:assert/strict";
 import { BabelQueueError, ConnectionError } from "@bq/core";
 import type { Delivery } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
-import { ended, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const revoked = new ConnectionError("access revoked", { fatal: true });
 
@@ -34,7 +34,7 @@ test("a fatal receive rejects run(), and the other queue ends gracefully", async
     assert.deepEqual([handled, transport.settled.length], [[], 0]);
     assert.deepEqual(bq.health().queues.map(({ state }) => state), ["stopping", "stopping"]);
     working.open();
-    await ended(outcome, clock);
+    await advanceUntilSettled(outcome, clock);
     assert.deepEqual([handled, transport.settlements], [["video"], ["ack"]]);
     assert.deepEqual(transport.log.slice(2).sort(), ["unsubscribe shop", "unsubscribe video"]);
     assert.deepEqual(bq.health().queues, []);
@@ -56,7 +56,7 @@ test("a worker settles its active deliveries before a fatal error rejects run()"
     await clock.advance(1_500);
     assert.equal(transport.settled.length, 0);
     working.open();
-    await ended(outcome, clock);
+    await advanceUntilSettled(outcome, clock);
     assert.deepEqual(transport.settlements, ["ack"]);
   });
 });
@@ -65,8 +65,8 @@ test("a fatal error on connecting or subscribing rejects run() and consume()", a
   for (const where of ["open", "subscribe"] as const) {
     const transport = new ScriptedTransport({ [where]: () => Promise.reject(revoked) });
     await withClient({ transport }, async ({ bq, clock }) => {
-      await assert.rejects(ended(bq.run(), clock), (error) => error === revoked);
-      await assert.rejects(ended(bq.consume(), clock), (error) => error === revoked);
+      await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === revoked);
+      await assert.rejects(advanceUntilSettled(bq.consume(), clock), (error) => error === revoked);
       assert.equal(clock.now(), NOW_MS);
       assert.equal(bq.health().state, "idle");
     });
@@ -77,7 +77,7 @@ test("a transport that is closed under the worker ends the run", async () => {
   const gone = new BabelQueueError("closed", "Cannot receive: the subscription is closed");
   const transport = new ScriptedTransport({ receive: () => Promise.reject(gone) });
   await withClient({ transport }, async ({ bq, clock }) => {
-    await assert.rejects(ended(bq.run(), clock), (error) => error === gone);
+    await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === gone);
   });
 });
 
@@ -116,7 +116,7 @@ test("the worker reports failed receives, doubles its backoff and continues", as
     transport.put("shop");
     await clock.advance(0);
     assert.equal(handled, 1);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -133,7 +133,7 @@ test("the wait after a failure begins at 100 ms again once a receive has answere
     const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
     assert.ok(waits.length > 5);
     assert.ok(waits.every((wait) => wait === 100), String(waits));
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -144,7 +144,7 @@ test("the wait after a failure never grows beyond 30 s", async () => {
     await clock.advance(300_000);
     const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
     assert.deepEqual(waits.slice(-3), [30_000, 30_000, 30_000]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -159,7 +159,7 @@ test("a receive that throws before it gives a promise is a failed receive", asyn
     await clock.advance(100);
     assert.equal(seen.of("receiveFailed")[0]?.error.message, "not even a promise");
     assert.equal(transport.receives.length, 2);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -175,7 +175,7 @@ test("a subscribe that fails is reported and tried again", async () => {
     await clock.advance(1);
     assert.deepEqual([tries, transport.receives.length], [4, 1]);
     assert.deepEqual(seen.of("receiveFailed").map(({ backOffMs }) => backOffMs), [100, 200, 400]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -196,13 +196,13 @@ test("a subscribe without an answer times out after 30 s, and a late subscriptio
     answering.open();
     await clock.advance(0);
     assert.deepEqual(transport.log, ["subscribe shop", "subscribe shop", "unsubscribe shop"]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.equal(transport.receives.length > 0, true);
   });
 });
 
 test("consume() waits a second at most for a subscription that does not end", async () => {
-  const transport = new ScriptedTransport({ endSubscription: () => never() });
+  const transport = new ScriptedTransport({ endSubscription: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     let over = false;
     const consuming = bq.consume({ waitMs: 0 }).then(() => over = true);
@@ -237,7 +237,7 @@ test("a receive that never answers is abandoned 30 s past its wait, and its late
     await clock.advance(0);
     assert.equal(handled.length, 1);
     assert.deepEqual(transport.settled.map(({ delivery }) => delivery === late), [true]);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -250,7 +250,7 @@ test("the messages of a hung receive are returned at once when the run has ended
     bq.handle(URN, () => void handled++);
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.equal(clock.now(), NOW_MS + 2_000);
     assert.deepEqual(seen.of("shutdownTimedOut").map(({ unfinished }) => unfinished), [0]);
     answering.open();
@@ -268,7 +268,7 @@ test("the messages of a hung receive are not settled when the run and their leas
     transport.script.receive = () => answering.opened.then(() => [stale]);
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     answering.open();
     await clock.advance(0);
     assert.deepEqual(transport.settled, []);
@@ -288,7 +288,7 @@ test("a plugin whose settle() is async fails the settle, and does not crash the 
     });
     bq.handle(URN, () => {});
     transport.put("shop");
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.match(seen.of("settleFailed")[0]!.error.message, /one promise for each/);
   });
 });
@@ -303,7 +303,7 @@ test("one bad message never stops the loop: every kind of trouble in a row", asy
         throw new Error("boom");
       },
       rejects: () => Promise.reject(undefined),
-      hangs: () => never(),
+      hangs: () => hangForever(),
       fine: () => handled.push("fine"),
     };
     for (const [name, deed] of Object.entries(deeds)) bq.handle(name, () => deed());
@@ -321,7 +321,7 @@ test("one bad message never stops the loop: every kind of trouble in a row", asy
     await clock.advance(60_000);
     assert.equal(handled.length, 2);
     assert.equal(settles, 14);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
@@ -336,6 +336,6 @@ test("receives that fail together count as one failure", async () => {
       seen.of("receiveFailed").map(({ backOffMs }) => backOffMs),
       [100, 200, 400].flatMap((waitMs) => Array(8).fill(waitMs)),
     );
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });

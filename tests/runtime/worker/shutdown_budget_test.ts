@@ -10,17 +10,23 @@
 import assert from "node:assert/strict";
 import { ConnectionError } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
-import { type ClientFixture, ended, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
-import { never, type Script, ScriptedTransport } from "../scripted.ts";
+import {
+  advanceUntilSettled,
+  type ClientFixture,
+  NOW_MS,
+  URN,
+  withClient,
+} from "../../fixtures/client.ts";
+import { hangForever, type Script, ScriptedTransport } from "../scripted.ts";
 
 const SHUTDOWN_MS = 8_000;
 
 /** A broker that does not answer any more: neither a settle nor the end of anything. */
 function silent(script: Script = {}): ScriptedTransport {
   return new ScriptedTransport({
-    settle: () => never(),
-    endSubscription: () => never(),
-    close: () => never(),
+    settle: () => hangForever(),
+    endSubscription: () => hangForever(),
+    close: () => hangForever(),
     ...script,
   });
 }
@@ -83,7 +89,7 @@ const REQUESTS: Readonly<Record<string, (on: Work) => Promise<unknown>>> = {
 for (const [name, request] of Object.entries(REQUESTS)) {
   test(`one budget from the first request to stop: ${name}`, async () => {
     await atWork(async (on) => {
-      await ended(request(on), on.clock);
+      await advanceUntilSettled(request(on), on.clock);
       assert.equal(on.clock.now(), NOW_MS + SHUTDOWN_MS);
       assert.equal(on.bq.health().state, "closed");
     });
@@ -102,7 +108,10 @@ test("a fatal error is a request to stop, and close() gets what it left", async 
     await bq.connect();
     transport.put("shop");
     const running = bq.run({ queues: ["shop", "bad"] });
-    await ended(assert.rejects(running, /no such user/).then(() => bq.close()), clock);
+    await advanceUntilSettled(
+      assert.rejects(running, /no such user/).then(() => bq.close()),
+      clock,
+    );
     assert.equal(clock.now(), NOW_MS + SHUTDOWN_MS);
   });
 });
@@ -112,14 +121,14 @@ test("a forced stop shortens the budget, and close() has no more than it left", 
     stop.abort();
     await clock.advance(2_000);
     force.abort();
-    await ended(running.then(() => bq.close()), clock);
+    await advanceUntilSettled(running.then(() => bq.close()), clock);
     assert.equal(clock.now(), NOW_MS + 3_000);
   });
 });
 
 test("close() has the rest of the time when the run ended early, and then aborts the transport's signal", async () => {
   let signal: AbortSignal | undefined;
-  const transport = new ScriptedTransport({ close: (given) => (signal = given, never()) });
+  const transport = new ScriptedTransport({ close: (given) => (signal = given, hangForever()) });
   await atWork(async ({ bq, clock, running, stop }) => {
     stop.abort();
     await running;
@@ -135,7 +144,7 @@ test("close() has the rest of the time when the run ended early, and then aborts
 });
 
 test("close() while a first connection is still being made keeps the time, the signal of the run included", async () => {
-  const transport = silent({ open: () => never() });
+  const transport = silent({ open: () => hangForever() });
   await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
     const stop = new AbortController();
     const running = bq.run({ signal: stop.signal });
@@ -143,13 +152,13 @@ test("close() while a first connection is still being made keeps the time, the s
     stop.abort();
     await running;
     await clock.advance(1_000);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.equal(clock.now(), NOW_MS + 5_000 + SHUTDOWN_MS);
   });
 });
 
 test("a run after a stop, or work that continues, begins the next budget", async () => {
-  const transport = new ScriptedTransport({ close: () => never() });
+  const transport = new ScriptedTransport({ close: () => hangForever() });
   await atWork(async ({ bq, clock, running }) => {
     await bq.stop();
     await running;
@@ -162,30 +171,30 @@ test("a run after a stop, or work that continues, begins the next budget", async
     other.abort();
     await beside;
     await clock.advance(1_000);
-    await ended(Promise.all([bq.close(), again]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), again]), clock);
     assert.equal(clock.now(), NOW_MS + 7_000 + SHUTDOWN_MS);
   }, transport);
 });
 
 test("a close() a while after a forced stop ends with the budget that the first request began", async () => {
-  const transport = new ScriptedTransport({ close: () => never() });
+  const transport = new ScriptedTransport({ close: () => hangForever() });
   await atWork(async ({ bq, clock, running, stop, force }) => {
     stop.abort();
     force.abort();
     await running;
     await clock.advance(5_000);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.equal(clock.now(), NOW_MS + SHUTDOWN_MS);
   }, transport);
 });
 
 test("a stop that ended in time is over with its time: a later close() has its own", async () => {
-  const transport = new ScriptedTransport({ close: () => never() });
+  const transport = new ScriptedTransport({ close: () => hangForever() });
   await atWork(async ({ bq, clock, running }) => {
     await bq.stop();
     await running;
     await clock.advance(3_600_000);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.equal(clock.now(), NOW_MS + 3_600_000 + SHUTDOWN_MS);
   }, transport);
 });
@@ -193,10 +202,10 @@ test("a stop that ended in time is over with its time: a later close() has its o
 test("a stop that took all the time leaves none for a close() a while later", async () => {
   await atWork(async ({ bq, clock, running, stop }) => {
     stop.abort();
-    await ended(running, clock);
+    await advanceUntilSettled(running, clock);
     await clock.advance(500);
     const before = clock.now();
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.ok(clock.now() - before <= 1_000);
   });
 });

@@ -18,9 +18,9 @@ import type { StallReason } from "@bq/core/types";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
-import { distant } from "../flow/distant.ts";
+import { transportWithLatency } from "../flow/distant.ts";
 import { type FlowFixture, withFlow } from "../flow/fixture.ts";
-import { never } from "../scripted.ts";
+import { hangForever } from "../scripted.ts";
 
 const HOUR = 3_600_000;
 const fail = (error: Error) => () => Promise.reject(error);
@@ -29,8 +29,8 @@ const store = (take: () => Promise<{ taken: number; left: number; waitMs: number
 });
 
 const STALLS: readonly [StallReason, BabelQueueOptions, () => unknown][] = [
-  ["handlersBusy", { concurrency: 2 }, never],
-  ["blocked", { concurrency: { max: 5, perKey: 1, key: () => "one" } }, never],
+  ["handlersBusy", { concurrency: 2 }, hangForever],
+  ["blocked", { concurrency: { max: 5, perKey: 1, key: () => "one" } }, hangForever],
   ["rateLimit", { rateLimit: { max: 1, perMs: HOUR } }, () => {}],
   ["rateLimit", store(() => Promise.resolve({ taken: 0, left: 0, waitMs: HOUR })), () => {}],
   ["rateLimitStore", store(fail(new Error("down"))), () => {}],
@@ -96,10 +96,10 @@ test("a stall is reported: batch", () =>
   }));
 
 test("a stall is reported: suspect", () => {
-  const { transport } = distant({ marks: () => ({ crashes: 1 }) });
+  const { transport } = transportWithLatency({ marks: () => ({ crashes: 1 }) });
   return withFlow({ transport, concurrency: 5 }, async (fixture) => {
     const { bq, clock, put, start } = fixture;
-    bq.handle(URN, never);
+    bq.handle(URN, hangForever);
     await put(3);
     await start();
     await clock.advance(65_000);
@@ -108,7 +108,7 @@ test("a stall is reported: suspect", () => {
 });
 
 test("a stall is reported: connection", () => {
-  const { transport: inner } = distant();
+  const { transport: inner } = transportWithLatency();
   const subscribe: typeof inner.subscribe = async (...args) =>
     withOverrides(await inner.subscribe(...args), { receive: fail(new ConnectionError("down")) });
   return withFlow({ transport: withOverrides(inner, { subscribe }) }, async (fixture) => {
@@ -137,7 +137,7 @@ test("a long handler is no stall while no message waits, and a stall ends with t
 
 test("a message that is returned without an end is a stall, while others go on", () => {
   const writeFailed = { kind: "return", localDelayMs: 1_000 } as const;
-  const { transport } = distant({ policy: { retry: "impossible", writeFailed } });
+  const { transport } = transportWithLatency({ policy: { retry: "impossible", writeFailed } });
   return withFlow({ transport, concurrency: 2 }, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, ({ n }) => n === 0 ? Promise.reject(new Error("no")) : clock.sleep(500));
     await put(1_000);
@@ -152,7 +152,7 @@ test("/live fails for handlers that hang only by the option maxStallMs", () =>
     assert.throws(() => monitor(bq, { maxStallMs: 1_000 }), /at least the client's stallAfterMs/);
     const ask = monitor(bq, { maxStallMs: 300_000 });
     const live = () => ask(new Request("http://host/live"));
-    bq.handle(URN, never);
+    bq.handle(URN, hangForever);
     await put(2);
     await start();
     await clock.advance(200_000);

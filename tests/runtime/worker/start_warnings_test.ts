@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueOptions, memory, type WarningCode } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
 /** The codes that a worker warns with when it starts. */
@@ -28,7 +28,7 @@ async function warnings(
       const running = bq.run();
       await clock.advance(5_000);
       codes = seen.of("warning").map(({ code }) => code);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       assert.ok(seen.of("warning").every(({ level }) => level === "warn"));
       assert.equal(seen.of("warning").length, codes.length);
     },
@@ -80,7 +80,7 @@ test("every run() warns, a run() that is refused does not, and consume() warns o
   const transport = new ScriptedTransport();
   await withClient({ transport, deadLetter: undefined as never }, async ({ bq, clock, seen }) => {
     const count = (): number => seen.of("warning").length;
-    for (let n = 0; n < 3; n++) await ended(bq.consume({ waitMs: 0 }), clock);
+    for (let n = 0; n < 3; n++) await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const codes = seen.of("warning").map(({ code }) => code);
     assert.deepEqual(codes, ["noHandlers", "deadLetterNotSet"]);
     await assert.rejects(bq.run({ queues: [] }));
@@ -88,7 +88,7 @@ test("every run() warns, a run() that is refused does not, and consume() warns o
     for (const total of [4, 6]) {
       const running = bq.run();
       await assert.rejects(bq.run());
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       assert.equal(count(), total);
     }
   });
@@ -105,7 +105,7 @@ test("a worker on a queue that is named like a dead-letter queue says where fail
   for (const [options, queue, text] of rows) {
     await withClient({ ...options, queue }, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {});
-      await ended(bq.consume({ waitMs: 0 }), clock);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const warned = seen.of("warning").filter(({ code }) => code === "deadLetterWorker");
       assert.equal(warned.length, text === null ? 0 : 1, queue);
       if (text !== null) assert.match(warned[0]!.message, text);
@@ -129,7 +129,7 @@ test("a run() or a consume() from a listener of the start warnings meets a queue
     const running = bq.run();
     await assert.rejects(again[0]!, { code: "invalid_option", message: /already has a worker$/ });
     assert.equal(bq.health().queues.length, 1);
-    await ended(Promise.all([bq.close(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
     assert.deepEqual(types.filter((type) => type === "started"), ["started"]);
   }
 });
@@ -144,8 +144,8 @@ test("a stop() or a close() from a listener of the start warnings ends the run",
       },
     });
     bq.handle(URN, () => {});
-    await ended(bq.run(), clock);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.run(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     assert.deepEqual(bq.health().queues, []);
   }
 });
@@ -164,7 +164,7 @@ test("run() warns once of each queue that has a handler and is not read", () =>
     await clock.advance(0);
     assert.deepEqual(warned(), ["unreadQueue 'audit'", "unreadQueue 'late'"]);
     assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["mail", "video"]);
-    await ended(Promise.all([bq.stop(), ...running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), ...running]), clock);
   }));
 
 test("run() refuses `queue` together with `queues`", () =>

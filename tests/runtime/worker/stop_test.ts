@@ -11,16 +11,16 @@ import { BabelQueueError, type HandlerContext } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
-  B0,
-  bodies,
-  ended,
+  advanceUntilSettled,
+  DEFAULT_BODY,
   envelope,
   latch,
   NOW_MS,
+  queuedBodies,
   URN,
   withClient,
 } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 test("stop() before any use, and again, is not an error, and work may follow", async () => {
   await withClient({}, async ({ bq, clock }) => {
@@ -28,10 +28,10 @@ test("stop() before any use, and again, is not an error, and work may follow", a
     await bq.stop();
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 1);
     await bq.stop();
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).handled, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 1);
   });
 });
 
@@ -45,7 +45,7 @@ test("stop() is not remembered: a run() that begins after it works until it is s
       await bq.publish(URN, {});
       await clock.advance(60_000);
       assert.deepEqual([handled, bq.health().state], [round, "working"]);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     }
     assert.equal(seen.of("stopped").length, 2);
   });
@@ -103,7 +103,7 @@ test("a message that waits for a slot, or comes after the request to stop, is re
       transport.settled.map(({ delivery, settlement }) => `${delivery.queue} ${settlement.kind}`);
     assert.deepEqual(settles(), ["c return", "late return"]);
     working.open();
-    await ended(Promise.all([stopping, running]), clock);
+    await advanceUntilSettled(Promise.all([stopping, running]), clock);
     assert.deepEqual(settles().slice(2).sort(), ["a ack", "b ack"]);
     assert.equal(handled, 2);
     assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown", "shutdown"]);
@@ -145,13 +145,13 @@ test("at the deadline the handler's signal is aborted and its message is returne
       await clock.advance(0);
       await Promise.all([stopping, running]);
       assert.equal(clock.now() - before, handlersMs);
-      assert.deepEqual(await bodies(transport, "shop"), [body]);
+      assert.deepEqual(await queuedBodies(transport, "shop"), [body]);
       late.open();
       await clock.advance(0);
       assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown"]);
       assert.deepEqual([seen.of("lateResult").length, seen.of("handled").length], [1, 0]);
       assert.equal(seen.of("shutdownTimedOut").length, 0);
-      assert.deepEqual(await bodies(transport, "shop"), [body]);
+      assert.deepEqual(await queuedBodies(transport, "shop"), [body]);
     });
   }
 });
@@ -161,13 +161,13 @@ test("a message that was returned at the deadline is the first attempt of the ne
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
       attempts.push(ctx.attempt);
-      return attempts.length === 1 ? never() : undefined;
+      return attempts.length === 1 ? hangForever() : undefined;
     });
     await bq.publish(URN, {});
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.stop(), running]), clock);
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(attempts, [1, 1]);
   });
 });
@@ -186,7 +186,7 @@ test("a handler that fails because its signal was aborted is late: its message w
       await clock.advance(0);
       transport.put("shop");
       await clock.advance(0);
-      await ended(Promise.all([bq.stop(), running]), clock);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       assert.deepEqual(transport.settlements, ["return"]);
       assert.deepEqual([seen.of("failed").length, seen.of("lateResult").length], [0, 1]);
     },
@@ -203,7 +203,7 @@ test("forceSignal ends handlers at once, with and without a stop before it", asy
       const signals: AbortSignal[] = [];
       bq.handle(URN, (_, ctx) => {
         signals.push(ctx.signal);
-        return never();
+        return hangForever();
       });
       const running = bq.run({ signal: stop.signal, forceSignal: force.signal });
       await clock.advance(0);
@@ -224,7 +224,7 @@ test("forceSignal ends handlers at once, with and without a stop before it", asy
 
 test("a second stop() waits for the first and gives no more time", async () => {
   await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     await bq.publish(URN, {});
     const running = bq.run();
     await clock.advance(0);
@@ -241,11 +241,11 @@ test("stop() ends within its time although a settle never answers, and says what
   for (
     const [shutdownTimeoutMs, within] of [[20_000, 20_000], [5_000, 5_000], [0, 1_000]] as const
   ) {
-    const transport = new ScriptedTransport({ settle: () => never() });
+    const transport = new ScriptedTransport({ settle: () => hangForever() });
     await withClient(
       { transport, shutdownTimeoutMs, concurrency: 2 },
       async ({ bq, clock, seen }) => {
-        bq.handle(URN, ({ hangs }) => hangs ? never() : undefined);
+        bq.handle(URN, ({ hangs }) => hangs ? hangForever() : undefined);
         const running = bq.run();
         await clock.advance(0);
         transport.put("shop", envelope({ data: '{"hangs":true}' }));
@@ -253,7 +253,7 @@ test("stop() ends within its time although a settle never answers, and says what
         await clock.advance(0);
         const before = clock.now();
         const stopping = bq.stop();
-        await ended(Promise.all([stopping, running]), clock);
+        await advanceUntilSettled(Promise.all([stopping, running]), clock);
         assert.equal(clock.now() - before, within);
         assert.deepEqual(transport.settlements, ["ack", "return"]);
         assert.deepEqual(seen.of("shutdownTimedOut"), [
@@ -268,7 +268,7 @@ test("stop() ends at once while the worker backs off, subscribes or connects", a
   const down = (): Promise<never> => Promise.reject(new Error("down"));
   for (
     const script of [{ receive: down }, { subscribe: down }, { open: down }, {
-      open: () => never<void>(),
+      open: () => hangForever<void>(),
     }]
   ) {
     const transport = new ScriptedTransport(script);
@@ -286,11 +286,11 @@ test("stop() ends at once while the worker backs off, subscribes or connects", a
 });
 
 test("stop() does not wait beyond its time for a subscribe that never answers", async () => {
-  const transport = new ScriptedTransport({ subscribe: () => never() });
+  const transport = new ScriptedTransport({ subscribe: () => hangForever() });
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.ok(clock.now() <= NOW_MS + 2_000);
   });
 });
@@ -317,10 +317,10 @@ test("stop() awaited inside a handler cannot end before it: the message is retur
       await bq.stop();
       after = true;
     });
-    await inject(bq, "shop", B0);
+    await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
-    await ended(running, clock);
-    assert.deepEqual(await bodies(transport, "shop"), [B0]);
+    await advanceUntilSettled(running, clock);
+    assert.deepEqual(await queuedBodies(transport, "shop"), [DEFAULT_BODY]);
     await clock.advance(0);
     assert.equal(after, true);
     assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown"]);
@@ -337,7 +337,7 @@ test("stop() ends every run and every consume, and only those", async () => {
       bq.consume({ queue: "d", waitMs: 3_600_000 }),
     ];
     await clock.advance(0);
-    await ended(bq.stop(), clock);
+    await advanceUntilSettled(bq.stop(), clock);
     await Promise.all(runs);
     assert.equal(clock.now(), NOW_MS);
     assert.equal(transport.log.includes("close"), false);
@@ -349,12 +349,12 @@ test("stop() ends every run and every consume, and only those", async () => {
 test("a broker that is left alone at shutdown gets no return", async () => {
   const transport = new ScriptedTransport({}, { policy: { shutdown: "leave" } });
   await withClient({ transport, shutdownTimeoutMs: 100 }, async ({ bq, clock, seen }) => {
-    bq.handle(URN, () => never());
+    bq.handle(URN, () => hangForever());
     const running = bq.run();
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.deepEqual(transport.settlements, ["leave"]);
     assert.equal(seen.of("left").length, 1);
   });

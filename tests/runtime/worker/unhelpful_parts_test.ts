@@ -16,8 +16,8 @@ import {
 } from "@bq/core";
 import type { StandardSchema } from "@bq/core/types";
 import { test } from "../../fixtures/harness.ts";
-import { ended, envelope, URN, withClient } from "../../fixtures/client.ts";
-import { never, ScriptedTransport } from "../scripted.ts";
+import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
+import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 /** A schema with the given answer. */
 function schema(answer: () => Promise<{ value: object }>): StandardSchema<object, object> {
@@ -25,7 +25,7 @@ function schema(answer: () => Promise<{ value: object }>): StandardSchema<object
 }
 
 test("a publish whose schema never answers ends with its timeout, its signal and close()", async () => {
-  const Silent = defineMessage(URN, schema(never));
+  const Silent = defineMessage(URN, schema(hangForever));
   await withClient({}, async ({ bq, clock }) => {
     const refused = { code: "publish_failed" };
     const late = assert.rejects(bq.publish(Silent, {}, { timeoutMs: 100 }), refused);
@@ -37,7 +37,7 @@ test("a publish whose schema never answers ends with its timeout, its signal and
     await cancelled;
     const closed = assert.rejects(bq.publishMany([{ message: Silent, data: {} }]), refused);
     await clock.advance(0);
-    await ended(bq.close(), clock);
+    await advanceUntilSettled(bq.close(), clock);
     await closed;
     await assert.rejects(bq.publish(Silent, {}), { code: "closed" });
   });
@@ -62,7 +62,7 @@ test("a settle that rejects with something unprintable is reported, and the work
     bq.handle(URN, () => {});
     transport.put("shop");
     transport.put("shop");
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(counts.handled, 2);
     assert.deepEqual(seen.of("settleFailed").map(({ error }) => error instanceof Error), [
       true,
@@ -78,7 +78,10 @@ test("an open that throws at once leaves no timer behind", async () => {
     },
   });
   await withClient({ transport }, async ({ bq, clock }) => {
-    await assert.rejects(ended(bq.publish(URN, {}, { timeoutMs: 50 }), clock), /no such host/);
+    await assert.rejects(
+      advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 50 }), clock),
+      /no such host/,
+    );
     await clock.advance(1_000);
     assert.equal(clock.pending, 0);
   });
@@ -92,7 +95,7 @@ test("a trace id that is undefined continues the handler's trace", async () => {
       if (traces.length < 2) await ctx.publish(URN, {}, { traceId: undefined as never });
     });
     await bq.publish(URN, {}, { traceId: "t-1" });
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(traces, ["t-1", "t-1"]);
   });
 });
@@ -115,7 +118,7 @@ test("a middleware sees a message that fails its schema", async () => {
     } as StandardSchema<object, object>);
     bq.handle(strict, () => {});
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
     assert.deepEqual(seen, [`${URN}: InvalidPayloadError`]);
   });
 });
@@ -128,7 +131,7 @@ test("a middleware that does not wait for next() has no message acknowledged too
       throw new Error("no stock");
     });
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
     assert.equal(seen.of("handled").length, 0);
   });
 });
@@ -139,7 +142,7 @@ test("publish and effect can be taken off the context", async () => {
       await effect(() => publish("urn:babel:audit:seen", {}, { queue: "audit" }));
     });
     await bq.publish(URN, {});
-    await ended(bq.consume({ waitMs: 0 }), clock);
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal((await transport.size("audit")).ready, 1);
   });
 });
@@ -152,7 +155,7 @@ test("a middleware that calls next() twice fails the message, and ends no proces
     });
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
   });
 });
 
@@ -169,7 +172,7 @@ test("a middleware that throws while next() runs has no second run beside it", a
       atOnce--;
     });
     await bq.publish(URN, {});
-    assert.equal((await ended(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
+    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
     assert.equal(most, 1);
   });
 });
@@ -182,7 +185,7 @@ test("a handler that throws what no instanceof can look at is counted like any o
       throw proxy;
     });
     await bq.publish(URN, {});
-    const counts = await ended(bq.consume({ waitMs: 0 }), clock);
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual([counts.failed, counts.deadLettered], [3, 1]);
   });
 });
@@ -204,7 +207,7 @@ test("a stop at once from inside a listener settles the active delivery once", a
       }
       const body = type === "warning" ? envelope({ trace_id: null }) : undefined;
       const delivery = transport.put("shop", body);
-      await ended(bq.run({ forceSignal: force.signal }), clock);
+      await advanceUntilSettled(bq.run({ forceSignal: force.signal }), clock);
       const settles = transport.settled.filter((settle) => settle.delivery === delivery);
       assert.equal(settles.length, 1, type);
       assert.equal(calls, type === "warning" || type === "unknown_urn" ? 0 : 1, type);
@@ -214,7 +217,7 @@ test("a stop at once from inside a listener settles the active delivery once", a
 
 test("a definition whose URN publishing would trim is refused", () => {
   for (const urn of [" x", "x\n", "\u000bx"]) {
-    assert.throws(() => defineMessage(urn, schema(never)), { code: "invalid_option" });
+    assert.throws(() => defineMessage(urn, schema(hangForever)), { code: "invalid_option" });
   }
 });
 

@@ -12,7 +12,7 @@ import { systemClock } from "@bq/core/codec";
 import { fakeClock } from "@bq/core/testing";
 import { Deadlines } from "../../../internal/util/deadlines.ts";
 import { test } from "../../fixtures/harness.ts";
-import { ended, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
 test("a deadline that is not a number is due at once, and the others keep theirs", async () => {
@@ -48,7 +48,7 @@ test("a wait that was changed to no number does not keep a message forever", asy
       transport.put("shop");
       const working = bq.consume({ waitMs: 0 });
       await clock.advance(0);
-      await ended(working, clock);
+      await advanceUntilSettled(working, clock);
       assert.deepEqual(transport.settlements, ["retry"]);
     });
   }
@@ -70,7 +70,7 @@ test("a message whose decision throws is delayed locally for a second and return
     await clock.advance(1);
     assert.deepEqual(transport.settlements, ["return"]);
     assert.match(seen.of("writeFailed")[0]!.error.message, /no name/);
-    await ended(Promise.all([bq.stop(), running]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 

@@ -12,7 +12,7 @@ import { redrive } from "@bq/core/redrive";
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import rhea from "rhea";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
@@ -22,7 +22,7 @@ const broker = brokerOfFile(ignore, () => startArtemis());
 
 async function failOnce(fixture: Fixture, ...given: Parameters<Fixture["client"]>) {
   const { bq } = fixture.client(...given);
-  bq.handle(U, () => Promise.reject(new Error("busy")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("busy")));
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   return bq;
 }
@@ -59,9 +59,9 @@ for (const [name, copy] of Object.entries(COPIES)) {
     () =>
       withFixture(broker().url, async (fixture) => {
         await fixture.peer.send(fixture.queue, {
-          body: rhea.message.data_section(Buffer.from(B0)),
+          body: rhea.message.data_section(Buffer.from(SAMPLE_BODY)),
           message_annotations: { "x-opt-jms-msg-type": rhea.types.wrap_byte(3) },
-          application_properties: { "content-length": String(B0.length), "tenant": "ada" },
+          application_properties: { "content-length": String(SAMPLE_BODY.length), "tenant": "ada" },
         });
         const [got = {}] = await fixture.peer.receive(await copy(fixture));
         assert.deepEqual({
@@ -69,7 +69,7 @@ for (const [name, copy] of Object.entries(COPIES)) {
           kind: got.message_annotations?.["x-opt-jms-msg-type"],
           length: got.application_properties?.["content-length"],
           tenant: got.application_properties?.["tenant"],
-        }, { urn: U, kind: undefined, length: undefined, tenant: "ada" });
+        }, { urn: SAMPLE_URN, kind: undefined, length: undefined, tenant: "ada" });
       }),
     { ignore },
   );

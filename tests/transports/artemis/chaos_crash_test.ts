@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { artemisFixture } from "./scenario.ts";
-import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
+import { brokerCrashTests, standardFaultsOf } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { deadlyMessageTest, workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 
 const ignore = await absentArtemis({ own: true });
@@ -22,7 +22,7 @@ workerCrashTests(fixture, "nothing is lost when an Artemis worker is killed");
 deadlyMessageTest(fixture, false);
 
 brokerCrashTests(fixture, {
-  blows: blowsTo(fixture, { frozen: "frozen for a while" }),
+  blows: standardFaultsOf(fixture, { frozen: "frozen for a while" }),
   concurrency: CONCURRENCY,
   inFlight: 3 * CONCURRENCY + LATE_ACKNOWLEDGEMENTS,
   check: async (scenario) => assert.equal(await scenario.unsettled(), 0),

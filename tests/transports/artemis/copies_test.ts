@@ -8,7 +8,12 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { B0, b0, TP, U } from "../../contract/vectors.ts";
+import {
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
@@ -27,11 +32,17 @@ const NATIVE = {
   group_id: "g-1",
   content_type: "application/json",
 } as const;
-const FOREIGN = { traceparent: TP, tenant: "größe 7", answer: 42, flag: true, "x-hyphen": "h" };
+const FOREIGN = {
+  traceparent: SAMPLE_TRACEPARENT,
+  tenant: "größe 7",
+  answer: 42,
+  flag: true,
+  "x-hyphen": "h",
+};
 
 async function failOnce(fixture: Fixture, body: string, delayMs: number): Promise<void> {
   const { bq } = fixture.client({ maxAttempts: 10, retry: { baseMs: delayMs } });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
   await fixture.peer.send(fixture.queue, {
@@ -49,15 +60,15 @@ async function failOnce(fixture: Fixture, body: string, delayMs: number): Promis
 live(
   "a delayed retry is a scheduled copy, one attempt further, with all that came",
   async (fixture) => {
-    await failOnce(fixture, B0, 600_000);
+    await failOnce(fixture, SAMPLE_BODY, 600_000);
     const transport = await fixture.transport();
     await eventually(async () => assert.equal((await transport.size(fixture.queue)).delayed, 1));
     await fixture.peer.manage(`queue.${fixture.queue}`, "deliverScheduledMessages", "");
     const [copy = {}] = await fixture.peer.receive(fixture.queue);
-    assert.equal(copy.body, b0({ attempts: '"attempts":1' }));
+    assert.equal(copy.body, sampleBodyWith({ attempts: '"attempts":1' }));
     assert.equal(copy.delivery_count ?? 0, 0);
     assert.deepEqual({ ...copy, ...NATIVE }, { ...copy });
-    assert.equal(copy["subject"], U);
+    assert.equal(copy["subject"], SAMPLE_URN);
     assert.equal(copy.correlation_id, "another");
     const { "x-opt-delivery-time": time, ...annotations } = { ...copy.message_annotations };
     assert.equal(typeof time, "number");
@@ -80,12 +91,15 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
     async (fixture) => {
       const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
       const replays: boolean[] = [];
-      bq.handle(U, (_, { replay }) => {
+      bq.handle(SAMPLE_URN, (_, { replay }) => {
         replays.push(replay);
         throw new Error("fails");
       });
       for (const properties of [{ [spelling]: "1" }, {}]) {
-        await fixture.peer.send(fixture.queue, { body: B0, application_properties: properties });
+        await fixture.peer.send(fixture.queue, {
+          body: SAMPLE_BODY,
+          application_properties: properties,
+        });
         assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).retried, 1);
         const [copy = {}] = await fixture.peer.receive(fixture.queue);
         const { bq_replay_bypass, "bq-replay-bypass": hyphened } = copy.application_properties!;
@@ -100,9 +114,9 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
 live(
   "a body that counts more than the broker is retried by a copy: a return would not count",
   async (fixture) => {
-    await failOnce(fixture, b0({ attempts: '"attempts":4' }), 0);
+    await failOnce(fixture, sampleBodyWith({ attempts: '"attempts":4' }), 0);
     const [copy = {}] = await fixture.peer.receive(fixture.queue);
-    assert.equal(copy.body, b0({ attempts: '"attempts":5' }));
+    assert.equal(copy.body, sampleBodyWith({ attempts: '"attempts":5' }));
     assert.equal(copy.delivery_count ?? 0, 0);
     assert.equal(copy.application_properties?.["bq_attempts"], "5");
   },
@@ -111,11 +125,11 @@ live(
 live("a message that is retried both ways counts on", async (fixture) => {
   const attempts: number[] = [];
   const { bq } = fixture.client({ maxAttempts: 7, retry: { baseMs: 0 } });
-  bq.handle(U, (_, ctx) => {
+  bq.handle(SAMPLE_URN, (_, ctx) => {
     attempts.push(ctx.attempt);
     throw new Error("fails");
   });
-  await fixture.peer.send(fixture.queue, { body: b0({ attempts: '"attempts":2' }) });
+  await fixture.peer.send(fixture.queue, { body: sampleBodyWith({ attempts: '"attempts":2' }) });
   for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");
   await bq.consume({ maxMessages: 5, waitMs: 30_000 });
   assert.deepEqual(attempts, [3, 4, 5, 6, 7]);
@@ -123,11 +137,11 @@ live("a message that is retried both ways counts on", async (fixture) => {
 
 live("a record carries what came, but neither the replay marker nor a delay", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
   await fixture.peer.send(fixture.queue, {
-    body: B0,
+    body: SAMPLE_BODY,
     ...NATIVE,
     message_annotations: { "x-opt-delivery-time": Date.now() - 1 },
     application_properties: { ...FOREIGN, bq_replay_bypass: "1", bq_delay: "5" },
@@ -135,7 +149,7 @@ live("a record carries what came, but neither the replay marker nor a delay", as
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const [record = {}] = await fixture.peer.receive(fixture.dead);
   assert.deepEqual({ ...record, ...NATIVE }, { ...record });
-  assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": U });
+  assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
   assert.deepEqual({ ...record.application_properties }, {
     ...FOREIGN,
     bq_schema_version: "1",
@@ -162,7 +176,7 @@ live(
   "a record of what is newer says the count of the broker, not that of its body",
   async (fixture) => {
     const { bq } = fixture.client({ deadLetter: true });
-    const newer = b0({ attempts: '"attempts":5' })
+    const newer = sampleBodyWith({ attempts: '"attempts":5' })
       .replace('"schema_version":1', '"schema_version":2');
     await fixture.peer.send(fixture.queue, { body: newer });
     for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import type { ArtemisTransport } from "@bq/artemis";
 import type { BabelQueueOptions } from "@bq/core";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, type test } from "../../fixtures/harness.ts";
 import { nativeText, withFixture } from "./fixture.ts";
 
@@ -94,7 +94,7 @@ const ROWS: readonly Row[] = [
   ["gated", 2, { "on": "raw", "off": "gone", "delete, on": "gone" }],
 ];
 
-const UNKNOWN = B0.replace(U, "urn:babel:unknown");
+const UNKNOWN = SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:unknown");
 
 /** The message that a client sends for a message of the table. */
 export function sent(
@@ -108,7 +108,7 @@ export function sent(
     case "gated":
       return { body: "not json", application_properties: { bq_schema_version: "2" } };
     default:
-      return { body: B0 };
+      return { body: SAMPLE_BODY };
   }
 }
 
@@ -162,7 +162,7 @@ async function outcome(
       await fixture.peer.receive(fixture.queue, 1, "fail");
     }
     const { bq } = fixture.client({ maxAttempts: 3, ...SETUPS[setup] });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       if (message === "fails") throw new Error("fails");
     });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });

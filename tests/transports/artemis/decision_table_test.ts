@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { sent, testDecisionTable } from "./decision_table.ts";
 import { nativeText, withFixture } from "./fixture.ts";
@@ -34,7 +34,7 @@ test(
         await fixture.peer.send(fixture.queue, { body, ...rest });
         await fixture.forbidDead();
         const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-        bq.handle(U, () => {
+        bq.handle(SAMPLE_URN, () => {
           throw new Error("fails");
         });
         const run = bq.run();

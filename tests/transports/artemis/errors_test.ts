@@ -19,7 +19,7 @@ import {
   startProxy,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { opened } from "./harness.ts";
+import { openTransport } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -88,7 +88,7 @@ async function withForcing(
 
 test("a connection that is closed in one piece with its open has not come up", async () => {
   await withForcing("with its open", "going down", async (port) => {
-    const opening = opened(`artemis://127.0.0.1:${port}`);
+    const opening = openTransport(`artemis://127.0.0.1:${port}`);
     await assert.rejects(opening, { code: "connection", fatal: false, message: /forced/ });
   });
 });
@@ -125,7 +125,7 @@ test("a connection given that gives up after some attempts is fatal", async () =
     initial_reconnect_delay: 20,
     reconnect_limit: 2,
   } as never);
-  const transport = await opened({ client: connection });
+  const transport = await openTransport({ client: connection });
   const queue = freshQueue();
   const { signal } = new AbortController();
   const subscription = await transport.subscribe(queue, {
@@ -141,7 +141,7 @@ test("a connection given that gives up after some attempts is fatal", async () =
 
 test("a subscription whose connection dies before its end is answered is closed", async () => {
   const proxy = await startProxy(broker().port);
-  const transport = await opened(`artemis://127.0.0.1:${proxy.port}`);
+  const transport = await openTransport(`artemis://127.0.0.1:${proxy.port}`);
   const { signal } = new AbortController();
   const subscription = await transport.subscribe(freshQueue(), {
     prefetch: 1,
@@ -156,7 +156,7 @@ test("a subscription whose connection dies before its end is answered is closed"
 
 test("a peek whose connection is lost throws, and does not show a part as all", async () => {
   const proxy = await startProxy(broker().port);
-  const transport = await opened(`artemis://127.0.0.1:${proxy.port}`);
+  const transport = await openTransport(`artemis://127.0.0.1:${proxy.port}`);
   const queue = freshQueue();
   await transport.publish(queue, [{ body: new Uint8Array(1) }]);
   // The link that browses asks for copies. Before it, the management is asked whether the queue exists.

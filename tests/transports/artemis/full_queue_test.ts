@@ -7,7 +7,7 @@
 
 import { transportFromUrl } from "@bq/artemis";
 import { BabelQueue } from "@bq/core";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { assertRetriesInWorker } from "../full_queue.ts";
@@ -28,7 +28,7 @@ for (const policy of ["FAIL", "BLOCK"]) {
         (peer) => peer.manage("broker", "addAddressSettings", queue, JSON.stringify(settings)),
       );
       const filler = new BabelQueue(transportFromUrl(url), { queue });
-      await filler.publish(U, {}).finally(() => filler.close());
+      await filler.publish(SAMPLE_URN, {}).finally(() => filler.close());
       await assertRetriesInWorker(transportFromUrl(url), queue, /full|no credit/);
     },
     { ignore },

@@ -23,7 +23,7 @@ export const FEATURES: SuiteFeatures = {
 };
 
 /** An open transport. */
-export async function opened(
+export async function openTransport(
   options: string | ArtemisOptions,
   more: Partial<TransportContext> = {},
 ): Promise<ArtemisTransport> {

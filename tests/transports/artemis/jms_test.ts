@@ -8,7 +8,12 @@
 import assert from "node:assert/strict";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { B0, TP, TR, U } from "../../contract/vectors.ts";
+import {
+  SAMPLE_BODY,
+  SAMPLE_TRACE_ID,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+} from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Jms } from "./jms/jms.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
@@ -32,21 +37,21 @@ jms(
   "a JMS consumer reads type, correlation id, time and text of what we publish",
   async (fixture, client) => {
     const transport = await fixture.transport();
-    const headers = { traceparent: TP, "bq-replay-bypass": "1" };
-    await transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
+    const headers = { traceparent: SAMPLE_TRACEPARENT, "bq-replay-bypass": "1" };
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), headers }]);
     const message = await client.receive(fixture.queue);
     assert.deepEqual(message, {
       class: "TextMessage",
-      type: U,
-      correlation: TR,
+      type: SAMPLE_URN,
+      correlation: SAMPLE_TRACE_ID,
       timestamp: "1760000000123",
       deliveries: "1",
-      text: B0,
+      text: SAMPLE_BODY,
       "property:bq_schema_version": "1",
       "property:bq_source_lang": "go",
       "property:bq_attempts": "0",
       "property:bq_app_id": "babelqueue",
-      "property:traceparent": TP,
+      "property:traceparent": SAMPLE_TRACEPARENT,
       "property:bq_replay_bypass": "1",
     });
   },
@@ -54,52 +59,57 @@ jms(
 
 jms("a JMS consumer counts the deliveries that we failed", async (fixture, client) => {
   const { bq } = fixture.client({ maxAttempts: 5 });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
-  await bq.publishRaw(fixture.queue, bytes(B0));
+  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   await bq.consume({ maxMessages: 2, waitMs: 30_000 });
   await bq.close();
   const { deliveries, text } = await client.receive(fixture.queue);
-  assert.deepEqual([deliveries, text], ["3", B0]);
+  assert.deepEqual([deliveries, text], ["3", SAMPLE_BODY]);
 });
 
 jms("a JMS consumer reads a record and its text", async (fixture, client) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("größe");
   });
-  await bq.publishRaw(fixture.queue, bytes(B0));
+  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const { type, correlation, text } = await client.receive(fixture.dead);
-  assert.deepEqual([type, correlation], [U, TR]);
+  assert.deepEqual([type, correlation], [SAMPLE_URN, SAMPLE_TRACE_ID]);
   assert.equal(JSON.parse(text!).dead_letter.error, "größe");
 });
 
 jms("what a JMS producer sends is handled, its properties are headers", async (fixture, client) => {
   const { bq, seen } = fixture.client({ deadLetter: true });
   const came: unknown[] = [];
-  bq.handle(U, (data, ctx) => {
+  bq.handle(SAMPLE_URN, (data, ctx) => {
     came.push([data, ctx.attempt, ctx.traceId, { ...ctx.headers }, ctx.replay]);
   });
   await client.send(fixture.queue, {
-    type: U,
+    type: SAMPLE_URN,
     correlation: "another",
-    text: B0,
+    text: SAMPLE_BODY,
     properties: { tenant: "größe 7", bq_schema_version: "1", bq_replay_bypass: "1" },
   });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const headers = { tenant: "größe 7", "bq-replay-bypass": "1" };
-  assert.deepEqual(came, [[{ id: 7, tags: [] }, 1, TR, headers, true]]);
+  assert.deepEqual(came, [[{ id: 7, tags: [] }, 1, SAMPLE_TRACE_ID, headers, true]]);
   assert.equal(seen.of("warning").length, 0);
 });
 
 jms("a version that a JMS producer sets is gated", async (fixture, client) => {
   const { bq } = fixture.client({ deadLetter: true });
   const properties = { bq_schema_version: "2" };
-  await client.send(fixture.queue, { type: U, correlation: TR, text: B0, properties });
+  await client.send(fixture.queue, {
+    type: SAMPLE_URN,
+    correlation: SAMPLE_TRACE_ID,
+    text: SAMPLE_BODY,
+    properties,
+  });
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).deadLettered, 1);
   const [record = {}] = await fixture.peer.receive(fixture.dead);
-  assert.equal(nativeText(record), B0);
+  assert.equal(nativeText(record), SAMPLE_BODY);
   assert.equal(record.application_properties?.["bq_schema_version"], "2");
 });

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { RetryAfterError } from "@bq/core";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { nativeText, withFixture } from "./fixture.ts";
 
@@ -22,7 +22,7 @@ test(`nothing is lost when Artemis handlers fail at random, ${COUNT} messages`, 
     const publisher = fixture.client().bq;
     const ended: Map<number, number> = new Map();
     const attempts: Map<number, number> = new Map();
-    bq.handle(U, async ({ n }, ctx) => {
+    bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
       const luck = Math.random();
       const before = attempts.get(Number(n)) ?? 0;
       assert.equal(ctx.attempt, before + 1, `the count of message ${n}`);
@@ -36,7 +36,7 @@ test(`nothing is lost when Artemis handlers fail at random, ${COUNT} messages`, 
     for (let from = 0; from < COUNT; from += 1_000) {
       const items = Array.from(
         { length: 1_000 },
-        (_, n) => ({ message: U, data: { n: from + n } }),
+        (_, n) => ({ message: SAMPLE_URN, data: { n: from + n } }),
       );
       await publisher.publishMany(items);
     }

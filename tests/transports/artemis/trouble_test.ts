@@ -22,11 +22,11 @@ import {
   startProxy,
 } from "../../fixtures/brokers/mod.ts";
 import { freePort } from "../../fixtures/brokers/port.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { fakeClock, recorder, settleOne } from "@bq/core/testing";
 import { withFront } from "../../fixtures/front.ts";
-import { opened } from "./harness.ts";
+import { openTransport } from "./harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
@@ -62,9 +62,12 @@ async function withServer(answer: string, use: (port: number) => Promise<void>):
 
 test("a login with user and password works, and a wrong one is fatal after 10 s", async () => {
   const { usersUrl = "" } = broker();
-  await (await opened(usersUrl)).close();
+  await (await openTransport(usersUrl)).close();
   const anonymous = usersUrl.replace("test:test@", "");
-  await (await opened({ url: anonymous, credentials: { username: "test", password: "test" } }))
+  await (await openTransport({
+    url: anonymous,
+    credentials: { username: "test", password: "test" },
+  }))
     .close();
   const wrong = artemis(usersUrl.replace("test:test", "test:secret"));
   const clock = { ...systemClock, elapsed: () => elapsedMs };
@@ -80,7 +83,7 @@ test("a login with user and password works, and a wrong one is fatal after 10 s"
   await wrong.close();
   const wanted =
     /No suitable mechanism; server supports PLAIN.*put the percent-encoded username and password in the URL/;
-  await refused(opened(anonymous), wanted, true);
+  await refused(openTransport(anonymous), wanted, true);
 }, { ignore });
 
 test(
@@ -109,12 +112,12 @@ test("a login that is refused while the broker starts is tried again", async () 
       onEvent: seen,
     });
     const came = Promise.withResolvers<unknown>();
-    bq.handle(U, ({ n }) => came.resolve(n));
+    bq.handle(SAMPLE_URN, ({ n }) => came.resolve(n));
     const run = bq.run();
     await eventually(() => seen.of("disconnected").length >= 2);
     // The other port takes every password.
     front.to = port;
-    await bq.publish(U, { n: 7 });
+    await bq.publish(SAMPLE_URN, { n: 7 });
     assert.equal(await came.promise, 7);
     // A login that is refused later on, too; Artemis itself remembers the logins that it accepted.
     const denying = rhea.create_container();
@@ -127,7 +130,7 @@ test("a login that is refused while the broker starts is tried again", async () 
     front.cut();
     await eventually(() => front.came >= before + 3);
     front.to = port;
-    await bq.publish(U, { n: 8 });
+    await bq.publish(SAMPLE_URN, { n: 8 });
     await bq.close();
     await run;
     await new Promise((resolve) => server.close(resolve));
@@ -137,7 +140,7 @@ test("a login that is refused while the broker starts is tried again", async () 
 live("a queue that is refused for a moment is worked on when it is allowed", async (fixture) => {
   const [noRole, everybody] = ["none", "amq"];
   const others = Array.from({ length: 5 }, () => everybody);
-  await fixture.peer.send(fixture.queue, { body: B0 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   // Receiving is the second permission.
   await fixture.peer.manage(
     "broker",
@@ -149,7 +152,7 @@ live("a queue that is refused for a moment is worked on when it is allowed", asy
   );
   const { bq, seen } = fixture.client();
   const came = Promise.withResolvers<void>();
-  bq.handle(U, () => came.resolve());
+  bq.handle(SAMPLE_URN, () => came.resolve());
   const run = bq.run();
   await eventually(() => seen.of("receiveFailed").length >= 2);
   assert.match(seen.of("receiveFailed")[0]!.error.message, /permission='CONSUME'/);
@@ -161,7 +164,7 @@ live("a queue that is refused for a moment is worked on when it is allowed", asy
 
 test("a port without a server is an error that is not fatal, another protocol is fatal", async () => {
   const port = await freePort();
-  await refused(opened(`artemis://127.0.0.1:${port}`), /ECONNREFUSED|refused/, false);
+  await refused(openTransport(`artemis://127.0.0.1:${port}`), /ECONNREFUSED|refused/, false);
   const others: readonly (readonly [answer: string, says: RegExp])[] = [
     ["AMQP\x00\x00\x09\x01", /the server speaks AMQP 0-9-1, not AMQP 1\.0; .*@bq\/rabbitmq/],
     [
@@ -172,16 +175,16 @@ test("a port without a server is an error that is not fatal, another protocol is
   ];
   for (const [answer, says] of others) {
     await withServer(answer, async (port) => {
-      await refused(opened(`artemis://127.0.0.1:${port}`), says, true);
+      await refused(openTransport(`artemis://127.0.0.1:${port}`), says, true);
       await refused(
-        opened(`artemis+ssl://127.0.0.1:${port}`),
+        openTransport(`artemis+ssl://127.0.0.1:${port}`),
         /does not speak TLS on this port/,
         true,
       );
     });
   }
   await withServer("?", async (port) => {
-    const opening = opened(`artemis://127.0.0.1:${port}`);
+    const opening = openTransport(`artemis://127.0.0.1:${port}`);
     await refused(opening, /the server closed the connection without responding/, false);
   });
 });
@@ -202,15 +205,15 @@ test("TLS: the broker's certificate is checked, and a message goes through", asy
   const certificates = await makeCertificates();
   const secure = await startArtemis({ certificates });
   try {
-    await refused(opened(secure.url), /certificate/i, true);
+    await refused(openTransport(secure.url), /certificate/i, true);
     const clientOptions = { ca: certificates.ca };
     const anonymous = secure.url.replace("test:test@", "");
     await refused(
-      opened({ url: anonymous, clientOptions }),
+      openTransport({ url: anonymous, clientOptions }),
       /Unable to validate user.*in the URL/,
       false,
     );
-    const transport = await opened({ url: secure.url, clientOptions });
+    const transport = await openTransport({ url: secure.url, clientOptions });
     const body = bytes("x".repeat(1_000_000));
     const queue = freshQueue();
     assert.deepEqual(await transport.publish(queue, [{ body }]), [{ status: "confirmed" }]);
@@ -234,10 +237,13 @@ live(
     const clock = fakeClock();
     const { bq } = fixture.client({ clock });
     const queue = `full.${fixture.queue}`;
-    for (let n = 0; n < 3; n++) await bq.publish(U, {}, { queue });
-    const failing = bq.publish(U, {}, { queue, timeoutMs: 1_000 }).then(() => null, (e) => e);
+    for (let n = 0; n < 3; n++) await bq.publish(SAMPLE_URN, {}, { queue });
+    const failing = bq.publish(SAMPLE_URN, {}, { queue, timeoutMs: 1_000 }).then(
+      () => null,
+      (e) => e,
+    );
     // Credit that the broker gave would arrive before it confirms a later publish.
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     // The last tenth, for the transport's answer, never ends.
     await clock.advance(900);
     const failure = await failing;
@@ -252,7 +258,7 @@ live("a queue that this user may not use is refused, naming it", async (fixture)
   const clock = { ...systemClock, elapsed: () => elapsedMs };
   const transport = await fixture.transport({}, { clock });
   const queue = `forbidden.${fixture.queue}`;
-  const [outcome] = await transport.publish(queue, [{ body: bytes(B0) }]);
+  const [outcome] = await transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
   assert.equal(outcome?.status, "failed");
   assert.match((outcome as { error: Error }).error.message, /forbidden\..*permission/);
   const { signal } = new AbortController();
@@ -273,7 +279,7 @@ live("bodies that carry no envelope are poison, and are shown in their record", 
     rhea.types.wrap_symbol("symbol"),
   ];
   const { bq, seen } = fixture.client({ deadLetter: true });
-  bq.handle(U, () => assert.fail("no handler may see these"));
+  bq.handle(SAMPLE_URN, () => assert.fail("no handler may see these"));
   for (const body of bodies) await fixture.peer.send(fixture.queue, { body });
   await bq.consume({ maxMessages: bodies.length, waitMs: 10_000 });
   assert.equal(seen.of("poison").length, bodies.length);
@@ -289,7 +295,7 @@ live("bodies that carry no envelope are poison, and are shown in their record", 
 live("properties of every kind come as text or not at all, and break nothing", async (fixture) => {
   const { types } = rhea;
   await fixture.peer.send(fixture.queue, {
-    body: B0,
+    body: SAMPLE_BODY,
     application_properties: {
       text: "größe",
       long: types.wrap_long(-5),
@@ -333,7 +339,8 @@ live(
       emit: ({ type }) => events.push(type),
     });
     const subscription = await fixture.subscribe(transport);
-    const publish = (): Promise<unknown> => transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    const publish = (): Promise<unknown> =>
+      transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     await publish();
     await settleOne(subscription, (await subscription.receive(1, 10_000))[0]!, { kind: "ack" });
     proxy.cut();
@@ -368,7 +375,7 @@ live("a ready connection that does not reconnect is fatal", async (fixture) => {
   proxy.cut();
   await refused(waiting, /will not reconnect/, true);
   await refused(subscription.receive(1, 1_000), /will not reconnect/, true);
-  const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+  const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   assert.equal(outcome?.status, "failed");
   await transport.close();
   await proxy.close();
@@ -382,17 +389,17 @@ test(
       await withFixture(strict.url, async (fixture) => {
         const { bq } = fixture.client({ maxAttempts: 5, deadLetter: true });
         let calls = 0;
-        bq.handle(U, () => {
+        bq.handle(SAMPLE_URN, () => {
           calls++;
           throw new Error("fails");
         });
-        await bq.publish(U, {});
+        await bq.publish(SAMPLE_URN, {});
         const run = bq.run();
         const [record = {}] = await fixture.peer.receive("DLA");
         await bq.stop();
         await run;
         assert.equal(calls, 2);
-        assert.equal(JSON.parse(nativeText(record)).job, U);
+        assert.equal(JSON.parse(nativeText(record)).job, SAMPLE_URN);
       });
     } finally {
       await strict.stop();

@@ -15,7 +15,16 @@ import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/broker
 import { eventually, test } from "../../fixtures/harness.ts";
 import { resolveOptions } from "../../../transports/artemis/options.ts";
 import { toMessage } from "../../../transports/artemis/message.ts";
-import { B0, b0, B2, deadLetterText, META, TP, TR, U } from "../../contract/vectors.ts";
+import {
+  BODY_AFTER_TWO_ATTEMPTS,
+  deadLetterText,
+  META_MEMBER,
+  SAMPLE_BODY,
+  SAMPLE_TRACE_ID,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../contract/vectors.ts";
 import { NOW_MS } from "../../contract/decisions.ts";
 
 const ignore = await absentArtemis();
@@ -48,12 +57,12 @@ vector(
   "a publish is a durable text message with every slot and text properties",
   async (fixture) => {
     const transport = await fixture.transport();
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     const [message = {}] = await fixture.peer.receive(fixture.queue);
-    assert.equal(message.body, B0);
+    assert.equal(message.body, SAMPLE_BODY);
     assert.equal(message.durable, true);
-    assert.deepEqual({ ...message.message_annotations }, { "x-opt-jms-type": U });
-    assert.equal(message.correlation_id, TR);
+    assert.deepEqual({ ...message.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
+    assert.equal(message.correlation_id, SAMPLE_TRACE_ID);
     assert.deepEqual(message.creation_time, new Date(1_760_000_000_123));
     assert.deepEqual({ ...message.application_properties }, {
       bq_schema_version: "1",
@@ -61,7 +70,7 @@ vector(
       bq_attempts: "0",
       bq_app_id: "babelqueue",
     });
-    assert.equal(message["subject"], U);
+    assert.equal(message["subject"], SAMPLE_URN);
     for (const slot of ["content_type", "message_id"]) {
       assert.equal(message[slot], undefined, slot);
     }
@@ -69,18 +78,20 @@ vector(
 );
 
 test("on the wire: a string value, a timestamp, a symbol as the annotation's name", () => {
-  const wire = toMessage({ body: bytes(B0) }, NOW_MS);
+  const wire = toMessage({ body: bytes(SAMPLE_BODY) }, NOW_MS);
   assert.ok(wire instanceof Uint8Array);
   const hex = Buffer.from(wire).toString("hex");
   const utf8 = (value: string): string => Buffer.from(value).toString("hex");
-  assert.ok(hex.includes(`005377a1f4${utf8(B0)}`), "the body");
+  assert.ok(hex.includes(`005377a1f4${utf8(SAMPLE_BODY)}`), "the body");
   assert.ok(hex.includes("8300000199c82cc07b"), "the creation time");
-  assert.ok(hex.includes(`a30e${utf8("x-opt-jms-type")}a113${utf8(U)}`), "the annotation");
+  assert.ok(hex.includes(`a30e${utf8("x-opt-jms-type")}a113${utf8(SAMPLE_URN)}`), "the annotation");
 });
 
 vector("the larger of both counts is the number of earlier deliveries", async (fixture) => {
   for (const [body, count, reconciled] of [[0, 0, 0], [0, 2, 2], [2, 1, 2], [3, 3, 3], [4, 0, 4]]) {
-    await fixture.peer.send(fixture.queue, { body: b0({ attempts: `"attempts":${body}` }) });
+    await fixture.peer.send(fixture.queue, {
+      body: sampleBodyWith({ attempts: `"attempts":${body}` }),
+    });
     for (let times = 0; times < count!; times++) {
       await fixture.peer.receive(fixture.queue, 1, "fail");
     }
@@ -96,14 +107,14 @@ vector("the larger of both counts is the number of earlier deliveries", async (f
 // Contract: C139, X12.
 vector("a failure below the cap is one counted return of the same bytes", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("boom");
   });
-  await fixture.peer.send(fixture.queue, { body: B0 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   await bq.close();
   const [message = {}] = await fixture.peer.receive(fixture.queue);
-  assert.deepEqual([message.body, message.delivery_count], [B0, 1]);
+  assert.deepEqual([message.body, message.delivery_count], [SAMPLE_BODY, 1]);
 });
 
 for (const deadLetter of [true, false]) {
@@ -111,10 +122,10 @@ for (const deadLetter of [true, false]) {
   // Contract: X13.
   vector(`a message at its cap ${title}`, async (fixture) => {
     const { bq, seen } = fixture.client({ deadLetter, maxAttempts: 3, clock: clockOf(NOW_MS) });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw null;
     });
-    await fixture.peer.send(fixture.queue, { body: B0 });
+    await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
     for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     const transport = await fixture.transport();
@@ -130,10 +141,13 @@ for (const deadLetter of [true, false]) {
 
 vector("the record of B2 is the body with the block, byte for byte", async (fixture) => {
   const transport = await fixture.transport();
-  await transport.publish(fixture.queue, [{ body: bytes(B2) }]);
+  await transport.publish(fixture.queue, [{ body: bytes(BODY_AFTER_TWO_ATTEMPTS) }]);
   const subscription = await fixture.subscribe(transport);
   const [delivery] = await subscription.receive(1, 10_000);
-  const record = B2.replace(/2\}$/, `3,${deadLetterText("failed", 3, "shop")}}`);
+  const record = BODY_AFTER_TWO_ATTEMPTS.replace(
+    /2\}$/,
+    `3,${deadLetterText("failed", 3, "shop")}}`,
+  );
   await settleOne(subscription, delivery!, {
     kind: "deadLetter",
     record: bytes(record),
@@ -142,17 +156,17 @@ vector("the record of B2 is the body with the block, byte for byte", async (fixt
   });
   const [message = {}] = await fixture.peer.receive(fixture.dead);
   assert.equal(message.body, record);
-  assert.deepEqual({ ...message.message_annotations }, { "x-opt-jms-type": U });
+  assert.deepEqual({ ...message.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
 });
 
 // Contract: X3.
 vector(
   "a text, bytes as a value, and data sections are the same envelope",
   async (fixture) => {
-    const whole = Buffer.from(B0);
+    const whole = Buffer.from(SAMPLE_BODY);
     const halves = [whole.subarray(0, 100), whole.subarray(100)];
     const bodies = [
-      B0,
+      SAMPLE_BODY,
       whole,
       rhea.message.data_section(whole),
       rhea.message.data_sections(halves as never),
@@ -161,7 +175,7 @@ vector(
     const subscription = await fixture.subscribe(await fixture.transport());
     for (const _ of bodies) {
       const [delivery] = await subscription.receive(1, 10_000);
-      assert.equal(text(delivery!.body), B0);
+      assert.equal(text(delivery!.body), SAMPLE_BODY);
       assert.ok(!delivery!.undecodable);
       await settleOne(subscription, delivery!, { kind: "ack" });
     }
@@ -172,12 +186,12 @@ vector(
 vector("a message without the type annotation is routed by its body", async (fixture) => {
   const { bq } = fixture.client();
   const came: unknown[] = [];
-  bq.handle(U, ({ id }) => {
+  bq.handle(SAMPLE_URN, ({ id }) => {
     came.push(id);
   });
-  await fixture.peer.send(fixture.queue, { body: B0 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   await fixture.peer.send(fixture.queue, {
-    body: B0,
+    body: SAMPLE_BODY,
     message_annotations: { "x-opt-jms-type": "urn:babel:other" },
   });
   await bq.consume({ maxMessages: 2, waitMs: 10_000 });
@@ -211,7 +225,10 @@ vector(
     for (const [values, settlement] of [[passing, "pass"], [gated, "gated"]] as const) {
       for (const value of values) {
         const properties = { bq_schema_version: value };
-        await fixture.peer.send(fixture.queue, { body: B0, application_properties: properties });
+        await fixture.peer.send(fixture.queue, {
+          body: SAMPLE_BODY,
+          application_properties: properties,
+        });
         const [delivery] = await subscription.receive(1, 10_000);
         assert.equal(versionGate(delivery!.schemaVersion), settlement, String(value));
         await settleOne(subscription, delivery!, { kind: "ack" });
@@ -221,7 +238,9 @@ vector(
 );
 
 vector("a slot of 1 over a body in another version is poison, not gated", async (fixture) => {
-  const body = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
+  const body = sampleBodyWith({
+    meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+  });
   await fixture.peer.send(fixture.queue, {
     body,
     application_properties: { bq_schema_version: "1" },
@@ -241,7 +260,7 @@ vector(
       body: "not json",
       correlation_id: "c-1",
       group_id: "g-1",
-      message_annotations: { "x-opt-jms-type": U },
+      message_annotations: { "x-opt-jms-type": SAMPLE_URN },
       application_properties: { ...properties, bq_replay_bypass: "1" },
     });
     const { bq } = fixture.client({ deadLetter: true });
@@ -250,7 +269,7 @@ vector(
     const [record = {}] = await fixture.peer.receive(fixture.dead);
     assert.equal(record.body, "not json");
     assert.deepEqual([record.correlation_id, record["group_id"]], ["c-1", "g-1"]);
-    assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": U });
+    assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
     assert.deepEqual({ ...record.application_properties }, properties);
   },
 );
@@ -286,8 +305,14 @@ vector(
   "riders go along as properties, the replay marker under a name that JMS allows",
   async (fixture) => {
     const { bq } = fixture.client();
-    const headers = { traceparent: TP, "bq-replay-bypass": "1", bq_attempts: "99", "": "x", a: "" };
-    await bq.publish(U, {}, { headers });
+    const headers = {
+      traceparent: SAMPLE_TRACEPARENT,
+      "bq-replay-bypass": "1",
+      bq_attempts: "99",
+      "": "x",
+      a: "",
+    };
+    await bq.publish(SAMPLE_URN, {}, { headers });
     const [message = {}] = await fixture.peer.receive(fixture.queue, 1, "release");
     const { bq_schema_version: _, bq_source_lang: __, ...rest } = {
       ...message.application_properties,
@@ -295,10 +320,13 @@ vector(
     assert.deepEqual(rest, {
       bq_attempts: "0",
       bq_app_id: "babelqueue",
-      traceparent: TP,
+      traceparent: SAMPLE_TRACEPARENT,
       bq_replay_bypass: "1",
     });
     const delivery = await receiveOne(fixture);
-    assert.deepEqual({ ...delivery.headers }, { traceparent: TP, "bq-replay-bypass": "1" });
+    assert.deepEqual({ ...delivery.headers }, {
+      traceparent: SAMPLE_TRACEPARENT,
+      "bq-replay-bypass": "1",
+    });
   },
 );

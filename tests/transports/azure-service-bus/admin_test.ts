@@ -9,16 +9,16 @@ import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { systemClock, type TransportEvent } from "@bq/core/transport";
-import { B0, ID, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_MESSAGE_ID, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { numbered, peerTests } from "./fixture.ts";
+import { numberedMessages, peerTests } from "./fixture.ts";
 import { scrape, withCountingProxy } from "../../fixtures/scrapes.ts";
 
 const test = peerTests();
 
 test("size reads page after page, waits when it is throttled, and locks nothing", async (fixture) => {
-  await fixture.client().bq.publishMany(numbered(321));
+  await fixture.client().bq.publishMany(numberedMessages(321));
   await fixture.call("configure", fixture.queue, { throttle: 1 });
   const transport = await fixture.transport();
   assert.deepEqual(await transport.size(fixture.queue), { ready: 321, delayed: 0, inFlight: 0 });
@@ -50,7 +50,7 @@ test(
 test(
   "a record and its redrive have the id <meta.id>:<failed_at>, and keep key and types (A4)",
   async (fixture) => {
-    await fixture.store(B0, {
+    await fixture.store(SAMPLE_BODY, {
       group_id: "one",
       reply_to: "answers",
       application_properties: { priority: 7 },
@@ -59,7 +59,7 @@ test(
     await bq.consume({ maxMessages: 1, waitMs: 30_000 });
     const [record] = await fixture.messages(fixture.dead);
     await redrive(bq, fixture.dead, { toQueue: fixture.queue });
-    const id = `${ID}:${JSON.parse(record!.body).dead_letter.failed_at}`;
+    const id = `${SAMPLE_MESSAGE_ID}:${JSON.parse(record!.body).dead_letter.failed_at}`;
     for (const { fields, properties } of [record!, await fixture.call("take", fixture.queue)]) {
       assert.deepEqual([
         fields["message_id"],
@@ -97,7 +97,7 @@ test("a snapshot does not deliver a restored message again when its lock expires
 
 test("a message whose delay is over counts as ready, and a redrive moves it", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: false, maxAttempts: 1 });
-  await bq.publish(U, {}, { delayMs: 1 });
+  await bq.publish(SAMPLE_URN, {}, { delayMs: 1 });
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const size = await (await fixture.transport()).size(fixture.subQueue);
   const { redriven } = await redrive(bq, fixture.subQueue);
@@ -105,7 +105,7 @@ test("a message whose delay is over counts as ready, and a redrive moves it", as
 });
 
 test("a snapshot of a queue that takes too long to peek has its first messages, and warns", async (fixture) => {
-  await fixture.client().bq.publishMany(numbered(20));
+  await fixture.client().bq.publishMany(numberedMessages(20));
   const events: TransportEvent[] = [];
   let [stepMs, aheadMs] = [10_000, 0];
   const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + (aheadMs += stepMs) };
@@ -127,9 +127,9 @@ for (const sessions of [false, true]) {
     `a redrive moves selected messages from the sub-queue and leaves the others, sessions: ${sessions}`,
     async (fixture) => {
       const { bq } = fixture.client({ deadLetter: false, maxAttempts: 1 });
-      bq.handle(U, () => assert.fail());
+      bq.handle(SAMPLE_URN, () => assert.fail());
       await bq.publishRaw(fixture.queue, bytes("not json"));
-      await bq.publishMany(numbered(220, 1));
+      await bq.publishMany(numberedMessages(220, 1));
       await bq.consume({ maxMessages: 221, waitMs: 30_000 });
       const before = await fixture.bodies(fixture.subQueue);
       const result = await redrive(bq, fixture.subQueue, {
@@ -180,11 +180,11 @@ test("without Manage, a scrape reports the last count of a backlog, and warns", 
     const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
     const { bq, seen } = fixture.client({ clock }, { url, credentials });
     const depth = async () => (await scrape(bq, fixture.queue))["ready"];
-    await bq.publishMany(numbered(10));
+    await bq.publishMany(numberedMessages(10));
     assert.equal(await depth(), 10);
-    await bq.publishMany(numbered(590));
+    await bq.publishMany(numberedMessages(590));
     assert.equal(await depth(), 600);
-    await bq.publishMany(numbered(100));
+    await bq.publishMany(numberedMessages(100));
     const before = count();
     assert.deepEqual({ depth: await depth(), requests: count() - before }, {
       depth: 600,
@@ -193,7 +193,7 @@ test("without Manage, a scrape reports the last count of a backlog, and warns", 
     aheadMs += 120_000;
     assert.equal(await depth(), 600, "a scrape does not wait for the next count");
     await eventually(async () => await depth() === 700);
-    await bq.publishMany(numbered(400));
+    await bq.publishMany(numberedMessages(400));
     aheadMs += 600_000;
     assert.equal(await depth(), 1_001, "an old count is not reported");
     assert.match(seen.of("warning").find(({ code }) => code === "depthLimited")!.message, /Manage/);

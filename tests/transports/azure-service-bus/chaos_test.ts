@@ -6,7 +6,7 @@
  * @slow
  */
 
-import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
+import { brokerCrashTests, standardFaultsOf } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { frozenCloseTest } from "../../fixtures/chaos/socket_suite.ts";
 import { workerCrashTests } from "../../fixtures/chaos/worker_crash_suite.ts";
 import { serviceBusFixture } from "./scenario.ts";
@@ -16,7 +16,7 @@ const chaos = serviceBusFixture();
 
 frozenCloseTest(chaos, "broker");
 brokerCrashTests(chaos, {
-  blows: blowsTo(chaos, { frozen: "frozen until the locks expire", frozenMs: 2_500 }),
+  blows: standardFaultsOf(chaos, { frozen: "frozen until the locks expire", frozenMs: 2_500 }),
   concurrency: CONCURRENCY,
   inFlight: 3 * CONCURRENCY,
 });

@@ -18,7 +18,7 @@ import {
   authorizationHeader,
   tokenProvider,
 } from "../../../transports/azure-service-bus/connecting/tokens.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { context } from "../../fixtures/context.ts";
 import { eventually, test as plainTest } from "../../fixtures/harness.ts";
 import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
@@ -28,8 +28,8 @@ import { ROOT } from "./peer/mod.ts";
 const test = peerTests();
 
 async function roundTrip({ bq }: RecordedClient): Promise<void> {
-  bq.handle(U, () => {});
-  await bq.publish(U, {});
+  bq.handle(SAMPLE_URN, () => {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
   await bq.close();
 }
@@ -87,7 +87,7 @@ test("a wrong key is fatal at connect, and a missing right at its first use", as
   });
   await fixture.call("policy", "manager", { key: "key", rights: [] });
   const { bq, seen } = fixture.client({}, { credentials });
-  await assert.rejects(bq.publish(U, {}), /'Send' claim/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), /'Send' claim/);
   assert.match(seen.of("warning")[0]!.message, /username and password in the URL are ignored/);
   await assert.rejects(bq.run(), /'Listen' claim/);
 });
@@ -118,12 +118,12 @@ test("a worker continues with a rotated key", async (fixture) => {
   const { bq, seen } = fixture.client({}, {
     credentials: () => ({ username: "rotated", password }),
   });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   void bq.run();
   await eventually(async () => (await fixture.call("state", fixture.queue)).credit > 0);
   await rotate("new");
   await fixture.call("detach", fixture.queue, "amqp:unauthorized-access");
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   await seen.waitFor("handled");
 });
 

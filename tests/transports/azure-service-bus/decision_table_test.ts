@@ -7,15 +7,15 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { type Fixture, peerTests, withFixture } from "./fixture.ts";
 
 const test = peerTests();
 
 const BODIES = {
-  ok: B0,
-  fails: B0,
-  unknown: B0.replace(U, "urn:babel:unknown"),
+  ok: SAMPLE_BODY,
+  fails: SAMPLE_BODY,
+  unknown: SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:unknown"),
   poison: "not json",
   gated: "{ }",
 };
@@ -55,7 +55,7 @@ async function settle(
   const application_properties = { "bq-schema-version": kind === "gated" ? 2 : 1 };
   await fixture.store(BODIES[kind], { application_properties }, earlier);
   const { bq } = fixture.client({ maxAttempts: 3, ...options });
-  bq.handle(U, () => assert.equal(kind, "ok"));
+  bq.handle(SAMPLE_URN, () => assert.equal(kind, "ok"));
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const [waiting, native] = [await fixture.messages(), await fixture.messages(fixture.subQueue)];
   for (const { body, locked } of [...waiting, ...native]) {

@@ -12,7 +12,7 @@ import {
 } from "@bq/azure-service-bus";
 import type { BabelQueueOptions } from "@bq/core";
 import rhea, { type Message } from "rhea";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
 import { test } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
@@ -101,12 +101,12 @@ export function peerTests(): (
 }
 
 /** Returns messages for `publishMany` with the numbers from 0, spread over some keys. */
-export function numbered(
+export function numberedMessages(
   count: number,
   keys?: number,
 ): { message: string; data: { n: number }; key?: string }[] {
   return Array.from({ length: count }, (_, n) => ({
-    message: U,
+    message: SAMPLE_URN,
     data: { n },
     ...(keys === undefined ? {} : { key: `key-${n % keys}` }),
   }));

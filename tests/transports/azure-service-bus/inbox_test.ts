@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { type Subscription, systemClock } from "@bq/core/transport";
 import rhea from "rhea";
-import { B0 } from "../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { type Fixture, peerTests } from "./fixture.ts";
@@ -24,7 +24,7 @@ async function withLateMessage(
   const subscription = await fixture.subscribe(await fixture.opened(fixture.make(), { clock }));
   await fixture.store("first", { group_id: "one" });
   const [first] = await subscription.receive(2, 30_000);
-  await fixture.store(B0, { group_id: "two" }, count);
+  await fixture.store(SAMPLE_BODY, { group_id: "two" }, count);
   await eventually(async () => (await fixture.messages())[1]!.locked);
   // Its answer follows the late message on the connection.
   await settleOne(subscription, first!, { kind: "ack" });
@@ -79,9 +79,9 @@ test("a late message is back in the queue before a suspect runs alone", async (f
   const receiving = new AbortController();
   const options = { prefetch: 5, receiving: receiving.signal, lost: () => {} };
   const subscription = await (await fixture.transport()).subscribe(fixture.queue, options);
-  await fixture.store(B0, { application_properties: { "bq-suspect": 1 } });
+  await fixture.store(SAMPLE_BODY, { application_properties: { "bq-suspect": 1 } });
   const [suspect] = await subscription.receive(5, 30_000);
-  await fixture.store(B0, {}, 9);
+  await fixture.store(SAMPLE_BODY, {}, 9);
   await eventually(async () => (await fixture.messages())[1]!.locked);
   receiving.abort();
   await subscription.runsAlone!(suspect!);

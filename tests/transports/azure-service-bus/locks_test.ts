@@ -11,10 +11,10 @@ import { type AddressInfo, connect, createServer } from "node:net";
 import { DeferError, RateLimitError } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { type Fixture, numbered, peerTests } from "./fixture.ts";
+import { type Fixture, numberedMessages, peerTests } from "./fixture.ts";
 import { connectionString, type EntitySettings } from "./peer/mod.ts";
 
 const test = peerTests();
@@ -38,8 +38,8 @@ const RELEASES: readonly { when: string; settings: EntitySettings; count: number
 for (const { when, settings, count } of RELEASES) {
   test(`a pause frees waiting messages with count ${count} when ${when}`, async (fixture) => {
     const { bq, seen } = fixture.client();
-    await bq.publishMany(numbered(3, 3));
-    bq.handleBatch(U, () => {}, { maxSize: 4, maxWaitMs: 600_000 });
+    await bq.publishMany(numberedMessages(3, 3));
+    bq.handleBatch(SAMPLE_URN, () => {}, { maxSize: 4, maxWaitMs: 600_000 });
     void bq.run();
     await eventually(() => bq.health().queues[0]?.inFlight === 3);
     bq.pause();
@@ -58,7 +58,7 @@ for (const [releases, count] of [["unanswered", 0], ["ignored", 1]] as const) {
       receiving: receiving.signal,
       lost: () => {},
     });
-    await fixture.store(B0);
+    await fixture.store(SAMPLE_BODY);
     // One credit stays open, so the release first waits for a drain, which has no answer either.
     const [delivery] = await subscription.receive(2, 30_000);
     receiving.abort();
@@ -81,8 +81,8 @@ test(
   "a stop counts the delivery of a message that waits after its handler has run",
   async (fixture) => {
     const { bq, seen } = fixture.client();
-    await bq.publish(U, {});
-    bq.handle(U, () => {
+    await bq.publish(SAMPLE_URN, {});
+    bq.handle(SAMPLE_URN, () => {
       throw new RateLimitError(600_000);
     });
     void bq.run();
@@ -98,11 +98,11 @@ test("deferrals that cannot be copied end at MaxDeliveryCount", async (fixture) 
   await fixture.call("configure", queue, { maxDeliveryCount: 5 });
   const { bq } = fixture.client({ deadLetter: false });
   const attempts: number[] = [];
-  bq.handle(U, (_, { attempt }) => {
+  bq.handle(SAMPLE_URN, (_, { attempt }) => {
     attempts.push(attempt);
     throw new DeferError(1);
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   void bq.run({ queue });
   await eventually(async () => (await fixture.bodies(`${queue}/$deadletterqueue`)).length === 1);
   assert.deepEqual(attempts, [1, 2, 3, 4, 5]);
@@ -161,7 +161,7 @@ test("a lock that has outlived its link is lost with the connection (A18)", asyn
 }, { lockMs });
 
 test("a settlement that a detach cuts off is repeated by token", async (fixture) => {
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const subscription = await fixture.subscribe(await fixture.transport());
   const [delivery] = await subscription.receive(1, 30_000);
   assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "settled");

@@ -10,7 +10,7 @@ import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
 import { testBesideOthers } from "../../features/operations/beside_others.ts";
 import { testOperations } from "../../features/operations/on_broker.ts";
 import { exportMessages, planDrop, planImport, planRedrive, search } from "@bq/core/operations";
-import { message } from "../../features/operations/records.ts";
+import { redrivenBody } from "../../features/operations/records.ts";
 import { test } from "../../fixtures/harness.ts";
 import { redrive } from "@bq/core/redrive";
 import { assertFaults } from "../findings.ts";
@@ -34,7 +34,7 @@ test(
     withFixture(peer().url, async (fixture) => {
       const { queue, subQueue } = fixture;
       const fields = { reply_to: "answers", application_properties: { shard: 7, urgent: true } };
-      await fixture.store(message("a", { queue: "elsewhere" }), fields);
+      await fixture.store(redrivenBody("a", { queue: "elsewhere" }), fields);
       const { bq } = fixture.client();
       const kept: string[] = [];
       await (await planDrop(bq, queue, { keep: (lines) => kept.push(...lines) })).apply();
@@ -77,14 +77,14 @@ test(
     withFixture(peer().url, async (fixture) => {
       const { bq, seen } = fixture.client();
       const warnings = (): string[] => seen.of("warning").map(({ message }) => message);
-      await fixture.store(message("a"));
+      await fixture.store(redrivenBody("a"));
       assert.match(
         (await planDrop(bq, fixture.queue)).notes.join(),
         /all the topic's subscriptions/,
       );
       assert.deepEqual(warnings(), []);
       await fixture.call("configure", fixture.queue, { partitioned: true });
-      for (const id of ["b", "c"]) await fixture.store(message(id));
+      for (const id of ["b", "c"]) await fixture.store(redrivenBody(id));
       assert.equal((await Array.fromAsync(exportMessages(bq, fixture.queue))).length, 3);
       assertFaults(warnings(), /is partitioned, .* can miss messages/);
     }),
@@ -95,7 +95,7 @@ test(
   "service bus: a redrive that ends before its last message says so",
   () =>
     withFixture(peer().url, async (fixture) => {
-      for (const id of ["a", "b"]) await fixture.store(message(id));
+      for (const id of ["a", "b"]) await fixture.store(redrivenBody(id));
       const other = await fixture.transport();
       const options = { prefetch: 1, receiving: new AbortController().signal, lost(): void {} };
       const holder = await other.subscribe(fixture.queue, options);

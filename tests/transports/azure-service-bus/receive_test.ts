@@ -10,10 +10,10 @@ import { Buffer } from "node:buffer";
 import { settleOne } from "@bq/core/testing";
 import { type Delivery, systemClock } from "@bq/core/transport";
 import rhea from "rhea";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { numbered, peerTests } from "./fixture.ts";
+import { numberedMessages, peerTests } from "./fixture.ts";
 
 const test = peerTests();
 
@@ -61,8 +61,8 @@ test("a worker locks only as many messages as it has free slots (A10)", async (f
   const { bq } = fixture.client({ concurrency: 4 });
   const { promise, resolve } = Promise.withResolvers<void>();
   let begun = 0;
-  bq.handle(U, () => (begun++, promise));
-  await bq.publishMany(numbered(20));
+  bq.handle(SAMPLE_URN, () => (begun++, promise));
+  await bq.publishMany(numberedMessages(20));
   const work = bq.consume({ maxMessages: 20, waitMs: 30_000 });
   await eventually(() => begun === 4);
   const { locked, credit } = await fixture.call("state", fixture.queue);
@@ -100,8 +100,8 @@ test("one slow handler does not stop the 2,500 messages behind it", async (fixtu
   const { bq } = fixture.client({ concurrency: 100 });
   const { promise, resolve } = Promise.withResolvers<void>();
   let others = 0;
-  bq.handle(U, ({ n }) => n === 0 ? promise : ++others === 2_500 && resolve());
-  await bq.publishMany(numbered(2_501));
+  bq.handle(SAMPLE_URN, ({ n }) => n === 0 ? promise : ++others === 2_500 && resolve());
+  await bq.publishMany(numberedMessages(2_501));
   assert.equal((await bq.consume({ maxMessages: 2_501, waitMs: 30_000 })).handled, 2_501);
   assert.deepEqual(await fixture.bodies(), []);
 });
@@ -110,12 +110,12 @@ for (const sessions of [false, true]) {
   const lock = sessions ? "session lock" : "lock";
 
   test(`a settlement after the end of the ${lock} changes nothing (A18)`, async (fixture) => {
-    await fixture.store(B0, { group_id: "one" });
+    await fixture.store(SAMPLE_BODY, { group_id: "one" });
     const subscription = await fixture.subscribe(await fixture.transport());
     const [delivery] = await subscription.receive(1, 30_000);
     await fixture.call("expireLocks", fixture.queue);
     assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "expired");
-    assert.deepEqual(await fixture.bodies(), [B0]);
+    assert.deepEqual(await fixture.bodies(), [SAMPLE_BODY]);
   }, { sessions });
 
   test(
@@ -123,12 +123,12 @@ for (const sessions of [false, true]) {
     async (fixture) => {
       const { bq, seen } = fixture.client();
       let deliveries = 0;
-      bq.handle(U, async (_, { signal }) => {
+      bq.handle(SAMPLE_URN, async (_, { signal }) => {
         if (++deliveries > 1) return;
         await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
         await systemClock.sleep(60_000, signal);
       });
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       void bq.run();
       await seen.waitFor("leaseLost");
       await eventually(async () => (await fixture.bodies()).length === 0);
@@ -140,12 +140,12 @@ for (const sessions of [false, true]) {
     `a worker continues after the service closes the connection, sessions: ${sessions}`,
     async (fixture) => {
       const { bq, seen } = fixture.client();
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       void bq.run();
       await eventually(async () => (await fixture.call("state", fixture.queue)).receivers > 0);
       await fixture.call("closeConnections");
       await seen.waitFor("disconnected");
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       await seen.waitFor("handled");
     },
     { sessions, lockMs: 5_000 },
@@ -167,9 +167,9 @@ test("two workers keep the order of each session through retries", async (fixtur
   const handled: number[] = [];
   const active = new Set<number>();
   let overlaps = 0;
-  await fixture.client().bq.publishMany(numbered(360, 3));
+  await fixture.client().bq.publishMany(numberedMessages(360, 3));
   for (const { bq } of [fixture.client(), fixture.client()]) {
-    bq.handle(U, async (data, { attempt }) => {
+    bq.handle(SAMPLE_URN, async (data, { attempt }) => {
       const n = Number(data["n"]);
       if (active.has(n % 3)) overlaps++;
       active.add(n % 3);
@@ -190,8 +190,8 @@ test("forty sessions run side by side", async (fixture) => {
   const { bq, seen } = fixture.client();
   const { promise, resolve } = Promise.withResolvers<void>();
   let begun = 0;
-  bq.handle(U, () => ++begun === 40 ? resolve() : promise);
-  await bq.publishMany(numbered(40, 40));
+  bq.handle(SAMPLE_URN, () => ++begun === 40 ? resolve() : promise);
+  await bq.publishMany(numberedMessages(40, 40));
   void bq.run({ concurrency: 40 });
   await eventually(() => seen.of("handled").length === 40);
 }, { sessions: true });
@@ -200,11 +200,11 @@ test("a worker outlasts the timeouts of an empty session queue", async (fixture)
   const { bq, seen } = fixture.client({ deadLetter: false }, {
     clientOptions: { retryOptions: { timeoutInMs: 100 } },
   });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   void bq.run();
   // More requests than the SDK makes before it gives up.
   await eventually(async () => (await fixture.call("state", fixture.queue)).sessionRequests > 6);
-  await fixture.store(B0, { group_id: "one" });
+  await fixture.store(SAMPLE_BODY, { group_id: "one" });
   await seen.waitFor("handled");
   assert.deepEqual(seen.events.filter(({ level }) => level === "warn" || level === "error"), []);
 }, { sessions: true });
@@ -216,8 +216,8 @@ test(
       .map((end) => fixture.queue + end) as [string, string, string];
     for (const entity of [billing, mail, dead]) await fixture.call("configure", entity, {});
     const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-    bq.handle(U, (_, { queue }) => assert.equal(queue, mail));
-    await bq.publish(U, {});
+    bq.handle(SAMPLE_URN, (_, { queue }) => assert.equal(queue, mail));
+    await bq.publish(SAMPLE_URN, {});
     assert.equal((await bq.consume({ queue: mail, maxMessages: 1, waitMs: 30_000 })).handled, 1);
     await bq.consume({ queue: billing, maxMessages: 1, waitMs: 30_000 });
     assert.equal((await fixture.bodies(dead)).length, 1);
@@ -226,7 +226,7 @@ test(
 );
 
 test("reason and description of a native dead-letter call are cut to their limit (A15)", async (fixture) => {
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const subscription = await fixture.subscribe(await fixture.transport());
   const [delivery] = await subscription.receive(1, 30_000);
   const long = "x".repeat(5_000);
@@ -242,7 +242,7 @@ test("reason and description of a native dead-letter call are cut to their limit
 test("a worker whose clock is ten minutes ahead keeps its lease", async (fixture) => {
   const clock = { ...systemClock, now: () => Date.now() + 600_000 };
   const subscription = await fixture.subscribe(await fixture.opened(fixture.make(), { clock }));
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const beforeMs = clock.now();
   const [delivery] = await subscription.receive(1, 30_000);
   assert.ok(

@@ -7,19 +7,19 @@
 
 import assert from "node:assert/strict";
 import { serviceBusRest } from "@bq/azure-service-bus/rest";
-import { B0, TP, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_TRACEPARENT, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentWorkerd, startWorkerd } from "../../fixtures/workerd_program.ts";
-import { numbered, peerTests } from "./fixture.ts";
+import { numberedMessages, peerTests } from "./fixture.ts";
 
 const test = peerTests();
 
 test("REST stores the same message as AMQP", async (fixture) => {
   const { url, queue } = fixture;
   for (const transport of [fixture.make(), serviceBusRest({ url, sessions: true })]) {
-    await fixture.clientOn(transport).bq.publishRaw(queue, bytes(B0), {
+    await fixture.clientOn(transport).bq.publishRaw(queue, bytes(SAMPLE_BODY), {
       key: "größe €",
-      headers: { traceparent: TP },
+      headers: { traceparent: SAMPLE_TRACEPARENT },
     });
   }
   const [amqp, rest] = await fixture.messages();
@@ -30,7 +30,7 @@ test("REST reads Sessions= of a connection string", async (fixture) => {
   const { bq } = fixture.clientOn(
     serviceBusRest(`${fixture.url};Sessions=other, ${fixture.queue}`),
   );
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   const [stored] = await fixture.messages();
   assert.equal(stored!.fields.group_id, fixture.queue);
   assert.doesNotThrow(() => serviceBusRest(`${fixture.url};Sessions=`));
@@ -67,7 +67,7 @@ test(
 );
 
 test("REST sends one by one to an entity that refuses a batch", async (fixture) => {
-  await fixture.clientOn(serviceBusRest(fixture.url)).bq.publishMany(numbered(2));
+  await fixture.clientOn(serviceBusRest(fixture.url)).bq.publishMany(numberedMessages(2));
   assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [1, 1]);
 }, { partitioned: true, duplicateDetection: true });
 
@@ -75,16 +75,16 @@ test("REST reports a wrong key, a missing queue, a lost answer and a worker", as
   const on = (options: object) =>
     fixture.clientOn(serviceBusRest({ url: fixture.url, ...options })).bq;
   await assert.rejects(
-    on({ credentials: { username: "root", password: "wrong" } }).publish(U, {}),
+    on({ credentials: { username: "root", password: "wrong" } }).publish(SAMPLE_URN, {}),
     /401.*invalid signature/,
   );
-  await assert.rejects(on({}).publish(U, {}, { queue: "missing" }), /status 410/);
+  await assert.rejects(on({}).publish(SAMPLE_URN, {}, { queue: "missing" }), /status 410/);
   await assert.rejects(on({}).run(), /can only publish/);
   const client = async (url: string, init: RequestInit): Promise<never> => {
     await (await fetch(url, init)).text();
     throw new Error("connection reset");
   };
-  await assert.rejects(on({ client }).publish(U, {}), { code: "publish_uncertain" });
+  await assert.rejects(on({ client }).publish(SAMPLE_URN, {}), { code: "publish_uncertain" });
   assert.equal((await fixture.messages()).length, 1);
 });
 

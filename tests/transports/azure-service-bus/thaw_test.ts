@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/transport";
-import { B0 } from "../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { withFront } from "../../fixtures/front.ts";
 import { peerTests } from "./fixture.ts";
@@ -24,7 +24,7 @@ test("the first publish after a freeze is confirmed, and a live connection stays
       fixture.make({ url: connectionString(front.port) }),
       { clock },
     );
-    const publish = () => transport.publish(queue, [{ body: bytes(B0) }]);
+    const publish = () => transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
     assert.deepEqual(await publish(), [{ status: "confirmed" }]);
     for (const isCut of [false, true, true]) {
       frozenMs += 300_000;

@@ -13,11 +13,11 @@ import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { type Clock, isTooLargeError, systemClock, type TransportEvent } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
-import { B0, b0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN, sampleBodyWith } from "../../contract/vectors.ts";
 import { startProxy } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { type Fixture, numbered, peerTests } from "./fixture.ts";
+import { type Fixture, numberedMessages, peerTests } from "./fixture.ts";
 import { connectionString } from "./peer/mod.ts";
 
 const test = peerTests();
@@ -37,7 +37,7 @@ for (const by of ["AMQP", "REST"]) {
 
   test(`over ${by}, each record of a pushed message has its own id (A4)`, async (fixture) => {
     const { bq } = fixture.clientOn(make(fixture), { deadLetter: true });
-    await bq.handle(U, fail).publish(U, {}, { key: "seven" });
+    await bq.handle(SAMPLE_URN, fail).publish(SAMPLE_URN, {}, { key: "seven" });
     for (let round = 0; round < 2; round++) {
       const { body, fields } = await fixture.call("take", fixture.queue);
       assert.equal(fields["group_id"], "seven");
@@ -52,10 +52,12 @@ for (const by of ["AMQP", "REST"]) {
     `over ${by}, a pushed message with too large a record is kept unchanged`,
     async (fixture) => {
       const { bq } = fixture.clientOn(make(fixture), { deadLetter: true });
-      const huge = b0({ data: `"data":{"pad":"${"x".repeat(2_000)}"}` });
-      const results = await receiveMessages(bq.handle(U, fail), [{ body: B0 }, { body: huge }]);
+      const huge = sampleBodyWith({ data: `"data":{"pad":"${"x".repeat(2_000)}"}` });
+      const results = await receiveMessages(bq.handle(SAMPLE_URN, fail), [{ body: SAMPLE_BODY }, {
+        body: huge,
+      }]);
       assert.deepEqual(results.map(({ status }) => status), ["deadLettered", "rejected"]);
-      assert.deepEqual(await fixture.bodies(fixture.dead), [B0]);
+      assert.deepEqual(await fixture.bodies(fixture.dead), [SAMPLE_BODY]);
     },
     { maxBytes: 1_024 },
   );
@@ -63,7 +65,7 @@ for (const by of ["AMQP", "REST"]) {
   test(`over ${by}, a key reaches a subscription as the session`, async (fixture) => {
     const billing = `${fixture.queue}/Subscriptions/billing`;
     await fixture.call("configure", billing, { sessions: true });
-    await fixture.clientOn(make(fixture)).bq.publish(U, {}, { key: "seven" });
+    await fixture.clientOn(make(fixture)).bq.publish(SAMPLE_URN, {}, { key: "seven" });
     assert.equal((await fixture.call("take", billing)).fields["group_id"], "seven");
   }, { topic: true });
 }
@@ -85,7 +87,7 @@ test("a message that its properties make too large fails alone", async (fixture)
 
 test("a transfer that a lowered limit rejects fails as too large, and alone", async (fixture) => {
   const transport = await fixture.transport();
-  await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   // The open link still announces the old limit.
   await fixture.call("configure", fixture.queue, { maxBytes: 1_024 });
   const messages = [10, 2_000, 10].map((size) => ({ body: new Uint8Array(size) }));
@@ -97,16 +99,18 @@ test("a transfer that a lowered limit rejects fails as too large, and alone", as
 });
 
 test("a record that is too large becomes the unchanged bytes", async (fixture) => {
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const { bq, seen } = fixture.client({ deadLetter: true });
-  await bq.handle(U, fail).consume({ maxMessages: 1, waitMs: 30_000 });
-  assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.dead)], [[], [B0]]);
+  await bq.handle(SAMPLE_URN, fail).consume({ maxMessages: 1, waitMs: 30_000 });
+  assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.dead)], [[], [
+    SAMPLE_BODY,
+  ]]);
   assert.deepEqual(seen.of("warning").map(({ code }) => code), ["tooLarge"]);
 }, { maxBytes: 1_024 });
 
 test("a worker warns at its start of a missing dead-letter queue", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: { queue: "missing" } });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => seen.of("warning").some(({ code }) => code === "noDeadLetterQueue"));
 });
 
@@ -119,7 +123,7 @@ test("a worker warns at its start if it may not send to its dead-letter queue", 
     url: `${url};EntityPath=${queue}`,
     credentials: { username: queue, password: "key" },
   });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   const warning = () => seen.of("warning").find(({ code }) => code === "noDeadLetterQueue");
   await eventually(() => warning() !== undefined);
   assert.match(warning()!.message, /is not allowed to send to the dead-letter queue 'failed-/);
@@ -127,7 +131,7 @@ test("a worker warns at its start if it may not send to its dead-letter queue", 
 
 test("a worker without deadLetter does not warn that messages are dropped", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: undefined as never });
-  await bq.handle(U, () => {}).consume({ waitMs: 0 });
+  await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
   assert.deepEqual(seen.of("warning").map(({ code }) => code), []);
 });
 
@@ -137,22 +141,24 @@ for (const sessions of [false, true]) {
     for (
       const settlement of [{ kind: "ack" }, { kind: "deadLetterNatively", reason: "x" }] as const
     ) {
-      await fixture.store(B0, { group_id: "one" });
+      await fixture.store(SAMPLE_BODY, { group_id: "one" });
       const [delivery] = await subscription.receive(1, 30_000);
       assert.equal(delivery!.key, "one");
       await fixture.call("configure", fixture.queue, { throttleSettles: 2 });
       assert.equal(await settleOne(subscription, delivery!, settlement), "settled");
     }
-    assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.subQueue)], [[], [B0]]);
+    assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.subQueue)], [[], [
+      SAMPLE_BODY,
+    ]]);
   }, { sessions });
 }
 
 test("a session is kept while it has messages, at a slow round trip", async (fixture) => {
-  await fixture.client().bq.publishMany(numbered(6, 1));
+  await fixture.client().bq.publishMany(numberedMessages(6, 1));
   const { proxy, url } = await proxyOf(fixture);
   const { bq } = fixture.client({}, { url });
   const requests = new Set<number>();
-  bq.handle(U, async () => {
+  bq.handle(SAMPLE_URN, async () => {
     proxy.delay(20, 20);
     requests.add((await fixture.call("state", fixture.queue)).sessionRequests);
   });
@@ -172,11 +178,11 @@ test("an overdue answer to a drain ends no lock", async (fixture) => {
   const subscription = await fixture.subscribe(
     await fixture.opened(fixture.make(), { clock, emit }),
   );
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const [first] = await subscription.receive(1, 30_000);
   hurry = true;
   assert.deepEqual(await subscription.receive(1, 0), []);
-  await fixture.store(B0);
+  await fixture.store(SAMPLE_BODY);
   const [second] = await subscription.receive(1, 30_000);
   for (const delivery of [first!, second!]) {
     assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
@@ -232,16 +238,16 @@ test("REST repeats a request that got no token or no connection", async (fixture
   const transport = await fixture.opened(
     serviceBusRest({ url: fixture.url, credentials: { getToken }, client }),
   );
-  assert.deepEqual(await transport.publish(fixture.queue, [{ body: bytes(B0) }]), [{
+  assert.deepEqual(await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]), [{
     status: "confirmed",
   }]);
-  assert.deepEqual([requests, await fixture.bodies()], [2, [B0]]);
+  assert.deepEqual([requests, await fixture.bodies()], [2, [SAMPLE_BODY]]);
 });
 
 test("a worker whose clock is behind does not overrate its lease", async (fixture) => {
   const clock = { ...systemClock, now: () => Date.now() - 3_000_000 };
   const subscription = await fixture.subscribe(await fixture.opened(fixture.make(), { clock }));
-  await fixture.store(B0, { message_annotations: { "x-opt-enqueued-time": new Date() } });
+  await fixture.store(SAMPLE_BODY, { message_annotations: { "x-opt-enqueued-time": new Date() } });
   const [delivery] = await subscription.receive(1, 30_000);
   // The lock lasts a minute; the rest is the age of the message.
   assert.ok(delivery!.leaseUntilMs! - clock.now() < 120_000);

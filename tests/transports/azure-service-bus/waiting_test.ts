@@ -7,17 +7,17 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import {
+  assertDeferredCrasherIsDeadLettered,
+  assertKeepsLeases,
+  assertOnlyCrashingMessageIsMoved,
+  assertOutlastsDeferrals,
+  assertOutlastsPauses,
   type CountingQueue,
-  endsDeferredAuthor,
-  keepsLeases,
-  movesOnlyTheAuthor,
-  outlastsDeferrals,
-  outlastsPauses,
 } from "../../fixtures/counted_returns.ts";
 import { eventually } from "../../fixtures/harness.ts";
-import { type Fixture, numbered, peerTests } from "./fixture.ts";
+import { type Fixture, numberedMessages, peerTests } from "./fixture.ts";
 
 const it = peerTests();
 
@@ -27,14 +27,14 @@ function queueOf(fixture: Fixture): CountingQueue {
 
 it(
   "a message is deferred more often than MaxDeliveryCount",
-  (fixture) => outlastsDeferrals(queueOf(fixture), 8),
+  (fixture) => assertOutlastsDeferrals(queueOf(fixture), 8),
   { maxDeliveryCount: 5 },
 );
 
 // Contract: A14.
 it(
   "messages that only wait outlast more pauses than MaxDeliveryCount",
-  (fixture) => outlastsPauses(queueOf(fixture), 8),
+  (fixture) => assertOutlastsPauses(queueOf(fixture), 8),
   {
     maxDeliveryCount: 5,
     duplicateDetection: true,
@@ -43,12 +43,12 @@ it(
 );
 it(
   "the lock of a message that waits for a limit is renewed",
-  (fixture) => keepsLeases(queueOf(fixture)),
+  (fixture) => assertKeepsLeases(queueOf(fixture)),
   { lockMs: 2_000 },
 );
 it(
   "a message that ends its workers is moved alone",
-  (fixture) => movesOnlyTheAuthor(queueOf(fixture)),
+  (fixture) => assertOnlyCrashingMessageIsMoved(queueOf(fixture)),
   {
     maxDeliveryCount: 4,
     lockMs: 1_000,
@@ -56,7 +56,7 @@ it(
 );
 it(
   "a message that ends its workers gets its record, though it is deferred in between",
-  (fixture) => endsDeferredAuthor(queueOf(fixture)),
+  (fixture) => assertDeferredCrasherIsDeadLettered(queueOf(fixture)),
   { maxDeliveryCount: 5, lockMs: 1_000 },
 );
 
@@ -66,7 +66,7 @@ for (const sessions of [false, true]) {
     async (fixture) => {
       const warningsOf = async (options: object): Promise<string[]> => {
         const { bq, seen } = fixture.client({ deadLetter: true, ...options });
-        await bq.handle(U, () => {}).consume({ waitMs: 0 });
+        await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
         return seen.of("warning").map(({ code, exception }) => exception ?? code);
       };
       assert.deepEqual(await warningsOf({ deadLetter: false }), []);
@@ -89,7 +89,7 @@ it("on a topic's subscription, only a worker whose messages may wait warns", asy
   await fixture.call("configure", queue, {});
   for (const circuitBreaker of [false, true]) {
     const { bq, seen } = fixture.client({ deadLetter: false, circuitBreaker });
-    await bq.handle(U, () => {}).consume({ queue, waitMs: 0 });
+    await bq.handle(SAMPLE_URN, () => {}).consume({ queue, waitMs: 0 });
     const codes = seen.of("warning").map(({ code }) => code);
     assert.deepEqual(codes, circuitBreaker ? ["promiseLimited"] : []);
   }
@@ -97,9 +97,9 @@ it("on a topic's subscription, only a worker whose messages may wait warns", asy
 
 it("a worker looks ahead by at most ten messages, and each is delivered once", async (fixture) => {
   const { bq, seen } = fixture.client({ concurrency: 2 });
-  await bq.publishMany(numbered(200));
+  await bq.publishMany(numberedMessages(200));
   let [most, deliveries] = [0, 0];
-  bq.handle(U, (_, { attempt }) => {
+  bq.handle(SAMPLE_URN, (_, { attempt }) => {
     most = Math.max(most, bq.health().queues[0]!.inFlight);
     deliveries += attempt;
   });
@@ -110,16 +110,16 @@ it("a worker looks ahead by at most ten messages, and each is delivered once", a
 });
 
 it("a copy that the service refuses is reported, and its message is requeued", async (fixture) => {
-  await fixture.store(B0, {}, 7);
+  await fixture.store(SAMPLE_BODY, {}, 7);
   await fixture.call("configure", fixture.queue, { sendDisabled: true });
   const { bq, seen } = fixture.client({ deadLetter: true });
-  bq.handleBatch(U, () => {}, { maxSize: 2, maxWaitMs: 600_000 });
+  bq.handleBatch(SAMPLE_URN, () => {}, { maxSize: 2, maxWaitMs: 600_000 });
   void bq.run();
   await eventually(() => bq.health().queues[0]?.inFlight === 1, { timeoutMs: 60_000 });
   bq.pause();
   await seen.waitFor("returned", { timeoutMs: 60_000 });
   assert.deepEqual(seen.of("warning").map(({ code }) => code), ["returnRefused"]);
-  assert.deepEqual(await fixture.bodies(), [B0]);
+  assert.deepEqual(await fixture.bodies(), [SAMPLE_BODY]);
 });
 
 for (
@@ -131,7 +131,7 @@ for (
   it(`a throttled copy is given up when ${when}`, async (fixture) => {
     // Two of the default ten deliveries are left after this one, so a requeue needs a copy.
     const earlierDeliveries = 7;
-    await fixture.store(B0, {}, earlierDeliveries);
+    await fixture.store(SAMPLE_BODY, {}, earlierDeliveries);
     const transport = await fixture.transport();
     const subscription = await fixture.subscribe(transport);
     const [delivery] = await subscription.receive(1, 30_000);
@@ -148,6 +148,6 @@ for (
     // Sends keep their order, so a copy that was still pending would arrive before this message.
     await fixture.call("configure", fixture.queue, { throttle: 0 });
     await transport.publish(fixture.queue, [{ body: new TextEncoder().encode("later") }]);
-    assert.deepEqual(await fixture.bodies(), [B0, "later"]);
+    assert.deepEqual(await fixture.bodies(), [SAMPLE_BODY, "later"]);
   }, { lockMs });
 }

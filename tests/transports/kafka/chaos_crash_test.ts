@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, platformPath } from "../../fixtures/harness.ts";
-import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
+import { brokerCrashTests, standardFaultsOf } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { kafkaFixture, type KafkaScenario, PARTITIONS } from "./scenario.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
 import { type ChaosFixture, scenarioTest } from "../../fixtures/chaos/fixture.ts";
@@ -105,7 +105,7 @@ scenarioTest(
 );
 
 brokerCrashTests(fixture, {
-  blows: blowsTo(fixture, { frozen: "frozen beyond the session" }),
+  blows: standardFaultsOf(fixture, { frozen: "frozen beyond the session" }),
   concurrency: PARTITIONS,
   inFlight: UNCOMMITTED,
 });

@@ -10,7 +10,7 @@ import kafkajs from "kafkajs";
 import assert from "node:assert/strict";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { fresh } from "./fixture.ts";
+import { uniqueName } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -20,7 +20,7 @@ test(
   async () => {
     const brokers = [`127.0.0.1:${broker().port}`];
     const client = kafkajsClient(new kafkajs.Kafka({ brokers, logLevel: 0 }));
-    const [queue, options] = [fresh(), { retryTiersMs: [1_000], prefix: "p." }];
+    const [queue, options] = [uniqueName(), { retryTiersMs: [1_000], prefix: "p." }];
     try {
       const missing = (await checkTopics(client, [queue], options)).map(({ topic }) => topic);
       assert.deepEqual(missing, ["", ".retry.1", ".dlq"].map((end) => `p.${queue}${end}`));

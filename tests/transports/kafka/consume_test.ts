@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { runningMs } from "../../fixtures/timers.ts";
@@ -30,11 +30,14 @@ for (const [name, options] of Object.entries(clients)) {
     () =>
       withGroupFixture(broker(), options(), async (group) => {
         const queue = await group.newQueue(3);
-        const records = Array.from({ length: 60 }, (_, n) => ({ value: B0, partition: n % 3 }));
+        const records = Array.from(
+          { length: 60 },
+          (_, n) => ({ value: SAMPLE_BODY, partition: n % 3 }),
+        );
         await group.fixture.write(queue, records);
         const { bq } = group.client(queue);
         // The handlers take a moment, so that records wait behind them.
-        bq.handle(U, () => systemClock.sleep(5));
+        bq.handle(SAMPLE_URN, () => systemClock.sleep(5));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);
         const tookMs = await runningMs(async () => {

@@ -7,7 +7,7 @@
 
 import { exampleTests } from "../../fixtures/examples.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { fresh } from "./fixture.ts";
+import { uniqueName } from "./fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -17,7 +17,7 @@ exampleTests({
   files: "kafka",
   ignore,
   url: () => broker().url,
-  queue: fresh,
+  queue: uniqueName,
   prints: [/order 1042, attempt 1/, /order 3, attempt 2/, /reminded of order 1042/],
   omits: /check:/,
 });

@@ -12,7 +12,7 @@ import { createTopics } from "@bq/kafka";
 import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { type Platform, platformPath, test } from "../../fixtures/harness.ts";
-import { fresh } from "./fixture.ts";
+import { uniqueName } from "./fixture.ts";
 import process from "node:process";
 
 const ignore = await absentKafka({ own: true });
@@ -68,7 +68,7 @@ async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise
 let queue: Promise<string> | undefined;
 function made(): Promise<string> {
   return queue ??= (async () => {
-    const name = fresh();
+    const name = uniqueName();
     await createTopics(broker().url, [name], { partitions: 1 });
     return name;
   })();

@@ -7,13 +7,13 @@
 
 import assert from "node:assert/strict";
 import { toPublishOutcome } from "../../../transports/kafka/publisher.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { type ConsumerSetup, kafka, type KafkaClient, RetryReinjector } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import type { OutgoingRecord } from "../../../transports/kafka/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { contextOf, fresh, openFixture } from "./fixture.ts";
+import { contextOf, openFixture, uniqueName } from "./fixture.ts";
 import { untilTimersEnd } from "../../fixtures/timers.ts";
 
 /** The part of kafkajs' administration that is used. */
@@ -24,12 +24,15 @@ test(
   "a dead-letter topic that is made later gets every message that waits for it",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = fresh();
+      const queue = uniqueName();
       await group.fixture.topic(queue, 6);
-      const records = Array.from({ length: 6 }, (_, partition) => ({ value: B0, partition }));
+      const records = Array.from(
+        { length: 6 },
+        (_, partition) => ({ value: SAMPLE_BODY, partition }),
+      );
       await group.fixture.write(queue, records);
       const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: true });
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
       const stop = group.work(bq, 6);
@@ -54,9 +57,9 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
-      await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+      await group.fixture.write(queue, [{ value: SAMPLE_BODY }, { value: SAMPLE_BODY }]);
       const { bq, seen } = group.client(queue, { maxAttempts: 1, deadLetter: "dead records" });
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
       const stop = group.work(bq);
@@ -75,12 +78,12 @@ test(
       const queue = await group.newQueue(1);
       const numbers: number[] = [];
       const { bq, seen } = group.client(queue);
-      bq.handle(U, ({ id }) => void numbers.push(Number(id)));
+      bq.handle(SAMPLE_URN, ({ id }) => void numbers.push(Number(id)));
       const write = (from: number, count: number): Promise<void> =>
         group.fixture.write(
           queue,
           Array.from({ length: count }, (_, n) => ({
-            value: B0.replace('"id":7', `"id":${from + n}`),
+            value: SAMPLE_BODY.replace('"id":7', `"id":${from + n}`),
           })),
         );
       await write(0, 10);
@@ -106,13 +109,13 @@ test(
   "an unsent record is not sent after close()",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = fresh();
+      const queue = uniqueName();
       // A client that still tries has a timer for its next try.
       await untilTimersEnd(async () => {
         const { bq } = group.client(queue, { shutdownTimeoutMs: 1_000 });
         const publishes = Array.from(
           { length: 3 },
-          (_, n) => bq.publish(U, { n }, { timeoutMs: 1_500 }),
+          (_, n) => bq.publish(SAMPLE_URN, { n }, { timeoutMs: 1_500 }),
         );
         const results = await Promise.allSettled(publishes);
         assert.deepEqual(results.map(({ status }) => status), Array(3).fill("rejected"));

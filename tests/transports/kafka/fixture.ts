@@ -22,7 +22,7 @@ import { eventually } from "../../fixtures/harness.ts";
 import kafkajs from "kafkajs";
 
 /** Times that let a test see a rebalance soon, in milliseconds. */
-export const FAST = {
+export const FAST_REBALANCE = {
   sessionTimeoutMs: 10_000,
   rebalanceTimeoutMs: 20_000,
   heartbeatIntervalMs: 100,
@@ -30,7 +30,7 @@ export const FAST = {
 } as const;
 
 /** A name for a queue, a group or a topic that no test has used before. */
-export function fresh(kind: string = "q"): string {
+export function uniqueName(kind: string = "q"): string {
   return `${kind}-${crypto.randomUUID().slice(0, 13)}`;
 }
 
@@ -143,7 +143,7 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
         );
       });
       // The broker reports a setting before it applies it, but applies it before the next change.
-      const marker = fresh("marker");
+      const marker = uniqueName("marker");
       await client.createTopics([{ topic: marker, partitions: 1, configs: {} }]);
       await awaitTopics(client, [marker]);
     },
@@ -175,8 +175,8 @@ async function readOnce(client: KafkaClient, topic: string): Promise<IncomingRec
   const found: IncomingRecord[] = [];
   const done = Promise.withResolvers<void>();
   const consumer = client.consumer({
-    ...FAST,
-    groupId: fresh("reader"),
+    ...FAST_REBALANCE,
+    groupId: uniqueName("reader"),
     topics: [topic],
     maxBytesPerPartition: 1_048_576,
     clock: systemClock,

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { type KafkaClient, kafkajsClient, platformaticClient } from "@bq/kafka";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { kafkaOf, type RawRecord } from "./fixture.ts";
@@ -26,7 +26,11 @@ function range(from: number, to: number): number[] {
 
 /** Numbered records of one key, in one partition. */
 function numbered(ids: readonly number[], partition: number = 0): RawRecord[] {
-  return ids.map((id) => ({ value: B0.replace('"id":7', `"id":${id}`), key: "one", partition }));
+  return ids.map((id) => ({
+    value: SAMPLE_BODY.replace('"id":7', `"id":${id}`),
+    key: "one",
+    partition,
+  }));
 }
 
 /** A transport, and the member id of each of its joins. */
@@ -53,7 +57,7 @@ async function pauseBeyondSession(group: GroupFixture, client: KafkaClient): Pro
   const { joins, transport } = watchingJoins(group, client);
   const paused = group.client(queue, { deadLetter: true }, transport);
   const came: number[] = [];
-  paused.bq.handle(U, ({ id }) => {
+  paused.bq.handle(SAMPLE_URN, ({ id }) => {
     if (came.push(Number(id)) === 1) paused.bq.pause();
   });
   const write = (ids: number[]) =>
@@ -67,7 +71,7 @@ async function pauseBeyondSession(group: GroupFixture, client: KafkaClient): Pro
   assert.equal(joins.length, joinsBefore, "a pause causes no rebalance");
 
   const other = group.client(queue, { deadLetter: true });
-  other.bq.handle(U, ({ id }) => void came.push(Number(id)));
+  other.bq.handle(SAMPLE_URN, ({ id }) => void came.push(Number(id)));
   group.work(other.bq);
   await other.seen.waitFor(() => other.seen.of("handled").length >= 9);
   await eventually(() => joins.length > joinsBefore);
@@ -113,13 +117,16 @@ test(
           if ((ctx.data as { id: number }).id === 3) await goOn.promise;
         },
       });
-      bq.handleBatch(U, (items) => void batches.push(items.map(({ data }) => Number(data["id"]))), {
+      bq.handleBatch(SAMPLE_URN, (items) =>
+        void batches.push(items.map(({ data }) => Number(data["id"]))), {
         maxSize: 10,
         maxWaitMs: 60_000,
       });
       await group.fixture.write(queue, numbered(range(0, 30)));
       group.work(bq);
-      await seen.waitFor(() => seen.of("handled").length === 9);
+      await seen.waitFor(() =>
+        seen.of("handled").length === 9
+      );
       await eventually(async () => await committed() >= 3n);
       assert.equal(await committed(), 3n);
       assert.equal(batches.length, 1, "the next batch of the partition waits");
@@ -137,7 +144,7 @@ test(
       const queue = await group.newQueue(1);
       const { bq } = group.client(queue, { deadLetter: true });
       const came: number[] = [];
-      bq.handleBatch(U, (items) => {
+      bq.handleBatch(SAMPLE_URN, (items) => {
         for (const { data, fail } of items) if (came.push(Number(data["id"])) === 2) fail("once");
       }, { maxSize: 4, maxWaitMs: 60_000 });
       await group.fixture.write(queue, numbered(range(0, 7)));
@@ -160,7 +167,7 @@ for (const order of ["partition", "key"] as const) {
         const [first, second] = [0, 1].map(() => {
           const transport = group.transport({ rebalanceTimeoutMs: 120_000 });
           const client = group.client(queue, { deadLetter: true }, transport);
-          client.bq.handleBatch(U, async (items) => {
+          client.bq.handleBatch(SAMPLE_URN, async (items) => {
             came.push(...items.map(({ data }) => Number(data["id"])));
             await goOn.promise;
           }, { maxSize: 5, maxWaitMs: 60_000 });

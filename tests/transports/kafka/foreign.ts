@@ -7,7 +7,7 @@
 
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import type { Recorder } from "@bq/core/testing";
-import { b0, U } from "../../contract/vectors.ts";
+import { SAMPLE_URN, sampleBodyWith } from "../../contract/vectors.ts";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { eventually, test, type TestOptions } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
@@ -25,7 +25,7 @@ export const CLIENTS: {
 
 /** A body with a number. */
 export function bodyOf(n: number, pad: string = ""): string {
-  return b0({ data: `"data":{"id":${n},"pad":"${pad}"}` });
+  return sampleBodyWith({ data: `"data":{"id":${n},"pad":"${pad}"}` });
 }
 
 /** Bodies with the numbers from one to the other. */
@@ -49,10 +49,10 @@ export interface Collecting {
 }
 
 /** Starts a worker that collects the numbers of what it handles. */
-export function collect(group: GroupFixture, queue: string): Collecting {
+export function startCollectingWorker(group: GroupFixture, queue: string): Collecting {
   const numbers: number[] = [];
   const { bq, seen } = group.client(queue);
-  bq.handle(U, ({ id }) => void numbers.push(Number(id)));
+  bq.handle(SAMPLE_URN, ({ id }) => void numbers.push(Number(id)));
   return { numbers, seen, stop: group.work(bq) };
 }
 
@@ -79,7 +79,7 @@ export async function untilCommitted(group: GroupFixture, topic: string): Promis
 }
 
 /** Runs one test with both clients, beside Java's. */
-export function withBoth(
+export function withBothClients(
   broker: () => RunningBroker,
   title: string,
   options: TestOptions,

@@ -10,16 +10,16 @@ import { kafka, type KafkaOptions, type KafkaTransport, platformaticClient } fro
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
-import { contextOf, FAST, type Fixture, fresh, openFixture } from "./fixture.ts";
+import { contextOf, FAST_REBALANCE, type Fixture, openFixture, uniqueName } from "./fixture.ts";
 
 /** Everything that one test uses; what is made here is closed at its end. */
 export class GroupFixture extends QueueFixture {
   /** A client beside the transport. */
   readonly fixture: Fixture;
   /** The group of its workers. */
-  readonly groupId: string = fresh("group");
+  readonly groupId: string = uniqueName("group");
   /** The group of its re-injectors. */
-  readonly reinjectGroupId: string = fresh("reinject");
+  readonly reinjectGroupId: string = uniqueName("reinject");
   /** Events of the transports that were opened without a client. */
   readonly events: TransportEvent[] = [];
   readonly #broker: Pick<RunningBroker, "port">;
@@ -39,7 +39,7 @@ export class GroupFixture extends QueueFixture {
 
   /** Makes a queue with its topics. */
   async newQueue(partitions: number = 3): Promise<string> {
-    const queue = fresh();
+    const queue = uniqueName();
     const { retryTiersMs = [], prefix = "" } = this.#options;
     await this.fixture.topics([queue], { retryTiersMs, prefix, partitions });
     return queue;
@@ -51,7 +51,7 @@ export class GroupFixture extends QueueFixture {
     const where = options.client ?? options.url ?? this.#options.client;
     const transport = kafka({
       ...(where === undefined ? { url: `kafka://127.0.0.1:${this.#broker.port}` } : {}),
-      ...FAST,
+      ...FAST_REBALANCE,
       groupId,
       reinjectGroupId,
       // Most tests inspect the records on a tier.

@@ -7,7 +7,7 @@
 import type { SuiteFeatures, TransportHarness } from "@bq/core/testing";
 import { kafka, type KafkaOptions } from "@bq/kafka";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
-import { FAST, fresh, openFixture } from "./fixture.ts";
+import { FAST_REBALANCE, openFixture, uniqueName } from "./fixture.ts";
 
 /** The parts that a harness runs on. */
 export interface KafkaFixture {
@@ -41,18 +41,18 @@ export function kafkaHarness(harness: KafkaFixture): TransportHarness {
   const fixture = openFixture(broker);
   const queues: string[] = [];
   // A group of its own: one for all tests would rebalance whenever any of them starts or ends.
-  const groups = { groupId: fresh("group"), reinjectGroupId: fresh("reinject") };
+  const groups = { groupId: uniqueName("group"), reinjectGroupId: uniqueName("reinject") };
   return {
     transport: () =>
       kafka({
         ...(given?.(broker) ?? { url: broker.url }),
-        ...FAST,
+        ...FAST_REBALANCE,
         ...groups,
         retryTiersMs: tiersMs,
         ...harness.options,
       }),
     async queue() {
-      const queue = fresh();
+      const queue = uniqueName();
       queues.push(queue);
       await fixture.topics([queue], { retryTiersMs: tiersMs });
       return queue;

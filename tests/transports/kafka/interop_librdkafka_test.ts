@@ -10,11 +10,11 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { fileURLToPath } from "node:url";
 import type { Compression } from "@bq/kafka";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
-import { bodiesOf, CLIENTS, collect, numbersOf, undecodableOf } from "./foreign.ts";
+import { bodiesOf, CLIENTS, numbersOf, startCollectingWorker, undecodableOf } from "./foreign.ts";
 import { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, python } from "../../fixtures/interop/python.ts";
 
@@ -40,14 +40,17 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
             const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG)];
             await peer.ask("send", { topic: queue, partition: 0, codec, values });
             const { bq } = group.client(queue, {}, group.transport({ compression: codec }));
-            const items = numbersOf(31, 60).map((id) => ({ message: U, data: { id, pad: LONG } }));
+            const items = numbersOf(31, 60).map((id) => ({
+              message: SAMPLE_URN,
+              data: { id, pad: LONG },
+            }));
             await bq.publishMany(items);
             const read = await peer.ask<{ values: string[] }>("read", { topic: queue, count: 60 });
             const numbers = read.values.map((value) =>
               JSON.parse(Buffer.from(value, "base64").toString()).data.id
             );
             assert.deepEqual(numbers, numbersOf(1, 60), codec);
-            const worker = collect(group, queue);
+            const worker = startCollectingWorker(group, queue);
             await eventually(() => worker.numbers.length >= 60);
             await worker.stop();
             assert.deepEqual(worker.numbers, numbersOf(1, 60), codec);

@@ -13,7 +13,7 @@ import { fieldText } from "../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST, headersOf } from "./fixture.ts";
+import { FAST_REBALANCE, headersOf } from "./fixture.ts";
 import { DATA, type Handled, TRACE, URN } from "../../fixtures/interop/messages.ts";
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, startPythonOn } from "../../fixtures/interop/python.ts";
@@ -52,7 +52,7 @@ async function withOurReinjector(
     queues: [queue],
     retryTiersMs: TIERS,
     reinjectGroupId: group.reinjectGroupId,
-    ...FAST,
+    ...FAST_REBALANCE,
   });
   const running = reinjector.run({ signal: stopping.signal });
   running.catch(() => {});

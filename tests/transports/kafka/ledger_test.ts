@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { BabelQueue, PublishUncertainError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { createTopics, kafka, type KafkaOptions, platformaticClient } from "@bq/kafka";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -19,7 +19,7 @@ import {
   startKafkaTrio,
 } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { fresh } from "./fixture.ts";
+import { uniqueName } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
 const ignore = await absentKafka({ own: true });
@@ -68,7 +68,7 @@ class Ledger {
         ...n % 5 === 0 && { delayMs: 500 },
       };
       publishes.push(
-        bq.publish(U, { n }, options).then(
+        bq.publish(SAMPLE_URN, { n }, options).then(
           () => this.confirmed.push(n),
           (error) =>
             (error instanceof PublishUncertainError ? this.uncertain : this.failed).push(n),
@@ -125,10 +125,10 @@ test(
     const flows = () => Promise.all([...ledgers.values()].map((ledger) => ledger.flows()));
     try {
       for (const [name, where] of Object.entries(clients)) {
-        const [queue, ledger] = [fresh(), new Ledger()];
+        const [queue, ledger] = [uniqueName(), new Ledger()];
         const size = { partitions: PARTITIONS, replicas: 3 };
         await eventually(() => createTopics({ url, retryTiersMs }, [queue], size), LONG);
-        const groups = { groupId: fresh("group"), reinjectGroupId: fresh("reinject") };
+        const groups = { groupId: uniqueName("group"), reinjectGroupId: uniqueName("reinject") };
         const [publisher, ...workers] = [0, 1, 2, 3].map(() =>
           new BabelQueue(kafka({ ...where(), ...groups, retryTiersMs }), {
             queue,
@@ -139,7 +139,7 @@ test(
         );
         opened.push(publisher!, ...workers);
         for (const worker of workers) {
-          worker.handle(U, ({ n }, { attempt }) => ledger.handle(Number(n), attempt));
+          worker.handle(SAMPLE_URN, ({ n }, { attempt }) => ledger.handle(Number(n), attempt));
           running.push(
             worker.run({ concurrency: PARTITIONS }).then(() => undefined, (error) => error),
           );

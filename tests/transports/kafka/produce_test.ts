@@ -14,7 +14,7 @@ import {
 } from "../../../transports/kafka/clients/kafkajs/internals/mod.ts";
 import { buildPublishRecord } from "../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
@@ -22,10 +22,10 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test("a record is written with the time of its envelope", () => {
-  const body = bytes(B0);
+  const body = bytes(SAMPLE_BODY);
   const place = { topic: "shop", tiersMs: [], nowMs: 7 };
   const { timestampMs } = buildPublishRecord({ body }, undefined, place);
-  assert.equal(timestampMs, JSON.parse(B0).meta.created_at);
+  assert.equal(timestampMs, JSON.parse(SAMPLE_BODY).meta.created_at);
 });
 
 // Contract: K2, K3.
@@ -37,7 +37,7 @@ test(
       const queue = await group.newQueue(1);
       const { bq } = group.client(queue);
       const keys = [undefined, "", "c-77", new Uint8Array([0, 255])];
-      for (const key of keys) await bq.publish(U, {}, key === undefined ? {} : { key });
+      for (const key of keys) await bq.publish(SAMPLE_URN, {}, key === undefined ? {} : { key });
       const records = await group.fixture.read(queue);
       assert.deepEqual(records.map(({ key }) => key && [...key]), [
         null,

@@ -12,10 +12,10 @@ import { Buffer } from "node:buffer";
 import { connect } from "node:net";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import kafkajs, { type Admin } from "kafkajs";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, SASL_OFFSET, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { fresh } from "./fixture.ts";
+import { uniqueName } from "./fixture.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
 
 const conf = Object.entries({
@@ -46,7 +46,7 @@ function tokenOf(user: string, lifeMs: number = 3_600_000): string {
 
 /** Makes a user with these rights and no other. */
 async function userWith({ fixture }: GroupFixture, rights: readonly Right[]): Promise<string> {
-  const user = fresh("user");
+  const user = uniqueName("user");
   const admin = fixture.kafka.admin() as unknown as Admin;
   await admin.connect();
   await admin.createAcls({
@@ -61,7 +61,7 @@ async function userWith({ fixture }: GroupFixture, rights: readonly Right[]): Pr
     })),
   }).finally(() => admin.disconnect());
   // The broker applies changes in their order.
-  await fixture.topic(fresh("marker"), 1);
+  await fixture.topic(uniqueName("marker"), 1);
   return user;
 }
 
@@ -98,7 +98,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
     `${name}: a publisher needs Write, and a reader counts, peeks and works with Read`,
     async (group, queue) => {
       const writer = group.client(queue, {}, await transportOf(group, [[TOPIC, queue, WRITE]])).bq;
-      await writer.publish(U, {});
+      await writer.publish(SAMPLE_URN, {});
       const rights: Right[] = [[TOPIC, queue, READ], [GROUP, group.groupId, READ]];
       const { bq } = group.client(
         queue,
@@ -107,9 +107,9 @@ for (const [name, optionsOf] of Object.entries(clients)) {
       );
       assert.equal((await bq.size(queue)).ready, 1);
       assert.equal((await Array.fromAsync(bq.peek(queue))).length, 1);
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       assert.equal((await bq.consume({ maxMessages: 1, waitMs: 60_000 })).handled, 1);
-      await assert.rejects(bq.publish(U, {}), {
+      await assert.rejects(bq.publish(SAMPLE_URN, {}), {
         code: "publish_failed",
         message: new RegExp(`needs the right Write on the topic '${queue}'`),
       });
@@ -127,11 +127,11 @@ for (const [name, optionsOf] of Object.entries(clients)) {
       ], { reinject: true });
       const { bq, seen } = group.client(queue, { maxAttempts: 2, deadLetter: true }, transport);
       const attempts: number[] = [];
-      bq.handle(U, (_, { attempt }) => {
+      bq.handle(SAMPLE_URN, (_, { attempt }) => {
         attempts.push(attempt);
         throw new Error("fails");
       });
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       group.work(bq);
       await eventually(async () => (await group.fixture.read(dead)).length === 1, LONG);
       assert.deepEqual([attempts, seen.of("warning")], [[1, 2], []]);
@@ -149,10 +149,10 @@ for (const [name, optionsOf] of Object.entries(clients)) {
           ...[group.groupId, group.reinjectGroupId].map((id): Right => [GROUP, id, READ]),
         ], { reinject: true });
         const { bq, seen } = group.client(queue, { maxAttempts: 2 }, transport);
-        bq.handle(U, (_, { attempt }) => {
+        bq.handle(SAMPLE_URN, (_, { attempt }) => {
           if (attempt === 1) throw new Error("fails");
         });
-        await bq.publish(U, {});
+        await bq.publish(SAMPLE_URN, {});
         group.work(bq);
         await eventually(() => seen.of("handled").length === 1, LONG);
       }
@@ -162,7 +162,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
   it(
     `${name}: a count needs Describe, and a missing right is an error, not 0`,
     async (group, queue) => {
-      await group.client(queue).bq.publish(U, {});
+      await group.client(queue).bq.publish(SAMPLE_URN, {});
       const onTopic: Right = [TOPIC, queue, DESCRIBE];
       const onGroup: Right = [GROUP, group.groupId, DESCRIBE];
       const tool = async (rights: Right[]) =>
@@ -195,10 +195,10 @@ for (const [name, optionsOf] of Object.entries(clients)) {
     const { bq, seen } = group.client(queue, {}, transport);
     const publisher = group.client(queue).bq;
     let [published, handled] = [0, 0];
-    bq.handle(U, () => void handled++);
+    bq.handle(SAMPLE_URN, () => void handled++);
     group.work(bq);
     const passes = async (): Promise<void> => {
-      await publisher.publish(U, {});
+      await publisher.publish(SAMPLE_URN, {});
       published++;
       await eventually(() => handled >= published, LONG);
     };

@@ -25,7 +25,7 @@ export interface Scripted {
 }
 
 /** A consumer of a place, whose commits are answered in turn; those beyond the answers are accepted. */
-export function scripted(place: TopicPartition, answers: readonly Answer[] = []): Scripted {
+export function scriptedConsumer(place: TopicPartition, answers: readonly Answer[] = []): Scripted {
   const record: IncomingRecord = {
     ...place,
     offset: 7n,

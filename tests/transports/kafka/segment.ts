@@ -26,7 +26,7 @@ const WRITE = `printf '%b' "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc status=
  * @param change Changes its bytes.
  * @param sound Whether its checksum is made right again.
  */
-export async function spoil(
+export async function corruptSegment(
   broker: RunningBroker,
   partition: string,
   offset: bigint,

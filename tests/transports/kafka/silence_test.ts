@@ -16,10 +16,10 @@ import { Consumer, Producer } from "@platformatic/kafka";
 import { BrokerConnection } from "../../../transports/kafka/connection.ts";
 import { resolveOptions } from "../../../transports/kafka/options.ts";
 import { Sockets } from "../../../transports/kafka/clients/kafkajs/sockets.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka, startProxy } from "../../fixtures/brokers/mod.ts";
 import { absentPlatforms, child, eventually, test } from "../../fixtures/harness.ts";
-import { contextOf, fresh } from "./fixture.ts";
+import { contextOf, uniqueName } from "./fixture.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 
 const ignore = await absentKafka() || absentPlatforms("node24");
@@ -43,7 +43,7 @@ test(
         return socket;
       };
       const { bq } = group.client(queue, {}, group.transport({ clientOptions: { socketFactory } }));
-      await bq.publish(U, { name: "slow-write" }, { timeoutMs: 120_000 });
+      await bq.publish(SAMPLE_URN, { name: "slow-write" }, { timeoutMs: 120_000 });
       assert.equal(writes, 1);
     }),
   { ignore, timeoutMs: 180_000 },
@@ -84,7 +84,7 @@ test(
       );
       await bq.connect();
       const before = dials;
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       assert.equal((await bq.size(queue)).ready, 1);
       assert.deepEqual([before > 0, dials], [true, before]);
     }),
@@ -138,11 +138,14 @@ test(
       silent.stall();
       const bootstrapBrokers = [silent.port, broker().port].map((port) => `127.0.0.1:${port}`);
       const client = platformaticClient({ bootstrapBrokers, requestTimeout: 12_000 });
-      const { bq } = group.client(queue, {}, kafka({ client, groupId: fresh("group") }));
+      const { bq } = group.client(queue, {}, kafka({ client, groupId: uniqueName("group") }));
       await eventually(() => bq.connect(), { timeoutMs: 120_000 });
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       // A consumer tries each request only once, so it would never get past that host.
-      const { handled } = await bq.handle(U, () => {}).consume({ maxMessages: 1, waitMs: 60_000 });
+      const { handled } = await bq.handle(SAMPLE_URN, () => {}).consume({
+        maxMessages: 1,
+        waitMs: 60_000,
+      });
       assert.equal(handled, 1);
     }),
   { ignore, timeoutMs: 240_000 },
@@ -164,13 +167,13 @@ test(
       const queue = await group.newQueue(1);
       const bootstrapBrokers = [`127.0.0.1:${broker().port}`];
       const client = platformaticClient({ bootstrapBrokers, requestTimeout: 8_000 });
-      const { bq } = group.client(queue, {}, kafka({ client, groupId: fresh("group") }));
+      const { bq } = group.client(queue, {}, kafka({ client, groupId: uniqueName("group") }));
       loseNextCall(Producer.prototype, "send");
-      await assert.rejects(bq.publish(U, {}, { timeoutMs: 120_000 }), {
+      await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 120_000 }), {
         code: "publish_uncertain",
         message: /not ended the write within 24000 ms/,
       });
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       assert.equal((await bq.size(queue)).ready, 1);
     }),
   { ignore },
@@ -184,11 +187,11 @@ test(
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const sleep = (ms: number, signal?: AbortSignal) =>
         systemClock.sleep(ms === 120_000 ? 10_000 : ms, signal);
-      const transport = kafka({ client, groupId: fresh("group") });
+      const transport = kafka({ client, groupId: uniqueName("group") });
       const { bq, seen } = group.client(queue, { clock: { ...systemClock, sleep } }, transport);
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       loseNextCall(Consumer.prototype, "fetch");
-      void bq.handle(U, () => {}).run();
+      void bq.handle(SAMPLE_URN, () => {}).run();
       await eventually(() => seen.of("handled").length === 1, { timeoutMs: 120_000 });
       assert.match(
         seen.of("receiveFailed")[0]!.error.message,

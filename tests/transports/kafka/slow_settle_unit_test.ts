@@ -15,7 +15,7 @@ import { resolveBroker } from "../../../transports/kafka/options.ts";
 import { retryTopic } from "../../../transports/kafka/tiers/choose_tier.ts";
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
-import { type Answer, scripted } from "./scripted.ts";
+import { type Answer, scriptedConsumer } from "./scripted.ts";
 
 const broken: Answer = () => {
   throw new Error("no connection");
@@ -25,7 +25,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   const clock = fakeClock();
   const place = { topic: retryTopic("shop", 1), partition: 0 };
   // A commit is tried for 15 s, ten times a second, before it is given up for a while.
-  const script = scripted(place, Array<Answer>(200).fill(broken));
+  const script = scriptedConsumer(place, Array<Answer>(200).fill(broken));
   const warnings: string[] = [];
   let writes = 0;
   const writeTogether = (): Promise<void> => Promise.resolve(void writes++);
@@ -66,7 +66,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
 
 test("a record whose settle took longer than the worker waits is redelivered", async () => {
   const clock = fakeClock();
-  const script = scripted({ topic: "shop", partition: 0 });
+  const script = scriptedConsumer({ topic: "shop", partition: 0 });
   const client = {
     connect: () => Promise.resolve(),
     send: () => new Promise<void>(() => {}),

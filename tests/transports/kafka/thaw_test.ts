@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { kafka, platformaticClient } from "@bq/kafka";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
@@ -27,7 +27,7 @@ test(
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const publishers = [{ url: broker().url }, { client }]
         .map((options) => group.client(queue, {}, kafka(options)).bq);
-      const publish = () => Promise.all(publishers.map((bq) => bq.publish(U, {})));
+      const publish = () => Promise.all(publishers.map((bq) => bq.publish(SAMPLE_URN, {})));
       await publish();
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2 * IDLE_MS);
       await publish();

@@ -20,7 +20,7 @@ import {
   startProxy,
   withLogin,
 } from "../../fixtures/brokers/mod.ts";
-import { B0, B2, U } from "../../contract/vectors.ts";
+import { BODY_AFTER_TWO_ATTEMPTS, SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withGroupFixture } from "./group_fixture.ts";
 import { contextOf } from "./fixture.ts";
@@ -58,14 +58,14 @@ test(
   async () => {
     const port = broker().port + SASL_OFFSET;
     const bq = new BabelQueue(kafka(`kafka://127.0.0.1:${port}`), { deadLetter: true });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     const wanted = {
       code: "connection",
       fatal: true,
       message: /127\.0\.0\.1:\d+ requires a login \(PLAIN\).*kafka:\/\/user:password@/,
     };
     await assert.rejects(bq.run(), wanted);
-    await assert.rejects(bq.publish(U, {}), /requires a login/);
+    await assert.rejects(bq.publish(SAMPLE_URN, {}), /requires a login/);
     await bq.close();
   },
   { ignore },
@@ -87,13 +87,13 @@ test(
       const queue = await group.newQueue(2);
       await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
       await group.fixture.write(queue, [
-        { value: B2, partition: 0, headers: { "bq-attempts": "2" } },
-        { value: B0, partition: 0 },
-        { value: B0, partition: 1 },
-        { value: B0, partition: 1 },
+        { value: BODY_AFTER_TWO_ATTEMPTS, partition: 0, headers: { "bq-attempts": "2" } },
+        { value: SAMPLE_BODY, partition: 0 },
+        { value: SAMPLE_BODY, partition: 1 },
+        { value: SAMPLE_BODY, partition: 1 },
       ]);
       const { bq, seen } = group.client(queue, { deadLetter: true });
-      bq.handle(U, (_, ctx) => {
+      bq.handle(SAMPLE_URN, (_, ctx) => {
         if (ctx.attempt === 3) throw new Error("fails");
       });
       const stop = group.work(bq);
@@ -117,10 +117,10 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
-      await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+      await group.fixture.write(queue, [{ value: SAMPLE_BODY }, { value: SAMPLE_BODY }]);
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
-      bq.handle(U, (_, ctx) => {
+      bq.handle(SAMPLE_URN, (_, ctx) => {
         attempts.push(ctx.attempt);
         if (attempts.length <= 2) throw new Error("not yet");
       });
@@ -148,7 +148,7 @@ test(
         assert.match(error.message, /2000000 bytes.*'max\.message\.bytes'.*1048588/);
         return true;
       });
-      await bq.publishRaw(queue, bytes(B0));
+      await bq.publishRaw(queue, bytes(SAMPLE_BODY));
       assert.equal((await group.fixture.read(queue)).length, 1);
     }),
   { ignore },
@@ -160,7 +160,10 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const transport = await group.open();
       for (const name of ["", "a b", "ü", "a".repeat(250)]) {
-        await assert.rejects(transport.publish(name, [{ body: bytes(B0) }]), BabelQueueError);
+        await assert.rejects(
+          transport.publish(name, [{ body: bytes(SAMPLE_BODY) }]),
+          BabelQueueError,
+        );
       }
     }),
   { ignore },
@@ -175,7 +178,7 @@ test("connections that are cut again and again lose nothing that was confirmed",
       const queue = await group.newQueue();
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 1 });
       const handled = new Set<string>();
-      bq.handle(U, (_, ctx) => {
+      bq.handle(SAMPLE_URN, (_, ctx) => {
         handled.add(ctx.messageId);
       });
       const stop = group.work(bq);
@@ -183,7 +186,10 @@ test("connections that are cut again and again lose nothing that was confirmed",
       const confirmed: string[] = [];
       for (let n = 0; n < 200; n++) {
         if (n % 40 === 20) proxy.cut();
-        await bq.publish(U, { n }, { key: `${n}` }).then((id) => confirmed.push(id), () => {});
+        await bq.publish(SAMPLE_URN, { n }, { key: `${n}` }).then(
+          (id) => confirmed.push(id),
+          () => {},
+        );
       }
       await eventually(() => confirmed.every((id) => handled.has(id)));
       assert.ok(confirmed.length >= 190, `${confirmed.length} were confirmed`);

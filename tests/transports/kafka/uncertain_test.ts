@@ -15,7 +15,7 @@ import {
   mayBeWrittenDespite,
   PartialWriteError,
 } from "../../../transports/kafka/errors.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka, startProxy } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { kafkaOf } from "./fixture.ts";
@@ -48,7 +48,10 @@ test(
         return socket;
       };
       const { bq } = group.client(queue, {}, group.transport({ clientOptions: { socketFactory } }));
-      await assert.rejects(bq.publish(U, { marker: "x".repeat(2_000) }), PublishUncertainError);
+      await assert.rejects(
+        bq.publish(SAMPLE_URN, { marker: "x".repeat(2_000) }),
+        PublishUncertainError,
+      );
       assert.deepEqual([writes, (await group.fixture.read(queue)).length], [2, 1]);
     }),
   { ignore },

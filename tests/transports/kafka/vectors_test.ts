@@ -22,8 +22,13 @@ import { buildForwardRecord, kafkaCounting } from "../../../transports/kafka/mes
 import { absentKafka, brokerOfFile, startKafka } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
-import { FAST, headersOf } from "./fixture.ts";
-import { B0, B2, TP, U } from "../../contract/vectors.ts";
+import { FAST_REBALANCE, headersOf } from "./fixture.ts";
+import {
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+} from "../../contract/vectors.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -41,7 +46,7 @@ function vector(
 /** A worker that fails whatever it knows takes one record. */
 async function workOn(group: GroupFixture, queue: string, options: object): Promise<string[]> {
   const { bq, seen } = group.client(queue, options);
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
   await bq.consume({ maxMessages: 1, waitMs: 20_000 });
@@ -92,25 +97,25 @@ test("without tiers neither a delay nor a retry has one, and the error says so",
 vector("bq-delay is the delay that was asked for", TIERS, async (group) => {
   const queue = await group.newQueue();
   const transport = await group.open();
-  const body = bytes(B0);
+  const body = bytes(SAMPLE_BODY);
   await transport.publish(queue, [{ body, delayMs: 1 }, { body, delayMs: 5_001 }]);
   for (const [tier, delay] of [[1, "1"], [2, "5001"]] as const) {
     const [written] = await group.fixture.read(retryTopic(queue, tier));
     const headers = new Map(headersOf(written!));
     assert.deepEqual([headers.get("bq-delay"), headers.get("bq-original-topic")], [delay, queue]);
-    assert.equal(fieldText(written!.value), B0);
+    assert.equal(fieldText(written!.value), SAMPLE_BODY);
   }
   await assert.rejects(transport.publish(queue, [{ body, delayMs: 1_800_001 }]), BabelQueueError);
 });
 
 vector("a second failure takes the second tier", TIERS, async (group) => {
   const queue = await group.newQueue();
-  await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": "1" } }]);
+  await group.fixture.write(queue, [{ value: SAMPLE_BODY, headers: { "bq-attempts": "1" } }]);
   await workOn(group, queue, { deadLetter: true });
   const [written] = await group.fixture.read(retryTopic(queue, 2));
   const headers = new Map(headersOf(written!));
   assert.deepEqual([headers.get("bq-attempts"), headers.get("bq-delay")], ["2", "30000"]);
-  assert.equal(fieldText(written!.value), B2);
+  assert.equal(fieldText(written!.value), BODY_AFTER_TWO_ATTEMPTS);
 });
 
 // Contract: K40.
@@ -126,10 +131,10 @@ test("a wait ends a tier after the record's time, and never later than a tier fr
 test("what is forwarded keeps its bytes, its key and every header but two", () => {
   const source = {
     topic: "shop.retry.1",
-    value: bytes(B0),
+    value: bytes(SAMPLE_BODY),
     key: bytes("k"),
     headers: [
-      ["traceparent", bytes(TP)],
+      ["traceparent", bytes(SAMPLE_TRACEPARENT)],
       ["bq-attempts", bytes("1")],
       ["bq-delay", bytes("5000")],
       ["bq-original-topic", bytes("shop")],
@@ -151,7 +156,11 @@ vector(
   async (group) => {
     for (const key of [null, "", "k"]) {
       const queue = await group.newQueue();
-      await group.fixture.write(queue, [{ value: B2, key, headers: { "bq-attempts": "2" } }]);
+      await group.fixture.write(queue, [{
+        value: BODY_AFTER_TWO_ATTEMPTS,
+        key,
+        headers: { "bq-attempts": "2" },
+      }]);
       await workOn(group, queue, { deadLetter: true });
       const [written] = await group.fixture.read(`${queue}.dlq`);
       assert.equal(written!.key === null ? null : fieldText(written!.key), key);
@@ -173,7 +182,10 @@ vector(
   TIERS,
   async (group) => {
     const queue = await group.newQueue();
-    await group.fixture.write(queue, [{ value: B2, headers: { "bq-attempts": "2" } }]);
+    await group.fixture.write(queue, [{
+      value: BODY_AFTER_TWO_ATTEMPTS,
+      headers: { "bq-attempts": "2" },
+    }]);
     assert.ok((await workOn(group, queue, { deadLetter: false })).includes("dropped"));
     assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     assert.deepEqual(await group.fixture.read(`${queue}.dlq`), []);
@@ -257,7 +269,10 @@ vector(
 // Contract: K4.
 vector("the first of two headers of a name counts", TIERS, async (group) => {
   const queue = await group.newQueue();
-  await group.fixture.write(queue, [{ value: B0, headers: { "bq-attempts": ["1", "2"] } }]);
+  await group.fixture.write(queue, [{
+    value: SAMPLE_BODY,
+    headers: { "bq-attempts": ["1", "2"] },
+  }]);
   const delivery = await group.one(await group.subscribeTo(queue));
   assert.deepEqual(delivery.counting, { replaces: 1 });
 });
@@ -268,7 +283,7 @@ vector(
   TIERS,
   async (group) => {
     const queue = await group.newQueue();
-    const headers = { "bq-job": U, "x-a": ["1", "2"], "bq-delay": "7" };
+    const headers = { "bq-job": SAMPLE_URN, "x-a": ["1", "2"], "bq-delay": "7" };
     await group.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
     const transport = await group.open();
     const subscription = await group.subscribeTo(queue, { transport });
@@ -287,7 +302,10 @@ vector("C194 a redrive keeps each key: bytes, empty and null", [], async (group)
   const queue = await group.newQueue(1);
   const dlq = `${queue}.dlq`;
   const keys = [new Uint8Array([0xff, 0]), "", null];
-  await group.fixture.write(dlq, keys.flatMap((key) => [{ key, value: B0 }, { key, value: "x" }]));
+  await group.fixture.write(
+    dlq,
+    keys.flatMap((key) => [{ key, value: SAMPLE_BODY }, { key, value: "x" }]),
+  );
   await redrive(group.transport(), dlq, { toQueue: queue, bypass: true });
   const restored = (await group.fixture.read(dlq)).slice(6);
   for (const records of [await group.fixture.read(queue), restored]) {
@@ -300,7 +318,7 @@ vector("C195 a redrive commits nothing behind a failed restore", [], async (grou
   const { fixture, groupId } = group;
   const toQueue = await group.newQueue(1);
   const dlq = `${toQueue}.dlq`;
-  await fixture.write(dlq, [{ value: B0 }, { value: "x" }, { value: B0 }]);
+  await fixture.write(dlq, [{ value: SAMPLE_BODY }, { value: "x" }, { value: SAMPLE_BODY }]);
   await fixture.configure([dlq], { "max.message.bytes": "1" });
   const transport = await group.open();
   await assert.rejects(redrive(transport, dlq, { toQueue }), /\(1 redriven, 1 skipped\)/);
@@ -314,7 +332,10 @@ vector("C195 a redrive commits nothing behind a failed restore", [], async (grou
 vector("C187 a redrive that joins a running one repeats no record", [], async (group) => {
   const toQueue = await group.newQueue(2);
   const dlq = `${toQueue}.dlq`;
-  await group.fixture.write(dlq, [0, 1, 0, 1].map((partition) => ({ value: B0, partition })));
+  await group.fixture.write(
+    dlq,
+    [0, 1, 0, 1].map((partition) => ({ value: SAMPLE_BODY, partition })),
+  );
   const [first, other] = [await group.open(), await group.open()];
   const publish = first.publish.bind(first);
   let second: Promise<unknown> | undefined;
@@ -327,7 +348,7 @@ vector("C187 a redrive that joins a running one repeats no record", [], async (g
       ended || (await group.fixture.client.members!(group.groupId)).length === 2
     );
     // The publish is slow: its member hears of the rebalance with one of these heartbeats.
-    await systemClock.sleep(5 * FAST.heartbeatIntervalMs);
+    await systemClock.sleep(5 * FAST_REBALANCE.heartbeatIntervalMs);
     return outcomes;
   };
   await redrive(first, dlq, { toQueue });

@@ -11,7 +11,7 @@ import { MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import { bodyText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { memoryFixture, QUEUE, receive } from "./fixture.ts";
+import { assertReceives, memoryFixture, QUEUE } from "./fixture.ts";
 
 // Contract: C179, M1.
 test("memory: messages come in the order of publishing, as many as asked for", async () => {
@@ -19,9 +19,9 @@ test("memory: messages come in the order of publishing, as many as asked for", a
   await put(["a", "b", "c"]);
   await put(["d"]);
   const subscription = await subscribe();
-  await receive(subscription, ["a", "b"], 2);
-  await receive(subscription, ["c", "d"], 5);
-  await receive(subscription, []);
+  await assertReceives(subscription, ["a", "b"], 2);
+  await assertReceives(subscription, ["c", "d"], 5);
+  await assertReceives(subscription, []);
 });
 
 test("memory: thousands of messages keep their order, taken in any portions", async () => {
@@ -37,13 +37,17 @@ test("memory: thousands of messages keep their order, taken in any portions", as
       await put(texts);
       const count = Math.min(less, made - taken);
       const expected = Array.from({ length: count }, () => name(taken++));
-      for (const delivery of await receive(subscription, expected, count)) {
+      for (const delivery of await assertReceives(subscription, expected, count)) {
         await settleOne(subscription, delivery, { kind: "ack" });
       }
     }
   }
-  await receive(subscription, Array.from({ length: made - taken }, () => name(taken++)), made);
-  await receive(subscription, []);
+  await assertReceives(
+    subscription,
+    Array.from({ length: made - taken }, () => name(taken++)),
+    made,
+  );
+  await assertReceives(subscription, []);
 });
 
 test("memory: a delayed message comes at its time and not a millisecond sooner", async () => {
@@ -52,13 +56,13 @@ test("memory: a delayed message comes at its time and not a millisecond sooner",
   await put(["later"], { delayMs: 6_000 });
   await put(["now"]);
   const subscription = await subscribe();
-  await receive(subscription, ["now"]);
+  await assertReceives(subscription, ["now"]);
   await clock.advance(4_999);
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   await clock.advance(1);
-  await receive(subscription, ["late"]);
+  await assertReceives(subscription, ["late"]);
   await clock.advance(1_000);
-  await receive(subscription, ["later"]);
+  await assertReceives(subscription, ["later"]);
 });
 
 test("memory: messages that fall due together come in the order of their times", async () => {
@@ -70,7 +74,7 @@ test("memory: messages that fall due together come in the order of their times",
   const subscription = await subscribe();
   await clock.advance(100);
   await put(["published after them"]);
-  await receive(subscription, ["a", "b", "b2", "c", "published after them"]);
+  await assertReceives(subscription, ["a", "b", "b2", "c", "published after them"]);
 });
 
 test("memory: a receive that waits is woken by a message, a due one and a lease that ends", async () => {
@@ -103,7 +107,7 @@ test("memory: a receive that waits sees a lease that another one takes and lets 
   const crashes = await subscribe();
   const waits = await subscribe();
   await put(["message"]);
-  const [leased] = await receive(crashes, ["message"]);
+  const [leased] = await assertReceives(crashes, ["message"]);
   await settleOne(crashes, leased!, { kind: "release", delayMs: 500 });
   const waiting = waits.receive(1, 600_000);
   await clock.advance(499);
@@ -186,9 +190,9 @@ test("memory: after the end of receiving nothing is taken, and settle and extend
   const { put, subscribe, receiving, transport } = await memoryFixture();
   const subscription = await subscribe();
   await put(["a", "b"]);
-  const [a] = await receive(subscription, ["a"], 1);
+  const [a] = await assertReceives(subscription, ["a"], 1);
   receiving.abort();
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   assert.notEqual(await subscription.extend!(a!), null);
   assert.equal(await settleOne(subscription, a!, { kind: "ack" }), "settled");
   assert.deepEqual(await transport.size(QUEUE), { ready: 1, delayed: 0, inFlight: 0 });
@@ -200,7 +204,7 @@ test("memory: a snapshot ends after the initial messages, also when some are red
   await put(["not due"], { delayMs: 1 });
   const snapshot = await subscribe({ snapshot: true });
   await put(["c"]);
-  const [a, b] = await receive(snapshot, ["a", "b"]);
+  const [a, b] = await assertReceives(snapshot, ["a", "b"]);
   await settleOne(snapshot, a!, { kind: "return" });
   await settleOne(snapshot, b!, { kind: "release", delayMs: 0 });
   assert.deepEqual(await snapshot.receive(10, 600_000), []);
@@ -213,9 +217,9 @@ test("memory: a snapshot does not give what came later in the place of what anot
   await put(["a", "b"]);
   const snapshot = await subscribe({ snapshot: true });
   await put(["c"]);
-  await receive(await subscribe(), ["a"], 1);
-  await receive(snapshot, ["b"]);
-  await receive(snapshot, []);
+  await assertReceives(await subscribe(), ["a"], 1);
+  await assertReceives(snapshot, ["b"]);
+  await assertReceives(snapshot, []);
 });
 
 test("memory: a wall clock that is set back or forward moves no delay and no lease", async () => {
@@ -228,15 +232,15 @@ test("memory: a wall clock that is set back or forward moves no delay and no lea
   await put(["delayed"], { delayMs: 1_000 });
   const subscription = await subscribe();
   aheadMs = 3_600_000;
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   aheadMs = -3_600_000;
   await clock.advance(1_000);
-  const [delivery] = await receive(subscription, ["delayed"]);
+  const [delivery] = await assertReceives(subscription, ["delayed"]);
   assert.equal(delivery!.leaseUntilMs, clock.now() + aheadMs + 2_000);
   aheadMs = 3_600_000;
   assert.equal(await subscription.extend!(delivery!), clock.now() + aheadMs + 2_000);
   await clock.advance(1_999);
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   await clock.advance(1);
-  await receive(subscription, ["delayed"]);
+  await assertReceives(subscription, ["delayed"]);
 });

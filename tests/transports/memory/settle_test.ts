@@ -10,7 +10,7 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { memoryFixture, QUEUE, receive } from "./fixture.ts";
+import { assertReceives, memoryFixture, QUEUE } from "./fixture.ts";
 
 // Contract: C205, C311, G9a, M2.
 test("memory: a retry goes to the tail with its new body, its headers and its count", async () => {
@@ -19,19 +19,19 @@ test("memory: a retry goes to the tail with its new body, its headers and its co
   await put(["first"], { headers });
   await put(["second"]);
   const subscription = await subscribe();
-  const [delivery] = await receive(subscription, ["first"], 1);
+  const [delivery] = await assertReceives(subscription, ["first"], 1);
   assert.deepEqual(delivery!.counting, {});
   const retry = { kind: "retry", body: bytes("again"), attempts: 1, delayMs: 0 } as const;
   assert.equal(await settleOne(subscription, delivery!, retry), "settled");
-  const [, again] = await receive(subscription, ["second", "again"]);
+  const [, again] = await assertReceives(subscription, ["second", "again"]);
   assert.deepEqual({ ...again!.headers }, headers);
   assert.deepEqual(again!.counting, { beside: 1 });
 
   await settleOne(subscription, again!, { ...retry, attempts: 2, delayMs: 500 });
   await clock.advance(499);
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   await clock.advance(1);
-  const [third] = await receive(subscription, ["again"]);
+  const [third] = await assertReceives(subscription, ["again"]);
   assert.deepEqual(third!.counting, { beside: 2 });
 });
 
@@ -39,25 +39,25 @@ test("memory: a release goes to the tail as it is, at once or after its delay", 
   const { put, subscribe, clock } = await memoryFixture();
   await put(["a", "b"]);
   const subscription = await subscribe();
-  const [a, b] = await receive(subscription, ["a", "b"]);
+  const [a, b] = await assertReceives(subscription, ["a", "b"]);
   await put(["c"]);
   await settleOne(subscription, a!, { kind: "release", delayMs: 0 });
   await settleOne(subscription, b!, { kind: "release", delayMs: 1_000 });
-  const [, again] = await receive(subscription, ["c", "a"]);
+  const [, again] = await assertReceives(subscription, ["c", "a"]);
   assert.deepEqual(again!.counting, {});
   await clock.advance(1_000);
-  await receive(subscription, ["b"]);
+  await assertReceives(subscription, ["b"]);
 });
 
 test("memory: a returned message goes to the head, in the order of publishing", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c", "d"]);
   const subscription = await subscribe();
-  const [a, b, c] = await receive(subscription, ["a", "b", "c"], 3);
+  const [a, b, c] = await assertReceives(subscription, ["a", "b", "c"], 3);
   for (const delivery of [b!, a!, c!]) {
     assert.equal(await settleOne(subscription, delivery, { kind: "return" }), "settled");
   }
-  await receive(subscription, ["a", "b", "c", "d"]);
+  await assertReceives(subscription, ["a", "b", "c", "d"]);
 });
 
 test("memory: a returned message is not counted, whatever its body", async () => {
@@ -68,13 +68,13 @@ test("memory: a returned message is not counted, whatever its body", async () =>
     const subscription = await subscribe();
     const giveBack = async (counting: object): Promise<void> => {
       for (let turn = 0; turn < 3; turn++) {
-        const [delivery] = await receive(subscription, [body]);
+        const [delivery] = await assertReceives(subscription, [body]);
         assert.deepEqual(delivery!.counting, counting, body);
         await settleOne(subscription, delivery!, { kind: "return" });
       }
     };
     await giveBack({});
-    const [delivery] = await receive(subscription, [body]);
+    const [delivery] = await assertReceives(subscription, [body]);
     const retry = { kind: "retry", body: bytes(body), attempts: 2, delayMs: 0 } as const;
     await settleOne(subscription, delivery!, retry);
     await giveBack({ beside: 2 });
@@ -86,7 +86,7 @@ test("memory: a record is written and its original gone in one step, without the
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", "bq-replay-bypass": "1" } });
   const subscription = await subscribe();
-  const [delivery] = await receive(subscription, ["message"]);
+  const [delivery] = await assertReceives(subscription, ["message"]);
   // Not awaited: the whole effect is there when the call returns.
   const settling = settleOne(subscription, delivery!, {
     kind: "deadLetter",
@@ -106,18 +106,18 @@ test("memory: a message that is left is redelivered when its lease ends", async 
   const { put, subscribe, clock } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();
-  const [delivery] = await receive(subscription, ["message"]);
+  const [delivery] = await assertReceives(subscription, ["message"]);
   assert.equal(await settleOne(subscription, delivery!, { kind: "leave" }), "settled");
-  await receive(subscription, []);
+  await assertReceives(subscription, []);
   await clock.advance(1_000);
-  await receive(subscription, ["message"]);
+  await assertReceives(subscription, ["message"]);
 });
 
 test("memory: there is no native dead-letter place, and the message stays", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"]);
   const subscription = await subscribe();
-  const [delivery] = await receive(subscription, ["message"]);
+  const [delivery] = await assertReceives(subscription, ["message"]);
   await assert.rejects(
     settleOne(subscription, delivery!, { kind: "deadLetterNatively", reason: "poison" }),
     { code: "unsupported" },
@@ -129,14 +129,14 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
   const { put, subscribe, clock } = await memoryFixture({ leaseMs: 30_000 });
   await put(["a", "b", "c"]);
   const slow = await subscribe();
-  const [a, b] = await receive(slow, ["a", "b"], 2);
+  const [a, b] = await assertReceives(slow, ["a", "b"], 2);
   assert.equal(a!.leaseUntilMs, clock.now() + 30_000);
   await clock.advance(29_999);
   assert.equal(await settleOne(slow, b!, { kind: "ack" }), "settled");
   await clock.advance(1);
 
   const other = await subscribe();
-  const [again] = await receive(other, ["a", "c"]);
+  const [again] = await assertReceives(other, ["a", "c"]);
   assert.deepEqual(again!.counting, {});
   assert.equal(await slow.extend!(a!), null);
   const late = [
@@ -149,7 +149,7 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
     { kind: "deadLetterNatively", reason: "x" },
   ] as const;
   for (const settlement of late) assert.equal(await settleOne(slow, a!, settlement), "expired");
-  await receive(other, []);
+  await assertReceives(other, []);
   assert.equal(await settleOne(other, again!, { kind: "ack" }), "settled");
 });
 
@@ -158,30 +158,30 @@ test("memory: extend() keeps a message past its first lease, again and again", a
   await put(["message"]);
   const subscription = await subscribe();
   const other = await subscribe();
-  const [delivery] = await receive(subscription, ["message"]);
+  const [delivery] = await assertReceives(subscription, ["message"]);
   for (let turn = 0; turn < 5; turn++) {
     await clock.advance(900);
     assert.equal(await subscription.extend!(delivery!), clock.now() + 1_000);
-    await receive(other, []);
+    await assertReceives(other, []);
   }
   await clock.advance(999);
   assert.equal((await transport.size(QUEUE)).inFlight, 1);
   await clock.advance(1);
-  await receive(other, ["message"]);
+  await assertReceives(other, ["message"]);
 });
 
 test("memory: a forwarded delivery keeps its headers; a verbatim copy is identical", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", color: "red" } });
   const subscription = await subscribe();
-  const [first] = await receive(subscription, ["message"]);
+  const [first] = await assertReceives(subscription, ["message"]);
   await settleOne(subscription, first!, {
     kind: "retry",
     body: bytes("message"),
     attempts: 2,
     delayMs: 0,
   });
-  const [from] = await receive(subscription, ["message"]);
+  const [from] = await assertReceives(subscription, ["message"]);
   const body = bytes("copy");
   await transport.publish("other", [
     { body, from: from!, headers: { color: "blue" } },
@@ -209,7 +209,7 @@ test("memory: size() and peek() show every state without touching it", async () 
   await put(["later"], { delayMs: 2_000 });
   await put(["soon"], { delayMs: 1_000 });
   const subscription = await subscribe();
-  const [, returned] = await receive(subscription, ["local", "returned"], 2);
+  const [, returned] = await assertReceives(subscription, ["local", "returned"], 2);
   await settleOne(subscription, returned!, { kind: "return" });
   const look = async (max?: number): Promise<string[]> => {
     const seen = await Array.fromAsync(transport.peek(QUEUE, max === undefined ? {} : { max }));

@@ -11,7 +11,7 @@ import { memory, MemoryStore } from "@bq/core";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { memoryFixture, open, QUEUE, receive } from "./fixture.ts";
+import { assertReceives, memoryFixture, open, QUEUE } from "./fixture.ts";
 
 test("memory(): options out of range are refused by name, value and bound", () => {
   assert.throws(() => memory({ leaseMs: 0 }), /Cannot set option 'leaseMs' to 0: it must be/);
@@ -27,7 +27,7 @@ test("memory: a later change of the caller's bytes does not change the message",
   body.fill(0);
   const [peeked] = await Array.fromAsync(transport.peek(QUEUE));
   peeked!.body.fill(0);
-  await receive(await subscribe(), ["message"]);
+  await assertReceives(await subscribe(), ["message"]);
 });
 
 test("memory: two transports over one store are producers and workers of the same queues", async () => {
@@ -39,7 +39,7 @@ test("memory: two transports over one store are producers and workers of the sam
   const waiting = (await first.subscribe()).receive(1, 600_000);
   await producer.publish(QUEUE, [{ body: bytes("a") }, { body: bytes("b") }]);
   assert.deepEqual((await waiting).map(bodyText), ["a"]);
-  await receive(await second.subscribe(), ["b"]);
+  await assertReceives(await second.subscribe(), ["b"]);
   await first.transport.close();
   assert.deepEqual(await producer.size(QUEUE), { ready: 1, delayed: 0, inFlight: 1 });
 });
@@ -48,12 +48,12 @@ test("memory: the next worker receives the unsettled messages of a closed one, i
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   const first = await subscribe();
-  const [, b] = await receive(first, ["a", "b"], 2);
+  const [, b] = await assertReceives(first, ["a", "b"], 2);
   await settleOne(first, b!, { kind: "ack" });
   await first.close();
   await assert.rejects(settleOne(first, b!, { kind: "ack" }), { code: "closed" });
   await assert.rejects(first.receive(1, 0), { code: "closed" });
-  await receive(await subscribe(), ["a", "c"]);
+  await assertReceives(await subscribe(), ["a", "c"]);
 });
 
 test("memory: a transport that is not open, or closed, refuses work by name", async () => {
@@ -88,8 +88,8 @@ test("memory: an empty queue without a subscription is removed", async () => {
   assert.equal(store.find(QUEUE), undefined);
   await put(["a", "b"]);
   const [first, second] = [await subscribe(), await subscribe()];
-  const [a] = await receive(first, ["a"], 1);
-  const [b] = await receive(second, ["b"], 1);
+  const [a] = await assertReceives(first, ["a"], 1);
+  const [b] = await assertReceives(second, ["b"], 1);
   await settleOne(first, a!, { kind: "ack" });
   await settleOne(second, b!, { kind: "return" });
   await first.close();
@@ -99,7 +99,7 @@ test("memory: an empty queue without a subscription is removed", async () => {
   // What was given back keeps it.
   assert.equal((await transport.size(QUEUE)).ready, 1);
   const third = await subscribe();
-  const [again] = await receive(third, ["b"], 1);
+  const [again] = await assertReceives(third, ["b"], 1);
   await settleOne(third, again!, { kind: "ack" });
   assert.notEqual(store.find(QUEUE), undefined);
   await third.close();

@@ -11,7 +11,7 @@ import { BabelQueue, memory, MemoryStore, NonRetriableError } from "@bq/core";
 import { fakeClock, inject, recorder } from "@bq/core/testing";
 import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
-import { type Faults, faulty } from "../../fixtures/faulty_transport.ts";
+import { type Faults, faultyTransport } from "../../fixtures/faulty_transport.ts";
 
 const U = "urn:babel:shop:paid";
 const B0 = `{"job":"${U}","trace_id":"11111111-2222-4333-8444-555555555555",` +
@@ -81,7 +81,7 @@ test("when the record cannot be written the message is back on shop, and that is
   const store = new MemoryStore();
   const faults: Faults = { writesFail: true, aheadMs: 0 };
   const seen = recorder();
-  const bq = new BabelQueue(faulty(memory({ store }), faults), {
+  const bq = new BabelQueue(faultyTransport(memory({ store }), faults), {
     queue: "shop",
     deadLetter: true,
     onEvent: seen,

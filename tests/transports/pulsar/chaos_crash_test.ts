@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { RetryAfterError } from "@bq/core";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
-import { blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
+import { brokerCrashTests, standardFaultsOf } from "../../fixtures/chaos/broker_crash_suite.ts";
 import { scenarioTest } from "../../fixtures/chaos/fixture.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
 import { eventually } from "../../fixtures/harness.ts";
@@ -26,7 +26,7 @@ const LATE_ACKNOWLEDGEMENTS = 400;
 workerCrashTests(fixture, "nothing is lost when a Pulsar worker is killed");
 
 brokerCrashTests(fixture, {
-  blows: blowsTo(fixture, { frozen: "frozen for a while" }),
+  blows: standardFaultsOf(fixture, { frozen: "frozen for a while" }),
   concurrency: CONCURRENCY,
   inFlight: 3 * CONCURRENCY + LATE_ACKNOWLEDGEMENTS,
 });

@@ -11,7 +11,7 @@ import type { TransportContext } from "@bq/core/transport";
 import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import {
-  admin,
+  callAdminApi,
   failSending,
   type NativeMessage,
   payload,
@@ -40,7 +40,7 @@ export class Fixture extends QueueFixture {
 
   /** Creates a subscription of its queue. */
   async createSubscription(name: string = "babelqueue"): Promise<void> {
-    await admin(this.place, "PUT", `${topicPath(this.queue)}/subscription/${name}`);
+    await callAdminApi(this.place, "PUT", `${topicPath(this.queue)}/subscription/${name}`);
   }
 
   /** An open transport. */

@@ -26,7 +26,7 @@ export const FEATURES: SuiteFeatures = {
 };
 
 /** An open transport. */
-export async function opened(
+export async function openTransport(
   options: string | PulsarOptions,
   more: Partial<TransportContext> = {},
 ): Promise<PulsarTransport> {

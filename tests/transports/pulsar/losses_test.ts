@@ -12,12 +12,12 @@ import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/
 import { eventually, test } from "../../fixtures/harness.ts";
 import {
   assertFaults,
-  confirm,
   faultsOf,
   type Open,
-  seeFault,
-  seeLoss,
+  publishConfirmed,
   uncheckedOf,
+  waitForFault,
+  waitForLoss,
   withTransports,
 } from "../findings.ts";
 
@@ -65,7 +65,7 @@ test(
       await space(open, "expiry"),
     ];
     assertFaults([...await faultsOf(ttl, "q"), ...await uncheckedOf(ttl, "q")]);
-    for (const transport of [expiry, ttl, quota]) await confirm(transport, "q", 10);
+    for (const transport of [expiry, ttl, quota]) await publishConfirmed(transport, "q", 10);
     await set("expiry", "subscriptionExpirationTime", 1);
     await set("ttl", "messageTTL", 1);
     await set("quota", "backlogQuota", {
@@ -73,11 +73,11 @@ test(
       limitTime: -1,
       policy: "consumer_backlog_eviction",
     });
-    await seeFault(expiry, "q", /^error policies: .*after 1 min without a consumer/m);
-    await seeFault(ttl, "q", /^warning policies: .*have waited 1 s/m);
-    await seeFault(quota, "q", /^warning policies: .*backlog quota/m);
-    await seeLoss(quota, "q", 10);
-    await seeLoss(ttl, "q", 10);
+    await waitForFault(expiry, "q", /^error policies: .*after 1 min without a consumer/m);
+    await waitForFault(ttl, "q", /^warning policies: .*have waited 1 s/m);
+    await waitForFault(quota, "q", /^warning policies: .*backlog quota/m);
+    await waitForLoss(quota, "q", 10);
+    await waitForLoss(ttl, "q", 10);
     await eventually(
       async () => (await faultsOf(expiry, "q")).some((fault) => /has no subscription/.test(fault)),
       { timeoutMs: 180_000 },
@@ -98,7 +98,11 @@ test(
       ...policy,
       maxInactiveDurationSeconds: 3_600,
     });
-    await seeFault(transport, "q", /^warning policies: .*when the topic is empty and inactive/m);
+    await waitForFault(
+      transport,
+      "q",
+      /^warning policies: .*when the topic is empty and inactive/m,
+    );
     await set("inactive", "inactiveTopicPolicies", { ...policy, maxInactiveDurationSeconds: 1 });
     await eventually(async () => (await transport.size!("q", { gaps: true })).missing === true);
   }),
@@ -124,7 +128,7 @@ test(
     for (const [policy, value, fault] of cases) {
       const transport = await space(open, policy);
       await set(policy, policy, value);
-      await seeFault(transport, "q", fault);
+      await waitForFault(transport, "q", fault);
       const { signal: receiving } = new AbortController();
       const dead = transport.policy.deadLetterQueue("q");
       await assert.rejects(transport.subscribe(dead, { prefetch: 1, receiving, lost: () => {} }));

@@ -14,7 +14,7 @@ import { redriveInGroups } from "../../features/operations/groups_on_broker.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../features/operations/beside_others.ts";
 import { testOperations, undoAndRedrive } from "../../features/operations/on_broker.ts";
-import { message } from "../../features/operations/records.ts";
+import { redrivenBody } from "../../features/operations/records.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 import { pulsarHarness } from "./harness.ts";
@@ -48,7 +48,7 @@ test(
       })).close();
       await fixture.createSubscription();
       const REAL_TOPIC = `persistent://public/default/${source}-partition-0`;
-      await fixture.send(message("a"), {
+      await fixture.send(redrivenBody("a"), {
         properties: { REAL_TOPIC, "bq-job": "urn:babel:other:route" },
       });
       await undoAndRedrive(pulsar(fixture.address), queue, source, "maxRedeliverCount");
@@ -82,7 +82,7 @@ test(
   () =>
     withFixture(broker().url, async (fixture) => {
       await fixture.createSubscription();
-      await fixture.send(message("a"));
+      await fixture.send(redrivenBody("a"));
       let isAhead = false;
       // The statistics name an entry that the reader never gets.
       const server = createServer(async ({ url }, response) => {

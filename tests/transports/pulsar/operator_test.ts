@@ -6,13 +6,13 @@
  */
 
 import assert from "node:assert/strict";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import type { RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { faultsOf } from "../findings.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
-import { admin, topicPath } from "./peer.ts";
+import { callAdminApi, topicPath } from "./peer.ts";
 
 const settings = { managedLedgerMaxUnackedRangesToPersist: "5" };
 const ignore = await absentPulsar({ settings });
@@ -44,12 +44,12 @@ for (
 ) {
   onQueue(`a dead letter is kept after the ${what} of its queue was deleted`, async (fixture) => {
     const worker = fixture.client({ deadLetter: true, maxAttempts: 1 });
-    worker.bq.handle(U, () => Promise.reject(new Error("fails")));
+    worker.bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
     void worker.bq.run();
-    await worker.bq.publish(U, { n: 1 });
+    await worker.bq.publish(SAMPLE_URN, { n: 1 });
     await eventually(() => worker.seen.of("deadLettered").length === 1);
-    await admin(fixture.place, "DELETE", topicPath(fixture.dead) + path);
-    await worker.bq.publish(U, { n: 2 });
+    await callAdminApi(fixture.place, "DELETE", topicPath(fixture.dead) + path);
+    await worker.bq.publish(SAMPLE_URN, { n: 2 });
     await eventually(() => worker.seen.of("deadLettered").length === 2);
     const url =
       `${fixture.place.adminUrl}/admin/v2/persistent/public/default/${fixture.dead}/stats`;
@@ -61,19 +61,19 @@ for (
 
 onQueue("a publisher warns when its topic comes back without a subscription", async (fixture) => {
   const publisher = fixture.client();
-  await publisher.bq.publish(U, { n: 1 });
+  await publisher.bq.publish(SAMPLE_URN, { n: 1 });
   await fixture.holds(fixture.queue, 1);
   assert.deepEqual(publisher.seen.of("warning"), []);
-  await admin(fixture.place, "DELETE", `${topicPath(fixture.queue)}?force=true`);
-  await eventually(async () => void await publisher.bq.publish(U, { n: 2 }));
+  await callAdminApi(fixture.place, "DELETE", `${topicPath(fixture.queue)}?force=true`);
+  await eventually(async () => void await publisher.bq.publish(SAMPLE_URN, { n: 2 }));
   await warns(publisher, "noSubscription", /has no subscription/);
 });
 
 onQueue("a Failover worker and diagnose() name the delay that is ignored", async (fixture) => {
   const worker = fixture.client({}, { subscriptionType: "Failover" });
-  worker.bq.handle(U, () => {});
+  worker.bq.handle(SAMPLE_URN, () => {});
   void worker.bq.run();
-  await fixture.client().bq.publish(U, { n: 1 }, { delayMs: 3_600_000 });
+  await fixture.client().bq.publish(SAMPLE_URN, { n: 1 }, { delayMs: 3_600_000 });
   await warns(worker, "delayCut", /on Failover subscriptions/);
   await finds(fixture, /type Failover, on which the broker ignores delays/);
 });
@@ -88,7 +88,7 @@ onQueue("a worker and diagnose() name delays that are turned off", async (fixtur
   await call("PUT", "prompt", {});
   await call("POST", "prompt/delayedDelivery", { active: false, tickTime: 1_000 });
   const worker = fixture.client({}, { namespace: "prompt" });
-  worker.bq.handle(U, () => {});
+  worker.bq.handle(SAMPLE_URN, () => {});
   void worker.bq.run();
   await warns(worker, "retention", /delayed delivery is disabled/);
   const faults = await faultsOf(await fixture.transport({ namespace: "prompt" }), fixture.queue);
@@ -99,11 +99,11 @@ onQueue("a Shared worker warns when a move repeats a running message", async (fi
   const worker = fixture.client();
   const moved = Promise.withResolvers<void>();
   let runs = 0;
-  worker.bq.handle(U, () => ++runs === 1 ? moved.promise : moved.resolve());
+  worker.bq.handle(SAMPLE_URN, () => ++runs === 1 ? moved.promise : moved.resolve());
   void worker.bq.run({ concurrency: 5 });
-  await worker.bq.publish(U, { n: 1 });
+  await worker.bq.publish(SAMPLE_URN, { n: 1 });
   await eventually(() => runs === 1);
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/unload`);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/unload`);
   await warns(worker, "promiseLimited", /twice.*topic moves/);
 });
 
@@ -112,18 +112,18 @@ onQueue(
   async (fixture) => {
     const worker = fixture.client();
     let runs = 0;
-    worker.bq.handle(U, () => void runs++);
+    worker.bq.handle(SAMPLE_URN, () => void runs++);
     void worker.bq.run({ concurrency: 5 });
     for (let n = 0; n < 20; n++) {
-      await worker.bq.publish(U, { n }, { delayMs: 3_600_000 });
-      await worker.bq.publish(U, { n });
+      await worker.bq.publish(SAMPLE_URN, { n }, { delayMs: 3_600_000 });
+      await worker.bq.publish(SAMPLE_URN, { n });
     }
     await eventually(() => runs === 20);
     await finds(
       fixture,
       /acknowledged messages as contiguous ranges and persists only 5 ranges, but '.*' has 20 /,
     );
-    await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/unload`);
+    await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/unload`);
     await warns(worker, "promiseLimited", /twice/);
   },
 );

@@ -79,7 +79,7 @@ export function takeFrames(
 }
 
 /** Asks the broker's HTTP interface; fails on an error. */
-export async function admin(
+export async function callAdminApi(
   broker: PulsarPlace,
   method: string,
   path: string,
@@ -110,7 +110,7 @@ export async function backlog(
   subscription: string = "babelqueue",
 ): Promise<number | undefined> {
   const path = `${topicPath(queue)}/stats?getPreciseBacklog=true`;
-  const stats = await admin(broker, "GET", path).catch(() => "{}");
+  const stats = await callAdminApi(broker, "GET", path).catch(() => "{}");
   return JSON.parse(stats).subscriptions?.[subscription]?.msgBacklog;
 }
 
@@ -170,11 +170,13 @@ export async function failSending(
   const path = topicPath(queue);
   const existing = await fetch(`${broker.adminUrl}/admin/v2/${path}/stats`);
   await existing.body?.cancel();
-  if (!existing.ok) await admin(broker, "PUT", path);
-  if (on) await admin(broker, "POST", `${path}/maxMessageSize`, 1);
-  else await admin(broker, "DELETE", `${path}/maxMessageSize`);
+  if (!existing.ok) await callAdminApi(broker, "PUT", path);
+  if (on) await callAdminApi(broker, "POST", `${path}/maxMessageSize`, 1);
+  else await callAdminApi(broker, "DELETE", `${path}/maxMessageSize`);
   // The broker applies the policy a moment later. The probe is never due, so no worker receives it.
   const probe = { payload: btoa("xx"), deliverAfterMs: 3_600_000 };
   await eventually(() => sendFrame(broker, queue, probe).then(() => !on, () => on));
-  if (!on) await admin(broker, "POST", `${path}/subscription/babelqueue/skip_all`).catch(() => {});
+  if (!on) {
+    await callAdminApi(broker, "POST", `${path}/subscription/babelqueue/skip_all`).catch(() => {});
+  }
 }

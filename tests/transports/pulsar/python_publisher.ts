@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import process from "node:process";
-import { B0 } from "../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { python } from "../../fixtures/interop/python.ts";
 
 const PUBLISH = `
@@ -51,7 +51,7 @@ export function publishWithPython(
   queue: string,
   count: number,
   more: string,
-  body: string = B0,
+  body: string = SAMPLE_BODY,
 ): Promise<void> {
   return runPython([PUBLISH, url, queue, `${count}`, more], body);
 }

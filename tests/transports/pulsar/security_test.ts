@@ -14,7 +14,7 @@ import type { AddressInfo } from "node:net";
 import { fileURLToPath } from "node:url";
 import { inspect } from "node:util";
 import type { PulsarOptions } from "@bq/pulsar";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import {
   absent,
   absentPulsar,
@@ -31,7 +31,7 @@ import { absentPlatforms, eventually, test } from "../../fixtures/harness.ts";
 import { absentWorkerd, startWorkerd } from "../../fixtures/workerd_program.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 import { runProgram } from "./harness.ts";
-import { admin, nativeText, takeFrames, topicPath } from "./peer.ts";
+import { callAdminApi, nativeText, takeFrames, topicPath } from "./peer.ts";
 
 let certificates: Certificates = { ca: "", cert: "", key: "" };
 const ignore = await absentPulsar({ own: true }) || await absent("openssl", async () => {
@@ -71,10 +71,10 @@ for (const tokenIn of ["header", "query"] as const) {
   it(`a token in the ${tokenIn} allows publish, size, peek and receive`, async (fixture) => {
     const credentials = () => Promise.resolve({ password: `${broker().token("admin")}\n` });
     const { bq } = fixture.client({}, { credentials, tokenIn });
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     assert.equal((await bq.size(fixture.queue)).ready, 1);
     assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     assert.equal((await bq.consume(ONE)).handled, 1);
   });
 }
@@ -105,14 +105,14 @@ it("a token is rotated under load: no message is lost, and no event contains a t
     credentials: () => ({ password: tokens.at(-1)! }),
   });
   const [handled, confirmed] = [new Set<unknown>(), new Set<unknown>()];
-  bq.handle(U, ({ n }) => void handled.add(n));
+  bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
   const run = bq.run();
   const errors: { code: string }[] = [];
   let rotating = true;
   fixture.onClose(() => rotating = false);
   const publishing = (async () => {
     for (let n = 0; rotating; n++) {
-      await bq.publish(U, { n }, { timeoutMs: 120_000 }).then(
+      await bq.publish(SAMPLE_URN, { n }, { timeoutMs: 120_000 }).then(
         () => confirmed.add(n),
         (error) => errors.push(error),
       );
@@ -148,7 +148,7 @@ it("a missing permission and a missing namespace become fatal, with their reason
   ] as const;
   await Promise.all(rows.flatMap(([options, message]) => {
     const { bq } = fixture.client({}, options);
-    return [bq.run(), bq.publish(U, {}, { timeoutMs: 90_000 })].map((call) =>
+    return [bq.run(), bq.publish(SAMPLE_URN, {}, { timeoutMs: 90_000 })].map((call) =>
       assert.rejects(call, { code: "connection", fatal: true, message })
     );
   }));
@@ -161,8 +161,8 @@ it("a role that may only write to the dead-letter queue writes the record, with 
       "produce",
     ]]] as const
   ) {
-    await admin(place, "PUT", topicPath(queue));
-    await admin(place, "POST", `${topicPath(queue)}/permissions/worker`, actions);
+    await callAdminApi(place, "PUT", topicPath(queue));
+    await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/worker`, actions);
   }
   const { bq, seen } = fixture.client({ deadLetter: true }, login("worker"));
   await bq.publishRaw(fixture.queue, bytes("not json"));
@@ -174,11 +174,11 @@ it("a role that may only write to the dead-letter queue writes the record, with 
 it("a publisher needs 'produce', and a worker and a tool 'consume'", async (fixture) => {
   const { queue } = fixture;
   const place = { ...fixture.place, adminToken: broker().token("admin") };
-  await admin(place, "PUT", topicPath(queue));
-  await admin(place, "PUT", `${topicPath(queue)}/subscription/babelqueue`);
-  await admin(place, "POST", `${topicPath(queue)}/permissions/writer`, ["produce"]);
-  await admin(place, "POST", `${topicPath(queue)}/permissions/reader`, ["consume"]);
-  await fixture.client({}, login("writer")).bq.publish(U, {});
+  await callAdminApi(place, "PUT", topicPath(queue));
+  await callAdminApi(place, "PUT", `${topicPath(queue)}/subscription/babelqueue`);
+  await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/writer`, ["produce"]);
+  await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/reader`, ["consume"]);
+  await fixture.client({}, login("writer")).bq.publish(SAMPLE_URN, {});
   await assert.rejects(fixture.client({}, login("guest")).bq.size(queue), /answered 403/);
   const { bq } = fixture.client({}, login("reader"));
   assert.equal((await bq.size(queue)).ready, 1);
@@ -187,7 +187,7 @@ it("a publisher needs 'produce', and a worker and a tool 'consume'", async (fixt
     Array.fromAsync((await fixture.transport(login("reader"))).queues!()),
     /answered 40[13]/,
   );
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE)).handled, 1);
 });
 
@@ -213,7 +213,7 @@ it("the token follows a redirect to the broker that owns the topic", async (fixt
     ({ url }, response) => response.writeHead(307, { location: broker().adminUrl + url }).end(),
   );
   const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.size(fixture.queue)).ready, 1);
 });
 
@@ -230,8 +230,8 @@ for (
       (_, response) => response.writeHead(status, { location: "http://127.0.0.1:2" }).end(),
     );
     const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
-    bq.handle(U, () => {});
-    await bq.publish(U, {});
+    bq.handle(SAMPLE_URN, () => {});
+    await bq.publish(SAMPLE_URN, {});
     assert.equal((await bq.consume(ONE)).handled, 1);
     await assert.rejects(bq.size(fixture.queue), { code });
   });

@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { connect, createServer, type Socket } from "node:net";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import type { Fixture } from "./fixture.ts";
 
@@ -38,9 +38,9 @@ export async function assertOutlastsBalancer(
   url.port = `${(balancer.address() as { port: number }).port}`;
   const { bq, seen } = fixture.client({}, fixture.transport({ ...options, url: url.href }));
   try {
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     const run = bq.run();
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await seen.waitFor("handled");
     isAway = true;
     for (const socket of sockets) socket.destroy();
@@ -49,7 +49,7 @@ export async function assertOutlastsBalancer(
     await Promise.race([run, eventually(isRefused)]);
     assert.ok(answers > 0);
     isAway = false;
-    await fixture.admin.put(fixture.queue, B0);
+    await fixture.admin.put(fixture.queue, SAMPLE_BODY);
     await Promise.race([run, seen.waitFor(() => seen.of("handled").length >= 2)]);
   } finally {
     await bq.close();

@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, quorumDelayQueueOf, rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import { delayArguments, spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import {
   absentRabbitmq,
   type RabbitmqCluster,
@@ -81,7 +81,7 @@ it(
     const workers = [0, 1, 2].map(() => fixture.clientOn(connect(), options));
     const runs = workers.map(({ bq }) => {
       // Every message waits in a delay queue once.
-      bq.handle(U, ({ n }, { attempt }) => {
+      bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
         if (attempt === 1) throw new Error("the partner is busy");
         handlings++;
         handled.add(n as number);
@@ -93,7 +93,7 @@ it(
     fixture.onClose(() => stop.abort());
     const producing = (async () => {
       for (let n = 0; !stop.signal.aborted; n++) {
-        await producer.publish(U, { n }).then(() => confirmed.add(n), () => {});
+        await producer.publish(SAMPLE_URN, { n }).then(() => confirmed.add(n), () => {});
         await systemClock.sleep(20);
       }
     })();
@@ -141,14 +141,14 @@ function workOn(
   const transport = rabbitmq({ url, ...options });
   const { bq } = fixture.clientOn(transport, { retry: { baseMs: 1_000 }, deadLetter: true });
   const handled = new Set<unknown>();
-  bq.handle(U, ({ n }, { attempt }) => {
+  bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
     if ((n as number) % 5 === 0 && attempt === 1) throw new Error("the partner is busy");
     handled.add(n);
   });
   void bq.run({ concurrency: 10 });
   let sent = 0;
   return async () => {
-    await Promise.all(Array.from({ length: 100 }, () => bq.publish(U, { n: sent++ })));
+    await Promise.all(Array.from({ length: 100 }, () => bq.publish(SAMPLE_URN, { n: sent++ })));
     await eventually(() => assert.equal(handled.size, sent), PATIENT);
   };
 }
@@ -192,15 +192,16 @@ it(
     const { queue } = fixture;
     await declareOn(third, queue, CLASSIC);
     const transport = await fixture.opened(rabbitmq(first.url));
-    const publish = async () => (await transport.publish(queue, [{ body: bytes(B0) }]))[0]!;
+    const publish = async () =>
+      (await transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]))[0]!;
     assert.equal((await publish()).status, "confirmed");
     const other = `${queue}.other`;
     await declareOn(first, other, CLASSIC);
-    await transport.publish(other, [{ body: bytes(B0) }]);
+    await transport.publish(other, [{ body: bytes(SAMPLE_BODY) }]);
     await third.freeze();
     const pending = publish();
     // It follows on the same channel, so the first node has passed the pending one on.
-    await transport.publish(other, [{ body: bytes(B0) }]);
+    await transport.publish(other, [{ body: bytes(SAMPLE_BODY) }]);
     await third.kill();
     assert.equal((await pending).status, "uncertain");
   },

@@ -10,7 +10,7 @@ import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import { delayQueueOf } from "@bq/rabbitmq";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
@@ -81,7 +81,7 @@ const ROWS: readonly Row[] = [
   {
     message: "unknown",
     options: unknown("release"),
-    queue: { attempts: 0, body: B0 },
+    queue: { attempts: 0, body: SAMPLE_BODY },
     dead: null,
     event: "released",
   },
@@ -134,14 +134,14 @@ for (const row of ROWS) {
       withFixture(broker(), async ({ client, admin, queue }) => {
         const { bq, seen } = client({ maxAttempts: 3, ...options });
         if (message !== "unknown") {
-          bq.handle(U, () => {
+          bq.handle(SAMPLE_URN, () => {
             if (message === "fails") throw new Error("boom");
           });
         }
         const headers = { "x-attempts": earlier };
         const body = message === "poison"
           ? "not json"
-          : B0.replace('"attempts":0', `"attempts":${earlier}`);
+          : SAMPLE_BODY.replace('"attempts":0', `"attempts":${earlier}`);
         await admin.declare(queue);
         await admin.put(queue, body, { headers });
         await bq.consume(ONE_MESSAGE);
@@ -182,7 +182,7 @@ async function unwritten(
   handler?: () => void | Promise<void>,
 ): Promise<void> {
   const { bq, seen } = client(options);
-  if (handler !== undefined) bq.handle(U, handler);
+  if (handler !== undefined) bq.handle(SAMPLE_URN, handler);
   const headers = { "x-attempts": 0, tenant: "7" };
   await admin.put(queue, body, { headers });
   await bq.consume(ONE_MESSAGE);
@@ -205,7 +205,7 @@ test(
     withFixture(broker(), async (fixture) => {
       const { admin, queue } = fixture;
       await admin.declare(queue, limitedTo(1));
-      await unwritten(fixture, B0, { maxAttempts: 3 }, async () => {
+      await unwritten(fixture, SAMPLE_BODY, { maxAttempts: 3 }, async () => {
         await admin.put(queue, "what fills it");
         throw new Error("boom");
       });
@@ -219,8 +219,8 @@ const LATER_MS = 1_000;
 
 for (
   const [what, body, options] of [
-    ["retry", B0, { maxAttempts: 3 }],
-    ["release", B0, { onUnknownUrn: "release", unknownUrnReleaseDelayMs: LATER_MS }],
+    ["retry", SAMPLE_BODY, { maxAttempts: 3 }],
+    ["release", SAMPLE_BODY, { onUnknownUrn: "release", unknownUrnReleaseDelayMs: LATER_MS }],
     ["poison that is tried again", "not json", { retry: { baseMs: LATER_MS } }],
   ] as const satisfies readonly (readonly [string, string, BabelQueueOptions])[]
 ) {
@@ -249,12 +249,12 @@ test(
     withFixture(broker(), async ({ client, admin, queue }) => {
       const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
       let runs = 0;
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         runs++;
         throw new Error("boom");
       });
       await admin.declare(`${queue}.dlq`, limitedTo(0));
-      await bq.publishRaw(queue, bytes(B0));
+      await bq.publishRaw(queue, bytes(SAMPLE_BODY));
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);

@@ -12,7 +12,7 @@ import { type BabelQueueOptions, EnvelopeCodec } from "@bq/core";
 import { memoryCompanion } from "@bq/core/companion";
 import { search } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
@@ -31,7 +31,7 @@ async function fanOut({ admin }: Fixture, queues: readonly [string, ...string[]]
     await admin.declare(queue);
     await channel.bindQueue(queue, exchange, "orders.*");
   }
-  const event = EnvelopeCodec.encode(EnvelopeCodec.make(U, {}, { queue: queues[0] }));
+  const event = EnvelopeCodec.encode(EnvelopeCodec.make(SAMPLE_URN, {}, { queue: queues[0] }));
   channel.publish(exchange, "orders.created", Buffer.from(event));
   for (const queue of queues) await eventually(async () => await admin.count(queue) === 1);
 }
@@ -39,7 +39,7 @@ async function fanOut({ admin }: Fixture, queues: readonly [string, ...string[]]
 /** Dead-letters the next message of a queue. */
 async function failOnce(fixture: Fixture, queue: string): Promise<void> {
   const { bq } = fixture.client({ queue, maxAttempts: 1, deadLetter: true });
-  await bq.handle(U, () => Promise.reject(new Error("down"))).consume(ONE_MESSAGE);
+  await bq.handle(SAMPLE_URN, () => Promise.reject(new Error("down"))).consume(ONE_MESSAGE);
   await bq.close();
 }
 
@@ -62,8 +62,8 @@ for (const [path, optionsOf] of Object.entries(RETRY_PATHS)) {
     const headerNames = new Set<string>();
     const orders = fixture.client({ queue: ordersQueue, deadLetter: true });
     const billing = fixture.client({ maxAttempts: 2, deadLetter: true, ...optionsOf() });
-    orders.bq.handle(U, () => void runs.orders++);
-    billing.bq.handle(U, (_, { headers }) => {
+    orders.bq.handle(SAMPLE_URN, () => void runs.orders++);
+    billing.bq.handle(SAMPLE_URN, (_, { headers }) => {
       for (const name of Object.keys(headers)) headerNames.add(name);
       // The first redrive fails too, so the second one depends on what the first has carried.
       if (runs.failed === 4) return void runs.billing++;
@@ -120,7 +120,7 @@ it("a routed message that has expired and is redriven names its own queue", asyn
   await channel.assertExchange(exchange, "fanout", { autoDelete: true });
   await channel.assertQueue(queue, { deadLetterExchange: "", deadLetterRoutingKey: expired });
   await channel.bindQueue(queue, exchange, "");
-  const event = EnvelopeCodec.encode(EnvelopeCodec.make(U, {}, { queue: "orders" }));
+  const event = EnvelopeCodec.encode(EnvelopeCodec.make(SAMPLE_URN, {}, { queue: "orders" }));
   channel.publish(exchange, "orders.created", Buffer.from(event), { expiration: 0 });
   await eventually(async () => await admin.count(expired) === 1);
   await redrive(fixture.client().bq, expired, { toQueue: queue });
@@ -138,7 +138,7 @@ it("a dead-letter queue behind an exchange is not taken for the routed queue", a
 
 it("a publish cannot set the header bq-routed-to", async ({ admin, client, queue }) => {
   const { bq, seen } = client();
-  await bq.publish(U, {}, { headers: { "bq-routed-to": "billing" } });
+  await bq.publish(SAMPLE_URN, {}, { headers: { "bq-routed-to": "billing" } });
   assert.equal(headersOf(await admin.next(queue))["bq-routed-to"], undefined);
   assert.ok(seen.of("warning").some(({ code }) => code === "headersDropped"));
 });

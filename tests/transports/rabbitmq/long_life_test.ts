@@ -8,19 +8,23 @@
 
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { platformPath, requireOrSkip, test } from "../../fixtures/harness.ts";
-import { livesLong, LONG_LIFE_TIMEOUT_MS } from "../../fixtures/long_life.ts";
+import { assertNoLeaks, LONG_LIFE_TIMEOUT_MS } from "../../fixtures/long_life.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
 
 for (const platform of ["deno", "node22"] as const) {
   const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
-  test(`many calls of each verb leave nothing behind on ${platform}`, () =>
-    livesLong(platform, {
-      broker: "rabbitmq",
-      port: broker().port,
-      url: (port) => `amqp://127.0.0.1:${port}`,
-      queue: `q-${crypto.randomUUID()}`,
-      verbs: 5,
-    }), { ignore: skip, timeoutMs: LONG_LIFE_TIMEOUT_MS });
+  test(
+    `many calls of each verb leave nothing behind on ${platform}`,
+    () =>
+      assertNoLeaks(platform, {
+        broker: "rabbitmq",
+        port: broker().port,
+        url: (port) => `amqp://127.0.0.1:${port}`,
+        queue: `q-${crypto.randomUUID()}`,
+        verbs: 5,
+      }),
+    { ignore: skip, timeoutMs: LONG_LIFE_TIMEOUT_MS },
+  );
 }

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/codec";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 
@@ -27,13 +27,16 @@ for (const receive of ["consume", "get"] as const) {
           transport({ receive }),
         );
         const handled: Map<number, number> = new Map();
-        bq.handle(U, async ({ n }, ctx) => {
+        bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
           if (Math.random() < 0.1) await systemClock.sleep(1);
           // A third fails, and one in 27 at every of its three attempts.
           if (Math.random() < 1 / 3) throw new Error(`fails at attempt ${ctx.attempt}`);
           handled.set(Number(n), (handled.get(Number(n)) ?? 0) + 1);
         });
-        const items = Array.from({ length: count }, (_, n) => ({ message: U, data: { n } }));
+        const items = Array.from(
+          { length: count },
+          (_, n) => ({ message: SAMPLE_URN, data: { n } }),
+        );
         await bq.publishMany(items, { timeoutMs: 120_000 });
         const stop = new AbortController();
         const run = bq.run({ signal: stop.signal });

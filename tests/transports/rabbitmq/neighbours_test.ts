@@ -10,7 +10,7 @@ import { memoryCompanion } from "@bq/core/companion";
 import { diagnose, planRedrive } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
@@ -46,11 +46,11 @@ async function retryTwice(
     return publish(target, messages, more);
   };
   const handled = Promise.withResolvers<void>();
-  bq.handle(U, (_, { attempt }) => {
+  bq.handle(SAMPLE_URN, (_, { attempt }) => {
     if (attempt < 3) throw new Error("the ledger is down");
     handled.resolve();
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   const running = bq.run();
   await handled.promise;
   const findings = await diagnose(bq, { queues: [queue] });
@@ -111,12 +111,12 @@ live("a limit in bytes that rejects nothing causes no warning", async (fixture) 
 live("a dead letter that names an exchange stays until it is given a target", async (fixture) => {
   const { admin, queue, client } = fixture;
   const [exchange, dead] = [`events.${queue}`, `${queue}.dlq`];
-  const event = JSON.parse(B0);
+  const event = JSON.parse(SAMPLE_BODY);
   event.meta.queue = exchange;
   await admin.declare(queue);
   await admin.put(queue, JSON.stringify(event));
   const { bq } = client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => Promise.reject(new Error("the ledger is down")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("the ledger is down")));
   await bq.consume(ONE_MESSAGE);
   const { items } = await redrive(bq, dead);
   assert.deepEqual({
@@ -146,7 +146,7 @@ for (
     const { admin, queue, client } = fixture;
     const named = (name: string) => name.replaceAll("Q", queue);
     const failed = named("failed-Q");
-    const message = JSON.parse(B0);
+    const message = JSON.parse(SAMPLE_BODY);
     message.meta.queue = queue;
     await admin.declare(failed);
     await admin.declare(named(place), {

@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { planDrop, search } from "@bq/core/operations";
 import amqp, { type Channel, type ChannelModel, type ConsumeMessage } from "amqplib";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
@@ -42,7 +42,7 @@ it(
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": "quorum" });
-    for (let n = 0; n < 10; n++) await admin.put(queue, B0);
+    for (let n = 0; n < 10; n++) await admin.put(queue, SAMPLE_BODY);
     const other = await admin.channel();
     await eventually(async () => await other.get(queue) !== false);
     await other.close();
@@ -63,7 +63,7 @@ it(
       { concurrency: { max: 2, perKey: 1, key: () => "one" }, deadLetter: true },
       fixture.transport({ client }),
     );
-    bq.handle(U, (_, { headers }) => assert.deepEqual(Object.keys(headers), []));
+    bq.handle(SAMPLE_URN, (_, { headers }) => assert.deepEqual(Object.keys(headers), []));
     const run = bq.run();
     await eventually(() => seen.of("handled").length === 10);
     await bq.stop();
@@ -80,7 +80,7 @@ it(
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": "quorum" });
-    await admin.put(queue, B0);
+    await admin.put(queue, SAMPLE_BODY);
     let timeOut: () => Promise<void>;
     changeChannels(client, (channel) => {
       const consume = channel.consume.bind(channel);
@@ -95,7 +95,7 @@ it(
       fixture.transport({ client }),
     );
     let calls = 0;
-    bq.handle(U, async (_, { signal }) => {
+    bq.handle(SAMPLE_URN, async (_, { signal }) => {
       if (++calls === 1) await new Promise((end) => signal.addEventListener("abort", end));
     });
     const reasons = (): string[] =>
@@ -125,7 +125,7 @@ it(
     });
     changeChannels(client, (channel) => channel.checkQueue = () => Promise.reject(refusal));
     const { bq } = fixture.client({}, fixture.transport({ client }));
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     assert.equal(await admin.count(queue), 1);
     await assert.rejects(bq.size(queue), /ACCESS_REFUSED/);
   },
@@ -139,7 +139,7 @@ it(
     changeChannels(client, () => channels++);
     const { bq, seen } = fixture.client({}, fixture.transport({ client }));
     await assertScrapeCost(bq, queue, { count: () => channels, requests: 1 });
-    await bq.publish(U, {}, { queue: `${queue}.dlq` });
+    await bq.publish(SAMPLE_URN, {}, { queue: `${queue}.dlq` });
     assert.deepEqual(await scrape(bq, queue), { ready: 300, deadLettered: 1 });
     assert.ok(seen.of("warning").some(({ code }) => code === "depthLimited"));
   },
@@ -150,7 +150,7 @@ it(
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue);
-    await admin.put(queue, B0);
+    await admin.put(queue, SAMPLE_BODY);
     let refusals = 0;
     changeChannels(client, (channel) => {
       const check = channel.checkQueue.bind(channel);
@@ -199,7 +199,7 @@ it("a drop takes the dead letter that repeated looks have shown", async (fixture
     };
   });
   const { bq } = fixture.client({ deadLetter: true }, fixture.transport({ client }));
-  for (let n = 0; n < 6; n++) await bq.publish(U, { n }, { queue });
+  for (let n = 0; n < 6; n++) await bq.publish(SAMPLE_URN, { n }, { queue });
   const look = async (max: number, length: number): Promise<unknown[]> => {
     await eventually(async () => await admin.count(queue) === length);
     return await Array.fromAsync(search(bq, queue, { max, receive: true }), ({ id }) => id);

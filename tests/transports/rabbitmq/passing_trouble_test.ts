@@ -10,7 +10,7 @@ import { systemClock } from "@bq/core/codec";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, PublishOutcome } from "@bq/core/transport";
 import amqp from "amqplib";
-import { B0 } from "../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { context } from "../../fixtures/context.ts";
@@ -23,7 +23,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 
 /** It refuses as a quorum queue without a leader does. */
 const TAKES_NOTHING = { "x-max-length": 0, "x-overflow": "reject-publish" };

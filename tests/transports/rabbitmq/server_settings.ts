@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { isTooLargeError } from "@bq/core/transport";
 import { delayQueueOf, quorumDelayQueueOf } from "@bq/rabbitmq";
 import { spareQueueOf } from "../../../transports/rabbitmq/publishing/delays.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import type { RunningRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
@@ -22,7 +22,7 @@ export const MAX_BYTES = 300_000;
 
 export const QUORUM = { "x-queue-type": "quorum" } as const;
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 
 /** Arguments that earlier releases give a delay queue unless `arguments` name the type quorum. */
 function earlierArguments(queue: string, ms: number): Record<string, unknown> {
@@ -104,7 +104,7 @@ export async function crash({ admin, queue }: Fixture, times: number): Promise<v
 
 /** An envelope of exactly this many bytes. */
 function sized(length: number): string {
-  const empty = B0.replace('"id":7', '"id":""');
+  const empty = SAMPLE_BODY.replace('"id":7', '"id":""');
   return empty.replace('"id":""', `"id":"${"x".repeat(length - bytes(empty).length)}"`);
 }
 
@@ -145,7 +145,7 @@ export function testSizeLimit(it: It): void {
       await admin.declare(queue);
       const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts, concurrency: 11 });
       for (let n = 0; n < 11; n++) await bq.publishRaw(queue, bytes(n === 5 ? given : "not json"));
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         throw new Error("boom");
       });
       const run = bq.run();
@@ -165,7 +165,7 @@ export function testSizeLimit(it: It): void {
   it("an empty body is poison, and gets a record", async ({ admin, queue, client }) => {
     await admin.declare(queue);
     const { bq } = client({ deadLetter: true });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     await bq.connect();
     await admin.put(queue, "");
     await bq.consume(ONE_MESSAGE);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import type { RabbitmqOptions } from "@bq/rabbitmq";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -38,11 +38,11 @@ test(
       const count = 200;
       const { bq, seen } = client({ retry: { baseMs: 2_000 }, deadLetter: true });
       const handled = new Set<unknown>();
-      bq.handle(U, ({ n }, { attempt }) => {
+      bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
         if (attempt === 1) throw new Error("the partner is busy");
         handled.add(n);
       });
-      await Promise.all(Array.from({ length: count }, (_, n) => bq.publish(U, { n })));
+      await Promise.all(Array.from({ length: count }, (_, n) => bq.publish(SAMPLE_URN, { n })));
       const run = bq.run({ concurrency: 50 });
       await eventually(() => seen.of("retried").length >= count);
       await broker().restart();
@@ -60,7 +60,7 @@ it("clients that meet a new quorum queue at the same time all publish", async (f
     const outcomes = await Promise.all(clients.map(async ({ transport }, index) => {
       // Half of them find the queue that the others declare.
       if (index % 2 === 1) { while (await fixture.admin.count(queue) === null); }
-      return await transport.publish(queue, [{ body: bytes(B0) }]);
+      return await transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
     }));
     assert.deepEqual(outcomes.flat(), clients.map(() => ({ status: "confirmed" })));
   }
@@ -74,7 +74,7 @@ async function runsOf(
 ): Promise<number> {
   const { bq } = fixture.client(options, fixture.transport(transport));
   let runs = 0;
-  bq.handle(U, () => void runs++);
+  bq.handle(SAMPLE_URN, () => void runs++);
   await bq.consume(ONE_MESSAGE);
   await bq.close();
   return runs;
@@ -92,7 +92,7 @@ for (
   it(`a message that ends its workers gets a record before the broker deletes it: ${name}`, async (fixture) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, (transport as RabbitmqOptions).arguments);
-    await admin.put(queue, B0);
+    await admin.put(queue, SAMPLE_BODY);
     await crash(fixture, times);
     assert.equal(await runsOf(fixture, { deadLetter: true, ...options }, transport), 0);
     const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));
@@ -103,23 +103,23 @@ for (
 
 it("crashes far from the delivery limit use no attempt", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
-  await fixture.admin.put(fixture.queue, B0);
+  await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   await crash(fixture, 14);
   assert.equal(await runsOf(fixture, { deadLetter: true, maxAttempts: 1 }), 1);
 });
 
 it("a count of deliveries that the publisher wrote is not the broker's", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
-  await fixture.admin.put(fixture.queue, B0, { headers: { "x-delivery-count": 19 } });
+  await fixture.admin.put(fixture.queue, SAMPLE_BODY, { headers: { "x-delivery-count": 19 } });
   assert.equal(await runsOf(fixture, { deadLetter: true }), 1);
 });
 
 it("without 'deadLetter', such a message is handled with the warning deliveryLimit", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
-  await fixture.admin.put(fixture.queue, B0, { messageId: "m" });
+  await fixture.admin.put(fixture.queue, SAMPLE_BODY, { messageId: "m" });
   await crash(fixture, 15);
   const { bq, seen } = fixture.client();
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   const warning = seen.of("warning").find(({ code }) => code === "deliveryLimit");
   assert.match(

@@ -12,7 +12,7 @@ import { recorder } from "@bq/core/testing";
 import { rabbitmq } from "@bq/rabbitmq";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { connectionError } from "../../../transports/rabbitmq/errors.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 
@@ -29,7 +29,7 @@ it("a queue that another consumer has to itself is tried again, with an event, a
   await channel.consume(queue, () => {}, { exclusive: true });
   const { bq, seen } = client();
   let handled = 0;
-  bq.handle(U, () => void handled++);
+  bq.handle(SAMPLE_URN, () => void handled++);
   const run = bq.run();
   await seen.waitFor(() => seen.of("receiveFailed").length >= 2, { timeoutMs: 30_000 });
   const [{ error } = assert.fail()] = seen.of("receiveFailed");
@@ -38,7 +38,7 @@ it("a queue that another consumer has to itself is tried again, with an event, a
     /in exclusive use.*another consumer currently has exclusive use of the queue/s,
   );
   await channel.close();
-  await admin.put(queue, B0);
+  await admin.put(queue, SAMPLE_BODY);
   await eventually(() => handled === 1, { timeoutMs: 60_000 });
   await bq.stop();
   await run;
@@ -49,7 +49,7 @@ it("a queue that belongs to another connection is tried again until that ends", 
   const owner = await amqp.connect(fixture.url);
   await (await owner.createChannel()).assertQueue(queue, { exclusive: true });
   const { bq, seen } = client();
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   const run = bq.run();
   await seen.waitFor("receiveFailed", { timeoutMs: 30_000 });
   await owner.close();
@@ -76,7 +76,7 @@ for (const whose of ["vhost", "user"] as const) {
     if (whose === "vhost") url.pathname = name;
     const seen = recorder();
     const bq = new BabelQueue(rabbitmq(url.href), { onEvent: seen, queue: "limited" });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     const run = bq.run();
     try {
       await seen.waitFor(() => seen.of("disconnected").length >= 2, { timeoutMs: 30_000 });
@@ -140,9 +140,9 @@ it("a queue whose name is the broker's own is refused with the rule, at once", a
   const { client } = fixture;
   const { bq } = client();
   const queue = "amq.orders";
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   const rule = /names that begin with 'amq\.' are reserved for the broker/;
-  await assert.rejects(bq.publish(U, {}, { queue }), rule);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue }), rule);
   await assert.rejects(bq.run({ queues: [queue] }), (error) => {
     assert.ok(error instanceof ConnectionError && error.fatal);
     assert.match(error.message, rule);
@@ -154,12 +154,12 @@ it("size() counts what is ready, what is delayed and what this process has in fl
   const { client, queue, transport, admin } = fixture;
   const { bq } = client({ concurrency: 2, prefetch: 2 }, transport({ delay: "queues" }));
   assert.deepEqual(await bq.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
-  const put = (delayMs: number) => bq.publish(U, {}, delayMs > 0 ? { delayMs } : {});
+  const put = (delayMs: number) => bq.publish(SAMPLE_URN, {}, delayMs > 0 ? { delayMs } : {});
   for (const delayMs of [0, 0, 0, 0, 0, 600_000, 3_600_000]) await put(delayMs);
   assert.deepEqual(await bq.size(queue), { ready: 5, delayed: 2, inFlight: 0 });
   let open = (): void => {};
   const opened = new Promise<void>((resolve) => open = resolve);
-  bq.handle(U, () => opened);
+  bq.handle(SAMPLE_URN, () => opened);
   const run = bq.run();
   await eventually(async () => {
     const { ready, delayed, inFlight } = await bq.size(queue);
@@ -180,12 +180,12 @@ for (const type of ["classic", "quorum"]) {
     for (const bytes of [1_000, 200_000, 5_000_000]) {
       const { bq } = client({ maxAttempts: 3, deadLetter: true });
       const attempts: number[] = [];
-      bq.handle(U, ({ text }, { attempt }) => {
+      bq.handle(SAMPLE_URN, ({ text }, { attempt }) => {
         assert.equal(String(text).length, bytes);
         attempts.push(attempt);
         throw new Error("boom");
       });
-      await bq.publish(U, { text: "x".repeat(bytes) }, { timeoutMs: 60_000 });
+      await bq.publish(SAMPLE_URN, { text: "x".repeat(bytes) }, { timeoutMs: 60_000 });
       const counts = await bq.consume({ maxMessages: 3, waitMs: 30_000 });
       // A fourth delivery would arrive here.
       await bq.consume({ waitMs: 3_000 });

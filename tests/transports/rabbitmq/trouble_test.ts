@@ -18,7 +18,7 @@ import {
   startProxy,
   startRabbitmq,
 } from "../../fixtures/brokers/mod.ts";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
 import { runningMs } from "../../fixtures/timers.ts";
@@ -78,12 +78,12 @@ async function goesOn(
   trouble: (worker: ReturnType<typeof working>) => Promise<void>,
 ): Promise<void> {
   const worker = working(fixture, fixture.transport(options));
-  worker.bq.handle(U, ({ n }) => void worker.handled.push(Number(n)));
-  await worker.bq.publish(U, { n: 0 });
+  worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
+  await worker.bq.publish(SAMPLE_URN, { n: 0 });
   const run = worker.start();
   await eventually(() => worker.handled.length === 1);
   await trouble(worker);
-  await worker.bq.publish(U, { n: 1 });
+  await worker.bq.publish(SAMPLE_URN, { n: 1 });
   await eventually(() => worker.handled.includes(1));
   worker.stop();
   await run;
@@ -100,7 +100,7 @@ both(
     const started = Promise.withResolvers<void>();
     const aborted: boolean[] = [];
     const { promise: ended, resolve: end } = Promise.withResolvers<void>();
-    worker.bq.handle(U, async (_, ctx) => {
+    worker.bq.handle(SAMPLE_URN, async (_, ctx) => {
       if (aborted.length === 0) {
         if (readsAtGet) worker.bq.pause();
         started.resolve();
@@ -114,11 +114,11 @@ both(
     const { run } = await withShortTimeout(fixture, async () => {
       const run = worker.start();
       await eventually(() => worker.bq.health().queues[0]?.state === "working");
-      if (readsAtGet) await Promise.all([worker.bq.publish(U, {}), started.promise]);
+      if (readsAtGet) await Promise.all([worker.bq.publish(SAMPLE_URN, {}), started.promise]);
       return { run };
     });
     if (readsAtGet) worker.bq.resume();
-    else await worker.bq.publish(U, {});
+    else await worker.bq.publish(SAMPLE_URN, {});
     const lost = await worker.seen.waitFor("leaseLost");
     assert.match(lost.error!.message, /timed out|unacknowledged for longer/);
     await ended;
@@ -172,14 +172,14 @@ both("a settle on a dead channel touches nothing of the next one", async (fixtur
 
 both("a worker goes on after its connections were closed by an operator", async (fixture, way) => {
   const worker = working(fixture, fixture.transport(way));
-  worker.bq.handle(U, ({ n }) => void worker.handled.push(Number(n)));
-  await worker.bq.publish(U, { n: 0 });
+  worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
+  await worker.bq.publish(SAMPLE_URN, { n: 0 });
   const run = worker.start();
   await eventually(() => worker.handled.length === 1);
   for (let n = 1; n <= 2; n++) {
     await broker().ctl("close_all_connections", "asked to");
     await worker.seen.waitFor(() => worker.seen.of("disconnected").length >= n);
-    await worker.bq.publish(U, { n });
+    await worker.bq.publish(SAMPLE_URN, { n });
     await eventually(() => worker.handled.includes(n));
   }
   worker.stop();
@@ -191,7 +191,7 @@ both(
   async (fixture, way) => {
     const worker = working(fixture, fixture.transport(way));
     const lost: boolean[] = [];
-    worker.bq.handle(U, async ({ n }, ctx) => {
+    worker.bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
       worker.handled.push(Number(n));
       if (worker.handled.length > 1) return;
       await new Promise<void>((resolve) => {
@@ -199,11 +199,11 @@ both(
       });
       lost.push(ctx.signal.aborted);
     });
-    await worker.bq.publish(U, { n: 0 });
+    await worker.bq.publish(SAMPLE_URN, { n: 0 });
     const run = worker.start();
     await eventually(() => worker.handled.length === 1);
     await broker().restart();
-    await worker.bq.publish(U, { n: 1 }, { timeoutMs: 60_000 });
+    await worker.bq.publish(SAMPLE_URN, { n: 1 }, { timeoutMs: 60_000 });
     // The longer the broker is away, the longer the worker waits before it asks again.
     await eventually(() => worker.handled.includes(1), { timeoutMs: 60_000 });
     worker.stop();
@@ -226,11 +226,11 @@ both(
 
 it("a retry and a dead letter arrive after their queues were deleted", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
-  bq.handle(U, () => Promise.reject(new RetryAfterError(1_000)));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new RetryAfterError(1_000)));
   const running = bq.run();
   const dead = `${fixture.queue}.dlq`;
   for (let round = 0; round < 2; round++) {
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await eventually(async () => await fixture.admin.count(dead).catch(() => 0) === 1);
     await fixture.admin.delete(dead);
     const delayQueue = quorumDelayQueueOf(fixture.queue, 1_000);
@@ -257,7 +257,7 @@ both(
         assert.match(`${seen.of("disconnected")[earlier]!.error}`, /Heartbeat timeout/);
         proxy.resume();
         // The second connection has its own heartbeat, and may end only now.
-        await eventually(() => bq.publish(U, { n: -1 }));
+        await eventually(() => bq.publish(SAMPLE_URN, { n: -1 }));
       });
     } finally {
       await proxy.close();
@@ -274,10 +274,10 @@ it("close() ends in its time while the broker does not answer", async (fixture) 
       { shutdownTimeoutMs: 2_000 },
       fixture.transport({ url: url.href }),
     );
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     const run = bq.run();
     run.catch(() => {});
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     proxy.stall();
     assert.ok(await runningMs(() => bq.close().then(() => run)) < 30_000);
   } finally {
@@ -313,7 +313,7 @@ it("wrong credentials, an unknown virtual host and missing permissions are fatal
   await ctl("set_permissions", "limited", "^$", "^$", "^$");
   const limited = at((url) => [url.username, url.password] = ["limited", "secret"]);
   const { bq } = fixture.client({}, fixture.transport({ url: limited }));
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(bq.run(), fatal(/ACCESS.REFUSED/));
   await ctl("delete_user", "limited");
 });
@@ -336,14 +336,14 @@ it("a ready connection serves, stays open, and its loss is fatal", async (fixtur
   const connection = await amqp.connect(fixture.url, { noDelay: true });
   connection.on("error", () => {});
   const worker = working(fixture, fixture.transport({ client: connection }));
-  worker.bq.handle(U, ({ n }) => void worker.handled.push(Number(n)));
-  await worker.bq.publish(U, { n: 0 });
+  worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
+  await worker.bq.publish(SAMPLE_URN, { n: 0 });
   await worker.bq.consume(ONE_MESSAGE);
   assert.deepEqual(worker.handled, [0]);
   await worker.bq.close();
   await (await connection.createChannel()).close();
   const second = working(fixture, fixture.transport({ client: connection }));
-  second.bq.handle(U, () => {});
+  second.bq.handle(SAMPLE_URN, () => {});
   const run = second.start();
   await second.seen.waitFor("started");
   await eventually(() => second.bq.health().queues[0]?.state === "working");

@@ -17,7 +17,16 @@ import {
   propertiesOf,
   withFixture,
 } from "./fixture.ts";
-import { B0, b0, B2, ID, META, TP, TR, U } from "../../contract/vectors.ts";
+import {
+  BODY_AFTER_TWO_ATTEMPTS,
+  META_MEMBER,
+  SAMPLE_BODY,
+  SAMPLE_MESSAGE_ID,
+  SAMPLE_TRACE_ID,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../contract/vectors.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
@@ -30,14 +39,14 @@ vector(
   "a publish goes to the default exchange, with every slot and typed headers",
   async (fixture) => {
     const { transport } = await fixture.open();
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     const message = await fixture.admin.take(fixture.queue);
-    assert.equal(bodyOf(message), B0);
+    assert.equal(bodyOf(message), SAMPLE_BODY);
     assert.deepEqual([message.fields.exchange, message.fields.routingKey], ["", fixture.queue]);
     assert.deepEqual(propertiesOf(message), {
-      type: U,
-      correlationId: TR,
-      messageId: ID,
+      type: SAMPLE_URN,
+      correlationId: SAMPLE_TRACE_ID,
+      messageId: SAMPLE_MESSAGE_ID,
       appId: "babelqueue",
       contentType: "application/json",
       contentEncoding: "utf-8",
@@ -56,10 +65,10 @@ vector(
   "a rider travels as text, and one named like a header of the contract does not",
   async (fixture) => {
     const { transport } = await fixture.open();
-    const headers = { traceparent: TP, "x-attempts": "99" };
-    await transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
+    const headers = { traceparent: SAMPLE_TRACEPARENT, "x-attempts": "99" };
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), headers }]);
     assert.deepEqual(headersOf(await fixture.admin.take(fixture.queue)), {
-      traceparent: TP,
+      traceparent: SAMPLE_TRACEPARENT,
       "x-attempts": 0,
       "x-schema-version": 1,
       "x-source-lang": "go",
@@ -71,7 +80,7 @@ vector(
   "a queue is declared durable, not exclusive, not deleted by itself, without arguments",
   async (fixture) => {
     const { transport } = await fixture.open();
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     const same = { durable: true, exclusive: false, autoDelete: false, arguments: {} };
     assert.equal(await fixture.admin.matches(fixture.queue, same), true);
     assert.equal(await fixture.admin.matches(fixture.queue, { ...same, durable: false }), false);
@@ -87,10 +96,10 @@ vector(
   "the last failure is a record on the dead-letter queue, and the message is gone",
   async (fixture) => {
     const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 3 });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("boom");
     });
-    await bq.publishRaw(fixture.queue, bytes(B2));
+    await bq.publishRaw(fixture.queue, bytes(BODY_AFTER_TWO_ATTEMPTS));
     await bq.consume(ONE_MESSAGE);
     // A second delivery would arrive here.
     await bq.consume();
@@ -99,14 +108,16 @@ vector(
     const { attempts, dead_letter } = JSON.parse(bodyOf(record));
     assert.deepEqual([attempts, dead_letter.attempts, dead_letter.reason], [3, 3, "failed"]);
     assert.equal(headersOf(record)["x-attempts"], 3);
-    assert.equal(propertiesOf(record)["type"], U);
+    assert.equal(propertiesOf(record)["type"], SAMPLE_URN);
     await bq.close();
     assert.equal(await fixture.admin.count(fixture.queue), 0);
   },
 );
 
 /** A readable envelope with an unknown version. */
-const VERSION_2 = b0({ meta: META.replace('"schema_version":1', '"schema_version":2') });
+const VERSION_2 = sampleBodyWith({
+  meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+});
 
 for (
   const [what, poison, earlier, wanted] of [
@@ -130,7 +141,7 @@ for (
       const counts: unknown[] = [];
       for (;;) {
         const { bq, seen } = fixture.client({ maxAttempts: 3 });
-        bq.handle(U, () => assert.fail("poison never meets a handler"));
+        bq.handle(SAMPLE_URN, () => assert.fail("poison never meets a handler"));
         await bq.consume(ONE_MESSAGE);
         await bq.close();
         assert.equal(seen.of("poison").length, 1);
@@ -153,7 +164,7 @@ for (
 vector("a body of another schema version is poison: there is no gate", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: true });
   let handled = 0;
-  bq.handle(U, () => void handled++);
+  bq.handle(SAMPLE_URN, () => void handled++);
   await bq.publishRaw(fixture.queue, bytes(VERSION_2));
   await bq.consume(ONE_MESSAGE);
   // A second delivery would arrive here.
@@ -168,9 +179,9 @@ vector("a body of another schema version is poison: there is no gate", async (fi
 vector("the count in the body decides, not the one in the header", async (fixture) => {
   const { bq } = fixture.client();
   const attempts: number[] = [];
-  bq.handle(U, (_, ctx) => void attempts.push(ctx.attempt));
+  bq.handle(SAMPLE_URN, (_, ctx) => void attempts.push(ctx.attempt));
   await fixture.admin.declare(fixture.queue);
-  await fixture.admin.put(fixture.queue, b0({ attempts: '"attempts":1' }), {
+  await fixture.admin.put(fixture.queue, sampleBodyWith({ attempts: '"attempts":1' }), {
     headers: { "x-attempts": 4 },
   });
   await bq.consume(ONE_MESSAGE);

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { testTransport } from "@bq/core/testing";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { bodyOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
@@ -23,10 +23,10 @@ testDelayQueues(it, broker);
 
 it("RabbitMQ 3 has no default delivery limit, so without 'deadLetter' a message is handled after any number of crashes", async (fixture) => {
   await fixture.admin.declare(fixture.queue, QUORUM);
-  await fixture.admin.put(fixture.queue, B0);
+  await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   await crash(fixture, 25);
   const { bq, seen } = fixture.client();
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   assert.ok(seen.of("warning").every(({ code }) => code !== "deliveryLimit"));
 });
@@ -34,10 +34,10 @@ it("RabbitMQ 3 has no default delivery limit, so without 'deadLetter' a message 
 it("with 'deadLetter', a loop of crashes ends on RabbitMQ 3 too", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, QUORUM);
-  await admin.put(queue, B0);
+  await admin.put(queue, SAMPLE_BODY);
   await crash(fixture, 15);
   const { bq } = fixture.client({ deadLetter: true });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 0);
   const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));
   assert.match(record.dead_letter.error, /never settled/);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
-import { LAYOUTS, play, type Scenario } from "./scenario.ts";
+import { LAYOUTS, playOnRedis, type Scenario } from "./scenario.ts";
 import type { WorkerProcess } from "../../fixtures/chaos/worker.ts";
 
 const ignore = await absentRedis();
@@ -32,7 +32,7 @@ async function workOff(scenario: Scenario): Promise<WorkerProcess> {
 for (const layout of LAYOUTS) {
   test(`${layout}: clocks 60 s ahead and behind lose nothing`, async () => {
     // The worker ahead sees every lease of the other as expired, which causes duplicates.
-    await play({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
+    await playOnRedis({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
       const behind = await workOff(scenario);
       const { lost, duplicates, dead } = await scenario.outcome();
       assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
@@ -42,7 +42,7 @@ for (const layout of LAYOUTS) {
   }, { ignore, timeoutMs: 180_000 });
 
   test(`${layout}: the worker ahead takes over the messages of the worker behind`, async () => {
-    await play({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
+    await playOnRedis({ layout, port: redis().port, retryAfter: 90 }, async (scenario) => {
       const concurrency = 4;
       await scenario.publish(0, concurrency);
       const behind = await scenario.worker({ concurrency, hangFrom: 0, skewMs: -SKEW_MS });
@@ -57,7 +57,7 @@ for (const layout of LAYOUTS) {
   }, { ignore, timeoutMs: 180_000 });
 
   test(`${layout}: nothing comes twice while a reservation is longer than the skew`, async () => {
-    await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
+    await playOnRedis({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
       await workOff(scenario);
       const { lost, duplicates, dead } = await scenario.outcome();
       assert.deepEqual({ lost, duplicates, dead }, { lost: [], duplicates: [], dead: [] });

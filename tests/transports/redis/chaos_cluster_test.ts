@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { killUnderLoad } from "../../fixtures/chaos/crash.ts";
-import { LAYOUTS, play, type ScenarioOptions } from "./scenario.ts";
+import { LAYOUTS, playOnRedis, type ScenarioOptions } from "./scenario.ts";
 
 const ignore = await absentRedis({ cluster: true, own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ cluster: true, persistent: true }));
@@ -22,11 +22,11 @@ for (const layout of LAYOUTS) {
   };
 
   test(`${layout}: nothing is lost when a Redis Cluster worker is killed under load`, async () => {
-    await play(options(), (scenario) => killUnderLoad(scenario));
+    await playOnRedis(options(), (scenario) => killUnderLoad(scenario));
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
   test(`${layout}: a worker continues after all nodes were restarted`, async () => {
-    await play(options(), async (scenario) => {
+    await playOnRedis(options(), async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });
       await worker.until(() => worker.done.size >= 40);

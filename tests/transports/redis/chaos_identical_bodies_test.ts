@@ -11,7 +11,7 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { LAYOUTS, play, type Scenario } from "./scenario.ts";
+import { LAYOUTS, playOnRedis, type Scenario } from "./scenario.ts";
 
 const ignore = await absentRedis();
 const redis = brokerOfFile(ignore, () => startRedis());
@@ -38,7 +38,7 @@ for (const layout of LAYOUTS) {
     test(
       `${layout}: equal bodies with two workers, the ${order} of them killed, are handled`,
       async () => {
-        await play({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
+        await playOnRedis({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
           await publishTwice(scenario, 1);
           const plan = { concurrency: 1, hangFrom: 0 };
           const first = await scenario.worker(plan);
@@ -60,7 +60,7 @@ for (const layout of LAYOUTS) {
   }
 
   test(`${layout}: the ack of one of two equal messages never takes an unhandled one`, async () => {
-    await play({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
+    await playOnRedis({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
       await publishTwice(scenario, 1);
       const hanging = await scenario.worker({ concurrency: 1, hangFrom: 0 });
       await eventually(() => hanging.begun.size === 1);
@@ -75,7 +75,7 @@ for (const layout of LAYOUTS) {
 }
 
 test("zset: equal bodies that are delayed are one message, handled once", async () => {
-  await play({ layout: "zset", port: redis().port }, async (scenario) => {
+  await playOnRedis({ layout: "zset", port: redis().port }, async (scenario) => {
     await publishTwice(scenario, 1, 1_000);
     assert.equal(await scenario.size(), 1);
     const worker = await scenario.worker();

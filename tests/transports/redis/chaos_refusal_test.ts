@@ -10,7 +10,7 @@ import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mo
 import { recorder } from "@bq/core/testing";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/chaos/plan.ts";
-import { LAYOUTS, play, type Scenario } from "./scenario.ts";
+import { LAYOUTS, playOnRedis, type Scenario } from "./scenario.ts";
 import type { WorkerProcess } from "../../fixtures/chaos/worker.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -29,7 +29,7 @@ for (const layout of LAYOUTS) {
   test(
     `${layout}: a server out of memory refuses publishes, takes acks, and continues`,
     async () => {
-      await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
+      await playOnRedis({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
         const seen = recorder();
         const bq = scenario.client({ concurrency: 1, onEvent: seen });
         const done: unknown[] = [];
@@ -67,7 +67,7 @@ for (const layout of LAYOUTS) {
   );
 
   test(`${layout}: a server that is out of memory is drained`, async () => {
-    await play({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
+    await playOnRedis({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
       await scenario.publish(0, 100);
       await limitMemory(scenario, "1");
       let worker: WorkerProcess;
@@ -86,7 +86,7 @@ for (const layout of LAYOUTS) {
   test(
     `${layout}: a queue of the wrong type is reported, refused, and worked when it is gone`,
     async () => {
-      await play({ layout, port: redis().port }, async (scenario) => {
+      await playOnRedis({ layout, port: redis().port }, async (scenario) => {
         const seen = recorder();
         const bq = scenario.client({ onEvent: seen });
         await scenario.withServer((client) => client.call("SET", scenario.key, "a string"));
@@ -114,7 +114,7 @@ for (const layout of LAYOUTS) {
   test(
     `${layout}: a dead-letter queue of the wrong type keeps the message until it is gone`,
     async () => {
-      await play({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
+      await playOnRedis({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
         const seen = recorder();
         const bq = scenario.client({ onEvent: seen, maxAttempts: 1, deadLetter: true });
         bq.handle(URN, () => {

@@ -7,7 +7,11 @@
 
 import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
-import { type Blow, blowsTo, brokerCrashTests } from "../../fixtures/chaos/broker_crash_suite.ts";
+import {
+  type Blow,
+  brokerCrashTests,
+  standardFaultsOf,
+} from "../../fixtures/chaos/broker_crash_suite.ts";
 import { LAYOUTS, redisFixture, type Scenario } from "./scenario.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -33,7 +37,7 @@ const COMMANDS: readonly Blow<Scenario>[] = [
 
 for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
-  const blows = blowsTo(fixture, {
+  const blows = standardFaultsOf(fixture, {
     restarted: "restarted, its scripts forgotten",
     downMs: 1_500,
     frozen: "frozen for twice the time of a reservation",

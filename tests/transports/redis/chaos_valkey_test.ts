@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { killUnderLoad } from "../../fixtures/chaos/crash.ts";
-import { LAYOUTS, play } from "./scenario.ts";
+import { LAYOUTS, playOnRedis } from "./scenario.ts";
 
 const ignore = await absentRedis({ kind: "valkey", own: true });
 const valkey = brokerOfFile(ignore, () => startRedis({ kind: "valkey", persistent: true }));
@@ -17,14 +17,14 @@ const TIMEOUT_MS = 240_000;
 
 for (const layout of LAYOUTS) {
   test(`${layout}: nothing is lost when a Valkey worker is killed under load`, async () => {
-    await play(
+    await playOnRedis(
       { layout, port: valkey().port, retryAfter: 2 },
       (scenario) => killUnderLoad(scenario),
     );
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
   test(`${layout}: a worker continues after Valkey was restarted`, async () => {
-    await play({ layout, port: valkey().port }, async (scenario) => {
+    await playOnRedis({ layout, port: valkey().port }, async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });
       await worker.until(() => worker.done.size >= 40);

@@ -25,7 +25,7 @@ import {
 import { eventually, test } from "../../fixtures/harness.ts";
 import { randomBytes } from "./fixture.ts";
 import { runningMs, untilTimersEnd } from "../../fixtures/timers.ts";
-import { counter, untilBlocked } from "./counters.ts";
+import { readInfoCounter, untilBlocked } from "./counters.ts";
 
 const URN = "urn:babel:orders:created";
 const LAYOUTS = ["legacy", "zset"] as const;
@@ -160,7 +160,7 @@ for (const layout of LAYOUTS) {
     const { promise: go, resolve: letGo } = Promise.withResolvers<void>();
     let begun = 0;
     const refusedAcks = (): Promise<number> =>
-      counter(admin, "commandstats", /^cmdstat_[lz]rem:.*rejected_calls=(\d+)/);
+      readInfoCounter(admin, "commandstats", /^cmdstat_[lz]rem:.*rejected_calls=(\d+)/);
     try {
       await working({ url: server.url, layout, retryAfterMs: 60_000 }, async (scenario) => {
         for (let n = 0; n < 5; n++) await scenario.bq.publish(URN, { n });
@@ -279,7 +279,7 @@ test(
       const url = `redis://${user}:secret@127.0.0.1:${server.port}`;
       await working({ url, layout: "zset" }, async ({ bq, handled, events }) => {
         const dialled = (): Promise<number> =>
-          counter(admin, "stats", /^total_connections_received:(\d+)/);
+          readInfoCounter(admin, "stats", /^total_connections_received:(\d+)/);
         await eventually(() => events.some((event) => /wakeConnectionFailed .*NOPERM/.test(event)));
         const startMs = systemClock.elapsed();
         const before = await dialled();
@@ -355,7 +355,7 @@ test(
               events.some((event) => /^receiveFailed .*max number of clients/.test(event))
             );
             await eventually(async () =>
-              await counter(admin, "stats", /^rejected_connections:(\d+)/) >= 4
+              await readInfoCounter(admin, "stats", /^rejected_connections:(\d+)/) >= 4
             );
             assert.equal(events.filter((event) => /^disconnected/.test(event)).length, 1);
             await admin.call("CONFIG", "SET", "maxclients", "100");

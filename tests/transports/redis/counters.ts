@@ -8,7 +8,7 @@ import { RespClient } from "../../fixtures/brokers/mod.ts";
 import { eventually } from "../../fixtures/harness.ts";
 
 /** Sums the numbers that the pattern's first group captures in a section of `INFO`. */
-export async function counter(
+export async function readInfoCounter(
   server: RespClient,
   section: "clients" | "stats" | "commandstats" | "errorstats" | "memory",
   pattern: RegExp,
@@ -20,6 +20,8 @@ export async function counter(
 /** Waits until a client of the server on that port is in a blocking command. */
 export async function untilBlocked(port: number): Promise<void> {
   const server = await RespClient.connect(port);
-  await eventually(async () => await counter(server, "clients", /^blocked_clients:(\d+)/) > 0)
+  await eventually(async () =>
+    await readInfoCounter(server, "clients", /^blocked_clients:(\d+)/) > 0
+  )
     .finally(() => server.close());
 }

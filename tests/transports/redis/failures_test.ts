@@ -13,7 +13,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
-import { B0, B1 } from "../../contract/vectors.ts";
+import { BODY_AFTER_ONE_ATTEMPT, SAMPLE_BODY } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Fixture, randomBytes } from "./fixture.ts";
 
@@ -52,10 +52,12 @@ for (const layout of LAYOUTS) {
     `a ready list of the wrong type: publish and receive say so, acks still work, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [B0] });
+        await fixture.put({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("SET", fixture.keys["ready"]!, "no list");
-        const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
+        const [outcome] = await fixture.transport.publish(fixture.queue, [{
+          body: latin(SAMPLE_BODY),
+        }]);
         assert.equal(outcome!.status, "failed");
         assert.match((outcome as { error: Error }).error.message, /Cannot publish to .*WRONGTYPE/);
         const subscription = await fixture.subscription();
@@ -76,13 +78,13 @@ for (const layout of LAYOUTS) {
   test(`a reservation that cannot be written leaves the job where it is, ${layout}`, async () => {
     for (const max of [1, 5]) {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [B0, B1] });
+        await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
         const place = fixture.keys[layout === "zset" ? "reserved" : "deadlines"]!;
         await fixture.server.call("SET", place, "no set");
         await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
         await fixture.server.call("DEL", place);
         const { ready, processing } = await fixture.look();
-        assert.deepEqual([ready, processing], [[B0, B1], []]);
+        assert.deepEqual([ready, processing], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
       });
     }
   }, { ignore });
@@ -91,11 +93,13 @@ for (const layout of LAYOUTS) {
     `a full server refuses publishes, and accepts reserves and settles, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [B0, B1] });
+        await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("CONFIG", "SET", "maxmemory", "1");
         try {
-          const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
+          const [outcome] = await fixture.transport.publish(fixture.queue, [{
+            body: latin(SAMPLE_BODY),
+          }]);
           assert.equal(outcome!.status, "failed");
           assert.match((outcome as { error: Error }).error.message, /OOM/);
           const others = await fixture.reserve(5);
@@ -117,12 +121,12 @@ for (const layout of LAYOUTS) {
 test("a processing list of the wrong type leaves no deadline behind", async () => {
   for (const max of [1, 5]) {
     await withFixture("legacy", async (fixture) => {
-      await fixture.put({ ready: [B0, B1] });
+      await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       await fixture.server.call("SET", fixture.keys["processing"]!, "no list");
       await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
       await fixture.server.call("DEL", fixture.keys["processing"]!);
       const { ready, deadlines } = await fixture.look();
-      assert.deepEqual([ready, deadlines], [[B0, B1], []]);
+      assert.deepEqual([ready, deadlines], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
     });
   }
 }, { ignore });
@@ -130,8 +134,8 @@ test("a processing list of the wrong type leaves no deadline behind", async () =
 test("a migration into a key of the wrong type removes nothing", async () => {
   await withFixture("zset", async (fixture) => {
     await fixture.put({
-      delayed: [{ member: B0, score: 1 }],
-      reserved: [{ member: B1, score: 1 }],
+      delayed: [{ member: SAMPLE_BODY, score: 1 }],
+      reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
     });
     for (const key of ["ready", "notify"]) {
       await fixture.server.call("SET", fixture.keys[key]!, "no list");
@@ -146,19 +150,24 @@ test("a migration into a key of the wrong type removes nothing", async () => {
 
 test("a retry copy that cannot be written fails only its own settle", async () => {
   await withFixture("zset", async (fixture) => {
-    await fixture.put({ ready: [B0, B1], notify: 2 });
+    await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], notify: 2 });
     const [first, second] = await fixture.reserve(2);
     const before = (await fixture.look()).reserved;
     await fixture.server.call("SET", fixture.keys["delayed"]!, "no set");
     const subscription = await fixture.subscription();
-    const retry = { kind: "retry", body: latin(B1), attempts: 1, delayMs: 0 } as const;
+    const retry = {
+      kind: "retry",
+      body: latin(BODY_AFTER_ONE_ATTEMPT),
+      attempts: 1,
+      delayMs: 0,
+    } as const;
     const failing = settleOne(subscription, first!, retry);
     const working = settleOne(subscription, second!, { kind: "ack" });
     await assert.rejects(failing, { code: "settle_write_failed", message: /WRONGTYPE/ });
     assert.equal(await working, "settled");
     await fixture.server.call("DEL", fixture.keys["delayed"]!);
     const kept = (await fixture.look()).reserved;
-    assert.deepEqual(kept, before.filter(({ member }) => member === B1));
+    assert.deepEqual(kept, before.filter(({ member }) => member === BODY_AFTER_ONE_ATTEMPT));
     assert.equal(await settleOne(subscription, first!, retry), "settled");
   });
 }, { ignore });
@@ -166,7 +175,7 @@ test("a retry copy that cannot be written fails only its own settle", async () =
 test("push and tokens are written together or not at all", async () => {
   await withFixture("zset", async (fixture) => {
     await fixture.server.call("SET", fixture.keys["notify"]!, "no list");
-    const messages = [{ body: latin(B0) }, { body: latin(B1) }];
+    const messages = [{ body: latin(SAMPLE_BODY) }, { body: latin(BODY_AFTER_ONE_ATTEMPT) }];
     const outcomes = await fixture.transport.publish(fixture.queue, messages);
     assert.deepEqual(outcomes.map(({ status }) => status), ["failed", "failed"]);
     await fixture.server.call("DEL", fixture.keys["notify"]!);
@@ -224,7 +233,7 @@ for (const layout of LAYOUTS) {
     test(`a settle whose call breaks ${how} the server is settled once, ${layout}`, async () => {
       for (const settlement of ["ack", "retry", "deadLetter"] as const) {
         await withBreaking(layout, async (fixture, client) => {
-          await fixture.put({ ready: [B0] });
+          await fixture.put({ ready: [SAMPLE_BODY] });
           const delivery = await fixture.reserveOne();
           const subscription = await fixture.subscription();
           client.break = how;
@@ -234,7 +243,7 @@ for (const layout of LAYOUTS) {
             settlement === "ack"
               ? { kind: "ack" }
               : settlement === "retry"
-              ? { kind: "retry", body: latin(B1), attempts: 1, delayMs: 0 }
+              ? { kind: "retry", body: latin(BODY_AFTER_ONE_ATTEMPT), attempts: 1, delayMs: 0 }
               : {
                 kind: "deadLetter",
                 record: latin("record"),
@@ -246,7 +255,7 @@ for (const layout of LAYOUTS) {
           const { ready, processing, delayed, reserved } = await fixture.look();
           assert.deepEqual([processing, reserved], [[], []]);
           const copies = [...ready, ...delayed.map(({ member }) => member)];
-          assert.deepEqual(copies, settlement === "retry" ? [B1] : []);
+          assert.deepEqual(copies, settlement === "retry" ? [BODY_AFTER_ONE_ATTEMPT] : []);
           assert.deepEqual(await fixture.records(), settlement === "deadLetter" ? ["record"] : []);
         });
       }
@@ -260,10 +269,12 @@ for (const layout of LAYOUTS) {
         await fixture.transport.publish(fixture.queue, [{ body: latin("warm up") }]);
         client.break = "behind";
         const calls = client.calls;
-        const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
+        const [outcome] = await fixture.transport.publish(fixture.queue, [{
+          body: latin(SAMPLE_BODY),
+        }]);
         assert.equal(outcome!.status, "uncertain");
         assert.equal(client.calls, calls + 1);
-        assert.deepEqual((await fixture.look()).ready, ["warm up", B0]);
+        assert.deepEqual((await fixture.look()).ready, ["warm up", SAMPLE_BODY]);
       });
     },
     { ignore },
@@ -273,7 +284,7 @@ for (const layout of LAYOUTS) {
     `a receive whose call breaks rejects, and the settles beside it are made, ${layout}`,
     async () => {
       await withBreaking(layout, async (fixture, client) => {
-        await fixture.put({ ready: [B0] });
+        await fixture.put({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         const subscription = await fixture.subscription();
         client.break = "before";
@@ -294,12 +305,16 @@ for (const layout of LAYOUTS) {
 test("a server that forgets its scripts gets them again", async () => {
   for (const layout of LAYOUTS) {
     await withFixture(layout, async (fixture) => {
-      await fixture.put({ ready: [B0, B1] });
+      await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       const delivery = await fixture.reserveOne();
       await fixture.server.call("SCRIPT", "FLUSH");
-      assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => latinText(body)), [B1]);
+      assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => latinText(body)), [
+        BODY_AFTER_ONE_ATTEMPT,
+      ]);
       await fixture.server.call("SCRIPT", "FLUSH");
-      const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: latin(B0) }]);
+      const [outcome] = await fixture.transport.publish(fixture.queue, [{
+        body: latin(SAMPLE_BODY),
+      }]);
       assert.equal(outcome!.status, "confirmed");
     });
   }
@@ -363,7 +378,7 @@ test("a missing permission is a fatal error that names the reason", async () => 
       bytes: randomBytes,
       emit: () => {},
     });
-    const [outcome] = await transport.publish(fixture.queue, [{ body: latin(B0) }]);
+    const [outcome] = await transport.publish(fixture.queue, [{ body: latin(SAMPLE_BODY) }]);
     assert.equal(outcome!.status, "failed");
     assert.match((outcome as { error: Error }).error.message, /NOPERM/);
     const subscription = await transport.subscribe(fixture.queue, {
@@ -423,7 +438,7 @@ for (const layout of LAYOUTS) {
       withFixture(layout, async (fixture) => {
         const { server, transport, keys, queue } = fixture;
         await server.call("XADD", keys["ready"]!, "*", "message", "{}");
-        const [outcome] = await transport.publish(queue, [{ body: latin(B0) }]);
+        const [outcome] = await transport.publish(queue, [{ body: latin(SAMPLE_BODY) }]);
         assert.match((outcome as { error: Error }).error.message, /Redis Stream/);
         await assert.rejects(fixture.reserve(), /Redis Stream/);
         await assert.rejects(transport.size(queue), /Redis Stream/);

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { redis } from "@bq/redis";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { startProxy } from "../../fixtures/brokers/proxy.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
@@ -36,7 +36,7 @@ async function kill(fixture: Fixture): Promise<() => Promise<unknown>> {
   const proxy = await startProxy(broker().port);
   const { bq } = clientOf(fixture, proxy.port);
   let running = 0;
-  bq.handle(U, () => new Promise(() => running++));
+  bq.handle(SAMPLE_URN, () => new Promise(() => running++));
   const run = bq.run().catch(() => {});
   await eventually(() => running === IN_FLIGHT, PATIENT);
   proxy.refuse();
@@ -53,7 +53,7 @@ async function takeOver(fixture: Fixture, kills: number, hasLongJobs: boolean): 
   const { bq: producer } = clientOf(fixture, broker().port);
   const publish = (message: string, length: number) =>
     producer.publishMany(Array.from({ length }, (_, n) => ({ message, data: { n } })));
-  await publish(U, IN_FLIGHT);
+  await publish(SAMPLE_URN, IN_FLIGHT);
   if (kills === 2) await (await kill(fixture))();
   const endLeases = await kill(fixture);
 
@@ -69,7 +69,7 @@ async function takeOver(fixture: Fixture, kills: number, hasLongJobs: boolean): 
       await longJobs.promise;
       busy.delete(bq);
     });
-    bq.handle(U, async ({ n }) => {
+    bq.handle(SAMPLE_URN, async ({ n }) => {
       if (busy.has(bq)) besideLongJob++;
       if (started.push(n) === IN_FLIGHT) allRun.resolve();
       // After one kill, none ends until all run side by side.

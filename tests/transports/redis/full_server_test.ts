@@ -17,7 +17,7 @@ import type { Delivery } from "@bq/core/transport";
 import { redis, redisCompanion, type RedisTransport } from "@bq/redis";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { counter } from "./counters.ts";
+import { readInfoCounter } from "./counters.ts";
 import { LAYOUTS } from "./scenario.ts";
 
 const URN = "urn:babel:orders:created";
@@ -347,7 +347,7 @@ for (
     ];
     const node = setup.nodes[0]!;
     const levelsAt = async (share: number): Promise<Record<string, string>> => {
-      const used = await counter(node, "memory", /^used_memory:(\d+)/);
+      const used = await readInfoCounter(node, "memory", /^used_memory:(\d+)/);
       await node.call("CONFIG", "SET", "maxmemory", `${share && Math.ceil(used / share)}`);
       const findings = (await Promise.all(clients.map((bq) => diagnose(bq)))).flat();
       return Object.fromEntries(

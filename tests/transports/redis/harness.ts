@@ -109,14 +109,14 @@ export function redisHarness(harness: RedisFixture): TransportHarness {
     async failWrites(on) {
       for (const queue of queues) {
         const dead = layout === "zset" ? zsetKeys(`${queue}.dlq`).ready : `${queue}.dlq`;
-        await ask(broker, dead, ...(on ? ["SET", dead, "no list"] : ["DEL", dead]));
+        await queryRedis(broker, dead, ...(on ? ["SET", dead, "no list"] : ["DEL", dead]));
       }
     },
     async expireLease(queue) {
       const key = layout === "zset" ? zsetKeys(queue).reserved : legacyKeys(queue).deadlines;
-      const members = await ask(broker, key, "ZRANGE", key, "0", "-1");
+      const members = await queryRedis(broker, key, "ZRANGE", key, "0", "-1");
       for (const member of members as readonly Uint8Array[]) {
-        await ask(broker, key, "ZADD", key, "1", member);
+        await queryRedis(broker, key, "ZADD", key, "1", member);
       }
       // Only a reserve call recovers an expired lease.
       await requeueExpired(harness, queue);
@@ -146,7 +146,7 @@ async function requeueExpired(harness: RedisFixture, queue: string): Promise<voi
 }
 
 /** Asks the server about a key, beside the transport; in a cluster the node that has it. */
-export async function ask(
+export async function queryRedis(
   broker: RunningBroker,
   _key: string,
   ...command: (string | Uint8Array)[]

@@ -25,7 +25,7 @@ import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython, startPythonRooms } from "../../fixtures/interop/python.ts";
 import { spanIdOf, uuidOf } from "../../../otel/mod.ts";
 import { assertCarried } from "../../otel/carried.ts";
-import { traced, URN } from "../../otel/traced.ts";
+import { URN, withTracedClient } from "../../otel/traced.ts";
 
 const ignore = await absentRedis() || await absentPython("rooms");
 const LAYOUTS = ["legacy", "zset"] as const;
@@ -219,7 +219,7 @@ interface PeerSpan {
 test("a trace crosses to the peer and back, over a retry and a dead letter on each side", async (side) => {
   const { queue, peer, layout, transport } = side;
   const [back, answer] = [`${queue}-back`, "urn:babel:answer"];
-  await traced(
+  await withTracedClient(
     async ({ bq, spans, span }) => {
       await bq.publish(URN, { order_id: 1 });
       // The peer fails it once, then dead-letters it; from there it is handled and answered.

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { signWebhook } from "@bq/core/webhook";
-import { b0, TR } from "../../contract/vectors.ts";
+import { SAMPLE_TRACE_ID, sampleBodyWith } from "../../contract/vectors.ts";
 import {
   absentRedis,
   absentSqs,
@@ -128,7 +128,10 @@ for (const platform of ["deno", "bun", "workerd"] as const) {
         const published = await post(`${app.url}/orders`, '{"order_id":7}');
         assert.deepEqual(published, { status: 202, id: (await pop(bridge, "orders")).meta.id });
 
-        const paid = b0({ job: '"job":"urn:babel:orders:paid"', data: '"data":{"order_id":7}' });
+        const paid = sampleBodyWith({
+          job: '"job":"urn:babel:orders:paid"',
+          data: '"data":{"order_id":7}',
+        });
         const [hook, batch] = [`${app.url}/webhook`, `[${paid},{}]`];
         const headers = await signWebhook(batch, { secret });
         assert.equal((await post(hook, paid, headers)).status, 401);
@@ -136,7 +139,7 @@ for (const platform of ["deno", "bun", "workerd"] as const) {
         assert.deepEqual(await post(hook, batch, headers), { status: 200, results });
         assert.equal((await post(hook, batch, headers)).status, 409);
         const { data, trace_id } = await pop(bridge, "shipping");
-        assert.deepEqual([data, trace_id], [{ order_id: 7 }, TR]);
+        assert.deepEqual([data, trace_id], [{ order_id: 7 }, SAMPLE_TRACE_ID]);
         assert.equal(await pop(bridge, "shipping"), null);
         assert.equal((await pop(bridge, "orders.dlq")).dead_letter.reason, "poison");
       } finally {

@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { type FaultProxy, faultTests, refuseFirst } from "./fault_proxy.ts";
 
 const faultTest = await faultTests();
@@ -24,11 +24,11 @@ faultTest(
       fixture.own(proxy.options),
     );
     const keys: unknown[] = [];
-    bq.handle(U, (_, { key }) => {
+    bq.handle(SAMPLE_URN, (_, { key }) => {
       keys.push(key);
       throw new Error("no");
     });
-    await bq.publish(U, {}, { key: "tenant-7" });
+    await bq.publish(SAMPLE_URN, {}, { key: "tenant-7" });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     assert.deepEqual([keys, groups(proxy)], [["tenant-7"], ["tenant-7", "tenant-7"]]);
     assert.deepEqual(seen.of("warning").filter(({ code }) => code === "keyDropped"), []);
@@ -37,10 +37,12 @@ faultTest(
 
 faultTest("perKey limits the messages of a tenant", async (fixture, proxy) => {
   const { bq } = fixture.client({}, fixture.own(proxy.options));
-  await bq.publishMany([0, 1, 2].map((n) => ({ message: U, data: { n }, key: "tenant-7" })));
+  await bq.publishMany(
+    [0, 1, 2].map((n) => ({ message: SAMPLE_URN, data: { n }, key: "tenant-7" })),
+  );
   const beside: number[] = [];
   let running = 0;
-  bq.handle(U, async () => {
+  bq.handle(SAMPLE_URN, async () => {
     beside.push(running++);
     await bq.size();
     running--;
@@ -51,7 +53,7 @@ faultTest("perKey limits the messages of a tenant", async (fixture, proxy) => {
 
 faultTest("a key that can be no group is dropped with one warning", async (fixture, proxy) => {
   const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
-  for (const key of ["Zoë Smith", "x".repeat(129)]) await bq.publish(U, {}, { key });
+  for (const key of ["Zoë Smith", "x".repeat(129)]) await bq.publish(SAMPLE_URN, {}, { key });
   assert.deepEqual(groups(proxy), [undefined, undefined]);
   assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
 });
@@ -62,7 +64,7 @@ faultTest(
     const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
     const why = "Value t for parameter MessageGroupId is invalid for this queue type";
     proxy.next(SEND, refuseFirst("InvalidParameterValue", true, why));
-    for (const key of ["t", "u"]) await bq.publish(U, {}, { key });
+    for (const key of ["t", "u"]) await bq.publish(SAMPLE_URN, {}, { key });
     assert.deepEqual(groups(proxy), ["t", undefined, undefined]);
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
     assert.equal((await bq.size()).ready, 2);

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { fakeClock, settleOne } from "@bq/core/testing";
 import { systemClock, type TransportEvent } from "@bq/core/transport";
 import { sqsFetch } from "@bq/sqs/fetch";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { latch } from "../../fixtures/client.ts";
 import { eventually } from "../../fixtures/harness.ts";
@@ -37,7 +37,9 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     async (fixture, proxy) => {
       const transport = await fixture.opened(make(fixture, proxy));
       const publish = async () =>
-        (await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }])).map((
+        (await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
+          body: bytes(SAMPLE_BODY),
+        }])).map((
           { status },
         ) => status);
       proxy.next(SEND, throttle, unavailable, refuseFirst("InternalError", false));
@@ -62,7 +64,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     ];
     for (const [faults, code, message] of cases) {
       proxy.next(SEND, ...faults);
-      await assert.rejects(bq.publish(U, {}), { code, message });
+      await assert.rejects(bq.publish(SAMPLE_URN, {}), { code, message });
     }
     assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
   });
@@ -71,7 +73,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     `${by} repeats a FIFO publish without an answer, and SQS keeps one copy`,
     async (fixture, proxy) => {
       proxy.next(SEND, garble);
-      await fixture.clientOn(make(fixture, proxy)).bq.publish(U, {});
+      await fixture.clientOn(make(fixture, proxy)).bq.publish(SAMPLE_URN, {});
       assert.equal(proxy.of(SEND).length, 2);
       assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
     },
@@ -106,7 +108,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
       }));
       for (accessKeyId of ["first", "second"]) {
         failures = 1;
-        await bq.publish(U, {});
+        await bq.publish(SAMPLE_URN, {});
         const { headers } = proxy.of(SEND).at(-1)!;
         assert.match(headers.get("authorization")!, new RegExp(`Credential=${accessKeyId}/`));
         assert.equal(headers.get("x-amz-security-token"), `token-${accessKeyId}`);
@@ -121,7 +123,7 @@ faultTest("a key is rotated under load, and no message is lost", async (fixture,
   const transport = fixture.own({ ...proxy.options, credentials, waitTimeMs: 1_000 });
   const { bq, seen } = fixture.client({ concurrency: 10 }, transport);
   const handled = new Set<unknown>();
-  const running = bq.handle(U, ({ n }) => void handled.add(n)).run();
+  const running = bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n)).run();
   const signs = (action: string): boolean =>
     proxy.of(action).some(({ headers }) =>
       headers.get("authorization")!.includes(`=${accessKeyId}/`)
@@ -129,7 +131,9 @@ faultTest("a key is rotated under load, and no message is lost", async (fixture,
   let published = 0;
   for (accessKeyId of ["first", "second", "third"]) {
     await eventually(async () => {
-      await Promise.all(Array.from({ length: 20 }, () => bq.publish(U, { n: published++ })));
+      await Promise.all(
+        Array.from({ length: 20 }, () => bq.publish(SAMPLE_URN, { n: published++ })),
+      );
       return [SEND, "ReceiveMessage", "DeleteMessageBatch"].every(signs);
     });
   }
@@ -153,7 +157,9 @@ faultTest(
     await subscription.close({ signal: AbortSignal.abort() });
     assert.deepEqual(await receiving, []);
     // A repeated poll leaves at once, so it would arrive before these requests are answered.
-    for (let n = 0; n < 3; n++) await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    for (let n = 0; n < 3; n++) {
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+    }
     assert.equal(proxy.of("ReceiveMessage").length, 1);
   },
 );
@@ -164,10 +170,10 @@ faultTest(
     const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
     proxy.next("ReceiveMessage", async () => {
       void bq.stop();
-      await fixture.peer.send(fixture.queue, B0);
+      await fixture.peer.send(fixture.queue, SAMPLE_BODY);
       return undefined;
     });
-    await bq.handle(U, () => {}).run();
+    await bq.handle(SAMPLE_URN, () => {}).run();
     assert.deepEqual([seen.of("handled"), await fixture.peer.count(fixture.queue)], [[], [
       1,
       0,
@@ -186,9 +192,9 @@ faultTest(
         deny,
       );
     }
-    await fixture.peer.send(fixture.queue, B0);
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
-    await bq.handle(U, () => {}).consume({ maxMessages: 1 });
+    await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: 1 });
     assert.match(seen.of("settleFailed")[0]!.error.message, /permission sqs:DeleteMessage/);
     assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 1], "Contract: S20");
   },
@@ -196,7 +202,7 @@ faultTest(
 
 faultTest("an expired receipt affects only its own entry", async (fixture, proxy) => {
   const subscription = await fixture.subscribe(await fixture.transport(fixture.own(proxy.options)));
-  for (let n = 0; n < 4; n++) await fixture.peer.send(fixture.queue, B0);
+  for (let n = 0; n < 4; n++) await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   const [a, b, c, d] = await subscription.receive(4, 5_000);
   proxy.next(
     "DeleteMessageBatch",
@@ -214,7 +220,7 @@ faultTest("a retry does not overtake a throttled extension", async (fixture, pro
   const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
   const transport = await fixture.transport(fixture.own(proxy.options), { clock });
   const subscription = await fixture.subscribe(transport);
-  await fixture.peer.send(fixture.queue, B0);
+  await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   const [delivery] = await subscription.receive(1, 5_000);
   proxy.next(CHANGE, refuseFirst("InternalError", false));
   // An extension is sent only when it moves the end of the lease.
@@ -233,7 +239,7 @@ faultTest(
     const codes: string[] = [];
     const emit = (event: TransportEvent) => event.type === "warning" && codes.push(event.code);
     const transport = await fixture.transport(fixture.own(proxy.options), { emit });
-    const message = { body: bytes(B0), headers: { "no name": "1" } };
+    const message = { body: bytes(SAMPLE_BODY), headers: { "no name": "1" } };
     await transport.publish(fixture.queue, [message, message]);
     const subscription = await fixture.subscribe(transport);
     proxy.next(
@@ -282,7 +288,11 @@ faultTest(
     const random = (): number => (deadline.abort(), 0);
     const transport = await fixture.transport(fixture.own(proxy.options), { random });
     proxy.next(SEND, throttle);
-    const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }], deadline);
+    const [outcome] = await transport.publish(
+      fixture.queue,
+      [{ body: bytes(SAMPLE_BODY) }],
+      deadline,
+    );
     assert.ok(outcome?.status === "failed");
     assert.match(outcome.error.message, /RequestThrottled/);
   },
@@ -291,7 +301,7 @@ faultTest(
 faultTest("a request without an answer does not block the next one", async (fixture, proxy) => {
   const transport = await fixture.opened(fixture.own(proxy.options));
   const publish = async () =>
-    (await transport.publish(fixture.queue, [{ body: bytes(B0) }]))[0]!.status;
+    (await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]))[0]!.status;
   const { promise, resolve } = Promise.withResolvers<undefined>();
   proxy.next(SEND, () => promise);
   const first = publish();
@@ -308,8 +318,8 @@ for (const [waitMs, waitTimeMs] of [[0, 20_000], [100, 20_000], [0, 0]] as const
       proxy.fault = ({ input }) =>
         Reflect.get(input, "WaitTimeSeconds") === 0 ? Response.json({}) : undefined;
       const { bq } = fixture.client({}, fixture.own({ ...proxy.options, waitTimeMs }));
-      await bq.publishMany(Array.from({ length: 15 }, () => ({ message: U, data: {} })));
-      assert.equal((await bq.handle(U, () => {}).consume({ waitMs })).handled, 15);
+      await bq.publishMany(Array.from({ length: 15 }, () => ({ message: SAMPLE_URN, data: {} })));
+      assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs })).handled, 15);
     },
   );
 }
@@ -330,29 +340,29 @@ faultTest(
       { maxAttempts: 1, deadLetter: true },
       fixture.own({ endpoint }),
     );
-    for (let n = 0; n < 2; n++) await fixture.peer.send(fixture.queue, B0);
-    bq.handle(U, () => Promise.reject(new Error("fails")));
+    for (let n = 0; n < 2; n++) await fixture.peer.send(fixture.queue, SAMPLE_BODY);
+    bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
     await bq.consume({ maxMessages: 2, waitMs: 10_000 });
     assert.deepEqual({
       dead: await fixture.peer.count(fixture.dead),
       lookUps: proxy.of("GetQueueUrl").length,
       warnings: seen.of("warning").filter(({ code }) => code === "noDeadLetterQueue"),
     }, { dead: [2, 0, 0], lookUps: 2, warnings: [] });
-    await assert.rejects(bq.publish(U, {}, { queue: "missing" }), /does not exist/);
+    await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue: "missing" }), /does not exist/);
   },
 );
 
 faultTest("a refused lookup in an unknown account names its cures", async (fixture, proxy) => {
   proxy.next("GetQueueUrl", awsError(400, "QueueDoesNotExist"));
   const { bq } = fixture.client({}, fixture.own({ endpoint: proxy.options.endpoint }));
-  await assert.rejects(bq.publish(U, {}), /allow sqs:GetQueueUrl or set 'prefix'/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), /allow sqs:GetQueueUrl or set 'prefix'/);
 });
 
 faultTest("a throttled FIFO worker names high throughput, and goes on", async (fixture, proxy) => {
   const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
   proxy.next("ReceiveMessage", throttle, awsError(400, "KmsThrottled"));
-  await bq.publish(U, {});
-  const running = bq.handle(U, () => {}).run();
+  await bq.publish(SAMPLE_URN, {});
+  const running = bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => seen.of("handled").length === 1);
   await bq.stop();
   await running;
@@ -366,7 +376,9 @@ faultTest(
   "a snapshot ends at its count, or at the second empty poll in a row",
   async (fixture, proxy) => {
     const transport = await fixture.opened(fixture.own(proxy.options));
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
+      body: bytes(SAMPLE_BODY),
+    }]);
     const snapshot = await transport.subscribe(fixture.queue, {
       snapshot: true,
       prefetch: 1,

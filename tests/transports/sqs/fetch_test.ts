@@ -15,7 +15,7 @@ import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 import { absentWorkerd, startWorkerd } from "../../fixtures/workerd_program.ts";
 import type { EdgeOrder, EdgeResult } from "../../platforms/programs/edge_publish.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 import { CREDENTIALS } from "./harness.ts";
 
@@ -53,9 +53,9 @@ function said(outcome: PublishOutcome | undefined): unknown {
 }
 
 const MESSAGES: readonly Outgoing[] = [
-  { body: bytes(B0), headers: { tenant: "7", "x-a.b": "ž" } },
+  { body: bytes(SAMPLE_BODY), headers: { tenant: "7", "x-a.b": "ž" } },
   { body: bytes("not an envelope") },
-  { body: bytes(B0), headers: { "bq-job": "urn:forged", "not allowed": "1" } },
+  { body: bytes(SAMPLE_BODY), headers: { "bq-job": "urn:forged", "not allowed": "1" } },
 ];
 
 for (const fifo of [false, true]) {
@@ -93,7 +93,10 @@ test(
   async () => {
     await withFixture(broker().url, async (fixture) => {
       await using(optionsOf(broker().url), async (transport) => {
-        const bodies = Array.from({ length: 25 }, (_, n) => bytes(n === 7 ? "a\u0001" : B0));
+        const bodies = Array.from(
+          { length: 25 },
+          (_, n) => bytes(n === 7 ? "a\u0001" : SAMPLE_BODY),
+        );
         const outcomes = await transport.publish(fixture.queue, bodies.map((body) => ({ body })));
         assert.deepEqual(
           outcomes.map(({ status }) => status === "confirmed"),
@@ -131,14 +134,14 @@ async function alike(
 test("SQS over fetch: refusals have the same errors", async () => {
   await withFixture(broker().url, async (fixture) => {
     const refusals = [
-      await alike(fixture, { body: bytes(B0), delayMs: 900_001 }),
+      await alike(fixture, { body: bytes(SAMPLE_BODY), delayMs: 900_001 }),
       await alike(fixture, { body: bytes("\u0001") }),
       await alike(fixture, { body: new Uint8Array() }),
       await alike(fixture, { body: bytes("x".repeat(2_000)) }, fixture.queue, {
         maxMessageBytes: 1_024,
       }),
-      await alike(fixture, { body: bytes(B0) }, "no-such-queue"),
-      await alike(fixture, { body: bytes(B0) }, ""),
+      await alike(fixture, { body: bytes(SAMPLE_BODY) }, "no-such-queue"),
+      await alike(fixture, { body: bytes(SAMPLE_BODY) }, ""),
     ] as { code: string; fatal?: boolean; message: string }[];
     assert.deepEqual(refusals.map(({ code }) => code), [
       "unsupported",
@@ -156,7 +159,7 @@ test("SQS over fetch: refusals have the same errors", async () => {
 test("SQS over fetch: a delay is kept", async () => {
   await withFixture(broker().url, async (fixture) => {
     await using(optionsOf(broker().url), async (transport) => {
-      await transport.publish(fixture.queue, [{ body: bytes(B0), delayMs: 600_000 }]);
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), delayMs: 600_000 }]);
       assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 1, 0]);
     });
   });
@@ -171,10 +174,10 @@ test(
         const url = `http://127.0.0.1:${proxy.port}`;
         await using(optionsOf(url, { prefix: `${url}/000000000000` }), async (transport) => {
           const cut = proxy.cutAnswer();
-          const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+          const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
           await cut;
           assert.equal(outcome?.status, "uncertain");
-          const again = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+          const again = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
           assert.deepEqual(again, [{ status: "confirmed" }]);
         });
       } finally {
@@ -195,12 +198,12 @@ test(
         return CREDENTIALS;
       };
       await using(optionsOf(broker().url, { credentials: flaky }), async (transport) => {
-        const outcomes = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+        const outcomes = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
         assert.deepEqual(outcomes, [{ status: "confirmed" }]);
       });
       const wrong = (): never => ({ accessKeyId: "a" }) as never;
       await using(optionsOf(broker().url, { credentials: wrong }), async (transport) => {
-        const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+        const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
         assert.match(JSON.stringify(said(outcome)), /'secretAccessKey' has to be a string/);
       });
     });
@@ -232,7 +235,7 @@ test("SQS over fetch: options say what is missing, and name no secret", () => {
 
 test("SQS over fetch: a worker on it ends at once and says which package works", async () => {
   const bq = new BabelQueue(sqsFetch(optionsOf("http://127.0.0.1:1")), { onEvent() {} });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(bq.run(), {
     code: "unsupported",
     message: /'@bq\/sqs\/fetch' can only publish/,
@@ -245,20 +248,23 @@ test("SQS over fetch: inside workerd it publishes, refuses and says why", async 
     await inWorkerd(async (order) => {
       const options = optionsOf(broker().url);
       const { queue } = fixture;
-      const messages = Array.from({ length: 12 }, () => ({ body: B0, headers: { tenant: "7" } }));
+      const messages = Array.from(
+        { length: 12 },
+        () => ({ body: SAMPLE_BODY, headers: { tenant: "7" } }),
+      );
       assert.deepEqual(
         await order({ transport: "sqs", options, queue, messages }),
         messages.map(() => null),
       );
       const { Body, MessageAttributes } = await fixture.take();
       await (await fixture.transport()).publish(queue, [{
-        body: bytes(B0),
+        body: bytes(SAMPLE_BODY),
         headers: { tenant: "7" },
       }]);
-      assert.equal(Body, B0);
+      assert.equal(Body, SAMPLE_BODY);
       assert.deepEqual(MessageAttributes, (await fixture.take()).MessageAttributes);
       assert.equal((await fixture.peer.count(queue))[0], 11);
-      const body = B0;
+      const body = SAMPLE_BODY;
       const [missing] = await order({
         transport: "sqs",
         options,

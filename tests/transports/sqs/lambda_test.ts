@@ -10,7 +10,7 @@ import { DeferError, NonRetriableError, RateLimitError, RetryAfterError } from "
 import { type SqsBatchResponse, sqsLambda } from "@bq/sqs";
 import type { SQSHandler, SQSRecord } from "aws-lambda";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
-import { ended, envelope, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { awsError, withFaultProxy } from "./fault_proxy.ts";
 import { withFixture } from "./fixture.ts";
@@ -162,7 +162,7 @@ test("a FIFO message that has waited is retried in the invocation after its dela
     });
     await clock.advance(4_999);
     assert.deepEqual(runs, ["1/3", "2/1"]);
-    assert.equal(failures(await ended(answer, clock)), "34");
+    assert.equal(failures(await advanceUntilSettled(answer, clock)), "34");
     assert.deepEqual(runs, ["1/3", "2/1", "2/2", "3/1"]);
   }));
 
@@ -212,7 +212,10 @@ test("a paused function reports its records without running them, and limits hol
     const handler = sqsLambda(bq);
     assert.equal(failures(await handler({ Records: [record(1), record(2)] })), "12");
     await clock.advance(5_000);
-    assert.equal(failures(await ended(handler({ Records: [record(2), record(3)] }), clock)), "3");
+    assert.equal(
+      failures(await advanceUntilSettled(handler({ Records: [record(2), record(3)] }), clock)),
+      "3",
+    );
   }));
 
 test("an event of another source is refused, so that Lambda deletes nothing", () =>

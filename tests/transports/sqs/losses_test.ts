@@ -10,7 +10,7 @@ import { CreateQueueCommand, ReceiveMessageCommand } from "@aws-sdk/client-sqs";
 import { sqs } from "@bq/sqs";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { confirm, seeFault, withTransports } from "../findings.ts";
+import { publishConfirmed, waitForFault, withTransports } from "../findings.ts";
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 
 // ElasticMQ has no retention.
@@ -36,7 +36,7 @@ test(
       const RedrivePolicy = JSON.stringify({ deadLetterTargetArn, maxReceiveCount: 1_000 });
       urls.set(queue, await create(queue, { RedrivePolicy }));
       for (const [name, QueueUrl] of urls) {
-        await confirm(transport, name, 1);
+        await publishConfirmed(transport, name, 1);
         await eventually(async () => {
           const look = new ReceiveMessageCommand({
             QueueUrl,
@@ -46,9 +46,9 @@ test(
           assert.deepEqual((await client.send(look)).Messages ?? [], []);
         });
       }
-      await seeFault(transport, queue, /^warning retention: .*deletes messages after 1 s/m);
-      await seeFault(transport, queue, /^warning deadLetterQueue: .*dead letters after 1 s/m);
-      await seeFault(transport, queue, /^warning redriveTarget: .*dead letters after 1 s/m);
+      await waitForFault(transport, queue, /^warning retention: .*deletes messages after 1 s/m);
+      await waitForFault(transport, queue, /^warning deadLetterQueue: .*dead letters after 1 s/m);
+      await waitForFault(transport, queue, /^warning redriveTarget: .*dead letters after 1 s/m);
     } finally {
       client.destroy();
     }

@@ -10,7 +10,7 @@ import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts
 import { testBesideOthers } from "../../features/operations/beside_others.ts";
 import { testOperations, undoAndRedrive } from "../../features/operations/on_broker.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { message } from "../../features/operations/records.ts";
+import { redrivenBody } from "../../features/operations/records.ts";
 import { Peer } from "./peer.ts";
 import { sqsHarness } from "./harness.ts";
 
@@ -42,7 +42,10 @@ test(
       shard: { DataType: "Number", StringValue: "7" },
       blob: { DataType: "Binary", BinaryValue: "/wA=" },
     };
-    const sent = { MessageBody: message("a", { queue: "elsewhere" }), MessageAttributes: typed };
+    const sent = {
+      MessageBody: redrivenBody("a", { queue: "elsewhere" }),
+      MessageAttributes: typed,
+    };
     await peer.call("SendMessage", { QueueUrl: await peer.urlOf(queue), ...sent });
     await eventually(async () => {
       await peer.receive(queue, 1, 0, 0);

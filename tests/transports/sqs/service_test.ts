@@ -11,7 +11,7 @@ import { fakeClock, settleOne } from "@bq/core/testing";
 import { latch } from "../../fixtures/client.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 import { groupTest, tableTests } from "./table.ts";
@@ -25,10 +25,10 @@ test("SQS FIFO: deduplication drops no redrive, restore or second record (S25, C
   await withFixture(broker().url, async (fixture) => {
     const { bq } = fixture.client({ maxAttempts: 1, deadLetter: true });
     const attempts: number[] = [];
-    bq.handle(U, (_, { attempt }) => {
+    bq.handle(SAMPLE_URN, (_, { attempt }) => {
       if (attempts.push(attempt) < 3) throw new Error("fails twice");
     });
-    await bq.publish(U, {}, { key: "a" });
+    await bq.publish(SAMPLE_URN, {}, { key: "a" });
     for (const waiting of [1, 1, 0]) {
       await bq.consume({ maxMessages: 1, waitMs: 10_000 });
       assert.equal((await redrive(bq, fixture.dead, { dryRun: true })).skipped, waiting);
@@ -44,7 +44,7 @@ groupTest("ElasticMQ", () => broker().url, ignore);
 test("SQS: sends and deletes go ten at a time, and one bad entry fails alone", async () => {
   await withFixture(broker().url, async (fixture) => {
     const transport = await fixture.transport();
-    const bodies = Array.from({ length: 25 }, (_, n) => bytes(n === 7 ? "a\u0001" : B0));
+    const bodies = Array.from({ length: 25 }, (_, n) => bytes(n === 7 ? "a\u0001" : SAMPLE_BODY));
     const outcomes = await transport.publish(fixture.queue, bodies.map((body) => ({ body })));
     assert.deepEqual(
       outcomes.map(({ status }) => status),
@@ -71,7 +71,7 @@ test("SQS: a worker warns of a RedrivePolicy that is missing or too strict", asy
     const queue = `${fixture.queue}-r`;
     const transport = await fixture.transport();
     await transport.createQueues([queue], { maxReceiveCount: 3 });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     await transport.createQueues([`${queue}.fifo`], { maxReceiveCount: 4 });
     // A second subscription, as after a pause, repeats no warning.
     for (const name of [fixture.queue, queue, `${queue}.fifo`, fixture.queue]) {
@@ -89,12 +89,12 @@ test("SQS: a worker continues when its queue was deleted and created again", asy
   await withFixture(broker().url, async (fixture) => {
     const { bq, seen } = fixture.client();
     // The handler deletes the queue, because ElasticMQ never answers a poll that is open at that time.
-    bq.handle(U, ({ first }) => first && fixture.peer.deleteQueue(fixture.queue));
+    bq.handle(SAMPLE_URN, ({ first }) => first && fixture.peer.deleteQueue(fixture.queue));
     const run = bq.run();
-    await bq.publish(U, { first: true });
+    await bq.publish(SAMPLE_URN, { first: true });
     await seen.waitFor("receiveFailed");
     await fixture.peer.create(fixture.queue);
-    const id = await bq.publish(U, {});
+    const id = await bq.publish(SAMPLE_URN, {});
     await eventually(() => seen.of("handled").some(({ messageId }) => messageId === id));
     await bq.close();
     await run;
@@ -104,10 +104,10 @@ test("SQS: a worker continues when its queue was deleted and created again", asy
 test("SQS: a queue that is not there is named, and run() rejects", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq } = fixture.client({ deadLetter: true });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     await assert.rejects(bq.run({ queues: ["no-such-queue"] }), /'no-such-queue'.*does not exist/s);
     await assert.rejects(
-      bq.publish(U, {}, { queue: "no-such-queue" }),
+      bq.publish(SAMPLE_URN, {}, { queue: "no-such-queue" }),
       /'no-such-queue'.*does not exist/s,
     );
   });
@@ -116,10 +116,10 @@ test("SQS: a queue that is not there is named, and run() rejects", async () => {
 test("SQS: a worker fills its long polls, up to its free handler slots", async () => {
   await withFixture(broker().url, async (fixture) => {
     const { bq } = fixture.client({ concurrency: 25 });
-    await bq.publishMany(Array.from({ length: 40 }, () => ({ message: U, data: {} })));
+    await bq.publishMany(Array.from({ length: 40 }, () => ({ message: SAMPLE_URN, data: {} })));
     const { opened, open } = latch();
     let started = 0;
-    const run = bq.handle(U, () => ++started && opened).run();
+    const run = bq.handle(SAMPLE_URN, () => ++started && opened).run();
     await eventually(() => started === 25);
     const size = await bq.size();
     const stopping = bq.stop();
@@ -136,7 +136,7 @@ test("SQS: a worker fills its long polls, up to its free handler slots", async (
 test("SQS: a lease is extended up to 12 hours, then the worker emits leaseLost", async () => {
   const HOUR_MS = 3_600_000;
   await withFixture(broker().url, async (fixture) => {
-    await fixture.peer.send(fixture.queue, B0);
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     const clock = fakeClock();
     const transport = fixture.make({ visibilityTimeoutMs: 10 * HOUR_MS });
     const { bq, seen } = fixture.client({ clock, handlerTimeoutMs: 24 * HOUR_MS }, transport);
@@ -149,7 +149,7 @@ test("SQS: a lease is extended up to 12 hours, then the worker emits leaseLost",
         return subscription;
       },
     });
-    bq.handle(U, async () => {
+    bq.handle(SAMPLE_URN, async () => {
       started.open();
       await latch().opened;
     });
@@ -170,10 +170,10 @@ test("SQS: a lease is extended up to 12 hours, then the worker emits leaseLost",
 
 test("SQS: a message that other workers only released still reaches its handler", async () => {
   await withFixture(broker().url, async (fixture) => {
-    await fixture.peer.send(fixture.queue, B0);
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     const old = fixture.client({ maxAttempts: 2, onUnknownUrn: "release" }).bq;
     assert.equal((await old.consume({ maxMessages: 3, waitMs: 30_000 })).released, 3);
-    const updated = fixture.client({ maxAttempts: 2 }).bq.handle(U, () => {});
+    const updated = fixture.client({ maxAttempts: 2 }).bq.handle(SAMPLE_URN, () => {});
     assert.equal((await updated.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
   });
 }, { ignore });

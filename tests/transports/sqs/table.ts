@@ -6,7 +6,12 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
-import { B0, b0, B2, U } from "../../contract/vectors.ts";
+import {
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 
@@ -27,11 +32,19 @@ const COLUMNS: readonly BabelQueueOptions[] = [
   { deadLetter: { queue: null } },
   { deadLetter: true, onUnknownUrn: "delete" },
 ];
-const UNKNOWN = b0({ job: '"job":"urn:babel:shop:other"' });
+const UNKNOWN = sampleBodyWith({ job: '"job":"urn:babel:shop:other"' });
 const ROWS: Readonly<Record<string, Row>> = {
-  "handled": { body: B0, cells: ["deleted", "deleted", "deleted"] },
-  "fails below the cap": { body: B0, fails: true, cells: ["delayed", "delayed", "delayed"] },
-  "fails at the cap": { body: B2, fails: true, cells: ["failed", "deleted", "failed"] },
+  "handled": { body: SAMPLE_BODY, cells: ["deleted", "deleted", "deleted"] },
+  "fails below the cap": {
+    body: SAMPLE_BODY,
+    fails: true,
+    cells: ["delayed", "delayed", "delayed"],
+  },
+  "fails at the cap": {
+    body: BODY_AFTER_TWO_ATTEMPTS,
+    fails: true,
+    cells: ["failed", "deleted", "failed"],
+  },
   "unknown, fail": { body: UNKNOWN, cells: ["delayed", "delayed"] },
   "unknown, fail at the cap": {
     body: UNKNOWN,
@@ -54,9 +67,9 @@ const ROWS: Readonly<Record<string, Row>> = {
     cells: ["unknown_urn", "deleted"],
   },
   "poison": { body: "not JSON", cells: ["poison", "left", "deleted"] },
-  "gated": { body: B0, gated: true, cells: ["raw", "left", "deleted"] },
+  "gated": { body: SAMPLE_BODY, gated: true, cells: ["raw", "left", "deleted"] },
   "the record cannot be sent": {
-    body: B2,
+    body: BODY_AFTER_TWO_ATTEMPTS,
     fails: true,
     withoutDeadLetterQueue: true,
     cells: ["left"],
@@ -77,7 +90,10 @@ async function check(fixture: Fixture, row: Row, column: number): Promise<void> 
   await peer.send(queue, row.body, { "bq-schema-version": version });
   const delays = { retry: { baseMs: 99_001 }, unknownUrnReleaseDelayMs: 99_001 };
   const { bq } = fixture.client({ ...delays, ...COLUMNS[column], ...row.options });
-  await bq.handle(U, () => assert.ok(!row.fails)).consume({ maxMessages: 1, waitMs: 30_000 });
+  await bq.handle(SAMPLE_URN, () => assert.ok(!row.fails)).consume({
+    maxMessages: 1,
+    waitMs: 30_000,
+  });
 
   const requests = fixture.calls.flatMap(({ name, input }) =>
     (input["Entries"] as { VisibilityTimeout?: number }[] ?? [])
@@ -117,12 +133,12 @@ export function groupTest(server: string, url: () => string, ignore: boolean): v
     await withFixture(url(), async (fixture) => {
       const { bq } = fixture.client({ maxAttempts: 1_000, retry: { baseMs: 1_000 } });
       const handled: unknown[] = [];
-      bq.handle(U, ({ name }, { attempt }) => {
+      bq.handle(SAMPLE_URN, ({ name }, { attempt }) => {
         if (name === "a1") assert.ok(attempt > 1 && handled.includes("b2"));
         if (handled.push(name) === 4) void bq.stop();
       });
       const names = ["a1", "a2", "b1", "b2"];
-      for (const name of names) await bq.publish(U, { name }, { key: name[0]! });
+      for (const name of names) await bq.publish(SAMPLE_URN, { name }, { key: name[0]! });
       await bq.run({ concurrency: 4 });
       assert.deepEqual(handled, ["b1", "b2", "a1", "a2"]);
     }, { fifo: true });

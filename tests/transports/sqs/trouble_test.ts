@@ -15,7 +15,7 @@ import { systemClock } from "@bq/core/transport";
 import { receiveMessages } from "@bq/core/webhook";
 import type { SqsOptions } from "@bq/sqs";
 import { sqsFetch } from "@bq/sqs/fetch";
-import { B0, U } from "../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { startProxy } from "../../fixtures/brokers/mod.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { latch } from "../../fixtures/client.ts";
@@ -53,7 +53,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
       const body = { __type: "InvalidSignatureException", message: "Signature expired" };
       return Response.json(body, { status: 403, headers: { date: now.toUTCString() } });
     };
-    await fixture.clientOn(make(fixture, proxy)).bq.publish(U, {});
+    await fixture.clientOn(make(fixture, proxy)).bq.publish(SAMPLE_URN, {});
     assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
   });
 
@@ -61,7 +61,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     for (const credentials of [CREDENTIALS, () => CREDENTIALS]) {
       proxy.next(SEND, awsError(403, "ExpiredToken"));
       const { bq } = fixture.clientOn(make(fixture, proxy, { credentials }));
-      await assert.rejects(bq.publish(U, {}), { fatal: credentials === CREDENTIALS });
+      await assert.rejects(bq.publish(SAMPLE_URN, {}), { fatal: credentials === CREDENTIALS });
     }
   });
 
@@ -80,8 +80,8 @@ for (const by of ["sqs()", "sqsFetch()"]) {
       const [late] = await transport.publish(fixture.queue, [{ body: bytes("late") }], deadline);
       assert.equal(late!.status, "failed");
       open();
-      await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
-      assert.deepEqual(await fixture.peer.bodies(fixture.queue), [B0]);
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+      assert.deepEqual(await fixture.peer.bodies(fixture.queue), [SAMPLE_BODY]);
     },
   );
 
@@ -96,7 +96,11 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     const random = (): number => (timer ??= setTimeout(() => deadline.abort()), 0);
     const transport = await fixture.opened(make(fixture, { options }), { random });
     await tcp.close();
-    const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(B0) }], deadline);
+    const [outcome] = await transport.publish(
+      fixture.queue,
+      [{ body: bytes(SAMPLE_BODY) }],
+      deadline,
+    );
     assert.equal(outcome!.status, "failed");
   });
 
@@ -104,13 +108,13 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     const { bq } = fixture.clientOn(make(fixture, proxy, { maxMessageBytes: 1_024 }), {
       deadLetter: true,
     });
-    bq.handle(U, fail("too long for a record ".repeat(50)));
-    const pushed = { body: B0, key: "seven" };
+    bq.handle(SAMPLE_URN, fail("too long for a record ".repeat(50)));
+    const pushed = { body: SAMPLE_BODY, key: "seven" };
     await receiveMessages(bq, [pushed, pushed]);
     const records = await fixture.peer.receive(fixture.dead, 10);
     assert.deepEqual(
       records.map(({ Body, Attributes }) => [Body, Attributes?.["MessageGroupId"]]),
-      [[B0, "seven"], [B0, "seven"]],
+      [[SAMPLE_BODY, "seven"], [SAMPLE_BODY, "seven"]],
     );
   }, { fifo: true });
 }
@@ -129,14 +133,14 @@ troubleTest(
     const { bq } = fixture.client({}, fixture.make({ client, prefix }));
     await bq.connect();
     failures = 2;
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
 
     // An answer that is no answer of SQS makes the transport dial again, and that dial meets the failures.
     proxy.next("SendMessageBatch", () => (failures = 3, new Response("<html>")));
     const store = new InMemoryOutboxStore();
     const stop = new AbortController();
-    await new Outbox(bq, store).publish(null, U, {});
+    await new Outbox(bq, store).publish(null, SAMPLE_URN, {});
     const relay = new OutboxRelay(bq, store).run({ signal: stop.signal });
     await Promise.race([relay, eventually(() => store.pendingCount() === 0)]);
     stop.abort();
@@ -167,18 +171,18 @@ troubleTest(
 );
 
 troubleTest("a FIFO receive whose answer is lost is repeated (S10)", async (fixture, proxy) => {
-  await fixture.peer.send(fixture.queue, B0);
+  await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   proxy.next("ReceiveMessage", ({ forward }) => forward().then(() => new Response("<html>")));
   const { bq } = fixture.client({}, fixture.own(proxy.options));
-  assert.equal((await bq.handle(U, () => {}).consume(ONE)).handled, 1);
+  assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume(ONE)).handled, 1);
   const ids = proxy.of("ReceiveMessage").map(({ input }) => Object(input).ReceiveRequestAttemptId);
   assert.deepEqual(ids, [String(ids[0]), ids[0]]);
 }, { fifo: true, attributes: { VisibilityTimeout: "600" } });
 
 troubleTest("a record and its redrive keep the group of the message (S25)", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true });
-  for (const key of ["a", "b"]) await bq.publish(U, { key }, { key });
-  await bq.handle(U, fail()).consume({ ...ONE, maxMessages: 2 });
+  for (const key of ["a", "b"]) await bq.publish(SAMPLE_URN, { key }, { key });
+  await bq.handle(SAMPLE_URN, fail()).consume({ ...ONE, maxMessages: 2 });
   assert.equal((await redrive(bq, fixture.dead)).redriven, 2);
   const groups = (await fixture.peer.receive(fixture.queue, 10))
     .map(({ Body, Attributes }) => JSON.parse(Body).data.key + Attributes?.["MessageGroupId"]);
@@ -187,8 +191,8 @@ troubleTest("a record and its redrive keep the group of the message (S25)", asyn
 
 troubleTest("a record carries an error text with characters that SQS forbids", async (fixture) => {
   const text = "a\u0000\ufffe\uffffz";
-  await fixture.peer.send(fixture.queue, B0);
-  await fixture.client({ deadLetter: true }).bq.handle(U, fail(text)).consume(ONE);
+  await fixture.peer.send(fixture.queue, SAMPLE_BODY);
+  await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, fail(text)).consume(ONE);
   assert.equal(JSON.parse((await fixture.take(fixture.dead)).Body).dead_letter.error, text);
 });
 
@@ -201,11 +205,11 @@ troubleTest("a record that is too large becomes the unchanged bytes", async (fix
         refuseFirst("InvalidParameterValue", true, "Message must be shorter than 1024 bytes"),
       );
     }
-    await fixture.peer.send(fixture.queue, B0);
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     const transport = fixture.own({ ...proxy.options, maxMessageBytes });
     const { bq } = fixture.client({ deadLetter: true }, transport);
-    await bq.handle(U, fail("long ".repeat(300))).consume(ONE);
-    assert.equal((await fixture.take(fixture.dead)).Body, B0);
+    await bq.handle(SAMPLE_URN, fail("long ".repeat(300))).consume(ONE);
+    assert.equal((await fixture.take(fixture.dead)).Body, SAMPLE_BODY);
     assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]);
   }
 });
@@ -213,14 +217,19 @@ troubleTest("a record that is too large becomes the unchanged bytes", async (fix
 troubleTest("a batch that SQS finds too long is sent one by one", async (fixture, proxy) => {
   proxy.next(SEND, awsError(400, "BatchRequestTooLong"));
   const { bq } = fixture.client({}, fixture.own(proxy.options));
-  await bq.publishMany([{ message: U, data: {} }, { message: U, data: {} }]);
+  await bq.publishMany([{ message: SAMPLE_URN, data: {} }, { message: SAMPLE_URN, data: {} }]);
   assert.deepEqual(proxy.of(SEND).map(({ input }) => input.Entries.length), [2, 1, 1]);
 });
 
 troubleTest("the record of an SNS notification names raw delivery", async (fixture) => {
-  const body = { Type: "Notification", MessageId: "1", TopicArn: "arn:aws:sns:r:0:t", Message: B0 };
+  const body = {
+    Type: "Notification",
+    MessageId: "1",
+    TopicArn: "arn:aws:sns:r:0:t",
+    Message: SAMPLE_BODY,
+  };
   await fixture.peer.send(fixture.queue, JSON.stringify(body, null, 2));
-  await fixture.client({ deadLetter: true }).bq.handle(U, () => {}).consume(ONE);
+  await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, () => {}).consume(ONE);
   const { dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
   assert.match(dead_letter.error, /SNS: turn on raw message delivery/);
 });
@@ -228,6 +237,6 @@ troubleTest("the record of an SNS notification names raw delivery", async (fixtu
 troubleTest("a worker warns at its start of a missing dead-letter queue", async (fixture) => {
   await fixture.peer.forbidDead(fixture.queue, true);
   const { bq, seen } = fixture.client({ deadLetter: true });
-  await bq.handle(U, () => {}).consume({ waitMs: 0 });
+  await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
   assert.ok(seen.of("warning").some(({ code }) => code === "noDeadLetterQueue"));
 });

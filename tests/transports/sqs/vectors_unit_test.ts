@@ -15,11 +15,11 @@ import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts"
 import { chooseFifoIds } from "../../../transports/sqs/publishing/fifo.ts";
 import { buildAttributes, decodeBody, sizeOfMessage } from "../../../transports/sqs/message.ts";
 import { resolveOptions } from "../../../transports/sqs/options.ts";
-import { B0 } from "../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const body = bytes(B0);
-const message = JSON.parse(B0);
+const body = bytes(SAMPLE_BODY);
+const message = JSON.parse(SAMPLE_BODY);
 
 // Contract: S2.
 test("SQS: the six attributes, and none for attempts", () => {
@@ -96,7 +96,7 @@ test("SQS FIFO: group and deduplication id of first writes, records, redrives an
   assert.deepEqual(keyed, { MessageGroupId: "k7", MessageDeduplicationId: id });
   const record = (reason: string): Uint8Array =>
     bytes(
-      B0.slice(0, -1) + `,"dead_letter":{"reason":"${reason}","failed_at":1760000000999}}`,
+      SAMPLE_BODY.slice(0, -1) + `,"dead_letter":{"reason":"${reason}","failed_at":1760000000999}}`,
     );
   const written = { outgoing: { body: record("failed"), recordOf: "q.fifo" } };
   assert.deepEqual(of(written), {

@@ -10,16 +10,16 @@ import { RateLimitError } from "@bq/core";
 import { settleOne } from "@bq/core/testing";
 import { systemClock } from "@bq/core/transport";
 import { sqsLambda, type SqsRecord, type SqsTransport } from "@bq/sqs";
-import { U } from "../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { absentSqs, brokerOfFile, startSqs } from "../../fixtures/brokers/mod.ts";
 import { envelope, URN } from "../../fixtures/client.ts";
 import {
+  assertDeferredCrasherIsDeadLettered,
+  assertKeepsLeases,
+  assertOnlyCrashingMessageIsMoved,
+  assertOutlastsDeferrals,
+  assertOutlastsPauses,
   type CountingQueue,
-  endsDeferredAuthor,
-  keepsLeases,
-  movesOnlyTheAuthor,
-  outlastsDeferrals,
-  outlastsPauses,
 } from "../../fixtures/counted_returns.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
@@ -91,22 +91,26 @@ async function lambdaWarnings(
 it(
   "messages that only wait outlast more pauses than maxReceiveCount",
   {},
-  (queue) => outlastsPauses(queue, 6),
+  (queue) => assertOutlastsPauses(queue, 6),
 );
 it(
   "a message is deferred more often than maxReceiveCount",
   {},
-  (queue) => outlastsDeferrals(queue, 6),
+  (queue) => assertOutlastsDeferrals(queue, 6),
 );
 it("the lease of a message that waits for a limit is extended", {
   maxReceiveCount: 3,
   leaseSeconds: 2,
-}, keepsLeases);
-it("a message that ends its workers is moved alone", { leaseSeconds: 1 }, movesOnlyTheAuthor);
+}, assertKeepsLeases);
+it(
+  "a message that ends its workers is moved alone",
+  { leaseSeconds: 1 },
+  assertOnlyCrashingMessageIsMoved,
+);
 it(
   "a message that ends its workers gets its record, though it is deferred in between",
   { maxReceiveCount: 5, leaseSeconds: 1 },
-  endsDeferredAuthor,
+  assertDeferredCrasherIsDeadLettered,
 );
 
 for (const fifo of [false, true]) {
@@ -116,7 +120,7 @@ for (const fifo of [false, true]) {
     async ({ fixture }) => {
       const warningsOf = async (options: object): Promise<string[]> => {
         const { bq, seen } = fixture.client({ deadLetter: true, ...options });
-        await bq.handle(U, () => {}).consume({ waitMs: 0 });
+        await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
         return seen.of("warning").map(({ code }) => code);
       };
       assert.deepEqual(await warningsOf({}), []);
@@ -132,7 +136,7 @@ it(
   "a FIFO message that is requeued with one receive left is warned of",
   { fifo: true },
   async ({ fixture }) => {
-    await fixture.client().bq.publish(U, {});
+    await fixture.client().bq.publish(SAMPLE_URN, {});
     const warnings: string[] = [];
     const transport = await fixture.transport(fixture.make(), {
       emit: (event) => void (event.type === "warning" && warnings.push(event.message)),
@@ -172,7 +176,7 @@ it(
     for (const circuitBreaker of [false, true]) {
       const transport = denied(fixture, "GetQueueAttributes");
       const { bq, seen } = fixture.client({ deadLetter: true, circuitBreaker }, transport);
-      await bq.handle(U, () => {}).consume({ waitMs: 0 });
+      await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
       const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited");
       assert.deepEqual(
         warnings.map(({ message }) => /Allow sqs:GetQueueAttributes/.test(message)),
@@ -229,9 +233,11 @@ for (const concurrency of [1, 10]) {
     {},
     async ({ fixture }) => {
       const { bq, seen } = fixture.client({ concurrency });
-      await bq.publishMany(Array.from({ length: 200 }, (_, n) => ({ message: U, data: { n } })));
+      await bq.publishMany(
+        Array.from({ length: 200 }, (_, n) => ({ message: SAMPLE_URN, data: { n } })),
+      );
       let most = 0;
-      bq.handle(U, () => void (most = Math.max(most, bq.health().queues[0]!.inFlight)));
+      bq.handle(SAMPLE_URN, () => void (most = Math.max(most, bq.health().queues[0]!.inFlight)));
       void bq.run();
       await seen.waitFor(() => seen.of("handled").length === 200, { timeoutMs: 90_000 });
       const requests = ["ReceiveMessage", "DeleteMessageBatch"].flatMap((name) =>
@@ -271,7 +277,7 @@ for (const [when, passedMs, seconds] of [["in time", 1_000, 2], ["late", 4_000, 
     `a worker that stops hides a message from its open polls, which would use up its receives: ${when}`;
   it(name, { fifo: true }, async ({ fixture }) => {
     const { peer, queue, sdk } = fixture;
-    await fixture.client().bq.publish(U, {});
+    await fixture.client().bq.publish(SAMPLE_URN, {});
     // All polls but the first stay open until the test answers them.
     const answer = Promise.withResolvers<object>();
     let [polls, nowMs] = [0, 0];

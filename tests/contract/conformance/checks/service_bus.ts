@@ -9,7 +9,7 @@ import { type Delivery, reconcile, versionGate } from "@bq/core/transport";
 import rhea from "rhea";
 import { text } from "../../../fixtures/bytes.ts";
 import { type Fixture, withFixture } from "../../../transports/azure-service-bus/fixture.ts";
-import { B0 } from "../../vectors.ts";
+import { SAMPLE_BODY } from "../../vectors.ts";
 import { number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { checkGate, checkServiceBusAttempts } from "./counting.ts";
@@ -45,7 +45,7 @@ export const checkServiceBusCount: CaseCheck = async (item, suite, servers) => {
   await checkServiceBusAttempts(item, suite, servers);
   const { value } = item;
   await onPeer(servers, async (fixture) => {
-    await fixture.store(B0, {}, Math.max(0, number(value, "delivery_count") - 1));
+    await fixture.store(SAMPLE_BODY, {}, Math.max(0, number(value, "delivery_count") - 1));
     const { counting } = await receive(fixture);
     assert.equal(
       reconcile(number(value, "body_attempts"), counting),
@@ -64,7 +64,7 @@ export const checkServiceBusGate: CaseCheck = async (item, suite, servers) => {
   for (const form of forms) {
     await onPeer(servers, async (fixture) => {
       await fixture.store(
-        B0,
+        SAMPLE_BODY,
         absent ? {} : { application_properties: { "bq-schema-version": form } },
       );
       const { schemaVersion } = await receive(fixture);

@@ -11,7 +11,7 @@ import { text } from "../../../fixtures/bytes.ts";
 import { versionGate } from "../../../../core/version_gate.ts";
 import { BabelQueueError } from "@bq/core";
 import { type Fixture, withFixture } from "../../../transports/sqs/fixture.ts";
-import { B0 } from "../../vectors.ts";
+import { SAMPLE_BODY } from "../../vectors.ts";
 import { isRecord, member, number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { checkGate } from "./counting.ts";
@@ -92,7 +92,7 @@ export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
 /** The visibility timeout of a release. */
 export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => {
   await withFixture(await urlOf(servers), async (fixture) => {
-    await fixture.peer.send(fixture.queue, B0);
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     // The limit of 12 hours counts from the receive, so the clock stands still.
     const transport = await fixture.transport(fixture.make(), { clock: fakeClock() });
     const subscription = await fixture.subscribe(transport);

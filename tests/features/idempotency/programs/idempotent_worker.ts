@@ -19,13 +19,13 @@ import {
   sqlStore,
   withTransaction,
 } from "../../../../features/idempotency/mod.ts";
-import { OPEN, type OpenDatabase, openSqlite } from "../../../fixtures/databases.ts";
+import { CLIENT_OPENERS, type OpenDatabase, openSqlite } from "../../../fixtures/databases.ts";
 
 /** The plan of the program. */
 export interface Plan {
   readonly redisUrl: string;
   readonly queue: string;
-  readonly client: "redis" | keyof typeof OPEN | "sqlite";
+  readonly client: "redis" | keyof typeof CLIENT_OPENERS | "sqlite";
   /** Where the store is: a URL, or the path of a file. */
   readonly storeUrl: string;
   readonly table: string;
@@ -136,7 +136,7 @@ function onRedis(url: string): () => Promise<void> {
 let close: () => Promise<void>;
 if (plan.client === "redis") close = onRedis(plan.storeUrl);
 else if (plan.client === "sqlite") close = await onSql(await openSqlite(plan.storeUrl));
-else close = await onSql(OPEN[plan.client](plan.storeUrl));
+else close = await onSql(CLIENT_OPENERS[plan.client](plan.storeUrl));
 
 for (let idle = false; !idle;) {
   const { handled, failed } = await bq.consume({ waitMs: plan.idleMs });

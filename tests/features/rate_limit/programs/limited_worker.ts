@@ -9,7 +9,7 @@ import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
-import { type Granted, openStore, recording, type StorePlace } from "../fixture.ts";
+import { type Granted, openStore, recordingStore, type StorePlace } from "../fixture.ts";
 
 /** The plan of the program. */
 export interface Plan {
@@ -39,7 +39,7 @@ const bq = new BabelQueue(redis(redisUrl), {
   queue,
   deadLetter: true,
   concurrency: 10,
-  rateLimit: { max, perMs, store: recording(store, report.grants) },
+  rateLimit: { max, perMs, store: recordingStore(store, report.grants) },
 });
 bq.handle(urn, () => void report.starts.push(Date.now()));
 

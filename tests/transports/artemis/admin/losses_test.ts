@@ -12,11 +12,11 @@ import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import {
   assertFaults,
-  confirm,
   faultsOf,
-  seeFault,
-  seeLoss,
+  publishConfirmed,
   uncheckedOf,
+  waitForFault,
+  waitForLoss,
   withTransports,
 } from "../../findings.ts";
 import { withPeer } from "../harness.ts";
@@ -65,18 +65,18 @@ test(
       await manage("addAddressSettings", `address${index}`, JSON.stringify(settings));
       faults.set(`address${index}`, fault);
       // Before the queue exists.
-      await seeFault(transport, `address${index}`, fault);
+      await waitForFault(transport, `address${index}`, fault);
     }
     for (const [index, [settings, fault]] of OF_QUEUE.entries()) {
       await create(`queue${index}`, settings);
       faults.set(`queue${index}`, fault);
     }
     for (const queue of faults.keys()) {
-      await confirm(transport, queue, 10, { headers: { shop: "7" } });
+      await publishConfirmed(transport, queue, 10, { headers: { shop: "7" } });
     }
     for (const [queue, fault] of faults) {
-      await seeLoss(transport, queue, 10).catch(() => assert.fail(`no loss with ${fault}`));
-      await seeFault(transport, queue, fault);
+      await waitForLoss(transport, queue, 10).catch(() => assert.fail(`no loss with ${fault}`));
+      await waitForFault(transport, queue, fault);
     }
   }),
   { ignore },
@@ -87,7 +87,7 @@ test(
   withTransports(async (open) => {
     const transport = await open(transportFromUrl(broker().url));
     for (const setting of ["autoCreateQueues", "autoCreateAddresses"]) {
-      await confirm(transport, setting, 1);
+      await publishConfirmed(transport, setting, 1);
       assertFaults(
         await uncheckedOf(transport, setting),
         /whether workers have permission to create/,
@@ -113,7 +113,7 @@ test(
     for (const setting of ["configDeleteQueues", "configDeleteAddresses"]) {
       await manage("addAddressSettings", setting, JSON.stringify({ [setting]: "FORCE" }));
       await create(setting, { "configuration-managed": true });
-      await seeFault(transport, setting, /^warning queue: .*broker\.xml/m);
+      await waitForFault(transport, setting, /^warning queue: .*broker\.xml/m);
     }
   }),
   { ignore },
@@ -124,11 +124,11 @@ test(
   withTransports(async (open) => {
     const before = await open(transportFromUrl(broker().url));
     await create("transient", { durable: false });
-    await confirm(before, "transient", 1);
-    await seeFault(before, "transient", /^error queue: .*on restart/m);
+    await publishConfirmed(before, "transient", 1);
+    await waitForFault(before, "transient", /^error queue: .*on restart/m);
     await before.close();
     await broker().restart();
-    await seeLoss(await open(transportFromUrl(broker().url)), "transient", 1);
+    await waitForLoss(await open(transportFromUrl(broker().url)), "transient", 1);
   }),
   { ignore },
 );
@@ -137,12 +137,12 @@ test("without persistence a restart deletes every message", async () => {
   const own = await startArtemis({ persistent: false });
   await withTransports(async (open) => {
     const before = await open(transportFromUrl(own.url));
-    await confirm(before, "orders", 2);
+    await publishConfirmed(before, "orders", 2);
     assert.equal((await before.size!("orders")).ready, 2);
-    await seeFault(before, "orders", /^error persistence: .*only in memory/m);
+    await waitForFault(before, "orders", /^error persistence: .*only in memory/m);
     await before.close();
     await own.restart();
-    await seeLoss(await open(transportFromUrl(own.url)), "orders", 1);
+    await waitForLoss(await open(transportFromUrl(own.url)), "orders", 1);
   })().finally(() => own.stop());
 }, { ignore, timeoutMs: 300_000 });
 
@@ -152,11 +152,11 @@ test("at its disk limit the policy DROP deletes confirmed messages", async () =>
     const settings = JSON.stringify({ diskFullMessagePolicy: "DROP" });
     await withPeer(own.port, (peer) => peer.manage("broker", "addAddressSettings", "q", settings));
     const transport = await open(transportFromUrl(own.url));
-    await seeFault(transport, "q", /^error queue: .*set disk-full-policy/m);
+    await waitForFault(transport, "q", /^error queue: .*set disk-full-policy/m);
     // The broker measures its disk from time to time.
     await eventually(async () => {
       const { ready } = await transport.size!("q");
-      await confirm(transport, "q", 3);
+      await publishConfirmed(transport, "q", 3);
       assert.equal((await transport.size!("q")).ready, ready);
     });
   })().finally(() => own.stop());

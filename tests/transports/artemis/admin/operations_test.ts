@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../../features/operations/beside_others.ts";
 import { testOperations, undoAndRedrive } from "../../../features/operations/on_broker.ts";
-import { message } from "../../../features/operations/records.ts";
+import { redrivenBody } from "../../../features/operations/records.ts";
 import { Buffer } from "node:buffer";
 import { artemis } from "@bq/artemis";
 import rhea from "rhea";
@@ -42,7 +42,7 @@ test(
       const fields = { durable: true, priority: 9, reply_to: "answers", group_id: "g" };
       await peer.send(queue, {
         ...fields,
-        body: message("a", { queue: "elsewhere" }),
+        body: redrivenBody("a", { queue: "elsewhere" }),
         application_properties: typed,
       });
       await peer.manage(`queue.${queue}`, "sendMessagesToDeadLetterAddress", "");

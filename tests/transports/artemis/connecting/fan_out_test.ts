@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
@@ -53,10 +53,11 @@ async function failAndRedrive(
   const failing = fixture.client({ ...options, queue: queues.failing });
   const healthy = fixture.client({ ...options, queue: queues.healthy });
   let isDown = true;
-  void failing.bq.handle(U, () => isDown ? Promise.reject(new Error("down")) : undefined).run();
-  void healthy.bq.handle(U, () => {}).run();
+  void failing.bq.handle(SAMPLE_URN, () => isDown ? Promise.reject(new Error("down")) : undefined)
+    .run();
+  void healthy.bq.handle(SAMPLE_URN, () => {}).run();
 
-  const envelope = JSON.parse(B0);
+  const envelope = JSON.parse(SAMPLE_BODY);
   const body = JSON.stringify({ ...envelope, meta: { ...envelope.meta, queue: fixture.queue } });
   await fixture.peer.send(fixture.queue, { body }, [capability]);
   await eventually(() => failing.seen.of("deadLettered").length === 1);

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { artemis } from "@bq/artemis";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentArtemis,
   brokerOfFile,
@@ -29,16 +29,16 @@ test(
       const url = `artemis://${hosts.map((host) => `127.0.0.1:${host.port}`).join()}`;
       const { bq, seen } = fixture.client({}, artemis(url));
       const handled = new Set<unknown>();
-      bq.handle(U, ({ n }) => void handled.add(n));
+      bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
       try {
         hosts[0]!.refuse();
         void bq.run();
-        await bq.publish(U, { n: 1 });
+        await bq.publish(SAMPLE_URN, { n: 1 });
         await eventually(() => handled.has(1));
         assert.deepEqual(hosts.map(({ connections }) => connections), [0, 1, 0]);
         hosts[1]!.refuse();
         await eventually(() => seen.of("connected").length === 2);
-        await bq.publish(U, { n: 2 });
+        await bq.publish(SAMPLE_URN, { n: 2 });
         await eventually(() => handled.has(2));
         assert.deepEqual(hosts.map(({ connections }) => connections), [0, 0, 1]);
       } finally {

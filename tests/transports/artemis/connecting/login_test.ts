@@ -17,7 +17,7 @@ import {
   withLogin,
 } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
-import { opened } from "../harness.ts";
+import { openTransport } from "../harness.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
@@ -42,7 +42,9 @@ test("'credentials' wins over the login of the URL, with a warning", async () =>
   const url = withLogin(broker().usersUrl!, ["nobody", "wrong"]);
   const events: TransportEvent[] = [];
   const credentials = { username: "test", password: "test" };
-  const transport = await opened({ url, credentials }, { emit: (event) => events.push(event) });
+  const transport = await openTransport({ url, credentials }, {
+    emit: (event) => events.push(event),
+  });
   await transport.close();
   const message =
     "the username and password in the URL are ignored, because the option 'credentials' is set";

@@ -10,7 +10,7 @@ import { artemisPolicy } from "@bq/artemis";
 import { redrive } from "@bq/core/redrive";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 
@@ -45,7 +45,11 @@ live(
         code: "invalid_option",
         message: new RegExp(`^Cannot use (queue '|a queue with).*(${why.source})`, "s"),
       };
-      await assert.rejects(transport.publish(queue, [{ body: bytes(B0) }]), refused, queue);
+      await assert.rejects(
+        transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]),
+        refused,
+        queue,
+      );
       const options = { prefetch: 1, receiving: signal, lost: () => {} };
       await assert.rejects(transport.subscribe(queue, options), refused, queue);
       await assert.rejects(transport.size(queue), refused, queue);
@@ -58,10 +62,10 @@ live("other names are names, whatever they look like", async (fixture) => {
   const transport = await fixture.transport();
   const names = ["$sys", "$sys.q", "a b", " ", "ö€😀", "a/b", "a>b", "a,b", "a%23", "__proto__"];
   for (const name of names.map((one) => `${one}${fixture.queue}`)) {
-    await transport.publish(name, [{ body: bytes(B0) }]);
+    await transport.publish(name, [{ body: bytes(SAMPLE_BODY) }]);
     assert.equal((await transport.size(name)).ready, 1, name);
     const [message = {}] = await fixture.peer.receive(name);
-    assert.equal(nativeText(message), B0, name);
+    assert.equal(nativeText(message), SAMPLE_BODY, name);
   }
 });
 
@@ -74,16 +78,17 @@ live(
       deadLetter: true,
       maxAttempts: 1,
     });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("fails");
     });
-    const send = (): Promise<void> => fixture.peer.send(`${address}::${queue}`, { body: B0 });
+    const send = (): Promise<void> =>
+      fixture.peer.send(`${address}::${queue}`, { body: SAMPLE_BODY });
     await send();
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     const transport = await fixture.transport();
     assert.equal((await transport.size(`${queue}.dlq`)).ready, 1);
     // What is sent to the address is for the queue alone.
-    for (let n = 0; n < 4; n++) await fixture.peer.send(address, { body: B0 });
+    for (let n = 0; n < 4; n++) await fixture.peer.send(address, { body: SAMPLE_BODY });
     assert.equal((await fixture.peer.receive(`${address}::${queue}`, 4)).length, 4);
   },
 );
@@ -92,7 +97,7 @@ live("address::queue is counted and redriven", async (fixture) => {
   const queue = `shop.${fixture.queue}::${fixture.queue}`;
   const { bq } = fixture.client({ queue });
   await bq.consume({ waitMs: 0 });
-  for (let n = 0; n < 5; n++) await bq.publish(U, { n });
+  for (let n = 0; n < 5; n++) await bq.publish(SAMPLE_URN, { n });
   assert.equal((await bq.size(queue)).ready, 5);
   assert.equal((await bq.size(`elsewhere::${fixture.queue}`)).ready, 0);
   await redrive(bq, queue, { toQueue: fixture.dead });

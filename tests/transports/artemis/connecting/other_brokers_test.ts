@@ -18,7 +18,7 @@ import {
   startActivemq,
   startQpid,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { testDecisionTable } from "../decision_table.ts";
 import { artemisHarness, FEATURES } from "../harness.ts";
@@ -121,13 +121,13 @@ for (const other of OTHERS) {
     const { bq } = fixture.client({ queue, retry: { baseMs: 600 } });
     const timesMs: number[] = [];
     const attempts: number[] = [];
-    bq.handle(U, (_, { attempt }) => {
+    bq.handle(SAMPLE_URN, (_, { attempt }) => {
       timesMs.push(performance.now());
       attempts.push(attempt);
       if (attempt === 1) throw new Error("fails once");
     });
     const sentMs = performance.now();
-    await bq.publish(U, {}, { delayMs: 600 });
+    await bq.publish(SAMPLE_URN, {}, { delayMs: 600 });
     await bq.consume({ maxMessages: 2, waitMs: 20_000 });
     assert.deepEqual(attempts, [1, 2]);
     assert.ok(timesMs[0]! - sentMs >= 400, `it was published for later, and came at ${timesMs[0]}`);
@@ -149,11 +149,11 @@ for (const other of OTHERS) {
   live("a worker counts what fails on its link", async (fixture) => {
     const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true });
     const attempts: number[] = [];
-    bq.handle(U, (_, { attempt }) => {
+    bq.handle(SAMPLE_URN, (_, { attempt }) => {
       attempts.push(attempt);
       throw new Error("fails");
     });
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await bq.consume({ maxMessages: 3, waitMs: 10_000 });
     assert.deepEqual(attempts, [1, 2, 3]);
   });
@@ -165,7 +165,7 @@ for (const other of OTHERS) {
     waitMs: number = 10_000,
   ): Promise<number | undefined> => {
     const transport = await fixture.transport();
-    await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     const subscription = await fixture.subscribe(transport);
     const [delivery] = await subscription.receive(1, 10_000);
     if (settlement !== undefined) await settleOne(subscription, delivery!, settlement);
@@ -187,7 +187,12 @@ for (const other of OTHERS) {
   );
 
   live("a count outlives its link on some brokers", async (fixture) => {
-    const settlement: Settlement = { kind: "retry", body: bytes(B0), attempts: 1, delayMs: 0 };
+    const settlement: Settlement = {
+      kind: "retry",
+      body: bytes(SAMPLE_BODY),
+      attempts: 1,
+      delayMs: 0,
+    };
     assert.equal(await countAfter(fixture, settlement), other.keepsCount ? 1 : 0);
   });
 
@@ -206,7 +211,7 @@ for (const other of OTHERS) {
     "a returned message goes to another worker, at the latest when its link closes",
     async (fixture) => {
       const transport = await fixture.transport();
-      await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
       const first = await fixture.subscribe(transport);
       const second = await fixture.subscribe(transport);
       const [delivery] = await first.receive(1, 10_000);
@@ -221,7 +226,9 @@ for (const other of OTHERS) {
 
   live("a queue that cannot delay a message refuses it alone", async (fixture) => {
     const transport = await fixture.transport();
-    const messages = [{ body: bytes(B0) }, { body: bytes(B0), delayMs: 600 }, { body: bytes(B0) }];
+    const messages = [{ body: bytes(SAMPLE_BODY) }, { body: bytes(SAMPLE_BODY), delayMs: 600 }, {
+      body: bytes(SAMPLE_BODY),
+    }];
     const outcomes = await transport.publish(fixture.queue, messages);
     const wanted = ["confirmed", other.delaysAnywhere ? "confirmed" : "failed", "confirmed"];
     assert.deepEqual(outcomes.map(({ status }) => status), wanted);

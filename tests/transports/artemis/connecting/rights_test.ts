@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
@@ -29,7 +29,7 @@ const PERMISSIONS = [
 function withOnly(who: string, right: string, work: (fixture: Fixture) => Promise<void>): void {
   test(`${who} needs only '${right}'`, () =>
     withFixture(broker().url, async (fixture) => {
-      await fixture.peer.send(fixture.queue, { body: B0 });
+      await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
       const roles = PERMISSIONS.map((name) => name === right ? "amq" : "none");
       await fixture.peer.manage("broker", "addSecuritySettings", fixture.queue, ...roles);
       await work(fixture);
@@ -38,13 +38,13 @@ function withOnly(who: string, right: string, work: (fixture: Fixture) => Promis
 
 withOnly("a publisher", "send", async (fixture) => {
   const { bq } = fixture.client();
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.size()).ready, 2);
 });
 
 withOnly("a worker", "consume", async (fixture) => {
   const { bq } = fixture.client();
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).handled, 1);
 });
 

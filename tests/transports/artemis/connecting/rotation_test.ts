@@ -16,9 +16,9 @@ import {
   startArtemis,
   startProxy,
 } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { opened } from "../harness.ts";
+import { openTransport } from "../harness.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
@@ -75,7 +75,7 @@ test("a rotated password: worker and publisher ask again, continue, and lose not
   const worker = new BabelQueue(artemis(options), { queue, onEvent });
   const publisher = new BabelQueue(artemis(options), { queue, onEvent });
   const handled = new Set<unknown>();
-  worker.handle(U, ({ n }) => void handled.add(n));
+  worker.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
   const run = worker.run({ concurrency: 10 });
   run.catch(say);
   const confirmed = new Set<number>();
@@ -83,7 +83,7 @@ test("a rotated password: worker and publisher ask again, continue, and lose not
   const publish = async (): Promise<void> => {
     for (let n = 0; busy; n++) {
       try {
-        await publisher.publish(U, { n }, { timeoutMs: 5_000 });
+        await publisher.publish(SAMPLE_URN, { n }, { timeoutMs: 5_000 });
         confirmed.add(n);
       } catch (error) {
         say(error);
@@ -105,7 +105,7 @@ test("a rotated password: worker and publisher ask again, continue, and lose not
       credentials: { username: "test", password: before },
     };
     await eventually(async () => {
-      const transport = await opened(stale).catch((error) => void say(error));
+      const transport = await openTransport(stale).catch((error) => void say(error));
       await transport?.close();
       assert.equal(transport, undefined);
     }, { timeoutMs: 30_000 });
@@ -158,7 +158,7 @@ test("credentials that cannot be had are an error that says so, and is not fatal
   const credentials = (): never => {
     throw new Error("the store is down");
   };
-  await assert.rejects(opened({ url, credentials }), {
+  await assert.rejects(openTransport({ url, credentials }), {
     code: "connection",
     fatal: false,
     message: "Cannot connect: the 'credentials' function failed: the store is down",

@@ -10,7 +10,7 @@ import { memoryCompanion } from "@bq/core/companion";
 import { redrive } from "@bq/core/redrive";
 import type { RecordedClient } from "../../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 
@@ -54,7 +54,7 @@ function consumersOf(fixture: Fixture): Promise<unknown> {
 function counting(fixture: Fixture): RecordedClient & { readonly came: unknown[] } {
   const came: unknown[] = [];
   const client = fixture.client();
-  client.bq.handle(U, ({ n }) => {
+  client.bq.handle(SAMPLE_URN, ({ n }) => {
     came.push(n);
   });
   return { ...client, came };
@@ -63,7 +63,7 @@ function counting(fixture: Fixture): RecordedClient & { readonly came: unknown[]
 // Contract: X17.
 live("what is published before any worker is there waits for one", async (fixture) => {
   const { bq, came } = counting(fixture);
-  await bq.publish(U, { n: 1 });
+  await bq.publish(SAMPLE_URN, { n: 1 });
   assert.deepEqual(await routingOf(fixture), ["ANYCAST"]);
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   assert.deepEqual(came, [1]);
@@ -74,7 +74,7 @@ live("of two workers that are there before anything is published one gets it", a
   const ended = [first, second].map(({ bq }) => bq.run());
   await eventually(async () => await consumersOf(fixture) === 2);
   assert.deepEqual(await routingOf(fixture), ["ANYCAST"]);
-  for (let n = 0; n < 10; n++) await first.bq.publish(U, { n });
+  for (let n = 0; n < 10; n++) await first.bq.publish(SAMPLE_URN, { n });
   await eventually(() => first.came.length + second.came.length >= 10);
   for (const { bq } of [first, second]) await bq.stop();
   await Promise.all(ended);
@@ -84,8 +84,8 @@ live("of two workers that are there before anything is published one gets it", a
 
 live("an event names an address that others made multicast, and the remedy", async (fixture) => {
   const { bq, seen } = fixture.client();
-  bq.handle(U, () => {});
-  await fixture.peer.send(fixture.queue, { body: B0 }, []);
+  bq.handle(SAMPLE_URN, () => {});
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY }, []);
   const run = bq.run();
   await eventually(() => seen.of("receiveFailed").length > 0);
   const { message } = seen.of("receiveFailed")[0]!.error;
@@ -106,7 +106,9 @@ live("an event names an address that others made multicast, and the remedy", asy
   });
   const came = Promise.withResolvers<void>();
   bq.handle("urn:babel:shop:later", () => came.resolve());
-  await fixture.peer.send(fixture.queue, { body: B0.replace(U, "urn:babel:shop:later") }, []);
+  await fixture.peer.send(fixture.queue, {
+    body: SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:shop:later"),
+  }, []);
   await came.promise;
   await bq.close();
   await run;
@@ -123,20 +125,20 @@ for (const hasCompanion of [false, true]) {
         const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
         await peer.manage("broker", "createQueue", settings);
       }
-      await peer.send(address, { body: B0 }, ["topic"]);
+      await peer.send(address, { body: SAMPLE_BODY }, ["topic"]);
       const { bq } = fixture.client({
         queue: `${address}::${billing}`,
         retry: { baseMs: 50 },
         ...(hasCompanion && { companion: memoryCompanion() }),
       });
       const handled: string[] = [];
-      bq.handle(U, ({ own }, { attempt }) => {
+      bq.handle(SAMPLE_URN, ({ own }, { attempt }) => {
         if (attempt === 1) throw new Error("the ledger is down");
         handled.push(own ? "own" : "of the topic");
       });
       const running = bq.run();
-      await bq.publish(U, { own: true });
-      await bq.publish(U, { own: true }, {
+      await bq.publish(SAMPLE_URN, { own: true });
+      await bq.publish(SAMPLE_URN, { own: true }, {
         delayMs: 50,
         ...(hasCompanion && { cancelable: true }),
       });
@@ -155,7 +157,7 @@ for (const hasCompanion of [false, true]) {
 live("a publish creates a missing queue of an address with both routing types", async (fixture) => {
   const { peer, queue: address } = fixture;
   await peer.manage("broker", "createAddress", address, "ANYCAST,MULTICAST");
-  await fixture.client().bq.publish(U, {}, { queue: `${address}::new.${address}` });
+  await fixture.client().bq.publish(SAMPLE_URN, {}, { queue: `${address}::new.${address}` });
   assert.equal(await ask(fixture, `queue.new.${address}`, "countMessages"), 1);
 });
 
@@ -164,16 +166,16 @@ live("a message that was sent as anycast is redriven to a multicast queue", asyn
   const name = `billing.${address}`;
   const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
   await peer.manage("broker", "createQueue", settings);
-  await peer.send(dead, { body: B0, message_annotations: { "x-opt-routing-type": 1 } });
+  await peer.send(dead, { body: SAMPLE_BODY, message_annotations: { "x-opt-routing-type": 1 } });
   await redrive(fixture.client().bq, dead, { toQueue: `${address}::${name}` });
   assert.equal(await ask(fixture, `queue.${name}`, "countMessages"), 1);
 });
 
 live("a dead letter arrives after its queue was deleted", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => Promise.reject(new Error("fails")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
   for (let round = 0; round < 2; round++) {
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     assert.equal(await ask(fixture, `queue.${fixture.dead}`, "countMessages"), 1);
     await fixture.peer.manage("broker", "deleteAddress", fixture.dead, true);

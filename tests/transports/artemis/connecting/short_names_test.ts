@@ -11,7 +11,7 @@ import { artemis } from "@bq/artemis";
 import { memoryCompanion } from "@bq/core/companion";
 import { planRedrive, planSendTimers } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { faultsOf } from "../../findings.ts";
@@ -38,9 +38,9 @@ function naming(fullName: string): (error: Error) => boolean {
 }
 
 live("delayed retries arrive, and the worker warns once", async (fixture) => {
-  const fullName = await declare(fixture, fixture.queue, [B0, B0, B0]);
+  const fullName = await declare(fixture, fixture.queue, [SAMPLE_BODY, SAMPLE_BODY, SAMPLE_BODY]);
   const { bq, seen } = fixture.client({ deadLetter: true, retry: { baseMs: 20 } });
-  bq.handle(U, (_, { attempt }) => {
+  bq.handle(SAMPLE_URN, (_, { attempt }) => {
     if (attempt === 1) throw new Error("busy");
   });
   void bq.run({ concurrency: 3 });
@@ -52,10 +52,10 @@ live("delayed retries arrive, and the worker warns once", async (fixture) => {
 });
 
 live("a retry in the companion arrives, also if another client sends it", async (fixture) => {
-  const fullName = await declare(fixture, fixture.queue, [B0]);
+  const fullName = await declare(fixture, fixture.queue, [SAMPLE_BODY]);
   const options = { companion: memoryCompanion(), retry: { baseMs: 3_600_000 } };
   const { bq } = fixture.client(options, artemis(fixture.url, { scheduler: false }));
-  bq.handle(U, () => Promise.reject(new Error("busy")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("busy")));
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const { bq: tool } = fixture.client(options);
   assert.equal((await (await planSendTimers(tool, fixture.queue)).apply()).done, 1);
@@ -64,7 +64,7 @@ live("a retry in the companion arrives, also if another client sends it", async 
 
 live("a redrive refuses the short name, and accepts the full name", async (fixture) => {
   const fullName = await declare(fixture, fixture.queue);
-  await fixture.peer.send(fixture.dead, { body: B0 });
+  await fixture.peer.send(fixture.dead, { body: SAMPLE_BODY });
   const { bq } = fixture.client();
   await assert.rejects(redrive(bq, fixture.dead, { toQueue: fixture.queue }), naming(fullName));
   await redrive(bq, fixture.dead, { toQueue: fullName });
@@ -72,7 +72,7 @@ live("a redrive refuses the short name, and accepts the full name", async (fixtu
 });
 
 live("a redrive keeps the letters that it skips on a queue with a short name", async (fixture) => {
-  const fullName = await declare(fixture, fixture.dead, [B0, B0]);
+  const fullName = await declare(fixture, fixture.dead, [SAMPLE_BODY, SAMPLE_BODY]);
   const { bq } = fixture.client();
   assert.equal((await redrive(bq, fixture.dead, { select: () => false })).skipped, 2);
   await eventually(async () =>
@@ -83,7 +83,7 @@ live("a redrive keeps the letters that it skips on a queue with a short name", a
 live("a worker keeps a message whose dead-letter queue has a short name", async (fixture) => {
   const fullName = await declare(fixture, fixture.dead);
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  await bq.handle(U, () => Promise.reject(new Error("down"))).publish(U, {});
+  await bq.handle(SAMPLE_URN, () => Promise.reject(new Error("down"))).publish(SAMPLE_URN, {});
   const running = bq.run();
   await eventually(() => seen.of("writeFailed").some(({ error }) => naming(fullName)(error)));
   await bq.close();
@@ -95,8 +95,8 @@ live("a worker keeps a message whose dead-letter queue has a short name", async 
 live("a plan that targets the queue's address does not advise the short name", async (fixture) => {
   await declare(fixture, fixture.queue);
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => Promise.reject(new Error("down")));
-  await bq.publish(U, {}, { queue: `shop.${fixture.queue}` });
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("down")));
+  await bq.publish(SAMPLE_URN, {}, { queue: `shop.${fixture.queue}` });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   assert.equal(seen.of("deadLettered").length, 1);
   const { warnings } = await planRedrive(bq, fixture.dead);
@@ -105,7 +105,7 @@ live("a plan that targets the queue's address does not advise the short name", a
 
 live("a short name with a divert takes retries, dead letters and redrives", async (fixture) => {
   const { peer, queue, dead } = fixture;
-  const fullName = await declare(fixture, queue, [B0]);
+  const fullName = await declare(fixture, queue, [SAMPLE_BODY]);
   await declare(fixture, dead);
   for (const from of [queue, dead]) {
     const name = `divert.${from}`;
@@ -113,7 +113,7 @@ live("a short name with a divert takes retries, dead letters and redrives", asyn
     await peer.manage("broker", "createDivert", name, name, from, `shop.${from}`, true, "", "");
   }
   const worker = fixture.client({ deadLetter: true, maxAttempts: 2, retry: { baseMs: 20 } });
-  void worker.bq.handle(U, () => Promise.reject(new Error("down"))).run();
+  void worker.bq.handle(SAMPLE_URN, () => Promise.reject(new Error("down"))).run();
   await eventually(() => worker.seen.of("deadLettered").length === 1);
   await worker.bq.close();
   assert.deepEqual(worker.seen.of("warning"), []);
@@ -138,12 +138,12 @@ live("the doctor reports the short name only", async (fixture) => {
 live("the broker discards a publish, or refuses it if it creates no addresses", async (fixture) => {
   const { bq } = fixture.client();
   const fullName = await declare(fixture, fixture.queue);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.size(fullName)).ready, 0);
 
   const queue = `strict.${fixture.queue}`;
   await declare(fixture, queue);
   const settings = JSON.stringify({ autoCreateAddresses: false });
   await fixture.peer.manage("broker", "addAddressSettings", queue, settings);
-  await assert.rejects(bq.publish(U, {}, { queue }), /does not exist/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue }), /does not exist/);
 });

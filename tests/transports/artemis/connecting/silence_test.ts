@@ -11,10 +11,10 @@ import { BabelQueue } from "@bq/core";
 import { recorder } from "@bq/core/testing";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withFront } from "../../../fixtures/front.ts";
-import { opened } from "../harness.ts";
+import { openTransport } from "../harness.ts";
 import { runningMs } from "../../../fixtures/timers.ts";
 
 const ignore = await absentArtemis();
@@ -29,24 +29,24 @@ test("a worker outlives connections that are accepted and never answered", async
       onEvent: seen,
     });
     const came = new Set<unknown>();
-    bq.handle(U, ({ n }) => {
+    bq.handle(SAMPLE_URN, ({ n }) => {
       came.add(n);
     });
     const run = bq.run();
-    await bq.publish(U, { n: -1 });
+    await bq.publish(SAMPLE_URN, { n: -1 });
     await eventually(() => came.size === 1);
     front.to = "silence";
     front.cut();
     await eventually(() => seen.of("disconnected").length > 0);
     const beside = new BabelQueue(artemis(broker().url), { queue });
-    for (let n = 0; n < 10; n++) await beside.publish(U, { n });
+    for (let n = 0; n < 10; n++) await beside.publish(SAMPLE_URN, { n });
     await beside.close();
     const before = front.came;
     await eventually(() => front.came > before);
     // What was accepted meanwhile stays open, and without an answer.
     front.to = broker().port;
     await eventually(() => came.size === 11, { timeoutMs: 60_000 });
-    const published = bq.publish(U, { n: 10 });
+    const published = bq.publish(SAMPLE_URN, { n: 10 });
     await published;
     await bq.close();
     await run;
@@ -56,7 +56,7 @@ test("a worker outlives connections that are accepted and never answered", async
 for (const scheme of ["artemis", "artemis+ssl"]) {
   test(`an attempt over ${scheme}: that gets no answer ends, and is not fatal`, async () => {
     await withFront("silence", async (front) => {
-      const opening = opened(`${scheme}://127.0.0.1:${front.port}`);
+      const opening = openTransport(`${scheme}://127.0.0.1:${front.port}`);
       const hint = scheme === "artemis" ? "; the broker may require TLS (artemis+ssl://)" : "";
       await assert.rejects(opening, {
         code: "connection",

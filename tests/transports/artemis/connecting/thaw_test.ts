@@ -7,13 +7,13 @@
 
 import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/transport";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { withFront } from "../../../fixtures/front.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
-import { opened } from "../harness.ts";
+import { openTransport } from "../harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
@@ -23,9 +23,9 @@ test("the first publish after a freeze is confirmed, and a live connection stays
     const queue = freshQueue();
     let frozenMs = 0;
     const clock = { ...systemClock, now: () => Date.now() + frozenMs };
-    const transport = await opened(`artemis://127.0.0.1:${front.port}`, { clock });
+    const transport = await openTransport(`artemis://127.0.0.1:${front.port}`, { clock });
     try {
-      const publish = () => transport.publish(queue, [{ body: bytes(B0) }]);
+      const publish = () => transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
       assert.deepEqual(await publish(), [{ status: "confirmed" }]);
       for (const isCut of [false, true, true]) {
         frozenMs += 300_000;

@@ -10,7 +10,7 @@ import { memoryCompanion } from "@bq/core/companion";
 import { planImport } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 
@@ -39,7 +39,7 @@ async function topicOf({ peer, queue: address }: Fixture): Promise<Topic> {
     const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
     await ask("broker", "createQueue", settings);
   }
-  const envelope = JSON.parse(B0);
+  const envelope = JSON.parse(SAMPLE_BODY);
   return {
     address,
     billing: `${address}::billing.${address}`,
@@ -72,7 +72,7 @@ function oldRecord({ event, address }: Topic): string {
 
 live("a dead letter of a subscription is redriven to it alone", async (fixture, topic) => {
   const { bq } = fixture.client({ queue: topic.billing, deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => Promise.reject(new Error("the ledger is down")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("the ledger is down")));
   await fixture.peer.send(topic.address, { body: topic.event }, ["topic"]);
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const { items } = await redrive(fixture.client().bq, topic.dead);
@@ -83,7 +83,7 @@ live("a dead letter of a subscription is redriven to it alone", async (fixture, 
 for (const hasStray of [false, true]) {
   const where = hasStray ? ", also beside an anycast queue" : "";
   live(`a dead letter that names only the address stays${where}`, async (fixture, topic) => {
-    if (hasStray) await fixture.peer.send(topic.address, { body: B0 }, ["queue"]);
+    if (hasStray) await fixture.peer.send(topic.address, { body: SAMPLE_BODY }, ["queue"]);
     await fixture.peer.send(topic.dead, { body: oldRecord(topic) });
     const before = await topic.state();
     const { bq } = fixture.client();
@@ -108,9 +108,9 @@ live("an import to the address fails, and one to its queue arrives", async (fixt
 live("a missing queue of the address is not created", async (fixture, topic) => {
   const queue = `${topic.address}::typo.${topic.address}`;
   const { bq, seen } = fixture.client({ queue });
-  await assert.rejects(bq.publish(U, {}), /multicast address .* has no such queue/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), /multicast address .* has no such queue/);
   assert.deepEqual(await Array.fromAsync(bq.peek(queue)), []);
-  const running = bq.handle(U, () => {}).run();
+  const running = bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => seen.of("receiveFailed").length > 0);
   await bq.close();
   await running;
@@ -120,16 +120,19 @@ live("a missing queue of the address is not created", async (fixture, topic) => 
 
 live("a client that knows the address does not publish to it", async (fixture, topic) => {
   const { bq } = fixture.client();
-  await bq.publish(U, {}, { queue: topic.billing });
-  await assert.rejects(bq.publish(U, {}, { queue: topic.address }), /is a multicast address/);
+  await bq.publish(SAMPLE_URN, {}, { queue: topic.billing });
+  await assert.rejects(
+    bq.publish(SAMPLE_URN, {}, { queue: topic.address }),
+    /is a multicast address/,
+  );
   assert.deepEqual(await topic.state(), { ...UNTOUCHED, billing: 1 });
 });
 
 live("a dead letter is not written to the address", async (fixture, topic) => {
   const options = { queue: fixture.dead, deadLetter: { queue: topic.address }, maxAttempts: 1 };
   const { bq, seen } = fixture.client(options);
-  bq.handle(U, () => Promise.reject(new Error("the ledger is down")));
-  await bq.publish(U, {});
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("the ledger is down")));
+  await bq.publish(SAMPLE_URN, {});
   const running = bq.run();
   await eventually(() => seen.of("writeFailed").length > 0);
   await bq.close();
@@ -140,10 +143,10 @@ live("a dead letter is not written to the address", async (fixture, topic) => {
 live("a timer of the address is not released into a new queue", async (fixture, topic) => {
   const { bq, seen } = fixture.client({ queue: topic.billing, companion: memoryCompanion() });
   const handled = Promise.withResolvers<void>();
-  const running = bq.handle(U, () => handled.resolve()).run();
-  await bq.publish(U, {});
+  const running = bq.handle(SAMPLE_URN, () => handled.resolve()).run();
+  await bq.publish(SAMPLE_URN, {});
   await handled.promise;
-  await bq.publish(U, {}, { queue: topic.address, delayMs: 50, cancelable: true });
+  await bq.publish(SAMPLE_URN, {}, { queue: topic.address, delayMs: 50, cancelable: true });
   await eventually(() => seen.of("warning").some(({ message }) => /multicast/.test(message)));
   await bq.close();
   await running;
@@ -165,12 +168,12 @@ live("without 'manage' and 'browse', a publish changes no address", async (fixtu
   const { bq } = fixture.client();
   await assert.rejects(bq.size(topic.billing), { code: "unsupported" });
   for (const queue of [topic.billing, `${both}::new.${both}`]) {
-    await bq.publish(U, {}, { queue });
+    await bq.publish(SAMPLE_URN, {}, { queue });
     assert.equal((await peer.receive(queue)).length, 1, queue);
   }
   // Only an address without anycast refuses this worker.
   const plain = fixture.client();
-  const running = plain.bq.handle(U, () => {}).run();
+  const running = plain.bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => plain.seen.of("receiveFailed").length > 0);
   await plain.bq.close();
   await running;

@@ -14,7 +14,7 @@ import { unsupportedBrokerError } from "../../../../transports/artemis/connectin
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { text } from "../../../fixtures/bytes.ts";
 import { disconnect } from "../peer.ts";
 
@@ -85,7 +85,7 @@ function withPlainBroker(
 test("a broker that confirms neither copies nor its product is not peeked at or counted", () =>
   withPlainBroker(async (fixture, url, stored) => {
     const { bq } = fixture.clientOn(artemis(url));
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await assert.rejects(Array.fromAsync(bq.peek(fixture.queue)), {
       code: "unsupported",
       message: /did not confirm that it supports browsing/,
@@ -104,21 +104,24 @@ test("a message beyond the limit of the link fails alone, and its record ends as
     const outcomes = await transport.publish("other", sizes);
     assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
     assert.ok(isTooLargeError((outcomes[1] as { error: Error }).error));
-    stored.splice(0, 2, [fixture.queue, B0]);
+    stored.splice(0, 2, [fixture.queue, SAMPLE_BODY]);
     const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("x".repeat(900));
     });
     assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);
-    assert.deepEqual(stored, [[fixture.dead, B0]]);
+    assert.deepEqual(stored, [[fixture.dead, SAMPLE_BODY]]);
   }));
 
 test("a foreign message that fits only without the contract's properties is dead-lettered", () =>
   withPlainBroker(async (fixture, url, stored) => {
-    const nearlyFull = B0.replace('"id":7', `"id":"${"x".repeat(930 - B0.length)}"`);
+    const nearlyFull = SAMPLE_BODY.replace(
+      '"id":7',
+      `"id":"${"x".repeat(930 - SAMPLE_BODY.length)}"`,
+    );
     stored.push([fixture.queue, nearlyFull]);
     const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("boom");
     });
     assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { b0, ID, U } from "../../../contract/vectors.ts";
+import { SAMPLE_MESSAGE_ID, SAMPLE_URN, sampleBodyWith } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { nativeText, withFixture } from "../fixture.ts";
 
@@ -23,7 +23,10 @@ const MESSAGES = 5;
 /** A message of its own that is so long. */
 function ofSize(size: number): Uint8Array {
   const body = (pad: number): string =>
-    b0({ data: `"data":{"pad":"${"x".repeat(pad)}"}` }).replace(ID, crypto.randomUUID());
+    sampleBodyWith({ data: `"data":{"pad":"${"x".repeat(pad)}"}` }).replace(
+      SAMPLE_MESSAGE_ID,
+      crypto.randomUUID(),
+    );
   return bytes(body(size - body(0).length));
 }
 
@@ -39,7 +42,7 @@ for (const setting of [undefined, 1_000, 150_000, 10_000_000, -1]) {
         await withFixture(broker.url, async (fixture) => {
           const { bq } = fixture.client({ maxAttempts: MAX_ATTEMPTS, deadLetter: true });
           const attempts: Map<string, number[]> = new Map();
-          bq.handle(U, (_, { messageId, attempt }) => {
+          bq.handle(SAMPLE_URN, (_, { messageId, attempt }) => {
             attempts.set(messageId, [...attempts.get(messageId) ?? [], attempt]);
             throw new Error("fails");
           });

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, b0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN, sampleBodyWith } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 
@@ -24,15 +24,15 @@ const NOTHING = { ready: 0, delayed: 0, inFlight: 0 };
 
 /** Why the worker writes a copy: where it comes from decides neither how it fails nor what follows. */
 const COPIES: readonly { title: string; body: string; options: BabelQueueOptions }[] = [
-  { title: "a delayed retry", body: B0, options: { retry: { baseMs: 50 } } },
+  { title: "a delayed retry", body: SAMPLE_BODY, options: { retry: { baseMs: 50 } } },
   {
     title: "a retry of a body that counts more than the broker",
-    body: b0({ attempts: '"attempts":1' }),
+    body: sampleBodyWith({ attempts: '"attempts":1' }),
     options: { retry: { baseMs: 0 } },
   },
   {
     title: "a delayed release of an unknown URN",
-    body: b0({ job: '"job":"urn:babel:unknown"' }),
+    body: sampleBodyWith({ job: '"job":"urn:babel:unknown"' }),
     options: { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 50 },
   },
 ];
@@ -46,7 +46,7 @@ for (const { title, body, options } of COPIES) {
       await fixture.forbidSending();
       const { bq, seen } = fixture.client({ maxAttempts: 5, ...options });
       let runs = 0;
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         runs++;
         throw new Error("fails");
       });
@@ -70,14 +70,14 @@ live(
   "a delayed retry for which its address has no room stays with the worker, and returns uncounted",
   async (fixture) => {
     const queue = `full.${fixture.queue}`;
-    const bodies = [1, 2, 3].map((n) => b0({ data: `"data":{"n":${n}}` }));
+    const bodies = [1, 2, 3].map((n) => sampleBodyWith({ data: `"data":{"n":${n}}` }));
     for (const body of bodies) await fixture.peer.send(queue, { body });
     // The wait for credit is the same one, but short: it never comes while the address is full.
     const sleep: typeof systemClock.sleep = (ms, signal) =>
       systemClock.sleep(ms === 20_000 ? 500 : ms, signal);
     const clock = { ...systemClock, sleep };
     const { bq, seen } = fixture.client({ queue, clock, maxAttempts: 5, retry: { baseMs: 50 } });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("fails");
     });
     const run = bq.run({ concurrency: 1 });
@@ -88,7 +88,7 @@ live(
     assert.deepEqual(back.map(nativeText).sort(), bodies);
     assert.deepEqual(back.map((message) => message.delivery_count ?? 0), [0, 0, 0]);
     // Its link has credit again. What was given up is not sent with what comes after it.
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     const transport = await fixture.transport();
     await eventually(async () => {
       assert.deepEqual(await transport.size(queue), { ...NOTHING, ready: 1 });

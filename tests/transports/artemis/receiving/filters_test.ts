@@ -23,7 +23,7 @@ import { DeliveryLimits } from "../../../../transports/artemis/receiving/deliver
 import { Filters, unsafeFields } from "../../../../transports/artemis/receiving/filters.ts";
 import { ARTEMIS_PRODUCT } from "../../../../transports/artemis/connecting/management.ts";
 import type { BrokerConnection } from "../../../../transports/artemis/connection.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { context } from "../../../fixtures/context.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -70,7 +70,12 @@ async function fill(
   };
   await peer.manage("broker", "createQueue", JSON.stringify(settings));
   for (let n = 0; n < count; n++) {
-    await peer.send(queue, { body: B0, ...FIELDS, ttl: HOUR, application_properties: PROPERTIES });
+    await peer.send(queue, {
+      body: SAMPLE_BODY,
+      ...FIELDS,
+      ttl: HOUR,
+      application_properties: PROPERTIES,
+    });
   }
 }
 
@@ -78,7 +83,7 @@ async function fill(
 function failing(fixture: Fixture) {
   const options = { companion: memoryCompanion(), retry: { baseMs: HOUR } };
   const { bq } = fixture.client(options, artemis(fixture.url, { scheduler: false }));
-  return bq.handle(U, () => Promise.reject(new Error("busy")));
+  return bq.handle(SAMPLE_URN, () => Promise.reject(new Error("busy")));
 }
 
 live(
@@ -106,7 +111,7 @@ live(
 
 live("the timer of a plain message stores nothing more", async (fixture) => {
   const bq = failing(fixture);
-  await bq.publish(U, {}, { headers: { tenant: "ada" } });
+  await bq.publish(SAMPLE_URN, {}, { headers: { tenant: "ada" } });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const [line] = await Array.fromAsync(exportTimers(bq, fixture.queue));
   assert.equal(JSON.parse(line!).nativeBase64, undefined);
@@ -118,7 +123,7 @@ live("a moved backlog passes the filter, also after an export and an import", as
   const { bq, seen } = fixture.client({ companion });
   const { bq: tool } = fixture.client({ companion });
   const free = Promise.withResolvers<void>();
-  bq.handle(U, () => free.promise);
+  bq.handle(SAMPLE_URN, () => free.promise);
   void bq.run({ concurrency: { max: 2, key: () => "ada", fair: true } });
   const link = await linkOf(tool);
   const lines: string[] = [];
@@ -140,7 +145,7 @@ live("a moved backlog passes the filter, also after an export and an import", as
 live("a scheduled retry and a redrive pass the filter, without a warning", async (fixture) => {
   await fill(fixture, 1);
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 2, retry: { baseMs: 20 } });
-  bq.handle(U, () => Promise.reject(new Error("busy")));
+  bq.handle(SAMPLE_URN, () => Promise.reject(new Error("busy")));
   assert.equal((await bq.consume({ maxMessages: 2, waitMs: 10_000 })).deadLettered, 1);
   await redrive(bq, fixture.dead, { toQueue: fixture.queue });
   await eventually(async () => assert.equal((await bq.size()).ready, 1));
@@ -158,7 +163,7 @@ for (const scheduler of [true, false]) {
     const { bq, seen } = fixture.client(options, artemis(fixture.url, { scheduler }));
     const warnings = () => seen.of("warning").filter((one) => one.exception === "artemisFilter");
     let calls = 0;
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       if (calls++ > 0) throw new Error("busy");
     });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import type { ArtemisTransport } from "@bq/artemis";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { b0, ID, U } from "../../../contract/vectors.ts";
+import { SAMPLE_MESSAGE_ID, SAMPLE_URN, sampleBodyWith } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 
@@ -20,7 +20,8 @@ function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore, timeoutMs: 240_000 });
 }
 
-const body = (): Uint8Array => bytes(b0({}).replace(ID, crypto.randomUUID()));
+const body = (): Uint8Array =>
+  bytes(sampleBodyWith({}).replace(SAMPLE_MESSAGE_ID, crypto.randomUUID()));
 
 /** Everything that a queue holds. */
 async function countOf(transport: ArtemisTransport, queue: string): Promise<number> {
@@ -31,17 +32,17 @@ async function countOf(transport: ArtemisTransport, queue: string): Promise<numb
 for (const size of [1_000, 150_000]) {
   live(`messages of ${size} bytes outlive 50 workers that end in the middle`, async (fixture) => {
     const count = size > 100_000 ? 10 : 100;
-    const pad = b0({ data: `"data":{"pad":"${"x".repeat(size)}"}` });
+    const pad = sampleBodyWith({ data: `"data":{"pad":"${"x".repeat(size)}"}` });
     const transport = await fixture.transport();
     for (let n = 0; n < count; n++) {
       await transport.publish(fixture.queue, [{
-        body: bytes(pad.replace(ID, crypto.randomUUID())),
+        body: bytes(pad.replace(SAMPLE_MESSAGE_ID, crypto.randomUUID())),
       }]);
     }
     for (let restart = 0; restart < 50; restart++) {
       const { bq } = fixture.client({ deadLetter: true, shutdownTimeoutMs: 10, prefetch: count });
       let begun = 0;
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         begun++;
         return new Promise(() => {});
       });
@@ -54,7 +55,7 @@ for (const size of [1_000, 150_000]) {
     const ids = new Set<string>();
     const { bq } = fixture.client();
     const attempts = new Set<number>();
-    bq.handle(U, (_, { messageId, attempt }) => {
+    bq.handle(SAMPLE_URN, (_, { messageId, attempt }) => {
       ids.add(messageId);
       attempts.add(attempt);
     });
@@ -92,7 +93,7 @@ live("a worker warns of a broker that allows one delivery", async (fixture) => {
   const settings = JSON.stringify({ maxDeliveryAttempts: 1 });
   await fixture.peer.manage("broker", "addAddressSettings", fixture.queue, settings);
   const { bq, seen } = fixture.client({ deadLetter: true });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   await bq.consume({ waitMs: 0 });
   await eventually(() => seen.of("warning").some(({ code }) => code === "promiseLimited"));
 });
@@ -102,9 +103,9 @@ live("a worker warns once of large messages, whose crashes nothing counts", asyn
   const warned: number[] = [];
   const isOfSize = ({ code, message }: { code: string; message: string }): boolean =>
     code === "promiseLimited" && /large message/.test(message);
-  bq.handle(U, () => void warned.push(seen.of("warning").filter(isOfSize).length));
+  bq.handle(SAMPLE_URN, () => void warned.push(seen.of("warning").filter(isOfSize).length));
   for (const size of [1_000, 150_000, 150_000]) {
-    await bq.publish(U, { pad: "x".repeat(size) });
+    await bq.publish(SAMPLE_URN, { pad: "x".repeat(size) });
     await bq.consume({ maxMessages: 1, waitMs: 60_000 });
   }
   assert.deepEqual(warned, [0, 1, 1]);
@@ -134,7 +135,7 @@ async function recordLater(
   await transport.publish(fixture.queue, [{ body: body() }]);
   const { bq, seen } = fixture.client({ deadLetter: dead, maxAttempts: 1 });
   let runs = 0;
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     runs++;
     throw new Error("fails");
   });

@@ -11,7 +11,7 @@ import type { Delivery, Settlement } from "@bq/core/transport";
 import { Receiver } from "../../../../transports/artemis/receiving/receiver.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, b0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN, sampleBodyWith } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 
@@ -24,7 +24,7 @@ function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
 }
 
 /** The canonical body whose `data` holds that number. */
-const numbered = (n: number): string => b0({ data: `"data":{"n":${n}}` });
+const numbered = (n: number): string => sampleBodyWith({ data: `"data":{"n":${n}}` });
 const numberOf = (body: string): number => JSON.parse(body).data.n;
 
 live("neighbours that are settled in one turn each get their own outcome", async (fixture) => {
@@ -37,12 +37,12 @@ live("neighbours that are settled in one turn each get their own outcome", async
   while (taken.length < count) taken.push(...await subscription.receive(count, 10_000));
   const settlements: Settlement[] = [
     { kind: "ack" },
-    { kind: "retry", body: bytes(B0), attempts: 1, delayMs: 0 },
+    { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
     { kind: "return" },
     { kind: "ack" },
     { kind: "ack" },
     { kind: "return" },
-    { kind: "retry", body: bytes(B0), attempts: 1, delayMs: 0 },
+    { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
   ];
   const settlementOf = (n: number): Settlement => settlements[n % settlements.length]!;
   await Promise.all(taken.map((delivery, n) => settleOne(subscription, delivery, settlementOf(n))));
@@ -65,7 +65,7 @@ live(
     await transport.publish(fixture.queue, [{ body: bytes(numbered(0)) }]);
     const [slow] = await subscription.receive(1, 10_000);
     for (let n = 0; n < count; n += 1_000) {
-      const messages = Array.from({ length: 1_000 }, () => ({ body: bytes(B0) }));
+      const messages = Array.from({ length: 1_000 }, () => ({ body: bytes(SAMPLE_BODY) }));
       await transport.publish(fixture.queue, messages);
       for (let came = 0; came < messages.length;) {
         const some = await subscription.receive(200, 10_000);
@@ -104,7 +104,7 @@ for (const what of ["session", "connection"] as const) {
     async (fixture) => {
       const events: string[] = [];
       const transport = await fixture.transport({}, { emit: ({ type }) => events.push(type) });
-      await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
       const lost: [Delivery, Error][] = [];
       const subscription = await fixture.subscribe(transport, (...one) => lost.push(one));
       const [delivery] = await subscription.receive(1, 10_000);
@@ -134,7 +134,7 @@ live("credit that was not used is taken back at the end of receiving", async (fi
   receiving.abort();
   assert.deepEqual(await waiting, []);
   // The subscription is open still; what comes now is for another consumer.
-  await fixture.peer.send(fixture.queue, { body: B0 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   await eventually(async () => {
     assert.deepEqual(await transport.size(fixture.queue), { ready: 1, delayed: 0, inFlight: 0 });
   });
@@ -144,7 +144,7 @@ live("credit that was not used is taken back at the end of receiving", async (fi
 live("a message that the worker gives to the broker's own place is in the DLA", async (fixture) => {
   const transport = await fixture.transport();
   const before = (await transport.size("DLA")).ready;
-  await transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   const subscription = await fixture.subscribe(transport);
   const [delivery] = await subscription.receive(1, 10_000);
   const settlement = { kind: "deadLetterNatively", reason: "why" } as const;
@@ -158,12 +158,15 @@ live(
     const { bq } = fixture.client();
     const release = Promise.withResolvers<void>();
     let begun = 0;
-    bq.handle(U, async () => {
+    bq.handle(SAMPLE_URN, async () => {
       begun++;
       await release.promise;
     });
     const transport = await fixture.transport();
-    await transport.publish(fixture.queue, Array.from({ length: 20 }, () => ({ body: bytes(B0) })));
+    await transport.publish(
+      fixture.queue,
+      Array.from({ length: 20 }, () => ({ body: bytes(SAMPLE_BODY) })),
+    );
     const run = bq.run({ concurrency: 7 });
     await eventually(() => begun === 7);
     assert.deepEqual(await transport.size(fixture.queue), { ready: 13, delayed: 0, inFlight: 7 });
@@ -179,7 +182,7 @@ live("a slot that is free gets its message though all other handlers stay", asyn
   const { bq } = fixture.client({ pollTimeoutMs: 600_000 });
   const release = Promise.withResolvers<void>();
   let begun = 0;
-  bq.handle(U, async () => {
+  bq.handle(SAMPLE_URN, async () => {
     begun++;
     await release.promise;
   });
@@ -188,7 +191,7 @@ live("a slot that is free gets its message though all other handlers stay", asyn
     const before = begun;
     await transport.publish(
       fixture.queue,
-      Array.from({ length: count }, () => ({ body: bytes(B0) })),
+      Array.from({ length: count }, () => ({ body: bytes(SAMPLE_BODY) })),
     );
     await eventually(() => begun === before + count);
   }
@@ -202,7 +205,10 @@ live(
   "a receive that waits for little gets it when others have used up the credit",
   async (fixture) => {
     const transport = await fixture.transport();
-    await transport.publish(fixture.queue, Array.from({ length: 10 }, () => ({ body: bytes(B0) })));
+    await transport.publish(
+      fixture.queue,
+      Array.from({ length: 10 }, () => ({ body: bytes(SAMPLE_BODY) })),
+    );
     const subscription = await fixture.subscribe(transport);
     const [many, few] = [subscription.receive(8, 30_000), subscription.receive(2, 30_000)];
     assert.ok((await many).length > 0);
@@ -216,9 +222,9 @@ for (const prefetch of [undefined, 5]) {
     `a busy handler with the prefetch ${prefetch} holds that many, and a stop counts none`,
     async (fixture) => {
       const { bq } = fixture.client({ deadLetter: true, ...(prefetch && { prefetch }) });
-      for (let n = 0; n < 10; n++) await bq.publish(U, { n });
+      for (let n = 0; n < 10; n++) await bq.publish(SAMPLE_URN, { n });
       const busy = Promise.withResolvers<void>();
-      bq.handle(U, () => busy.promise);
+      bq.handle(SAMPLE_URN, () => busy.promise);
       const run = bq.run();
       await eventually(async () => (await bq.size()).inFlight === (prefetch ?? 1));
       const stopped = bq.stop();
@@ -228,7 +234,7 @@ for (const prefetch of [undefined, 5]) {
       await Promise.all([stopped, run]);
       const other = fixture.client({ deadLetter: true }).bq;
       const attempts: number[] = [];
-      other.handle(U, (_, ctx) => void attempts.push(ctx.attempt));
+      other.handle(SAMPLE_URN, (_, ctx) => void attempts.push(ctx.attempt));
       await other.consume({ maxMessages: 9 });
       assert.deepEqual(attempts, Array(9).fill(1));
     },
@@ -237,7 +243,9 @@ for (const prefetch of [undefined, 5]) {
 
 live("a stopped link requeues its messages only when it has no credit left", async (fixture) => {
   const transport = await fixture.transport();
-  await transport.publish(fixture.queue, [{ body: bytes(B0) }, { body: bytes(B0) }]);
+  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
+    body: bytes(SAMPLE_BODY),
+  }]);
   const stop = new AbortController();
   const options = { prefetch: 50, receiving: stop.signal, lost: () => {} };
   const subscription = await transport.subscribe(fixture.queue, options);

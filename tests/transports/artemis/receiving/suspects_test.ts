@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import type { Delivery, Settlement, Subscription } from "@bq/core/transport";
-import { b0, ID } from "../../../contract/vectors.ts";
+import { SAMPLE_MESSAGE_ID, sampleBodyWith } from "../../../contract/vectors.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
 import { startProxy } from "../../../fixtures/brokers/proxy.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
@@ -16,7 +16,7 @@ import { type Fixture, withFixture } from "../fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
-const body = bytes(b0({}));
+const body = bytes(sampleBodyWith({}));
 
 function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
@@ -105,7 +105,7 @@ for (
       subscription = await (await fixture.transport()).subscribe(fixture.queue, options);
       const first = await next();
       await transport.publish(fixture.queue, [{
-        body: bytes(b0({}).replace(ID, crypto.randomUUID())),
+        body: bytes(sampleBodyWith({}).replace(SAMPLE_MESSAGE_ID, crypto.randomUUID())),
       }]);
       await settle(await next(), { kind: "ack" });
       await settle(first, { kind: "return", unstarted: true });

@@ -17,7 +17,7 @@ import type { AmqpMessage, Codec } from "../../../../transports/artemis/client.t
 import { Received } from "../../../../transports/artemis/wire/decode.ts";
 import { type PlainMessage, tryEncode } from "../../../../transports/artemis/wire/encode.ts";
 import { skim } from "../../../../transports/artemis/wire/skim.ts";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 const codec = rhea as unknown as Codec;
@@ -87,16 +87,16 @@ test("rhea encodes a message that does not fit the short form", () => {
 });
 
 test("a publish is the same message with both encoders", () => {
-  const long = B0.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
+  const long = SAMPLE_BODY.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
   const foreign: Delivery = {
     queue: "elsewhere",
-    body: bytes(B0),
+    body: bytes(SAMPLE_BODY),
     headers: { tenant: "7", "bq-replay-bypass": "1" },
     schemaVersion: undefined,
     counting: {},
   };
   for (const outgoing of [{}, { headers: { traceparent: "00-1" } }, { from: foreign }]) {
-    for (const body of [B0, long]) {
+    for (const body of [SAMPLE_BODY, long]) {
       const ours = toMessage({ body: bytes(body), ...outgoing }, 0);
       assert.ok(ours instanceof Uint8Array);
       const read = codec.message.decode(ours);
@@ -239,13 +239,13 @@ test("a message that is cut short, or has a wrong byte, is still what the client
   }));
 
 test("a text that is not UTF-8 keeps its bytes", () => {
-  const encoded = Buffer.from(toMessage({ body: bytes(B0) }, 0) as Uint8Array);
+  const encoded = Buffer.from(toMessage({ body: bytes(SAMPLE_BODY) }, 0) as Uint8Array);
   encoded[encoded.length - 3] = 0xff;
   const { body } = toDelivery(
     "shop",
     new Received({ message: encoded as never, format: 1 }, codec),
   );
-  assert.deepEqual(Buffer.from(body), encoded.subarray(encoded.length - bytes(B0).length));
+  assert.deepEqual(Buffer.from(body), encoded.subarray(encoded.length - bytes(SAMPLE_BODY).length));
 });
 
 /** A message whose body is one value. */

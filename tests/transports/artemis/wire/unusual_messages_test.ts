@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import rhea from "rhea";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 import type { NativeMessage } from "../peer.ts";
@@ -54,9 +54,9 @@ async function recordOfRaw(
 ): Promise<void> {
   const { bq } = fixture.client({ deadLetter: true });
   let handled = 0;
-  bq.handle(U, () => void handled++);
+  bq.handle(SAMPLE_URN, () => void handled++);
   await sendRaw(fixture.queue, message, format);
-  await fixture.peer.send(fixture.queue, { body: B0 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   await bq.consume({ maxMessages: 2, waitMs: 10_000 });
   assert.equal(handled, 1);
   const [record = {}] = await fixture.peer.receive(fixture.dead);
@@ -71,13 +71,13 @@ live("a message that the client cannot decode is poison, and stops nothing", asy
 });
 
 live("a message of another format than 0 is poison, whatever it holds", async (fixture) => {
-  await recordOfRaw(fixture, rhea.message.encode({ body: B0 }), 7);
+  await recordOfRaw(fixture, rhea.message.encode({ body: SAMPLE_BODY }), 7);
 });
 
 live("a text that is no UTF-8 is poison, and its record holds its bytes", async (fixture) => {
-  const message = rhea.message.encode({ body: B0 });
+  const message = rhea.message.encode({ body: SAMPLE_BODY });
   message[message.length - 3] = 0xff;
-  await recordOfRaw(fixture, message, 0, message.subarray(-bytes(B0).length));
+  await recordOfRaw(fixture, message, 0, message.subarray(-bytes(SAMPLE_BODY).length));
 });
 
 /** A body of one data section, and what is in it. */
@@ -113,10 +113,10 @@ live(
 
 live("a record does not expire, though its message would", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
-  await fixture.peer.send(fixture.queue, { body: B0, ttl: 600_000 });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY, ttl: 600_000 });
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   const [record = {}] = await fixture.peer.receive(fixture.dead);
   assert.equal(record["ttl"], undefined);
@@ -157,10 +157,10 @@ live(
       large: types.wrap_ulong(Buffer.alloc(8, 255) as never),
     };
     const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("fails");
     });
-    const sent = { body: B0, application_properties: typed };
+    const sent = { body: SAMPLE_BODY, application_properties: typed };
     await fixture.peer.send(fixture.queue, sent);
     assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).retried, 1);
     const { message } = rhea as unknown as { message: { decode(bytes: Uint8Array): object } };
@@ -190,7 +190,7 @@ live(
     const transport = await fixture.transport();
     const headers = { _AMQ_DUPL_ID: crypto.randomUUID() };
     for (let times = 0; times < 2; times++) {
-      await transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
+      await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), headers }]);
     }
     assert.equal((await transport.size(fixture.queue)).ready, 1);
   },

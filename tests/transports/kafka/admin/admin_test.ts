@@ -20,7 +20,7 @@ import type {
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
-import { fresh, kafkaOf, openFixture } from "../fixture.ts";
+import { kafkaOf, openFixture, uniqueName } from "../fixture.ts";
 import { assertScrapeCost } from "../../../fixtures/scrapes.ts";
 
 const ignore = await absentKafka();
@@ -234,7 +234,7 @@ test(
 );
 
 test("a scrape is six calls of the client, whatever the backlog", async () => {
-  const [fixture, queue] = [openFixture(broker()), fresh()];
+  const [fixture, queue] = [openFixture(broker()), uniqueName()];
   let calls = 0;
   const client = new Proxy(fixture.client, {
     get(target, name): unknown {

@@ -18,10 +18,10 @@ import { eventually, test } from "../../../fixtures/harness.ts";
 import { retentionFaults } from "../../../../transports/kafka/admin/retention.ts";
 import {
   assertFaults,
-  confirm,
-  seeFault,
-  seeLoss,
+  publishConfirmed,
   uncheckedOf,
+  waitForFault,
+  waitForLoss,
   withTransports,
 } from "../../findings.ts";
 
@@ -69,11 +69,11 @@ test(
     const tiered = await open(transportFromUrl(`${broker().url}?tiers=60000`));
     for (const [topic, settings] of CASES) {
       await create(topic, settings);
-      await confirm(transport, topic, 10);
+      await publishConfirmed(transport, topic, 10);
     }
     for (const [topic, , fault] of CASES) {
-      await seeLoss(transport, topic, 10);
-      await seeFault(tiered, topic.split(".")[0]!, fault);
+      await waitForLoss(transport, topic, 10);
+      await waitForFault(tiered, topic.split(".")[0]!, fault);
     }
   }),
   { ignore },
@@ -84,11 +84,11 @@ test(
   withTransports(async (open) => {
     const transport = await open(transportFromUrl(broker().url));
     await create("compact", { "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0" });
-    await confirm(transport, "compact", 10, { key: "same" });
+    await publishConfirmed(transport, "compact", 10, { key: "same" });
     await eventually(async () => (await Array.fromAsync(transport.peek!("compact"))).length < 10, {
       timeoutMs: 100_000,
     });
-    await seeFault(transport, "compact", /^error topics: .*is compacted/m);
+    await waitForFault(transport, "compact", /^error topics: .*is compacted/m);
   }),
   { ignore },
 );
@@ -99,12 +99,12 @@ test(
     const transport = await open(transportFromUrl(broker().url));
     assert.equal((await transport.size!("unclean", { gaps: true })).missing, true);
     await create("unclean", { "unclean.leader.election.enable": "true" });
-    await seeFault(transport, "unclean", /^warning topics: .*can lose confirmed records/m);
+    await waitForFault(transport, "unclean", /^warning topics: .*can lose confirmed records/m);
     assertFaults(await uncheckedOf(transport, "unclean"), /offsets\.retention\.minutes/);
     const unknown = async (): Promise<unknown> =>
       (await transport.size!("unclean", { gaps: true })).unknown;
     assert.deepEqual(await unknown(), []);
-    await confirm(transport, "unclean", 1);
+    await publishConfirmed(transport, "unclean", 1);
     assert.deepEqual(await unknown(), ["inFlight"]);
     await create("unclean.retry.1", {});
     await eventually(async () => assert.deepEqual(await unknown(), ["delayed", "inFlight"]));
@@ -133,18 +133,18 @@ test("an unclean election deletes the records that only the old leader had", asy
     await eventually(() => admin.createTopics({ waitForLeaders: false, topics }).then(() => true));
     await inSync(2, 3);
     const transport = await open(transportFromUrl(trio.url));
-    await seeFault(transport, "elected", /^warning topics: .*can lose confirmed records/m);
+    await waitForFault(transport, "elected", /^warning topics: .*can lose confirmed records/m);
     // The first count makes the topic of offsets, which needs all three nodes.
     await eventually(async () => (await transport.size!("elected")).ready === 0);
 
     await follower!.kill();
     await inSync(2);
-    await confirm(transport, "elected", 3);
+    await publishConfirmed(transport, "elected", 3);
     await eventually(async () => (await transport.size!("elected")).ready === 3);
     await leader!.kill();
     await follower!.restart();
     await inSync(3);
-    await seeLoss(transport, "elected", 1);
+    await waitForLoss(transport, "elected", 1);
   })().finally(() => admin.disconnect()).finally(() => trio.stop());
 }, { ignore, sanitize: false, timeoutMs: 600_000 });
 

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { createTopics, kafka } from "@bq/kafka";
-import { bq as command, ended } from "../../../cli/command.ts";
+import { assertExitCode, runBq as command } from "../../../cli/command.ts";
 import { redriveInGroups } from "../../../features/operations/groups_on_broker.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../../features/operations/beside_others.ts";
@@ -27,7 +27,7 @@ test("kafka: a redrive runs only in the group that failed", async () => {
   const [{ url }, queue] = [broker(), `q-${crypto.randomUUID()}`];
   await createTopics(url, [queue], { partitions: 1 });
   await redriveInGroups(queue, (groupId) => kafka(url, groupId ? { groupId } : {}));
-  const { stderr } = ended(await command(["stats", queue, "--url", url]));
+  const { stderr } = assertExitCode(await command(["stats", queue, "--url", url]));
   assert.match(stderr, /warning: The URL has no group, so bq is using the group 'babelqueue'/);
 }, { ignore, sanitize: false, timeoutMs: 300_000 });
 testBesideOthers("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), {

@@ -20,10 +20,10 @@ import { workTopicOf } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { resolveOptions } from "../../../../transports/kafka/options.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
-import { fresh } from "../fixture.ts";
+import { uniqueName } from "../fixture.ts";
 import { checkTopicsWith, createMissing } from "../../../../transports/kafka/admin/admin.ts";
 import type { KafkaConfig } from "kafkajs";
 
@@ -67,7 +67,7 @@ test(
       await assert.rejects(transport.check("{chaos}"), rule);
       await assert.rejects(group.subscribeTo("{chaos}", { transport }), rule);
       const long = "a".repeat(242);
-      const body = bytes(B0);
+      const body = bytes(SAMPLE_BODY);
       await assert.rejects(
         transport.publish(long, [{ body, delayMs: 1 }]),
         /whose topic 'a+\.retry\.2' has 250 characters/,
@@ -80,7 +80,7 @@ test(
   "createTopics() names the queue and the broker's reason when it fails",
   () =>
     withGroupFixture(broker(), {}, async ({ fixture }) => {
-      const queue = fresh();
+      const queue = uniqueName();
       const platformatic = platformaticClient({
         bootstrapBrokers: [`127.0.0.1:${broker().port}`],
       });
@@ -141,7 +141,7 @@ test(
   "createTopics() makes what is missing, and checkTopics() then finds nothing",
   () =>
     withGroupFixture(broker(), {}, async ({ fixture }) => {
-      const queue = fresh();
+      const queue = uniqueName();
       const options = { url: broker().url, groupId: "workers", retryTiersMs };
       const before = await checkTopics(options, [queue]);
       assert.deepEqual(before.map(({ code }) => code), Array(4).fill("missing"));
@@ -239,7 +239,7 @@ test(
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
       const queue = await group.newQueue();
       const transport = await group.open();
-      const body = bytes(B0);
+      const body = bytes(SAMPLE_BODY);
       await transport.publish(queue, [{ body }, { body, delayMs: 1 }, { body, delayMs: 30_000 }]);
       await eventually(async () => {
         const size = await transport.size(queue);

@@ -12,7 +12,7 @@ import { withPatchedClusters } from "../../../../transports/kafka/clients/kafkaj
 import { Session } from "../../../../transports/kafka/clients/kafkajs/session.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { fresh, kafkaOf } from "../fixture.ts";
+import { kafkaOf, uniqueName } from "../fixture.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
 const ignore = await absentKafka();
@@ -44,7 +44,7 @@ test(
       });
       const session = new Session(() => {});
       const failures: unknown[] = [];
-      const groupId = fresh("group");
+      const groupId = uniqueName("group");
       const member = new KafkajsMember(kafka, {
         groupId,
         topics: [await group.newQueue()],

@@ -11,7 +11,7 @@ import { pbkdf2Sync, randomBytes } from "node:crypto";
 import { connect } from "node:net";
 import { alterUserScramCredentialsV0, Connection } from "@platformatic/kafka";
 import { kafka, type KafkaOptions } from "@bq/kafka";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentKafka,
   brokerOfFile,
@@ -138,12 +138,12 @@ test(
         const { bq } = group.client(await group.newQueue(), { deadLetter: true }, transport);
         const handled = new Set<string>();
         const confirmed: string[] = [];
-        bq.handle(U, (_, { messageId }) => void handled.add(messageId));
+        bq.handle(SAMPLE_URN, (_, { messageId }) => void handled.add(messageId));
         const stop = group.work(bq);
         let publishing = true;
         const load = (async () => {
           while (publishing) {
-            await bq.publish(U, {}).then((id) => confirmed.push(id), () => {});
+            await bq.publish(SAMPLE_URN, {}).then((id) => confirmed.push(id), () => {});
             // The pace of the load.
             await systemClock.sleep(10);
           }

@@ -22,10 +22,10 @@ import {
   type KafkaPair,
   startKafkaPair,
 } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
-import { fresh, kafkaOf } from "../fixture.ts";
+import { kafkaOf, uniqueName } from "../fixture.ts";
 
 const ignore = await absentKafka({ own: true });
 const pair = brokerOfFile<KafkaPair>(ignore, () => startKafkaPair());
@@ -67,7 +67,7 @@ async function killSecond(topic: string): Promise<number[]> {
 
 /** A queue whose topic has a record in each partition's turn on both nodes. */
 async function spread(group: GroupFixture): Promise<string> {
-  const queue = fresh();
+  const queue = uniqueName();
   await group.fixture.topics([queue], { partitions: 3, replicas: 1 });
   return queue;
 }
@@ -117,7 +117,7 @@ function clientWith(fault: Fault): KafkaClient {
 
 /** Makes a topic with partition 0 on node 1 and partition 1 on node 2. */
 async function onBothNodes(): Promise<string> {
-  const topic = fresh();
+  const topic = uniqueName();
   const admin = kafkaOf(pair()).admin() as unknown as Admin;
   await admin.connect();
   try {
@@ -239,11 +239,11 @@ for (const [name, options] of Object.entries(clients)) {
         const queue = await spread(group);
         const seenIds = new Set<number>();
         const worker = group.client(queue);
-        worker.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
+        worker.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
         let stop = group.work(worker.bq);
         const publisher = group.client(queue);
         const publish = (id: number, key?: string): Promise<unknown> =>
-          publisher.bq.publish(U, { id }, {
+          publisher.bq.publish(SAMPLE_URN, { id }, {
             timeoutMs: 30_000,
             ...(key === undefined ? {} : { key }),
           });
@@ -278,7 +278,7 @@ for (const [name, options] of Object.entries(clients)) {
 
         await stop();
         const again = group.client(queue);
-        again.bq.handle(U, ({ id }) => void seenIds.add(Number(id)));
+        again.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
         stop = group.work(again.bq);
         for (let id = 20; id < 26; id++) await publish(id);
         await eventually(() => seenIds.size === 20, { timeoutMs: 90_000 });
@@ -302,7 +302,7 @@ test(
   () =>
     withGroupFixture(pair(), {}, async (group) => {
       const foreign = await spread(group);
-      const queue = fresh();
+      const queue = uniqueName();
       // Made where it stays led.
       await killSecond(foreign);
       await group.fixture.topics([queue], { partitions: 1, replicas: 1 });
@@ -310,9 +310,9 @@ test(
         const ids = new Set<number>();
         const transport = group.transport(options());
         const { bq } = group.client(queue, {}, transport);
-        bq.handle(U, ({ id }) => void ids.add(Number(id)));
+        bq.handle(SAMPLE_URN, ({ id }) => void ids.add(Number(id)));
         const stop = group.work(bq);
-        await bq.publish(U, { id: 1 });
+        await bq.publish(SAMPLE_URN, { id: 1 });
         await eventually(() => ids.has(1), { timeoutMs: 60_000 });
         await eventually(async () => (await transport.size(queue)).inFlight === 0);
         assert.deepEqual(await transport.size(queue), { ready: 0, delayed: 0, inFlight: 0 });

@@ -21,14 +21,14 @@ import {
   startKafka,
   startProxy,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
-import { FAST, kafkaOf } from "../fixture.ts";
+import { FAST_REBALANCE, kafkaOf } from "../fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const body = bytes(B0);
+const body = bytes(SAMPLE_BODY);
 
 test(
   "a client that is shared stays open until the last one who works with it has ended",
@@ -39,7 +39,13 @@ test(
       const transport = await group.open({ client });
       const stopping = new AbortController();
       const { reinjectGroupId } = group;
-      const options = { client, queues: [queue], retryTiersMs: [400], reinjectGroupId, ...FAST };
+      const options = {
+        client,
+        queues: [queue],
+        retryTiersMs: [400],
+        reinjectGroupId,
+        ...FAST_REBALANCE,
+      };
       const running = new RetryReinjector(options).run({ signal: stopping.signal });
       stopping.abort();
       await running;
@@ -136,7 +142,7 @@ test(
           queues: [queue],
           retryTiersMs: [400],
           reinjectGroupId,
-          ...FAST,
+          ...FAST_REBALANCE,
         }).run({ signal: stopping.signal });
         await eventually(() => proxy.connections > 1);
         proxy.stall();

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import kafkajs from "kafkajs";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { kafkaOf } from "../fixture.ts";
@@ -55,11 +55,11 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         const leader = await startLeader(group, group.groupId);
         await startLeader(group, group.reinjectGroupId);
         for (const topic of [queue, `${queue}.dlq`]) {
-          await group.fixture.write(topic, [{ value: B0 }]);
+          await group.fixture.write(topic, [{ value: SAMPLE_BODY }]);
         }
         const transport = group.transport(optionsOf(broker()));
         const { bq, seen } = group.client(queue, { stallAfterMs: 100 }, transport);
-        group.work(bq.handle(U, () => {}));
+        group.work(bq.handle(SAMPLE_URN, () => {}));
 
         // A slow join can also emit `stalled`, so wait for the failure itself first.
         const failure = new RegExp(`did not assign '${queue}' to any member.*'groupId'`);
@@ -88,7 +88,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const queue = await group.newQueue(1);
-        await group.fixture.write(queue, [{ value: B0 }, { value: B0 }]);
+        await group.fixture.write(queue, [{ value: SAMPLE_BODY }, { value: SAMPLE_BODY }]);
         const subscribe = async () =>
           group.subscribeTo(queue, { transport: await group.open(optionsOf(broker())) });
         const members = [await subscribe(), await subscribe()];

@@ -10,7 +10,7 @@ import { settleOne } from "@bq/core/testing";
 import { systemClock } from "@bq/core/codec";
 import { fieldText } from "../../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
 import { kafkaOf } from "../fixture.ts";
@@ -24,7 +24,7 @@ const SESSION_MS = 4_000;
 /** Numbered messages of some keys. */
 function numbered(count: number, keys: number): { value: string; key: string }[] {
   return Array.from({ length: count }, (_, n) => ({
-    value: B0.replace('"id":7', `"id":${n}`),
+    value: SAMPLE_BODY.replace('"id":7', `"id":${n}`),
     key: `key-${n % keys}`,
   }));
 }
@@ -32,7 +32,7 @@ function numbered(count: number, keys: number): { value: string; key: string }[]
 /** A worker that notes what it handled. */
 function noting(group: GroupFixture, queue: string, came: number[], handlerMs = 0) {
   const client = group.client(queue, { deadLetter: true, maxAttempts: 100 });
-  client.bq.handle(U, async ({ id }, ctx) => {
+  client.bq.handle(SAMPLE_URN, async ({ id }, ctx) => {
     if (handlerMs > 0) await systemClock.sleep(handlerMs);
     ctx.signal.throwIfAborted();
     came.push(Number(id));
@@ -75,7 +75,7 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const [one, two] = [await group.newQueue(), await group.newQueue()];
       const { bq, seen } = group.client(one, { deadLetter: true });
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       await group.fixture.write(one, numbered(6, 6));
       await group.fixture.write(two, numbered(6, 6));
       const stopping = new AbortController();
@@ -121,7 +121,7 @@ test(
         const queue = await group.newQueue();
         const came: number[] = [];
         const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
-        bq.handle(U, async ({ id }, { signal }) => {
+        bq.handle(SAMPLE_URN, async ({ id }, { signal }) => {
           if (id === 0) await systemClock.sleep(3 * SESSION_MS);
           signal.throwIfAborted();
           came.push(Number(id));

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { platformaticClient, RetryReinjector } from "@bq/kafka";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
@@ -33,8 +33,8 @@ function onGroup(name: string, work: (group: GroupFixture, queue: string) => Pro
 onGroup("@platformatic/kafka: a publisher works, and a worker is refused", async (group, queue) => {
   const transport = group.transport({ client: platformatic(), reinject: true, ...SHORTER });
   const { bq } = group.client(queue, {}, transport);
-  bq.handle(U, () => {});
-  await bq.publish(U, {});
+  bq.handle(SAMPLE_URN, () => {});
+  await bq.publish(SAMPLE_URN, {});
   await assert.rejects(bq.run(), REFUSAL);
 });
 
@@ -57,8 +57,8 @@ for (
   onGroup(name, async (group, queue) => {
     const { bq, seen } = group.client(queue, {}, group.transport(options()));
     let handled = 0;
-    bq.handle(U, () => void handled++);
-    await bq.publish(U, {});
+    bq.handle(SAMPLE_URN, () => void handled++);
+    await bq.publish(SAMPLE_URN, {});
     group.work(bq);
     await eventually(() => handled === 1);
     assert.deepEqual(seen.of("receiveFailed"), []);

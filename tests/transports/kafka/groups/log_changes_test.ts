@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { Consumer } from "@platformatic/kafka";
 import kafkajs from "kafkajs";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
@@ -30,7 +30,7 @@ function numbersFrom(first: number, length: number): number[] {
 function write(group: GroupFixture, queue: string, ids: readonly number[]): Promise<void> {
   return group.fixture.write(
     queue,
-    ids.map((id) => ({ value: B0.replace('"id":7', `"id":${id}`) })),
+    ids.map((id) => ({ value: SAMPLE_BODY.replace('"id":7', `"id":${id}`) })),
   );
 }
 
@@ -63,7 +63,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   const start = (group: GroupFixture, queue: string): { handled: number[]; told(): string } => {
     const { bq, seen } = group.client(queue, {}, group.transport(optionsOf()));
     const handled: number[] = [];
-    bq.handle(U, ({ id }) => void handled.push(Number(id)));
+    bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
     group.work(bq);
     const told = (): string =>
       seen.of("warning").filter(({ code }) => code === "topic").map(({ message }) => message).join(

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import { Membership } from "../../../../transports/kafka/groups/membership.ts";
 import { test } from "../../../fixtures/harness.ts";
-import { type Answer, scripted } from "../scripted.ts";
+import { type Answer, scriptedConsumer } from "../scripted.ts";
 
 const PLACE = { topic: "orders", partition: 0 };
 
@@ -21,7 +21,7 @@ function refuse(): never {
 /** A membership with one unsettled record, whose commits are answered in turn. */
 async function withRecord(...answers: readonly Answer[]) {
   const clock = fakeClock();
-  const script = scripted(PLACE, answers);
+  const script = scriptedConsumer(PLACE, answers);
   const ending = new AbortController();
   const nothing = (): void => {};
   const membership = new Membership({

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import { systemClock } from "@bq/core/codec";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -38,11 +38,11 @@ for (const [name, options] of Object.entries(clients)) {
         const seen = new Set<number>();
         const clients = [group.client(queue), group.client(queue)];
         for (const { bq } of clients) {
-          bq.handle(U, ({ id }) => void seen.add(Number(id)));
+          bq.handle(SAMPLE_URN, ({ id }) => void seen.add(Number(id)));
           group.work(bq);
         }
         const publisher = group.client(queue).bq;
-        await publisher.publish(U, { id: -1 });
+        await publisher.publish(SAMPLE_URN, { id: -1 });
         await eventually(() => seen.has(-1), { timeoutMs: 60_000 });
 
         const admin = group.fixture.kafka.admin() as unknown as Admin;
@@ -57,7 +57,7 @@ for (const [name, options] of Object.entries(clients)) {
         // What another program writes there at once, and what our own publisher does.
         const value = (id: number): string =>
           JSON.stringify({
-            job: U,
+            job: SAMPLE_URN,
             trace_id: "t",
             data: { id },
             meta: { id: `m${id}`, queue, lang: "go", schema_version: 1, created_at: 0 },
@@ -72,7 +72,7 @@ for (const [name, options] of Object.entries(clients)) {
         // The group may have seen them long before the publisher looks again.
         let next = 100;
         const usesAll = async (): Promise<boolean> => {
-          await publisher.publish(U, { id: next++ });
+          await publisher.publish(SAMPLE_URN, { id: next++ });
           // The pace of the load.
           await systemClock.sleep(300);
           return (await group.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
@@ -92,8 +92,8 @@ for (const [name, options] of Object.entries(clients)) {
         // The first member of a group becomes its leader.
         for (const queue of [leaderQueue, followerQueue]) {
           const { bq, seen } = group.client(queue, {}, group.transport(options()));
-          group.work(bq.handle(U, () => void handled++));
-          await bq.publish(U, {});
+          group.work(bq.handle(SAMPLE_URN, () => void handled++));
+          await bq.publish(SAMPLE_URN, {});
           await seen.waitFor("handled");
         }
         const admin = group.fixture.kafka.admin() as unknown as Admin;
@@ -103,7 +103,7 @@ for (const [name, options] of Object.entries(clients)) {
         await eventually(async () =>
           (await group.fixture.client.ranges(followerQueue)).length === 2
         );
-        await group.fixture.write(followerQueue, [{ value: B0, partition: 1 }]);
+        await group.fixture.write(followerQueue, [{ value: SAMPLE_BODY, partition: 1 }]);
         await eventually(() => handled === 3, { timeoutMs: 90_000 });
       }),
     { ignore, timeoutMs: 240_000, sanitize: name === "kafkajs" },

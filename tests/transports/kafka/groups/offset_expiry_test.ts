@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { CLIENTS, withGroupFixture } from "../group_fixture.ts";
@@ -28,13 +28,13 @@ for (const version of ["3.9.2", "4.4.0"] as const) {
         for (const optionsOf of Object.values(CLIENTS)) {
           const topic = `${await group.newQueue(1)}.dlq`;
           deadLetterTopics.push(topic);
-          await group.fixture.write(topic, [{ value: B0 }]);
+          await group.fixture.write(topic, [{ value: SAMPLE_BODY }]);
           const tool = group.client(queue, {}, group.transport(optionsOf(broker)));
           await redrive(tool.bq, topic, { toQueue: queue });
         }
         // This commit is the newest, so its expiry shows that the others were due too.
         const { bq } = group.client(queue);
-        await bq.handle(U, () => {}).consume({ maxMessages: 2, waitMs: 60_000 });
+        await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: 2, waitMs: 60_000 });
         assert.equal((await bq.size(queue)).ready, 0);
         await eventually(async () => (await bq.size(queue)).ready === 2, { timeoutMs: 180_000 });
         for (const topic of deadLetterTopics) assert.equal((await bq.size(topic)).ready, 0);

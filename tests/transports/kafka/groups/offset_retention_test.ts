@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { redrive } from "@bq/core/redrive";
 import { offsetRetentionMsOf } from "../../../../transports/kafka/groups/offset_retention.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { CLIENTS, type GroupFixture, withGroupFixture } from "../group_fixture.ts";
@@ -40,8 +40,10 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         const [queue, other] = [await group.newQueue(1), await group.newQueue(1)];
         const [redriven, consumed] = [`${queue}.dlq`, `${other}.dlq`];
         const { bq } = group.client(queue, {}, group.transport(optionsOf(broker())));
-        bq.handle(U, () => {});
-        for (const topic of [redriven, consumed]) await group.fixture.write(topic, [{ value: B0 }]);
+        bq.handle(SAMPLE_URN, () => {});
+        for (const topic of [redriven, consumed]) {
+          await group.fixture.write(topic, [{ value: SAMPLE_BODY }]);
+        }
         await redrive(bq, redriven, { toQueue: queue });
         for (const topic of [queue, consumed]) {
           await bq.consume({ queue: topic, maxMessages: 1, waitMs: 60_000 });

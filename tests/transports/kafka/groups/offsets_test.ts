@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { type KafkaOptions, platformaticClient } from "@bq/kafka";
 import { Consumer } from "@platformatic/kafka";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
@@ -58,9 +58,9 @@ for (const { name, options, reading } of CLIENTS) {
     let handled = 0;
     // The second worker must begin at the commits of the first.
     for (const total of [2, 4]) {
-      await fixture.write(queue, [0, 1].map((partition) => ({ value: B0, partition })));
+      await fixture.write(queue, [0, 1].map((partition) => ({ value: SAMPLE_BODY, partition })));
       const { bq } = group.client(queue, {}, group.transport(options()));
-      bq.handle(U, () => void handled++);
+      bq.handle(SAMPLE_URN, () => void handled++);
       const stop = group.work(bq);
       await eventually(async () => await fixture.committed(groupId, queue) === BigInt(total));
       await stop();
@@ -72,7 +72,7 @@ for (const { name, options, reading } of CLIENTS) {
     `${name}: a worker that cannot read its offsets is unhealthy until it can`,
     async (group) => {
       const queue = await group.newQueue(1);
-      await group.fixture.write(queue, [{ value: B0 }]);
+      await group.fixture.write(queue, [{ value: SAMPLE_BODY }]);
       const { owner, method } = reading();
       const read = Reflect.get(owner, method);
       const mend = (): void => void Reflect.set(owner, method, read);
@@ -83,7 +83,7 @@ for (const { name, options, reading } of CLIENTS) {
       const transport = group.transport({ ...options(), ...times });
       const { bq, seen } = group.client(queue, { stallAfterMs: 2_000 }, transport);
       let handled = 0;
-      bq.handle(U, () => void handled++);
+      bq.handle(SAMPLE_URN, () => void handled++);
       group.work(bq);
       await eventually(() => seen.of("stalled").length > 0);
       const failures = seen.of("receiveFailed").length;

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import kafkajs from "kafkajs";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { codeOfManual } from "../../../fixtures/interop/manual.ts";
@@ -47,7 +47,7 @@ test(
       const queue = await group.newQueue(2);
       const old = await joinPlain(group, queue, {});
       const { bq, seen } = group.client(queue);
-      group.work(bq.handle(U, () => {}));
+      group.work(bq.handle(SAMPLE_URN, () => {}));
       await eventually(() =>
         seen.of("receiveFailed").some(({ error }) => error.message.includes("partitionAssigners"))
       );
@@ -55,7 +55,10 @@ test(
       const { state } = await joinPlain(group, queue, { partitionAssigners });
       await old.consumer.disconnect();
       await eventually(() => state.protocol === "range" && state.partitions === 1);
-      await group.fixture.write(queue, [0, 1].map((partition) => ({ value: B0, partition })));
+      await group.fixture.write(
+        queue,
+        [0, 1].map((partition) => ({ value: SAMPLE_BODY, partition })),
+      );
       await eventually(() => state.handled === 1 && seen.of("handled").length === 1);
     }),
   { ignore, sanitize: false },
@@ -67,7 +70,7 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
       const { state } = await joinPlain(group, queue, { partitionAssigners });
-      await group.fixture.write(`${queue}.dlq`, [{ value: B0 }]);
+      await group.fixture.write(`${queue}.dlq`, [{ value: SAMPLE_BODY }]);
       const { redriven } = await redrive(group.client(queue).bq, `${queue}.dlq`, {
         toQueue: queue,
       });
@@ -84,7 +87,7 @@ test(
       const queue = await group.newQueue(1);
       const topic = `shop.${queue}`;
       const letter = {
-        ...JSON.parse(B0),
+        ...JSON.parse(SAMPLE_BODY),
         dead_letter: { reason: "failed", original_queue: topic },
       };
       await group.fixture.write(`${topic}.dlq`, [{ value: JSON.stringify(letter) }]);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { platformaticClient } from "@bq/kafka";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -28,12 +28,12 @@ for (const [log, count] of [["shorter", 5], ["longer", 15]] as const) {
         const write = (numbers: readonly number[]): Promise<void> =>
           group.fixture.write(
             queue,
-            numbers.map((n) => ({ value: B0.replace('"id":7', `"id":${n}`) })),
+            numbers.map((n) => ({ value: SAMPLE_BODY.replace('"id":7', `"id":${n}`) })),
           );
         const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
         const { bq } = group.client(queue, {}, group.transport({ client }));
         const handled: number[] = [];
-        bq.handle(U, ({ id }) => void handled.push(Number(id)));
+        bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
         await write(numbersFrom(0, 10));
         group.work(bq);
         await eventually(async () => await group.fixture.committed(group.groupId, queue) === 10n);

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -57,10 +57,10 @@ for (const request of ["heartbeat", "offsetCommit"]) {
         const { fixture, groupId } = group;
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
-        bq.handle(U, () => {});
+        bq.handle(SAMPLE_URN, () => {});
         const stop = group.work(bq);
         const handleUpTo = async (offset: bigint) => {
-          await fixture.write(queue, [{ value: B0 }]);
+          await fixture.write(queue, [{ value: SAMPLE_BODY }]);
           await eventually(async () => await fixture.committed(groupId, queue) === offset);
         };
         await handleUpTo(1n);
@@ -75,7 +75,7 @@ for (const request of ["heartbeat", "offsetCommit"]) {
           return refusal("GROUP_COORDINATOR_NOT_AVAILABLE");
         });
         failOnce(request, groupId, () => refusal("NOT_COORDINATOR_FOR_GROUP"));
-        await fixture.write(queue, [{ value: B0 }]);
+        await fixture.write(queue, [{ value: SAMPLE_BODY }]);
         await lookedUp.promise;
         await handleUpTo(3n);
         await stop();
@@ -103,11 +103,11 @@ for (const [reason, request] of REJOINS) {
       withGroupFixture(broker(), { retryTiersMs: [100], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
-        bq.handle(U, (_, { attempt }) => assert.equal(attempt, 2));
+        bq.handle(SAMPLE_URN, (_, { attempt }) => assert.equal(attempt, 2));
         const stop = group.work(bq);
         let sent = 0n;
         const flows = async () => {
-          await bq.publish(U, {});
+          await bq.publish(SAMPLE_URN, {});
           sent++;
           await eventually(async () => {
             const { fixture, groupId, reinjectGroupId } = group;
@@ -141,7 +141,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const { bq } = group.client(await group.newQueue(1));
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       let joins = 0;
       const refuseJoins = () =>
         failOnce("joinGroup", group.groupId, () => {

@@ -7,10 +7,10 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { fresh } from "../fixture.ts";
+import { uniqueName } from "../fixture.ts";
 import { CLIENTS, withGroupFixture } from "../group_fixture.ts";
 
 const ignore = await absentKafka();
@@ -27,18 +27,18 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
           { deadLetter: true, maxAttempts: 3 },
           group.transport(optionsOf(broker())),
         );
-        const groupId = fresh("mail");
+        const groupId = uniqueName("mail");
         const mail = group.clientOn(
           group.transport({ ...optionsOf(broker()), groupId, reinject: false }),
           { queue },
         );
         const attempts = { billing: [] as number[], mail: [] as number[] };
-        billing.bq.handle(U, (_, ctx) => {
+        billing.bq.handle(SAMPLE_URN, (_, ctx) => {
           assert.deepEqual(Object.keys(ctx.headers), []);
           if (attempts.billing.push(ctx.attempt) <= 3) throw new Error("fails");
         });
-        mail.bq.handle(U, (_, ctx) => void attempts.mail.push(ctx.attempt));
-        await billing.bq.publish(U, {});
+        mail.bq.handle(SAMPLE_URN, (_, ctx) => void attempts.mail.push(ctx.attempt));
+        await billing.bq.publish(SAMPLE_URN, {});
         const stops = [group.work(billing.bq), group.work(mail.bq)];
         await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
         await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
@@ -63,10 +63,10 @@ test(
     withGroupFixture(broker(), {}, async (group) => {
       const queues = [await group.newQueue(1), await group.newQueue(1)];
       const { bq, seen } = group.client(queues[0]!, { deadLetter: true });
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       bq.run({ queues }).catch(() => {});
       for (let round = 1; round <= 3; round++) {
-        for (const queue of queues) await bq.publish(U, {}, { queue });
+        for (const queue of queues) await bq.publish(SAMPLE_URN, {}, { queue });
         await seen.waitFor(() => seen.of("handled").length >= 2 * round);
       }
       assert.deepEqual([...seen.of("receiveFailed"), ...seen.of("disconnected")], []);

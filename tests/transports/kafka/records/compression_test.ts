@@ -8,16 +8,16 @@
 
 import assert from "node:assert/strict";
 import type { Compression } from "@bq/kafka";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import {
   bodiesOf,
-  collect,
   numbersOf,
+  startCollectingWorker,
   undecodableOf,
   untilCommitted,
-  withBoth,
+  withBothClients,
 } from "../foreign.ts";
 
 const ignore = await absentKafka();
@@ -26,7 +26,7 @@ const CODECS: readonly Compression[] = ["gzip", "snappy", "lz4", "zstd"];
 /** More than one block of any codec, in two records already. */
 const LONG = Array.from({ length: 9_000 }, (_, at) => at.toString(36)).join("");
 
-withBoth(
+withBothClients(
   broker,
   "batches of Java's client are read with every codec, on one of three partitions",
   { ignore },
@@ -40,7 +40,7 @@ withBoth(
       last += 23;
     }
     await java.send({ topic: queue, partition: 2, values: bodiesOf(last + 1, last + 5) });
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     await eventually(() => worker.numbers.length >= last + 5);
     await untilCommitted(group, queue);
     await worker.stop();
@@ -49,7 +49,7 @@ withBoth(
   },
 );
 
-withBoth(
+withBothClients(
   broker,
   "Java's client reads what is published with every codec, and so does a worker",
   { ignore },
@@ -57,12 +57,15 @@ withBoth(
     for (const compression of CODECS) {
       const queue = await group.newQueue(1);
       const { bq } = group.client(queue, {}, group.transport({ compression }));
-      const items = numbersOf(1, 40).map((id) => ({ message: U, data: { id, pad: LONG } }));
+      const items = numbersOf(1, 40).map((id) => ({
+        message: SAMPLE_URN,
+        data: { id, pad: LONG },
+      }));
       await bq.publishMany(items);
       const bodies = await java.read(queue);
       assert.deepEqual(bodies.map((text) => JSON.parse(text).data.id), numbersOf(1, 40));
       assert.equal(JSON.parse(bodies[0]!).data.pad, LONG);
-      const worker = collect(group, queue);
+      const worker = startCollectingWorker(group, queue);
       await eventually(() => worker.numbers.length >= 40);
       await worker.stop();
       assert.deepEqual(worker.numbers, numbersOf(1, 40));

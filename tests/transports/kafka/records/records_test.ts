@@ -13,10 +13,10 @@ import { kafka, type KafkajsLike, retryTopic } from "@bq/kafka";
 import { bytes, fieldText } from "../../../fixtures/bytes.ts";
 import { buildPublishRecord, deliveryOf } from "../../../../transports/kafka/message.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
-import { fresh, headersOf } from "../fixture.ts";
+import { headersOf, uniqueName } from "../fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -26,7 +26,7 @@ const record = (headers: readonly (readonly [string, Uint8Array | null])[]) => (
   partition: 0,
   offset: 0n,
   key: null,
-  value: bytes(B0),
+  value: bytes(SAMPLE_BODY),
   headers,
   timestampMs: 0,
 });
@@ -64,9 +64,9 @@ test("a message's own headers never take the place of a slot", () => {
   const headers = { "bq-job": "evil", "bq-delay": "1", traceparent: "t" };
   const place = { topic: "shop", tiersMs: [], nowMs: 1 };
   const written = new Map(
-    headersOf(buildPublishRecord({ body: bytes(B0), headers }, undefined, place)),
+    headersOf(buildPublishRecord({ body: bytes(SAMPLE_BODY), headers }, undefined, place)),
   );
-  assert.deepEqual([written.get("bq-job"), written.get("bq-delay")], [U, undefined]);
+  assert.deepEqual([written.get("bq-job"), written.get("bq-delay")], [SAMPLE_URN, undefined]);
   assert.equal(written.get("traceparent"), "t");
 });
 
@@ -108,11 +108,14 @@ test(
       await group.fixture.write(queue, [
         { value: null, key: "tombstone" },
         { value: Uint8Array.of(0xff, 0xfe), key: "bytes" },
-        { value: B0, headers: { "bq-attempts": "many", constructor: "mine", toString: "too" } },
+        {
+          value: SAMPLE_BODY,
+          headers: { "bq-attempts": "many", constructor: "mine", toString: "too" },
+        },
       ]);
       const { bq, seen } = group.client(queue, { deadLetter: true });
       const headers: unknown[] = [];
-      bq.handle(U, (_, ctx) => {
+      bq.handle(SAMPLE_URN, (_, ctx) => {
         headers.push({ ...ctx.headers }, ctx.attempt);
       });
       const stop = group.work(bq);
@@ -149,12 +152,12 @@ test(
     withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
       const queue = await group.newQueue(1);
       await group.fixture.write(queue, [{
-        value: B0,
+        value: SAMPLE_BODY,
         key: "k",
         headers: { "x-one": "1", "x-two": ["a", "b", "a"], traceparent: "t", "bq-attempts": "0" },
       }]);
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 6 });
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
       const stop = group.work(bq);
@@ -199,15 +202,18 @@ test(
   "a topic that does not exist is reported, and is consumed once it exists",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const queue = fresh();
+      const queue = uniqueName();
       const { bq, seen } = group.client(queue, { deadLetter: true });
-      bq.handle(U, () => {});
-      await assert.rejects(bq.publishRaw(queue, bytes(B0), { timeoutMs: 25_000 }), BabelQueueError);
+      bq.handle(SAMPLE_URN, () => {});
+      await assert.rejects(
+        bq.publishRaw(queue, bytes(SAMPLE_BODY), { timeoutMs: 25_000 }),
+        BabelQueueError,
+      );
       const stop = group.work(bq);
       const { error } = await seen.waitFor("receiveFailed");
       assert.match(error.message, new RegExp(`'${queue}'.* does not exist`));
       await group.fixture.topics([queue]);
-      await eventually(() => bq.publishRaw(queue, bytes(B0)));
+      await eventually(() => bq.publishRaw(queue, bytes(SAMPLE_BODY)));
       await seen.waitFor("handled");
       await stop();
     }),
@@ -237,7 +243,7 @@ function fakeKafkajs(commits: string[]): KafkajsLike {
         batch: {
           topic: "shop",
           partition: 0,
-          messages: [{ offset, key: null, value: bytes(B0), timestamp: "0", headers: {} }],
+          messages: [{ offset, key: null, value: bytes(SAMPLE_BODY), timestamp: "0", headers: {} }],
           lastOffset: () => offset,
         },
         resolveOffset: () => {},

@@ -8,26 +8,33 @@
 import assert from "node:assert/strict";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { bodiesOf, bodyOf, collect, numbersOf, untilCommitted, withBoth } from "../foreign.ts";
-import { fresh } from "../fixture.ts";
+import {
+  bodiesOf,
+  bodyOf,
+  numbersOf,
+  startCollectingWorker,
+  untilCommitted,
+  withBothClients,
+} from "../foreign.ts";
+import { uniqueName } from "../fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-withBoth(
+withBothClients(
   broker,
   "aborted 1 and 2, committed 3 and 4, aborted 5 and 6, then 7: 3, 4 and 7 are handled",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(1);
-    const one = fresh("tx");
+    const one = uniqueName("tx");
     for (const [from, end] of [[1, "abort"], [3, "commit"], [5, "abort"]] as const) {
       await java.begin(one);
       await java.send({ topic: queue, transaction: one, values: bodiesOf(from, from + 1) });
       await java.end(one, end);
     }
     await java.send({ topic: queue, values: [bodyOf(7)] });
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     await eventually(() => worker.numbers.includes(7));
     await untilCommitted(group, queue);
     assert.deepEqual(worker.numbers, [3, 4, 7]);
@@ -48,13 +55,13 @@ withBoth(
   },
 );
 
-withBoth(
+withBothClients(
   broker,
   "an aborted transaction that is longer than one fetch",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(1);
-    const one = fresh("tx");
+    const one = uniqueName("tx");
     const pad = "x".repeat(100_000);
     await java.begin(one);
     for (const value of bodiesOf(1, 40, pad)) {
@@ -64,7 +71,7 @@ withBoth(
     await java.begin(one);
     await java.send({ topic: queue, transaction: one, values: bodiesOf(41, 60, pad) });
     await java.end(one, "commit");
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     await eventually(() => worker.numbers.length >= 20);
     await untilCommitted(group, queue);
     await worker.stop();
@@ -72,13 +79,13 @@ withBoth(
   },
 );
 
-withBoth(
+withBothClients(
   broker,
   "two producers whose transactions overlap: exactly what was committed is handled",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(3);
-    const [good, bad] = [fresh("good"), fresh("bad")];
+    const [good, bad] = [uniqueName("good"), uniqueName("bad")];
     const pad = "x".repeat(2_000);
     let n = 0;
     // Ten transactions of each; those of the one end in the midst of the other's.
@@ -99,7 +106,7 @@ withBoth(
       await java.end(good, "commit");
     }
     await java.end(bad, "abort");
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     await eventually(() => worker.numbers.length >= 100);
     await untilCommitted(group, queue);
     await worker.stop();
@@ -107,13 +114,13 @@ withBoth(
   },
 );
 
-withBoth(
+withBothClients(
   broker,
   "several aborted transactions of several producers, begun in one order and ended in another",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(1);
-    const [a, b, c] = [fresh("a"), fresh("b"), fresh("c")];
+    const [a, b, c] = [uniqueName("a"), uniqueName("b"), uniqueName("c")];
     await java.send({ topic: queue, values: [bodyOf(1)] });
     for (const one of [a, b, c]) await java.begin(one);
     await java.send({ topic: queue, transaction: a, values: bodiesOf(100, 101) });
@@ -127,7 +134,7 @@ withBoth(
     await java.end(b, "commit");
     await java.end(c, "commit");
     await java.end(a, "abort");
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     await eventually(() => worker.numbers.length >= 5);
     await untilCommitted(group, queue);
     await worker.stop();
@@ -135,14 +142,14 @@ withBoth(
   },
 );
 
-withBoth(
+withBothClients(
   broker,
   "an open transaction blocks what is behind it, and no record is missing at its end",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(2);
-    const one = fresh("tx");
-    const worker = collect(group, queue);
+    const one = uniqueName("tx");
+    const worker = startCollectingWorker(group, queue);
     await java.send({ topic: queue, partition: 0, values: [bodyOf(1)] });
     await eventually(() => worker.numbers.includes(1));
     await java.begin(one);
@@ -152,7 +159,7 @@ withBoth(
     await eventually(() => worker.numbers.includes(5));
     // A worker that comes meanwhile begins before the transaction.
     await worker.stop();
-    const next = collect(group, queue);
+    const next = startCollectingWorker(group, queue);
     await java.send({ topic: queue, partition: 1, values: [bodyOf(6)] });
     await eventually(() => next.numbers.includes(6));
     assert.deepEqual([...worker.numbers, ...next.numbers], [1, 5, 6]);

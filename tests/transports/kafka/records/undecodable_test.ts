@@ -12,13 +12,13 @@ import { eventually } from "../../../fixtures/harness.ts";
 import {
   bodiesOf,
   bodyOf,
-  collect,
   numbersOf,
+  startCollectingWorker,
   undecodableOf,
   untilCommitted,
-  withBoth,
+  withBothClients,
 } from "../foreign.ts";
-import { FIELDS, spoil } from "../segment.ts";
+import { corruptSegment, FIELDS } from "../segment.ts";
 
 const ignore = await absentKafka({ own: true });
 const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
@@ -63,7 +63,7 @@ const FAULTS: readonly Fault[] = [
   },
 ];
 
-withBoth(
+withBothClients(
   broker,
   "a batch that cannot be read blocks its partition until it is deleted or passed over",
   { ignore, timeoutMs: 180_000 },
@@ -76,13 +76,13 @@ withBoth(
         const values = bodiesOf(from, from + 2);
         await java.send({ topic: queue, partition, codec: how, values });
       }
-      await spoil(broker(), `${queue}-${partition}`, 3n, change, sound);
+      await corruptSegment(broker(), `${queue}-${partition}`, 3n, change, sound);
     }
     const last = FAULTS.length;
     const sendGood = (n: number): Promise<void> =>
       java.send({ topic: queue, partition: last, values: [bodyOf(n)] });
     await sendGood(1_000);
-    const worker = collect(group, queue);
+    const worker = startCollectingWorker(group, queue);
     const reported = (): string[] => undecodableOf(worker.seen);
     const before = FAULTS.flatMap((_, partition) =>
       numbersOf(100 * partition, 100 * partition + 2)
@@ -122,7 +122,7 @@ withBoth(
     // An operator moves the others past it.
     const moved = numbersOf(1, last - 1);
     for (const partition of moved) await java.reset(group.groupId, { topic: queue, partition }, 6);
-    const next = collect(group, queue);
+    const next = startCollectingWorker(group, queue);
     await untilCommitted(group, queue);
     await next.stop();
     const behind = moved.flatMap((partition) =>

@@ -12,7 +12,7 @@ import { resolveBroker } from "../../../../transports/kafka/options.ts";
 import type { Publisher } from "../../../../transports/kafka/publisher.ts";
 import { Reinjection } from "../../../../transports/kafka/tiers/reinjector.ts";
 import { test } from "../../../fixtures/harness.ts";
-import { scripted } from "../scripted.ts";
+import { scriptedConsumer } from "../scripted.ts";
 
 const PARTITION = { topic: "shop.retry.1", partition: 0 };
 const TIER_MS = 1_000;
@@ -21,7 +21,7 @@ const TIER_MS = 1_000;
 async function startReinjector(writeMs: number) {
   const clock = fakeClock();
   const steps: string[] = [];
-  const script = scripted(PARTITION, [() => void steps.push("commit")]);
+  const script = scriptedConsumer(PARTITION, [() => void steps.push("commit")]);
   let events: ConsumerEvents;
   const consumer: KafkaClient["consumer"] = (setup) => {
     events = setup.events;

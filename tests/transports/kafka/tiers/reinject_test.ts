@@ -11,10 +11,10 @@ import type { TransportEvent } from "@bq/core/transport";
 import { type KafkaClient, RetryReinjector, retryTopic } from "@bq/kafka";
 import { bytes, fieldText } from "../../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, TP, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_TRACEPARENT, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "../group_fixture.ts";
-import { FAST, headersOf } from "../fixture.ts";
+import { FAST_REBALANCE, headersOf } from "../fixture.ts";
 import { CLIENTS } from "../foreign.ts";
 
 const ignore = await absentKafka();
@@ -37,7 +37,7 @@ async function reinjecting(
     groupId: "ignored",
     reinjectGroupId: group.reinjectGroupId,
     onEvent: (event) => void events.push(event),
-    ...FAST,
+    ...FAST_REBALANCE,
   });
   const running = reinjector.run({ signal: stopping.signal });
   running.catch(() => {});
@@ -63,7 +63,7 @@ test(
       const value = Uint8Array.of(0x7b, 0xff, 0x00);
       const headers = {
         ...waitingHeaders(queue),
-        traceparent: TP,
+        traceparent: SAMPLE_TRACEPARENT,
         "bq-attempts": "1",
         "x-a": ["1", "2"],
       };
@@ -80,7 +80,7 @@ test(
       assert.deepEqual(new Uint8Array(written!.value!), value);
       assert.equal(fieldText(written!.key), "");
       assert.deepEqual(headersOf(written!), [
-        ["traceparent", TP],
+        ["traceparent", SAMPLE_TRACEPARENT],
         ["bq-attempts", "1"],
         ["x-a", "1"],
         ["x-a", "2"],
@@ -209,7 +209,7 @@ test(
           reported++;
           throw new Error("the logger is broken");
         },
-        ...FAST,
+        ...FAST_REBALANCE,
       });
       const running = reinjector.run({ signal: stopping.signal });
       await eventually(() => reported > 0);
@@ -253,10 +253,10 @@ test(
       async (group) => {
         const queue = await group.newQueue();
         const { bq, seen } = group.client(queue, { deadLetter: true });
-        bq.handle(U, () => {});
+        bq.handle(SAMPLE_URN, () => {});
         const stop = group.work(bq);
         await seen.waitFor("started");
-        await bq.publish(U, {}, { delayMs: 8_000 });
+        await bq.publish(SAMPLE_URN, {}, { delayMs: 8_000 });
         await seen.waitFor("handled");
         await stop();
         assert.deepEqual(seen.of("warning"), []);
@@ -273,11 +273,11 @@ test(
       const queue = await group.newQueue();
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
       let failed = 0;
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         if (failed++ === 0) throw new Error("fails once");
       });
       const stop = group.work(bq);
-      await bq.publishRaw(queue, bytes(B0));
+      await bq.publishRaw(queue, bytes(SAMPLE_BODY));
       await seen.waitFor("handled");
       const reinjectors = () => group.fixture.client.members!(group.reinjectGroupId);
       await eventually(async () => (await reinjectors()).length > 0);

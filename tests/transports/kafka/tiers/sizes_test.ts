@@ -10,7 +10,7 @@ import { redrive } from "@bq/core/redrive";
 import { isTooLargeError } from "@bq/core/transport";
 import { text } from "../../../fixtures/bytes.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withGroupFixture } from "../group_fixture.ts";
 
@@ -25,11 +25,11 @@ for (const size of [1_000, 200_000, 900_000]) {
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
         const attempts: number[] = [];
-        bq.handle(U, (_, ctx) => {
+        bq.handle(SAMPLE_URN, (_, ctx) => {
           attempts.push(ctx.attempt);
           throw new Error("fails");
         });
-        await bq.publish(U, { pad: "x".repeat(size) });
+        await bq.publish(SAMPLE_URN, { pad: "x".repeat(size) });
         const stop = group.work(bq);
         await seen.waitFor(() => seen.of("deadLettered").length === 1);
         await stop();
@@ -52,12 +52,12 @@ test(
       const queue = await group.newQueue(1);
       const producer = await group.open({ compression: "gzip" });
       const body = new TextEncoder().encode(
-        B0.replace('"id":7', `"pad":"${"x".repeat(1_500_000)}"`),
+        SAMPLE_BODY.replace('"id":7', `"pad":"${"x".repeat(1_500_000)}"`),
       );
       assert.deepEqual(await producer.publish(queue, [{ body }]), [{ status: "confirmed" }]);
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
       const attempts: number[] = [];
-      bq.handle(U, (_, ctx) => {
+      bq.handle(SAMPLE_URN, (_, ctx) => {
         if (attempts.push(ctx.attempt) <= 2) throw new Error("fails");
       });
       const stop = group.work(bq);
@@ -84,15 +84,15 @@ test(
       await eventually(async () =>
         isTooLargeError(Object((await transport.publish(`${queue}.dlq`, [probe]))[0]).error)
       );
-      bq.handle(U, () => {
+      bq.handle(SAMPLE_URN, () => {
         throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());
       });
-      await group.fixture.write(queue, [{ value: B0 }]);
+      await group.fixture.write(queue, [{ value: SAMPLE_BODY }]);
       const stop = group.work(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
       await stop();
       const { value, headers } = (await group.fixture.read(`${queue}.dlq`)).at(-1)!;
-      assert.deepEqual([text(value!), headers], [B0, []]);
+      assert.deepEqual([text(value!), headers], [SAMPLE_BODY, []]);
       assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     }),
   { ignore },

@@ -9,7 +9,15 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { settleOne } from "@bq/core/testing";
 import { pulsar } from "@bq/pulsar";
-import { B0, b0, B1, B2, ID, TR, U } from "../../../contract/vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_MESSAGE_ID,
+  SAMPLE_TRACE_ID,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import type { Fixture } from "../fixture.ts";
 import { nativeText } from "../peer.ts";
@@ -17,9 +25,9 @@ import { it } from "../shared_broker.ts";
 
 const ONE = { maxMessages: 1, waitMs: 30_000 } as const;
 const PROPERTIES = {
-  "bq-job": U,
-  "bq-trace-id": TR,
-  "bq-message-id": ID,
+  "bq-job": SAMPLE_URN,
+  "bq-trace-id": SAMPLE_TRACE_ID,
+  "bq-message-id": SAMPLE_MESSAGE_ID,
   "bq-schema-version": "1",
   "bq-source-lang": "go",
   "bq-attempts": "0",
@@ -40,15 +48,15 @@ async function redeliver(fixture: Fixture, times: number): Promise<void> {
 }
 
 it("a publish writes the body and six properties, and no key or event time", async (fixture) => {
-  await fixture.client().bq.publishRaw(fixture.queue, bytes(B0));
+  await fixture.client().bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   const [message] = await fixture.take();
-  assert.deepEqual([nativeText(message!), message!.properties], [B0, PROPERTIES]);
+  assert.deepEqual([nativeText(message!), message!.properties], [SAMPLE_BODY, PROPERTIES]);
   assert.ok(!("key" in message!) && !("eventTime" in message!));
 });
 
 it("the broker delays a message, and 'bq-delay' repeats the delay", async (fixture) => {
   const startMs = Date.now();
-  await fixture.client().bq.publishRaw(fixture.queue, bytes(B0), { delayMs: 1_500 });
+  await fixture.client().bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY), { delayMs: 1_500 });
   const [message] = await fixture.take();
   // The broker rounds the due time down to its tick.
   assert.ok(Date.now() - startMs >= 1_400);
@@ -58,7 +66,7 @@ it("the broker delays a message, and 'bq-delay' repeats the delay", async (fixtu
 it("headers become properties, and never replace a property of the contract", async (fixture) => {
   const foreign = JSON.parse('{"__proto__":"x","é":"\\"ü\\n"}');
   const headers = { ...foreign, "bq-job": "urn:other", "bq-attempts": "9", "bq-delay": "9" };
-  await (await fixture.transport()).publish(fixture.queue, [{ body: bytes(B0), headers }]);
+  await (await fixture.transport()).publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), headers }]);
   assert.deepEqual((await fixture.take())[0]!.properties, { ...foreign, ...PROPERTIES });
 });
 
@@ -70,11 +78,11 @@ it("a valid 'bq-attempts' replaces the count of the body", async (fixture) => {
   ], [4, undefined, 4]] as const;
   for (const [body, property] of rows) {
     const properties = property === undefined ? {} : { "bq-attempts": property };
-    await fixture.send(b0({ attempts: `"attempts":${body}` }), { properties });
+    await fixture.send(sampleBodyWith({ attempts: `"attempts":${body}` }), { properties });
   }
   const { bq } = fixture.client({ maxAttempts: 99, concurrency: 1 });
   const earlier: number[] = [];
-  bq.handle(U, (_, { attempt }) => void earlier.push(attempt - 1));
+  bq.handle(SAMPLE_URN, (_, { attempt }) => void earlier.push(attempt - 1));
   await bq.consume({ ...ONE, maxMessages: rows.length });
   assert.deepEqual(earlier, rows.map((row) => row[2]));
 });
@@ -84,10 +92,10 @@ it("two negative acknowledgements count as two attempts, a closed consumer as no
   await fixture.subscribe(
     await fixture.opened(pulsar({ url: fixture.place.url, receiverQueueSize: 0 })),
   );
-  await fixture.send(B0, { properties: PROPERTIES });
+  await fixture.send(SAMPLE_BODY, { properties: PROPERTIES });
   await redeliver(fixture, 2);
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
-  bq.handle(U, fail);
+  bq.handle(SAMPLE_URN, fail);
   assert.equal((await bq.consume(ONE)).deadLettered, 1);
   const [record] = await fixture.take(fixture.dead);
   assert.equal(JSON.parse(nativeText(record!)).dead_letter.attempts, 3);
@@ -100,27 +108,27 @@ it("'bq-job' routes a message unless it is blank, and copies and records keep it
     routes.push("alias");
     fail();
   });
-  bq.handle(U, () => void routes.push("body"));
-  await fixture.send(B0, { properties: { "bq-job": " " } });
+  bq.handle(SAMPLE_URN, () => void routes.push("body"));
+  await fixture.send(SAMPLE_BODY, { properties: { "bq-job": " " } });
   await bq.consume(ONE);
-  await fixture.send(B0, { properties: { "bq-job": " urn:babel:alias:x " }, key: "k" });
+  await fixture.send(SAMPLE_BODY, { properties: { "bq-job": " urn:babel:alias:x " }, key: "k" });
   await bq.consume(ONE);
   assert.equal(seen.of("warning").filter(({ code }) => code === "routeMismatch").length, 1);
   await bq.consume(ONE);
   assert.deepEqual(routes, ["body", "alias", "alias"]);
   const [record] = await fixture.take(fixture.dead);
   assert.deepEqual([record!.properties["bq-job"], record!.key], [" urn:babel:alias:x ", "k"]);
-  assert.equal(JSON.parse(nativeText(record!)).job, U);
+  assert.equal(JSON.parse(nativeText(record!)).job, SAMPLE_URN);
 });
 
 /** The messages of the table: a body, and the properties beside `bq-attempts`. */
 const MESSAGES = {
-  ok: [B0, {}],
-  failing: [B0, {}],
-  unknown: [B0, {}],
+  ok: [SAMPLE_BODY, {}],
+  failing: [SAMPLE_BODY, {}],
+  unknown: [SAMPLE_BODY, {}],
   poison: ["not json \xff", {}],
-  "poison with a count": ['{"x":1,"attempts":9}', { "bq-job": U }],
-  gated: [B0, { "bq-schema-version": "2" }],
+  "poison with a count": ['{"x":1,"attempts":9}', { "bq-job": SAMPLE_URN }],
+  gated: [SAMPLE_BODY, { "bq-schema-version": "2" }],
 } as const;
 
 type Row = readonly [
@@ -177,7 +185,7 @@ for (const [message, earlier, options, result] of ROWS) {
     };
     await fixture.send(body, { properties, key: "k" });
     const { bq, seen } = fixture.client({ maxAttempts: 3, ...options });
-    if (message !== "unknown") bq.handle(U, message === "failing" ? fail : () => {});
+    if (message !== "unknown") bq.handle(SAMPLE_URN, message === "failing" ? fail : () => {});
     const counts = await bq.consume(ONE);
     assert.deepEqual([...seen.of("writeFailed"), ...seen.of("disconnected")], []);
     await fixture.holds(fixture.queue, result === "copy" ? 1 : 0);
@@ -187,9 +195,12 @@ for (const [message, earlier, options, result] of ROWS) {
     const { "bq-delay": _, ...kept } = written.properties;
     assert.deepEqual([written.key, kept["tenant"], written.redeliveryCount], ["k", "7", 0]);
     if (result === "copy") {
-      assert.equal(nativeText(written), body === B0 ? [B1, B2][earlier] : body);
+      assert.equal(
+        nativeText(written),
+        body === SAMPLE_BODY ? [BODY_AFTER_ONE_ATTEMPT, BODY_AFTER_TWO_ATTEMPTS][earlier] : body,
+      );
       assert.deepEqual(kept, {
-        ...(body === B0 && PROPERTIES),
+        ...(body === SAMPLE_BODY && PROPERTIES),
         ...properties,
         "bq-attempts": `${earlier + 1}`,
         "bq-copy-for": `persistent://public/default/${fixture.queue}/babelqueue`,

@@ -11,12 +11,12 @@ import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 import { systemClock } from "@bq/core/codec";
 import type { Delivery, Subscription } from "@bq/core/transport";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { startProxy } from "../../../fixtures/brokers/mod.ts";
 import { withFront } from "../../../fixtures/front.ts";
 import { eventually, platformPath } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const PROGRAM = fileURLToPath(new URL("../programs/mortal.ts", import.meta.url));
@@ -36,7 +36,7 @@ function pathOf({ queue }: Fixture): string {
 }
 
 async function propertiesOf(fixture: Fixture): Promise<Record<string, string>> {
-  return JSON.parse(await admin(fixture.place, "GET", pathOf(fixture)) || "{}");
+  return JSON.parse(await callAdminApi(fixture.place, "GET", pathOf(fixture)) || "{}");
 }
 
 for (const type of ["Shared", "KeyShared"]) {
@@ -44,7 +44,7 @@ for (const type of ["Shared", "KeyShared"]) {
     await fixture.createSubscription();
     const { bq } = fixture.client();
     await bq.publishMany(
-      Array.from({ length: 12 }, (_, n) => ({ message: U, data: { n }, key: `${n}` })),
+      Array.from({ length: 12 }, (_, n) => ({ message: SAMPLE_URN, data: { n }, key: `${n}` })),
     );
     let [said, crashes] = ["", 0];
     for (let isDead = true; isDead; crashes += Number(isDead)) {
@@ -96,19 +96,19 @@ async function shift(
   await subscription.close();
   await eventually(async () => {
     const stats = JSON.parse(
-      await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`),
+      await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`),
     );
     assert.deepEqual(stats.subscriptions.babelqueue.consumers, []);
   });
   // A dead worker leaves the properties as they were.
-  if (end === "dies") await admin(fixture.place, "PUT", pathOf(fixture), properties);
+  if (end === "dies") await callAdminApi(fixture.place, "PUT", pathOf(fixture), properties);
   return deliveries.map(({ crashes = 0 }) => crashes);
 }
 
 async function publishSix(fixture: Fixture): Promise<void> {
   await fixture.createSubscription();
   await fixture.client().bq.publishMany(
-    Array.from({ length: 6 }, (_, n) => ({ message: U, data: { n } })),
+    Array.from({ length: 6 }, (_, n) => ({ message: SAMPLE_URN, data: { n } })),
   );
 }
 
@@ -145,9 +145,9 @@ it("two crashes with different messages make no suspect", async (fixture) => {
 
 it("a worker that stops leaves no evidence of a crash, and foreign properties stay", async (fixture) => {
   await fixture.createSubscription();
-  await admin(fixture.place, "PUT", pathOf(fixture), { owner: "billing" });
+  await callAdminApi(fixture.place, "PUT", pathOf(fixture), { owner: "billing" });
   const { bq } = fixture.client({ deadLetter: true, clock: PATIENT_CLOCK });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(async () => assert.equal(Object.keys(await propertiesOf(fixture)).length, 2));
   await bq.close();
   assert.deepEqual(await propertiesOf(fixture), { owner: "billing" });
@@ -156,7 +156,7 @@ it("a worker that stops leaves no evidence of a crash, and foreign properties st
 it("a stop repeats a write that overlaps another, and keeps what the other wrote", async (fixture) => {
   await fixture.createSubscription();
   const { bq } = fixture.client({ deadLetter: true, clock: PATIENT_CLOCK });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(async () => assert.equal(Object.keys(await propertiesOf(fixture)).length, 1));
   const ofRival = JSON.stringify({ ...await propertiesOf(fixture), owner: "billing" });
   // A real overlap cannot be timed, so the worker's first three writes are replaced by the rival's.
@@ -183,7 +183,7 @@ async function slowWorker(fixture: Fixture, delayMs: number) {
   });
   const stopping = Promise.withResolvers<void>();
   let starts = 0;
-  void bq.handle(U, () => (starts++, stopping.promise)).run();
+  void bq.handle(SAMPLE_URN, () => (starts++, stopping.promise)).run();
   const close = (): Promise<void> => {
     const closed = bq.close();
     stopping.resolve();
@@ -204,9 +204,9 @@ it("a stop waits for an admin API that is slow, and leaves no name", async (fixt
 it("a stop that cannot remove its name warns, and makes no suspect of waiting messages", async (fixture) => {
   await fixture.createSubscription();
   await fixture.client().bq.publishMany(
-    Array.from({ length: 20 }, (_, n) => ({ message: U, data: { n }, key: `${n % 2}` })),
+    Array.from({ length: 20 }, (_, n) => ({ message: SAMPLE_URN, data: { n }, key: `${n % 2}` })),
   );
-  await admin(fixture.place, "PUT", pathOf(fixture), { "bq-worker.bq-earlier-1-": "20" });
+  await callAdminApi(fixture.place, "PUT", pathOf(fixture), { "bq-worker.bq-earlier-1-": "20" });
   const worker = await slowWorker(fixture, 350);
   await eventually(async () =>
     worker.starts() === 2 && /bq-inherited/.test(Object.keys(await propertiesOf(fixture)).join())
@@ -219,7 +219,7 @@ it("a stop that cannot remove its name warns, and makes no suspect of waiting me
   const { bq, seen } = fixture.client({ deadLetter: true, concurrency: 20 }, {
     subscriptionType: "KeyShared",
   });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   await fixture.holds(fixture.queue, 0);
   assert.deepEqual(seen.of("warning").filter(({ code }) => code === "suspect"), []);
 });
@@ -230,9 +230,11 @@ it("a worker without the HTTP interface warns once of crashes and of the order, 
   fixture.onClose(() => new Promise<void>((resolve) => refusing.close(() => resolve())));
   const adminUrl = `http://127.0.0.1:${(refusing.address() as { port: number }).port}`;
   await fixture.createSubscription();
-  await fixture.client().bq.publishMany([0, 1, 2].map((n) => ({ message: U, data: { n } })));
+  await fixture.client().bq.publishMany(
+    [0, 1, 2].map((n) => ({ message: SAMPLE_URN, data: { n } })),
+  );
   const { bq, seen } = fixture.client({ deadLetter: true }, { adminUrl });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   for (const _ of [0, 1, 2]) {
     assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
   }
@@ -268,7 +270,7 @@ for (const status of [401, 404]) {
       assert.deepEqual(await propertiesOf(fixture), {});
       front.to = port;
       skippedMs = 10_000;
-      await fixture.client().bq.publish(U, {});
+      await fixture.client().bq.publish(SAMPLE_URN, {});
       await subscription.receive(1, 30_000);
       await eventually(async () =>
         assert.match(Object.keys(await propertiesOf(fixture)).join(), /^bq-worker\./)

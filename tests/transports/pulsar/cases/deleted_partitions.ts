@@ -6,10 +6,10 @@
 
 import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const NUMBERS = [1, 2, 3, 4, 5, 6];
@@ -20,13 +20,13 @@ const WATCHFUL = { keepAliveMs: 4_000 };
 async function replace({ place }: Fixture, queue: string, partitions: number): Promise<void> {
   const path = `${topicPath(queue)}/partitions`;
   // A client that reconnects during the deletion can make it fail.
-  await eventually(async () => void await admin(place, "DELETE", `${path}?force=true`));
-  if (partitions > 0) await admin(place, "PUT", path, partitions);
+  await eventually(async () => void await callAdminApi(place, "DELETE", `${path}?force=true`));
+  if (partitions > 0) await callAdminApi(place, "PUT", path, partitions);
 }
 
 /** A publish may fail while the topic is replaced. Only a confirmed one must arrive. */
 async function publishAll(bq: BabelQueue): Promise<void> {
-  for (const n of NUMBERS) await eventually(async () => void await bq.publish(U, { n }));
+  for (const n of NUMBERS) await eventually(async () => void await bq.publish(SAMPLE_URN, { n }));
 }
 
 /** The numbers that a new reader of a queue finds. */
@@ -40,10 +40,10 @@ for (const partitions of [0, 2, 4]) {
 
   it(`no dead letter is lost when their topic of 3 partitions ${change}`, async (fixture) => {
     await fixture.createSubscription();
-    await admin(fixture.place, "PUT", `${topicPath(fixture.dead)}/partitions`, 3);
+    await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.dead)}/partitions`, 3);
     const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 }, WATCHFUL);
-    void bq.handle(U, () => Promise.reject(new Error("fails"))).run();
-    await bq.publish(U, { n: 0 });
+    void bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails"))).run();
+    await bq.publish(SAMPLE_URN, { n: 0 });
     await eventually(() => seen.of("deadLettered").length === 1);
     await replace(fixture, fixture.dead, partitions);
     await publishAll(bq);
@@ -52,27 +52,27 @@ for (const partitions of [0, 2, 4]) {
   });
 
   it(`no publish is lost when its topic of 3 partitions ${change}`, async (fixture) => {
-    await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+    await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
     const publishers = [fixture.client({}, WATCHFUL).bq, fixture.client({}, WATCHFUL).bq];
-    for (const bq of publishers) await bq.publish(U, { n: 0 });
+    for (const bq of publishers) await bq.publish(SAMPLE_URN, { n: 0 });
     await replace(fixture, fixture.queue, partitions);
     // The second publisher does not write the first entry of a ledger.
     for (const n of NUMBERS) {
-      await eventually(async () => void await publishers[n % 2]!.publish(U, { n }));
+      await eventually(async () => void await publishers[n % 2]!.publish(SAMPLE_URN, { n }));
     }
     assert.deepEqual(await numbersOn(fixture, fixture.queue), new Set(NUMBERS));
   });
 
   it(`no retry is lost when its topic of 3 partitions ${change}`, async (fixture) => {
-    await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+    await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
     const { bq } = fixture.client({ maxAttempts: 3 }, WATCHFUL);
     const retried = new Set<unknown>();
-    bq.handle(U, ({ n }, { attempt }) => {
+    bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
       if (attempt === 1) throw new Error("fails");
       retried.add(n);
     });
     void bq.run();
-    await bq.publish(U, { n: 0 });
+    await bq.publish(SAMPLE_URN, { n: 0 });
     await eventually(() => retried.has(0));
     await replace(fixture, fixture.queue, partitions);
     await publishAll(bq);
@@ -82,11 +82,11 @@ for (const partitions of [0, 2, 4]) {
 
 it("an idle worker follows a topic that comes back with more partitions", async (fixture) => {
   const path = topicPath(fixture.queue);
-  await admin(fixture.place, "PUT", `${path}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${path}/partitions`, 3);
   const { bq } = fixture.client({}, WATCHFUL);
   const handled = new Set<unknown>();
-  void bq.handle(U, ({ n }) => void handled.add(n)).run();
-  await bq.publish(U, { n: 0 });
+  void bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n)).run();
+  await bq.publish(SAMPLE_URN, { n: 0 });
   await eventually(() => handled.has(0));
   await replace(fixture, fixture.queue, 4);
   await publishAll(fixture.client().bq);
@@ -94,11 +94,11 @@ it("an idle worker follows a topic that comes back with more partitions", async 
 });
 
 it("an idle worker follows a partitioned topic that is deleted", async (fixture) => {
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   const { bq, seen } = fixture.client({}, WATCHFUL);
   const handled = new Set<unknown>();
-  void bq.handle(U, ({ n }) => void handled.add(n)).run();
-  await bq.publish(U, { n: 0 });
+  void bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n)).run();
+  await bq.publish(SAMPLE_URN, { n: 0 });
   await eventually(() => handled.has(0));
   await replace(fixture, fixture.queue, 0);
   await publishAll(fixture.client().bq);

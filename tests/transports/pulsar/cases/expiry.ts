@@ -5,10 +5,10 @@
  */
 
 import assert from "node:assert/strict";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import type { RecordedClient } from "../../../fixtures/queue_fixture.ts";
-import { admin, backlog, topicPath } from "../peer.ts";
+import { backlog, callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 function retentionWarnings({ seen }: RecordedClient): string[] {
@@ -18,17 +18,21 @@ function retentionWarnings({ seen }: RecordedClient): string[] {
 it("a worker warns once if messages of its own subscription have expired", async (fixture) => {
   const { place, queue } = fixture;
   for (const name of ["babelqueue", "other"]) await fixture.createSubscription(name);
-  for (let n = 0; n < 2; n++) await fixture.send(B0);
+  for (let n = 0; n < 2; n++) await fixture.send(SAMPLE_BODY);
   // This does what the broker's periodic TTL check does. The expiry finishes after the request has
   // returned, and the broker refuses another request while it runs or once the backlog is empty.
   await eventually(async () => {
     if (await backlog(place, queue) === 0) return true;
-    await admin(place, "POST", `${topicPath(queue)}/subscription/babelqueue/expireMessages/1`);
+    await callAdminApi(
+      place,
+      "POST",
+      `${topicPath(queue)}/subscription/babelqueue/expireMessages/1`,
+    );
     return false;
   });
 
   const worker = fixture.client({ deadLetter: true });
-  void worker.bq.handle(U, () => {}).run();
+  void worker.bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => retentionWarnings(worker).length > 0);
   await worker.bq.size();
   assert.equal(retentionWarnings(worker).length, 1);

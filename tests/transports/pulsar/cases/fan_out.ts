@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { backlog } from "../peer.ts";
 import { it } from "../shared_broker.ts";
@@ -18,10 +18,11 @@ it("each service handles an event once, although one retries and redrives it", a
   const billing = fixture.client(options, { subscription: "billing" });
   const mail = fixture.client(options, { subscription: "mail" });
   let isDown = true;
-  void billing.bq.handle(U, () => isDown ? Promise.reject(new Error("down")) : undefined).run();
-  void mail.bq.handle(U, () => {}).run();
+  void billing.bq.handle(SAMPLE_URN, () => isDown ? Promise.reject(new Error("down")) : undefined)
+    .run();
+  void mail.bq.handle(SAMPLE_URN, () => {}).run();
 
-  await mail.bq.publish(U, {});
+  await mail.bq.publish(SAMPLE_URN, {});
   await eventually(() => billing.seen.of("deadLettered").length === 1);
   isDown = false;
   assert.equal((await redrive(billing.bq, fixture.dead)).redriven, 1);

@@ -8,17 +8,17 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { PulsarOptions } from "@bq/pulsar";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { absentPython } from "../../../fixtures/interop/python.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, backlog, nativeText, sendBatch, topicPath } from "../peer.ts";
+import { backlog, callAdminApi, nativeText, sendBatch, topicPath } from "../peer.ts";
 import { publishNullValues } from "../python_publisher.ts";
 import { broker, ignore, it } from "../shared_broker.ts";
 
 const noPython = ignore || await absentPython("pulsar");
 const IDS = [0, 1, 2, 3, 4, 5];
-const BODIES = IDS.map((id) => B0.replace('"id":7', `"id":${id}`));
+const BODIES = IDS.map((id) => SAMPLE_BODY.replace('"id":7', `"id":${id}`));
 
 for (const receiverQueueSize of [0, 10]) {
   it(
@@ -26,12 +26,12 @@ for (const receiverQueueSize of [0, 10]) {
     async (fixture) => {
       await fixture.createSubscription();
       await publishNullValues(broker().binaryUrl, fixture.queue, 2);
-      await fixture.send(B0);
+      await fixture.send(SAMPLE_BODY);
       const { bq, seen } = fixture.client({ deadLetter: true }, {
         receiverQueueSize,
         keepAliveMs: 2_000,
       });
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       const counts = await bq.consume({ maxMessages: 3, waitMs: 30_000 });
       assert.deepEqual([counts.handled, counts.deadLettered], [1, 2]);
       assert.deepEqual(seen.of("disconnected"), []);
@@ -47,13 +47,13 @@ for (const receiverQueueSize of [0, 10]) {
 it(
   "a null value in a partition stops nothing; where it stays, a warning names the cure",
   async (fixture) => {
-    await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 2);
+    await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 2);
     await fixture.createSubscription();
     await publishNullValues(broker().binaryUrl, `${fixture.queue}-partition-0`, 1);
-    await fixture.send(B0, {}, `${fixture.queue}-partition-0`);
+    await fixture.send(SAMPLE_BODY, {}, `${fixture.queue}-partition-0`);
     const { bq, seen } = fixture.client({ deadLetter: true }, { keepAliveMs: 2_000 });
     let handled = 0;
-    bq.handle(U, () => void handled++);
+    bq.handle(SAMPLE_URN, () => void handled++);
     const run = bq.run();
     await eventually(() => handled === 1);
     await bq.close();
@@ -79,7 +79,7 @@ it("without statistics, a null value blocks no consumer silently", async (fixtur
   await fixture.createSubscription();
   await publishNullValues(broker().binaryUrl, fixture.queue, 1);
   const { bq, seen } = fixture.client({ deadLetter: true }, { adminUrl, keepAliveMs: 2_000 });
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   const run = bq.run();
   await eventually(() => {
     if ("client" in fixture.address) return assert.equal(seen.of("deadLettered").length, 1);
@@ -98,7 +98,7 @@ function twoAtATime(
   options?: PulsarOptions,
 ): () => Promise<void> {
   const { bq } = fixture.client({ prefetch }, { keepAliveMs: 2_000, ...options });
-  bq.handle(U, ({ id }) => void ids.push(id));
+  bq.handle(SAMPLE_URN, ({ id }) => void ids.push(id));
   return async () =>
     assert.equal((await bq.consume({ maxMessages: 2, waitMs: 30_000 })).handled, 2);
 }
@@ -108,7 +108,7 @@ for (const subscriptionType of ["Shared", "Failover"] as const) {
     await fixture.createSubscription();
     await sendBatch(fixture.place, fixture.queue, BODIES);
     const { bq, seen } = fixture.client({}, { subscriptionType, receiverQueueSize: 10 });
-    await bq.handle(U, () => {}).consume({ maxMessages: IDS.length, waitMs: 30_000 });
+    await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: IDS.length, waitMs: 30_000 });
     const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited");
     assert.equal(warnings.length, subscriptionType === "Shared" ? 0 : 1);
   });
@@ -120,7 +120,7 @@ it("consume() does not take a batch for an empty queue", async (fixture) => {
   // No periodic check comes in time, and each call has a new consumer.
   const { bq } = fixture.client({}, { keepAliveMs: 3_600_000 });
   let runs = 0;
-  bq.handle(U, () => void runs++);
+  bq.handle(SAMPLE_URN, () => void runs++);
   await eventually(async () => {
     await bq.consume({ waitMs: 300 });
     assert.equal(runs, IDS.length);
@@ -138,7 +138,7 @@ for (const prefetch of [1, 10]) {
     await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
     const { bq } = fixture.client({}, { subscription: "other", receiverQueueSize: 1 });
     let runs = 0;
-    bq.handle(U, () => void runs++);
+    bq.handle(SAMPLE_URN, () => void runs++);
     await eventually(async () => {
       await bq.consume({ waitMs: 300 });
       return await backlog(fixture.place, fixture.queue, "other") === 0;
@@ -154,7 +154,7 @@ for (const prefetch of [1, 10]) {
     for (let call = 0; call < 3; call++) await consume();
     assert.deepEqual(ids, IDS);
     await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
-    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
     assert.equal(JSON.parse(stats).msgInCounter, IDS.length);
   });
 }

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { absentPython } from "../../../fixtures/interop/python.ts";
@@ -18,7 +18,7 @@ const noPython = ignore || await absentPython("pulsar");
 const BATCHES = "dict(batching_enabled=True, batching_max_publish_delay_ms=60000," +
   " compression_type=pulsar.CompressionType.ZLib)";
 /** Above the broker's `maxMessageSize`, so the publisher cuts it into chunks. */
-const LARGE = B0.replace('"id":7', `"id":7,"big":"${"x".repeat(2_600_000)}"`);
+const LARGE = SAMPLE_BODY.replace('"id":7', `"id":7,"big":"${"x".repeat(2_600_000)}"`);
 
 for (const receiverQueueSize of [0, 1]) {
   it(
@@ -28,7 +28,7 @@ for (const receiverQueueSize of [0, 1]) {
       const { bq, seen } = fixture.client({}, { receiverQueueSize, keepAliveMs: 2_000 });
       assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 20);
       let handled = 0;
-      bq.handle(U, () => void handled++);
+      bq.handle(SAMPLE_URN, () => void handled++);
       const run = bq.run({ concurrency: 2 });
       await eventually(() => assert.ok(handled >= 20, `${handled} were handled`));
       await fixture.holds(fixture.queue, 0);

@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { type Proxy, startProxy } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
@@ -29,13 +29,13 @@ it("a client passes a silent and a dead host, and moves on when its own goes dow
   const url = `ws://${hosts.map(({ port }) => `127.0.0.1:${port}`).join(",")}`;
   const { bq } = fixture.client({}, { url });
   const handled = new Set<unknown>();
-  bq.handle(U, ({ n }) => void handled.add(n));
+  bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
   const run = bq.run();
-  await bq.publish(U, { n: 1 });
+  await bq.publish(SAMPLE_URN, { n: 1 });
   await eventually(() => handled.has(1));
   own.refuse();
   // A publish on the socket that was cut is uncertain.
-  await eventually(() => bq.publish(U, { n: 2 }));
+  await eventually(() => bq.publish(SAMPLE_URN, { n: 2 }));
   await eventually(() => handled.has(2));
   await eventually(async () => (await bq.size(fixture.queue)).inFlight === 0);
   assert.ok(next.connections > 0);

@@ -17,7 +17,7 @@ import {
   weWork,
 } from "../../../fixtures/interop/python_suite.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
-import { admin, backlog, nativeText, takeFrames, topicPath } from "../peer.ts";
+import { backlog, callAdminApi, nativeText, takeFrames, topicPath } from "../peer.ts";
 import { broker, ignore } from "../shared_broker.ts";
 
 /** An exchange with access to the native messages. */
@@ -29,8 +29,8 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange>
   const { place, queue, dead } = fixture;
   // The peer's subscription would start at the latest message.
   for (const name of [queue, dead]) {
-    await admin(place, "PUT", topicPath(name));
-    await admin(place, "PUT", `${topicPath(name)}/subscription/babelqueue`);
+    await callAdminApi(place, "PUT", topicPath(name));
+    await callAdminApi(place, "PUT", `${topicPath(name)}/subscription/babelqueue`);
   }
   const transport = await fixture.transport();
   const next = async (name: string, settling: "acknowledge" | "look"): Promise<string> =>

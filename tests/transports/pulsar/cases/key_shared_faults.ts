@@ -8,10 +8,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, IS_SHORT_RUN } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const STUCK = { msgBacklog: 113, msgInReplay: 113 };
@@ -47,7 +47,7 @@ async function watching(fixture: Fixture, change: (reading: number) => object) {
     subscriptionType: "KeyShared",
     keepAliveMs: 2_000,
   });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   const warnings = () =>
     seen.of("warning").filter(({ message }) => message.includes("has stopped delivering"));
   return { seen, read, warnings };
@@ -56,7 +56,7 @@ async function watching(fixture: Fixture, change: (reading: number) => object) {
 it("a worker subscribes again when the broker holds messages back", async (fixture) => {
   const { seen, read, warnings } = await watching(fixture, () => STUCK);
   await eventually(() => read.consumers.size === 2);
-  await fixture.send(B0, { key: "one" });
+  await fixture.send(SAMPLE_BODY, { key: "one" });
   await seen.waitFor("handled");
   assert.deepEqual([warnings().length, seen.of("disconnected")], [1, []]);
 });
@@ -72,13 +72,13 @@ it("a worker that may not read the statistics warns once that it would miss a st
     subscriptionType: "KeyShared",
     keepAliveMs: 2_000,
   });
-  void bq.handle(U, () => {}).run();
+  void bq.handle(SAMPLE_URN, () => {}).run();
   const warnings = () =>
     seen.of("warning").filter(({ exception }) => exception === "pulsarStuckKeys");
   await eventually(() => warnings().length > 0);
   const before = refusals;
   await eventually(() => refusals > before + 3);
-  await fixture.send(B0, { key: "one" });
+  await fixture.send(SAMPLE_BODY, { key: "one" });
   await seen.waitFor("handled");
   assert.equal(warnings().length, 1);
   assert.match(warnings()[0]!.message, /until the next publish.*403/);
@@ -104,13 +104,13 @@ it("a message that the broker sends twice runs twice, with a warning", async (fi
   const { bq, seen } = fixture.client({ prefetch: 2 }, { subscriptionType: "KeyShared" });
   const warnings = () =>
     seen.of("warning").filter(({ exception }) => exception === "pulsarRepeats");
-  for (const key of ["one", "one", "two"]) await fixture.send(B0, { key });
-  void bq.handle(U, () => {}).run();
+  for (const key of ["one", "one", "two"]) await fixture.send(SAMPLE_BODY, { key });
+  void bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => seen.of("handled").length === 3);
   await fixture.holds(fixture.queue, 0);
   assert.deepEqual(warnings(), []);
   const subscription = `${topicPath(fixture.queue)}/subscription/babelqueue`;
-  await admin(fixture.place, "POST", `${subscription}/resetcursor/1`);
+  await callAdminApi(fixture.place, "POST", `${subscription}/resetcursor/1`);
   await eventually(() => seen.of("handled").length === 6);
   assert.equal(warnings().length, 1);
 });

@@ -6,11 +6,11 @@
 
 import assert from "node:assert/strict";
 import { fakeClock, settleOne } from "@bq/core/testing";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
-import { admin, backlog, failSending, nativeText, topicPath } from "../peer.ts";
+import { backlog, callAdminApi, failSending, nativeText, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 import { assertScrapeCost, withCountingProxy } from "../../../fixtures/scrapes.ts";
 
@@ -24,12 +24,14 @@ for (
   it(`worker and publisher continue after the topic is ${change}`, async (fixture) => {
     const { bq } = fixture.client({}, { keepAliveMs: 2_000 });
     const handled = new Set<unknown>();
-    bq.handle(U, ({ n }) => void handled.add(n));
+    bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
     const run = bq.run({ concurrency: 4 });
-    await bq.publish(U, { n: 1 });
+    await bq.publish(SAMPLE_URN, { n: 1 });
     await fixture.holds(fixture.queue, 0);
-    await eventually(() => admin(fixture.place, method, topicPath(fixture.queue) + resource));
-    await eventually(() => bq.publish(U, { n: 2 }));
+    await eventually(() =>
+      callAdminApi(fixture.place, method, topicPath(fixture.queue) + resource)
+    );
+    await eventually(() => bq.publish(SAMPLE_URN, { n: 2 }));
     await eventually(() => handled.has(2), { timeoutMs: 60_000 });
     await bq.close();
     await run;
@@ -38,11 +40,14 @@ for (
 
 it("a publish to a terminated topic fails, and succeeds when the topic is replaced", async (fixture) => {
   const { bq } = fixture.client();
-  await bq.publish(U, {});
-  await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
-  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /TopicTerminated/ });
-  await admin(fixture.place, "DELETE", `${topicPath(fixture.queue)}?force=true`);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
+  await callAdminApi(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), {
+    code: "publish_failed",
+    message: /TopicTerminated/,
+  });
+  await callAdminApi(fixture.place, "DELETE", `${topicPath(fixture.queue)}?force=true`);
+  await bq.publish(SAMPLE_URN, {});
 });
 
 it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixture) => {
@@ -62,7 +67,7 @@ it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixtur
       ["compactionThreshold", 1_000_000, /is compacted/],
     ] as const
   ) {
-    await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/${policy}`, value);
+    await callAdminApi(fixture.place, "POST", `${topicPath(fixture.queue)}/${policy}`, value);
     await eventually(async () => assert.match(await warnings(), warning));
   }
   const { bq, seen } = fixture.client();
@@ -73,8 +78,8 @@ it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixtur
 it("a worker warns that its subscription can expire", async (fixture) => {
   const namespace = `expiry-${crypto.randomUUID()}`;
   const path = `namespaces/public/${namespace}`;
-  await admin(fixture.place, "PUT", path);
-  await admin(fixture.place, "POST", `${path}/subscriptionExpirationTime`, 5);
+  await callAdminApi(fixture.place, "PUT", path);
+  await callAdminApi(fixture.place, "POST", `${path}/subscriptionExpirationTime`, 5);
   await eventually(async () => {
     const { bq, seen } = fixture.client({}, { namespace });
     await bq.consume({ waitMs: 1 });
@@ -86,7 +91,11 @@ it("a worker warns that its subscription can expire", async (fixture) => {
 it("a dead-letter queue has its subscription before the first record", async (fixture) => {
   await fixture.send("not json");
   await fixture.client({ deadLetter: true }).bq.consume({ maxMessages: 1, waitMs: 30_000 });
-  const names = await admin(fixture.place, "GET", `${topicPath(fixture.dead)}/subscriptions`);
+  const names = await callAdminApi(
+    fixture.place,
+    "GET",
+    `${topicPath(fixture.dead)}/subscriptions`,
+  );
   assert.deepEqual(JSON.parse(names), ["babelqueue"]);
 });
 
@@ -115,7 +124,7 @@ it("peek skips acknowledged messages, also on a subscription with an unusual nam
 });
 
 it("a consumer stays open until the service has had time to send its acknowledgements", async (fixture) => {
-  await fixture.send(B0);
+  await fixture.send(SAMPLE_BODY);
   const clock = fakeClock();
   const subscription = await fixture.subscribe(await fixture.transport({}, { clock }));
   const [delivery] = await subscription.receive(1, 30_000);
@@ -124,7 +133,7 @@ it("a consumer stays open until the service has had time to send its acknowledge
   const closing = subscription.close().finally(() => isClosed = true);
   try {
     await eventually(async () => assert.equal(await backlog(fixture.place, fixture.queue), 0));
-    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
     assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
   } finally {
     // Between its two waits the close needs an answer of the real service.
@@ -137,7 +146,7 @@ it("a consumer stays open until the service has had time to send its acknowledge
 });
 
 it("a snapshot ends when another worker has taken its messages", async (fixture) => {
-  await fixture.send(B0);
+  await fixture.send(SAMPLE_BODY);
   const transport = await fixture.transport();
   const subscription = await snapshotOf(transport, fixture.queue);
   await fixture.take();
@@ -146,18 +155,18 @@ it("a snapshot ends when another worker has taken its messages", async (fixture)
 
 it("an idle producer closes without a 'disconnected' event, and the next publish opens one", async (fixture) => {
   const { bq, seen } = fixture.client({}, { keepAliveMs: 2_000 });
-  await bq.publishRaw(fixture.queue, bytes(B0));
+  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   await eventually(async () => {
-    const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+    const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
     assert.deepEqual(JSON.parse(stats).publishers, []);
   });
-  await bq.publishRaw(fixture.queue, bytes(B0));
+  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   assert.deepEqual(seen.of("disconnected"), []);
 });
 
 for (const write of ["retry copy", "record"]) {
   it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
-    await fixture.send(B0);
+    await fixture.send(SAMPLE_BODY);
     // The refusal is one of size, after which the worker tries the dead-letter queue.
     await fixture.forbidDead();
     if (write === "retry copy") await failSending(fixture.place, fixture.queue, true);
@@ -165,13 +174,13 @@ for (const write of ["retry copy", "record"]) {
       deadLetter: true,
       maxAttempts: write === "record" ? 1 : 99,
     });
-    bq.handle(U, () => Promise.reject(new Error("boom")));
+    bq.handle(SAMPLE_URN, () => Promise.reject(new Error("boom")));
     const run = bq.run();
     await seen.waitFor(() => seen.of("writeFailed").length >= 2);
     await bq.close();
     await run;
     assert.deepEqual([seen.of("retried"), seen.of("deadLettered")], [[], []]);
-    assert.equal(nativeText((await fixture.take())[0]!), B0);
+    assert.equal(nativeText((await fixture.take())[0]!), SAMPLE_BODY);
   });
 }
 
@@ -180,7 +189,9 @@ for (const partitions of [0, 3]) {
     it(`a scrape reads no message: ${partitions} partitions, subscribed: ${subscribed}`, (fixture) =>
       withCountingProxy(fixture.place.adminUrl, /GET \//g, async (adminUrl, count) => {
         const { place, queue } = fixture;
-        if (partitions > 0) await admin(place, "PUT", `${topicPath(queue)}/partitions`, partitions);
+        if (partitions > 0) {
+          await callAdminApi(place, "PUT", `${topicPath(queue)}/partitions`, partitions);
+        }
         if (subscribed) await fixture.createSubscription();
         const { bq, seen } = fixture.client({}, { adminUrl });
         await assertScrapeCost(bq, queue, { count, requests: subscribed ? 4 : 5 });

@@ -8,23 +8,25 @@ import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import type { Delivery, Subscription } from "@bq/core/transport";
 import type { PulsarSubscriptionType } from "@bq/pulsar";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 function numbered(count: number, key?: string): { message: string; data: object; key?: string }[] {
   return Array.from(
     { length: count },
-    (_, n) => ({ message: U, data: { n }, ...(key && { key }) }),
+    (_, n) => ({ message: SAMPLE_URN, data: { n }, ...(key && { key }) }),
   );
 }
 
 /** The number of unacknowledged messages of each consumer. */
 async function unacknowledged({ place, queue }: Fixture): Promise<number[]> {
-  const { subscriptions } = JSON.parse(await admin(place, "GET", `${topicPath(queue)}/stats`));
+  const { subscriptions } = JSON.parse(
+    await callAdminApi(place, "GET", `${topicPath(queue)}/stats`),
+  );
   return subscriptions.babelqueue.consumers.map((one: { unackedMessages: number }) =>
     one.unackedMessages
   );
@@ -46,7 +48,7 @@ it("the receiver queue is the prefetch: two busy workers share 40 messages 20 to
   const runs: Promise<unknown>[] = [];
   for (const shares of [[20], [20, 20]]) {
     const { bq } = fixture.client();
-    bq.handle(U, () => latch.promise);
+    bq.handle(SAMPLE_URN, () => latch.promise);
     runs.push(bq.run({ concurrency: 10 }));
     await eventually(async () => assert.deepEqual(await unacknowledged(fixture), shares));
   }
@@ -59,7 +61,7 @@ it("consume() and a stop do not count the prefetched messages that no handler sa
   const idle = await fixture.subscribe(await fixture.transport({ receiverQueueSize: 0 }));
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1, prefetch: 10 });
   const attempts: number[] = [];
-  bq.handle(U, (_, { attempt }) => void attempts.push(attempt));
+  bq.handle(SAMPLE_URN, (_, { attempt }) => void attempts.push(attempt));
   await bq.publishMany(numbered(13));
   for (let call = 0; call < 3; call++) await bq.consume({ maxMessages: 3, waitMs: 30_000 });
   await idle.close();
@@ -76,11 +78,15 @@ for (const subscriptionType of ORDERED) {
     const { bq, seen } = fixture.client({}, { subscriptionType });
     const latch = Promise.withResolvers<void>();
     const started: string[] = [];
-    bq.handle(U, ({ n }, { attempt }) => {
+    bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
       started.push(`${n} ${attempt}`);
       return latch.promise;
     });
-    await bq.publishMany([...numbered(60, "a"), { message: U, data: { n: "b" }, key: "b" }]);
+    await bq.publishMany([...numbered(60, "a"), {
+      message: SAMPLE_URN,
+      data: { n: "b" },
+      key: "b",
+    }]);
     const stop = new AbortController();
     const run = bq.run({ concurrency: 4, signal: stop.signal });
     await eventually(() => assert.deepEqual(started, ["0 1", "b 1"])).finally(() => {

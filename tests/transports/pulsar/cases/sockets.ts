@@ -18,7 +18,7 @@ import {
 } from "../../../fixtures/chaos/socket_suite.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
-import { opened } from "../harness.ts";
+import { openTransport } from "../harness.ts";
 import { backlog } from "../peer.ts";
 import { broker, ignore } from "../shared_broker.ts";
 
@@ -126,7 +126,7 @@ proxyTest(
   fixture,
   "a full window on a half-open socket is uncertain, and the rest uses a new socket",
   async (scenario, proxy) => {
-    const transport = await opened({ url: scenario.url, keepAliveMs: 2_000 });
+    const transport = await openTransport({ url: scenario.url, keepAliveMs: 2_000 });
     const message = { body: new Uint8Array(1) };
     await transport.publish(scenario.queue, [message]);
     proxy.stall();
@@ -144,7 +144,7 @@ stalledSnapshotTest(fixture, 3_000);
 
 proxyTest(fixture, "a snapshot waits for a message on a slow socket", async (scenario, proxy) => {
   // The HTTP interface answers at once, and counts the message as delivered.
-  const transport = await opened({ url: scenario.url, adminUrl: broker().adminUrl });
+  const transport = await openTransport({ url: scenario.url, adminUrl: broker().adminUrl });
   await transport.publish(scenario.queue, [{ body: new Uint8Array(1) }]);
   const subscription = await snapshotOf(transport, scenario.queue);
   proxy.delay(0, 3_000);
@@ -178,7 +178,7 @@ for (
 ) {
   proxyTest(fixture, title, async ({ url, queue }, proxy) => {
     const clock = fakeClock();
-    const transport = await opened({ url, adminUrl: broker().adminUrl }, { clock });
+    const transport = await openTransport({ url, adminUrl: broker().adminUrl }, { clock });
     try {
       const receiving = new AbortController().signal;
       const subscription = await transport.subscribe(queue, { prefetch: 2, receiving, lost() {} });

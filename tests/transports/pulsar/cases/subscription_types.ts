@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { systemClock } from "@bq/core/transport";
 import type { PulsarSubscriptionType } from "@bq/pulsar";
 import { eventually } from "../../../fixtures/harness.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { it } from "../shared_broker.ts";
 
 const TYPES: readonly PulsarSubscriptionType[] = ["Exclusive", "Failover", "Shared", "KeyShared"];
@@ -21,14 +21,14 @@ for (const subscriptionType of TYPES) {
     );
     const attempts: number[] = [];
     const handled: unknown[] = [];
-    bq.handle(U, ({ n }, { attempt }) => {
+    bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
       if (n === 0) {
         attempts.push(attempt);
         throw new Error("fails");
       }
       handled.push(n);
     });
-    for (let n = 0; n < 4; n++) await bq.publish(U, { n }, { key: `k${n % 2}` });
+    for (let n = 0; n < 4; n++) await bq.publish(SAMPLE_URN, { n }, { key: `k${n % 2}` });
     const run = bq.run({ concurrency: 3 });
     await seen.waitFor("deadLettered");
     await eventually(() => assert.equal(handled.length, 3));
@@ -51,7 +51,7 @@ for (const subscriptionType of TYPES) {
       const working = new Map<string, number>();
       let most = 0;
       let mostOfKey = 0;
-      bq.handle(U, async ({ key, n }) => {
+      bq.handle(SAMPLE_URN, async ({ key, n }) => {
         const name = String(key);
         working.set(name, (working.get(name) ?? 0) + 1);
         mostOfKey = Math.max(mostOfKey, working.get(name)!);
@@ -65,7 +65,7 @@ for (const subscriptionType of TYPES) {
       await bq.publishMany(
         Array.from({ length: 60 }, (_, n) => {
           const key = `key-${n % 3}`;
-          return { message: U, data: { key, n }, key };
+          return { message: SAMPLE_URN, data: { key, n }, key };
         }),
       );
       const run = bq.run({ concurrency: 6 });
@@ -85,7 +85,7 @@ for (const subscriptionType of TYPES) {
 for (const subscriptionType of ["Exclusive", "Failover"] as const) {
   it(`${subscriptionType}: a delayed publish is refused, and says which type delays`, async (fixture) => {
     const { bq } = fixture.client({}, { subscriptionType });
-    await assert.rejects(bq.publish(U, {}, { delayMs: 1_000 }), {
+    await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 1_000 }), {
       code: "unsupported",
       message:
         /only Shared and KeyShared subscriptions can delay messages, but the option 'subscriptionType' is (Exclusive|Failover)/,
@@ -98,11 +98,11 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
       subscriptionType,
     });
     const handled: unknown[] = [];
-    bq.handle(U, ({ n }) => {
+    bq.handle(SAMPLE_URN, ({ n }) => {
       if (n === 0) throw new Error("fails");
       handled.push(n);
     });
-    for (let n = 0; n < 4; n++) await bq.publish(U, { n }, { key: `k${n}` });
+    for (let n = 0; n < 4; n++) await bq.publish(SAMPLE_URN, { n }, { key: `k${n}` });
     const run = bq.run({ concurrency: 4 });
     await eventually(() => assert.ok(seen.of("writeFailed").length >= 2));
     await eventually(() => handled.length >= 3);
@@ -117,11 +117,11 @@ it("a second Exclusive worker waits for its turn, and takes over", async (fixtur
   const handled: string[] = [];
   const worker = (name: string) => {
     const client = fixture.client({}, { subscriptionType: "Exclusive" });
-    client.bq.handle(U, () => void handled.push(name));
+    client.bq.handle(SAMPLE_URN, () => void handled.push(name));
     return client;
   };
   const first = worker("first");
-  await first.bq.publish(U, {});
+  await first.bq.publish(SAMPLE_URN, {});
   const run = first.bq.run();
   await eventually(() => assert.deepEqual(handled, ["first"]));
   const second = worker("second");
@@ -129,7 +129,7 @@ it("a second Exclusive worker waits for its turn, and takes over", async (fixtur
   await second.seen.waitFor("receiveFailed");
   await first.bq.close();
   await run;
-  await second.bq.publish(U, {});
+  await second.bq.publish(SAMPLE_URN, {});
   await eventually(() => assert.deepEqual(handled, ["first", "second"]));
   await second.bq.close();
   await waiting;

@@ -8,13 +8,13 @@ import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { settleOne } from "@bq/core/testing";
 import { pulsar } from "@bq/pulsar";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bodyText, bytes } from "../../../fixtures/bytes.ts";
 import { context } from "../../../fixtures/context.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { assertRetriesInWorker } from "../../full_queue.ts";
 import type { Fixture } from "../fixture.ts";
-import { admin, backlog, nativeText, sendFrame, topicPath } from "../peer.ts";
+import { backlog, callAdminApi, nativeText, sendFrame, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const fail = (): Promise<never> => Promise.reject(new Error("x".repeat(900)));
@@ -24,10 +24,10 @@ async function inNamespace(
   { place, queue: namespace }: Fixture,
   policies: Readonly<Record<string, unknown>>,
 ): Promise<{ queue: string; path: string }> {
-  await admin(place, "PUT", `namespaces/public/${namespace}`, policies);
+  await callAdminApi(place, "PUT", `namespaces/public/${namespace}`, policies);
   const path = `persistent/public/${namespace}/orders`;
-  await admin(place, "PUT", path);
-  await admin(place, "PUT", `${path}/subscription/babelqueue`);
+  await callAdminApi(place, "PUT", path);
+  await callAdminApi(place, "PUT", `${path}/subscription/babelqueue`);
   return { queue: `persistent://public/${namespace}/orders`, path };
 }
 
@@ -35,10 +35,10 @@ it("a retry runs only in the subscription that failed", async (fixture) => {
   const runs = { a: 0, b: 0, healthy: 0 };
   const names = ["a", "b", "healthy"] as const;
   for (const name of names) await fixture.createSubscription(name);
-  await fixture.send(B0);
+  await fixture.send(SAMPLE_BODY);
   const workers = names.map((subscription) => {
     const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true }, { subscription });
-    bq.handle(U, async () => {
+    bq.handle(SAMPLE_URN, async () => {
       runs[subscription]++;
       if (subscription !== "healthy") await fail();
     });
@@ -55,15 +55,20 @@ it("a retry runs only in the subscription that failed", async (fixture) => {
 });
 
 it("a mark that another client has carried from another topic hides nothing", async (fixture) => {
-  await fixture.send(B0, { properties: { "bq-copy-for": "persistent://public/default/x/other" } });
+  await fixture.send(SAMPLE_BODY, {
+    properties: { "bq-copy-for": "persistent://public/default/x/other" },
+  });
   const subscription = await fixture.subscribe(await fixture.transport());
-  assert.deepEqual((await subscription.receive(1, 30_000)).map(bodyText), [B0]);
+  assert.deepEqual((await subscription.receive(1, 30_000)).map(bodyText), [SAMPLE_BODY]);
 });
 
 it("messages without a key spread over the partitions", async (fixture) => {
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   await fixture.createSubscription();
-  await (await fixture.transport()).publish(fixture.queue, Array(9).fill({ body: bytes(B0) }));
+  await (await fixture.transport()).publish(
+    fixture.queue,
+    Array(9).fill({ body: bytes(SAMPLE_BODY) }),
+  );
   for (const index of [0, 1, 2]) {
     assert.equal(await backlog(fixture.place, `${fixture.queue}-partition-${index}`), 3);
   }
@@ -74,9 +79,9 @@ it("a publish to a topic without a subscription warns once", async (fixture) => 
     const { bq, seen } = fixture.client();
     const count = (): number =>
       seen.of("warning").filter(({ code }) => code === "noSubscription").length;
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     if (wait) await eventually(() => count() > 0);
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await bq.close();
     return count();
   };
@@ -88,67 +93,80 @@ it("a publish to a topic without a subscription warns once", async (fixture) => 
 it("a publish that a schema refuses says so", async (fixture) => {
   const { queue } = await inNamespace(fixture, { schema_validation_enforced: true });
   const schema = { type: "STRING", schema: "", properties: {} };
-  await admin(fixture.place, "POST", `schemas/public/${fixture.queue}/orders/schema`, schema);
+  await callAdminApi(
+    fixture.place,
+    "POST",
+    `schemas/public/${fixture.queue}/orders/schema`,
+    schema,
+  );
   const { bq } = fixture.client({ queue });
-  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), /requires a schema/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), /requires a schema/);
 });
 
 it("a publish over the backlog quota says so, and succeeds when the quota is lifted", async (fixture) => {
   const { queue } = await inNamespace(fixture, {});
   const filler = fixture.client({ queue }).bq;
-  for (let n = 0; n < 3; n++) await filler.publish(U, { text: "x".repeat(1_000) });
+  for (let n = 0; n < 3; n++) await filler.publish(SAMPLE_URN, { text: "x".repeat(1_000) });
   await filler.close();
   const quota = `namespaces/public/${fixture.queue}/backlogQuota`;
   const policy = { limitSize: 1_000, limitTime: -1, policy: "producer_exception" };
-  await admin(fixture.place, "POST", quota, policy);
+  await callAdminApi(fixture.place, "POST", quota, policy);
   // The broker applies the policy a moment later, and checks it only for a new producer.
   await eventually(() => {
     const probe = fixture.client({ queue }).bq;
-    return probe.publish(U, {}).then(() => false, () => true).finally(() => probe.close());
+    return probe.publish(SAMPLE_URN, {}).then(() => false, () => true).finally(() => probe.close());
   });
   const { bq } = fixture.client({ queue });
-  await assert.rejects(bq.publish(U, {}, { timeoutMs: 600_000 }), {
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), {
     message: /backlog quota .* exceeded/,
     refusesForNow: true,
   });
-  await admin(fixture.place, "DELETE", quota);
-  await eventually(() => bq.publish(U, {}), { timeoutMs: 60_000 });
+  await callAdminApi(fixture.place, "DELETE", quota);
+  await eventually(() => bq.publish(SAMPLE_URN, {}), { timeoutMs: 60_000 });
 });
 
 it("a message that keeps its topic over the backlog quota gets its attempts in the worker", async (fixture) => {
   const { queue } = await inNamespace(fixture, {});
   const filler = fixture.client({ queue }).bq;
-  await filler.publish(U, { text: "x".repeat(3_000) }).finally(() => filler.close());
+  await filler.publish(SAMPLE_URN, { text: "x".repeat(3_000) }).finally(() => filler.close());
   const policy = { limitSize: 1_000, limitTime: -1, policy: "producer_exception" };
-  await admin(fixture.place, "POST", `namespaces/public/${fixture.queue}/backlogQuota`, policy);
+  await callAdminApi(
+    fixture.place,
+    "POST",
+    `namespaces/public/${fixture.queue}/backlogQuota`,
+    policy,
+  );
   await eventually(() => {
     const probe = fixture.client({ queue }).bq;
-    return probe.publish(U, {}).then(() => false, () => true).finally(() => probe.close());
+    return probe.publish(SAMPLE_URN, {}).then(() => false, () => true).finally(() => probe.close());
   });
   await assertRetriesInWorker(pulsar(fixture.address), queue, /backlog quota/);
 });
 
 it("a new publisher on a terminated topic says so", async (fixture) => {
-  await fixture.send(B0);
-  await admin(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
-  await assert.rejects(fixture.client().bq.publish(U, {}, { timeoutMs: 600_000 }), /is terminated/);
+  await fixture.send(SAMPLE_BODY);
+  await callAdminApi(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
+  await assert.rejects(
+    fixture.client().bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }),
+    /is terminated/,
+  );
 });
 
 it("a record above the topic's limit becomes the unchanged body", async (fixture) => {
-  await admin(fixture.place, "PUT", topicPath(fixture.dead));
-  await admin(fixture.place, "POST", `${topicPath(fixture.dead)}/maxMessageSize`, 900);
+  await callAdminApi(fixture.place, "PUT", topicPath(fixture.dead));
+  await callAdminApi(fixture.place, "POST", `${topicPath(fixture.dead)}/maxMessageSize`, 900);
   // The broker applies the policy a moment later. The probe is never due.
   const probe = { payload: "x".repeat(2_000), deliverAfterMs: 3_600_000 };
   await eventually(() =>
     sendFrame(fixture.place, fixture.dead, probe).then(() => false, () => true)
   );
-  await fixture.send(B0, { key: "k" });
+  await fixture.send(SAMPLE_BODY, { key: "k" });
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, fail);
+  bq.handle(SAMPLE_URN, fail);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).deadLettered, 1);
   assert.equal(seen.of("warning").filter(({ code }) => code === "tooLarge").length, 1);
   const [record] = await fixture.take(fixture.dead);
-  assert.deepEqual([nativeText(record!), record!.key], [B0, "k"]);
+  assert.deepEqual([nativeText(record!), record!.key], [SAMPLE_BODY, "k"]);
   // Further properties would make it larger than it arrived.
   assert.equal(record!.properties["bq-trace-id"], undefined);
   await fixture.holds(fixture.queue, 0);
@@ -157,12 +175,13 @@ it("a record above the topic's limit becomes the unchanged body", async (fixture
 it("a record above the client's limit becomes the unchanged body", async (fixture) => {
   const transport = await fixture.transport();
   // The largest body that fits, to 256 bytes: the frame limits one client, the broker the other.
-  const bodyOf = (length: number): string => B0.replace('"id":7', `"id":"${"x".repeat(length)}"`);
+  const bodyOf = (length: number): string =>
+    SAMPLE_BODY.replace('"id":7', `"id":"${"x".repeat(length)}"`);
   let length = "client" in fixture.address ? 1_048_576 : 786_432;
   const publish = () => transport.publish(fixture.queue, [{ body: bytes(bodyOf(length)) }]);
   while ((await publish())[0]!.status === "failed") length -= 256;
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(U, fail);
+  bq.handle(SAMPLE_URN, fail);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).deadLettered, 1);
   assert.equal(seen.of("warning").filter(({ code }) => code === "tooLarge").length, 1);
   assert.ok(nativeText((await fixture.take(fixture.dead))[0]!) === bodyOf(length));
@@ -172,14 +191,14 @@ it("de-duplication swallows no copy and no record, and a redrive keeps each key"
   const { queue, path } = await inNamespace(fixture, { deduplicationEnabled: true });
   const { bq } = fixture.client({ queue, deadLetter: true, maxAttempts: 2 });
   const transport = await fixture.transport();
-  await transport.publish(queue, ["a", "b"].map((key) => ({ body: bytes(B0), key })));
-  bq.handle(U, fail);
+  await transport.publish(queue, ["a", "b"].map((key) => ({ body: bytes(SAMPLE_BODY), key })));
+  bq.handle(SAMPLE_URN, fail);
   assert.equal((await bq.consume({ maxMessages: 4, waitMs: 30_000 })).deadLettered, 2);
   await fixture.createSubscription();
   await redrive(bq, `${queue}.dlq`, { toQueue: fixture.queue });
   assert.deepEqual((await fixture.take(fixture.queue, 2)).map(({ key }) => key).sort(), ["a", "b"]);
   assert.equal(
-    await admin(fixture.place, "GET", `${path}/deduplicationEnabled?applied=true`),
+    await callAdminApi(fixture.place, "GET", `${path}/deduplicationEnabled?applied=true`),
     "true",
   );
 });
@@ -187,7 +206,7 @@ it("de-duplication swallows no copy and no record, and a redrive keeps each key"
 it("a consumer at its limit of unacknowledged messages keeps its connection", async (fixture) => {
   const { queue, path } = await inNamespace(fixture, { max_unacked_messages_per_consumer: 2 });
   const transport = await fixture.transport({ keepAliveMs: 1_500 });
-  await transport.publish(queue, Array(6).fill({ body: bytes(B0) }));
+  await transport.publish(queue, Array(6).fill({ body: bytes(SAMPLE_BODY) }));
   const lost: Error[] = [];
   const subscription = await transport.subscribe(queue, {
     prefetch: 6,
@@ -197,7 +216,7 @@ it("a consumer at its limit of unacknowledged messages keeps its connection", as
   const held = [...await subscription.receive(1, 30_000)];
   // The consumer is checked twice a second, so these waits see four checks.
   for (let n = 0; n < 8; n++) held.push(...await subscription.receive(1, 300));
-  const { subscriptions } = JSON.parse(await admin(fixture.place, "GET", `${path}/stats`));
+  const { subscriptions } = JSON.parse(await callAdminApi(fixture.place, "GET", `${path}/stats`));
   assert.equal(subscriptions.babelqueue.consumers[0].blockedConsumerOnUnackedMsgs, true);
   for (let settled = 0; settled < 6; settled++) {
     const delivery = held.shift() ?? (await subscription.receive(1, 30_000))[0]!;
@@ -219,8 +238,8 @@ it("a topic that has worked may be missing for any time", async (fixture) => {
     await (await transport.subscribe(queue, { prefetch: 1, receiving, lost: () => {} })).close();
   };
   await subscribe();
-  await admin(fixture.place, "DELETE", `${path}?force=true`);
+  await callAdminApi(fixture.place, "DELETE", `${path}?force=true`);
   for (aheadMs of [0, 30_000]) await assert.rejects(subscribe(), { fatal: false, message: /404/ });
-  await admin(fixture.place, "PUT", path);
+  await callAdminApi(fixture.place, "PUT", path);
   await subscribe();
 });

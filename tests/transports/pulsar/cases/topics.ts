@@ -8,23 +8,23 @@ import assert from "node:assert/strict";
 import { isTooLargeError } from "@bq/core/transport";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { B0, U } from "../../../contract/vectors.ts";
-import { admin, nativeText, topicPath } from "../peer.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
+import { callAdminApi, nativeText, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 it("a topic with partitions is one queue: publish, retry, record, size and peek", async (fixture) => {
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
   const items = Array.from(
     { length: 30 },
-    (_, n) => ({ message: U, data: { n }, key: `${n}` }),
+    (_, n) => ({ message: SAMPLE_URN, data: { n }, key: `${n}` }),
   );
   await bq.publishMany(items);
   const transport = await fixture.transport();
   await eventually(async () => assert.equal((await transport.size(fixture.queue)).ready, 30));
   assert.equal((await Array.fromAsync(transport.peek(fixture.queue))).length, 30);
   const handled = new Set<unknown>();
-  bq.handle(U, ({ n }) => {
+  bq.handle(SAMPLE_URN, ({ n }) => {
     if (n === 7) throw new Error("fails");
     handled.add(n);
   });
@@ -40,8 +40,8 @@ it("a topic with partitions is one queue: publish, retry, record, size and peek"
 
 it("a worker on one partition writes records to the topic's dead-letter queue, in its namespace", async (fixture) => {
   const namespace = fixture.queue;
-  await admin(fixture.place, "PUT", `namespaces/public/${namespace}`, {});
-  await admin(fixture.place, "PUT", `persistent/public/${namespace}/my-shop/partitions`, 4);
+  await callAdminApi(fixture.place, "PUT", `namespaces/public/${namespace}`, {});
+  await callAdminApi(fixture.place, "PUT", `persistent/public/${namespace}/my-shop/partitions`, 4);
   const queue = `persistent://public/${namespace}/my-shop-partition-3`;
   const { bq } = fixture.client({ queue, deadLetter: true }, { namespace, prefix: "my-" });
   await bq.publishRaw(queue, new Uint8Array(1));
@@ -53,15 +53,15 @@ it("a worker on one partition writes records to the topic's dead-letter queue, i
 it("a queue name may contain characters that a URL has to encode", async (fixture) => {
   const queue = `${fixture.queue}:a b+é?#`;
   const { bq } = fixture.client({ queue });
-  bq.handle(U, () => {});
-  await bq.publish(U, {});
+  bq.handle(SAMPLE_URN, () => {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await Array.fromAsync(bq.peek(queue))).length, 1);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
 });
 
 it("a key is text, empty or absent; bytes that are not UTF-8 are refused", async (fixture) => {
   const transport = await fixture.transport();
-  const body = bytes(B0);
+  const body = bytes(SAMPLE_BODY);
   const keys = ["k", "", null, bytes("é")];
   await transport.publish(fixture.queue, keys.map((key) => ({ body, key })));
   const messages = await fixture.take(fixture.queue, 4);
@@ -97,10 +97,10 @@ it("names that no persistent topic can have are refused before the call", async 
 });
 
 it("publishers that each send one message without a key use several partitions", async (fixture) => {
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   for (let n = 0; n < 20; n++) {
     const { bq } = fixture.client();
-    await bq.publish(U, { n });
+    await bq.publish(SAMPLE_URN, { n });
     await bq.close();
   }
   const transport = await fixture.transport();

@@ -5,9 +5,9 @@
  */
 
 import assert from "node:assert/strict";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
 const [QUICK, SLOW] = [200, 100];
@@ -15,7 +15,7 @@ const [QUICK, SLOW] = [200, 100];
 function numbered(count: number, keys?: number): { message: string; data: object; key?: string }[] {
   return Array.from(
     { length: count },
-    (_, n) => ({ message: U, data: { n }, ...(keys && { key: `${n % keys}` }) }),
+    (_, n) => ({ message: SAMPLE_URN, data: { n }, ...(keys && { key: `${n % keys}` }) }),
   );
 }
 
@@ -26,12 +26,15 @@ it("the window opens for quick handlers, and its surplus reaches another worker 
   const [first, second] = [fixture.client(), fixture.client()];
   const runs: string[] = [];
   let [widest, taken] = [0, 0];
-  first.bq.handle(U, ({ n }, { attempt }) => {
+  first.bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
     runs.push(`${n} ${attempt}`);
     widest = Math.max(widest, first.bq.health().queues[0]!.window ?? 0);
     return (n as number) < QUICK ? undefined : latch.promise;
   });
-  second.bq.handle(U, ({ n }, { attempt }) => void (taken++, runs.push(`${n} ${attempt}`)));
+  second.bq.handle(
+    SAMPLE_URN,
+    ({ n }, { attempt }) => void (taken++, runs.push(`${n} ${attempt}`)),
+  );
   await first.bq.publishMany(numbered(QUICK + SLOW));
   void first.bq.run({ concurrency: 2 });
   await eventually(() => runs.length === QUICK + 2);
@@ -63,7 +66,7 @@ for (
     const { bq } = fixture.client({ concurrency }, { subscriptionType });
     const latch = Promise.withResolvers<void>();
     const runs: (readonly [number, number])[] = [];
-    bq.handle(U, ({ n }, { attempt }) => {
+    bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
       runs.push([n as number, attempt]);
       if (n !== QUICK) return;
       bq.pause();
@@ -107,7 +110,7 @@ it("one handler keeps the order of a key through bursts of frames and many pause
   const { bq } = fixture.client({ concurrency: 1 }, { subscriptionType: "KeyShared" });
   const runs: number[] = [];
   const all = numbered(10 * QUICK, 1);
-  bq.handle(U, ({ n }) => {
+  bq.handle(SAMPLE_URN, ({ n }) => {
     if (runs.push(n as number) % (2 * QUICK) > 0) return;
     bq.pause();
     bq.resume();
@@ -167,7 +170,7 @@ for (const state of ["is busy", "has stopped receiving"]) {
       const { ready, inFlight } = await transport.size(fixture.queue, { cheap: true });
       assert.equal(ready + inFlight, 250);
       assert.ok(ready >= 100 - 16, `${ready} messages are ready`);
-      const stats = await admin(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
+      const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
       assert.ok(JSON.parse(stats).msgInCounter > 250, "the permits have brought no surplus");
     });
   });

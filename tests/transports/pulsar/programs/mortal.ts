@@ -8,7 +8,7 @@ import { writeSync } from "node:fs";
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { pulsar, type PulsarSubscriptionType } from "@bq/pulsar";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 
 const [url, queue, type] = process.argv.slice(2) as [string, string, PulsarSubscriptionType];
 const bq = new BabelQueue(pulsar({ url, subscriptionType: type }), {
@@ -17,7 +17,7 @@ const bq = new BabelQueue(pulsar({ url, subscriptionType: type }), {
   maxAttempts: 1,
   onEvent: () => {},
 });
-bq.handle(U, ({ n }) => {
+bq.handle(SAMPLE_URN, ({ n }) => {
   if (n === 3) process.kill(process.pid, "SIGKILL");
   else writeSync(1, `${n}\n`);
 });

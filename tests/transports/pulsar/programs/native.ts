@@ -12,7 +12,7 @@ import { pathToFileURL } from "node:url";
 import { after } from "node:test";
 import { testTransport } from "@bq/core/testing";
 import { pulsar, type PulsarClient } from "@bq/pulsar";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { snapshotOf } from "../../../fixtures/queue_fixture.ts";
@@ -25,7 +25,7 @@ import "../cases/topic_policies.ts";
 import "../cases/window.ts";
 import { Fixture } from "../fixture.ts";
 import { FEATURES, pulsarHarness } from "../harness.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 import { broker, it } from "../shared_broker.ts";
 
 const [addon = "", serviceUrl] = process.argv.slice(2);
@@ -63,7 +63,7 @@ testTransport(withoutSize, "pulsar-client", () => {
 }, { ...FEATURES, restartBroker: false });
 
 it("a key has the same partition with both clients", async (fixture) => {
-  await admin(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
+  await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   const messages = [..."abcdefghijkl"].map((key) => ({ body: bytes(key), key }));
   const overWebSocket = await fixture.opened(pulsar(broker().url));
   await overWebSocket.publish(fixture.queue, messages);
@@ -76,17 +76,19 @@ it("a key has the same partition with both clients", async (fixture) => {
 
 it("without 'adminUrl' a worker runs, and size is unsupported", async (fixture) => {
   const { bq } = fixture.client({}, pulsar({ client }));
-  bq.handle(U, () => {});
-  await bq.publish(U, { text: "x".repeat(1_000_000) });
+  bq.handle(SAMPLE_URN, () => {});
+  await bq.publish(SAMPLE_URN, { text: "x".repeat(1_000_000) });
   await eventually(async () => (await bq.consume({ maxMessages: 1 })).handled === 1);
-  await assert.rejects(bq.publish(U, { text: "x".repeat(6_000_000) }), { code: "publish_failed" });
+  await assert.rejects(bq.publish(SAMPLE_URN, { text: "x".repeat(6_000_000) }), {
+    code: "publish_failed",
+  });
   await assert.rejects(bq.size(fixture.queue), { code: "unsupported" });
 });
 
 it("a pulsar:// URL loads the addon, and the transport closes its client", async (fixture) => {
   const { bq } = fixture.client({}, pulsar({ url: serviceUrl!, adminUrl: broker().adminUrl }));
-  bq.handle(U, () => {});
-  await bq.publish(U, {});
+  bq.handle(SAMPLE_URN, () => {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.size(fixture.queue)).ready, 1);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
   const { close } = Client.prototype;

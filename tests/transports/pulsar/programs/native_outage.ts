@@ -10,10 +10,10 @@ import { createRequire } from "node:module";
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { pulsar } from "@bq/pulsar";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { startPulsar } from "../../../fixtures/brokers/mod.ts";
 import { eventually } from "../../../fixtures/harness.ts";
-import { admin, topicPath } from "../peer.ts";
+import { callAdminApi, topicPath } from "../peer.ts";
 
 const PATIENT = { timeoutMs: 120_000 };
 
@@ -36,7 +36,7 @@ function startWorker(queue: string): Worker {
     deadLetter: true,
     onEvent: ({ type }) => void seen.add(type),
   });
-  bq.handle(U, async ({ name }, { signal }) => {
+  bq.handle(SAMPLE_URN, async ({ name }, { signal }) => {
     seen.add(name);
     if (name !== "long" || isBack) return;
     await once(signal, "abort");
@@ -48,15 +48,15 @@ function startWorker(queue: string): Worker {
 
 async function send({ bq, seen }: Worker, name: string): Promise<void> {
   await eventually(() => bq.health().ok, PATIENT);
-  await bq.publish(U, { name });
+  await bq.publish(SAMPLE_URN, { name });
   await eventually(() => seen.has(name), PATIENT);
 }
 
-await admin(broker, "PUT", `${topicPath("partitioned")}/partitions`, 2);
+await callAdminApi(broker, "PUT", `${topicPath("partitioned")}/partitions`, 2);
 const workers = ["plain", "partitioned"].map(startWorker);
 for (const worker of workers) {
   await send(worker, "long");
-  await admin(broker, "PUT", `${topicPath(worker.queue)}/unload`);
+  await callAdminApi(broker, "PUT", `${topicPath(worker.queue)}/unload`);
   await send(worker, "after the move");
   assert.ok(!worker.seen.has("disconnected") && !worker.seen.has("aborted"));
 }

@@ -9,8 +9,8 @@ import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
 import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
-import { bq as command, ended, valuesIn } from "../../../cli/command.ts";
-import { fill, records } from "../../../features/operations/records.ts";
+import { assertExitCode, runBq as command, valuesIn } from "../../../cli/command.ts";
+import { deadLetterBodies, publishBodies } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 
@@ -48,12 +48,12 @@ function testOn(
         const channel = await connection.createChannel();
         await channel.assertQueue(queue, { durable: true, arguments: args });
         const bq = new BabelQueue(rabbitmq(broker().url));
-        await fill(bq, queue, records(LENGTH, home)).finally(() => bq.close());
+        await publishBodies(bq, queue, deadLetterBodies(LENGTH, home)).finally(() => bq.close());
         await play({
           version,
           async run(line) {
             const words = line.replace("Q", queue).split(" ");
-            const ran = ended(
+            const ran = assertExitCode(
               await command([...words, "--receive", "--json", "--url", broker().url]),
             );
             return { ids: valuesIn(ran).map(({ id }) => id), stderr: ran.stderr };

@@ -17,11 +17,11 @@ import { bytes } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import {
   assertFaults,
-  confirm,
   faultsOf,
-  seeFault,
-  seeLoss,
+  publishConfirmed,
   uncheckedOf,
+  waitForFault,
+  waitForLoss,
   withTransports,
 } from "../../findings.ts";
 import { Admin } from "../admin.ts";
@@ -80,9 +80,9 @@ it(
         if (limited !== queue) await admin.declare(queue);
         if (by !== "argument") await policy(limited, { [key]: value }, by);
         await admin.declare(limited, by === "argument" ? { [`x-${key}`]: value } : {});
-        await confirm(transport, limited, 5);
-        await seeLoss(transport, limited, 5);
-        await seeFault(transport, queue, fault);
+        await publishConfirmed(transport, limited, 5);
+        await waitForLoss(transport, limited, 5);
+        await waitForFault(transport, queue, fault);
       }
     }
     await admin.declare("refusing", { "x-max-length": 2, "x-overflow": "reject-publish" });
@@ -95,16 +95,20 @@ it(
 it(
   "a queue that expires, or ends with its consumer, takes its messages along",
   async (transport, admin) => {
-    await confirm(transport, "expires", 2);
+    await publishConfirmed(transport, "expires", 2);
     await policy("expires", { expires: 3_600_000 });
-    await seeFault(transport, "expires", /^error policies: .*after 3600000 ms without a consumer/m);
+    await waitForFault(
+      transport,
+      "expires",
+      /^error policies: .*after 3600000 ms without a consumer/m,
+    );
     await policy("expires", { expires: 100 });
     await eventually(async () => await admin.count("expires") === null);
 
     const channel = await admin.channel();
     await channel.assertQueue("auto", { durable: true, autoDelete: true });
-    await confirm(transport, "auto", 2);
-    await seeFault(transport, "auto", /^error policies: .*when its last consumer stops/m);
+    await publishConfirmed(transport, "auto", 2);
+    await waitForFault(transport, "auto", /^error policies: .*when its last consumer stops/m);
     await channel.cancel((await channel.consume("auto", () => {})).consumerTag);
     await eventually(async () => await admin.count("auto") === null);
   },
@@ -119,7 +123,11 @@ it("an exclusive queue ends with its connection, and takes its messages along", 
     await (await owner.channel()).assertQueue("own", { durable: true, exclusive: true });
     await admin.put("own", "confirmed", { persistent: true });
     assert.equal(await owner.count("own"), 1);
-    await seeFault(transport, "own", /^error policies: .*the connection that declared it closes/m);
+    await waitForFault(
+      transport,
+      "own",
+      /^error policies: .*the connection that declared it closes/m,
+    );
   } finally {
     await owner.close();
   }
@@ -131,8 +139,8 @@ it(
   async (transport, admin) => {
     await policy("limited", { "delivery-limit": 1 });
     await admin.declare("limited", { "x-queue-type": "quorum" });
-    await confirm(transport, "limited", 1);
-    await seeFault(transport, "limited", /^error policies: .*delivery-limit of 1,/m);
+    await publishConfirmed(transport, "limited", 1);
+    await waitForFault(transport, "limited", /^error policies: .*delivery-limit of 1,/m);
     const channel = await admin.channel();
     for (let n = 0; n < 2; n++) {
       channel.reject(
@@ -140,7 +148,7 @@ it(
         true,
       );
     }
-    await seeLoss(transport, "limited", 1);
+    await waitForLoss(transport, "limited", 1);
     assert.equal(await channel.get("limited"), false);
   },
 );
@@ -148,9 +156,9 @@ it(
 it("a delay queue that expires deletes the messages that wait in it", async (transport, admin) => {
   const waiting = "late.delay.1000";
   await admin.declare("late");
-  await confirm(transport, waiting, 2);
+  await publishConfirmed(transport, waiting, 2);
   await policy(waiting, { expires: 3_600_000 });
-  await seeFault(transport, "late", /deletes 'late\.delay\.1000' and its messages/);
+  await waitForFault(transport, "late", /deletes 'late\.delay\.1000' and its messages/);
   const names = await Array.fromAsync(transport.queues!());
   assert.deepEqual(names.filter((name) => name.startsWith("late")), ["late"]);
   await policy(waiting, { expires: 100 });
@@ -164,7 +172,7 @@ it("a message-ttl policy cuts short the delays that are longer", async (transpor
   await admin.declare(day, delayArguments("early", 86_400_000, true));
   for (const waiting of [second, day]) await policy(waiting, { "message-ttl": 1_000 });
   const fault = /message-ttl of 1000 ms cuts short the delay of 86400000 ms/;
-  await seeFault(transport, "early", fault);
+  await waitForFault(transport, "early", fault);
   await eventually(async () =>
     assertFaults(await uncheckedOf(transport, "early"), /deadLetterQueue/)
   );
@@ -187,10 +195,10 @@ it("a worker on a stream skips the messages from before its start", async (trans
 it("a stream deletes its old segments", async (transport, admin) => {
   const limits = { "x-max-age": "1s", "x-stream-max-segment-size-bytes": 100 };
   await admin.declare("stream", { "x-queue-type": "stream", ...limits });
-  await seeFault(transport, "stream", /max-age of 1s/);
+  await waitForFault(transport, "stream", /max-age of 1s/);
   await eventually(async () => {
     // The broker applies the age when it begins a segment.
-    await confirm(transport, "stream", 1);
+    await publishConfirmed(transport, "stream", 1);
     // A consumer that starts while segments are deleted can lose its connection, or get no message.
     // So each try has its own channel, and does not wait for a delivery.
     const channel = await admin.channel();
@@ -209,7 +217,7 @@ it("max-queues keeps a dead-letter queue from being declared", async (transport,
   await admin.declare("last");
   await api("vhost-limits/%2F/max-queues", { value: 1 });
   try {
-    await seeFault(transport, "last", /^error queueLimit: .*max-queues limit of 1,/m);
+    await waitForFault(transport, "last", /^error queueLimit: .*max-queues limit of 1,/m);
     const [outcome] = await transport.publish("last.dlq", [{ body: bytes("record") }]);
     assert.notEqual(outcome?.status, "confirmed");
   } finally {
@@ -227,7 +235,7 @@ it("a disk alarm and a memory alarm are named", async (transport, admin) => {
         `^error alarms: .*a ${resource}.* alarm, so the broker is blocking`,
         "m",
       );
-      await seeFault(transport, "alarmed", named);
+      await waitForFault(transport, "alarmed", named);
     } finally {
       await broker().ctl("eval", `rabbit_alarm:clear_alarm(${alarm}).`);
     }
@@ -237,7 +245,7 @@ it("a disk alarm and a memory alarm are named", async (transport, admin) => {
 it(
   "what other workers hold is counted with the management API, and else unknown",
   async (transport, admin) => {
-    await confirm(transport, "held", 3);
+    await publishConfirmed(transport, "held", 3);
     await (await admin.channel()).consume("held", () => {});
     const warnings: string[] = [];
     const client = (of: Transport): BabelQueue =>
@@ -292,11 +300,11 @@ test(
     const admin = await Admin.open(broker().url, { keep: true });
     await (await admin.channel()).assertQueue("transient", { durable: false });
     await admin.close();
-    await confirm(before, "transient", 1);
-    await seeFault(before, "transient", /^error policies: .*is not durable/m);
+    await publishConfirmed(before, "transient", 1);
+    await waitForFault(before, "transient", /^error policies: .*is not durable/m);
     await before.close();
     await broker().restart();
-    await seeLoss(await open(managed()), "transient", 1);
+    await waitForLoss(await open(managed()), "transient", 1);
   }),
   { ignore },
 );

@@ -10,7 +10,11 @@ import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/b
 import { testBesideOthers } from "../../../features/operations/beside_others.ts";
 import { testOperations, undoAndRedrive } from "../../../features/operations/on_broker.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { fill, message, records } from "../../../features/operations/records.ts";
+import {
+  deadLetterBodies,
+  publishBodies,
+  redrivenBody,
+} from "../../../features/operations/records.ts";
 import amqp from "amqplib";
 import { Buffer } from "node:buffer";
 import { BabelQueue } from "@bq/core";
@@ -18,8 +22,8 @@ import { exportMessages, planRedrive } from "@bq/core/operations";
 import { redrive, type RedriveOptions, type RedriveResult } from "@bq/core/redrive";
 import { systemClock } from "@bq/core/transport";
 import { rabbitmq } from "@bq/rabbitmq";
-import { bq as command, ended, type Ran, valuesIn } from "../../../cli/command.ts";
-import { Visit, words } from "../../../cli/inspector/site.ts";
+import { assertExitCode, type Ran, runBq as command, valuesIn } from "../../../cli/command.ts";
+import { visibleText, Visit } from "../../../cli/inspector/site.ts";
 import { assertFaults } from "../../findings.ts";
 import { Admin } from "../admin.ts";
 import { rabbitmqHarness } from "../harness.ts";
@@ -52,7 +56,7 @@ for (const type of ["classic", "quorum"]) {
           tags: ["a", 1.5],
           blob: Buffer.of(255, 0),
         };
-        const body = Buffer.from(message("a", { queue: "elsewhere" }));
+        const body = Buffer.from(redrivenBody("a", { queue: "elsewhere" }));
         channel.sendToQueue(queue, body, {
           persistent: true,
           priority: 9,
@@ -86,7 +90,7 @@ test("rabbitmq: an export says that a worker may hold more", async () => {
   const connection = await amqp.connect(broker().url);
   try {
     const queue = crypto.randomUUID();
-    await fill(bq, queue, [message("a"), message("b")]);
+    await publishBodies(bq, queue, [redrivenBody("a"), redrivenBody("b")]);
     const heard: number[] = [];
     const options = { receive: true, onUnsure: (workers: number) => heard.push(workers) };
     assert.equal((await Array.fromAsync(exportMessages(bq, queue, options))).length, 2);
@@ -111,7 +115,7 @@ test("rabbitmq: what has expired on a side queue is sent to the queue of its wor
     await channel.assertQueue(parked, { durable: true });
     const expiring = { messageTtl: 1, deadLetterExchange: "", deadLetterRoutingKey: parked };
     await channel.assertQueue(side, { durable: true, ...expiring });
-    channel.sendToQueue(side, Buffer.from(message("a", { queue })));
+    channel.sendToQueue(side, Buffer.from(redrivenBody("a", { queue })));
     await eventually(async () => assert.equal((await channel.checkQueue(parked)).messageCount, 1));
     assert.deepEqual((await planRedrive(bq, parked, { receive: true })).targets, { [queue]: 1 });
   } finally {
@@ -127,7 +131,7 @@ function testBeside(
   test(`rabbitmq: ${title}`, async () => {
     const queue = crypto.randomUUID();
     const bq = new BabelQueue(rabbitmq(broker().url));
-    await fill(bq, `${queue}.dlq`, records(2, queue)).finally(() => bq.close());
+    await publishBodies(bq, `${queue}.dlq`, deadLetterBodies(2, queue)).finally(() => bq.close());
     const connection = await amqp.connect(broker().url);
     await run(queue, `${queue}.dlq`, await connection.createChannel())
       .finally(() => connection.close());
@@ -143,17 +147,17 @@ testBeside(
       /Possibly incomplete: .* the queue's worker is holding/,
       /This plan may be incomplete: .*the worker on/,
     ];
-    const { stderr } = ended(await run("export"));
+    const { stderr } = assertExitCode(await run("export"));
     assert.match(stderr, /receives each message.*'CC'.*time to live/);
     assert.doesNotMatch(stderr, /complete/);
     await other.prefetch(1);
     await new Promise((held) => void other.consume(dlq, held));
 
-    assert.match(ended(await run("export"), 3).stderr, look);
+    assert.match(assertExitCode(await run("export"), 3).stderr, look);
     for (const line of ["peek", "dlq ls", "dlq groups", "dlq show"]) {
-      assert.match(ended(await run(line)).stderr, look, line);
+      assert.match(assertExitCode(await run(line)).stderr, look, line);
     }
-    const [{ count, warnings }] = valuesIn(ended(await run("dlq drop --dry-run --json")));
+    const [{ count, warnings }] = valuesIn(assertExitCode(await run("dlq drop --dry-run --json")));
     assert.equal(count, 1);
     assertFaults(warnings, plan);
 
@@ -163,9 +167,16 @@ testBeside(
     });
     try {
       for (const page of ["messages", "causes"]) {
-        assert.match(words(await visit.post(`/${page}?queue=${queue}&dead=true`)), look, page);
+        assert.match(
+          visibleText(await visit.post(`/${page}?queue=${queue}&dead=true`)),
+          look,
+          page,
+        );
       }
-      assert.match(words(await visit.post(`/plan?queue=${queue}`, { action: "redrive" })), plan);
+      assert.match(
+        visibleText(await visit.post(`/plan?queue=${queue}`, { action: "redrive" })),
+        plan,
+      );
       await Array.fromAsync(exportMessages(visit.bq, dlq, { receive: true }));
       assertFaults(heard, /the export may be incomplete/);
     } finally {

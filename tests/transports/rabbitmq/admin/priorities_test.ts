@@ -12,7 +12,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { exportMessages } from "@bq/core/operations";
-import { idsOn, message } from "../../../features/operations/records.ts";
+import { idsOn, redrivenBody } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
@@ -34,7 +34,7 @@ async function publish(
   const channel = await admin.channel();
   for (const [index, id] of ids.entries()) {
     const properties = index < urgentCount ? { priority: 9 } : {};
-    channel.sendToQueue(queue, Buffer.from(message(id)), properties);
+    channel.sendToQueue(queue, Buffer.from(redrivenBody(id)), properties);
   }
   await eventually(async () => assert.equal(await admin.count(queue), ids.length));
 }

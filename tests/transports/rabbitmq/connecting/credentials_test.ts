@@ -11,7 +11,7 @@ import { BabelQueueError, ConnectionError } from "@bq/core";
 import { rabbitmq, type RabbitmqOptions } from "@bq/rabbitmq";
 import { resolveOptions, userOf } from "../../../../transports/rabbitmq/options.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 
@@ -71,7 +71,7 @@ it("a password is rotated under load: worker and publisher continue, no message 
     });
     const { bq, seen } = fixture.client({ concurrency: 8, maxAttempts: 50 }, transport);
     const handled: Set<number> = new Set();
-    bq.handle(U, ({ n }) => void handled.add(Number(n)));
+    bq.handle(SAMPLE_URN, ({ n }) => void handled.add(Number(n)));
     const stop = new AbortController();
     const run = bq.run({ signal: stop.signal });
     const failures: unknown[] = [];
@@ -82,7 +82,7 @@ it("a password is rotated under load: worker and publisher continue, no message 
     const publishing = (async () => {
       for (; isPublishing; n++) {
         try {
-          await bq.publish(U, { n });
+          await bq.publish(SAMPLE_URN, { n });
           confirmed.add(n);
         } catch (error) {
           // The connection ended before the confirmation: the message may or may not be on the queue.

@@ -17,8 +17,8 @@ import {
   test,
   testedPlatforms,
 } from "../../../fixtures/harness.ts";
-import { absent, PLATFORMS } from "../../../platforms/start.ts";
-import { U } from "../../../contract/vectors.ts";
+import { isPlatformMissing, PLATFORMS } from "../../../platforms/start.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { afterFailedDial, withFixture } from "../fixture.ts";
 import { runningMs } from "../../../fixtures/timers.ts";
 
@@ -63,7 +63,7 @@ for (const platform of testedPlatforms(PLATFORMS)) {
             await broker().resume();
           }
         }),
-      { ignore: ignore || absent(platform), timeoutMs: 120_000 },
+      { ignore: ignore || isPlatformMissing(platform), timeoutMs: 120_000 },
     );
   }
 }
@@ -123,7 +123,7 @@ test("a dial to a peer that sends single bytes ends with its timeout, too", asyn
   try {
     const transport = rabbitmq({ url: `amqp://127.0.0.1:${server.port}`, connectTimeoutMs: 500 });
     const bq = await afterFailedDial(transport);
-    const failed = bq.publish(U, {}, { timeoutMs: 2_000 });
+    const failed = bq.publish(SAMPLE_URN, {}, { timeoutMs: 2_000 });
     await assert.rejects(failed, /no answer from 127\.0\.0\.1|does not speak AMQP/);
     await bq.close();
   } finally {
@@ -150,7 +150,7 @@ test("another server's port says so, and a port where nothing listens as well", 
     ] as const;
     for (const [port, text] of rows) {
       const bq = await afterFailedDial(rabbitmq(`amqp://127.0.0.1:${port}`));
-      await assert.rejects(bq.publish(U, {}, { timeoutMs: 1_500 }), (error) => {
+      await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 1_500 }), (error) => {
         assert.match(`${(error as Error).message} ${(error as Error).cause}`, text);
         return true;
       });

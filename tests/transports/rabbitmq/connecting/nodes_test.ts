@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import type { ConnectionError } from "@bq/core";
 import { transportFromUrl } from "@bq/rabbitmq";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -59,10 +59,10 @@ it("one dial passes a node that refuses and one that is silent", async (fixture,
 
 it("a worker moves on each time its node goes away", async (fixture, nodes, url) => {
   const { bq, seen } = fixture.client({}, fixture.transport({ url }));
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   const run = bq.run();
   for (let round = 1; round <= 3; round++) {
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     await eventually(() =>
       new Set(seen.of("handled").map(({ messageId }) => messageId)).size === round
     );

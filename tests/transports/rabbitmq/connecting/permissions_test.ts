@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
 import { quorumDelayQueueOf } from "@bq/rabbitmq";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, ONE_MESSAGE, withFixture } from "../fixture.ts";
@@ -32,7 +32,7 @@ async function user(configure: string, write: string, read: string): Promise<str
 it("a publisher needs only to write to the default exchange", async ({ admin, client, queue, transport }) => {
   await admin.declare(queue);
   const { bq } = client({}, transport({ url: await user(NONE, EXCHANGE, NONE) }));
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal(await admin.count(queue), 1);
   // Newer brokers answer only a user who has some permission on the queue.
   if (await admin.isAtLeast("4.2.7")) await assert.rejects(bq.size(queue), /ACCESS.REFUSED/);
@@ -42,16 +42,16 @@ it("a publisher needs only to write to the default exchange", async ({ admin, cl
 it("a user who may only read counts, checks and handles, and cannot publish", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
-  await admin.put(queue, B0);
+  await admin.put(queue, SAMPLE_BODY);
   const transport = fixture.transport({ url: await user(NONE, NONE, `^${queue}`) });
   const { bq } = fixture.client({}, transport);
   assert.equal((await bq.size(queue)).ready, 1);
   const queues = [{ queue, deadLetterQueue: `${queue}.dlq` }];
   const findings = await transport.diagnose!({ queues, maxAttempts: 3 });
   assert.deepEqual(findings.filter(({ level }) => level === "error"), []);
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
-  await assert.rejects(bq.publish(U, {}), /ACCESS.REFUSED.*amq\.default/);
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), /ACCESS.REFUSED.*amq\.default/);
 });
 
 it("a worker with the permissions of the guide declares, delays and writes records", async (fixture) => {
@@ -63,10 +63,10 @@ it("a worker with the permissions of the guide declares, delays and writes recor
   );
   const options = { maxAttempts: 2, retry: { baseMs: 1_000 }, deadLetter: true };
   const { bq, seen } = fixture.client(options, fixture.transport({ url }));
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("boom");
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   const run = bq.run();
   await seen.waitFor("deadLettered");
   await bq.stop();
@@ -78,9 +78,9 @@ it("a worker with the permissions of the guide declares, delays and writes recor
 it("a redrive needs to read the dead-letter queue and to write", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
-  await admin.put(queue, B0.replace(/"queue":"[^"]*"/, `"queue":"${queue}"`));
+  await admin.put(queue, SAMPLE_BODY.replace(/"queue":"[^"]*"/, `"queue":"${queue}"`));
   const worker = fixture.client({ maxAttempts: 1, deadLetter: true }).bq;
-  worker.handle(U, () => {
+  worker.handle(SAMPLE_URN, () => {
     throw new Error("boom");
   });
   await worker.consume(ONE_MESSAGE);
@@ -92,12 +92,12 @@ it("a redrive needs to read the dead-letter queue and to write", async (fixture)
 it("a worker that may declare no delay queue warns once, and delays by itself", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
-  await admin.put(queue, B0);
+  await admin.put(queue, SAMPLE_BODY);
   const url = await user(NONE, EXCHANGE, `^${queue}$`);
   const options = { maxAttempts: 9, retry: { baseMs: 50 }, deadLetter: false };
   const { bq, seen } = fixture.client(options, fixture.transport({ url }));
   let calls = 0;
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     if (++calls < 3) throw new Error("boom");
   });
   const run = bq.run();

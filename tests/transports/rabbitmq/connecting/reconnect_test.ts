@@ -21,7 +21,7 @@ import {
   startProxy,
   startRabbitmq,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 import amqp from "amqplib";
@@ -31,7 +31,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 420_000 });
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 
 it("a producer whose password was changed reconnects when it is right again", async (fixture) => {
   const { ctl } = broker();
@@ -71,7 +71,7 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
     connection.on("error", () => {});
     try {
       const { bq } = fixture.client({}, fixture.transport({ client: connection }));
-      bq.handle(U, () => {});
+      bq.handle(SAMPLE_URN, () => {});
       const run = bq.run();
       run.catch(() => {});
       await eventually(() => bq.health().queues[0]?.state === "working");

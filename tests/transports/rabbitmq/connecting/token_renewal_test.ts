@@ -9,7 +9,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { createHmac } from "node:crypto";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withFixture } from "../fixture.ts";
@@ -59,12 +59,12 @@ test(
       const credentials = () => ({ password: token(lifetimeSeconds) });
       const { bq, seen } = client({ deadLetter: true }, transport({ url, credentials }));
       let handled = 0;
-      bq.handle(U, (_, { attempt }) => {
+      bq.handle(SAMPLE_URN, (_, { attempt }) => {
         if (attempt === 1) throw new Error("busy");
         handled++;
       });
       const running = bq.run();
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       await eventually(() => handled === 1);
       lifetimeSeconds = 3_600;
 
@@ -72,12 +72,12 @@ test(
       const fixed = { password: token(LIFETIME_SECONDS + 1) };
       const stale = client({}, transport({ url, credentials: fixed })).bq;
       const probe = { queue: `${queue}.dlq`, timeoutMs: 5_000 };
-      await stale.publish(U, {}, probe);
-      await eventually(() => stale.publish(U, {}, probe).then(() => false, () => true), {
+      await stale.publish(SAMPLE_URN, {}, probe);
+      await eventually(() => stale.publish(SAMPLE_URN, {}, probe).then(() => false, () => true), {
         timeoutMs: 60_000,
       });
 
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       await eventually(() => handled === 2);
       assert.deepEqual(seen.of("disconnected"), []);
       assert.deepEqual(seen.of("warning").filter(({ code }) => code === "renewalFailed"), []);

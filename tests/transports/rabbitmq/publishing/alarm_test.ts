@@ -10,7 +10,7 @@ import type { BabelQueue, BabelQueueOptions } from "@bq/core";
 import type { Recorder } from "@bq/core/testing";
 import { type Clock, systemClock } from "@bq/core/transport";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, headersOf, ONE_MESSAGE, withFixture } from "../fixture.ts";
 
@@ -45,7 +45,7 @@ async function duringAlarm(
   await alarm(true);
   try {
     // The broker blocks a connection when it publishes.
-    const first = bq.publish(U, {}, { queue, timeoutMs: 60_000 });
+    const first = bq.publish(SAMPLE_URN, {}, { queue, timeoutMs: 60_000 });
     await seen.waitFor((event) =>
       event.type === "warning" && event.code === "blocked" &&
       /is blocking publishes/.test(event.message)
@@ -62,10 +62,10 @@ async function duringAlarm(
 it("while the broker is short of memory nothing is published, and deliveries are handled", async (fixture) => {
   const { bq, seen } = fixture.client();
   const handled: number[] = [];
-  bq.handle(U, ({ n }) => void handled.push(Number(n)));
-  await bq.publish(U, { n: 0 });
+  bq.handle(SAMPLE_URN, ({ n }) => void handled.push(Number(n)));
+  await bq.publish(SAMPLE_URN, { n: 0 });
   await duringAlarm(fixture, { bq, seen }, async () => {
-    await assert.rejects(bq.publish(U, { n: 1 }, { timeoutMs: 500 }), {
+    await assert.rejects(bq.publish(SAMPLE_URN, { n: 1 }, { timeoutMs: 500 }), {
       code: "publish_failed",
       message: /no confirmation|is blocking publishes/,
     });
@@ -84,18 +84,18 @@ for (
 ) {
   it(`while the broker is short of memory ${what} waits, and arrives once after the alarm`, async (fixture) => {
     const { bq, seen } = fixture.client({ ...options, clock: slowClock });
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       throw new Error("boom");
     });
     const target = `${fixture.queue}${suffix}`;
     await fixture.admin.declare(target);
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     let working: Promise<unknown> | undefined;
     await duringAlarm(fixture, { bq, seen }, async () => {
       working = bq.consume(ONE_MESSAGE);
       await seen.waitFor("failed");
       // This publish is in line behind the copy, and gives up there.
-      await assert.rejects(bq.publish(U, {}, { queue: target, timeoutMs: 300 }), {
+      await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue: target, timeoutMs: 300 }), {
         code: "publish_failed",
       });
       assert.equal(await fixture.admin.count(target), 0);
@@ -118,18 +118,18 @@ it("a record that the broker holds back beyond the timeout of a write arrives on
     systemClock.sleep(ms === 20_000 ? 100 : ms, signal);
   const clock = { ...systemClock, sleep };
   const { bq, seen } = fixture.client({ maxAttempts: 1, deadLetter: true, clock });
-  bq.handle(U, async ({ alarms }) => {
+  bq.handle(SAMPLE_URN, async ({ alarms }) => {
     if (alarms) await alarm(true);
     throw new Error("boom");
   });
   // The first record declares its queue, so that the second one is sent before the broker blocks.
   const stop = new AbortController();
   const running = bq.run({ signal: stop.signal });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   await seen.waitFor("deadLettered");
   const before = seen.of("writeFailed").length;
   try {
-    await bq.publish(U, { alarms: true });
+    await bq.publish(SAMPLE_URN, { alarms: true });
     await eventually(() => seen.of("writeFailed").length >= before + 2);
   } finally {
     await alarm(false);

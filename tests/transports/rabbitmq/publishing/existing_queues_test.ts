@@ -14,7 +14,7 @@ import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { delayArguments, RENEW_MS } from "../../../../transports/rabbitmq/publishing/delays.ts";
 import { context } from "../../../fixtures/context.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { bodyOf, type Fixture, withFixture } from "../fixture.ts";
 
@@ -25,7 +25,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM, own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 const QUORUM = { "x-queue-type": "quorum" } as const;
 
 /** Fails a message until its attempts are over; returns the attempts and the start of each. */
@@ -41,7 +41,7 @@ async function failUntilOver(
   );
   const attempts: number[] = [];
   const timesMs: number[] = [];
-  bq.handle(U, (_, ctx) => {
+  bq.handle(SAMPLE_URN, (_, ctx) => {
     attempts.push(ctx.attempt);
     timesMs.push(performance.now());
     throw new Error("boom");
@@ -130,7 +130,7 @@ it("a record that no queue can have for its name fails, and says the limit", asy
   await channel.assertQueue(queue);
   await fixture.admin.put(queue, body);
   const { bq, seen } = fixture.client({ queue, maxAttempts: 1, deadLetter: true });
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new Error("boom");
   });
   const stop = new AbortController();
@@ -169,7 +169,7 @@ it("a delayed message for a full quorum queue waits until there is room", async 
     if (await fixture.admin.count(fixture.queue)) {
       taken.push(bodyOf(await fixture.admin.take(fixture.queue)));
     }
-    return taken.includes(B0);
+    return taken.includes(SAMPLE_BODY);
   });
 });
 

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue, type BabelQueueEvent } from "@bq/core";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { assertRetriesInWorker } from "../../full_queue.ts";
@@ -23,8 +23,8 @@ for (const type of ["classic", "quorum"]) {
       withFixture(broker(), async ({ admin, queue, transport }) => {
         const limit = { "x-max-length": 4, "x-overflow": "reject-publish" };
         await admin.declare(queue, { "x-queue-type": type, ...limit });
-        await admin.put(queue, B0);
-        const other = JSON.parse(B0);
+        await admin.put(queue, SAMPLE_BODY);
+        const other = JSON.parse(SAMPLE_BODY);
         other.meta.id = crypto.randomUUID();
         const fill = async (): Promise<void> => {
           while ((await admin.count(queue))! < 4) {
@@ -42,7 +42,7 @@ test(
   () =>
     withFixture(broker(), async ({ admin, queue, transport }) => {
       await admin.declare(queue, { "x-max-length": 100 });
-      for (let n = 0; n < 95; n++) await admin.put(queue, B0);
+      for (let n = 0; n < 95; n++) await admin.put(queue, SAMPLE_BODY);
       const events: BabelQueueEvent[] = [];
       const bq = new BabelQueue(transport(), {
         queue,

@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { delayQueueOf } from "@bq/rabbitmq";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { withFixture } from "../fixture.ts";
@@ -21,10 +21,10 @@ test(
   () =>
     withFixture(broker(), async ({ admin, client, queue }) => {
       const { bq, seen } = client({ retry: { baseMs: 1_000 }, maxAttempts: 3 });
-      bq.handle(U, (_, { attempt }) => {
+      bq.handle(SAMPLE_URN, (_, { attempt }) => {
         if (attempt < 3) throw new Error("the partner is busy");
       });
-      await bq.publish(U, {});
+      await bq.publish(SAMPLE_URN, {});
       const run = bq.run();
       await seen.waitFor("handled");
       await bq.stop();

@@ -16,7 +16,12 @@ import {
   startProxy,
   startRabbitmq,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0, b0, TP, U } from "../../../contract/vectors.ts";
+import {
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  SAMPLE_URN,
+  sampleBodyWith,
+} from "../../../contract/vectors.ts";
 import { context } from "../../../fixtures/context.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, withFixture } from "../fixture.ts";
@@ -26,7 +31,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 const QUORUM = { "x-queue-type": "quorum" };
 const NUMBERS = Array.from({ length: 20 }, (_, n) => `${n}`);
 const NUMBERED = NUMBERS.map((n) => ({ body: bytes(n) }));
@@ -57,13 +62,13 @@ async function behindProxy(work: (proxy: Proxy) => Promise<void>): Promise<void>
 
 it("a publish that no queue takes fails and says so, where nothing is declared", async (fixture) => {
   const { bq } = fixture.client({}, fixture.transport({ queues: "leave" }));
-  await assert.rejects(bq.publish(U, {}), (error: BabelQueueError) => {
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), (error: BabelQueueError) => {
     assert.equal(error.code, "publish_failed");
     assert.match(error.message, /could not route the message to a queue \(312 NO_ROUTE\)/);
     return true;
   });
   await fixture.admin.declare(fixture.queue);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal(await fixture.admin.count(fixture.queue), 1);
 });
 
@@ -85,9 +90,9 @@ it("only the unroutable publishes of a batch fail", async (fixture) => {
 
 it("a queue that was deleted is declared again by the next publish", async (fixture) => {
   const { bq } = fixture.client();
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   await fixture.admin.delete(fixture.queue);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal(await fixture.admin.count(fixture.queue), 1);
 });
 
@@ -159,10 +164,10 @@ it("a publish fails when its quorum queue does not start in ten seconds", async 
 it("a publish that the broker refuses fails, and the next one is independent", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
   const { bq } = fixture.client();
-  await bq.publish(U, {});
-  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /rejected/ });
+  await bq.publish(SAMPLE_URN, {});
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), { code: "publish_failed", message: /rejected/ });
   await fixture.admin.take(fixture.queue);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
 });
 
 it("after a message that was not confirmed no further one of the same call is sent", async (fixture) => {
@@ -183,7 +188,8 @@ it("after a message that was not confirmed no further one of the same call is se
 });
 
 /** The canonical body, that many bytes longer. */
-const grown = (by: number): Uint8Array => bytes(b0({ data: `"data":{"id":"${"x".repeat(by)}"}` }));
+const grown = (by: number): Uint8Array =>
+  bytes(sampleBodyWith({ data: `"data":{"id":"${"x".repeat(by)}"}` }));
 const MIB = 2 ** 20;
 
 for (
@@ -218,14 +224,17 @@ for (
 it("a publish whose confirmation was cut off is uncertain, and there once", async (fixture) => {
   await behindProxy(async (proxy) => {
     const { bq } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
-    await bq.publish(U, { n: 0 });
+    await bq.publish(SAMPLE_URN, { n: 0 });
     const cut = proxy.cutAnswer({
       request: (bytes) => latinText(bytes).includes(fixture.queue),
     });
-    await assert.rejects(bq.publish(U, { n: 1 }, { timeoutMs: 20_000 }), PublishUncertainError);
+    await assert.rejects(
+      bq.publish(SAMPLE_URN, { n: 1 }, { timeoutMs: 20_000 }),
+      PublishUncertainError,
+    );
     await cut;
     await eventually(async () => await fixture.admin.count(fixture.queue) === 2);
-    await bq.publish(U, { n: 2 });
+    await bq.publish(SAMPLE_URN, { n: 2 });
     assert.equal(await fixture.admin.count(fixture.queue), 3);
   });
 });
@@ -233,11 +242,13 @@ it("a publish whose confirmation was cut off is uncertain, and there once", asyn
 it("a publish waits for a lost connection, and fails when its time is over first", async (fixture) => {
   await behindProxy(async (proxy) => {
     const { bq, seen } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
-    await bq.publish(U, {});
+    await bq.publish(SAMPLE_URN, {});
     proxy.refuse();
     await seen.waitFor("disconnected");
-    await assert.rejects(bq.publish(U, {}, { timeoutMs: 1_000 }), { code: "publish_failed" });
-    const waiting = bq.publish(U, {}, { timeoutMs: 30_000 });
+    await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 1_000 }), {
+      code: "publish_failed",
+    });
+    const waiting = bq.publish(SAMPLE_URN, {}, { timeoutMs: 30_000 });
     proxy.resume();
     await waiting;
     assert.equal(await fixture.admin.count(fixture.queue), 2);
@@ -259,7 +270,7 @@ it("a URN too long for its property stands in the body alone", async (fixture) =
   const { transport } = await fixture.open();
   const urn = `urn:babel:${"ü".repeat(130)}`;
   await transport.publish(fixture.queue, [{
-    body: bytes(b0({ job: `"job":"${urn}"` })),
+    body: bytes(sampleBodyWith({ job: `"job":"${urn}"` })),
   }]);
   const message = await fixture.admin.take(fixture.queue);
   assert.equal(message.properties.type, undefined);
@@ -271,10 +282,16 @@ it("a header with a meaning for the broker is not published", async (fixture) =>
   const other = fixture.admin.queue();
   await fixture.admin.declare(other);
   const { bq } = fixture.client();
-  const headers = { CC: other, BCC: other, "x-death": "1", "x-delay": "5", traceparent: TP };
-  await bq.publish(U, {}, { headers });
+  const headers = {
+    CC: other,
+    BCC: other,
+    "x-death": "1",
+    "x-delay": "5",
+    traceparent: SAMPLE_TRACEPARENT,
+  };
+  await bq.publish(SAMPLE_URN, {}, { headers });
   const { traceparent, ...contract } = headersOf(await fixture.admin.take(fixture.queue));
-  assert.equal(traceparent, TP);
+  assert.equal(traceparent, SAMPLE_TRACEPARENT);
   assert.deepEqual(Object.keys(contract).sort(), [
     "x-attempts",
     "x-schema-version",
@@ -321,7 +338,10 @@ it("a raw body that is not an envelope has the slots that need none", async (fix
 
 it("headers with a reserved name are left out with one warning", async (fixture) => {
   const { transport, events } = await fixture.open();
-  const message = { body: bytes(B0), headers: { CC: "other", "x-delay": "5", tenant: "a" } };
+  const message = {
+    body: bytes(SAMPLE_BODY),
+    headers: { CC: "other", "x-delay": "5", tenant: "a" },
+  };
   await transport.publish(fixture.queue, [message, message]);
   const warnings = events.filter((event) => event.type === "warning");
   assert.deepEqual(warnings.map(({ code }) => code), ["headersDropped"]);

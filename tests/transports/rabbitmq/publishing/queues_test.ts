@@ -10,7 +10,7 @@ import { type ConnectionError, RetryAfterError } from "@bq/core";
 import { DELAYS_MS, quorumDelayQueueOf, type rabbitmq } from "@bq/rabbitmq";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, headersOf, ONE_MESSAGE, withFixture } from "../fixture.ts";
 
@@ -20,7 +20,7 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
 const QUORUM = { "x-queue-type": "quorum" } as const;
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 
 /** Fails one message so that it is delayed; returns the last events of the worker. */
 async function delayOnce(
@@ -28,10 +28,10 @@ async function delayOnce(
   transport: ReturnType<typeof rabbitmq>,
 ): Promise<void> {
   const { bq, seen } = client({ maxAttempts: 3 }, transport);
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new RetryAfterError(100);
   });
-  await bq.publish(U, {}, { queue });
+  await bq.publish(SAMPLE_URN, {}, { queue });
   await bq.consume(ONE_MESSAGE);
   await seen.waitFor("retried");
   await bq.close();
@@ -47,8 +47,8 @@ for (
   it(`an existing queue is used as it is: ${name}`, async ({ client, admin, queue }) => {
     await admin.declare(queue, args);
     const { bq, seen } = client();
-    bq.handle(U, () => {});
-    await bq.publish(U, {});
+    bq.handle(SAMPLE_URN, () => {});
+    await bq.publish(SAMPLE_URN, {});
     await bq.consume(ONE_MESSAGE);
     assert.equal(seen.of("handled").length, 1);
   });
@@ -61,10 +61,10 @@ it("a declaration with arguments is made, also for dead-letter records and delay
     { deadLetter: true, maxAttempts: 2 },
     fixture.transport({ arguments: given }),
   );
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw new RetryAfterError(100);
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   const stop = new AbortController();
   const run = bq.run({ signal: stop.signal });
   await seen.waitFor("deadLettered");
@@ -92,7 +92,7 @@ it("a declaration with arguments is made, also for dead-letter records and delay
 it("a declaration that the existing queue contradicts ends the work, and the error names the way out", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   const { bq } = fixture.client({}, fixture.transport({ arguments: QUORUM }));
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(bq.run(), (error: ConnectionError) => {
     assert.equal(error.fatal, true);
     assert.match(
@@ -106,9 +106,9 @@ it("a declaration that the existing queue contradicts ends the work, and the err
 it("'passive' declares nothing; a worker waits until the queue exists", async (fixture) => {
   const { admin, queue } = fixture;
   const { bq, seen } = fixture.client({}, fixture.transport({ queues: "passive" }));
-  bq.handle(U, () => {});
+  bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(
-    bq.publish(U, {}),
+    bq.publish(SAMPLE_URN, {}),
     /does not exist, and is not declared automatically because 'queues' is 'passive'/,
   );
   assert.equal(await admin.count(queue), null);
@@ -116,7 +116,7 @@ it("'passive' declares nothing; a worker waits until the queue exists", async (f
   const run = bq.run({ signal: stop.signal });
   await seen.waitFor("receiveFailed");
   await admin.declare(queue, QUORUM);
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   await seen.waitFor("handled");
   stop.abort();
   await run;
@@ -130,11 +130,11 @@ it("'leave' declares nothing, and the worker delays a retry locally", async (fix
     fixture.transport({ queues: "leave" }),
   );
   const timesMs: number[] = [];
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     timesMs.push(performance.now());
     if (timesMs.length === 1) throw new Error("boom");
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   const stop = new AbortController();
   const run = bq.run({ signal: stop.signal });
   await seen.waitFor("handled");
@@ -232,10 +232,10 @@ it("a retry through a delay exchange has the new delay, and a later one without 
   const transport = fixture.transport({ delay: { exchange }, queues: "leave" });
   const { bq } = fixture.client({ maxAttempts: 5 }, transport);
   let calls = 0;
-  bq.handle(U, () => {
+  bq.handle(SAMPLE_URN, () => {
     throw ++calls === 1 ? new RetryAfterError(2_000) : new Error("boom");
   });
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   await bq.consume(ONE_MESSAGE);
   await bq.consume(ONE_MESSAGE);
   await bq.close();

@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentRabbitmq,
   brokerOfFile,
@@ -29,13 +29,13 @@ for (const state of ["alive", "silent"]) {
         const { bq } = client({}, transport({ url: href }));
         const { now } = Date;
         try {
-          await bq.publish(U, {});
+          await bq.publish(SAMPLE_URN, {});
           if (state === "silent") {
             proxy.stall();
             proxy.resumeNew();
           }
           Date.now = () => now() + 70_000;
-          await bq.publish(U, {});
+          await bq.publish(SAMPLE_URN, {});
           assert.equal((await client().bq.size()).ready, 2);
         } finally {
           Date.now = now;

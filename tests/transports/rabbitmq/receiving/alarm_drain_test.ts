@@ -6,7 +6,7 @@
  */
 
 import assert from "node:assert/strict";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { withFixture } from "../fixture.ts";
@@ -17,9 +17,9 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const SHORT_OF = "{resource_limit, memory, node()}";
 const PAIRS = 15;
 const KINDS = [
-  { event: "retried", urn: U, options: { maxAttempts: 2 } },
+  { event: "retried", urn: SAMPLE_URN, options: { maxAttempts: 2 } },
   { event: "released", urn: "urn:other:kind", options: { onUnknownUrn: "release" } },
-  { event: "deadLettered", urn: U, options: { maxAttempts: 1, deadLetter: true } },
+  { event: "deadLettered", urn: SAMPLE_URN, options: { maxAttempts: 1, deadLetter: true } },
 ] as const;
 
 test(
@@ -30,14 +30,14 @@ test(
         const queue = admin.queue();
         const { bq, seen } = client({ ...kind.options, queue, prefetch: 2 });
         const failed = new Set<unknown>();
-        bq.handle(U, ({ n, fails }) => {
+        bq.handle(SAMPLE_URN, ({ n, fails }) => {
           if (!fails || failed.has(n)) return;
           failed.add(n);
           throw new Error("boom");
         });
         for (let n = 0; n < PAIRS; n++) {
           await bq.publish(kind.urn, { n, fails: true });
-          await bq.publish(U, { n });
+          await bq.publish(SAMPLE_URN, { n });
         }
         return { ...kind, queue, bq, seen };
       }));
@@ -47,7 +47,7 @@ test(
         for (const { bq, seen, event, urn } of workers) {
           await eventually(() => assert.equal(seen.of("handled").length, PAIRS, event));
           assert.equal(seen.of(event).length, 0, event);
-          if (urn !== U) bq.handle(urn, () => {});
+          if (urn !== SAMPLE_URN) bq.handle(urn, () => {});
         }
       } finally {
         await broker().ctl("eval", `rabbit_alarm:clear_alarm(${SHORT_OF}).`);

@@ -12,7 +12,13 @@
 
 import assert from "node:assert/strict";
 import { redrive } from "@bq/core/redrive";
-import { fill, idsOn, message, records, URN } from "../../../features/operations/records.ts";
+import {
+  deadLetterBodies,
+  idsOn,
+  publishBodies,
+  redrivenBody,
+  URN,
+} from "../../../features/operations/records.ts";
 import {
   absentRabbitmq,
   startRabbitmq,
@@ -23,7 +29,7 @@ import { type Fixture, withFixture } from "../fixture.ts";
 
 /** More than two rounds of 32 consumers. */
 const COUNT = 80;
-const MESSAGES = Array.from({ length: COUNT }, (_, n) => message(`m${n}`));
+const MESSAGES = Array.from({ length: COUNT }, (_, n) => redrivenBody(`m${n}`));
 const QUORUM = { "x-queue-type": "quorum" };
 const TIMEOUT_MS = 600_000;
 
@@ -45,7 +51,7 @@ async function countAfterRedrive(fixture: Fixture, url: string): Promise<number>
   const deadLetterQueue = `${fixture.queue}.dlq`;
   await fixture.admin.declare(deadLetterQueue, QUORUM);
   const { bq } = fixture.client({}, fixture.transport({ url }));
-  await fill(bq, deadLetterQueue, records(COUNT, fixture.queue));
+  await publishBodies(bq, deadLetterQueue, deadLetterBodies(COUNT, fixture.queue));
   await redrive(bq, deadLetterQueue);
   assert.equal(await finalCount(fixture, fixture.queue), COUNT);
   return await finalCount(fixture, deadLetterQueue);
@@ -53,7 +59,7 @@ async function countAfterRedrive(fixture: Fixture, url: string): Promise<number>
 
 async function countAfterBrowsing(fixture: Fixture, url: string): Promise<number> {
   const { bq } = fixture.client({}, fixture.transport({ url }));
-  await fill(bq, fixture.queue, MESSAGES);
+  await publishBodies(bq, fixture.queue, MESSAGES);
   await idsOn(bq, fixture.queue);
   return await finalCount(fixture, fixture.queue);
 }
@@ -65,7 +71,7 @@ async function countAfterWorker(
   receive: "get" | "consume",
 ): Promise<number> {
   const { bq } = fixture.client({ prefetch: 1 }, fixture.transport({ url, receive }));
-  await fill(bq, fixture.queue, MESSAGES);
+  await publishBodies(bq, fixture.queue, MESSAGES);
   const batchSizes: number[] = [];
   bq.handleBatch(URN, (items) => void batchSizes.push(items.length), {
     maxSize: COUNT,

@@ -10,7 +10,7 @@ import { systemClock } from "@bq/core/codec";
 import type { Clock, Delivery, SubscribeOptions } from "@bq/core/transport";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { bodyOf, type Fixture, headersOf, propertiesOf, withFixture } from "../fixture.ts";
 import { crash } from "../server_settings.ts";
@@ -23,7 +23,7 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 /** After two counted deliveries, the third one loses the message. */
 const LIMIT = 2;
 const QUORUM = { "x-queue-type": "quorum", "x-delivery-limit": LIMIT };
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 const never = (): Promise<never> => new Promise(() => {});
 
 /**
@@ -49,7 +49,10 @@ for (const receive of ["consume", "get"] as const) {
   it(`nothing is lost when a worker with unfinished handlers restarts 50 times, by '${receive}'`, async (fixture) => {
     const { admin, client, queue, transport } = fixture;
     await admin.declare(queue, QUORUM);
-    const bodies = Array.from({ length: 100 }, (_, n) => B0.replace('"id":7', `"id":${1_000 + n}`))
+    const bodies = Array.from(
+      { length: 100 },
+      (_, n) => SAMPLE_BODY.replace('"id":7', `"id":${1_000 + n}`),
+    )
       .sort();
     assert.equal(new Set(bodies).size, 100);
     const { bq: producer } = client();
@@ -61,7 +64,7 @@ for (const receive of ["consume", "get"] as const) {
         transport({ receive, pollIntervalMs: 50 }),
       );
       let started = 0;
-      bq.handle(U, () => (started++, never()));
+      bq.handle(SAMPLE_URN, () => (started++, never()));
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
       await eventually(() => started === 3, { timeoutMs: 30_000 });
@@ -91,7 +94,7 @@ it("a message that is returned often is a copy with all properties, and is not c
     expiration: "600000",
     messageId: "m",
     timestamp: 1_700_000_000,
-    type: U,
+    type: SAMPLE_URN,
     appId: "somebody",
   };
   await admin.put(queue, body, properties);
@@ -99,7 +102,7 @@ it("a message that is returned often is a copy with all properties, and is not c
   for (let round = 0; round < 8; round++) {
     const { bq } = client({ shutdownTimeoutMs: 0, clock });
     let started = 0;
-    bq.handle(U, () => (started++, never()));
+    bq.handle(SAMPLE_URN, () => (started++, never()));
     const stop = new AbortController();
     const run = bq.run({ queues: { [queue]: 2 }, signal: stop.signal });
     await eventually(() => started === 1, { timeoutMs: 30_000 });
@@ -108,7 +111,7 @@ it("a message that is returned often is a copy with all properties, and is not c
     await bq.close();
   }
   const found = [await admin.next(queue)];
-  assert.equal(bodyOf(found[0]!), B0);
+  assert.equal(bodyOf(found[0]!), SAMPLE_BODY);
   const { "x-delivery-count": counted = 0, "x-acquired-count": _acquired, ...headers } = headersOf(
     found[0]!,
   );
@@ -155,7 +158,7 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
   for (let restart = 0; restart < 4; restart++) {
     const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
     let runs = 0;
-    bq.handle(U, () => {
+    bq.handle(SAMPLE_URN, () => {
       runs++;
       throw new Error("boom");
     });
@@ -184,16 +187,16 @@ it("an explicit 'prefetch' is the window, on a quorum queue and on a classic one
     const queue = admin.queue();
     await admin.declare(queue, quorum ? QUORUM : {});
     const { bq } = client({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0, clock });
-    for (let n = 0; n < 60; n++) await admin.put(queue, B0);
+    for (let n = 0; n < 60; n++) await admin.put(queue, SAMPLE_BODY);
     let started = 0;
-    bq.handle(U, () => (started++, never()));
+    bq.handle(SAMPLE_URN, () => (started++, never()));
     const stop = new AbortController();
     const run = bq.run({ signal: stop.signal });
     await eventually(async () => started === 2 && await admin.count(queue) === 10, {
       timeoutMs: 30_000,
     });
     // The queue fills a window before it confirms a later publish.
-    await admin.put(queue, B0);
+    await admin.put(queue, SAMPLE_BODY);
     assert.equal(await admin.count(queue), 11);
     stop.abort();
     await run;
@@ -207,9 +210,9 @@ it("consume() with a window beyond the handlers takes all that is there, without
   for (const args of [QUORUM, {}]) {
     const queue = admin.queue();
     await admin.declare(queue, args);
-    for (let n = 0; n < 20; n++) await admin.put(queue, B0);
+    for (let n = 0; n < 20; n++) await admin.put(queue, SAMPLE_BODY);
     const { bq } = client({ queue, prefetch: 50, concurrency: 2, clock });
-    bq.handle(U, () => {});
+    bq.handle(SAMPLE_URN, () => {});
     assert.equal((await bq.consume({ waitMs: 0 })).handled, 20);
     await bq.close();
   }
@@ -218,11 +221,11 @@ it("consume() with a window beyond the handlers takes all that is there, without
 it("a copy that its queue refuses is written when there is room, and the stop waits for it", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue, { ...QUORUM, "x-max-length": 5, "x-overflow": "reject-publish" });
-  await admin.put(queue, B0);
+  await admin.put(queue, SAMPLE_BODY);
   await crash(fixture, LIMIT);
   const { bq, seen } = client({ shutdownTimeoutMs: 20_000, maxAttempts: 9 });
   let started = 0;
-  bq.handle(U, (_, { signal }) => {
+  bq.handle(SAMPLE_URN, (_, { signal }) => {
     started++;
     return new Promise((_, reject) => signal.addEventListener("abort", reject));
   });
@@ -245,7 +248,9 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
   await stopping;
   await run;
   await bq.close();
-  await eventually(async () => (await drain(fixture, queue)).includes(B0), { timeoutMs: 30_000 });
+  await eventually(async () => (await drain(fixture, queue)).includes(SAMPLE_BODY), {
+    timeoutMs: 30_000,
+  });
 });
 
 /** Receives the one message of the queue and requeues it, so many times. */
@@ -276,7 +281,7 @@ for (const ordersKeys of [false, true]) {
   // Contract: Q16.
   it(`a suspect stays one through 25 requeues, and only crashes end it; ordered keys: ${ordersKeys}`, async (fixture) => {
     await fixture.admin.declare(fixture.queue, { "x-queue-type": "quorum" });
-    await fixture.admin.put(fixture.queue, B0);
+    await fixture.admin.put(fixture.queue, SAMPLE_BODY);
     await crash(fixture, 10);
     for (const { crashes, headers } of await requeue(fixture, 25, { ordersKeys })) {
       assert.deepEqual({ crashes, headers: { ...headers } }, { crashes: 1, headers: {} });
@@ -290,7 +295,7 @@ for (const ordersKeys of [false, true]) {
 
 it("for a companion, the copy of a suspect is still a redelivery", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-queue-type": "quorum" });
-  await fixture.admin.put(fixture.queue, B0);
+  await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   await crash(fixture, 3);
   for (const { crashes, redelivered } of await requeue(fixture, 6, { countsCrashes: true })) {
     assert.deepEqual({ crashes, redelivered }, { crashes: undefined, redelivered: true });

@@ -15,7 +15,7 @@ import {
   startProxy,
   startRabbitmq,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, type FixtureTransport, withFixture } from "../fixture.ts";
 
@@ -24,7 +24,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
-const body: Uint8Array = bytes(B0);
+const body: Uint8Array = bytes(SAMPLE_BODY);
 
 interface Reader {
   readonly subscription: Subscription;
@@ -135,8 +135,8 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
     const transport = fixture.transport({ url: url.href, receive: "get", pollIntervalMs: 400 });
     const { bq } = fixture.client({ pollTimeoutMs: 50 }, transport);
     const handled: unknown[] = [];
-    bq.handle(U, ({ n }) => void handled.push(n));
-    await bq.publishMany([1, 2, 3].map((n) => ({ message: U, data: { n } })));
+    bq.handle(SAMPLE_URN, ({ n }) => void handled.push(n));
+    await bq.publishMany([1, 2, 3].map((n) => ({ message: SAMPLE_URN, data: { n } })));
     const stop = new AbortController();
     const run = bq.run({ signal: stop.signal });
     await eventually(() => handled.length === 3);
@@ -148,7 +148,7 @@ it("'get' fetches one message at a time, and asks an empty queue once an interva
       asked <= intervals + 1,
       `asked ${asked} times in ${intervals} intervals`,
     );
-    await bq.publish(U, { n: 4 });
+    await bq.publish(SAMPLE_URN, { n: 4 });
     await eventually(() => handled.length === 4);
     stop.abort();
     await run;
@@ -181,9 +181,9 @@ it("'get' returns its unsettled message when its subscription ends", async (fixt
 it("a queue is handled in the order of publishing", async (fixture) => {
   const { bq } = fixture.client({ concurrency: 1, prefetch: 50 });
   const handled: number[] = [];
-  bq.handle(U, ({ n }) => void handled.push(Number(n)));
+  bq.handle(SAMPLE_URN, ({ n }) => void handled.push(Number(n)));
   const numbers = Array.from({ length: 300 }, (_, n) => n);
-  await bq.publishMany(numbers.map((n) => ({ message: U, data: { n } })));
+  await bq.publishMany(numbers.map((n) => ({ message: SAMPLE_URN, data: { n } })));
   await bq.consume({ maxMessages: 300, waitMs: 30_000 });
   assert.deepEqual(handled, numbers);
 });

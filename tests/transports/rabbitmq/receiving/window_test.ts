@@ -13,7 +13,7 @@ import type { Delivery } from "@bq/core/transport";
 import { rabbitmq } from "@bq/rabbitmq";
 import amqp from "amqplib";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { text } from "../../../fixtures/bytes.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { destroySocket } from "../../../../transports/rabbitmq/internals.ts";
@@ -27,14 +27,17 @@ const numbers = (count: number): number[] => Array.from({ length: count }, (_, n
 const numberOf = (body: string): number => JSON.parse(body).data.n;
 
 async function fill(bq: BabelQueue, count: number): Promise<void> {
-  await bq.publishMany(numbers(count).map((n) => ({ message: U, data: { n } })));
+  await bq.publishMany(numbers(count).map((n) => ({ message: SAMPLE_URN, data: { n } })));
 }
 
 /** Returns the numbers of the next messages of a queue, in the order in which one handler gets them. */
 async function handledOf({ client }: Fixture, queue: string, maxMessages: number) {
   const seen: unknown[] = [];
   const { bq } = client({ queue });
-  await bq.handle(U, ({ n }) => void seen.push(n)).consume({ maxMessages, waitMs: 60_000 });
+  await bq.handle(SAMPLE_URN, ({ n }) => void seen.push(n)).consume({
+    maxMessages,
+    waitMs: 60_000,
+  });
   return seen;
 }
 
@@ -93,7 +96,7 @@ for (const type of ["classic", "quorum"]) {
       let widest = 0;
       for (const untilCount of [1_500, 3_000]) {
         const { bq } = client();
-        bq.handle(U, ({ n }) => {
+        bq.handle(SAMPLE_URN, ({ n }) => {
           widest = Math.max(widest, bq.health().queues[0]!.window ?? 0);
           if (seen.push(Number(n)) === untilCount) void bq.stop();
         });
@@ -187,7 +190,7 @@ for (const type of ["classic", "quorum"]) {
     await fill(client().bq, 1_500);
     const { bq, seen: events } = client({ stallAfterMs: 600 });
     const seen: unknown[] = [];
-    bq.handle(U, ({ n }) => {
+    bq.handle(SAMPLE_URN, ({ n }) => {
       seen.push(n);
       if (n !== 600 && n !== 800) return;
       // By the stall, a surplus has gone back.
@@ -208,7 +211,7 @@ for (const type of ["classic", "quorum"]) {
         const { bq } = client({ concurrency });
         await fill(bq, concurrency + 5);
         const ends: (() => void)[] = [];
-        bq.handle(U, () => new Promise<void>((resolve) => ends.push(resolve)));
+        bq.handle(SAMPLE_URN, () => new Promise<void>((resolve) => ends.push(resolve)));
         const run = bq.run();
         await eventually(() => ends.length === concurrency, PATIENT);
         void bq.stop();
@@ -236,7 +239,7 @@ for (const type of ["classic", "quorum"]) {
       await fill(bq, 60);
       const seen: unknown[] = [];
       bq.handleBatch(
-        U,
+        SAMPLE_URN,
         (items) => void seen.push(...items.map(({ data, ctx }) => [data.n, ctx.attempt])),
         {
           maxSize: 61,
@@ -254,7 +257,7 @@ for (const type of ["classic", "quorum"]) {
       }
       // One that comes in the moment of a pause would pass those that go back.
       await inWorker(60);
-      await bq.publish(U, { n: 60 });
+      await bq.publish(SAMPLE_URN, { n: 60 });
       await eventually(() => seen.length === 61, PATIENT);
       assert.deepEqual(seen, numbers(61).map((n) => [n, 1]));
     },
@@ -271,10 +274,10 @@ for (const type of ["classic", "quorum"]) {
       const [first, second] = [client({ concurrency: 2 }).bq, client({ concurrency: 2 }).bq];
       let hanging = 0;
       first.handle(
-        U,
+        SAMPLE_URN,
         ({ n }) => Number(n) < QUICK ? void handled.add(n) : (hanging++, slow.promise),
       );
-      second.handle(U, ({ n }) => void handled.add(n));
+      second.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
       void first.run();
       await eventually(() => hanging === 2, PATIENT);
       void second.run();
@@ -295,10 +298,14 @@ it(
     });
     await fill(bq, 40);
     const handled: number[] = [];
-    bq.handleBatch(U, (items) => void handled.push(...items.map(({ data }) => Number(data.n))), {
-      maxSize: 41,
-      maxWaitMs: 600_000,
-    });
+    bq.handleBatch(
+      SAMPLE_URN,
+      (items) => void handled.push(...items.map(({ data }) => Number(data.n))),
+      {
+        maxSize: 41,
+        maxWaitMs: 600_000,
+      },
+    );
     void bq.run();
     for (let pause = 0; pause < 25; pause++) {
       await eventually(() => bq.health().queues[0]?.inFlight === 40, PATIENT);
@@ -306,7 +313,7 @@ it(
       await seen.waitFor(() => seen.of("returned").length === 40 * (pause + 1), PATIENT);
       bq.resume();
     }
-    await bq.publish(U, { n: 40 });
+    await bq.publish(SAMPLE_URN, { n: 40 });
     await eventually(() => handled.length === 41, PATIENT);
     await bq.close();
     assert.deepEqual(handled.toSorted((a, b) => a - b), numbers(41));
@@ -331,7 +338,7 @@ for (const author of [0, 7]) {
         { deadLetter: true, concurrency: 10 },
         transport({ client: connection }),
       );
-      bq.handle(U, async ({ n }) => {
+      bq.handle(SAMPLE_URN, async ({ n }) => {
         // Its neighbours are still running.
         if (n !== author) await admin.count(queue);
         hasCrashed ||= n === author;
@@ -363,7 +370,7 @@ test(
       await fill(bq, 600);
       const slow = Promise.withResolvers<void>();
       const handled: unknown[] = [];
-      bq.handle(U, ({ n }) => (handled.push(n), n === 300 ? slow.promise : undefined));
+      bq.handle(SAMPLE_URN, ({ n }) => (handled.push(n), n === 300 ? slow.promise : undefined));
       void bq.run();
       // By then a surplus would have gone back.
       await seen.waitFor(() => seen.of("stalled").length > 0, PATIENT).finally(slow.resolve);
@@ -379,7 +386,7 @@ async function limitsOf(
   ...[options, transport]: Parameters<Fixture["client"]>
 ): Promise<string[]> {
   const { bq, seen } = client({ deadLetter: true, ...options }, transport);
-  await bq.handle(U, () => {}).consume({ maxMessages: 1, waitMs: 60_000 });
+  await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: 1, waitMs: 60_000 });
   await bq.close();
   assert.equal(seen.of("handled").length, 1);
   return seen.of("warning").filter(({ code }) => code === "promiseLimited")

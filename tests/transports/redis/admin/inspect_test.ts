@@ -9,13 +9,22 @@ import assert from "node:assert/strict";
 import type { Peeked } from "@bq/core/transport";
 import { latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
-import { B0, B1, B2, TP } from "../../../contract/vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+} from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { Fixture } from "../fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const FB0 = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B0 });
+const FB0 = JSON.stringify({
+  __bq_frame: 1,
+  headers: { traceparent: SAMPLE_TRACEPARENT },
+  body: SAMPLE_BODY,
+});
 
 async function peeked(fixture: Fixture, queue: string, max?: number): Promise<[string, string][]> {
   const seen: Peeked[] = [];
@@ -28,9 +37,9 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     await fixture.put({
-      ready: [B0, "not json"],
-      delayed: [{ member: B1, score: 5 }],
-      reserved: [{ member: B2, score: 6 }],
+      ready: [SAMPLE_BODY, "not json"],
+      delayed: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 5 }],
+      reserved: [{ member: BODY_AFTER_TWO_ATTEMPTS, score: 6 }],
       notify: 2,
     });
     const before = await fixture.look();
@@ -40,15 +49,15 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
       inFlight: 1,
     });
     assert.deepEqual(await peeked(fixture, fixture.queue), [
-      ["ready", B0],
+      ["ready", SAMPLE_BODY],
       ["ready", "not json"],
-      ["delayed", B1],
-      ["inFlight", B2],
+      ["delayed", BODY_AFTER_ONE_ATTEMPT],
+      ["inFlight", BODY_AFTER_TWO_ATTEMPTS],
     ]);
     assert.deepEqual(await peeked(fixture, fixture.queue, 3), [
-      ["ready", B0],
+      ["ready", SAMPLE_BODY],
       ["ready", "not json"],
-      ["delayed", B1],
+      ["delayed", BODY_AFTER_ONE_ATTEMPT],
     ]);
     assert.deepEqual(await fixture.look(), before);
   } finally {
@@ -59,19 +68,19 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
 test("peek() takes frames apart, legacy", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "legacy" });
   try {
-    await fixture.put({ ready: [FB0], processing: [B1, FB0] });
+    await fixture.put({ ready: [FB0], processing: [BODY_AFTER_ONE_ATTEMPT, FB0] });
     assert.deepEqual(await fixture.transport.size(fixture.queue), {
       ready: 1,
       delayed: 0,
       inFlight: 2,
     });
     assert.deepEqual(await peeked(fixture, fixture.queue), [
-      ["ready", B0],
-      ["inFlight", B1],
-      ["inFlight", B0],
+      ["ready", SAMPLE_BODY],
+      ["inFlight", BODY_AFTER_ONE_ATTEMPT],
+      ["inFlight", SAMPLE_BODY],
     ]);
     for await (const { headers } of fixture.transport.peek(fixture.queue, { max: 1 })) {
-      assert.deepEqual({ ...headers }, { traceparent: TP });
+      assert.deepEqual({ ...headers }, { traceparent: SAMPLE_TRACEPARENT });
     }
   } finally {
     await fixture.close();

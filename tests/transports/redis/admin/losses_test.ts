@@ -17,7 +17,7 @@ import {
 } from "../../../fixtures/brokers/mod.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { checkServer } from "../../../../transports/redis/connecting/server_checks.ts";
-import { confirm, seeFault, seeLoss, withTransports } from "../../findings.ts";
+import { publishConfirmed, waitForFault, waitForLoss, withTransports } from "../../findings.ts";
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -31,11 +31,11 @@ test(
   "a time to live deletes a queue",
   withTransports(async (open) => {
     const transport = await open(redis(broker().url));
-    await confirm(transport, "ttl.dlq", 2);
+    await publishConfirmed(transport, "ttl.dlq", 2);
     await run("EXPIRE", "ttl.dlq", "3600");
-    await seeFault(transport, "ttl", /^error expiry: the key 'ttl\.dlq' expires in/m);
+    await waitForFault(transport, "ttl", /^error expiry: the key 'ttl\.dlq' expires in/m);
     await run("PEXPIRE", "ttl.dlq", "1");
-    await seeLoss(transport, "ttl.dlq", 1);
+    await waitForLoss(transport, "ttl.dlq", 1);
   }),
   { ignore },
 );
@@ -46,12 +46,12 @@ test(
     const transport = await open(redis(broker().url));
     const bq = new BabelQueue(memory(), { companion: redisCompanion(broker().url), onEvent() {} });
     try {
-      await confirm(transport, "evicted", 2);
+      await publishConfirmed(transport, "evicted", 2);
       await run("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
       await run("CONFIG", "SET", "maxmemory", "1");
       await run("CONFIG", "SET", "maxmemory", "0");
-      await seeLoss(transport, "evicted", 1);
-      await seeFault(transport, "evicted", /^error eviction: /m);
+      await waitForLoss(transport, "evicted", 1);
+      await waitForFault(transport, "evicted", /^error eviction: /m);
       const findings = (await diagnose(bq)).filter(({ check }) => check.startsWith("companion"));
       assert.deepEqual(findings.map(({ check, level }) => [check, level]), [
         ["companionEviction", "error"],
@@ -69,12 +69,12 @@ test(
   "without an append-only file a crash loses a queue",
   withTransports(async (open) => {
     const before = await open(redis(broker().url));
-    await confirm(before, "crashed", 2);
-    await seeFault(before, "crashed", /^warning persistence: /m);
+    await publishConfirmed(before, "crashed", 2);
+    await waitForFault(before, "crashed", /^warning persistence: /m);
     await before.close();
     await broker().kill();
     await broker().restart();
-    await seeLoss(await open(redis(broker().url)), "crashed", 1);
+    await waitForLoss(await open(redis(broker().url)), "crashed", 1);
   }),
   { ignore },
 );

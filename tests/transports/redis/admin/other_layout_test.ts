@@ -7,7 +7,7 @@
 
 import assert from "node:assert/strict";
 import { redis } from "@bq/redis";
-import { B0, B1, U } from "../../../contract/vectors.ts";
+import { BODY_AFTER_ONE_ATTEMPT, SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -28,9 +28,9 @@ for (const [from, to] of [["legacy", "zset"], ["zset", "legacy"]] as const) {
         const numbers = Array.from({ length: 250 }, (_, n) => n);
         const { bq: before } = fixture.clientOn(redis({ url: broker().url, layout: from }));
         await before.publishMany(
-          numbers.map((n) => ({ message: U, data: { n }, headers: { a: "b" } })),
+          numbers.map((n) => ({ message: SAMPLE_URN, data: { n }, headers: { a: "b" } })),
         );
-        if (from === "zset") await before.publish(U, { n: -2 }, { delayMs: 3_600_000 });
+        if (from === "zset") await before.publish(SAMPLE_URN, { n: -2 }, { delayMs: 3_600_000 });
         const left = from === "zset" ? 1 : 0;
 
         const transport = redis({ url: broker().url, layout: to });
@@ -38,11 +38,11 @@ for (const [from, to] of [["legacy", "zset"], ["zset", "legacy"]] as const) {
         const handled: unknown[] = [];
         const warned = (): string | undefined =>
           seen.of("warning").find(({ code }) => code === "foreignPrefix")?.message;
-        bq.handle(U, async ({ n }, { attempt }) => {
+        bq.handle(SAMPLE_URN, async ({ n }, { attempt }) => {
           await eventually(() => warned() !== undefined);
           handled.push([n, attempt]);
         });
-        await bq.publish(U, { n: -1 });
+        await bq.publish(SAMPLE_URN, { n: -1 });
         const run = bq.run();
         await eventually(() => handled.length === 1);
         assert.match(
@@ -72,7 +72,7 @@ test(
       const server = await RespClient.connect(broker().port);
       fixture.onClose(() => server.close());
       const { bq } = fixture.clientOn(redis(broker().url));
-      for (let n = 0; n < 3; n++) await bq.publish(U, { n });
+      for (let n = 0; n < 3; n++) await bq.publish(SAMPLE_URN, { n });
       const before = await server.list("LRANGE", fixture.queue, 0, -1);
       await server.call("SET", `queues:${fixture.queue}`, "no list");
       const transport = await fixture.opened(redis({ url: broker().url, layout: "zset" }));
@@ -90,15 +90,15 @@ test(
       fixture.onClose(() => server.close());
       const processing = `${fixture.queue}:processing`;
       const token = "a".repeat(32);
-      await server.call("RPUSH", processing, B0, B1);
-      await server.call("ZADD", `${processing}:deadlines`, 1, `${token}:${B0}`);
+      await server.call("RPUSH", processing, SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT);
+      await server.call("ZADD", `${processing}:deadlines`, 1, `${token}:${SAMPLE_BODY}`);
       const transport = await fixture.opened(
         redis({ url: broker().url, layout: "zset", prefix: "" }),
       );
 
       assert.deepEqual(await transport.moveFromOtherLayout(fixture.queue), { moved: 1, left: 1 });
 
-      assert.deepEqual(await server.list("LRANGE", fixture.queue, 0, -1), [B0]);
+      assert.deepEqual(await server.list("LRANGE", fixture.queue, 0, -1), [SAMPLE_BODY]);
     }),
   { ignore },
 );

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import type { Peeked, Transport } from "@bq/core/transport";
 import { stats, whyEmpty } from "@bq/core/operations";
 import { redis, transportFromUrl } from "@bq/redis";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import {
   absentRedis,
   brokerOfFile,
@@ -55,16 +55,16 @@ onServer(
     const legacy = await open(transportFromUrl(url));
     const zset = await open(transportFromUrl(`${url}?layout=zset&prefix=s[1]:`));
     const prefixed = await open(transportFromUrl(`${url}?keyPrefix=app:`));
-    await legacy.publish("framed", [{ body: bytes(B0), headers: { tenant: "7" } }]);
+    await legacy.publish("framed", [{ body: bytes(SAMPLE_BODY), headers: { tenant: "7" } }]);
     await legacy.publish("orders.dlq", [{ body: bytes("poison") }]);
-    await server.call("RPUSH", "busy:processing", B0);
-    await zset.publish("now", [{ body: bytes(B0) }]);
-    await zset.publish("later", [{ body: bytes(B0), delayMs: 60_000 }]);
+    await server.call("RPUSH", "busy:processing", SAMPLE_BODY);
+    await zset.publish("now", [{ body: bytes(SAMPLE_BODY) }]);
+    await zset.publish("later", [{ body: bytes(SAMPLE_BODY), delayMs: 60_000 }]);
     await server.call("RPUSH", "recent-logins", "anna", '{"data":1}');
     await server.call("ZADD", "s[1]:scores:delayed", 1, "anna");
     assert.deepEqual(await names(legacy), ["busy", "framed", "orders.dlq"]);
     assert.deepEqual(await names(zset), ["later", "now"]);
-    await prefixed.publish("mail", [{ body: bytes(B0) }]);
+    await prefixed.publish("mail", [{ body: bytes(SAMPLE_BODY) }]);
     assert.deepEqual(await names(prefixed), ["mail"]);
   },
 );
@@ -130,8 +130,8 @@ onServer("remove() works when the memory of the server is full", async (server, 
 onServer(
   "the documented user may operate, and one without a command loses nothing",
   async (server, url, open) => {
-    await server.call("RPUSH", "q", B0, "b", B0);
-    await server.call("RPUSH", "hidden", B0);
+    await server.call("RPUSH", "q", SAMPLE_BODY, "b", SAMPLE_BODY);
+    await server.call("RPUSH", "hidden", SAMPLE_BODY);
     const rules = "reset on >secret ~q* +@read +@write +@scripting +@connection -@dangerous +info"
       .split(" ");
     await server.call("ACL", "SETUSER", "operator", ...rules);
@@ -148,7 +148,7 @@ onServer(
     for (const command of ["lset", "lrem"]) {
       await server.call("ACL", "SETUSER", "operator", ...rules, `-${command}`);
       await assert.rejects(transport.remove!("q", seen), /Cannot remove from 'q'/);
-      assert.deepEqual(texts(await all(transport)), [B0, "b", B0]);
+      assert.deepEqual(texts(await all(transport)), [SAMPLE_BODY, "b", SAMPLE_BODY]);
     }
     assert.match((await faultsOf(transport, "q")).at(-1)!, /^error permissions: .*LREM q/);
     await server.call("ACL", "SETUSER", "operator", ...rules);
@@ -160,8 +160,8 @@ onServer(
   "diagnose() names eviction, the clock, and the wrong layout or prefix",
   async (server, url, open) => {
     const zset = await open(redis({ url, layout: "zset", prefix: "shop:" }));
-    await zset.publish("orders", [{ body: bytes(B0) }]);
-    await server.call("RPUSH", "mail", B0);
+    await zset.publish("orders", [{ body: bytes(SAMPLE_BODY) }]);
+    await server.call("RPUSH", "mail", SAMPLE_BODY);
     assertFaults(await faultsOf(zset, "orders"), NO_AOF);
     assertFaults(
       await faultsOf(zset, "mail"),

@@ -21,7 +21,7 @@ import { bunRedis, IS_BUN } from "../../../fixtures/bun_clients.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
 import { DenoRedisShape } from "../deno_redis_client.ts";
-import { ask } from "../harness.ts";
+import { queryRedis } from "../harness.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
@@ -124,7 +124,7 @@ test(
 );
 
 test("Bun.redis: a wrong password is named", async () => {
-  await ask(broker(), "", "ACL", "SETUSER", "worker", "on", ">right", "~*", "+@all");
+  await queryRedis(broker(), "", "ACL", "SETUSER", "worker", "on", ">right", "~*", "+@all");
   const client = bunRedis(`redis://worker:wrong@127.0.0.1:${broker().port}`);
   const bq = new BabelQueue(redis({ client }));
   await assert.rejects(bq.connect(), { code: "connection", message: /WRONGPASS/ });
@@ -132,7 +132,7 @@ test("Bun.redis: a wrong password is named", async () => {
 }, onBun);
 
 test("Bun.redis: a refused database ends the worker with the reason", async () => {
-  await ask(broker(), "", "ACL", "SETUSER", "first", "on", ">pw", "~*", "+@all", "-select");
+  await queryRedis(broker(), "", "ACL", "SETUSER", "first", "on", ">pw", "~*", "+@all", "-select");
   const address = `127.0.0.1:${broker().port}`;
   const cases = [[`${address}/99999`, /DB index/], [`first:pw@${address}/3`, /NOPERM/]] as const;
   for (const [url, message] of cases) {

@@ -12,7 +12,7 @@ import { freshQueue } from "../../../fixtures/queue_fixture.ts";
 import { latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, RespClient, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { counter } from "../counters.ts";
+import { readInfoCounter } from "../counters.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
@@ -71,7 +71,7 @@ test("publishes and settles wait while a slot moves, and every handler runs once
     await eventually(async () => {
       const pattern = /^errorstat_TRYAGAIN:count=(\d+)/;
       const counts = await Promise.all(
-        nodes.map(({ client }) => counter(client, "errorstats", pattern)),
+        nodes.map(({ client }) => readInfoCounter(client, "errorstats", pattern)),
       );
       return counts.reduce((sum, count) => sum + count) >= REFUSALS;
     });

@@ -13,7 +13,7 @@ import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { recorder } from "@bq/core/testing";
 import { redis } from "@bq/redis";
-import { U } from "../../../contract/vectors.ts";
+import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { bunRedis, IS_BUN } from "../../../fixtures/bun_clients.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -51,8 +51,10 @@ for (const name of IS_BUN ? ["ioredis", "Bun.redis"] : ["ioredis"]) {
         onEvent: seen,
       });
       try {
-        await bq.publish(U, { text: "x".repeat(15_000 * BYTES_PER_MS) }, { timeoutMs: 120_000 });
-        void bq.handle(U, () => {}).run();
+        await bq.publish(SAMPLE_URN, { text: "x".repeat(15_000 * BYTES_PER_MS) }, {
+          timeoutMs: 120_000,
+        });
+        void bq.handle(SAMPLE_URN, () => {}).run();
         await eventually(() => seen.of("handled").length > 0, { timeoutMs: 120_000 });
         const { ready, inFlight } = await bq.size();
         assert.deepEqual(

@@ -21,7 +21,7 @@ import {
 } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { randomBytes } from "../fixture.ts";
-import { counter } from "../counters.ts";
+import { readInfoCounter } from "../counters.ts";
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -63,7 +63,7 @@ async function untilRoleCheck(): Promise<void> {
   const server = await RespClient.connect(broker().port);
   let own = 0;
   const checks = async (): Promise<number> =>
-    await counter(server, "commandstats", /^cmdstat_info:calls=(\d+)/) - own++;
+    await readInfoCounter(server, "commandstats", /^cmdstat_info:calls=(\d+)/) - own++;
   try {
     const before = await checks();
     await eventually(async () => await checks() > before);
@@ -168,7 +168,7 @@ for (const layout of ["zset", "legacy"] as const) {
         await Promise.race([work, eventually(() => handled.length === 1)]);
         // This one comes to a worker that waits on its blocking connection.
         await eventually(async () =>
-          await counter(server, "clients", /^blocked_clients:(\d+)/) > 0
+          await readInfoCounter(server, "clients", /^blocked_clients:(\d+)/) > 0
         );
         await bq.publish(URN, { n: 1 });
         await Promise.race([work, eventually(() => handled.length === 2)]);

@@ -13,7 +13,12 @@ import { redisHttp, type RedisHttpOptions } from "@bq/redis/http";
 import { Redis as Upstash } from "@upstash/redis/cloudflare";
 import { classifyFailure } from "../../../../outbox/rows.ts";
 import { HttpConnection } from "../../../../transports/redis/http/connection.ts";
-import { B0, B1, B2, U } from "../../../contract/vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_URN,
+} from "../../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { context } from "../../../fixtures/context.ts";
@@ -62,10 +67,10 @@ for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }]
       });
       await bridge.redis.call("FLUSHALL");
       const outcomes = await transport.publish("shop", [
-        { body: bytes(B0) },
-        { body: bytes(B1), headers: { tenant: "ž" } },
+        { body: bytes(SAMPLE_BODY) },
+        { body: bytes(BODY_AFTER_ONE_ATTEMPT), headers: { tenant: "ž" } },
         { body: bytes("\ufeff\0é😀\\") },
-        { body: bytes(B2), delayMs: zset ? 1_500 : 0 },
+        { body: bytes(BODY_AFTER_TWO_ATTEMPTS), delayMs: zset ? 1_500 : 0 },
       ]);
       assert.ok(outcomes.every(({ status }) => status === "confirmed"));
       const keys = (await bridge.redis.list("KEYS", "*")).sort();
@@ -86,11 +91,11 @@ for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }]
     async (bridge, fixture) => {
       const numbers = Array.from({ length: 50 }, (_, n) => n);
       const producer = fixture.clientOn(over(bridge, options)).bq;
-      await producer.publishMany(numbers.map((n) => ({ message: U, data: { n } })));
+      await producer.publishMany(numbers.map((n) => ({ message: SAMPLE_URN, data: { n } })));
       assert.equal(bridge.commands.length, 1);
       const handled: unknown[] = [];
       const { bq } = fixture.clientOn(redis({ url: broker().url, ...options }));
-      await bq.handle(U, ({ n }) => handled.push(n)).consume({ waitMs: 0 });
+      await bq.handle(SAMPLE_URN, ({ n }) => handled.push(n)).consume({ waitMs: 0 });
       assert.deepEqual(handled, numbers);
     },
   );
@@ -98,10 +103,15 @@ for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }]
 
 httpTest("a body that is not UTF-8 fails alone", async (bridge, fixture) => {
   const transport = await fixture.opened(over(bridge));
-  const messages = [bytes(B0), Uint8Array.of(0xff), bytes(B1)].map((body) => ({ body }));
+  const messages = [bytes(SAMPLE_BODY), Uint8Array.of(0xff), bytes(BODY_AFTER_ONE_ATTEMPT)].map((
+    body,
+  ) => ({ body }));
   const outcomes = await transport.publish(fixture.queue, messages);
   assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
-  assert.deepEqual(await bridge.redis.list("LRANGE", fixture.queue, 0, -1), [B0, B1]);
+  assert.deepEqual(await bridge.redis.list("LRANGE", fixture.queue, 0, -1), [
+    SAMPLE_BODY,
+    BODY_AFTER_ONE_ATTEMPT,
+  ]);
 });
 
 httpTest("each answer has its outcome, and only throttling is retried", async (bridge, fixture) => {
@@ -116,14 +126,17 @@ httpTest("each answer has its outcome, and only throttling is retried", async (b
   ] as const;
   for (const [status, body, code] of answers) {
     bridge.faults.push(new Response(body, { status }));
-    await assert.rejects(bq.publish(U, {}), { code }, `${status} ${body}`);
+    await assert.rejects(bq.publish(SAMPLE_URN, {}), { code }, `${status} ${body}`);
   }
   bridge.faults.push(new Response("", { status: 429 }), new Response("", { status: 429 }));
-  await bq.publish(U, {});
+  await bq.publish(SAMPLE_URN, {});
   assert.equal(await bridge.redis.call("LLEN", fixture.queue), 1);
   await bridge.redis.call("SET", fixture.queue, "text");
-  await assert.rejects(bq.publish(U, {}), { code: "publish_failed", message: /WRONGTYPE/ });
-  await assert.rejects(bq.publish(U, {}, { delayMs: 1 }), { code: "unsupported" });
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), {
+    code: "publish_failed",
+    message: /WRONGTYPE/,
+  });
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 1 }), { code: "unsupported" });
   await assert.rejects(
     bq.run(),
     /'@bq\/redis\/http' can only publish; to run a worker, use '@bq\/redis'/,
@@ -135,10 +148,13 @@ httpTest("a function follows a rotated token, and a fixed token fails", async (b
   const credentials = () => ++calls === 2 ? Promise.reject(new Error("vault down")) : bridge;
   const rotating = fixture.clientOn(over(bridge, { credentials })).bq;
   const fixed = fixture.clientOn(over(bridge)).bq;
-  await rotating.publish(U, {});
+  await rotating.publish(SAMPLE_URN, {});
   bridge.token = "second-token";
-  await rotating.publish(U, {});
-  await assert.rejects(fixed.publish(U, {}), { fatal: true, message: /401: check the token/ });
+  await rotating.publish(SAMPLE_URN, {});
+  await assert.rejects(fixed.publish(SAMPLE_URN, {}), {
+    fatal: true,
+    message: /401: check the token/,
+  });
   assert.deepEqual([calls, bridge.commands.length], [3, 2]);
 });
 
@@ -185,7 +201,7 @@ httpTest("a gateway without a route is an outage for the outbox", async (bridge,
   const { bq } = fixture.clientOn(over(bridge));
   for (const status of [302, 404, 405, 413]) {
     bridge.faults.push(new Response("", { status }));
-    const error = await bq.publish(U, {}).catch((error) => error);
+    const error = await bq.publish(SAMPLE_URN, {}).catch((error) => error);
     assert.equal(classifyFailure(error, true) === "outage", status !== 413, `${status}`);
   }
 });

@@ -13,7 +13,12 @@ import { reemit } from "@bq/core/codec";
 import { redis } from "@bq/redis";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
-import { B0, b0, B1, TP } from "../../../contract/vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  sampleBodyWith,
+} from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { Fixture, type FixtureOptions, utf8 } from "../fixture.ts";
 import { TokenPin } from "../token_pin.ts";
@@ -23,7 +28,11 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const NOW = 1_760_000_000;
 const T1 = "0123456789abcdef0123456789abcdef";
 const T2 = "fedcba9876543210fedcba9876543210";
-const FB0 = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B0 });
+const FB0 = JSON.stringify({
+  __bq_frame: 1,
+  headers: { traceparent: SAMPLE_TRACEPARENT },
+  body: SAMPLE_BODY,
+});
 
 function vector(
   name: string,
@@ -70,34 +79,34 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
 
 // Contract: C306, C310, R80.
 vector("a publish appends the body, framed when there are headers", async (fixture) => {
-  const headers = { traceparent: TP };
-  await fixture.transport.publish(fixture.queue, [{ body: bytes(B0) }, {
-    body: bytes(B0),
+  const headers = { traceparent: SAMPLE_TRACEPARENT };
+  await fixture.transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
+    body: bytes(SAMPLE_BODY),
     headers,
   }]);
-  assert.deepEqual((await fixture.look()).ready, [B0, FB0]);
+  assert.deepEqual((await fixture.look()).ready, [SAMPLE_BODY, FB0]);
   assert.equal(FB0.length, 388);
 });
 
 // Contract: C162, R62.
 vector("a delayed publish is refused and writes nothing", async (fixture) => {
-  const messages = [{ body: bytes(B0) }, { body: bytes(B0), delayMs: 1 }];
+  const messages = [{ body: bytes(SAMPLE_BODY) }, { body: bytes(SAMPLE_BODY), delayMs: 1 }];
   await assert.rejects(fixture.transport.publish(fixture.queue, messages), { code: "unsupported" });
   assert.deepEqual((await fixture.look()).ready, []);
 });
 
 // Contract: C321, R60.
 vector("a reserve moves the job and writes its deadline", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   fixture.now = NOW + 0.9;
   const delivery = await fixture.reserveOne();
-  assert.equal(latinText(delivery.body), B0);
+  assert.equal(latinText(delivery.body), SAMPLE_BODY);
   const { ready, processing, deadlines } = await fixture.look();
   assert.deepEqual(ready, []);
-  assert.deepEqual(processing, [B0]);
+  assert.deepEqual(processing, [SAMPLE_BODY]);
   assert.match(deadlines[0]!.member, /^[0-9a-f]{32}:/);
   assert.deepEqual(deadlines.map(({ member, score }) => [member.slice(33), score]), [
-    [B0, NOW + 90],
+    [SAMPLE_BODY, NOW + 90],
   ]);
 });
 
@@ -109,14 +118,14 @@ vector("a reserve on an empty queue writes nothing", async (fixture) => {
 
 // Contract: R63.
 vector("first in, first out", async (fixture) => {
-  await fixture.put({ ready: [B0, "X", "Y"] });
-  assert.equal(latinText((await fixture.reserveOne()).body), B0);
+  await fixture.put({ ready: [SAMPLE_BODY, "X", "Y"] });
+  assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
   assert.deepEqual((await fixture.reserve(5)).map(({ body }) => latinText(body)), ["X", "Y"]);
-  assert.deepEqual((await fixture.look()).processing, [B0, "X", "Y"]);
+  assert.deepEqual((await fixture.look()).processing, [SAMPLE_BODY, "X", "Y"]);
 });
 
 vector("the second ack touches nothing", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   assert.equal(await ack(fixture, delivery), "settled");
   const { processing, deadlines } = await fixture.look();
@@ -126,10 +135,10 @@ vector("the second ack touches nothing", async (fixture) => {
 
 // Contract: R85.
 vector("a late ack leaves another worker's identical copy", async (fixture, tokens) => {
-  const late = await tokens.reserve(fixture, T1, B0);
+  const late = await tokens.reserve(fixture, T1, SAMPLE_BODY);
   await fixture.put({
-    processing: [B0],
-    deadlines: [{ member: `${T2}:${B0}`, score: NOW + 90 }],
+    processing: [SAMPLE_BODY],
+    deadlines: [{ member: `${T2}:${SAMPLE_BODY}`, score: NOW + 90 }],
   });
   const before = await fixture.look();
   assert.equal(await ack(fixture, late), "expired");
@@ -137,23 +146,26 @@ vector("a late ack leaves another worker's identical copy", async (fixture, toke
 });
 
 vector("malformed members only lose their deadline", async (fixture) => {
-  const malformed = [`zz:${B0}`, `${T1}${B0}`, `${T1.slice(1)}:${B0}`];
+  const malformed = [`zz:${SAMPLE_BODY}`, `${T1}${SAMPLE_BODY}`, `${T1.slice(1)}:${SAMPLE_BODY}`];
   await fixture.put({
-    processing: [B0],
+    processing: [SAMPLE_BODY],
     deadlines: malformed.map((member) => ({ member, score: 1 })),
   });
   await fixture.migrate();
   assert.deepEqual(await fixture.look(), {
     ...EMPTY,
-    processing: [B0],
+    processing: [SAMPLE_BODY],
   });
 });
 
 vector("the sweep accepts any characters in a token", async (fixture) => {
   const token = "Z".repeat(32);
-  await fixture.put({ processing: [B0], deadlines: [{ member: `${token}:${B0}`, score: 1 }] });
+  await fixture.put({
+    processing: [SAMPLE_BODY],
+    deadlines: [{ member: `${token}:${SAMPLE_BODY}`, score: 1 }],
+  });
   await fixture.migrate();
-  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [B0] });
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [SAMPLE_BODY] });
 });
 
 vector("the sweep removes an orphan and requeues nothing", async (fixture) => {
@@ -166,11 +178,11 @@ vector("the sweep removes an orphan and requeues nothing", async (fixture) => {
 vector("the sweep moves a message to the tail, unchanged and uncounted", async (fixture) => {
   await fixture.put({
     ready: ["X"],
-    processing: [B1],
-    deadlines: [{ member: `${T1}:${B1}`, score: 1 }],
+    processing: [BODY_AFTER_ONE_ATTEMPT],
+    deadlines: [{ member: `${T1}:${BODY_AFTER_ONE_ATTEMPT}`, score: 1 }],
   });
   await fixture.migrate();
-  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", B1] });
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", BODY_AFTER_ONE_ATTEMPT] });
   await fixture.reserveOne();
   assert.deepEqual({ ...(await fixture.reserveOne()).counting }, {});
 });
@@ -196,10 +208,10 @@ vector("a raw value begins behind the first colon", async (fixture) => {
 });
 
 vector("a retry goes to the tail, whatever delay it has", async (fixture) => {
-  await fixture.put({ ready: [B0, "X"] });
+  await fixture.put({ ready: [SAMPLE_BODY, "X"] });
   const delivery = await fixture.reserveOne();
   assert.equal(await retry(fixture, delivery, 1), "settled");
-  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", B1] });
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: ["X", BODY_AFTER_ONE_ATTEMPT] });
 });
 
 // Contract: C308, R82, R83.
@@ -207,27 +219,31 @@ vector("a retry keeps its headers, a return keeps every byte", async (fixture) =
   const spaced = FB0.replace('"headers":', '"headers": ');
   await fixture.put({ ready: [spaced] });
   const delivery = await fixture.reserveOne();
-  assert.deepEqual({ ...delivery.headers }, { traceparent: TP });
-  assert.equal(latinText(delivery.body), B0);
+  assert.deepEqual({ ...delivery.headers }, { traceparent: SAMPLE_TRACEPARENT });
+  assert.equal(latinText(delivery.body), SAMPLE_BODY);
   assert.equal(
     await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
     "settled",
   );
   assert.deepEqual((await fixture.look()).ready, [spaced]);
   await retry(fixture, await fixture.reserveOne(), 1);
-  const framed = JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B1 });
+  const framed = JSON.stringify({
+    __bq_frame: 1,
+    headers: { traceparent: SAMPLE_TRACEPARENT },
+    body: BODY_AFTER_ONE_ATTEMPT,
+  });
   assert.deepEqual((await fixture.look()).ready, [framed]);
 });
 
 vector(
   "only the owner of the reservation writes the record, once",
   async (fixture, tokens) => {
-    await fixture.put({ ready: [B0] });
+    await fixture.put({ ready: [SAMPLE_BODY] });
     const delivery = await fixture.reserveOne();
     assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
     assert.deepEqual(await fixture.records(), ['{"record":1}']);
     assert.deepEqual(await fixture.look(), EMPTY);
-    const late = await tokens.reserve(fixture, T1, B0);
+    const late = await tokens.reserve(fixture, T1, SAMPLE_BODY);
     assert.equal(await deadLetter(fixture, late, '{"record":2}'), "expired");
     assert.deepEqual(await fixture.records(), ['{"record":1}']);
   },
@@ -235,7 +251,7 @@ vector(
 
 // Contract: R76.
 vector("the sweep recovers a message whose record cannot be written", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const before = await fixture.look();
   await fixture.server.call("SET", fixture.deadLetterKey, "no list");
@@ -243,7 +259,7 @@ vector("the sweep recovers a message whose record cannot be written", async (fix
   assert.deepEqual(await fixture.look(), before);
   fixture.now = NOW + 90;
   await fixture.migrate();
-  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [B0] });
+  assert.deepEqual(await fixture.look(), { ...EMPTY, ready: [SAMPLE_BODY] });
 });
 
 for (
@@ -282,9 +298,9 @@ for (
 // Contract: R79.
 vector("requeueUnexpiring() requeues messages without a deadline", async (fixture) => {
   await fixture.put({
-    processing: [B0, "kept"],
+    processing: [SAMPLE_BODY, "kept"],
     deadlines: [
-      { member: `${T2}:${B0}`, score: Infinity },
+      { member: `${T2}:${SAMPLE_BODY}`, score: Infinity },
       { member: `${T1}:GONE`, score: Infinity },
       { member: `${T1}:kept`, score: NOW + 90 },
     ],
@@ -292,7 +308,7 @@ vector("requeueUnexpiring() requeues messages without a deadline", async (fixtur
   assert.equal(await fixture.transport.requeueUnexpiring(fixture.queue), 2);
   assert.deepEqual(await fixture.look(), {
     ...EMPTY,
-    ready: [B0],
+    ready: [SAMPLE_BODY],
     processing: ["kept"],
     deadlines: [{ member: `${T1}:kept`, score: NOW + 90 }],
   });
@@ -328,13 +344,13 @@ vector("a token that the server did not use serves the next reservation", async 
 });
 
 vector("retryAfterMs null writes +inf, and that is never swept", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   assert.equal(delivery.leaseUntilMs, undefined);
   assert.equal((await fixture.look()).deadlines[0]!.score, Infinity);
   fixture.now = 9_999_999_999;
   await fixture.migrate();
-  assert.deepEqual((await fixture.look()).processing, [B0]);
+  assert.deepEqual((await fixture.look()).processing, [SAMPLE_BODY]);
   assert.equal((await fixture.subscription()).extend, undefined);
   assert.equal(await ack(fixture, delivery), "settled");
 }, { retryAfterMs: null });
@@ -350,16 +366,16 @@ vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
 });
 
 vector("two copies of one message are two reservations", async (fixture) => {
-  await fixture.put({ ready: [B0, B0] });
+  await fixture.put({ ready: [SAMPLE_BODY, SAMPLE_BODY] });
   const [first, second] = await fixture.reserve(2);
   assert.equal(await ack(fixture, first!), "settled");
-  assert.deepEqual((await fixture.look()).processing, [B0]);
+  assert.deepEqual((await fixture.look()).processing, [SAMPLE_BODY]);
   assert.equal(await ack(fixture, second!), "settled");
   assert.deepEqual(await fixture.look(), EMPTY);
 });
 
 vector("non-ASCII bodies keep their bytes inside a frame", async (fixture) => {
-  const body = b0({ data: '"data":{"name":"größe/\u2028✓"}' });
+  const body = sampleBodyWith({ data: '"data":{"name":"größe/\u2028✓"}' });
   await fixture.transport.publish(fixture.queue, [{ body: bytes(body), headers: { t: "ü" } }]);
   assert.deepEqual((await fixture.look()).ready, [
     utf8(JSON.stringify({ __bq_frame: 1, headers: { t: "ü" }, body })),

@@ -13,7 +13,13 @@ import { recorder, settleOne } from "@bq/core/testing";
 import { delayedScore, redis, zsetKeys } from "@bq/redis";
 import { bytes, latin, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
-import { B0, b0, B1, B2, TP } from "../../../contract/vectors.ts";
+import {
+  BODY_AFTER_ONE_ATTEMPT,
+  BODY_AFTER_TWO_ATTEMPTS,
+  SAMPLE_BODY,
+  SAMPLE_TRACEPARENT,
+  sampleBodyWith,
+} from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { Fixture, type FixtureOptions, utf8 } from "../fixture.ts";
 
@@ -61,18 +67,21 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
 
 // Contract: G1.
 vector("a publish appends the body and one wake-up token", async (fixture) => {
-  await fixture.transport.publish(fixture.queue, [{ body: bytes(B0) }]);
+  await fixture.transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   const { ready, notify } = await fixture.look();
-  assert.deepEqual(ready, [B0]);
+  assert.deepEqual(ready, [SAMPLE_BODY]);
   assert.equal(notify, 1);
 });
 
 // Contract: R5.
 vector("headers are dropped without an error", async (fixture) => {
-  const headers = { traceparent: TP };
-  const [outcome] = await fixture.transport.publish(fixture.queue, [{ body: bytes(B0), headers }]);
+  const headers = { traceparent: SAMPLE_TRACEPARENT };
+  const [outcome] = await fixture.transport.publish(fixture.queue, [{
+    body: bytes(SAMPLE_BODY),
+    headers,
+  }]);
   assert.equal(outcome!.status, "confirmed");
-  assert.deepEqual((await fixture.look()).ready, [B0]);
+  assert.deepEqual((await fixture.look()).ready, [SAMPLE_BODY]);
 });
 
 // Contract: C163.
@@ -84,37 +93,40 @@ test("a delay is rounded up, now is rounded down", () => {
 
 // Contract: G55.
 vector("a delayed member is due at its second and not before", async (fixture) => {
-  await fixture.put({ delayed: [{ member: B0, score: NOW + 2 }] });
+  await fixture.put({ delayed: [{ member: SAMPLE_BODY, score: NOW + 2 }] });
   fixture.now = NOW + 1.999;
   assert.deepEqual(await fixture.reserve(), []);
-  assert.deepEqual((await fixture.look()).delayed, [{ member: B0, score: NOW + 2 }]);
+  assert.deepEqual((await fixture.look()).delayed, [{ member: SAMPLE_BODY, score: NOW + 2 }]);
   fixture.now = NOW + 2;
-  assert.equal(latinText((await fixture.reserveOne()).body), B0);
+  assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
 });
 
 vector("a pop gives the raw job and reserves it counted", async (fixture) => {
-  await fixture.put({ ready: [B0], notify: 1 });
+  await fixture.put({ ready: [SAMPLE_BODY], notify: 1 });
   fixture.now = NOW + 0.9;
   const delivery = await fixture.reserveOne();
-  assert.equal(latinText(delivery.body), B0);
+  assert.equal(latinText(delivery.body), SAMPLE_BODY);
   const { ready, reserved, notify } = await fixture.look();
   assert.deepEqual(ready, []);
   assert.equal(notify, 0);
   assert.equal(reserved[0]!.score, NOW + 90);
   const member = JSON.parse(reserved[0]!.member);
-  assert.deepEqual(member, { ...JSON.parse(B0), attempts: 1, data: { id: 7, tags: {} } });
+  assert.deepEqual(member, { ...JSON.parse(SAMPLE_BODY), attempts: 1, data: { id: 7, tags: {} } });
 });
 
 vector("the spliced member differs from the job in its count alone", async (fixture) => {
-  await fixture.put({ ready: [B0], notify: 1 });
+  await fixture.put({ ready: [SAMPLE_BODY], notify: 1 });
   const delivery = await fixture.reserveOne();
-  assert.equal(latinText(delivery.body), B0);
-  assert.deepEqual((await fixture.look()).reserved, [{ member: B1, score: NOW + 90 }]);
+  assert.equal(latinText(delivery.body), SAMPLE_BODY);
+  assert.deepEqual((await fixture.look()).reserved, [{
+    member: BODY_AFTER_ONE_ATTEMPT,
+    score: NOW + 90,
+  }]);
 }, { reserve: "splice" });
 
 // Contract: R40.
 vector("the second ack of a delivery is expired", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const subscription = await fixture.subscription();
   assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
@@ -126,7 +138,7 @@ vector("the second ack of a delivery is expired", async (fixture) => {
 vector(
   "a settle names the member exactly as the script returned it",
   async (fixture) => {
-    const body = b0({ data: '"data":{"id":7,"tags":[],"path":"a/b"}' });
+    const body = sampleBodyWith({ data: '"data":{"id":7,"tags":[],"path":"a/b"}' });
     await fixture.put({ ready: [body] });
     const delivery = await fixture.reserveOne();
     const [member] = (await fixture.look()).reserved;
@@ -139,14 +151,14 @@ vector(
 );
 
 vector("a failure below the cap waits in :delayed, with its own bytes", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   fixture.now = NOW + 5.1;
   assert.equal(await retry(fixture, delivery, 1), "settled");
   const { reserved, delayed } = await fixture.look();
   assert.deepEqual(reserved, []);
-  assert.deepEqual(delayed, [{ member: B1, score: NOW + 5 }]);
-  assert.equal(latinText((await fixture.reserveOne()).body), B1);
+  assert.deepEqual(delayed, [{ member: BODY_AFTER_ONE_ATTEMPT, score: NOW + 5 }]);
+  assert.equal(latinText((await fixture.reserveOne()).body), BODY_AFTER_ONE_ATTEMPT);
 });
 
 test("three failures, then the record with both counts at 3", async () => {
@@ -162,7 +174,7 @@ test("three failures, then the record with both counts at 3", async () => {
       counts.push([ctx.envelope.attempts, ctx.attempt]);
       throw new Error("fails always");
     });
-    await bq.publishRaw(fixture.queue, bytes(B0));
+    await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
     await bq.consume();
     await bq.close();
     assert.deepEqual(counts, [[0, 1], [1, 2], [2, 3]]);
@@ -179,7 +191,7 @@ test("three failures, then the record with both counts at 3", async () => {
 
 // Contract: R41.
 vector("a release whose reservation is gone writes nothing", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   await fixture.put({});
   assert.equal(await retry(fixture, delivery, 1), "expired");
@@ -188,7 +200,7 @@ vector("a release whose reservation is gone writes nothing", async (fixture) => 
 
 // Contract: R45.
 vector("a record whose reservation is gone is not written", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   await fixture.put({});
   assert.equal(await deadLetter(fixture, delivery, "{}"), "expired");
@@ -231,17 +243,21 @@ for (
 const EQUAL_PAIRS: Readonly<Record<string, string>> = {
   "text": "not json",
   "an empty element": "",
-  "no attempts": b0({ attempts: "" }),
-  "attempts null": b0({ attempts: '"attempts":null' }),
-  "attempts true": b0({ attempts: '"attempts":true' }),
-  "attempts as text": b0({ attempts: '"attempts":"abc"' }),
-  "attempts as a list": b0({ attempts: '"attempts":[1]' }),
-  "R36 attempts as a numeric text": b0({ attempts: '"attempts":"3"' }),
-  "a number beyond every double": b0({ data: '"data":{"n":1e400}' }),
+  "no attempts": sampleBodyWith({ attempts: "" }),
+  "attempts null": sampleBodyWith({ attempts: '"attempts":null' }),
+  "attempts true": sampleBodyWith({ attempts: '"attempts":true' }),
+  "attempts as text": sampleBodyWith({ attempts: '"attempts":"abc"' }),
+  "attempts as a list": sampleBodyWith({ attempts: '"attempts":[1]' }),
+  "R36 attempts as a numeric text": sampleBodyWith({ attempts: '"attempts":"3"' }),
+  "a number beyond every double": sampleBodyWith({ data: '"data":{"n":1e400}' }),
   "1,001 levels": `${'{"attempts":0,"a":'}${"[".repeat(1_000)}${"]".repeat(1_000)}}`,
   "attempts that cjson prints as they are": '{"attempts":1e+17}',
-  "a header frame": JSON.stringify({ __bq_frame: 1, headers: { traceparent: TP }, body: B0 }),
-  "R33 half a surrogate pair": b0({ data: '"data":{"n":"\\ud800"}' }),
+  "a header frame": JSON.stringify({
+    __bq_frame: 1,
+    headers: { traceparent: SAMPLE_TRACEPARENT },
+    body: SAMPLE_BODY,
+  }),
+  "R33 half a surrogate pair": sampleBodyWith({ data: '"data":{"n":"\\ud800"}' }),
 };
 for (const [label, body] of Object.entries(EQUAL_PAIRS)) {
   // Contract: C49.
@@ -277,7 +293,7 @@ vector("999 levels are popped and counted", async (fixture) => {
 
 // Contract: C59, R32.
 vector("a recovered copy is cjson's, a retry copy is not", async (fixture) => {
-  const body = b0({ data: '"data":{"n":123456789012345}' });
+  const body = sampleBodyWith({ data: '"data":{"n":123456789012345}' });
   await fixture.put({ ready: [body] });
   const delivery = await fixture.reserveOne();
   assert.match((await fixture.look()).reserved[0]!.member, /1\.2345678901234e\+14/);
@@ -286,7 +302,7 @@ vector("a recovered copy is cjson's, a retry copy is not", async (fixture) => {
 });
 
 vector("a recovered copy keeps its digits where it was spliced", async (fixture) => {
-  const body = b0({ data: '"data":{"n":123456789012345678,"m":1.0,"path":"a/b"}' });
+  const body = sampleBodyWith({ data: '"data":{"n":123456789012345678,"m":1.0,"path":"a/b"}' });
   await fixture.put({ ready: [body] });
   await fixture.reserveOne();
   fixture.now = NOW + 90;
@@ -325,7 +341,7 @@ vector("the batch size bounds one migration", async (fixture) => {
 
 // Contract: R46.
 vector("a record that cannot be written leaves the member where it is", async (fixture) => {
-  await fixture.put({ ready: [B0] });
+  await fixture.put({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const before = await fixture.look();
   await fixture.server.call("SET", fixture.deadLetterKey, "no list");
@@ -346,7 +362,7 @@ test("a member that falls due while a worker blocks is received", async () => {
       bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
       emit: () => {},
     });
-    await transport.publish(fixture.queue, [{ body: bytes(B0), delayMs: 1_200 }]);
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), delayMs: 1_200 }]);
     const subscription = await transport.subscribe(fixture.queue, {
       prefetch: 1,
       receiving: new AbortController().signal,
@@ -356,7 +372,7 @@ test("a member that falls due while a worker blocks is received", async () => {
     await eventually(async () => / cmd=blpop /.test(await fixture.server.text("CLIENT", "LIST")));
     fixture.now += 2;
     const [delivery] = await waiting;
-    assert.equal(latinText(delivery!.body), B0);
+    assert.equal(latinText(delivery!.body), SAMPLE_BODY);
     const log = await fixture.server.text("INFO", "commandstats");
     assert.match(log, /cmdstat_blpop/);
     await settleOne(subscription, delivery!, { kind: "ack" });
@@ -375,7 +391,7 @@ test("an unknown URN under dead_letter is dropped where the queue is opted out",
     onEvent: () => {},
   });
   try {
-    await bq.publishRaw(fixture.queue, bytes(B0));
+    await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
     await bq.consume();
     assert.deepEqual(await fixture.records(), []);
     assert.deepEqual((await fixture.look()).reserved, []);
@@ -411,7 +427,13 @@ vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
 }, { reserve: "splice" });
 
 vector("a batch reserves each job as a pop of one would", async (fixture) => {
-  const bodies = [B0, "not json", B2, b0({ attempts: '"attempts":9' }), `${B0} `];
+  const bodies = [
+    SAMPLE_BODY,
+    "not json",
+    BODY_AFTER_TWO_ATTEMPTS,
+    sampleBodyWith({ attempts: '"attempts":9' }),
+    `${SAMPLE_BODY} `,
+  ];
   await fixture.put({ ready: bodies, notify: 7 });
   const taken = await fixture.reserve(10);
   assert.deepEqual(taken.map(({ body }) => latinText(body)), bodies);

@@ -17,7 +17,7 @@ import {
   RespClient,
   startRedis,
 } from "../../../fixtures/brokers/mod.ts";
-import { B0 } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { Fixture, randomBytes } from "../fixture.ts";
 import { assertScrapeCost } from "../../../fixtures/scrapes.ts";
@@ -169,7 +169,7 @@ for (const layout of LAYOUTS) {
         await fixture.server.call(
           "RPUSH",
           fixture.keys["ready"]!,
-          latin(B0.replace('"id":7', `"id":${n}`)),
+          latin(SAMPLE_BODY.replace('"id":7', `"id":${n}`)),
         );
       }
       client.calls = [];

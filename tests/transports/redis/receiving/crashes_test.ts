@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { redis } from "@bq/redis";
 import type { Delivery, Settlement, Subscription } from "@bq/core/transport";
-import { b0, ID } from "../../../contract/vectors.ts";
+import { SAMPLE_MESSAGE_ID, sampleBodyWith } from "../../../contract/vectors.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
@@ -21,7 +21,7 @@ const UNSTARTED: Settlement = { kind: "return", unstarted: true };
 
 async function publish(fixture: Fixture, count: number): Promise<void> {
   const messages = Array.from({ length: count }, (_, n) => ({
-    body: bytes(b0({}).replace(ID, crypto.randomUUID())),
+    body: bytes(sampleBodyWith({}).replace(SAMPLE_MESSAGE_ID, crypto.randomUUID())),
     headers: { n: `${n}` },
   }));
   await fixture.transport.publish(fixture.queue, messages);

@@ -18,7 +18,7 @@ import {
 } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { freshQueue } from "../../../fixtures/queue_fixture.ts";
-import { counter } from "../counters.ts";
+import { readInfoCounter } from "../counters.ts";
 import { randomBytes } from "../fixture.ts";
 import { type ClientKind, clientOf } from "../harness.ts";
 
@@ -56,7 +56,7 @@ class Scene {
 
   async blocked(count: number): Promise<void> {
     await eventually(async () =>
-      assert.equal(await counter(this.server, "clients", /^blocked_clients:(\d+)/), count)
+      assert.equal(await readInfoCounter(this.server, "clients", /^blocked_clients:(\d+)/), count)
     );
   }
 
@@ -151,7 +151,7 @@ scene("a user without BLMOVE is warned once, and polls", async (on) => {
   assert.equal(on.warnings.length, 1);
   assert.match(on.warnings[0]!, /NOPERM.*will poll.*allow the Redis user to run BLMOVE/);
   assert.equal(
-    await counter(on.server, "commandstats", /^cmdstat_blmove:.*rejected_calls=(\d+)/),
+    await readInfoCounter(on.server, "commandstats", /^cmdstat_blmove:.*rejected_calls=(\d+)/),
     1,
   );
 });

@@ -11,8 +11,8 @@ import { fakeClock, recorder, settleOne } from "@bq/core/testing";
 import { redis } from "@bq/redis";
 import { latin, latinText } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
-import { B0, B1 } from "../../../contract/vectors.ts";
-import { ended } from "../../../fixtures/client.ts";
+import { BODY_AFTER_ONE_ATTEMPT, SAMPLE_BODY } from "../../../contract/vectors.ts";
+import { advanceUntilSettled } from "../../../fixtures/client.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { Fixture } from "../fixture.ts";
 import { StockWorker } from "../stock_laravel.ts";
@@ -27,7 +27,7 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`extend() moves the score forward, never back, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [B0] });
+      await fixture.put({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       assert.equal(delivery.leaseUntilMs, (NOW + 90) * 1_000);
       const subscription = await fixture.subscription();
@@ -45,7 +45,7 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`extend() does not restore a lost reservation, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [B0] });
+      await fixture.put({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       fixture.now = NOW + 90;
       await fixture.migrate();
@@ -69,7 +69,13 @@ for (const layout of ["legacy", "zset"] as const) {
         fixture.skippedMs += seconds * 1_000;
       };
       try {
-        await fixture.put({ ready: [B0, B0.replace("paid", "sent"), B0.replace("paid", "lost")] });
+        await fixture.put({
+          ready: [
+            SAMPLE_BODY,
+            SAMPLE_BODY.replace("paid", "sent"),
+            SAMPLE_BODY.replace("paid", "lost"),
+          ],
+        });
         const [late, extended, forgotten] = await fixture.reserve(3);
         const subscription = await fixture.subscription();
         pass(100);
@@ -91,7 +97,7 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`a snapshot gives a message back long after its lease, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [B0] });
+      await fixture.put({ ready: [SAMPLE_BODY] });
       const { signal } = new AbortController();
       const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
       const snapshot = await fixture.transport.subscribe(fixture.queue, options);
@@ -107,7 +113,7 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`a lease of a fraction of a second is a second, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: 1_200 });
     try {
-      await fixture.put({ ready: [B0] });
+      await fixture.put({ ready: [SAMPLE_BODY] });
       assert.equal((await fixture.reserveOne()).leaseUntilMs, (NOW + 2) * 1_000);
     } finally {
       await fixture.close();
@@ -119,12 +125,12 @@ for (const layout of ["legacy", "zset"] as const) {
     async () => {
       const fixture = await Fixture.open(broker().port, { layout });
       try {
-        await fixture.put({ ready: [B0] });
+        await fixture.put({ ready: [SAMPLE_BODY] });
         await fixture.reserveOne();
         await (await fixture.subscription()).close();
         const { ready, processing, delayed, reserved } = await fixture.look();
         assert.deepEqual([processing, reserved], [[], []]);
-        assert.deepEqual([...ready, ...delayed.map(({ member }) => member)], [B0]);
+        assert.deepEqual([...ready, ...delayed.map(({ member }) => member)], [SAMPLE_BODY]);
       } finally {
         await fixture.close();
       }
@@ -136,7 +142,7 @@ for (const layout of ["legacy", "zset"] as const) {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: null });
     try {
       assert.equal(fixture.transport.capabilities.leases, false);
-      await fixture.put({ ready: [B0] });
+      await fixture.put({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       assert.equal(delivery.leaseUntilMs, undefined);
       assert.equal((await fixture.look())[place][0]!.score, Infinity);
@@ -154,11 +160,13 @@ test("a worker without leases recovers no reservation on the zset layout", async
   const fixture = await Fixture.open(broker().port, { layout: "zset", retryAfterMs: null });
   try {
     await fixture.put({
-      reserved: [{ member: B1, score: 1 }],
-      delayed: [{ member: B0, score: 1 }],
+      reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
+      delayed: [{ member: SAMPLE_BODY, score: 1 }],
     });
-    assert.equal(latinText((await fixture.reserveOne()).body), B0);
-    assert.ok((await fixture.look()).reserved.some(({ member }) => member === B1));
+    assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
+    assert.ok(
+      (await fixture.look()).reserved.some(({ member }) => member === BODY_AFTER_ONE_ATTEMPT),
+    );
   } finally {
     await fixture.close();
   }
@@ -168,12 +176,12 @@ test("a worker without leases recovers no reservation on the zset layout", async
 test("a recovered message has its lost delivery counted", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
-    await fixture.put({ ready: [B0] });
+    await fixture.put({ ready: [SAMPLE_BODY] });
     await fixture.reserveOne();
     fixture.now = NOW + 89.999;
     assert.deepEqual(await fixture.reserve(), []);
     fixture.now = NOW + 90;
-    assert.equal(latinText((await fixture.reserveOne()).body), B1);
+    assert.equal(latinText((await fixture.reserveOne()).body), BODY_AFTER_ONE_ATTEMPT);
   } finally {
     await fixture.close();
   }
@@ -198,7 +206,7 @@ test(
         calls++;
         await clock.sleep(7_000);
       });
-      await bq.publishRaw(fixture.queue, latin(B0));
+      await bq.publishRaw(fixture.queue, latin(SAMPLE_BODY));
       const run = bq.run({ signal: stop.signal });
       await eventually(() => calls === 1);
       while (clock.elapsed() < 7_000) {
@@ -217,7 +225,7 @@ test(
       assert.deepEqual((await fixture.look()).reserved, []);
     } finally {
       stop.abort();
-      await ended(bq.close(), clock);
+      await advanceUntilSettled(bq.close(), clock);
       await fixture.close();
     }
   },

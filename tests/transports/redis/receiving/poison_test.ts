@@ -12,7 +12,7 @@ import { recorder } from "@bq/core/testing";
 import { redis, type RedisOptions } from "@bq/redis";
 import { latin, text } from "../../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../../fixtures/brokers/mod.ts";
-import { B0, U } from "../../../contract/vectors.ts";
+import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { Fixture, type KeyState, utf8 } from "../fixture.ts";
 
@@ -112,8 +112,8 @@ async function recordsEach(
   );
   try {
     let handled = 0;
-    bq.handle(U, () => void handled++);
-    await fixture.put(holding([...members, B0]));
+    bq.handle(SAMPLE_URN, () => void handled++);
+    await fixture.put(holding([...members, SAMPLE_BODY]));
     await bq.consume({ waitMs: 0 });
 
     assert.equal(handled, 1, "the good message behind them is handled once");

@@ -52,7 +52,7 @@ on("Pulsar", await brokers.absentPulsar(), () => brokers.startPulsar());
 
 on("Kafka", await brokers.absentKafka(), () => brokers.startKafka(), async (broker, queue) => {
   const fixture = openFixture(broker);
-  await fixture.topics([queue]).finally(() => fixture.close());
+  await fixture.createQueueTopics([queue]).finally(() => fixture.close());
   return { url: `${broker.url}?group=${queue}` };
 });
 

@@ -25,7 +25,7 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = uniqueName();
-      await group.fixture.topic(queue, 6);
+      await group.fixture.createTopic(queue, 6);
       const records = Array.from(
         { length: 6 },
         (_, partition) => ({ value: SAMPLE_BODY, partition }),
@@ -35,14 +35,14 @@ test(
       bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
-      const stop = group.work(bq, 6);
+      const stop = group.startWorker(bq, 6);
       // Every message has met it once.
       await seen.waitFor(() => seen.of("writeFailed").length >= 6, {
         timeoutMs: 90_000,
       });
       assert.equal(seen.of("deadLettered").length, 0);
       assert.equal(seen.of("settleFailed").length, 0, "the worker heard of each before it gave up");
-      await group.fixture.topic(`${queue}.dlq`, 1);
+      await group.fixture.createTopic(`${queue}.dlq`, 1);
       await seen.waitFor(() => seen.of("deadLettered").length >= 6, {
         timeoutMs: 90_000,
       });
@@ -62,7 +62,7 @@ test(
       bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);
       assert.match(seen.of("writeFailed")[0]!.error.message, /dead records/);
       await stop();
@@ -87,10 +87,10 @@ test(
           })),
         );
       await write(0, 10);
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("handled").length === 10);
       await group.fixture.remove(queue);
-      await group.fixture.topics([queue], { partitions: 1 });
+      await group.fixture.createQueueTopics([queue], { partitions: 1 });
       // Fewer than before, so that the old place is not in it.
       await write(100, 5);
       await eventually(() => new Set(numbers).size === 15);
@@ -121,7 +121,7 @@ test(
         assert.deepEqual(results.map(({ status }) => status), Array(3).fill("rejected"));
         await bq.close();
         const admin = openFixture(broker());
-        await admin.topics([queue], { partitions: 1 }).finally(() => admin.close());
+        await admin.createQueueTopics([queue], { partitions: 1 }).finally(() => admin.close());
       });
       assert.deepEqual(await group.fixture.read(queue), []);
     }),

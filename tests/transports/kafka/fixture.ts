@@ -41,9 +41,9 @@ export interface Fixture {
   /** It, adapted. */
   readonly client: KafkaClient;
   /** Makes the topics of queues. */
-  topics(queues: readonly string[], options?: TopicOptions): Promise<void>;
+  createQueueTopics(queues: readonly string[], options?: TopicOptions): Promise<void>;
   /** Makes one topic. */
-  topic(topic: string, partitions: number): Promise<void>;
+  createTopic(topic: string, partitions: number): Promise<void>;
   /** Deletes one topic. */
   remove(topic: string): Promise<void>;
   /** Writes records as they are given. */
@@ -93,8 +93,9 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
   return {
     kafka,
     client,
-    topics: (queues, options = {}) => createMissing(client, queues, { partitions: 3, ...options }),
-    async topic(topic, partitions) {
+    createQueueTopics: (queues, options = {}) =>
+      createMissing(client, queues, { partitions: 3, ...options }),
+    async createTopic(topic, partitions) {
       await client.createTopics([{ topic, partitions, configs: {} }]);
       await awaitTopics(client, [topic]);
     },

@@ -63,7 +63,7 @@ async function pauseBeyondSession(group: GroupFixture, client: KafkaClient): Pro
   const write = (ids: number[]) =>
     group.fixture.write(queue, ids.flatMap((id) => numbered([id], id % 2)));
   await write(range(0, 10));
-  group.work(paused.bq, 1);
+  group.startWorker(paused.bq, 1);
   await paused.seen.waitFor("handled");
   const joinsBefore = joins.length;
   await write(range(10, 20));
@@ -72,7 +72,7 @@ async function pauseBeyondSession(group: GroupFixture, client: KafkaClient): Pro
 
   const other = group.client(queue, { deadLetter: true });
   other.bq.handle(SAMPLE_URN, ({ id }) => void came.push(Number(id)));
-  group.work(other.bq);
+  group.startWorker(other.bq);
   await other.seen.waitFor(() => other.seen.of("handled").length >= 9);
   await eventually(() => joins.length > joinsBefore);
   assert.equal(new Set(joins).size, 1, "a member that was expelled gets a new id");
@@ -123,7 +123,7 @@ test(
         maxWaitMs: 60_000,
       });
       await group.fixture.write(queue, numbered(range(0, 30)));
-      group.work(bq);
+      group.startWorker(bq);
       await seen.waitFor(() =>
         seen.of("handled").length === 9
       );
@@ -148,7 +148,7 @@ test(
         for (const { data, fail } of items) if (came.push(Number(data["id"])) === 2) fail("once");
       }, { maxSize: 4, maxWaitMs: 60_000 });
       await group.fixture.write(queue, numbered(range(0, 7)));
-      group.work(bq);
+      group.startWorker(bq);
       await eventually(async () => await group.fixture.committed(group.groupId, queue) === 7n);
       assert.deepEqual(came, [0, 1, 2, 3, 1, 4, 5, 6]);
     }),
@@ -175,9 +175,9 @@ for (const order of ["partition", "key"] as const) {
         });
         const inFlight = () => first!.bq.health().queues[0]!.inFlight;
         await group.fixture.write(queue, numbered(range(0, 15)));
-        group.work(first!.bq);
+        group.startWorker(first!.bq);
         await eventually(() => came.length === 5 && inFlight() === 15);
-        group.work(second!.bq);
+        group.startWorker(second!.bq);
         await eventually(() => inFlight() < 15);
         assert.equal(inFlight(), 5, "only the records behind the batch go back");
         goOn.resolve();

@@ -53,7 +53,7 @@ export function startCollectingWorker(group: GroupFixture, queue: string): Colle
   const numbers: number[] = [];
   const { bq, seen } = group.client(queue);
   bq.handle(SAMPLE_URN, ({ id }) => void numbers.push(Number(id)));
-  return { numbers, seen, stop: group.work(bq) };
+  return { numbers, seen, stop: group.startWorker(bq) };
 }
 
 /** The warnings about batches that cannot be read. */

@@ -41,7 +41,7 @@ export class GroupFixture extends QueueFixture {
   async newQueue(partitions: number = 3): Promise<string> {
     const queue = uniqueName();
     const { retryTiersMs = [], prefix = "" } = this.#options;
-    await this.fixture.topics([queue], { retryTiersMs, prefix, partitions });
+    await this.fixture.createQueueTopics([queue], { retryTiersMs, prefix, partitions });
     return queue;
   }
 
@@ -85,7 +85,7 @@ export class GroupFixture extends QueueFixture {
   }
 
   /** Receives one message, or fails. */
-  async one(subscription: Subscription): Promise<Delivery> {
+  async receiveOne(subscription: Subscription): Promise<Delivery> {
     const [delivery] = await subscription.receive(1, 60_000);
     if (delivery === undefined) throw new Error("Cannot see a message within 60 s");
     return delivery;
@@ -113,7 +113,7 @@ export class GroupFixture extends QueueFixture {
   }
 
   /** Lets a client work until the function it gives is called, which waits for its end. */
-  work(bq: BabelQueue, concurrency: number = 3): () => Promise<void> {
+  startWorker(bq: BabelQueue, concurrency: number = 3): () => Promise<void> {
     const stopping = new AbortController();
     const ended = bq.run({ signal: stopping.signal, concurrency });
     ended.catch(() => {});

@@ -54,7 +54,7 @@ export function kafkaHarness(harness: KafkaFixture): TransportHarness {
     async queue() {
       const queue = uniqueName();
       queues.push(queue);
-      await fixture.topics([queue], { retryTiersMs: tiersMs });
+      await fixture.createQueueTopics([queue], { retryTiersMs: tiersMs });
       return queue;
     },
     async publishVersion(queue, body, version) {

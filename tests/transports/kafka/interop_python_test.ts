@@ -173,7 +173,7 @@ exchange(
     bq.handle(URN, (_, { messageId }) => {
       mine.push(messageId);
     });
-    const stop = group.work(bq);
+    const stop = group.startWorker(bq);
     await seen.waitFor("started");
     const publisher = group.client(queue);
     const ids: string[] = [];

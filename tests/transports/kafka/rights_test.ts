@@ -61,7 +61,7 @@ async function userWith({ fixture }: GroupFixture, rights: readonly Right[]): Pr
     })),
   }).finally(() => admin.disconnect());
   // The broker applies changes in their order.
-  await fixture.topic(uniqueName("marker"), 1);
+  await fixture.createTopic(uniqueName("marker"), 1);
   return user;
 }
 
@@ -132,7 +132,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
         throw new Error("fails");
       });
       await bq.publish(SAMPLE_URN, {});
-      group.work(bq);
+      group.startWorker(bq);
       await eventually(async () => (await group.fixture.read(dead)).length === 1, LONG);
       assert.deepEqual([attempts, seen.of("warning")], [[1, 2], []]);
     },
@@ -153,7 +153,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
           if (attempt === 1) throw new Error("fails");
         });
         await bq.publish(SAMPLE_URN, {});
-        group.work(bq);
+        group.startWorker(bq);
         await eventually(() => seen.of("handled").length === 1, LONG);
       }
     },
@@ -196,7 +196,7 @@ for (const [name, optionsOf] of Object.entries(clients)) {
     const publisher = group.client(queue).bq;
     let [published, handled] = [0, 0];
     bq.handle(SAMPLE_URN, () => void handled++);
-    group.work(bq);
+    group.startWorker(bq);
     const passes = async (): Promise<void> => {
       await publisher.publish(SAMPLE_URN, {});
       published++;

@@ -96,7 +96,7 @@ test(
       bq.handle(SAMPLE_URN, (_, ctx) => {
         if (ctx.attempt === 3) throw new Error("fails");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() =>
         seen.of("writeFailed").length >= 2 && seen.of("handled").length >= 2
       );
@@ -124,7 +124,7 @@ test(
         attempts.push(ctx.attempt);
         if (attempts.length <= 2) throw new Error("not yet");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("handled").length === 2);
       await stop();
       // Nothing was written, so nothing was counted. Contract: K15, K25.
@@ -181,7 +181,7 @@ test("connections that are cut again and again lose nothing that was confirmed",
       bq.handle(SAMPLE_URN, (_, ctx) => {
         handled.add(ctx.messageId);
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor("started");
       const confirmed: string[] = [];
       for (let n = 0; n < 200; n++) {

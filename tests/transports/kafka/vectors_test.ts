@@ -273,7 +273,7 @@ vector("the first of two headers of a name counts", TIERS, async (group) => {
     value: SAMPLE_BODY,
     headers: { "bq-attempts": ["1", "2"] },
   }]);
-  const delivery = await group.one(await group.subscribeTo(queue));
+  const delivery = await group.receiveOne(await group.subscribeTo(queue));
   assert.deepEqual(delivery.counting, { replaces: 1 });
 });
 
@@ -287,7 +287,7 @@ vector(
     await group.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
     const transport = await group.open();
     const subscription = await group.subscribeTo(queue, { transport });
-    const delivery = await group.one(subscription);
+    const delivery = await group.receiveOne(subscription);
     const back = { body: delivery.body, from: delivery, verbatim: true } as const;
     await transport.publish(queue, [back]);
     await settleOne(subscription, delivery, { kind: "ack" });

@@ -52,7 +52,7 @@ for (const layout of LAYOUTS) {
     `a ready list of the wrong type: publish and receive say so, acks still work, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [SAMPLE_BODY] });
+        await fixture.writeKeys({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("SET", fixture.keys["ready"]!, "no list");
         const [outcome] = await fixture.transport.publish(fixture.queue, [{
@@ -78,12 +78,12 @@ for (const layout of LAYOUTS) {
   test(`a reservation that cannot be written leaves the job where it is, ${layout}`, async () => {
     for (const max of [1, 5]) {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
+        await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
         const place = fixture.keys[layout === "zset" ? "reserved" : "deadlines"]!;
         await fixture.server.call("SET", place, "no set");
         await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
         await fixture.server.call("DEL", place);
-        const { ready, processing } = await fixture.look();
+        const { ready, processing } = await fixture.readKeys();
         assert.deepEqual([ready, processing], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
       });
     }
@@ -93,7 +93,7 @@ for (const layout of LAYOUTS) {
     `a full server refuses publishes, and accepts reserves and settles, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
-        await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
+        await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("CONFIG", "SET", "maxmemory", "1");
         try {
@@ -121,11 +121,11 @@ for (const layout of LAYOUTS) {
 test("a processing list of the wrong type leaves no deadline behind", async () => {
   for (const max of [1, 5]) {
     await withFixture("legacy", async (fixture) => {
-      await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       await fixture.server.call("SET", fixture.keys["processing"]!, "no list");
       await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
       await fixture.server.call("DEL", fixture.keys["processing"]!);
-      const { ready, deadlines } = await fixture.look();
+      const { ready, deadlines } = await fixture.readKeys();
       assert.deepEqual([ready, deadlines], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
     });
   }
@@ -133,7 +133,7 @@ test("a processing list of the wrong type leaves no deadline behind", async () =
 
 test("a migration into a key of the wrong type removes nothing", async () => {
   await withFixture("zset", async (fixture) => {
-    await fixture.put({
+    await fixture.writeKeys({
       delayed: [{ member: SAMPLE_BODY, score: 1 }],
       reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
     });
@@ -141,7 +141,7 @@ test("a migration into a key of the wrong type removes nothing", async () => {
       await fixture.server.call("SET", fixture.keys[key]!, "no list");
       await assert.rejects(fixture.reserve(), /WRONGTYPE/);
       await fixture.server.call("DEL", fixture.keys[key]!);
-      const { delayed, reserved } = await fixture.look();
+      const { delayed, reserved } = await fixture.readKeys();
       assert.deepEqual([delayed.length, reserved.length], [1, 1]);
     }
     assert.equal((await fixture.reserve(5)).length, 2);
@@ -150,9 +150,9 @@ test("a migration into a key of the wrong type removes nothing", async () => {
 
 test("a retry copy that cannot be written fails only its own settle", async () => {
   await withFixture("zset", async (fixture) => {
-    await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], notify: 2 });
+    await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], notify: 2 });
     const [first, second] = await fixture.reserve(2);
-    const before = (await fixture.look()).reserved;
+    const before = (await fixture.readKeys()).reserved;
     await fixture.server.call("SET", fixture.keys["delayed"]!, "no set");
     const subscription = await fixture.subscription();
     const retry = {
@@ -166,7 +166,7 @@ test("a retry copy that cannot be written fails only its own settle", async () =
     await assert.rejects(failing, { code: "settle_write_failed", message: /WRONGTYPE/ });
     assert.equal(await working, "settled");
     await fixture.server.call("DEL", fixture.keys["delayed"]!);
-    const kept = (await fixture.look()).reserved;
+    const kept = (await fixture.readKeys()).reserved;
     assert.deepEqual(kept, before.filter(({ member }) => member === BODY_AFTER_ONE_ATTEMPT));
     assert.equal(await settleOne(subscription, first!, retry), "settled");
   });
@@ -179,7 +179,7 @@ test("push and tokens are written together or not at all", async () => {
     const outcomes = await fixture.transport.publish(fixture.queue, messages);
     assert.deepEqual(outcomes.map(({ status }) => status), ["failed", "failed"]);
     await fixture.server.call("DEL", fixture.keys["notify"]!);
-    assert.deepEqual((await fixture.look()).ready, []);
+    assert.deepEqual((await fixture.readKeys()).ready, []);
   });
 }, { ignore });
 
@@ -233,7 +233,7 @@ for (const layout of LAYOUTS) {
     test(`a settle whose call breaks ${how} the server is settled once, ${layout}`, async () => {
       for (const settlement of ["ack", "retry", "deadLetter"] as const) {
         await withBreaking(layout, async (fixture, client) => {
-          await fixture.put({ ready: [SAMPLE_BODY] });
+          await fixture.writeKeys({ ready: [SAMPLE_BODY] });
           const delivery = await fixture.reserveOne();
           const subscription = await fixture.subscription();
           client.break = how;
@@ -252,11 +252,14 @@ for (const layout of LAYOUTS) {
               },
           );
           assert.equal(await settled, "settled");
-          const { ready, processing, delayed, reserved } = await fixture.look();
+          const { ready, processing, delayed, reserved } = await fixture.readKeys();
           assert.deepEqual([processing, reserved], [[], []]);
           const copies = [...ready, ...delayed.map(({ member }) => member)];
           assert.deepEqual(copies, settlement === "retry" ? [BODY_AFTER_ONE_ATTEMPT] : []);
-          assert.deepEqual(await fixture.records(), settlement === "deadLetter" ? ["record"] : []);
+          assert.deepEqual(
+            await fixture.deadLetters(),
+            settlement === "deadLetter" ? ["record"] : [],
+          );
         });
       }
     }, { ignore });
@@ -274,7 +277,7 @@ for (const layout of LAYOUTS) {
         }]);
         assert.equal(outcome!.status, "uncertain");
         assert.equal(client.calls, calls + 1);
-        assert.deepEqual((await fixture.look()).ready, ["warm up", SAMPLE_BODY]);
+        assert.deepEqual((await fixture.readKeys()).ready, ["warm up", SAMPLE_BODY]);
       });
     },
     { ignore },
@@ -284,7 +287,7 @@ for (const layout of LAYOUTS) {
     `a receive whose call breaks rejects, and the settles beside it are made, ${layout}`,
     async () => {
       await withBreaking(layout, async (fixture, client) => {
-        await fixture.put({ ready: [SAMPLE_BODY] });
+        await fixture.writeKeys({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         const subscription = await fixture.subscription();
         client.break = "before";
@@ -305,7 +308,7 @@ for (const layout of LAYOUTS) {
 test("a server that forgets its scripts gets them again", async () => {
   for (const layout of LAYOUTS) {
     await withFixture(layout, async (fixture) => {
-      await fixture.put({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       const delivery = await fixture.reserveOne();
       await fixture.server.call("SCRIPT", "FLUSH");
       assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => latinText(body)), [
@@ -398,12 +401,12 @@ test("a large message is acknowledged like a small one, also when its call break
   const body = `{"job":"urn:a:b:c","data":{"pad":"${"x".repeat(50_000)}"},"attempts":0}`;
   for (const how of [undefined, "before", "behind"] as const) {
     await withBreaking("zset", async (fixture, client) => {
-      await fixture.put({ ready: [body] });
+      await fixture.writeKeys({ ready: [body] });
       const delivery = await fixture.reserveOne();
       const subscription = await fixture.subscription();
       client.break = how;
       assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
-      assert.deepEqual((await fixture.look()).reserved, []);
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
       assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "expired");
     });
   }
@@ -426,7 +429,7 @@ test("publishes of one tick share a call, and each has its own outcome", async (
       assert.equal((await late)[0]!.status, "confirmed");
       assert.equal(client.calls, calls + 1);
       // An aborted publish is not sent.
-      assert.deepEqual((await fixture.look()).ready, ["body 0", "body 4"]);
+      assert.deepEqual((await fixture.readKeys()).ready, ["body 0", "body 4"]);
     });
   }
 }, { ignore });

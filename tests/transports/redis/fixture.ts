@@ -145,7 +145,7 @@ export class Fixture extends QueueFixture {
   }
 
   /** Writes the keys. */
-  async put(state: KeyState): Promise<void> {
+  async writeKeys(state: KeyState): Promise<void> {
     const { server, keys } = this;
     await server.call("DEL", ...Object.values(keys));
     for (const place of ["ready", "processing"] as const) {
@@ -162,7 +162,7 @@ export class Fixture extends QueueFixture {
   }
 
   /** Reads the keys. */
-  async look(): Promise<Required<KeyState>> {
+  async readKeys(): Promise<Required<KeyState>> {
     const { keys } = this;
     return {
       ready: await this.list(keys["ready"]),
@@ -183,7 +183,7 @@ export class Fixture extends QueueFixture {
   }
 
   /** The records on the dead-letter list. */
-  records(): Promise<string[]> {
+  deadLetters(): Promise<string[]> {
     return this.list(this.deadLetterKey);
   }
 

@@ -20,15 +20,15 @@ export class TokenPin {
 
   /** Returns a delivery with this token. It reserves the value, then restores the keys. */
   async reserve(fixture: Fixture, token: string, raw: string): Promise<Delivery> {
-    const before = await fixture.look();
-    await fixture.put({ ready: [raw] });
+    const before = await fixture.readKeys();
+    await fixture.writeKeys({ ready: [raw] });
     this.#next = Uint8Array.from(token.match(/../g) ?? [], (pair) => parseInt(pair, 16));
     const delivery = await fixture.reserveOne();
-    const [reservation] = (await fixture.look()).deadlines;
+    const [reservation] = (await fixture.readKeys()).deadlines;
     if (!reservation?.member.startsWith(`${token}:`)) {
       throw new Error(`Cannot reserve with token '${token}': the transport drew none`);
     }
-    await fixture.put(before);
+    await fixture.writeKeys(before);
     return delivery;
   }
 }

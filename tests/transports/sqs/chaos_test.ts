@@ -59,7 +59,10 @@ test("SQS: the ledger of 10,000 messages is exact while handlers and requests fa
       return (partial ? refuseFirst("InternalError", false) : faults[turn / 30])?.(request);
     };
     const clients = [1, 2].map(() => {
-      const transport = fixture.own({ ...proxy.options, visibilityTimeoutMs: 600_000 });
+      const transport = fixture.makeWithOwnClient({
+        ...proxy.options,
+        visibilityTimeoutMs: 600_000,
+      });
       const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true, onEvent() {} }, transport);
       return bq.handle(URN, ({ n }, { attempt }) => {
         ledger[Number(n)]!.push(attempt);

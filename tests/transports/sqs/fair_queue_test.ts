@@ -21,7 +21,7 @@ faultTest(
   async (fixture, proxy) => {
     const { bq, seen } = fixture.client(
       { deadLetter: true, maxAttempts: 1 },
-      fixture.own(proxy.options),
+      fixture.makeWithOwnClient(proxy.options),
     );
     const keys: unknown[] = [];
     bq.handle(SAMPLE_URN, (_, { key }) => {
@@ -36,7 +36,7 @@ faultTest(
 );
 
 faultTest("perKey limits the messages of a tenant", async (fixture, proxy) => {
-  const { bq } = fixture.client({}, fixture.own(proxy.options));
+  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   await bq.publishMany(
     [0, 1, 2].map((n) => ({ message: SAMPLE_URN, data: { n }, key: "tenant-7" })),
   );
@@ -52,7 +52,7 @@ faultTest("perKey limits the messages of a tenant", async (fixture, proxy) => {
 });
 
 faultTest("a key that can be no group is dropped with one warning", async (fixture, proxy) => {
-  const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+  const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   for (const key of ["Zoë Smith", "x".repeat(129)]) await bq.publish(SAMPLE_URN, {}, { key });
   assert.deepEqual(groups(proxy), [undefined, undefined]);
   assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
@@ -61,7 +61,7 @@ faultTest("a key that can be no group is dropped with one warning", async (fixtu
 faultTest(
   "a server without fair queues gets the message without its key",
   async (fixture, proxy) => {
-    const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+    const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
     const why = "Value t for parameter MessageGroupId is invalid for this queue type";
     proxy.next(SEND, refuseFirst("InvalidParameterValue", true, why));
     for (const key of ["t", "u"]) await bq.publish(SAMPLE_URN, {}, { key });
@@ -72,7 +72,7 @@ faultTest(
 );
 
 faultTest("an answer without counts is an error, not an empty queue", async (fixture, proxy) => {
-  const { bq } = fixture.client({}, fixture.own(proxy.options));
+  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   proxy.next("GetQueueAttributes", () => Response.json({}));
   await assert.rejects(
     bq.size(),

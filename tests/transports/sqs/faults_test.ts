@@ -29,7 +29,7 @@ const garble: Fault = ({ forward }) => forward().then(() => new Response("<html>
 for (const by of ["sqs()", "sqsFetch()"]) {
   const make = (fixture: Fixture, proxy: FaultProxy, credentials = () => CREDENTIALS) => {
     const options = { url: "sqs://us-east-1", ...proxy.options, credentials };
-    return by === "sqs()" ? fixture.own(options) : sqsFetch(options);
+    return by === "sqs()" ? fixture.makeWithOwnClient(options) : sqsFetch(options);
   };
 
   faultTest(
@@ -120,7 +120,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
 faultTest("a key is rotated under load, and no message is lost", async (fixture, proxy) => {
   let accessKeyId = "first";
   const credentials = () => ({ accessKeyId, secretAccessKey: "secret" });
-  const transport = fixture.own({ ...proxy.options, credentials, waitTimeMs: 1_000 });
+  const transport = fixture.makeWithOwnClient({ ...proxy.options, credentials, waitTimeMs: 1_000 });
   const { bq, seen } = fixture.client({ concurrency: 10 }, transport);
   const handled = new Set<unknown>();
   const running = bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n)).run();
@@ -147,7 +147,7 @@ faultTest("a key is rotated under load, and no message is lost", async (fixture,
 faultTest(
   "an aborted long poll on a reused connection is not sent again",
   async (fixture, proxy) => {
-    const transport = await fixture.transport(fixture.own(proxy.options));
+    const transport = await fixture.transport(fixture.makeWithOwnClient(proxy.options));
     const subscription = await fixture.subscribe(transport);
     const { opened, open } = latch();
     fixture.onClose(open);
@@ -167,7 +167,7 @@ faultTest(
 faultTest(
   "a worker returns the message that its last poll receives after the stop",
   async (fixture, proxy) => {
-    const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+    const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
     proxy.next("ReceiveMessage", async () => {
       void bq.stop();
       await fixture.peer.send(fixture.queue, SAMPLE_BODY);
@@ -193,7 +193,7 @@ faultTest(
       );
     }
     await fixture.peer.send(fixture.queue, SAMPLE_BODY);
-    const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+    const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
     await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: 1 });
     assert.match(seen.of("settleFailed")[0]!.error.message, /permission sqs:DeleteMessage/);
     assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 1], "Contract: S20");
@@ -201,7 +201,9 @@ faultTest(
 );
 
 faultTest("an expired receipt affects only its own entry", async (fixture, proxy) => {
-  const subscription = await fixture.subscribe(await fixture.transport(fixture.own(proxy.options)));
+  const subscription = await fixture.subscribe(
+    await fixture.transport(fixture.makeWithOwnClient(proxy.options)),
+  );
   for (let n = 0; n < 4; n++) await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   const [a, b, c, d] = await subscription.receive(4, 5_000);
   proxy.next(
@@ -218,7 +220,7 @@ faultTest("an expired receipt affects only its own entry", async (fixture, proxy
 faultTest("a retry does not overtake a throttled extension", async (fixture, proxy) => {
   let aheadMs = 0;
   const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
-  const transport = await fixture.transport(fixture.own(proxy.options), { clock });
+  const transport = await fixture.transport(fixture.makeWithOwnClient(proxy.options), { clock });
   const subscription = await fixture.subscribe(transport);
   await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   const [delivery] = await subscription.receive(1, 5_000);
@@ -238,7 +240,7 @@ faultTest(
   async (fixture, proxy) => {
     const codes: string[] = [];
     const emit = (event: TransportEvent) => event.type === "warning" && codes.push(event.code);
-    const transport = await fixture.transport(fixture.own(proxy.options), { emit });
+    const transport = await fixture.transport(fixture.makeWithOwnClient(proxy.options), { emit });
     const message = { body: bytes(SAMPLE_BODY), headers: { "no name": "1" } };
     await transport.publish(fixture.queue, [message, message]);
     const subscription = await fixture.subscribe(transport);
@@ -259,7 +261,7 @@ faultTest(
   async (fixture, proxy) => {
     const clock = fakeClock();
     const subscription = await fixture.subscribe(
-      await fixture.transport(fixture.own(proxy.options), { clock }),
+      await fixture.transport(fixture.makeWithOwnClient(proxy.options), { clock }),
     );
     const denied = async (fatal: boolean): Promise<void> => {
       proxy.next("ReceiveMessage", deny);
@@ -286,7 +288,7 @@ faultTest(
     const deadline = new AbortController();
     // The transport draws the jitter when its backoff begins.
     const random = (): number => (deadline.abort(), 0);
-    const transport = await fixture.transport(fixture.own(proxy.options), { random });
+    const transport = await fixture.transport(fixture.makeWithOwnClient(proxy.options), { random });
     proxy.next(SEND, throttle);
     const [outcome] = await transport.publish(
       fixture.queue,
@@ -299,7 +301,7 @@ faultTest(
 );
 
 faultTest("a request without an answer does not block the next one", async (fixture, proxy) => {
-  const transport = await fixture.opened(fixture.own(proxy.options));
+  const transport = await fixture.opened(fixture.makeWithOwnClient(proxy.options));
   const publish = async () =>
     (await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]))[0]!.status;
   const { promise, resolve } = Promise.withResolvers<undefined>();
@@ -317,7 +319,10 @@ for (const [waitMs, waitTimeMs] of [[0, 20_000], [100, 20_000], [0, 0]] as const
     async (fixture, proxy) => {
       proxy.fault = ({ input }) =>
         Reflect.get(input, "WaitTimeSeconds") === 0 ? Response.json({}) : undefined;
-      const { bq } = fixture.client({}, fixture.own({ ...proxy.options, waitTimeMs }));
+      const { bq } = fixture.client(
+        {},
+        fixture.makeWithOwnClient({ ...proxy.options, waitTimeMs }),
+      );
       await bq.publishMany(Array.from({ length: 15 }, () => ({ message: SAMPLE_URN, data: {} })));
       assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs })).handled, 15);
     },
@@ -338,7 +343,7 @@ faultTest(
     };
     const { bq, seen } = fixture.client(
       { maxAttempts: 1, deadLetter: true },
-      fixture.own({ endpoint }),
+      fixture.makeWithOwnClient({ endpoint }),
     );
     for (let n = 0; n < 2; n++) await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
@@ -354,12 +359,15 @@ faultTest(
 
 faultTest("a refused lookup in an unknown account names its cures", async (fixture, proxy) => {
   proxy.next("GetQueueUrl", awsError(400, "QueueDoesNotExist"));
-  const { bq } = fixture.client({}, fixture.own({ endpoint: proxy.options.endpoint }));
+  const { bq } = fixture.client(
+    {},
+    fixture.makeWithOwnClient({ endpoint: proxy.options.endpoint }),
+  );
   await assert.rejects(bq.publish(SAMPLE_URN, {}), /allow sqs:GetQueueUrl or set 'prefix'/);
 });
 
 faultTest("a throttled FIFO worker names high throughput, and goes on", async (fixture, proxy) => {
-  const { bq, seen } = fixture.client({}, fixture.own(proxy.options));
+  const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   proxy.next("ReceiveMessage", throttle, awsError(400, "KmsThrottled"));
   await bq.publish(SAMPLE_URN, {});
   const running = bq.handle(SAMPLE_URN, () => {}).run();
@@ -375,7 +383,7 @@ faultTest("a throttled FIFO worker names high throughput, and goes on", async (f
 faultTest(
   "a snapshot ends at its count, or at the second empty poll in a row",
   async (fixture, proxy) => {
-    const transport = await fixture.opened(fixture.own(proxy.options));
+    const transport = await fixture.opened(fixture.makeWithOwnClient(proxy.options));
     await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
       body: bytes(SAMPLE_BODY),
     }]);

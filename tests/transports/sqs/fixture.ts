@@ -62,7 +62,7 @@ export class Fixture extends QueueFixture {
   }
 
   /** The inputs of our calls of a name. */
-  of(name: string): RecordedCall["input"][] {
+  inputsOf(name: string): RecordedCall["input"][] {
     return this.calls.filter((call) => call.name === name).map(({ input }) => input);
   }
 
@@ -72,7 +72,7 @@ export class Fixture extends QueueFixture {
   }
 
   /** A transport on a client of its own, not yet open. */
-  own(options: SqsOptions = {}): SqsTransport {
+  makeWithOwnClient(options: SqsOptions = {}): SqsTransport {
     return sqs(optionsFor(this.url, options));
   }
 

@@ -317,7 +317,10 @@ test(
         return Response.json({ Successful: input.Entries.map(({ Id }) => ({ Id })), Failed: [] });
       };
       for (const options of [{ endpoint }, { endpoint, prefix }]) {
-        const { bq } = fixture.client({ maxAttempts: 2, deadLetter: true }, fixture.own(options));
+        const { bq } = fixture.client(
+          { maxAttempts: 2, deadLetter: true },
+          fixture.makeWithOwnClient(options),
+        );
         bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
         await sqsLambda(bq)({ Records: [record(1, { queue }), record(2, { queue, count: 2 })] });
       }
@@ -332,7 +335,7 @@ test(
   "a copy has the trace header of its original or a new one, and a handler's publish keeps that of the SDK",
   () =>
     withFaultProxy(broker().url, async (fixture, proxy) => {
-      const { bq } = fixture.client({ maxAttempts: 9 }, fixture.own(proxy.options));
+      const { bq } = fixture.client({ maxAttempts: 9 }, fixture.makeWithOwnClient(proxy.options));
       proxy.next("GetQueueAttributes", () =>
         Response.json({ Attributes: { RedrivePolicy: '{"maxReceiveCount":4}' } }));
       bq.handle(URN, async ({ n }, ctx) => {
@@ -376,7 +379,7 @@ test(
       };
       const { bq } = fixture.client(
         { maxAttempts: 2, deadLetter: true },
-        fixture.own({ endpoint }),
+        fixture.makeWithOwnClient({ endpoint }),
       );
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
       const Records = [record(1, { queue }), record(2, { queue, count: 2 })];

@@ -44,7 +44,7 @@ test(
       const [refused] = outcomes.filter((outcome) => outcome.status !== "confirmed");
       assert.match(refused!.error.message, /1048577 bytes, limit 1048576/);
       assert.deepEqual(
-        fixture.of("SendMessageBatch").map(({ Entries }) => (Entries as []).length),
+        fixture.inputsOf("SendMessageBatch").map(({ Entries }) => (Entries as []).length),
         [2, 1, 1],
       );
       assert.deepEqual(await fixture.peer.count(fixture.queue), [4, 0, 0]);

@@ -50,17 +50,19 @@ test("SQS: sends and deletes go ten at a time, and one bad entry fails alone", a
       outcomes.map(({ status }) => status),
       bodies.map((_, n) => n === 7 ? "failed" : "confirmed"),
     );
-    const sizes = fixture.of("SendMessageBatch").map(({ Entries }) => (Entries as []).length);
+    const sizes = fixture.inputsOf("SendMessageBatch").map(({ Entries }) => (Entries as []).length);
     assert.deepEqual(sizes.sort((a, b) => b - a), [10, 10, 4]);
     const subscription = await fixture.subscribe(transport);
     const came = [];
     while (came.length < 24) came.push(...await subscription.receive(10, 5_000));
     const settled = came.map((one) => settleOne(subscription, one, { kind: "ack" }));
     assert.deepEqual(new Set(await Promise.all(settled)), new Set(["settled"]));
-    const deletes = fixture.of("DeleteMessageBatch").map(({ Entries }) => (Entries as []).length);
+    const deletes = fixture.inputsOf("DeleteMessageBatch").map(({ Entries }) =>
+      (Entries as []).length
+    );
     assert.deepEqual(deletes.sort((a, b) => b - a), [10, 10, 4]);
     assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]);
-    assert.equal(fixture.of("GetQueueUrl").length, 1, "Contract: S5");
+    assert.equal(fixture.inputsOf("GetQueueUrl").length, 1, "Contract: S5");
   });
 }, { ignore });
 
@@ -126,7 +128,7 @@ test("SQS: a worker fills its long polls, up to its free handler slots", async (
     open();
     await Promise.all([run, stopping]);
     assert.deepEqual(size, { ready: 15, delayed: 0, inFlight: 25 });
-    const polls = fixture.of("ReceiveMessage").map((
+    const polls = fixture.inputsOf("ReceiveMessage").map((
       poll,
     ) => [poll["MaxNumberOfMessages"], poll["WaitTimeSeconds"]]);
     assert.deepEqual(polls, [[10, 1], [10, 1], [5, 1]], "Contract: S10");
@@ -162,7 +164,7 @@ test("SQS: a lease is extended up to 12 hours, then the worker emits leaseLost",
     await clock.advance(1_000);
     await consuming;
     assert.equal(seen.of("leaseLost").length, 1);
-    const changes = fixture.of("ChangeMessageVisibilityBatch")
+    const changes = fixture.inputsOf("ChangeMessageVisibilityBatch")
       .flatMap(({ Entries }) => Entries as { VisibilityTimeout: number }[]);
     assert.deepEqual(changes.map((entry) => entry.VisibilityTimeout), [7 * 3_600], "Contract: S31");
   });

@@ -41,7 +41,7 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     more: Pick<SqsOptions, "credentials" | "maxMessageBytes"> = {},
   ) => {
     const options = { url: "sqs://us-east-1", ...proxy.options, credentials: CREDENTIALS, ...more };
-    return by === "sqs()" ? fixture.own(options) : sqsFetch(options);
+    return by === "sqs()" ? fixture.makeWithOwnClient(options) : sqsFetch(options);
   };
 
   troubleTest(`${by} corrects a clock that is an hour off`, async (fixture, proxy) => {
@@ -155,7 +155,10 @@ troubleTest(
   async (fixture, proxy) => {
     let aheadMs = 0;
     const clock = { ...systemClock, elapsed: () => aheadMs };
-    const transport = await fixture.opened(fixture.own(proxy.options), { clock, random: () => 0 });
+    const transport = await fixture.opened(fixture.makeWithOwnClient(proxy.options), {
+      clock,
+      random: () => 0,
+    });
     const subscription = await fixture.subscribe(transport);
     await subscription.receive(1, 0);
     const dialsAtMs = [0, 40_000, 80_000, 120_000];
@@ -173,7 +176,7 @@ troubleTest(
 troubleTest("a FIFO receive whose answer is lost is repeated (S10)", async (fixture, proxy) => {
   await fixture.peer.send(fixture.queue, SAMPLE_BODY);
   proxy.next("ReceiveMessage", ({ forward }) => forward().then(() => new Response("<html>")));
-  const { bq } = fixture.client({}, fixture.own(proxy.options));
+  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume(ONE)).handled, 1);
   const ids = proxy.of("ReceiveMessage").map(({ input }) => Object(input).ReceiveRequestAttemptId);
   assert.deepEqual(ids, [String(ids[0]), ids[0]]);
@@ -206,7 +209,7 @@ troubleTest("a record that is too large becomes the unchanged bytes", async (fix
       );
     }
     await fixture.peer.send(fixture.queue, SAMPLE_BODY);
-    const transport = fixture.own({ ...proxy.options, maxMessageBytes });
+    const transport = fixture.makeWithOwnClient({ ...proxy.options, maxMessageBytes });
     const { bq } = fixture.client({ deadLetter: true }, transport);
     await bq.handle(SAMPLE_URN, fail("long ".repeat(300))).consume(ONE);
     assert.equal((await fixture.take(fixture.dead)).Body, SAMPLE_BODY);
@@ -216,7 +219,7 @@ troubleTest("a record that is too large becomes the unchanged bytes", async (fix
 
 troubleTest("a batch that SQS finds too long is sent one by one", async (fixture, proxy) => {
   proxy.next(SEND, awsError(400, "BatchRequestTooLong"));
-  const { bq } = fixture.client({}, fixture.own(proxy.options));
+  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   await bq.publishMany([{ message: SAMPLE_URN, data: {} }, { message: SAMPLE_URN, data: {} }]);
   assert.deepEqual(proxy.of(SEND).map(({ input }) => input.Entries.length), [2, 1, 1]);
 });

@@ -241,12 +241,12 @@ for (const concurrency of [1, 10]) {
       void bq.run();
       await seen.waitFor(() => seen.of("handled").length === 200, { timeoutMs: 90_000 });
       const requests = ["ReceiveMessage", "DeleteMessageBatch"].flatMap((name) =>
-        fixture.of(name)
+        fixture.inputsOf(name)
       ).length;
       assert.ok(most <= concurrency + 10, `${most} in the worker`);
       // Without look-ahead, each round of the handlers needs a receive and a delete. The last polls find nothing.
       assert.ok(requests <= 2 * 200 / concurrency + 4, `${requests} requests`);
-      assert.deepEqual(fixture.of("ChangeMessageVisibilityBatch"), []);
+      assert.deepEqual(fixture.inputsOf("ChangeMessageVisibilityBatch"), []);
     },
   );
 }
@@ -332,7 +332,7 @@ it("a throttled copy is given up when the original's visibility timeout expires"
 
   isThrottled = false;
   await transport.close();
-  assert.equal(fixture.of("SendMessageBatch").length, 1, "only the original may be sent");
+  assert.equal(fixture.inputsOf("SendMessageBatch").length, 1, "only the original may be sent");
   const redelivered = await fixture.peer.receive(fixture.queue, 10, 600, 10);
   assert.equal(redelivered.length, 1);
 });

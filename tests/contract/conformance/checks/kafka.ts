@@ -150,7 +150,7 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
     if (expected === "reject") {
       const settlement = { kind: "retry", body, attempts: attempts + 1, delayMs: 0 } as const;
       const subscription = await group.subscribeTo(queue);
-      const delivery = await group.one(subscription);
+      const delivery = await group.receiveOne(subscription);
       await assert.rejects(settleOne(subscription, delivery, settlement), BabelQueueError);
       return assert.equal(await group.fixture.committed(group.groupId, queue), 0n, "the commits");
     }

@@ -49,7 +49,11 @@ export const checkRedisIdentity: CaseCheck = async ({ value }, suite, servers) =
     const fixture = await Fixture.open(await portOf(servers), { layout });
     try {
       await fixture.transport.publish(fixture.queue, [{ body }]);
-      assert.deepEqual((await fixture.look()).ready, [latinText(body)], `the element, ${layout}`);
+      assert.deepEqual(
+        (await fixture.readKeys()).ready,
+        [latinText(body)],
+        `the element, ${layout}`,
+      );
       const delivery = await fixture.reserveOne();
       assert.equal(latinText(delivery.body), latinText(body), `what is reserved, ${layout}`);
     } finally {
@@ -76,7 +80,7 @@ export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) =
     ...(batch === undefined ? {} : { migrationBatchSize: Number(batch) }),
   });
   try {
-    await fixture.put(stateOf(record(value, "state")));
+    await fixture.writeKeys(stateOf(record(value, "state")));
     const leased = new Map<string, Delivery>();
     for (const step of list(value, "steps")) {
       assert.ok(isRecord(step), "a step is no object");

@@ -45,7 +45,7 @@ export function stateOf(state: JsonRecord): KeyState {
 
 /** Compares the keys with those that a step expects, and ignores other keys. */
 export async function assertState(fixture: Fixture, expected: JsonRecord): Promise<void> {
-  const actual = await fixture.look();
+  const actual = await fixture.readKeys();
   const wanted = stateOf(expected);
   for (const place of ["ready", "processing"] as const) {
     if (!names(expected, place)) continue;
@@ -62,7 +62,7 @@ export async function assertState(fixture: Fixture, expected: JsonRecord): Promi
     assert.equal(actual.ready.length, number(expected, "ready_count"), "ready_count");
   }
   if (member(expected, "dlq_count") !== undefined) {
-    assert.equal((await fixture.records()).length, number(expected, "dlq_count"), "dlq_count");
+    assert.equal((await fixture.deadLetters()).length, number(expected, "dlq_count"), "dlq_count");
   }
   if (member(expected, "tokens_distinct") === true) {
     const tokens = actual.deadlines.map(({ member }) => member.slice(0, 32));

@@ -78,11 +78,11 @@ export const checkSqsDelay: CaseCheck = async ({ value }, _suite, servers) => {
     const expected = member(value, "expect");
     if (expected === "reject") {
       await assert.rejects(publish, BabelQueueError);
-      assert.deepEqual(fixture.of("SendMessageBatch"), [], "a call was made");
+      assert.deepEqual(fixture.inputsOf("SendMessageBatch"), [], "a call was made");
       return;
     }
     await publish;
-    const [{ Entries } = {}] = fixture.of("SendMessageBatch");
+    const [{ Entries } = {}] = fixture.inputsOf("SendMessageBatch");
     const [entry = {}] = Entries as Record<string, unknown>[];
     assert.ok(isRecord(expected));
     assert.equal(entry["DelaySeconds"], expected["delay_seconds_attribute"]);
@@ -99,7 +99,7 @@ export const checkSqsRelease: CaseCheck = async ({ value }, _suite, servers) => 
     const [delivery] = await subscription.receive(1, 10_000);
     const delayMs = number(value, "delay_seconds") * 1_000;
     assert.equal(await settleOne(subscription, delivery!, { kind: "release", delayMs }), "settled");
-    const [{ Entries } = {}] = fixture.of("ChangeMessageVisibilityBatch");
+    const [{ Entries } = {}] = fixture.inputsOf("ChangeMessageVisibilityBatch");
     const [entry = {}] = Entries as Record<string, unknown>[];
     assert.equal(entry["VisibilityTimeout"], record(value, "expect")["visibility_timeout"]);
   });
@@ -144,13 +144,17 @@ async function settleGated(
     }
     case "native":
     case "unsettled":
-      assert.deepEqual(fixture.of("DeleteMessageBatch"), [], "a message was deleted");
+      assert.deepEqual(fixture.inputsOf("DeleteMessageBatch"), [], "a message was deleted");
       // On closing, what was left alone is not touched either.
       assert.equal(ready + inFlight, bodies.length, "what is left");
       if (outcome === "unsettled") {
         assert.ok(seen.of("writeFailed").length >= bodies.length, "the reported failures");
       } else {
-        assert.deepEqual(fixture.of("ChangeMessageVisibilityBatch"), [], "visibility was changed");
+        assert.deepEqual(
+          fixture.inputsOf("ChangeMessageVisibilityBatch"),
+          [],
+          "visibility was changed",
+        );
       }
       return;
     default:

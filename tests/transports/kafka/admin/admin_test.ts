@@ -247,7 +247,7 @@ test("a scrape is six calls of the client, whatever the backlog", async () => {
   });
   const bq = new BabelQueue(kafka({ client }));
   try {
-    await fixture.topics([queue], { partitions: 3 });
+    await fixture.createQueueTopics([queue], { partitions: 3 });
     await assertScrapeCost(bq, queue, { count: () => calls, requests: 6 });
   } finally {
     await bq.close();

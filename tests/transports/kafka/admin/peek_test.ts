@@ -76,9 +76,9 @@ for (const [name, options] of Object.entries(clients)) {
         assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
 
         const subscription = await group.subscribeTo(queue, { transport });
-        const first = await group.one(subscription);
+        const first = await group.receiveOne(subscription);
         await settleOne(subscription, first, { kind: "ack" });
-        const second = await group.one(subscription);
+        const second = await group.receiveOne(subscription);
         assert.equal(fieldText(second.body), "b");
         assert.deepEqual(await seen(transport, queue, 2), ["inFlight b", "ready c"]);
         await settleOne(subscription, second, { kind: "ack" });

@@ -139,7 +139,7 @@ test(
         const handled = new Set<string>();
         const confirmed: string[] = [];
         bq.handle(SAMPLE_URN, (_, { messageId }) => void handled.add(messageId));
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         let publishing = true;
         const load = (async () => {
           while (publishing) {

@@ -68,7 +68,7 @@ async function killSecond(topic: string): Promise<number[]> {
 /** A queue whose topic has a record in each partition's turn on both nodes. */
 async function spread(group: GroupFixture): Promise<string> {
   const queue = uniqueName();
-  await group.fixture.topics([queue], { partitions: 3, replicas: 1 });
+  await group.fixture.createQueueTopics([queue], { partitions: 3, replicas: 1 });
   return queue;
 }
 
@@ -240,7 +240,7 @@ for (const [name, options] of Object.entries(clients)) {
         const seenIds = new Set<number>();
         const worker = group.client(queue);
         worker.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
-        let stop = group.work(worker.bq);
+        let stop = group.startWorker(worker.bq);
         const publisher = group.client(queue);
         const publish = (id: number, key?: string): Promise<unknown> =>
           publisher.bq.publish(SAMPLE_URN, { id }, {
@@ -279,7 +279,7 @@ for (const [name, options] of Object.entries(clients)) {
         await stop();
         const again = group.client(queue);
         again.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
-        stop = group.work(again.bq);
+        stop = group.startWorker(again.bq);
         for (let id = 20; id < 26; id++) await publish(id);
         await eventually(() => seenIds.size === 20, { timeoutMs: 90_000 });
         await eventually(() => again.seen.of("warning").some(({ code }) => code === "noLeader"));
@@ -305,13 +305,13 @@ test(
       const queue = uniqueName();
       // Made where it stays led.
       await killSecond(foreign);
-      await group.fixture.topics([queue], { partitions: 1, replicas: 1 });
+      await group.fixture.createQueueTopics([queue], { partitions: 1, replicas: 1 });
       for (const options of Object.values(clients)) {
         const ids = new Set<number>();
         const transport = group.transport(options());
         const { bq } = group.client(queue, {}, transport);
         bq.handle(SAMPLE_URN, ({ id }) => void ids.add(Number(id)));
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         await bq.publish(SAMPLE_URN, { id: 1 });
         await eventually(() => ids.has(1), { timeoutMs: 60_000 });
         await eventually(async () => (await transport.size(queue)).inFlight === 0);

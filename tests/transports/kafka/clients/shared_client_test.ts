@@ -85,7 +85,7 @@ test(
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const transport = await group.open({ client });
       const subscription = await group.subscribeTo(queue, { transport });
-      assert.equal(fieldText((await group.one(subscription)).body), "5");
+      assert.equal(fieldText((await group.receiveOne(subscription)).body), "5");
       await subscription.close();
     }),
   { ignore },

@@ -54,7 +54,7 @@ for (const [name, options] of Object.entries(CLIENTS)) {
         const [outcome] = await transport.publish(queue, [{ body: large }]);
         assert.equal(outcome!.status, "confirmed");
         const subscription = await group.subscribeTo(queue, { transport });
-        const delivery = await group.one(subscription);
+        const delivery = await group.receiveOne(subscription);
         assert.deepEqual(new Uint8Array(delivery.body), large);
         assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
       }),

@@ -40,7 +40,7 @@ test(
         done.push(n);
       });
       await bq.publishMany(messages("a", "slow", "slow", "b", "a", "slow"));
-      const stop = group.work(bq, 2);
+      const stop = group.startWorker(bq, 2);
       await eventually(() => done.length === 3);
       assert.equal((await bq.size(queue)).inFlight, 3);
       assert.equal(await group.fixture.committed(group.groupId, queue), 1n);

@@ -59,7 +59,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         }
         const transport = group.transport(optionsOf(broker()));
         const { bq, seen } = group.client(queue, { stallAfterMs: 100 }, transport);
-        group.work(bq.handle(SAMPLE_URN, () => {}));
+        group.startWorker(bq.handle(SAMPLE_URN, () => {}));
 
         // A slow join can also emit `stalled`, so wait for the failure itself first.
         const failure = new RegExp(`did not assign '${queue}' to any member.*'groupId'`);

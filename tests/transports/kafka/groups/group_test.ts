@@ -96,9 +96,9 @@ test(
       const [one, two] = [await group.newQueue(), await group.newQueue()];
       const came: number[][] = [[], []];
       const first = noting(group, one, came[0]!);
-      const stopFirst = group.work(first.bq);
+      const stopFirst = group.startWorker(first.bq);
       const second = noting(group, two, came[1]!);
-      const stopSecond = group.work(second.bq);
+      const stopSecond = group.startWorker(second.bq);
       await group.fixture.write(one, numbered(6, 6));
       await group.fixture.write(two, numbered(6, 6));
       await eventually(() => came.every((ids) => ids.length === 6));
@@ -126,7 +126,7 @@ test(
           signal.throwIfAborted();
           came.push(Number(id));
         });
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         await group.fixture.write(queue, numbered(2, 1));
         await eventually(() => came.length === 2, { timeoutMs: 60_000 });
         await stop();
@@ -191,14 +191,14 @@ test(
       const count = 600;
       const keys = 12;
       const came: number[] = [];
-      const first = group.work(noting(group, queue, came, 5).bq);
+      const first = group.startWorker(noting(group, queue, came, 5).bq);
       // Each turn writes its own records, so that the first worker cannot use them up before.
       const records = numbered(count, keys);
       await group.fixture.write(queue, records.splice(0, 150));
       await eventually(() => came.length >= 60);
       for (let turn = 0; turn < 3; turn++) {
         const before = came.length;
-        const stop = group.work(noting(group, queue, came, 5).bq);
+        const stop = group.startWorker(noting(group, queue, came, 5).bq);
         await group.fixture.write(queue, records.splice(0, 150));
         await eventually(() => came.length >= before + 60);
         await stop();
@@ -227,7 +227,7 @@ test(
         const first = await group.subscribeTo(queue, {
           lost: (_, { message }) => void lost.push(message),
         });
-        const late = await group.one(first);
+        const late = await group.receiveOne(first);
         // Nothing of this process runs meanwhile, as if it had been stopped by a signal.
         const endMs = Date.now() + 4_000;
         while (Date.now() < endMs);

@@ -59,7 +59,7 @@ for (
     let handled = 0;
     bq.handle(SAMPLE_URN, () => void handled++);
     await bq.publish(SAMPLE_URN, {});
-    group.work(bq);
+    group.startWorker(bq);
     await eventually(() => handled === 1);
     assert.deepEqual(seen.of("receiveFailed"), []);
   });

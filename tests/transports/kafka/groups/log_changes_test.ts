@@ -64,7 +64,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
     const { bq, seen } = group.client(queue, {}, group.transport(optionsOf()));
     const handled: number[] = [];
     bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
-    group.work(bq);
+    group.startWorker(bq);
     const told = (): string =>
       seen.of("warning").filter(({ code }) => code === "topic").map(({ message }) => message).join(
         "\n",
@@ -122,7 +122,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         const { handled, told } = start(group, queue);
         await commits(group, queue, 10n);
         await group.fixture.remove(queue);
-        await group.fixture.topics([queue], { partitions: 1 });
+        await group.fixture.createQueueTopics([queue], { partitions: 1 });
         await write(group, queue, numbersFrom(100, count));
         // kafkajs may see no error, and then learns of the new topic at its next look at the metadata.
         await eventually(() => assert.deepEqual(handled.slice(-count), numbersFrom(100, count)), {

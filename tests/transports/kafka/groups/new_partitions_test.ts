@@ -39,7 +39,7 @@ for (const [name, options] of Object.entries(clients)) {
         const clients = [group.client(queue), group.client(queue)];
         for (const { bq } of clients) {
           bq.handle(SAMPLE_URN, ({ id }) => void seen.add(Number(id)));
-          group.work(bq);
+          group.startWorker(bq);
         }
         const publisher = group.client(queue).bq;
         await publisher.publish(SAMPLE_URN, { id: -1 });
@@ -92,7 +92,7 @@ for (const [name, options] of Object.entries(clients)) {
         // The first member of a group becomes its leader.
         for (const queue of [leaderQueue, followerQueue]) {
           const { bq, seen } = group.client(queue, {}, group.transport(options()));
-          group.work(bq.handle(SAMPLE_URN, () => void handled++));
+          group.startWorker(bq.handle(SAMPLE_URN, () => void handled++));
           await bq.publish(SAMPLE_URN, {});
           await seen.waitFor("handled");
         }

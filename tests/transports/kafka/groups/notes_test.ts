@@ -102,7 +102,7 @@ for (const [name, client] of Object.entries(CLIENTS)) {
       const slow = Promise.withResolvers<void>();
       bq.handle(URN, ({ n }) => (started.push(n), (n as number) < 3 ? slow.promise : undefined));
       if (started.length === 0) await bq.publishMany(messages("busy", "busy", "busy", "a", "b"));
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await eventually(() => started.length >= expected.length);
       bq.pause();
       slow.resolve();
@@ -136,7 +136,7 @@ for (
         isDead ||= n === 7;
         if (!isDead) handled.add(n);
       });
-      const stop = group.work(bq, 5);
+      const stop = group.startWorker(bq, 5);
       await eventually(async () =>
         isDead || await group.fixture.committed(group.groupId, queue) === 20n
       );
@@ -162,9 +162,9 @@ it("a rebalance takes back what waits behind a limit, and is no crash", async (g
   const started: number[] = [];
   for (const { bq } of [first, second]) bq.handle(URN, ({ n }) => void started.push(n as number));
   await first.bq.publishMany(messages("a", "a", "b", "a", "c"));
-  const stop = group.work(first.bq);
+  const stop = group.startWorker(first.bq);
   await eventually(() => started.length === 3);
-  group.work(second.bq);
+  group.startWorker(second.bq);
   await eventually(() => first.seen.of("returned").length >= 2);
   assert.deepEqual(first.seen.of("leaseLost"), []);
   await stop();
@@ -183,7 +183,7 @@ for (const [name, client] of Object.entries(CLIENTS)) {
     const { bq, seen } = group.client(queue, {}, group.transport({ client: padded }));
     bq.handle(URN, () => {});
     await bq.publishMany(messages("a", "b"));
-    group.work(bq);
+    group.startWorker(bq);
     await eventually(async () => await group.fixture.committed(group.groupId, queue) === 2n);
     assert.deepEqual(codesOf(seen), ["promiseLimited"]);
   });
@@ -204,7 +204,7 @@ for (
     if (how === "by key") bq.handle(URN, () => {});
     else bq.handleBatch(URN, () => {});
     await bq.publishMany(messages("a"));
-    group.work(bq);
+    group.startWorker(bq);
     await eventually(() => seen.of("handled").length === 1);
     assert.ok(!codesOf(seen).includes("promiseLimited"));
     await group.subscribeTo(queue, { transport: await group.open({ client: CLIENTS.kafkajs!() }) });
@@ -228,7 +228,7 @@ it("a worker warns where commits cannot name all settled records", async (group)
   ) {
     const { bq, seen } = group.client(queue, {}, group.transport({ ...options, order: "key" }));
     bq.handle(URN, () => {});
-    const stop = group.work(bq, concurrency);
+    const stop = group.startWorker(bq, concurrency);
     await eventually(() =>
       seen.of("warning").some(({ code, message }) => code === "promiseLimited" && why.test(message))
     );

@@ -61,7 +61,7 @@ for (const { name, options, reading } of CLIENTS) {
       await fixture.write(queue, [0, 1].map((partition) => ({ value: SAMPLE_BODY, partition })));
       const { bq } = group.client(queue, {}, group.transport(options()));
       bq.handle(SAMPLE_URN, () => void handled++);
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await eventually(async () => await fixture.committed(groupId, queue) === BigInt(total));
       await stop();
       assert.equal(handled, total);
@@ -84,7 +84,7 @@ for (const { name, options, reading } of CLIENTS) {
       const { bq, seen } = group.client(queue, { stallAfterMs: 2_000 }, transport);
       let handled = 0;
       bq.handle(SAMPLE_URN, () => void handled++);
-      group.work(bq);
+      group.startWorker(bq);
       await eventually(() => seen.of("stalled").length > 0);
       const failures = seen.of("receiveFailed").length;
       let wasHealthy = false;

@@ -47,7 +47,7 @@ test(
       const queue = await group.newQueue(2);
       const old = await joinPlain(group, queue, {});
       const { bq, seen } = group.client(queue);
-      group.work(bq.handle(SAMPLE_URN, () => {}));
+      group.startWorker(bq.handle(SAMPLE_URN, () => {}));
       await eventually(() =>
         seen.of("receiveFailed").some(({ error }) => error.message.includes("partitionAssigners"))
       );

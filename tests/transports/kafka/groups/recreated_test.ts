@@ -35,12 +35,12 @@ for (const [log, count] of [["shorter", 5], ["longer", 15]] as const) {
         const handled: number[] = [];
         bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
         await write(numbersFrom(0, 10));
-        group.work(bq);
+        group.startWorker(bq);
         await eventually(async () => await group.fixture.committed(group.groupId, queue) === 10n);
         // A member on another topic makes the worker join again, and leaves it its partition.
         await group.subscribeTo(await group.newQueue(1));
         await group.fixture.remove(queue);
-        await group.fixture.topics([queue], { partitions: 1 });
+        await group.fixture.createQueueTopics([queue], { partitions: 1 });
         await write(numbersFrom(100, count));
         await eventually(() => assert.deepEqual(handled.slice(10), numbersFrom(100, count)));
       }),

@@ -58,7 +58,7 @@ for (const request of ["heartbeat", "offsetCommit"]) {
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
         bq.handle(SAMPLE_URN, () => {});
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         const handleUpTo = async (offset: bigint) => {
           await fixture.write(queue, [{ value: SAMPLE_BODY }]);
           await eventually(async () => await fixture.committed(groupId, queue) === offset);
@@ -104,7 +104,7 @@ for (const [reason, request] of REJOINS) {
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
         bq.handle(SAMPLE_URN, (_, { attempt }) => assert.equal(attempt, 2));
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         let sent = 0n;
         const flows = async () => {
           await bq.publish(SAMPLE_URN, {});
@@ -153,7 +153,7 @@ test(
         refuseJoins();
         return refusal("UNKNOWN_MEMBER_ID");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await eventually(() => joins > 0);
       await stop();
       assert.ok(joins < 12, "the client has gone on joining");

@@ -39,7 +39,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         });
         mail.bq.handle(SAMPLE_URN, (_, ctx) => void attempts.mail.push(ctx.attempt));
         await billing.bq.publish(SAMPLE_URN, {});
-        const stops = [group.work(billing.bq), group.work(mail.bq)];
+        const stops = [group.startWorker(billing.bq), group.startWorker(mail.bq)];
         await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
         await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
         assert.deepEqual(attempts, { billing: [1, 2, 3], mail: [1] });

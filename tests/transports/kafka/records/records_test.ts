@@ -118,7 +118,7 @@ test(
       bq.handle(SAMPLE_URN, (_, ctx) => {
         headers.push({ ...ctx.headers }, ctx.attempt);
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor("handled");
       await stop();
       assert.deepEqual(headers, [{ constructor: "mine", toString: "too" }, 1]);
@@ -160,7 +160,7 @@ test(
       bq.handle(SAMPLE_URN, () => {
         throw new Error("fails");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor("deadLettered");
       await stop();
       const hops = (await group.fixture.read(queue)).slice(1);
@@ -192,7 +192,7 @@ test(
       const transport = await group.open();
       const subscription = await group.subscribeTo(queue, { transport });
       await group.fixture.write(retryTopic(queue, 1), [{ value: "anything", key: "k" }]);
-      const delivery = await group.one(subscription);
+      const delivery = await group.receiveOne(subscription);
       assert.equal(fieldText(delivery.body), "anything");
     }),
   { ignore },
@@ -209,10 +209,10 @@ test(
         bq.publishRaw(queue, bytes(SAMPLE_BODY), { timeoutMs: 25_000 }),
         BabelQueueError,
       );
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       const { error } = await seen.waitFor("receiveFailed");
       assert.match(error.message, new RegExp(`'${queue}'.* does not exist`));
-      await group.fixture.topics([queue]);
+      await group.fixture.createQueueTopics([queue]);
       await eventually(() => bq.publishRaw(queue, bytes(SAMPLE_BODY)));
       await seen.waitFor("handled");
       await stop();

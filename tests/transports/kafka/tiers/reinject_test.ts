@@ -254,7 +254,7 @@ test(
         const queue = await group.newQueue();
         const { bq, seen } = group.client(queue, { deadLetter: true });
         bq.handle(SAMPLE_URN, () => {});
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         await seen.waitFor("started");
         await bq.publish(SAMPLE_URN, {}, { delayMs: 8_000 });
         await seen.waitFor("handled");
@@ -276,7 +276,7 @@ test(
       bq.handle(SAMPLE_URN, () => {
         if (failed++ === 0) throw new Error("fails once");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await bq.publishRaw(queue, bytes(SAMPLE_BODY));
       await seen.waitFor("handled");
       const reinjectors = () => group.fixture.client.members!(group.reinjectGroupId);

@@ -30,7 +30,7 @@ for (const size of [1_000, 200_000, 900_000]) {
           throw new Error("fails");
         });
         await bq.publish(SAMPLE_URN, { pad: "x".repeat(size) });
-        const stop = group.work(bq);
+        const stop = group.startWorker(bq);
         await seen.waitFor(() => seen.of("deadLettered").length === 1);
         await stop();
         assert.deepEqual(attempts, [1, 2, 3]);
@@ -60,7 +60,7 @@ test(
       bq.handle(SAMPLE_URN, (_, ctx) => {
         if (attempts.push(ctx.attempt) <= 2) throw new Error("fails");
       });
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
       assert.equal((await redrive(bq, `${queue}.dlq`)).redriven, 1);
       await eventually(() => attempts.length === 3);
@@ -88,7 +88,7 @@ test(
         throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());
       });
       await group.fixture.write(queue, [{ value: SAMPLE_BODY }]);
-      const stop = group.work(bq);
+      const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
       await stop();
       const { value, headers } = (await group.fixture.read(`${queue}.dlq`)).at(-1)!;

@@ -36,13 +36,13 @@ async function peeked(fixture: Fixture, queue: string, max?: number): Promise<[s
 test("peek() and size() show ready, delayed and reserved messages, zset", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
-    await fixture.put({
+    await fixture.writeKeys({
       ready: [SAMPLE_BODY, "not json"],
       delayed: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 5 }],
       reserved: [{ member: BODY_AFTER_TWO_ATTEMPTS, score: 6 }],
       notify: 2,
     });
-    const before = await fixture.look();
+    const before = await fixture.readKeys();
     assert.deepEqual(await fixture.transport.size(fixture.queue), {
       ready: 2,
       delayed: 1,
@@ -59,7 +59,7 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
       ["ready", "not json"],
       ["delayed", BODY_AFTER_ONE_ATTEMPT],
     ]);
-    assert.deepEqual(await fixture.look(), before);
+    assert.deepEqual(await fixture.readKeys(), before);
   } finally {
     await fixture.close();
   }
@@ -68,7 +68,7 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
 test("peek() takes frames apart, legacy", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "legacy" });
   try {
-    await fixture.put({ ready: [FB0], processing: [BODY_AFTER_ONE_ATTEMPT, FB0] });
+    await fixture.writeKeys({ ready: [FB0], processing: [BODY_AFTER_ONE_ATTEMPT, FB0] });
     assert.deepEqual(await fixture.transport.size(fixture.queue), {
       ready: 1,
       delayed: 0,
@@ -107,7 +107,7 @@ for (const layout of ["legacy", "zset"] as const) {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
       const bodies = Array.from({ length: 250 }, (_, n) => `body ${n}`);
-      await fixture.put({ ready: bodies });
+      await fixture.writeKeys({ ready: bodies });
       assert.deepEqual((await peeked(fixture, fixture.queue)).length, 100);
       const all = await peeked(fixture, fixture.queue, 1_000);
       assert.deepEqual(all.map(([, body]) => body), bodies);

@@ -80,7 +80,7 @@ export class Play {
         await settleOne(subscription, delivery, { kind: "ack" });
       }
     }
-    const { ready, processing, delayed, reserved, deadlines } = await hand.fixture.look();
+    const { ready, processing, delayed, reserved, deadlines } = await hand.fixture.readKeys();
     assert.deepEqual([ready, processing, delayed, reserved, deadlines], [[], [], [], [], []]);
     const pushed = new Set(this.bodies.pushed.map(identityOf));
     assert.deepEqual(this.#ended, pushed, "what was pushed, and what was ended");
@@ -88,7 +88,7 @@ export class Play {
 
   async check(): Promise<void> {
     const { fixture } = this.hands[0]!;
-    this.model.check(await fixture.look(), await fixture.records());
+    this.model.check(await fixture.readKeys(), await fixture.deadLetters());
   }
 
   async #step(step: Step): Promise<void> {
@@ -163,7 +163,7 @@ export class Play {
     if (taking === undefined) return;
     const taken = await taking;
     this.#requeueDue(hand.fixture.now);
-    const { reserved, deadlines } = await hand.fixture.look();
+    const { reserved, deadlines } = await hand.fixture.readKeys();
     const actual = [...reserved, ...deadlines];
     const wanted = this.model.reserve(max, hand.fixture.now, actual);
     assert.deepEqual(taken.map(({ body }) => latinText(body)), wanted.map(([job]) => job));

@@ -68,7 +68,7 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
 // Contract: G1.
 vector("a publish appends the body and one wake-up token", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-  const { ready, notify } = await fixture.look();
+  const { ready, notify } = await fixture.readKeys();
   assert.deepEqual(ready, [SAMPLE_BODY]);
   assert.equal(notify, 1);
 });
@@ -81,7 +81,7 @@ vector("headers are dropped without an error", async (fixture) => {
     headers,
   }]);
   assert.equal(outcome!.status, "confirmed");
-  assert.deepEqual((await fixture.look()).ready, [SAMPLE_BODY]);
+  assert.deepEqual((await fixture.readKeys()).ready, [SAMPLE_BODY]);
 });
 
 // Contract: C163.
@@ -93,20 +93,20 @@ test("a delay is rounded up, now is rounded down", () => {
 
 // Contract: G55.
 vector("a delayed member is due at its second and not before", async (fixture) => {
-  await fixture.put({ delayed: [{ member: SAMPLE_BODY, score: NOW + 2 }] });
+  await fixture.writeKeys({ delayed: [{ member: SAMPLE_BODY, score: NOW + 2 }] });
   fixture.now = NOW + 1.999;
   assert.deepEqual(await fixture.reserve(), []);
-  assert.deepEqual((await fixture.look()).delayed, [{ member: SAMPLE_BODY, score: NOW + 2 }]);
+  assert.deepEqual((await fixture.readKeys()).delayed, [{ member: SAMPLE_BODY, score: NOW + 2 }]);
   fixture.now = NOW + 2;
   assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
 });
 
 vector("a pop gives the raw job and reserves it counted", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY], notify: 1 });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY], notify: 1 });
   fixture.now = NOW + 0.9;
   const delivery = await fixture.reserveOne();
   assert.equal(latinText(delivery.body), SAMPLE_BODY);
-  const { ready, reserved, notify } = await fixture.look();
+  const { ready, reserved, notify } = await fixture.readKeys();
   assert.deepEqual(ready, []);
   assert.equal(notify, 0);
   assert.equal(reserved[0]!.score, NOW + 90);
@@ -115,10 +115,10 @@ vector("a pop gives the raw job and reserves it counted", async (fixture) => {
 });
 
 vector("the spliced member differs from the job in its count alone", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY], notify: 1 });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY], notify: 1 });
   const delivery = await fixture.reserveOne();
   assert.equal(latinText(delivery.body), SAMPLE_BODY);
-  assert.deepEqual((await fixture.look()).reserved, [{
+  assert.deepEqual((await fixture.readKeys()).reserved, [{
     member: BODY_AFTER_ONE_ATTEMPT,
     score: NOW + 90,
   }]);
@@ -126,12 +126,12 @@ vector("the spliced member differs from the job in its count alone", async (fixt
 
 // Contract: R40.
 vector("the second ack of a delivery is expired", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY] });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const subscription = await fixture.subscription();
   assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
   assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "expired");
-  assert.deepEqual((await fixture.look()).reserved, []);
+  assert.deepEqual((await fixture.readKeys()).reserved, []);
 });
 
 // Contract: R18.
@@ -139,9 +139,9 @@ vector(
   "a settle names the member exactly as the script returned it",
   async (fixture) => {
     const body = sampleBodyWith({ data: '"data":{"id":7,"tags":[],"path":"a/b"}' });
-    await fixture.put({ ready: [body] });
+    await fixture.writeKeys({ ready: [body] });
     const delivery = await fixture.reserveOne();
-    const [member] = (await fixture.look()).reserved;
+    const [member] = (await fixture.readKeys()).reserved;
     assert.notEqual(member!.member, body.replace('"attempts":0', '"attempts":1'));
     assert.equal(
       await settleOne(await fixture.subscription(), delivery, { kind: "ack" }),
@@ -151,11 +151,11 @@ vector(
 );
 
 vector("a failure below the cap waits in :delayed, with its own bytes", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY] });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   fixture.now = NOW + 5.1;
   assert.equal(await retry(fixture, delivery, 1), "settled");
-  const { reserved, delayed } = await fixture.look();
+  const { reserved, delayed } = await fixture.readKeys();
   assert.deepEqual(reserved, []);
   assert.deepEqual(delayed, [{ member: BODY_AFTER_ONE_ATTEMPT, score: NOW + 5 }]);
   assert.equal(latinText((await fixture.reserveOne()).body), BODY_AFTER_ONE_ATTEMPT);
@@ -178,7 +178,7 @@ test("three failures, then the record with both counts at 3", async () => {
     await bq.consume();
     await bq.close();
     assert.deepEqual(counts, [[0, 1], [1, 2], [2, 3]]);
-    const [record] = await fixture.records();
+    const [record] = await fixture.deadLetters();
     const { attempts, dead_letter } = JSON.parse(record!);
     assert.equal(attempts, 3);
     assert.equal(dead_letter.attempts, 3);
@@ -191,20 +191,20 @@ test("three failures, then the record with both counts at 3", async () => {
 
 // Contract: R41.
 vector("a release whose reservation is gone writes nothing", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY] });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
-  await fixture.put({});
+  await fixture.writeKeys({});
   assert.equal(await retry(fixture, delivery, 1), "expired");
-  assert.deepEqual((await fixture.look()).delayed, []);
+  assert.deepEqual((await fixture.readKeys()).delayed, []);
 });
 
 // Contract: R45.
 vector("a record whose reservation is gone is not written", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY] });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
-  await fixture.put({});
+  await fixture.writeKeys({});
   assert.equal(await deadLetter(fixture, delivery, "{}"), "expired");
-  assert.deepEqual(await fixture.records(), []);
+  assert.deepEqual(await fixture.deadLetters(), []);
 });
 
 for (
@@ -228,10 +228,10 @@ for (
       await bq.publishRaw(fixture.queue, bytes("not json"));
       await bq.consume();
       assert.equal(calls, 0);
-      const records = await fixture.records();
+      const records = await fixture.deadLetters();
       assert.equal(records.length, 1);
       assert.match(records[0]!, /^\{"raw":"not json","dead_letter":\{"reason":"poison",/);
-      assert.deepEqual((await fixture.look()).reserved, []);
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
     } finally {
       await bq.close();
       await fixture.close();
@@ -262,48 +262,51 @@ const EQUAL_PAIRS: Readonly<Record<string, string>> = {
 for (const [label, body] of Object.entries(EQUAL_PAIRS)) {
   // Contract: C49.
   vector(`${label} is poison, and its member is the raw job`, async (fixture) => {
-    await fixture.put({ ready: [utf8(body)] });
+    await fixture.writeKeys({ ready: [utf8(body)] });
     const delivery = await fixture.reserveOne();
     assert.equal(delivery.undecodable, true);
     assert.equal(latinText(delivery.body), utf8(body));
-    assert.deepEqual((await fixture.look()).reserved, [{ member: utf8(body), score: NOW + 90 }]);
+    assert.deepEqual((await fixture.readKeys()).reserved, [{
+      member: utf8(body),
+      score: NOW + 90,
+    }]);
     assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
-    assert.deepEqual(await fixture.records(), ['{"record":1}']);
-    assert.deepEqual((await fixture.look()).reserved, []);
+    assert.deepEqual(await fixture.deadLetters(), ['{"record":1}']);
+    assert.deepEqual((await fixture.readKeys()).reserved, []);
   });
 }
 
 vector("an unequal pair may be poison all the same", async (fixture) => {
-  await fixture.put({ ready: ['{"x":1,"attempts":0}', '{"attempts":0x10}'] });
+  await fixture.writeKeys({ ready: ['{"x":1,"attempts":0}', '{"attempts":0x10}'] });
   for (const expected of ['{"x":1,"attempts":0}', '{"attempts":0x10}']) {
     const delivery = await fixture.reserveOne();
     assert.equal(latinText(delivery.body), expected);
-    const [reserved] = (await fixture.look()).reserved;
+    const [reserved] = (await fixture.readKeys()).reserved;
     assert.notEqual(reserved!.member, expected);
     assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
-    assert.deepEqual((await fixture.look()).reserved, []);
+    assert.deepEqual((await fixture.readKeys()).reserved, []);
   }
 });
 
 vector("999 levels are popped and counted", async (fixture) => {
   const body = `{"attempts":0,"a":${"[".repeat(999)}${"]".repeat(999)}}`;
-  await fixture.put({ ready: [body] });
+  await fixture.writeKeys({ ready: [body] });
   assert.equal((await fixture.reserveOne()).undecodable, undefined);
 });
 
 // Contract: C59, R32.
 vector("a recovered copy is cjson's, a retry copy is not", async (fixture) => {
   const body = sampleBodyWith({ data: '"data":{"n":123456789012345}' });
-  await fixture.put({ ready: [body] });
+  await fixture.writeKeys({ ready: [body] });
   const delivery = await fixture.reserveOne();
-  assert.match((await fixture.look()).reserved[0]!.member, /1\.2345678901234e\+14/);
+  assert.match((await fixture.readKeys()).reserved[0]!.member, /1\.2345678901234e\+14/);
   await retry(fixture, delivery, 1);
-  assert.match((await fixture.look()).delayed[0]!.member, /"n":123456789012345\}/);
+  assert.match((await fixture.readKeys()).delayed[0]!.member, /"n":123456789012345\}/);
 });
 
 vector("a recovered copy keeps its digits where it was spliced", async (fixture) => {
   const body = sampleBodyWith({ data: '"data":{"n":123456789012345678,"m":1.0,"path":"a/b"}' });
-  await fixture.put({ ready: [body] });
+  await fixture.writeKeys({ ready: [body] });
   await fixture.reserveOne();
   fixture.now = NOW + 90;
   const again = await fixture.reserveOne();
@@ -316,10 +319,10 @@ vector("a migration moves what is due, in order, with a token each", async (fixt
     score: 1000 + (at % 3),
   }));
   const later = [{ member: "later", score: 1003 }, { member: "never", score: Infinity }];
-  await fixture.put({ delayed: [...due, ...later] });
+  await fixture.writeKeys({ delayed: [...due, ...later] });
   fixture.now = 1002;
   await fixture.migrate();
-  const { ready, delayed, notify } = await fixture.look();
+  const { ready, delayed, notify } = await fixture.readKeys();
   const sorted = due.toSorted((left, right) =>
     left.score - right.score || (left.member < right.member ? -1 : 1)
   );
@@ -330,23 +333,23 @@ vector("a migration moves what is due, in order, with a token each", async (fixt
 
 vector("the batch size bounds one migration", async (fixture) => {
   const due = Array.from({ length: 25 }, (_, at) => ({ member: `item-${at}`, score: 1000 }));
-  await fixture.put({ delayed: due });
+  await fixture.writeKeys({ delayed: due });
   const moved: number[] = [];
   for (let n = 0; n < 3; n++) {
     await fixture.migrateOnce();
-    moved.push((await fixture.look()).ready.length);
+    moved.push((await fixture.readKeys()).ready.length);
   }
   assert.deepEqual(moved, [10, 20, 25]);
 }, { migrationBatchSize: 10 });
 
 // Contract: R46.
 vector("a record that cannot be written leaves the member where it is", async (fixture) => {
-  await fixture.put({ ready: [SAMPLE_BODY] });
+  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
-  const before = await fixture.look();
+  const before = await fixture.readKeys();
   await fixture.server.call("SET", fixture.deadLetterKey, "no list");
   await assert.rejects(deadLetter(fixture, delivery, "{}"), { code: "settle_write_failed" });
-  assert.deepEqual(await fixture.look(), before);
+  assert.deepEqual(await fixture.readKeys(), before);
   await fixture.server.call("DEL", fixture.deadLetterKey);
   assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
 });
@@ -393,8 +396,8 @@ test("an unknown URN under dead_letter is dropped where the queue is opted out",
   try {
     await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
     await bq.consume();
-    assert.deepEqual(await fixture.records(), []);
-    assert.deepEqual((await fixture.look()).reserved, []);
+    assert.deepEqual(await fixture.deadLetters(), []);
+    assert.deepEqual((await fixture.readKeys()).reserved, []);
   } finally {
     await bq.close();
     await fixture.close();
@@ -416,14 +419,14 @@ test("a hash tag keeps every key of a queue together, the dead-letter queue's to
 // Contract: C175, R7, R43.
 vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
   const body = '{"a":"\xff\x00\xfe","attempts":0}';
-  await fixture.put({ ready: [body] });
+  await fixture.writeKeys({ ready: [body] });
   const delivery = await fixture.reserveOne();
   assert.equal(latinText(delivery.body), body);
   assert.equal(
     await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
     "settled",
   );
-  assert.deepEqual((await fixture.look()).delayed.map(({ member }) => member), [body]);
+  assert.deepEqual((await fixture.readKeys()).delayed.map(({ member }) => member), [body]);
 }, { reserve: "splice" });
 
 vector("a batch reserves each job as a pop of one would", async (fixture) => {
@@ -434,10 +437,10 @@ vector("a batch reserves each job as a pop of one would", async (fixture) => {
     sampleBodyWith({ attempts: '"attempts":9' }),
     `${SAMPLE_BODY} `,
   ];
-  await fixture.put({ ready: bodies, notify: 7 });
+  await fixture.writeKeys({ ready: bodies, notify: 7 });
   const taken = await fixture.reserve(10);
   assert.deepEqual(taken.map(({ body }) => latinText(body)), bodies);
-  const { ready, reserved, notify } = await fixture.look();
+  const { ready, reserved, notify } = await fixture.readKeys();
   assert.deepEqual(ready, []);
   assert.equal(notify, 2);
   assert.equal(reserved.length, 5);
@@ -448,10 +451,10 @@ vector("a batch reserves each job as a pop of one would", async (fixture) => {
       "settled",
     );
   }
-  assert.deepEqual((await fixture.look()).reserved, []);
+  assert.deepEqual((await fixture.readKeys()).reserved, []);
 }, { reserve: "splice" });
 
 vector("bytes that are not UTF-8 are published and settled unchanged", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: latin("\xff\x00\xfe\x80\n\r") }]);
-  assert.deepEqual((await fixture.look()).ready, ["\xff\x00\xfe\x80\n\r"]);
+  assert.deepEqual((await fixture.readKeys()).ready, ["\xff\x00\xfe\x80\n\r"]);
 });

@@ -73,42 +73,42 @@ async function withFixture(
 for (const { name, layout, state } of PLACES) {
   test(`one call requeues 1,000 ${name} by default, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
-      await fixture.put(state(bodies(1_200)));
+      await fixture.writeKeys(state(bodies(1_200)));
       await fixture.reserve(1);
-      const first = await fixture.look();
+      const first = await fixture.readKeys();
       assert.equal(first.ready.length, 999);
       await fixture.reserve(1);
-      assert.equal((await fixture.look()).ready.length, 1_198);
+      assert.equal((await fixture.readKeys()).ready.length, 1_198);
       assert.deepEqual(first.ready.slice(0, 2).map(numberOf), ["000001", "000002"]);
     });
   }, { ignore });
 
   test(`one call requeues about a megabyte of ${name}, and at least one, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
-      await fixture.put(state(bodies(9, 400_000)));
+      await fixture.writeKeys(state(bodies(9, 400_000)));
       await fixture.reserve(1);
-      const some = (await fixture.look()).ready.length + 1;
+      const some = (await fixture.readKeys()).ready.length + 1;
       assert.ok(some >= 3 && some < 9, `${some}`);
-      await fixture.put(state(bodies(2, 3_000_000)));
+      await fixture.writeKeys(state(bodies(2, 3_000_000)));
       await fixture.reserve(1);
-      assert.equal((await fixture.look()).ready.length, 0);
+      assert.equal((await fixture.readKeys()).ready.length, 0);
     });
   }, { ignore });
 
   test(`one call requeues all ${name} with -1, ${layout}`, async () => {
     await withFixture(layout, { migrationBatchSize: -1 }, async (fixture) => {
-      await fixture.put(state(bodies(1_200)));
+      await fixture.writeKeys(state(bodies(1_200)));
       await fixture.reserve(1);
-      assert.equal((await fixture.look()).ready.length, 1_199);
+      assert.equal((await fixture.readKeys()).ready.length, 1_199);
     });
   }, { ignore });
 
   test(`a worker handles all of the ${name}, and a snapshot counts them, ${layout}`, async () => {
     await withFixture(layout, {}, async (fixture) => {
-      await fixture.put(state(bodies(2_500)));
+      await fixture.writeKeys(state(bodies(2_500)));
       await fixture.migrate();
-      assert.equal((await fixture.look()).ready.length, 2_500);
-      await fixture.put(state(bodies(2_500)));
+      assert.equal((await fixture.readKeys()).ready.length, 2_500);
+      await fixture.writeKeys(state(bodies(2_500)));
       const queue = fixture.queue;
       const bq = new BabelQueue(redis({ url: broker().url, layout }), { queue, deadLetter: true });
       const seen = new Set<string>();
@@ -134,9 +134,9 @@ for (const layout of ["legacy", "zset"] as const) {
             score: Infinity,
           })),
         };
-      await fixture.put(members);
+      await fixture.writeKeys(members);
       assert.equal(await fixture.transport.requeueUnexpiring(fixture.queue), 1_201);
-      assert.equal((await fixture.look()).ready.length, 1_201);
+      assert.equal((await fixture.readKeys()).ready.length, 1_201);
     });
   }, { ignore });
 }
@@ -147,7 +147,7 @@ test(
     await withFixture("legacy", {}, async (fixture) => {
       const token = "0123456789abcdef0123456789abcdef";
       const many = bodies(250);
-      await fixture.put({
+      await fixture.writeKeys({
         // Twice the same value, and one of them is reserved.
         processing: ["twice", ...many, "kept", "twice"],
         deadlines: [
@@ -156,7 +156,7 @@ test(
         ],
       });
       assert.equal(await fixture.transport.requeueUnexpiring(fixture.queue), 251);
-      const { ready, processing, deadlines } = await fixture.look();
+      const { ready, processing, deadlines } = await fixture.readKeys();
       assert.deepEqual([...ready].sort(), ["twice", ...many].sort());
       assert.deepEqual([...processing].sort(), ["kept", "twice"]);
       assert.equal(deadlines.length, 2);
@@ -169,10 +169,10 @@ test(
 test("a worker never requeues a message that has no deadline", async () => {
   const queue = freshQueue();
   await withFixture("legacy", { queue }, async (fixture) => {
-    await fixture.put({ processing: bodies(3) });
+    await fixture.writeKeys({ processing: bodies(3) });
     fixture.now += 1_000_000;
     assert.deepEqual(await fixture.reserve(), []);
-    assert.equal((await fixture.look()).processing.length, 3);
+    assert.equal((await fixture.readKeys()).processing.length, 3);
   });
 }, { ignore });
 

@@ -47,10 +47,10 @@ for (const [size, pad] of [["small", ""], ["large", `,"data":"${"é".repeat(3_00
     try {
       const counts = [0, 1, 8, 9, 10, 98, 99, 100, 109, 999, 123456789, 999999999999998];
       const jobs = counts.map((count) => utf8(ending(count, pad)));
-      await fixture.put({ ready: jobs });
+      await fixture.writeKeys({ ready: jobs });
       const taken = await fixture.reserve(64);
       assert.deepEqual(taken.map(({ body }) => latinText(body)), jobs);
-      const { reserved } = await fixture.look();
+      const { reserved } = await fixture.readKeys();
       assert.deepEqual(
         reserved.map(({ member }) => member).sort(),
         counts.map((count) => utf8(ending(count + 1, pad))).sort(),
@@ -83,10 +83,10 @@ test("only a canonical end is spliced; every other body takes the path of cjson"
       '{"attempts":1}',
       '{"a":"\\",\\"attempts\\":1}","attempts":1}',
     ];
-    await fixture.put({ ready: others });
+    await fixture.writeKeys({ ready: others });
     const taken = await fixture.reserve(64);
     assert.deepEqual(taken.map(({ body }) => latinText(body)), others);
-    const members = (await fixture.look()).reserved.map(({ member }) => member);
+    const members = (await fixture.readKeys()).reserved.map(({ member }) => member);
     assert.ok(members.includes('{"a":"\\",\\"attempts\\":1}","attempts":2}'));
     // cjson escapes every slash.
     assert.equal(members.filter((member) => member.includes("\\/")).length, 9, members.join("\n"));
@@ -99,7 +99,7 @@ test("only a canonical end is spliced; every other body takes the path of cjson"
 test("leading zeros are no count", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
-    await fixture.put({ ready: ['{"a":1,"attempts":007}'] });
+    await fixture.writeKeys({ ready: ['{"a":1,"attempts":007}'] });
     const delivery = await fixture.reserveOne();
     assert.equal(latinText(delivery.body), '{"a":1,"attempts":007}');
     assert.equal(readEnvelope(delivery.body).validate().status, "poison");
@@ -208,7 +208,7 @@ test("a snapshot reserves every body unchanged, and its close returns them", asy
       '{"a":1,"attempts":0}',
       '{"attempts":3,"n":9007199254740993,"list":[]}',
     ];
-    await fixture.put({
+    await fixture.writeKeys({
       ready: [bodies[0]!],
       delayed: [{ member: bodies[1]!, score: 1 }],
       reserved: [{ member: bodies[2]!, score: 1 }],
@@ -217,9 +217,9 @@ test("a snapshot reserves every body unchanged, and its close returns them", asy
     const options = { prefetch: 5, receiving: signal, lost: () => {}, snapshot: true };
     const snapshot = await fixture.transport.subscribe(fixture.queue, options);
     assert.equal((await snapshot.receive(5, 0)).length, 3);
-    assert.deepEqual((await fixture.look()).reserved.map(({ member }) => member), bodies);
+    assert.deepEqual((await fixture.readKeys()).reserved.map(({ member }) => member), bodies);
     await snapshot.close();
-    assert.deepEqual((await fixture.look()).delayed.map(({ member }) => member), bodies);
+    assert.deepEqual((await fixture.readKeys()).delayed.map(({ member }) => member), bodies);
   } finally {
     await fixture.close();
   }

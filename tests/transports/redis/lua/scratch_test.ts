@@ -32,11 +32,11 @@ async function reserved(
   const fixture = await Fixture.open(broker().port, { layout: "zset", ...options });
   const scratch = `${fixture.keys["reserved"]}:scratch`;
   try {
-    await fixture.put({ ready: [job(9)] });
+    await fixture.writeKeys({ ready: [job(9)] });
     await prepare(fixture, scratch);
     const delivery = await fixture.reserveOne();
     assert.equal(latinText(delivery.body), job(9));
-    assert.deepEqual((await fixture.look()).reserved.map(({ member }) => member), [job(10)]);
+    assert.deepEqual((await fixture.readKeys()).reserved.map(({ member }) => member), [job(10)]);
     await check(fixture, scratch);
   } finally {
     await fixture.server.call("DEL", scratch);

@@ -146,7 +146,7 @@ test(
       for (const delivery of taken) {
         assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
       }
-      assert.deepEqual((await fixture.look()).reserved, []);
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
     }),
   { ignore },
 );
@@ -160,7 +160,7 @@ test(
       await isBlocked(fixture);
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
       const [delivery] = await waiting;
-      const { score } = (await fixture.look()).reserved[0]!;
+      const { score } = (await fixture.readKeys()).reserved[0]!;
       assert.equal(score, 1_760_000_001 + 90);
       assert.equal(delivery!.leaseUntilMs, score * 1_000);
     }),
@@ -195,11 +195,11 @@ test("a message that arrives during the stop is delivered or stays in the queue"
       receiving.abort();
       const taken = await waiting;
       await published;
-      const { ready, reserved } = await fixture.look();
+      const { ready, reserved } = await fixture.readKeys();
       assert.equal(taken.length + ready.length, 1);
       assert.equal(reserved.length, taken.length);
       await subscription.close();
-      const after = await fixture.look();
+      const after = await fixture.readKeys();
       assert.deepEqual(after.reserved, []);
       assert.equal(after.ready.length + after.delayed.length, 1);
     });
@@ -215,12 +215,12 @@ test(
       const reserved = Promise.withResolvers<void>();
       blocking().hold = reserved.promise;
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
-      await eventually(async () => assert.equal((await fixture.look()).reserved.length, 1));
+      await eventually(async () => assert.equal((await fixture.readKeys()).reserved.length, 1));
       await subscription.close({ signal: AbortSignal.abort() });
       assert.deepEqual(await waiting, []);
       reserved.resolve();
       await eventually(async () => {
-        const { reserved, ready } = await fixture.look();
+        const { reserved, ready } = await fixture.readKeys();
         assert.deepEqual([reserved.length, ready.length], [0, 1]);
       });
     }),
@@ -292,7 +292,7 @@ test(
   () =>
     scenario(async ({ fixture, client, subscription }) => {
       client.timesOut = true;
-      await fixture.put({ delayed: [{ member: body(0), score: 1_760_000_001 }] });
+      await fixture.writeKeys({ delayed: [{ member: body(0), score: 1_760_000_001 }] });
       const waiting = subscription.receive(1, FOREVER_MS);
       await isBlocked(fixture);
       fixture.now += 1;
@@ -376,7 +376,7 @@ test(
       await isBlocked(fixture);
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
       await waiting;
-      const { score } = (await fixture.look()).reserved[0]!;
+      const { score } = (await fixture.readKeys()).reserved[0]!;
       assert.ok(score >= fixture.now + 90, `${score}`);
     }),
   { ignore },

@@ -76,7 +76,7 @@ async function counted(
 for (const layout of LAYOUTS) {
   test(`settles travel with the receive of the same tick, ${layout}`, async () => {
     await counted(layout, {}, async (fixture, client, subscription) => {
-      await fixture.put({ ready: Array.from({ length: 9 }, (_, n) => body(n)) });
+      await fixture.writeKeys({ ready: Array.from({ length: 9 }, (_, n) => body(n)) });
       let leased: readonly Delivery[] = await subscription.receive(3, 0);
       client.calls = [];
       for (let n = 0; n < 2; n++) {
@@ -92,7 +92,7 @@ for (const layout of LAYOUTS) {
 
   test(`an idle worker sends its settles at once, all in one call, ${layout}`, async () => {
     await counted(layout, {}, async (fixture, client, subscription) => {
-      await fixture.put({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+      await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
       const leased = await subscription.receive(5, 0);
       client.calls = [];
       await Promise.all(
@@ -105,7 +105,7 @@ for (const layout of LAYOUTS) {
   test(`one call reserves about 256 KB at most, and at least one message, ${layout}`, async () => {
     await counted(layout, {}, async (fixture, _, subscription) => {
       const large = [body(0, 400_000), body(1, 120_000), body(2, 120_000), body(3, 120_000)];
-      await fixture.put({ ready: large });
+      await fixture.writeKeys({ ready: large });
       const sizes: number[][] = [];
       for (let n = 0; n < 3; n++) {
         sizes.push((await subscription.receive(10, 0)).map(({ body }) => body.length));
@@ -120,7 +120,7 @@ for (const layout of LAYOUTS) {
     async () => {
       await counted(layout, { batchSize: 2, prefetch: 50 }, async (fixture, _, subscription) => {
         assert.equal(subscription.receiveBatchSize, 2);
-        await fixture.put({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+        await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
         const steps: number[][] = [];
         for (let call = 0; call < 4; call++) {
           const { length } = await subscription.receive(5, 0);
@@ -138,14 +138,14 @@ for (const layout of LAYOUTS) {
 
   test(`1,000 settles of one tick are settled, ${layout}`, async () => {
     await counted(layout, { batchSize: 1_000 }, async (fixture, _, subscription) => {
-      await fixture.put({ ready: Array.from({ length: 1_000 }, (_, n) => body(n)) });
+      await fixture.writeKeys({ ready: Array.from({ length: 1_000 }, (_, n) => body(n)) });
       const leased = await subscription.receive(1_000, 0);
       assert.equal(leased.length, 1_000);
       const answers = leased.map((delivery, n) =>
         settleOne(subscription, delivery, n % 3 === 0 ? { kind: "return" } : { kind: "ack" })
       );
       assert.ok((await Promise.all(answers)).every((answer) => answer === "settled"));
-      const { ready, processing, delayed, reserved, deadlines } = await fixture.look();
+      const { ready, processing, delayed, reserved, deadlines } = await fixture.readKeys();
       assert.deepEqual([processing, reserved, deadlines], [[], [], []]);
       assert.equal(ready.length + delayed.length, 334);
     });
@@ -176,7 +176,7 @@ for (const layout of LAYOUTS) {
       await bq.run({ concurrency: 50, signal: stop.signal });
       assert.equal(handled, 1_000);
       assert.ok(client.calls.length < 200, `${client.calls.length} calls`);
-      const { ready, processing, reserved } = await fixture.look();
+      const { ready, processing, reserved } = await fixture.readKeys();
       assert.deepEqual([ready, processing, reserved], [[], [], []]);
     } finally {
       await bq.close();
@@ -190,7 +190,7 @@ for (const layout of LAYOUTS) {
       const messages = Array.from({ length: 2_500 }, (_, n) => ({ body: latin(body(n)) }));
       const outcomes = await fixture.transport.publish(fixture.queue, messages);
       assert.ok(outcomes.every(({ status }) => status === "confirmed"));
-      const { ready } = await fixture.look();
+      const { ready } = await fixture.readKeys();
       assert.deepEqual(ready, messages.map((_, n) => body(n)));
     });
   }, { ignore });
@@ -202,7 +202,7 @@ test("one publish writes delayed and immediate messages to their own keys", asyn
     const messages = [0, 1, 2, 3].map((n) => ({ body: latin(body(n)), delayMs: n % 2 * 1_500 }));
     const outcomes = await fixture.transport.publish(fixture.queue, messages);
     assert.deepEqual(outcomes.map(({ status }) => status), Array(4).fill("confirmed"));
-    const { ready, delayed, notify } = await fixture.look();
+    const { ready, delayed, notify } = await fixture.readKeys();
     assert.deepEqual(ready, [body(0), body(2)]);
     assert.deepEqual(delayed, [1, 3].map((n) => ({ member: body(n), score: 1_760_000_002 })));
     assert.equal(notify, 2);

@@ -62,11 +62,11 @@ for (const layout of LAYOUTS) {
     "unstarted messages go back to the head as they were, also more than one call holds",
     async (fixture) => {
       await publish(fixture, 700);
-      const before = await fixture.look();
+      const before = await fixture.readKeys();
       const taken = await fixture.reserve(600);
       assert.equal(taken.length, 600);
       await settle(fixture, taken, UNSTARTED);
-      assert.deepEqual(await fixture.look(), before);
+      assert.deepEqual(await fixture.readKeys(), before);
       assert.deepEqual(await marks(fixture), []);
     },
   );

@@ -71,7 +71,7 @@ async function scenario(
     });
     // The server knows the script then.
     await subscription.receive(1, 0);
-    await fixture.put({ ready: [0, 1, 2].map(body) });
+    await fixture.writeKeys({ ready: [0, 1, 2].map(body) });
     client.holding = true;
     client.sent = 0;
     await run(fixture, client, subscription);
@@ -119,8 +119,8 @@ test(
       await subscription.close({ signal: AbortSignal.abort() });
       const results = await Promise.allSettled(receiving);
       assert.deepEqual(results.map(({ status }) => status), ["fulfilled", "rejected", "rejected"]);
-      while ((await fixture.look()).reserved.length > 1) await turn();
-      assert.equal((await fixture.look()).ready.length, 2);
+      while ((await fixture.readKeys()).reserved.length > 1) await turn();
+      assert.equal((await fixture.readKeys()).ready.length, 2);
     }),
   { ignore },
 );

@@ -27,16 +27,16 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`extend() moves the score forward, never back, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [SAMPLE_BODY] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       assert.equal(delivery.leaseUntilMs, (NOW + 90) * 1_000);
       const subscription = await fixture.subscription();
       fixture.now = NOW + 45.5;
       assert.equal(await subscription.extend!(delivery), (NOW + 135) * 1_000);
-      assert.equal((await fixture.look())[place][0]!.score, NOW + 135);
+      assert.equal((await fixture.readKeys())[place][0]!.score, NOW + 135);
       fixture.now = NOW - 3_600;
       assert.equal(await subscription.extend!(delivery), (NOW + 135) * 1_000);
-      assert.equal((await fixture.look())[place][0]!.score, NOW + 135);
+      assert.equal((await fixture.readKeys())[place][0]!.score, NOW + 135);
     } finally {
       await fixture.close();
     }
@@ -45,16 +45,16 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`extend() does not restore a lost reservation, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [SAMPLE_BODY] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       fixture.now = NOW + 90;
       await fixture.migrate();
-      const before = await fixture.look();
+      const before = await fixture.readKeys();
       assert.equal(await (await fixture.subscription()).extend!(delivery), null);
-      assert.deepEqual(await fixture.look(), before);
+      assert.deepEqual(await fixture.readKeys(), before);
       const settled = await settleOne(await fixture.subscription(), delivery, { kind: "ack" });
       assert.equal(settled, "expired");
-      assert.deepEqual(await fixture.look(), before);
+      assert.deepEqual(await fixture.readKeys(), before);
     } finally {
       await fixture.close();
     }
@@ -69,7 +69,7 @@ for (const layout of ["legacy", "zset"] as const) {
         fixture.skippedMs += seconds * 1_000;
       };
       try {
-        await fixture.put({
+        await fixture.writeKeys({
           ready: [
             SAMPLE_BODY,
             SAMPLE_BODY.replace("paid", "sent"),
@@ -85,7 +85,7 @@ for (const layout of ["legacy", "zset"] as const) {
         // The server still has both reservations, so this answer comes from the subscription.
         assert.equal(await settleOne(subscription, forgotten!, { kind: "ack" }), "expired");
         assert.equal(await settleOne(subscription, extended!, { kind: "ack" }), "settled");
-        assert.equal((await fixture.look())[place].length, 1);
+        assert.equal((await fixture.readKeys())[place].length, 1);
         assert.equal((await fixture.reserve(3)).length, 1);
       } finally {
         await fixture.close();
@@ -97,14 +97,14 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`a snapshot gives a message back long after its lease, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
-      await fixture.put({ ready: [SAMPLE_BODY] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY] });
       const { signal } = new AbortController();
       const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
       const snapshot = await fixture.transport.subscribe(fixture.queue, options);
       assert.equal((await snapshot.receive(1, 0)).length, 1);
       fixture.skippedMs = 3_600_000;
       await snapshot.close();
-      assert.deepEqual((await fixture.look())[place], []);
+      assert.deepEqual((await fixture.readKeys())[place], []);
     } finally {
       await fixture.close();
     }
@@ -113,7 +113,7 @@ for (const layout of ["legacy", "zset"] as const) {
   test(`a lease of a fraction of a second is a second, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: 1_200 });
     try {
-      await fixture.put({ ready: [SAMPLE_BODY] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY] });
       assert.equal((await fixture.reserveOne()).leaseUntilMs, (NOW + 2) * 1_000);
     } finally {
       await fixture.close();
@@ -125,10 +125,10 @@ for (const layout of ["legacy", "zset"] as const) {
     async () => {
       const fixture = await Fixture.open(broker().port, { layout });
       try {
-        await fixture.put({ ready: [SAMPLE_BODY] });
+        await fixture.writeKeys({ ready: [SAMPLE_BODY] });
         await fixture.reserveOne();
         await (await fixture.subscription()).close();
-        const { ready, processing, delayed, reserved } = await fixture.look();
+        const { ready, processing, delayed, reserved } = await fixture.readKeys();
         assert.deepEqual([processing, reserved], [[], []]);
         assert.deepEqual([...ready, ...delayed.map(({ member }) => member)], [SAMPLE_BODY]);
       } finally {
@@ -142,14 +142,14 @@ for (const layout of ["legacy", "zset"] as const) {
     const fixture = await Fixture.open(broker().port, { layout, retryAfterMs: null });
     try {
       assert.equal(fixture.transport.capabilities.leases, false);
-      await fixture.put({ ready: [SAMPLE_BODY] });
+      await fixture.writeKeys({ ready: [SAMPLE_BODY] });
       const delivery = await fixture.reserveOne();
       assert.equal(delivery.leaseUntilMs, undefined);
-      assert.equal((await fixture.look())[place][0]!.score, Infinity);
+      assert.equal((await fixture.readKeys())[place][0]!.score, Infinity);
       fixture.now = 99_999_999_999;
       assert.deepEqual(await fixture.reserve(), []);
       assert.equal(await fixture.transport.requeueUnexpiring(fixture.queue), 1);
-      assert.equal((await fixture.look()).ready.length, 1);
+      assert.equal((await fixture.readKeys()).ready.length, 1);
     } finally {
       await fixture.close();
     }
@@ -159,13 +159,13 @@ for (const layout of ["legacy", "zset"] as const) {
 test("a worker without leases recovers no reservation on the zset layout", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset", retryAfterMs: null });
   try {
-    await fixture.put({
+    await fixture.writeKeys({
       reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
       delayed: [{ member: SAMPLE_BODY, score: 1 }],
     });
     assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
     assert.ok(
-      (await fixture.look()).reserved.some(({ member }) => member === BODY_AFTER_ONE_ATTEMPT),
+      (await fixture.readKeys()).reserved.some(({ member }) => member === BODY_AFTER_ONE_ATTEMPT),
     );
   } finally {
     await fixture.close();
@@ -176,7 +176,7 @@ test("a worker without leases recovers no reservation on the zset layout", async
 test("a recovered message has its lost delivery counted", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
-    await fixture.put({ ready: [SAMPLE_BODY] });
+    await fixture.writeKeys({ ready: [SAMPLE_BODY] });
     await fixture.reserveOne();
     fixture.now = NOW + 89.999;
     assert.deepEqual(await fixture.reserve(), []);
@@ -211,7 +211,9 @@ test(
       await eventually(() => calls === 1);
       while (clock.elapsed() < 7_000) {
         // The worker extends at half of the lease, so more than a second is left afterwards.
-        await eventually(async () => (await fixture.look()).reserved[0]!.score > fixture.now + 1);
+        await eventually(async () =>
+          (await fixture.readKeys()).reserved[0]!.score > fixture.now + 1
+        );
         // Replies arrive in order: the worker has the reply to its extension after this one.
         await bq.size();
         await clock.advance(200);
@@ -222,7 +224,7 @@ test(
       stop.abort();
       await run;
       assert.equal(calls, 1);
-      assert.deepEqual((await fixture.look()).reserved, []);
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
     } finally {
       stop.abort();
       await advanceUntilSettled(bq.close(), clock);

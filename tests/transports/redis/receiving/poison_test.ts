@@ -113,11 +113,11 @@ async function recordsEach(
   try {
     let handled = 0;
     bq.handle(SAMPLE_URN, () => void handled++);
-    await fixture.put(holding([...members, SAMPLE_BODY]));
+    await fixture.writeKeys(holding([...members, SAMPLE_BODY]));
     await bq.consume({ waitMs: 0 });
 
     assert.equal(handled, 1, "the good message behind them is handled once");
-    const records = await fixture.records();
+    const records = await fixture.deadLetters();
     assert.deepEqual(records.map(bodyInRecord).sort(), members.map(kept).sort());
     for (const record of records) {
       const { dead_letter } = JSON.parse(text(latin(record)));
@@ -125,7 +125,7 @@ async function recordsEach(
       assert.deepEqual([dead_letter.original_queue, dead_letter.attempts], [fixture.queue, 0]);
     }
     assert.equal(seen.of("poison").length, members.length);
-    const { notify: _, ...left } = await fixture.look();
+    const { notify: _, ...left } = await fixture.readKeys();
     assert.deepEqual(Object.values(left).flat(), [], "nothing waits, and nothing is in flight");
   } finally {
     await bq.close();

@@ -1,6 +1,9 @@
 /**
- * A transport whose answers a test scripts, including faults that memory never has. Without a
- * script it opens, confirms, delivers and settles.
+ * A fake transport whose responses a test can script, including faults that the memory transport
+ * never has. Without a script, every call succeeds.
+ *
+ * It delivers only what the test passes to `put()` or `hand()`. Published and retried messages are
+ * recorded, but not delivered.
  *
  * @module
  */
@@ -23,7 +26,7 @@ import { memory } from "@bq/core";
 import { bytes } from "../fixtures/bytes.ts";
 import { DEFAULT_BODY } from "../fixtures/client.ts";
 
-/** Answers in place of the default ones; `undefined` is the default answer. */
+/** Overrides for the transport's calls. A hook that returns `undefined` keeps the default. */
 export interface Script {
   open?(context: TransportContext, signal: AbortSignal | undefined): Promise<void> | undefined;
   publish?(
@@ -46,18 +49,18 @@ export interface ScriptedOptions {
   readonly maxConcurrentReceives?: number;
   readonly lookAhead?: number;
   readonly cumulative?: boolean;
-  /** Leases of what is put, in milliseconds; without it there are none. */
+  /** The lease of each delivery that `put()` creates. By default, deliveries have no lease. */
   readonly leaseMs?: number;
-  /** True if leases can be extended. */
+  /** Set to false for subscriptions that have no `extend()`. */
   readonly extends?: boolean;
 }
 
-/** Never ends. */
+/** Returns a promise that never settles. */
 export function hangForever<T>(): Promise<T> {
   return new Promise(() => {});
 }
 
-/** The transport; everything it was asked is kept. */
+/** A transport that follows a {@linkcode Script}, and records the calls that it receives. */
 export class ScriptedTransport implements Transport {
   readonly name: string = "scripted";
   readonly capabilities: Capabilities;
@@ -70,7 +73,7 @@ export class ScriptedTransport implements Transport {
   readonly settled: { readonly delivery: Delivery; readonly settlement: Settlement }[] = [];
   readonly extended: Delivery[] = [];
   readonly subscriptions: SubscribeOptions[] = [];
-  /** The calls in their order, for tests of a shutdown. */
+  /** The subscribe, unsubscribe and close calls, in order, for shutdown tests. */
   readonly log: string[] = [];
   context: TransportContext | undefined;
   readonly #options: ScriptedOptions;
@@ -82,11 +85,11 @@ export class ScriptedTransport implements Transport {
     this.script = script;
     this.#options = options;
     this.capabilities = { ...base.capabilities, ...options.capabilities };
-    // It delivers nothing again by itself.
+    // This transport never redelivers a message by itself.
     this.policy = { ...base.policy, returnsInPlace: false, ...options.policy };
   }
 
-  /** Makes a delivery wait on a queue. */
+  /** Creates a delivery and enqueues it. If `leaseMs` is set, the transport must be open. */
   put(queue: string, body: string = DEFAULT_BODY, extra: Partial<Delivery> = {}): Delivery {
     const { leaseMs } = this.#options;
     const delivery: Delivery = {
@@ -101,7 +104,7 @@ export class ScriptedTransport implements Transport {
     return delivery;
   }
 
-  /** Makes a delivery that exists wait again. */
+  /** Enqueues an existing delivery, such as a redelivery, and wakes a waiting receive. */
   hand(delivery: Delivery): void {
     const waiting = this.#waiting.get(delivery.queue) ?? [];
     this.#waiting.set(delivery.queue, waiting);
@@ -109,7 +112,7 @@ export class ScriptedTransport implements Transport {
     this.#wake.get(delivery.queue)?.();
   }
 
-  /** Kinds of the settlements, in the order of the settles. */
+  /** The kind of each settlement that was requested, in order. */
   get settlements(): string[] {
     return this.settled.map(({ settlement }) => settlement.kind);
   }

@@ -1,5 +1,9 @@
 /**
- * The time in which the process stands still does not count against a store.
+ * Tests the timeouts of store calls when the process stalls (`internal/util/timeouts.ts`,
+ * `features/idempotency/claims.ts`).
+ *
+ * During a _stall_, time passes but no timer fires, as when the event loop is blocked. The store is
+ * not at fault, so a stall must not use up its timeout.
  *
  * @module
  * @level unit
@@ -24,79 +28,90 @@ function stallingClock() {
   };
 }
 
-/** Publishes and handles one message. One of its stores answers its first call only when the test says so. */
-function waitingFor(kind: string) {
+/**
+ * Starts a publish or a delivery that calls the given kind of store. The store does not respond
+ * until `respondAndClose()`. `timeoutEvents` collects the events that report a timeout.
+ */
+function startStoreCall(kind: string) {
   const clock = stallingClock();
-  const [asked, answer] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-  const late = <A extends unknown[], R>(call: (...given: A) => R) => (...given: A) =>
-    (asked.resolve(), answer.promise.then(() => call(...given))) as never;
-  const [timers, marks] = [new MemoryCompanionStore(), new InMemoryStore()];
-  timers.put = late(timers.put.bind(timers));
-  marks.claim = late(marks.claim.bind(marks));
-  const take = late(() => ({ taken: 1, left: 1, waitMs: 0 }));
+  const called = Promise.withResolvers<void>();
+  const mayRespond = Promise.withResolvers<void>();
+  const withholdResponse = <A extends unknown[], R>(call: (...args: A) => R) => (...args: A) => {
+    called.resolve();
+    return mayRespond.promise.then(() => call(...args)) as never;
+  };
+  const companionStore = new MemoryCompanionStore();
+  const idempotencyStore = new InMemoryStore();
+  companionStore.put = withholdResponse(companionStore.put.bind(companionStore));
+  idempotencyStore.claim = withholdResponse(idempotencyStore.claim.bind(idempotencyStore));
+  const take = withholdResponse(() => ({ taken: 1, left: 1, waitMs: 0 }));
   const options: Record<string, BabelQueueOptions> = {
-    "companion": { companion: defineCompanion(timers) },
+    "companion": { companion: defineCompanion(companionStore) },
     "rate limit": { rateLimit: { max: 2, perMs: 60_000, store: { take } } },
   };
-  const failures: unknown[] = [];
+  const timeoutEvents: unknown[] = [];
   const bq = new BabelQueue(memory(), {
     ...options[kind],
     clock,
     deadLetter: true,
     onEvent(event) {
       const { message } = Object(event).error ?? event;
-      if (/no response within/.test(message)) failures.push(event);
+      if (/no response within/.test(message)) timeoutEvents.push(event);
     },
   }).handle(URN, () => {});
-  if (kind === "idempotency") bq.use(idempotent(marks, { clock }));
+  if (kind === "idempotency") bq.use(idempotent(idempotencyStore, { clock }));
   const work = kind === "companion"
     ? bq.publish(URN, {}, { delayMs: 60_000, cancelable: true })
     : bq.publish(URN, {}).then(() => bq.run());
   work.catch(() => {});
-  const end = async () => {
-    answer.resolve();
+  const respondAndClose = async () => {
+    mayRespond.resolve();
     await clock.advance(0);
     await Promise.all([bq.close(), clock.advance(60_000)]);
   };
-  return { clock, asked: asked.promise, failures, end };
+  return { clock, storeCalled: called.promise, timeoutEvents, respondAndClose };
 }
 
-for (
-  const [kind, limitMs] of [["companion", 6_000], ["rate limit", 5_000], [
-    "idempotency",
-    10_000,
-  ]] as const
-) {
-  test(`a stall of 12 s is no failure of the ${kind} store`, async () => {
-    const { clock, asked, failures, end } = waitingFor(kind);
-    await asked;
+const STORES = [
+  // `CALL_TIMEOUT_MS` plus `ABORT_GRACE_MS`, in `features/companion/store/store_calls.ts`.
+  { kind: "companion", timeoutMs: 6_000 },
+  // `STORE_TIMEOUT_MS` in `runtime/flow/shared_limit.ts`.
+  { kind: "rate limit", timeoutMs: 5_000 },
+  // The default of the option `storeTimeoutMs`.
+  { kind: "idempotency", timeoutMs: 10_000 },
+];
+
+for (const { kind, timeoutMs } of STORES) {
+  test(`a stall longer than the timeout does not fail a call to the ${kind} store`, async () => {
+    const { clock, storeCalled, timeoutEvents, respondAndClose } = startStoreCall(kind);
+    await storeCalled;
     await clock.stall(12_000);
     await clock.advance(100);
-    await end();
-    assert.deepEqual(failures, []);
+    await respondAndClose();
+    assert.deepEqual(timeoutEvents, []);
   });
 
-  test(`late timers do not put off the failure of a silent ${kind} store`, async () => {
-    const { clock, asked, failures, end } = waitingFor(kind);
-    await asked;
+  test(`repeated 1 s stalls do not postpone the timeout of the ${kind} store`, async () => {
+    const { clock, storeCalled, timeoutEvents, respondAndClose } = startStoreCall(kind);
+    await storeCalled;
     await clock.advance(0);
-    for (let ms = 0; ms < limitMs; ms += 1_000) {
+    for (let ms = 0; ms < timeoutMs; ms += 1_000) {
       await clock.stall(1_000);
       await clock.advance(0);
     }
-    const hasFailed = failures.length > 0;
-    await end();
-    assert.ok(hasFailed);
+    const hasFailed = timeoutEvents.length > 0;
+    await respondAndClose();
+    assert.ok(hasFailed, `no timeout was reported within ${timeoutMs} ms`);
   });
 
-  test(`a silent ${kind} store fails after ${limitMs} ms`, async () => {
-    const { clock, asked, failures, end } = waitingFor(kind);
-    await asked;
-    await clock.advance(limitMs - 1);
-    const before = failures.length > 0;
+  test(`an unresponsive ${kind} store times out after ${timeoutMs} ms`, async () => {
+    const { clock, storeCalled, timeoutEvents, respondAndClose } = startStoreCall(kind);
+    await storeCalled;
+    await clock.advance(timeoutMs - 1);
+    const failedEarly = timeoutEvents.length > 0;
     await clock.advance(1);
-    const after = failures.length > 0;
-    await end();
-    assert.deepEqual({ before, after }, { before: false, after: true });
+    const failedOnTime = timeoutEvents.length > 0;
+    await respondAndClose();
+    assert.deepEqual({ failedEarly, failedOnTime }, { failedEarly: false, failedOnTime: true });
   });
 }

@@ -1,5 +1,9 @@
 /**
- * Tests the context of a handler.
+ * Tests `ctx`, the context that a handler receives (`runtime/api/context.ts`).
+ *
+ * A _replay_ is a redriven message whose handler skips the side effects wrapped in `ctx.effect()`.
+ * `DEFAULT_BODY` is a complete envelope, and `envelope()` replaces its members with other JSON
+ * text, or omits those that are null.
  *
  * @module
  * @level unit
@@ -28,15 +32,15 @@ import { ScriptedTransport } from "../scripted.ts";
 
 const UUID = /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
 
-/** Hands one message to `look` while its handler runs. */
-async function inHandler(
+/** Delivers `body` and runs `check` as its handler. Rethrows any error that `check` throws. */
+async function assertInHandler(
   body: string,
-  look: (ctx: HandlerContext, data: JsonObject, fixture: ClientFixture) => unknown,
+  check: (ctx: HandlerContext, data: JsonObject, fixture: ClientFixture) => unknown,
   options: InjectOptions = {},
 ): Promise<void> {
   await withClient({ maxAttempts: 1 }, async (fixture) => {
     const { bq, clock, seen } = fixture;
-    bq.handle(URN, (data, ctx) => look(ctx, data, fixture));
+    bq.handle(URN, (data, ctx) => check(ctx, data, fixture));
     await inject(bq, "shop", body, options);
     await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     const [failed] = seen.of("failed");
@@ -45,8 +49,8 @@ async function inHandler(
   });
 }
 
-test("the context has the fields of the message", async () => {
-  await inHandler(DEFAULT_BODY, (ctx, data) => {
+test("ctx exposes the message's fields", async () => {
+  await assertInHandler(DEFAULT_BODY, (ctx, data) => {
     assert.deepEqual(data, { order_id: 1042 });
     assert.equal(ctx.urn, URN);
     assert.equal(ctx.queue, "shop");
@@ -55,6 +59,7 @@ test("the context has the fields of the message", async () => {
     assert.equal(ctx.attempt, 1);
     assert.equal(ctx.replay, false);
     assert.equal(ctx.signal.aborted, false);
+    // Repeated reads of `signal` and `envelope` must return the same object.
     assert.equal(ctx.signal, ctx.signal);
     assert.deepEqual(ctx.envelope, JSON.parse(DEFAULT_BODY));
     assert.equal(ctx.envelope, ctx.envelope);
@@ -62,46 +67,61 @@ test("the context has the fields of the message", async () => {
   });
 });
 
-// Contract: C130, C136, G41a.
-test("ctx.attempt counts from 1, the envelope keeps the number in the bytes", async () => {
-  const rows: readonly [literal: string | null, counting: object, attempt: number, own: number][] =
-    [
-      ["0", {}, 1, 0],
-      ["2", {}, 3, 2],
-      ["-5", {}, 1, -5],
-      [null, {}, 1, 0],
-      ["0", { floor: 4 }, 5, 0],
-      ["6", { floor: 4 }, 7, 6],
-      ["9", { replaces: 1 }, 2, 9],
-      ["9", { replaces: 1, floor: 3 }, 4, 9],
-      ["9007199254740991", {}, Number.MAX_SAFE_INTEGER, Number.MAX_SAFE_INTEGER],
-    ];
-  for (const [literal, counting, attempt, own] of rows) {
+// `ctx.attempt` is the number of earlier deliveries plus one. `counting` comes from the broker:
+// `replaces` overrides the body's count, and `floor` is a lower bound. `ctx.envelope` ignores both.
+const ATTEMPT_CASES = [
+  { inBody: "0", counting: {}, attempt: 1, inEnvelope: 0 },
+  { inBody: "2", counting: {}, attempt: 3, inEnvelope: 2 },
+  { inBody: "-5", counting: {}, attempt: 1, inEnvelope: -5 },
+  { inBody: null, counting: {}, attempt: 1, inEnvelope: 0 },
+  { inBody: "0", counting: { floor: 4 }, attempt: 5, inEnvelope: 0 },
+  { inBody: "6", counting: { floor: 4 }, attempt: 7, inEnvelope: 6 },
+  { inBody: "9", counting: { replaces: 1 }, attempt: 2, inEnvelope: 9 },
+  { inBody: "9", counting: { replaces: 1, floor: 3 }, attempt: 4, inEnvelope: 9 },
+  {
+    inBody: "9007199254740991",
+    counting: {},
+    attempt: Number.MAX_SAFE_INTEGER,
+    inEnvelope: Number.MAX_SAFE_INTEGER,
+  },
+];
+
+for (const { inBody, counting, attempt, inEnvelope } of ATTEMPT_CASES) {
+  const situation = `attempts ${inBody ?? "missing"} and counting ${JSON.stringify(counting)}`;
+  // Contract: C130, C136, G41a.
+  test(`with ${situation}, ctx.attempt is ${attempt} and the envelope has ${inEnvelope}`, async () => {
     const transport = new ScriptedTransport();
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
-      const got: unknown[] = [];
-      bq.handle(URN, (_, ctx) => void got.push(ctx.attempt, ctx.envelope.attempts));
-      transport.put("shop", envelope({ attempts: literal }), { counting });
+      const received: unknown[] = [];
+      bq.handle(
+        URN,
+        (_, ctx) => void received.push({ attempt: ctx.attempt, inEnvelope: ctx.envelope.attempts }),
+      );
+      transport.put("shop", envelope({ attempts: inBody }), { counting });
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(got, [attempt, own], JSON.stringify([literal, counting]));
+      assert.deepEqual(received, [{ attempt, inEnvelope }]);
       assert.equal(seen.of("handled")[0]?.attempt, attempt);
     });
-  }
-});
+  });
+}
 
-test("ctx.envelope keeps unknown members, folds urn into job and has no forbidden ones", async () => {
+test("ctx.envelope keeps unknown members, renames urn to job, and omits forbidden members", async () => {
+  // `timestamp`, `meta.ts` and `meta.max_retries` are forbidden. `extra` and `vendor` are unknown.
   const meta = META.replace("}", ',"ts":5,"max_retries":3,"vendor":{"a":1}}');
   const body = envelope({ job: null, urn: `"${URN}"`, meta, extra: '"kept"', timestamp: "5" });
-  await inHandler(body, (ctx) => {
+  await assertInHandler(body, (ctx) => {
     const { job, urn, extra, timestamp, meta } = ctx.envelope as unknown as JsonObject;
-    assert.deepEqual([job, urn, extra, timestamp], [URN, undefined, "kept", undefined]);
+    assert.equal(job, URN);
+    assert.equal(urn, undefined);
+    assert.equal(extra, "kept");
+    assert.equal(timestamp, undefined);
     assert.deepEqual(meta, { ...JSON.parse(META), vendor: { a: 1 } });
   });
 });
 
-test("ctx.envelope fills in what an incomplete message lacks", async () => {
-  await inHandler(`{"job":"${URN}"}`, (ctx, data) => {
+test("ctx.envelope has defaults for the members that a message is missing", async () => {
+  await assertInHandler(`{"job":"${URN}"}`, (ctx, data) => {
     assert.equal(data, null);
     assert.equal(ctx.messageId, "");
     assert.deepEqual(ctx.envelope, {
@@ -115,12 +135,17 @@ test("ctx.envelope fills in what an incomplete message lacks", async () => {
 });
 
 // Contract: C48a.
-test("ctx.traceId is a fresh one when the message has none, the same throughout one delivery", async () => {
+test("ctx.traceId is generated once per delivery if trace_id is missing or blank", async () => {
   const ids = new Set<string>();
   for (const trace_id of [null, '""', '" \\t"', "null"]) {
-    await inHandler(envelope({ trace_id }), (ctx) => {
-      assert.match(ctx.traceId, UUID, String(trace_id));
-      assert.deepEqual([ctx.traceId, ctx.envelope.trace_id], [ctx.traceId, ctx.traceId]);
+    await assertInHandler(envelope({ trace_id }), (ctx) => {
+      assert.match(ctx.traceId, UUID, `trace_id ${trace_id} became '${ctx.traceId}'`);
+      assert.equal(ctx.traceId, ctx.traceId, `the id changed between reads for ${trace_id}`);
+      assert.equal(
+        ctx.envelope.trace_id,
+        ctx.traceId,
+        `the envelope has another id for ${trace_id}`,
+      );
       ids.add(ctx.traceId);
     });
   }
@@ -128,36 +153,42 @@ test("ctx.traceId is a fresh one when the message has none, the same throughout 
 });
 
 // Contract: C133, G9.
-test("ctx.headers are the foreign headers, without a prototype", async () => {
+test("ctx.headers holds the message's headers in an object without a prototype", async () => {
   const headers = { tenant: "7", traceparent: "00-abc", constructor: "mine" };
-  await inHandler(DEFAULT_BODY, (ctx) => {
+  await assertInHandler(DEFAULT_BODY, (ctx) => {
     assert.equal(Object.getPrototypeOf(ctx.headers), null);
     assert.deepEqual({ ...ctx.headers }, headers);
     assert.equal(ctx.headers["toString"], undefined);
     assert.equal("hasOwnProperty" in ctx.headers, false);
   }, { headers });
-  await inHandler(DEFAULT_BODY, (ctx) => {
+});
+
+test("ctx.headers is empty and has no prototype if the message has no headers", async () => {
+  await assertInHandler(DEFAULT_BODY, (ctx) => {
     assert.equal(Object.getPrototypeOf(ctx.headers), null);
     assert.deepEqual(Object.keys(ctx.headers), []);
   });
 });
 
-// Contract: C133, C200.
-test("ctx.effect() runs the effect and gives what it gives, unless the message is a replay", async () => {
-  const rows: readonly [headers: Record<string, string>, replay: boolean][] = [
-    [{}, false],
-    [{ "bq-replay-bypass": "1" }, true],
-    [{ "bq-replay-bypass": "0" }, true],
-    [{ "bq-replay-bypass": "false" }, true],
-    [{ "bq-replay-bypass": "" }, false],
-    [{ "BQ-Replay-Bypass": "1" }, false],
-  ];
-  for (const [headers, replay] of rows) {
-    let ran = 0;
-    await inHandler(DEFAULT_BODY, async (ctx) => {
-      assert.equal(ctx.replay, replay, JSON.stringify(headers));
-      assert.equal(await ctx.effect(() => ++ran), replay ? undefined : 1);
-      assert.equal(await ctx.effect(() => Promise.resolve(++ran)), replay ? undefined : 2);
+// Any non-empty value marks a replay. The header's name is case-sensitive.
+const REPLAY_CASES: readonly { headers: Record<string, string>; replay: boolean }[] = [
+  { headers: {}, replay: false },
+  { headers: { "bq-replay-bypass": "1" }, replay: true },
+  { headers: { "bq-replay-bypass": "0" }, replay: true },
+  { headers: { "bq-replay-bypass": "false" }, replay: true },
+  { headers: { "bq-replay-bypass": "" }, replay: false },
+  { headers: { "BQ-Replay-Bypass": "1" }, replay: false },
+];
+
+for (const { headers, replay } of REPLAY_CASES) {
+  const result = replay ? "skips the effect" : "runs the effect and passes on its result";
+  // Contract: C133, C200.
+  test(`with the headers ${JSON.stringify(headers)}, ctx.effect() ${result}`, async () => {
+    let effectRuns = 0;
+    await assertInHandler(DEFAULT_BODY, async (ctx) => {
+      assert.equal(ctx.replay, replay);
+      assert.equal(await ctx.effect(() => ++effectRuns), replay ? undefined : 1);
+      assert.equal(await ctx.effect(() => Promise.resolve(++effectRuns)), replay ? undefined : 2);
       const failure = new Error("mail server down");
       const failing = ctx.effect(() => {
         throw failure;
@@ -165,14 +196,14 @@ test("ctx.effect() runs the effect and gives what it gives, unless the message i
       if (replay) assert.equal(await failing, undefined);
       else await assert.rejects(failing, (error) => error === failure);
     }, { headers });
-    assert.equal(ran, replay ? 0 : 2);
-  }
-});
+    assert.equal(effectRuns, replay ? 0 : 2);
+  });
+}
 
 // Contract: C97.
-test("ctx.publish() continues the trace, with an id of its own, and carries no header on", async () => {
+test("ctx.publish() inherits the trace id by default, but not the message id or headers", async () => {
   const headers = { "bq-replay-bypass": "1", traceparent: "00-abc", tenant: "7" };
-  await inHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
+  await assertInHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
     const id = await ctx.publish("urn:babel:orders:paid", { n: 1 });
     await ctx.publish("urn:babel:orders:paid", {}, {
       queue: "video",
@@ -185,33 +216,39 @@ test("ctx.publish() continues the trace, with an id of its own, and carries no h
     assert.equal(trace_id, ctx.traceId);
     assert.equal((meta as JsonObject).id, id);
     assert.notEqual(id, ctx.messageId);
+
+    // `peek()` also lists the message that is being handled, after the ready one.
     const sent = [];
     for (const queue of ["shop", "video"]) {
       sent.push(...await Array.fromAsync(transport.peek(queue)));
     }
-    const [plain, mine, other] = sent;
-    assert.deepEqual({ ...mine?.headers }, headers);
-    assert.deepEqual({ ...plain?.headers }, {});
-    assert.deepEqual({ ...other?.headers }, { tenant: "8" });
-    assert.equal(other?.state, "delayed");
-    assert.equal(parseBody(text(other.body)).trace_id, "another");
+    const [withDefaults, beingHandled, withOptions] = sent;
+    assert.deepEqual({ ...beingHandled?.headers }, headers);
+    assert.deepEqual({ ...withDefaults?.headers }, {});
+    assert.deepEqual({ ...withOptions?.headers }, { tenant: "8" });
+    assert.equal(withOptions?.state, "delayed");
+    assert.equal(parseBody(text(withOptions.body)).trace_id, "another");
   }, { headers });
 });
 
-test("ctx.publish() continues a fresh trace where the message has none", async () => {
-  await inHandler(envelope({ trace_id: null }), async (ctx, _, { transport }) => {
+test("ctx.publish() uses the generated trace id if the handled message has none", async () => {
+  await assertInHandler(envelope({ trace_id: null }), async (ctx, _, { transport }) => {
     await ctx.publish("urn:babel:orders:paid", {}, { queue: "video" });
     assert.equal(parseBody((await queuedBodies(transport, "video"))[0]).trace_id, ctx.traceId);
   });
 });
 
-test("ctx.publish() takes definitions, refuses bad data, and its failure is the handler's", async () => {
+test("ctx.publish() with a definition sends valid data and rejects invalid data", async () => {
   const Paid = defineMessage("urn:babel:orders:paid", z.object({ id: z.number() }));
-  await inHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
+  await assertInHandler(DEFAULT_BODY, async (ctx, _, { transport }) => {
     await assert.rejects(ctx.publish(Paid, { id: "seven" } as never), { code: "invalid_payload" });
     await ctx.publish(Paid, { id: 7 });
+    // The queue holds the message that is being handled, and the valid new one.
     assert.equal((await queuedBodies(transport, "shop")).length, 2);
   });
+});
+
+test("a handler that returns a rejected ctx.publish() fails with its error", async () => {
   await withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("", {}));
     await inject(bq, "shop", DEFAULT_BODY);
@@ -220,7 +257,7 @@ test("ctx.publish() takes definitions, refuses bad data, and its failure is the 
   });
 });
 
-test("a message published inside a handler, to its own queue, is handled in its turn", async () => {
+test("consume() also handles the messages that a handler publishes to its own queue", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const order: unknown[] = [];
     bq.handle(URN, async ({ n }, ctx) => {

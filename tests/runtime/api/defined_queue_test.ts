@@ -1,5 +1,6 @@
 /**
- * Tests a definition that names its queue.
+ * Tests the `queue` option of `defineMessage()` (`runtime/api/message.ts`), which sets the default
+ * queue for publishing that message.
  *
  * @module
  * @level unit
@@ -20,27 +21,37 @@ const Sync = defineMessage(URN, z.object({}), { queue: "crm" });
 test("every way to publish a definition uses its queue, unless the call names another", () => {
   const store = new MemoryStore();
   return withClient({ companion: true, transport: memory({ store }) }, async ({ bq, clock }) => {
-    const [rows, edge] = [new InMemoryOutboxStore(), new BabelPublisher(memory({ store }))];
+    const outboxStore = new InMemoryOutboxStore();
+    const edge = new BabelPublisher(memory({ store }));
+
+    // Seven ways to publish: publish(), publishMany(), a job, the edge publisher, the outbox,
+    // a schedule and ctx.publish().
     await bq.publish(Sync, {});
     await bq.publishMany([{ message: Sync, data: {} }]);
     await new Jobs(bq).publish(Sync, {});
     await edge.publish(Sync, {}).finally(() => edge.close());
-    await new Outbox(bq, rows).publish(undefined, Sync, {});
-    await new OutboxRelay(bq, rows).drain();
+    await new Outbox(bq, outboxStore).publish(undefined, Sync, {});
+    await new OutboxRelay(bq, outboxStore).drain();
     await bq.schedule("sync", { everyMs: 60_000 }, Sync, {});
     bq.handle("urn:babel:users:created", (_, ctx) => ctx.publish(Sync, {}));
     await bq.publish("urn:babel:users:created", {});
     await Promise.all([bq.consume({ waitMs: 0 }), clock.advance(1_000)]);
+
+    // The call's queue overrides the definition's. Nothing goes to `shop`, the client's queue.
     await bq.publish(Sync, {}, { queue: "sandbox" });
     const sizes = await Promise.all(["crm", "sandbox", "shop"].map((queue) => bq.size(queue)));
-    assert.deepEqual(sizes.map(({ ready, delayed }) => ready + delayed), [7, 1, 0]);
+    const [crm, sandbox, shop] = sizes.map(({ ready, delayed }) => ready + delayed);
+    assert.deepEqual({ crm, sandbox, shop }, { crm: 7, sandbox: 1, shop: 0 });
   });
 });
 
-for (
-  const [queues, warnings] of [[["sandbox"], ["unreadQueue"]], [["sandbox", "crm"], []]] as const
-) {
-  test(`its handler runs on any queue, and a run on ${queues} gives ${warnings.length} warnings`, () =>
+const RUNS = [
+  { what: "warns if it omits", queues: ["sandbox"], warnings: ["unreadQueue"] },
+  { what: "does not warn if it includes", queues: ["sandbox", "crm"], warnings: [] },
+];
+
+for (const { what, queues, warnings } of RUNS) {
+  test(`run() handles a definition on another queue, and ${what} the definition's queue`, () =>
     withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
       bq.handle(Sync, () => {});
       await bq.publish(Sync, {}, { queue: "sandbox" });
@@ -56,7 +67,7 @@ for (
     }));
 }
 
-test("a wrong queue or option of a definition is refused", () => {
+test("defineMessage() throws for an empty queue name or an unknown option", () => {
   assert.throws(() => defineMessage(URN, z.object({}), { queue: "" }), /'queue'/);
   assert.throws(() => defineMessage(URN, z.object({}), { name: "crm" } as never), /'name'/);
 });

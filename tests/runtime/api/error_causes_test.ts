@@ -1,5 +1,6 @@
 /**
- * The log and a dead letter's stack show what an error was caused by.
+ * Tests how logs and dead letters show an error's _causes_: its `cause` chain, and the inner errors
+ * of any `AggregateError` (`core/thrown.ts`).
  *
  * @module
  * @level unit
@@ -14,11 +15,14 @@ import { redact } from "../../../gdpr/redact.ts";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
+/** Creates an error whose useful details are only in its causes. */
 const fetchFailed = (reason = "ECONNREFUSED") =>
   new TypeError("fetch failed", { cause: new AggregateError([new Error(reason), "timed out"]) });
 
-async function fail(options: BabelQueueOptions) {
-  const [{ warn, error }, lines] = [console, [] as unknown[]];
+/** Fails a message with `fetchFailed()`. Returns the console output and the dead letter's error. */
+async function failOneMessage(options: BabelQueueOptions) {
+  const { warn, error } = console;
+  const lines: unknown[] = [];
   console.warn = console.error = (...parts) => void lines.push(...parts);
   const bq = new BabelQueue(memory(), { deadLetter: true, ...options });
   try {
@@ -27,7 +31,7 @@ async function fail(options: BabelQueueOptions) {
     const [dead] = await Array.fromAsync(bq.peek("default.dlq"));
     return {
       log: lines.join(),
-      stored: JSON.parse(new TextDecoder().decode(dead!.body)).dead_letter.error,
+      deadLetterError: JSON.parse(new TextDecoder().decode(dead!.body)).dead_letter.error,
     };
   } finally {
     Object.assign(console, { warn, error });
@@ -35,35 +39,50 @@ async function fail(options: BabelQueueOptions) {
   }
 }
 
-test("every form of the log shows the causes, and the dead letter's error is only the message", async () => {
-  const json = (event: unknown) => console.warn(JSON.stringify(event));
-  for (
-    const options of [{}, { onEvent: logEvents(console, { level: "warn" }) }, { onEvent: json }]
-  ) {
-    const { log, stored } = await fail(options);
-    assert.match(log, /ECONNREFUSED.*timed out/s);
-    assert.equal(stored, "fetch failed");
-  }
-});
+const logAsJson = (event: unknown) => console.warn(JSON.stringify(event));
+const LOGGERS = [
+  { what: "the default log", options: {} },
+  { what: "logEvents()", options: { onEvent: logEvents(console, { level: "warn" }) } },
+  { what: "an event's JSON", options: { onEvent: logAsJson } },
+];
 
-test("the stack of a dead letter has the causes, and they do not change its group", async () => {
-  const { stored } = await fail({ deadLetter: { stack: true } });
-  assert.match(stored, /Caused by: Error: ECONNREFUSED\n +Caused by: timed out$/);
-  for (const text of [stored, `fetch failed${describeCauses(fetchFailed())}`]) {
+for (const { what, options } of LOGGERS) {
+  test(`${what} shows the causes, while the dead letter has only the error's message`, async () => {
+    const { log, deadLetterError } = await failOneMessage(options);
+    assert.match(log, /ECONNREFUSED.*timed out/s);
+    assert.equal(deadLetterError, "fetch failed");
+  });
+}
+
+test("deadLetter.stack stores the causes, and foldError() ignores them when it groups errors", async () => {
+  const { deadLetterError } = await failOneMessage({ deadLetter: { stack: true } });
+  assert.match(deadLetterError, /Caused by: Error: ECONNREFUSED\n +Caused by: timed out$/);
+  for (const text of [deadLetterError, `fetch failed${describeCauses(fetchFailed())}`]) {
     assert.equal(foldError(text), "fetch failed");
   }
 });
 
-test("causes are bounded, may form a cycle, and are redacted like the message", () => {
+test("describeCauses() stops at a cycle", () => {
   const cycle = new Error("outer");
   cycle.cause = new Error("inner", { cause: cycle });
   assert.equal(describeCauses(cycle).trim(), "Caused by: Error: inner");
+});
+
+test("describeCauses() shows a plain object's status, but not its token", () => {
   assert.equal(
     describeCauses({ cause: { status: 503, token: "secret" } }).trim(),
     'Caused by: {"status":503}',
   );
+});
+
+test("describeCauses() truncates many long causes", () => {
   const many = Array.from({ length: 100 }, () => fetchFailed("x".repeat(9_000)));
-  assert.ok(describeCauses(new AggregateError(many)).length < 5_000);
+  const { length } = describeCauses(new AggregateError(many));
+  // At most 8 causes of 500 characters each are shown. The rest of the bound is a margin.
+  assert.ok(length < 5_000, `the description has ${length} characters`);
+});
+
+test("redact() also redacts an error's causes", () => {
   assert.match(
     describeCauses(redact(fetchFailed("to ada@example.com"), ["ada@example.com"])),
     /to \[redacted\]/,

@@ -1,5 +1,9 @@
 /**
- * Tests the level of each event.
+ * Tests the type and level of the events for each outcome of a delivery (`runtime/api/events.ts`,
+ * `runtime/settle/reporter.ts`).
+ *
+ * A _poison_ message is not a valid envelope. A _gated_ message is refused because the broker
+ * reports an unsupported schema version for it.
  *
  * @module
  * @level unit
@@ -22,75 +26,83 @@ interface Row {
   readonly delivery?: Partial<Delivery>;
   readonly script?: Script;
   readonly leaseMs?: number;
-  /** The handler; without it the URN is unknown. `over` resolves when the worker has ended. */
-  readonly handler?: (over: Promise<void>) => unknown;
+  /** Without a handler, the URN is unknown. `workerStopped` resolves after `consume()` returns. */
+  readonly handler?: (workerStopped: Promise<void>) => unknown;
   /** Levels and types, in order. */
   readonly emitted: readonly string[];
 }
 
-const boom = (): never => {
+const failingHandler = (): never => {
   throw new Error("boom");
 };
-const gated = { schemaVersion: "2" };
-const last = { maxAttempts: 1 };
-const keep = { maxAttempts: 1, deadLetter: true };
+const UNSUPPORTED_VERSION = { schemaVersion: "2" };
+const DROP_ON_FAILURE = { maxAttempts: 1 };
+const DEAD_LETTER_ON_FAILURE = { maxAttempts: 1, deadLetter: true };
 
-/** A settle that cannot write, once. */
-function unwritable(): Script {
-  let failures = 1;
+/** Returns a script whose first settlement fails with a write error. */
+function failFirstWrite(): Script {
+  let hasFailed = false;
   return {
-    settle: () => failures-- > 0 ? Promise.reject(new SettleWriteError("no space")) : undefined,
+    settle() {
+      if (hasFailed) return undefined;
+      hasFailed = true;
+      return Promise.reject(new SettleWriteError("no space"));
+    },
   };
 }
 
 const ROWS: Readonly<Record<string, Row>> = {
   "is handled": { handler: () => {}, emitted: ["info handled"] },
-  "is tried again": { handler: boom, emitted: ["warn failed", "info retried"] },
-  "fails for the last time": {
-    options: keep,
-    handler: boom,
+  "is retried": { handler: failingHandler, emitted: ["warn failed", "info retried"] },
+  "fails its last attempt": {
+    options: DEAD_LETTER_ON_FAILURE,
+    handler: failingHandler,
     emitted: ["warn failed", "warn deadLettered"],
   },
-  "fails for the last time and is not kept": {
-    options: last,
-    handler: boom,
+  "fails its last attempt without a dead-letter queue": {
+    options: DROP_ON_FAILURE,
+    handler: failingHandler,
     emitted: ["warn failed", "warn dropped"],
   },
-  "has no handler": { options: last, emitted: ["warn unknown_urn", "warn dropped"] },
+  "has no handler": { options: DROP_ON_FAILURE, emitted: ["warn unknown_urn", "warn dropped"] },
   "has no handler and is released": {
     options: { onUnknownUrn: "release" },
     emitted: ["warn unknown_urn", "info released"],
   },
-  "is poison": { options: keep, body: "no json", emitted: ["warn poison", "warn deadLettered"] },
+  "is poison": {
+    options: DEAD_LETTER_ON_FAILURE,
+    body: "no json",
+    emitted: ["warn poison", "warn deadLettered"],
+  },
   "is gated and left to the broker": {
     policy: { gatedOff: "leave" },
-    delivery: gated,
+    delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn left"],
   },
-  "is gated and the broker keeps": {
+  "is gated and dead-lettered by the broker": {
     policy: { gatedOff: "native" },
-    delivery: gated,
+    delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn deadLettered"],
   },
   "is gated and dropped": {
     policy: { gatedOff: "drop" },
-    delivery: gated,
+    delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn dropped"],
   },
-  "is gated and kept as it is": {
-    options: keep,
-    delivery: gated,
+  "is gated and dead-lettered by the worker": {
+    options: DEAD_LETTER_ON_FAILURE,
+    delivery: UNSUPPORTED_VERSION,
     emitted: ["warn gated", "warn deadLettered"],
   },
-  "cannot be tried again on this broker": {
+  "cannot be retried on this broker": {
     policy: { retry: "impossible" },
-    handler: boom,
+    handler: failingHandler,
     emitted: ["warn failed", "warn returned"],
   },
-  "cannot be written": {
-    options: keep,
-    script: unwritable(),
-    handler: boom,
+  "cannot be written to the dead-letter queue": {
+    options: DEAD_LETTER_ON_FAILURE,
+    script: failFirstWrite(),
+    handler: failingHandler,
     emitted: ["warn failed", "error writeFailed", "info returned"],
   },
   "cannot be settled": {
@@ -98,39 +110,39 @@ const ROWS: Readonly<Record<string, Row>> = {
     handler: () => {},
     emitted: ["info handled", "error settleFailed"],
   },
-  "was settled by somebody else": {
+  "expires before it is settled": {
     script: { settle: () => Promise.resolve("expired") },
     handler: () => {},
     emitted: ["info handled", "warn expired"],
   },
-  "is taken away by the end of its lease": {
+  "loses its lease": {
     leaseMs: 1_000,
     handler: hangForever,
     emitted: ["warn leaseLost"],
   },
-  "outlasts its timeout": {
-    options: { ...last, handlerTimeoutMs: 1_000 },
-    handler: (over) => over,
+  "finishes after its handler timeout": {
+    options: { ...DROP_ON_FAILURE, handlerTimeoutMs: 1_000 },
+    handler: (workerStopped) => workerStopped,
     emitted: ["warn failed", "warn dropped", "info lateResult"],
   },
 };
 
 for (const [what, row] of Object.entries(ROWS)) {
-  test(`the events of a message that ${what} have their levels`, async () => {
+  test(`a message that ${what} emits: ${row.emitted.join(", ")}`, async () => {
     const { script = {}, policy = {}, leaseMs } = row;
     const lease = leaseMs === undefined ? {} : { leaseMs, extends: false };
     const transport = new ScriptedTransport(script, { policy, ...lease });
     await withClient({ transport, ...row.options }, async ({ bq, clock, seen }) => {
       await bq.connect();
-      const over = Promise.withResolvers<void>();
+      const workerStopped = Promise.withResolvers<void>();
       const { handler } = row;
-      if (handler) bq.handle(URN, () => handler(over.promise));
+      if (handler) bq.handle(URN, () => handler(workerStopped.promise));
       transport.put("shop", row.body ?? DEFAULT_BODY, row.delivery ?? {});
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      over.resolve();
+      workerStopped.resolve();
       await clock.advance(0);
-      const about = seen.events.filter((event) => "messageId" in event);
-      assert.deepEqual(about.map(({ level, type }) => `${level} ${type}`), row.emitted);
+      const messageEvents = seen.events.filter((event) => "messageId" in event);
+      assert.deepEqual(messageEvents.map(({ level, type }) => `${level} ${type}`), row.emitted);
     });
   });
 }

@@ -1,5 +1,8 @@
 /**
- * Tests the event callback, the event iterator and the console output.
+ * Tests how a client reports events (`runtime/api/events.ts`).
+ *
+ * A _listener_ is the `onEvent` callback or an `events()` iterator. Without a listener, warnings
+ * and errors go to the console.
  *
  * @module
  * @level unit
@@ -20,14 +23,14 @@ import {
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** Everything an iterator gives until it ends. */
-async function read(events: AsyncIterable<BabelQueueEvent>): Promise<string[]> {
+/** Reads an iterator until it finishes, and returns the types of its events. */
+async function readTypes(events: AsyncIterable<BabelQueueEvent>): Promise<string[]> {
   const types: string[] = [];
   for await (const { type } of events) types.push(type);
   return types;
 }
 
-test("the events of a message come in the order of what happens, each with its level", async () => {
+test("a message that is retried and dead-lettered emits its events in order, with their levels", async () => {
   await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, (_, ctx) => {
       if (ctx.attempt > 0) throw new Error("boom");
@@ -58,45 +61,48 @@ test("the events of a message come in the order of what happens, each with its l
   });
 });
 
-test("the event of a handled message has its duration", async () => {
+test("the 'handled' event reports the handler's duration", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(250));
     await bq.publish(URN, {});
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(seen.of("handled").map(({ durationMs, attempt }) => [durationMs, attempt]), [
-      [250, 1],
-    ]);
+    assert.deepEqual(
+      seen.of("handled").map(({ durationMs, attempt }) => ({ durationMs, attempt })),
+      [
+        { durationMs: 250, attempt: 1 },
+      ],
+    );
   });
 });
 
-test("an iterator gives the events from its start on, and ends when the client is closed", async () => {
+test("events() yields the events emitted after the call, and finishes when the client closes", async () => {
   await withClient({}, async ({ bq, seen }) => {
     await bq.connect();
-    const late = bq.events();
-    const other = bq.events();
+    const firstIterator = bq.events();
+    const secondIterator = bq.events();
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
-    const reading = Promise.all([read(late), read(other)]);
+    const reading = Promise.all([readTypes(firstIterator), readTypes(secondIterator)]);
     await bq.close();
     const types = ["started", "handled", "stopped"];
     assert.deepEqual(await reading, [types, types]);
     assert.deepEqual(seen.events.map(({ type }) => type), ["connected", ...types]);
-    assert.deepEqual(await late.next(), { done: true, value: undefined });
+    assert.deepEqual(await firstIterator.next(), { done: true, value: undefined });
   });
 });
 
-test("an iterator that waits when the client is closed ends, and so does one that begins later", async () => {
+test("close() finishes a waiting events() iterator, and any iterator created later", async () => {
   await withClient({}, async ({ bq }) => {
     const events = bq.events();
     const waiting = [events.next(), events.next()];
     await bq.close();
     for (const result of await Promise.all(waiting)) assert.equal(result.done, true);
-    assert.deepEqual(await read(bq.events()), []);
+    assert.deepEqual(await readTypes(bq.events()), []);
   });
 });
 
-test("each waiting reader of an iterator gets one event, in order", async () => {
+test("concurrent next() calls on an events() iterator each receive one event, in order", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     const events = bq.events();
@@ -108,7 +114,7 @@ test("each waiting reader of an iterator gets one event, in order", async () => 
   });
 });
 
-test("an iterator that is left ends, and forgets what it kept", async () => {
+test("breaking out of an events() loop finishes the iterator and discards its unread events", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     const events = bq.events();
@@ -139,19 +145,24 @@ test("an unread iterator keeps the last 10,000 events", async () => {
     await bq.close();
     await reading;
     assert.equal(kept.length, 10_000);
-    assert.deepEqual([kept[0], kept.at(-1)], ["2345", "12344"]);
+    // The oldest 2,345 of the 12,345 events were discarded.
+    assert.equal(kept[0], "2345");
+    assert.equal(kept.at(-1), "12344");
   });
 });
 
-/** One life with a retry, a drop and a warning; gives the lines on the console. */
-async function life(
+/**
+ * Runs a client whose only message fails twice and is dropped. Returns what the client passed to
+ * `console.warn`, one entry per call.
+ */
+async function runFailingMessage(
   options: { readonly onEvent?: (event: BabelQueueEvent) => void },
-  during: (bq: BabelQueue) => void = () => {},
+  beforeRun: (bq: BabelQueue) => void = () => {},
 ): Promise<string[]> {
   return await captureConsoleWarnings(async () => {
     const clock = fakeClock(NOW_MS);
     const bq = new BabelQueue(memory(), { queue: "shop", clock, maxAttempts: 2, ...options });
-    during(bq);
+    beforeRun(bq);
     bq.handle(URN, () => {
       throw new Error("boom");
     });
@@ -165,7 +176,7 @@ async function life(
 // Contract: G56.
 test("without a listener only warnings and errors go to the console", async () => {
   const subject = `queue=shop urn=${URN} messageId=6f1c2a3e-0000-4000-8000-000000000001`;
-  const lines = await life({});
+  const lines = await runFailingMessage({});
   assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
     "BabelQueue warning: code=deadLetterNotSet message=deadLetter is not set: messages that " +
     "fail permanently are dropped",
@@ -175,32 +186,39 @@ test("without a listener only warnings and errors go to the console", async () =
   ]);
 });
 
-test("on the console what a handler threw comes with its stack, and nothing else has one", async () => {
-  const lines = await life({});
+test("the console shows a stack trace for handler errors, but not for other events", async () => {
+  const lines = await runFailingMessage({});
   const stacks = lines.map((line) => line.split("\n").slice(1).join("\n"));
-  assert.deepEqual(stacks.map((stack) => stack.includes("events_test")), [
-    false,
-    true,
-    true,
-    false,
-  ]);
-  assert.deepEqual([stacks[0], stacks[3]], ["", ""]);
+  assert.equal(stacks.length, 4);
+  const [warning, firstFailure, secondFailure, dropped] = stacks;
+  // The handler is defined in this file, so its stack names the file.
+  assert.match(firstFailure!, /events_test/);
+  assert.match(secondFailure!, /events_test/);
+  assert.deepEqual({ warning, dropped }, { warning: "", dropped: "" });
 });
 
-test("with a listener nothing goes to the console", async () => {
+test("with an onEvent callback, nothing goes to the console", async () => {
   const types: string[] = [];
-  assert.deepEqual(await life({ onEvent: ({ type }) => types.push(type) }), []);
-  assert.ok(types.includes("dropped"));
-  let reading: Promise<string[]> | undefined;
-  assert.deepEqual(await life({}, (bq) => reading = read(bq.events())), []);
-  assert.ok((await reading)!.includes("dropped"));
-  const both: string[] = [];
-  const options = { onEvent: ({ type }: BabelQueueEvent) => both.push(type) };
-  assert.deepEqual(await life(options, (bq) => reading = read(bq.events())), []);
-  assert.deepEqual(both, await reading);
+  assert.deepEqual(await runFailingMessage({ onEvent: ({ type }) => types.push(type) }), []);
+  assert.ok(types.includes("dropped"), `the events were ${types}`);
 });
 
-test("once the last reader has left, warnings go to the console again", async () => {
+test("with an events() iterator, nothing goes to the console", async () => {
+  let reading: Promise<string[]> | undefined;
+  assert.deepEqual(await runFailingMessage({}, (bq) => reading = readTypes(bq.events())), []);
+  const types = (await reading)!;
+  assert.ok(types.includes("dropped"), `the events were ${types}`);
+});
+
+test("onEvent and events() together receive the same events, and the console receives none", async () => {
+  let reading: Promise<string[]> | undefined;
+  const callbackTypes: string[] = [];
+  const options = { onEvent: ({ type }: BabelQueueEvent) => callbackTypes.push(type) };
+  assert.deepEqual(await runFailingMessage(options, (bq) => reading = readTypes(bq.events())), []);
+  assert.deepEqual(callbackTypes, await reading);
+});
+
+test("warnings go to the console again after the last events() iterator is closed", async () => {
   const transport = new ScriptedTransport();
   const lines = await captureConsoleWarnings(async () => {
     const bq = new BabelQueue(transport);
@@ -214,85 +232,108 @@ test("once the last reader has left, warnings go to the console again", async ()
   assert.deepEqual(lines, ["BabelQueue warning: code=blocked message=for the console"]);
 });
 
-test("a callback that throws stops nothing, and is reported once", async () => {
-  for (
-    const fail of [
-      () => {
-        throw new Error("broken listener");
-      },
-      () => Promise.reject(new Error("broken listener")),
-    ]
-  ) {
+const BROKEN_CALLBACKS = [
+  {
+    what: "throws",
+    fail: () => {
+      throw new Error("broken listener");
+    },
+  },
+  { what: "rejects", fail: () => Promise.reject(new Error("broken listener")) },
+];
+
+for (const { what, fail } of BROKEN_CALLBACKS) {
+  test(`an onEvent callback that ${what} is logged once, and still receives every event`, async () => {
     let calls = 0;
     let reading: Promise<string[]> | undefined;
     const onEvent = (): void => {
       calls++;
       return fail() as unknown as void;
     };
-    const lines = await life({ onEvent }, (bq) => reading = read(bq.events()));
+    const lines = await runFailingMessage({ onEvent }, (bq) => reading = readTypes(bq.events()));
     assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: broken listener"]);
-    assert.equal(calls, (await reading)!.length);
-    assert.ok((await reading)!.includes("dropped"));
-  }
-});
+    const types = (await reading)!;
+    assert.equal(calls, types.length);
+    assert.ok(types.includes("dropped"), `the events were ${types}`);
+  });
+}
 
-test("a callback may stop the client, publish, and look at its health", async () => {
+test("an onEvent callback can call health(), publish() and close()", async () => {
   const clock = fakeClock();
-  const done: Promise<unknown>[] = [];
+  const callsFromCallback: Promise<unknown>[] = [];
   const bq: BabelQueue = new BabelQueue(memory(), {
     clock,
     deadLetter: true,
     onEvent: ({ type }) => {
       bq.health();
-      if (type === "handled") done.push(bq.publish("urn:babel:emitted", {}), bq.close());
+      if (type === "handled") {
+        callsFromCallback.push(bq.publish("urn:babel:emitted", {}), bq.close());
+      }
     },
   });
   bq.handle(URN, () => {});
   await bq.publish(URN, {});
   const running = bq.run();
   await advanceUntilSettled(running, clock);
-  assert.equal(done.length, 2);
-  await Promise.all(done);
+  assert.equal(callsFromCallback.length, 2);
+  await Promise.all(callsFromCallback);
 });
 
-test("describeEvent() gives one line, without what is empty", () => {
-  const rows: readonly [event: BabelQueueEvent, line: string][] = [
-    [{ level: "info", type: "connected" }, "BabelQueue connected"],
-    [{ level: "warn", type: "disconnected" }, "BabelQueue disconnected"],
-    [
-      { level: "warn", type: "disconnected", error: new TypeError("reset") },
-      "BabelQueue disconnected: error=TypeError: reset",
-    ],
-    [
-      { level: "info", type: "started", queues: ["shop", "video"] },
-      'BabelQueue started: queues=["shop","video"]',
-    ],
-    [
-      {
-        level: "warn",
-        type: "poison",
-        cause: "not JSON",
-        queue: "shop",
-        urn: "",
-        messageId: "",
-        attempt: 1,
-      },
-      "BabelQueue poison: cause=not JSON queue=shop attempt=1",
-    ],
-    [
-      {
-        level: "warn",
-        type: "warning",
-        code: "delayCut",
-        message: "cut",
-        subject: { queue: "q", urn: "u", messageId: "m", attempt: 2 },
-      },
+const DESCRIPTIONS: readonly { what: string; event: BabelQueueEvent; line: string }[] = [
+  {
+    what: "prints only the type of an event without fields",
+    event: { level: "info", type: "connected" },
+    line: "BabelQueue connected",
+  },
+  {
+    what: "omits an absent error",
+    event: { level: "warn", type: "disconnected" },
+    line: "BabelQueue disconnected",
+  },
+  {
+    what: "prints an error's name and message",
+    event: { level: "warn", type: "disconnected", error: new TypeError("reset") },
+    line: "BabelQueue disconnected: error=TypeError: reset",
+  },
+  {
+    what: "prints an array as JSON",
+    event: { level: "info", type: "started", queues: ["shop", "video"] },
+    line: 'BabelQueue started: queues=["shop","video"]',
+  },
+  {
+    what: "omits empty strings",
+    event: {
+      level: "warn",
+      type: "poison",
+      cause: "not JSON",
+      queue: "shop",
+      urn: "",
+      messageId: "",
+      attempt: 1,
+    },
+    line: "BabelQueue poison: cause=not JSON queue=shop attempt=1",
+  },
+  {
+    what: "prints an object as JSON",
+    event: {
+      level: "warn",
+      type: "warning",
+      code: "delayCut",
+      message: "cut",
+      subject: { queue: "q", urn: "u", messageId: "m", attempt: 2 },
+    },
+    line:
       'BabelQueue warning: code=delayCut message=cut subject={"queue":"q","urn":"u","messageId":"m","attempt":2}',
-    ],
-    [
-      { level: "error", type: "shutdownTimedOut", unfinished: 0 },
-      "BabelQueue shutdownTimedOut: unfinished=0",
-    ],
-  ];
-  for (const [event, line] of rows) assert.equal(describeEvent(event), line);
-});
+  },
+  {
+    what: "keeps a field that is zero",
+    event: { level: "error", type: "shutdownTimedOut", unfinished: 0 },
+    line: "BabelQueue shutdownTimedOut: unfinished=0",
+  },
+];
+
+for (const { what, event, line } of DESCRIPTIONS) {
+  test(`describeEvent() ${what}`, () => {
+    assert.equal(describeEvent(event), line);
+  });
+}

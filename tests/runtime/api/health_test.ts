@@ -1,5 +1,9 @@
 /**
- * Tests `health()`.
+ * Tests what `health()` reports about a client and its queues (`runtime/api/health.ts`).
+ *
+ * A message is _delayed locally_ while it waits in the worker, here for a retry, and _settling_
+ * until the broker confirms its settlement. A _late result_ comes from a handler that finishes
+ * after the worker has settled its message.
  *
  * @module
  * @level unit
@@ -7,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import { ConnectionError, RetryAfterError } from "@bq/core";
+import { type BabelQueue, ConnectionError, RetryAfterError } from "@bq/core";
 import { SettleWriteError } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
 import {
@@ -20,22 +24,24 @@ import {
 } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-const IDLE = { inFlight: 0, delayedLocally: 0, settling: 0, lateResults: 0 };
+const NO_ACTIVITY = { inFlight: 0, delayedLocally: 0, settling: 0, lateResults: 0 };
 
-const FINE = { ok: true, reasons: [], alive: true };
+const HEALTHY = { ok: true, reasons: [], alive: true };
 
-test("health() goes with the client from idle to closed", async () => {
+test("health() follows the client through 'idle', 'working', 'stopping' and 'closed'", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
-    assert.deepEqual(bq.health(), { ...FINE, state: "idle", connected: false, queues: [] });
+    assert.deepEqual(bq.health(), { ...HEALTHY, state: "idle", connected: false, queues: [] });
     await bq.connect();
-    assert.deepEqual(bq.health(), { ...FINE, state: "idle", connected: true, queues: [] });
-    const working = latch();
-    bq.handle(URN, () => working.opened);
+    assert.deepEqual(bq.health(), { ...HEALTHY, state: "idle", connected: true, queues: [] });
+
+    // The worker starts on an empty queue.
+    const handlerMayFinish = latch();
+    bq.handle(URN, () => handlerMayFinish.opened);
     const running = bq.run();
     await clock.advance(0);
     assert.deepEqual(bq.health(), {
-      ...FINE,
+      ...HEALTHY,
       state: "working",
       connected: true,
       queues: [{
@@ -44,17 +50,21 @@ test("health() goes with the client from idle to closed", async () => {
         lastPollAtMs: null,
         lastError: null,
         window: 1,
-        ...IDLE,
+        ...NO_ACTIVITY,
       }],
     });
+
+    // close() has to wait for a running handler.
     transport.put("shop");
     await clock.advance(0);
     const closing = bq.close();
     await clock.advance(0);
     const { state, connected, queues } = bq.health();
-    assert.deepEqual([state, connected], ["stopping", true]);
-    assert.deepEqual([queues[0]?.state, queues[0]?.inFlight], ["stopping", 1]);
-    working.open();
+    assert.equal(state, "stopping");
+    assert.equal(connected, true);
+    assert.equal(queues[0]?.state, "stopping");
+    assert.equal(queues[0]?.inFlight, 1);
+    handlerMayFinish.open();
     await advanceUntilSettled(Promise.all([closing, running]), clock);
     assert.deepEqual(bq.health(), {
       ok: false,
@@ -67,50 +77,63 @@ test("health() goes with the client from idle to closed", async () => {
   });
 });
 
-test("health() says stopping after stop(), close() or the signal", async () => {
-  for (const way of ["stop", "close", "signal"]) {
+const STOP_METHODS: readonly {
+  what: string;
+  stop(bq: BabelQueue, controller: AbortController): Promise<void> | void;
+  finalState: string;
+}[] = [
+  { what: "stop()", stop: (bq) => bq.stop(), finalState: "idle" },
+  { what: "close()", stop: (bq) => bq.close(), finalState: "closed" },
+  {
+    what: "an abort of run()'s signal",
+    stop: (_, controller) => controller.abort(),
+    finalState: "idle",
+  },
+];
+
+for (const { what, stop, finalState } of STOP_METHODS) {
+  test(`after ${what}, health() reports 'stopping' until the handler finishes, then '${finalState}'`, async () => {
     const transport = new ScriptedTransport();
     await withClient({ transport }, async ({ bq, clock }) => {
-      const working = latch();
-      const stop = new AbortController();
-      bq.handle(URN, () => working.opened);
-      const running = bq.run({ signal: stop.signal });
+      const handlerMayFinish = latch();
+      const controller = new AbortController();
+      bq.handle(URN, () => handlerMayFinish.opened);
+      const running = bq.run({ signal: controller.signal });
       await clock.advance(0);
       transport.put("shop");
       await clock.advance(0);
       assert.equal(bq.health().state, "working");
-      const stopping = way === "stop" ? bq.stop() : way === "close" ? bq.close() : stop.abort();
+      const stopping = stop(bq, controller);
       await clock.advance(100);
-      assert.deepEqual([bq.health().state, bq.health().queues[0]?.state], ["stopping", "stopping"]);
-      working.open();
+      assert.equal(bq.health().state, "stopping");
+      assert.equal(bq.health().queues[0]?.state, "stopping");
+      handlerMayFinish.open();
       await advanceUntilSettled(Promise.all([stopping, running]), clock);
-      assert.equal(bq.health().state, way === "close" ? "closed" : "idle");
+      assert.equal(bq.health().state, finalState);
     });
-  }
-});
+  });
+}
 
-test("health() says working while one queue of several continues", async () => {
+test("health() reports 'working' if one queue is stopping and another is still working", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
-    const stop = new AbortController();
+    const controller = new AbortController();
     bq.handle(URN, () => hangForever());
-    const first = bq.run({ queues: ["shop"], signal: stop.signal });
+    const first = bq.run({ queues: ["shop"], signal: controller.signal });
     const second = bq.run({ queues: ["video"] });
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    stop.abort();
+    controller.abort();
     await clock.advance(0);
     const { state, queues } = bq.health();
-    assert.deepEqual([state, queues.map(({ state }) => state)], [
-      "working",
-      ["stopping", "working"],
-    ]);
+    assert.equal(state, "working");
+    assert.deepEqual(queues.map(({ state }) => state), ["stopping", "working"]);
     await advanceUntilSettled(Promise.all([bq.stop(), first, second]), clock);
   });
 });
 
-test("health() of a queue says what its worker is doing", async () => {
+test("health() follows a queue through 'subscribing', 'working', 'backingOff' and 'stopping'", async () => {
   const opening = latch();
   const subscribing = latch();
   const transport = new ScriptedTransport({
@@ -119,36 +142,42 @@ test("health() of a queue says what its worker is doing", async () => {
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
     const running = bq.run();
-    const state = async (): Promise<string | undefined> => {
+    const queueState = async (): Promise<string | undefined> => {
       await clock.advance(0);
       return bq.health().queues[0]?.state;
     };
-    assert.equal(await state(), "subscribing");
+    assert.equal(await queueState(), "subscribing");
     opening.open();
-    assert.equal(await state(), "subscribing");
+    assert.equal(await queueState(), "subscribing");
     subscribing.open();
-    assert.equal(await state(), "working");
-    const broken = new Error("reset by peer");
-    transport.script.receive = () => Promise.reject(broken);
+    assert.equal(await queueState(), "working");
+
+    // The current poll returns after the default `pollTimeoutMs` of 1 s, and the next one fails.
+    const receiveError = new Error("reset by peer");
+    transport.script.receive = () => Promise.reject(receiveError);
     await clock.advance(1_000);
-    assert.equal(await state(), "backingOff");
-    assert.equal(bq.health().queues[0]?.lastError, broken);
+    assert.equal(await queueState(), "backingOff");
+    assert.equal(bq.health().queues[0]?.lastError, receiveError);
+
+    // The broker recovers.
     delete transport.script.receive;
     await clock.advance(100);
-    assert.equal(await state(), "working");
-    // What went wrong last stays to be read.
-    assert.equal(bq.health().queues[0]?.lastError, broken);
+    assert.equal(await queueState(), "working");
+    // `lastError` is kept after the recovery.
+    assert.equal(bq.health().queues[0]?.lastError, receiveError);
+
+    // The queue is listed until its worker has stopped.
     bq.handle(URN, () => hangForever());
     transport.put("shop");
     await clock.advance(0);
     const stopping = bq.stop();
-    assert.equal(await state(), "stopping");
+    assert.equal(await queueState(), "stopping");
     await advanceUntilSettled(Promise.all([stopping, running]), clock);
-    assert.equal(await state(), undefined);
+    assert.equal(await queueState(), undefined);
   });
 });
 
-test("health() says backingOff while a queue cannot be subscribed to", async () => {
+test("health() reports 'backingOff' and the error while subscribing fails", async () => {
   const transport = new ScriptedTransport({
     subscribe: () => Promise.reject(new ConnectionError("no such queue")),
   });
@@ -156,18 +185,19 @@ test("health() says backingOff while a queue cannot be subscribed to", async () 
     const running = bq.run();
     await clock.advance(0);
     const [health] = bq.health().queues;
-    assert.deepEqual([health?.state, health?.lastError?.message], ["backingOff", "no such queue"]);
+    assert.equal(health?.state, "backingOff");
+    assert.equal(health?.lastError?.message, "no such queue");
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("health() counts what is in flight, delayed locally and settling, and results that came late", async () => {
+test("health() counts in-flight, locally delayed and settling messages, and late results", async () => {
   const transport = new ScriptedTransport({}, { policy: { retryDelay: { kind: "local" } } });
   await withClient({ transport, concurrency: 5, handlerTimeoutMs: 60_000 }, async (fixture) => {
     const { bq, clock } = fixture;
     const settling = latch();
     const late = latch();
-    const deeds: Record<string, () => unknown> = {
+    const actions: Record<string, () => unknown> = {
       hangs: () => hangForever(),
       delays: () => {
         throw new RetryAfterError(20_000);
@@ -175,69 +205,83 @@ test("health() counts what is in flight, delayed locally and settling, and resul
       settles: () => {},
       late: () => late.opened,
     };
-    bq.handle(URN, ({ deed }) => deeds[String(deed)]!());
+    bq.handle(URN, ({ action }) => actions[String(action)]!());
     bq.handle("urn:babel:late", () => late.opened, { timeoutMs: 10 });
     const running = bq.run();
     await clock.advance(0);
-    const numbers = (): object => {
+    const counts = (): object => {
       const { inFlight, delayedLocally, settling, lateResults } = bq.health().queues[0]!;
       return { inFlight, delayedLocally, settling, lateResults };
     };
-    assert.deepEqual(numbers(), IDLE);
+    assert.deepEqual(counts(), NO_ACTIVITY);
+
+    // The broker withholds its confirmations. Three handlers keep running: two that hang, and
+    // the late one.
     transport.script.settle = () => settling.opened.then(() => "settled");
-    for (const deed of ["hangs", "hangs", "delays", "settles", "settles", "settles"]) {
-      transport.put("shop", envelope({ data: `{"deed":"${deed}"}` }));
+    for (const action of ["hangs", "hangs", "delays", "settles", "settles", "settles"]) {
+      transport.put("shop", envelope({ data: `{"action":"${action}"}` }));
     }
     transport.put("shop", envelope({ job: '"urn:babel:late"' }));
     await clock.advance(5);
-    assert.deepEqual(numbers(), { inFlight: 3, delayedLocally: 1, settling: 3, lateResults: 0 });
+    assert.deepEqual(counts(), { inFlight: 3, delayedLocally: 1, settling: 3, lateResults: 0 });
+
+    // The late handler times out at 10 ms, so its message starts settling.
     await clock.advance(5);
-    assert.deepEqual(numbers(), { inFlight: 2, delayedLocally: 1, settling: 4, lateResults: 0 });
+    assert.deepEqual(counts(), { inFlight: 2, delayedLocally: 1, settling: 4, lateResults: 0 });
+
+    // The late handler finishes, and the broker confirms the settlements.
     late.open();
     settling.open();
     await clock.advance(0);
-    assert.deepEqual(numbers(), { inFlight: 2, delayedLocally: 1, settling: 0, lateResults: 1 });
+    assert.deepEqual(counts(), { inFlight: 2, delayedLocally: 1, settling: 0, lateResults: 1 });
+
+    // The delay of the `RetryAfterError` expires.
     await clock.advance(20_000);
-    assert.deepEqual(numbers(), { inFlight: 2, delayedLocally: 0, settling: 0, lateResults: 1 });
+    assert.deepEqual(counts(), { inFlight: 2, delayedLocally: 0, settling: 0, lateResults: 1 });
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("health() says when a receive last answered, empty or not", async () => {
+test("lastPollAtMs is the time when a receive last returned, with or without messages", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, pollTimeoutMs: 700 }, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     const running = bq.run();
-    const polled = (): number | null | undefined => bq.health().queues[0]?.lastPollAtMs;
+    const lastPollAtMs = (): number | null | undefined => bq.health().queues[0]?.lastPollAtMs;
     await clock.advance(699);
-    assert.equal(polled(), null);
+    assert.equal(lastPollAtMs(), null);
     await clock.advance(1);
-    assert.equal(polled(), NOW_MS + 700);
+    assert.equal(lastPollAtMs(), NOW_MS + 700);
     await clock.advance(100);
     transport.put("shop");
     await clock.advance(0);
-    assert.equal(polled(), NOW_MS + 800);
+    assert.equal(lastPollAtMs(), NOW_MS + 800);
+
+    // Later receives hang. A receive that began at 800 ms may still return 700 ms later.
     transport.script.receive = () => hangForever();
     await clock.advance(20_000);
-    assert.ok(polled()! <= NOW_MS + 1_500);
+    assert.ok(
+      lastPollAtMs()! <= NOW_MS + 1_500,
+      `the last poll was at ${lastPollAtMs()! - NOW_MS} ms`,
+    );
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
   });
 });
 
-test("health() shows a consume() like a run()", async () => {
+test("health() lists the queue of a consume() until the call returns", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     const consuming = bq.consume({ queue: "video", waitMs: 500 });
     await clock.advance(0);
-    assert.deepEqual(bq.health().queues.map(({ queue, state }) => [queue, state]), [
-      ["video", "working"],
+    assert.deepEqual(bq.health().queues.map(({ queue, state }) => ({ queue, state })), [
+      { queue: "video", state: "working" },
     ]);
     await advanceUntilSettled(consuming, clock);
     assert.deepEqual(bq.health().queues, []);
   });
 });
 
-test("health() returns a snapshot", async () => {
+test("health() returns a snapshot that later deliveries do not change", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, () => hangForever());
@@ -252,7 +296,7 @@ test("health() returns a snapshot", async () => {
   });
 });
 
-test("health() is not ok while a record cannot be written", async () => {
+test("health() is not ok while a dead letter cannot be written", async () => {
   const writeFailed = {
     kind: "again",
     localDelayMs: 1_000,
@@ -268,6 +312,8 @@ test("health() is not ok while a record cannot be written", async () => {
     assert.deepEqual(bq.health().reasons, [
       "the worker for 'shop' cannot write a retry or dead letter: its node is down",
     ]);
+
+    // The broker recovers, and the worker repeats the write within `localDelayMs`.
     transport.script = {};
     await clock.advance(1_000);
     assert.equal(bq.health().ok, true);

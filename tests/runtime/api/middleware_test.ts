@@ -1,5 +1,6 @@
 /**
- * Tests middlewares around handlers.
+ * Tests the middleware that `use()` adds around handlers (`runtime/api/plugin.ts`,
+ * `runtime/delivery/handler.ts`).
  *
  * @module
  * @level unit
@@ -7,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import type { HandlerContext } from "@bq/core";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -40,7 +42,7 @@ test("middlewares wrap every handler, the first one outermost", async () => {
   });
 });
 
-test("a middleware gets the context that the handler gets", async () => {
+test("a middleware and the handler receive the same context object", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const contexts: HandlerContext[] = [];
     bq.use((ctx, next) => {
@@ -55,43 +57,47 @@ test("a middleware gets the context that the handler gets", async () => {
   });
 });
 
-test("a middleware that does not call next() has handled the message", async () => {
+test("if a middleware skips next(), the message is acknowledged without running the handler", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
-    let handled = 0;
+    let handlerRuns = 0;
     bq.use(() => "not today");
     bq.use((_, next) => next());
-    bq.handle(URN, () => void handled++);
+    bq.handle(URN, () => void handlerRuns++);
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counts.handled, handled, seen.of("handled").length], [1, 0, 1]);
+    assert.equal(counts.handled, 1);
+    assert.equal(handlerRuns, 0);
+    assert.equal(seen.of("handled").length, 1);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
   });
 });
 
-test("an error of a middleware, before or after next(), takes the failure route", async () => {
-  for (const when of ["before", "after"]) {
+for (const when of ["before", "after"]) {
+  test(`a middleware that throws ${when} next() fails the message, which is retried`, async () => {
     await withClient({ maxAttempts: 2 }, async ({ bq, seen, clock }) => {
       const failure = new Error(`thrown ${when}`);
-      let handled = 0;
+      let handlerRuns = 0;
       bq.use(async (_, next) => {
         if (when === "before") throw failure;
         await next();
         throw failure;
       });
-      bq.handle(URN, () => void handled++);
+      bq.handle(URN, () => void handlerRuns++);
       await bq.publish(URN, {});
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual([counts.failed, counts.retried, counts.dropped], [2, 1, 1]);
-      assert.equal(handled, when === "after" ? 2 : 0);
-      assert.ok(seen.of("failed").every(({ error }) => error === failure));
+      assert.equal(counts.failed, 2);
+      assert.equal(counts.retried, 1);
+      assert.equal(counts.dropped, 1);
+      assert.equal(handlerRuns, when === "after" ? 2 : 0);
+      for (const { error } of seen.of("failed")) assert.equal(error, failure);
     });
-  }
-});
+  });
+}
 
-test("a middleware sees what the handler throws, and may swallow or replace it", async () => {
-  const thrown = new Error("from the handler");
-  const other = new Error("from the middleware");
-  for (const swallows of [true, false]) {
+for (const swallows of [true, false]) {
+  test(`a middleware can catch the handler's error and ${swallows ? "swallow" : "replace"} it`, async () => {
+    const handlerError = new Error("from the handler");
+    const replacement = new Error("from the middleware");
     await withClient({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
       const caught: unknown[] = [];
       bq.use(async (_, next) => {
@@ -99,48 +105,49 @@ test("a middleware sees what the handler throws, and may swallow or replace it",
           await next();
         } catch (error) {
           caught.push(error);
-          if (!swallows) throw other;
+          if (!swallows) throw replacement;
         }
       });
       bq.handle(URN, () => {
-        throw thrown;
+        throw handlerError;
       });
       await bq.publish(URN, {});
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(caught, [thrown]);
+      assert.deepEqual(caught, [handlerError]);
       assert.equal(counts.handled, swallows ? 1 : 0);
-      assert.equal(seen.of("failed")[0]?.error, swallows ? undefined : other);
+      assert.equal(seen.of("failed")[0]?.error, swallows ? undefined : replacement);
     });
-  }
-});
+  });
+}
 
 test("next() called twice by one middleware is an error, and the handler runs once", async () => {
   await withClient({ maxAttempts: 1 }, async ({ bq, seen, clock }) => {
-    let handled = 0;
+    let handlerRuns = 0;
     bq.use(async (_, next) => {
       await next();
       await next();
     });
     bq.use((_, next) => next());
-    bq.handle(URN, () => void handled++);
+    bq.handle(URN, () => void handlerRuns++);
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counts.failed, handled], [1, 1]);
+    assert.equal(counts.failed, 1);
+    assert.equal(handlerRuns, 1);
     assert.match(String(seen.of("failed")[0]?.error), /next\(\) was called twice/);
   });
 });
 
-test("a middleware does not run for a message that meets no handler", async () => {
+test("middleware does not run for an unknown URN or a body that is not JSON", async () => {
   await withClient({ onUnknownUrn: "delete" }, async ({ bq, clock }) => {
-    let ran = 0;
+    let middlewareRuns = 0;
     bq.use((_, next) => {
-      ran++;
+      middlewareRuns++;
       return next();
     });
     await bq.publish(URN, {});
     await bq.publishRaw("shop", bytes("not json"));
     assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).dropped, 2);
-    assert.equal(ran, 0);
+    assert.equal(middlewareRuns, 0);
   });
 });
 
@@ -163,60 +170,70 @@ test("a middleware that is added to a running worker applies to later messages",
   });
 });
 
-test("use() refuses a value that is not a function", async () => {
+test("use() throws for a value that is neither a function nor a plugin", async () => {
   await withClient({}, async ({ bq }) => {
-    for (const none of [undefined, null, {}, "log"]) {
-      assert.throws(() => bq.use(none as never), {
+    for (const invalid of [undefined, null, {}, "log"]) {
+      assert.throws(() => bq.use(invalid as never), {
         name: "BabelQueueError",
         code: "invalid_option",
         message:
           "Cannot use a plugin: it must be a function, or an object with a name and at least one hook ('check', 'publish', 'handle', 'replay', 'subscription' or 'event')",
-      });
+      }, `plugin: ${inspect(invalid)}`);
     }
     await bq.connect();
   });
 });
 
-test("next() that is called after its middleware ended runs no handler, and says so", async () => {
+test("next() rejects and runs no handler if its middleware has already returned", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     const calls: Promise<void>[] = [];
-    let handled = 0;
+    let handlerRuns = 0;
     bq.use((_, next) => {
       void clock.sleep(50).then(() => calls.push(next()));
     });
-    bq.handle(URN, () => void handled++);
+    bq.handle(URN, () => void handlerRuns++);
     await bq.publish(URN, {});
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(transported(seen.events), ["handled"]);
+    assert.deepEqual(messageEventTypes(seen.events), ["handled"]);
     await clock.advance(100);
     await assert.rejects(calls[0]!, /^Error: next\(\) was called after its plugin had ended$/);
-    assert.equal(handled, 0);
+    assert.equal(handlerRuns, 0);
   });
 });
 
-test("a middleware that takes longer than the handler's timeout, or the worker's, starts no handler", async () => {
-  for (const ends of ["timeout", "force"] as const) {
+const INTERRUPTIONS = [
+  {
+    what: "timeoutMs expires",
+    options: { timeoutMs: 100 },
+    forcesStop: false,
+    outcome: "deadLettered",
+  },
+  { what: "forceSignal aborts", options: {}, forcesStop: true, outcome: "returned" },
+] as const;
+
+for (const { what, options, forcesStop, outcome } of INTERRUPTIONS) {
+  test(`the handler does not start if ${what} before a middleware calls next()`, async () => {
     await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
       const force = new AbortController();
-      let handled = 0;
+      let handlerRuns = 0;
       bq.use(async (_, next) => {
         await clock.sleep(500);
         await next();
       });
-      bq.handle(URN, () => void handled++, ends === "timeout" ? { timeoutMs: 100 } : {});
+      bq.handle(URN, () => void handlerRuns++, options);
       await bq.publish(URN, {});
       const running = bq.run({ forceSignal: force.signal });
       await clock.advance(100);
-      if (ends === "force") force.abort();
+      if (forcesStop) force.abort();
       await clock.advance(1_000);
-      assert.equal(handled, 0);
-      assert.equal(seen.of(ends === "force" ? "returned" : "deadLettered").length, 1);
+      assert.equal(handlerRuns, 0);
+      assert.equal(seen.of(outcome).length, 1);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
-  }
-});
+  });
+}
 
-test("a middleware that is added while a message is inside others waits for the next one", async () => {
+test("a new middleware does not apply to a message that is already in the middleware chain", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const steps: string[] = [];
     bq.use(async (_, next) => {
@@ -236,8 +253,8 @@ test("a middleware that is added while a message is inside others waits for the 
   });
 });
 
-/** The types of the events that tell what became of messages. */
-function transported(events: readonly { readonly type: string }[]): string[] {
+/** Returns the event types, except those of the client's startup and shutdown. */
+function messageEventTypes(events: readonly { readonly type: string }[]): string[] {
   return events.map(({ type }) => type).filter((type) =>
     !["connected", "started", "stopped"].includes(type)
   );

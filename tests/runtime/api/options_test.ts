@@ -1,5 +1,8 @@
 /**
- * Tests the checks of all options.
+ * Tests how the client and its methods validate their options (`options.ts`, `run_options.ts`,
+ * `publish_options.ts` and `router.ts` in `runtime/api/`).
+ *
+ * An option's _requirement_ is the text after "it must be" in its error message.
  *
  * @module
  * @level unit
@@ -7,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { BabelQueue, BabelQueueError, type BabelQueueOptions, memory } from "@bq/core";
 import { resolveOptions } from "../../../runtime/api/options.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -25,66 +29,95 @@ const nonIntegers = [...nonNumbers, 0, 1.5];
 const nonTexts = ["", 7, true, {}, [], () => {}];
 const nonFlags = ["true", 0, 1, null, {}];
 
-/** Option, its bound, values beyond it. */
-const APP: readonly (readonly [name: string, bound: string, values: readonly unknown[]])[] = [
-  ["queue", TEXT, [...nonTexts, null]],
-  ["onUnknownUrn", "one of fail, delete, release, dead_letter", ["FAIL", "deadLetter", "", null]],
-  ["maxAttempts", INTEGER, nonIntegers],
-  ["deadLetter", "true, false, a queue name, or { queue, suffix }", [
-    "",
-    7,
-    null,
-    [],
-    () => {},
-  ]],
-  ["deadLetter.queue", TEXT, nonTexts],
-  ["deadLetter.suffix", TEXT, [...nonTexts, null]],
-  ["retry", "an object", [null, 5, "1s", [100], () => {}]],
-  ["retry.baseMs", DURATION, nonNumbers],
-  ["retry.multiplier", "a finite number of at least 1", ["2", null, NaN, Infinity, 0.99, -1, 0]],
-  ["retry.maxMs", DURATION, nonNumbers],
-  ["retry.jitter", "one of none, full", ["half", "", null, true, 0]],
-  ["retry.maxLocalDelayMs", DURATION, nonNumbers],
-  ["unknownUrnReleaseDelayMs", DURATION, nonNumbers],
-  ["shutdownTimeoutMs", DURATION, nonNumbers],
-  ["concurrency", INTEGER, nonIntegers],
-  ["prefetch", INTEGER, nonIntegers],
-  ["strict", FLAG, nonFlags],
-  ["handlerTimeoutMs", POSITIVE, [...nonNumbers, 0, 0.5]],
-  ["pollTimeoutMs", DURATION, nonNumbers],
-  ["onEvent", FUNCTION, ["log", null, {}, 1]],
-  ["clock", "an object with now(), elapsed() and sleep()", [
-    null,
-    5,
-    {},
-    () => 0,
-    { now: () => 0, sleep: () => Promise.resolve() },
-  ]],
-  ["random", FUNCTION, [0.5, null, {}, Math]],
+interface OptionCase {
+  readonly name: string;
+  readonly requirement: string;
+  /** Values that do not meet the requirement. */
+  readonly invalid: readonly unknown[];
+}
+
+const CLIENT_OPTIONS: readonly OptionCase[] = [
+  { name: "queue", requirement: TEXT, invalid: [...nonTexts, null] },
+  {
+    name: "onUnknownUrn",
+    requirement: "one of fail, delete, release, dead_letter",
+    invalid: ["FAIL", "deadLetter", "", null],
+  },
+  { name: "maxAttempts", requirement: INTEGER, invalid: nonIntegers },
+  {
+    name: "deadLetter",
+    requirement: "true, false, a queue name, or { queue, suffix }",
+    invalid: [
+      "",
+      7,
+      null,
+      [],
+      () => {},
+    ],
+  },
+  { name: "deadLetter.queue", requirement: TEXT, invalid: nonTexts },
+  { name: "deadLetter.suffix", requirement: TEXT, invalid: [...nonTexts, null] },
+  { name: "retry", requirement: "an object", invalid: [null, 5, "1s", [100], () => {}] },
+  { name: "retry.baseMs", requirement: DURATION, invalid: nonNumbers },
+  {
+    name: "retry.multiplier",
+    requirement: "a finite number of at least 1",
+    invalid: ["2", null, NaN, Infinity, 0.99, -1, 0],
+  },
+  { name: "retry.maxMs", requirement: DURATION, invalid: nonNumbers },
+  { name: "retry.jitter", requirement: "one of none, full", invalid: ["half", "", null, true, 0] },
+  { name: "retry.maxLocalDelayMs", requirement: DURATION, invalid: nonNumbers },
+  { name: "unknownUrnReleaseDelayMs", requirement: DURATION, invalid: nonNumbers },
+  { name: "shutdownTimeoutMs", requirement: DURATION, invalid: nonNumbers },
+  { name: "concurrency", requirement: INTEGER, invalid: nonIntegers },
+  { name: "prefetch", requirement: INTEGER, invalid: nonIntegers },
+  { name: "strict", requirement: FLAG, invalid: nonFlags },
+  { name: "handlerTimeoutMs", requirement: POSITIVE, invalid: [...nonNumbers, 0, 0.5] },
+  { name: "pollTimeoutMs", requirement: DURATION, invalid: nonNumbers },
+  { name: "onEvent", requirement: FUNCTION, invalid: ["log", null, {}, 1] },
+  {
+    name: "clock",
+    requirement: "an object with now(), elapsed() and sleep()",
+    invalid: [
+      null,
+      5,
+      {},
+      () => 0,
+      { now: () => 0, sleep: () => Promise.resolve() },
+    ],
+  },
+  { name: "random", requirement: FUNCTION, invalid: [0.5, null, {}, Math] },
 ];
 
-/** Asserts that the error names option, value and bound. */
-function refused(run: () => unknown, name: string, value: unknown, bound: string): void {
-  const shown = typeof value === "string"
-    ? `'${value}'`
-    : Array.isArray(value)
-    ? "an array"
-    : typeof value === "function"
-    ? "a function"
-    : typeof value === "object" && value !== null
-    ? "an object"
-    : String(value);
+/** Returns a value as an error message should show it. */
+function describeValue(value: unknown): string {
+  if (typeof value === "string") return `'${value}'`;
+  if (Array.isArray(value)) return "an array";
+  if (typeof value === "function") return "a function";
+  if (typeof value === "object" && value !== null) return "an object";
+  return String(value);
+}
+
+/** Asserts that `run` throws an error that names the option, its value and its requirement. */
+function assertInvalidOption(
+  run: () => unknown,
+  name: string,
+  value: unknown,
+  requirement: string,
+): void {
+  const shown = describeValue(value);
   assert.throws(run, (error) => {
     assert.ok(error instanceof BabelQueueError, `${name} = ${shown}: ${error}`);
     assert.equal(error.code, "invalid_option");
     assert.equal(
       typeof value === "string" ? error.message.replace(/, not a string$/, "") : error.message,
-      `Cannot set option '${name}' to ${shown}: it must be ${bound}`,
+      `Cannot set option '${name}' to ${shown}: it must be ${requirement}`,
     );
     return true;
   }, `${name} = ${shown} was accepted`);
 }
 
+/** Builds client options from a name that may be nested, such as `retry.baseMs`. */
 function optionsWith(name: string, value: unknown): BabelQueueOptions {
   const [first, second] = name.split(".");
   return (second === undefined
@@ -92,17 +125,22 @@ function optionsWith(name: string, value: unknown): BabelQueueOptions {
     : { [first!]: { [second]: value } }) as BabelQueueOptions;
 }
 
-for (const [name, bound, values] of APP) {
+for (const { name, requirement, invalid } of CLIENT_OPTIONS) {
   // Contract: C128, G45.
-  test(`new BabelQueue() refuses '${name}' when it is not ${bound}`, () => {
-    for (const value of values) {
-      refused(() => new BabelQueue(memory(), optionsWith(name, value)), name, value, bound);
+  test(`new BabelQueue() refuses '${name}' when it is not ${requirement}`, () => {
+    for (const value of invalid) {
+      assertInvalidOption(
+        () => new BabelQueue(memory(), optionsWith(name, value)),
+        name,
+        value,
+        requirement,
+      );
     }
   });
 }
 
-test("new BabelQueue() takes every option at its bounds, and undefined as not set", () => {
-  const atBounds: Record<string, readonly unknown[]> = {
+test("new BabelQueue() accepts each option's boundary values, and undefined", () => {
+  const validValues: Record<string, readonly unknown[]> = {
     "queue": ["q", "a b"],
     "onUnknownUrn": ["fail", "delete", "release", "dead_letter"],
     "maxAttempts": [1, MAX],
@@ -126,80 +164,117 @@ test("new BabelQueue() takes every option at its bounds, and undefined as not se
     "clock": [{ now: () => 0, elapsed: () => 0, sleep: () => Promise.resolve() }],
     "random": [() => 0],
   };
-  assert.deepEqual(Object.keys(atBounds).sort(), APP.map(([name]) => name).sort());
-  for (const [name, values] of Object.entries(atBounds)) {
+  // Every option that is tested with invalid values must also be tested with valid ones.
+  assert.deepEqual(Object.keys(validValues).sort(), CLIENT_OPTIONS.map(({ name }) => name).sort());
+  for (const [name, values] of Object.entries(validValues)) {
     for (const value of [...values, undefined]) {
-      assert.doesNotThrow(() => new BabelQueue(memory(), optionsWith(name, value)), name);
+      assert.doesNotThrow(
+        () => new BabelQueue(memory(), optionsWith(name, value)),
+        `${name} = ${inspect(value)}`,
+      );
     }
   }
 });
 
-test("an unknown option is refused with the names that there are", async () => {
-  const bq = new BabelQueue(memory());
-  const unknown = (text: RegExp) => ({ code: "invalid_option", message: text });
-  const loose = (options: object): never => options as never;
-  const known =
+const invalidOption = (message: RegExp) => ({ code: "invalid_option", message });
+/** Lets a test pass options that the type checker would refuse. */
+const untyped = (options: object): never => options as never;
+
+test("new BabelQueue() throws for an unknown option, and lists the valid ones", () => {
+  const listsClientOptions =
     /^Cannot set option 'maxRetries': unknown option; valid options are queue, onUnknownUrn, .*random$/;
-  assert.throws(() => new BabelQueue(memory(), loose({ maxRetries: 3 })), unknown(known));
   assert.throws(
-    () => new BabelQueue(memory(), loose({ retry: { delayMs: 3 } })),
-    unknown(
+    () => new BabelQueue(memory(), untyped({ maxRetries: 3 })),
+    invalidOption(listsClientOptions),
+  );
+  assert.throws(
+    () => new BabelQueue(memory(), untyped({ retry: { delayMs: 3 } })),
+    invalidOption(
       /^Cannot set option 'retry\.delayMs': unknown option; valid options are baseMs, multiplier, maxMs,/,
     ),
   );
+});
+
+test("new BabelQueue() throws for an option named after a member of Object.prototype", () => {
   for (const name of ["constructor", "toString", "hasOwnProperty"]) {
-    assert.throws(() => new BabelQueue(memory(), loose({ [name]: 1 })), unknown(RegExp(name)));
+    assert.throws(
+      () => new BabelQueue(memory(), untyped({ [name]: 1 })),
+      invalidOption(RegExp(name)),
+      name,
+    );
   }
+});
+
+test("handle() throws for an unknown option, and lists the valid ones", async () => {
+  const bq = new BabelQueue(memory());
   assert.throws(
-    () => bq.handle(URN, () => {}, loose({ retries: 1 })),
-    unknown(
+    () => bq.handle(URN, () => {}, untyped({ retries: 1 })),
+    invalidOption(
       /'retries': unknown option; valid options are queue, maxAttempts, retry, timeoutMs, bigint, onFinalFailure$/,
     ),
   );
+  await bq.close();
+});
+
+test("run() and consume() reject an unknown option, and list the valid ones", async () => {
+  const bq = new BabelQueue(memory());
   await assert.rejects(
-    bq.run(loose({ topic: "shop" })),
-    unknown(
+    bq.run(untyped({ topic: "shop" })),
+    invalidOption(
       /'topic': unknown option; valid options are queue, queues, concurrency, rateLimit, circuitBreaker, signal, forceSignal$/,
     ),
   );
   await assert.rejects(
-    bq.consume(loose({ max: 1 })),
-    unknown(
+    bq.consume(untyped({ max: 1 })),
+    invalidOption(
       /'max': unknown option; valid options are queue, maxMessages, waitMs, concurrency, rateLimit, circuitBreaker, signal$/,
     ),
   );
+  await bq.close();
+});
+
+test("the publish methods reject an unknown option, and list the valid ones", async () => {
+  const bq = new BabelQueue(memory());
   await assert.rejects(
-    bq.publish(URN, {}, loose({ delay: 1 })),
-    unknown(/'delay': unknown option; valid options/),
+    bq.publish(URN, {}, untyped({ delay: 1 })),
+    invalidOption(/'delay': unknown option; valid options/),
   );
   await assert.rejects(
-    bq.publishMany([], loose({ queue: "shop" })),
-    unknown(/'queue': unknown option; valid options are timeoutMs, signal$/),
+    bq.publishMany([], untyped({ queue: "shop" })),
+    invalidOption(/'queue': unknown option; valid options are timeoutMs, signal$/),
   );
   await assert.rejects(
-    bq.publishMany([loose({ message: URN, data: {} }), loose({ message: URN, date: {} })]),
-    unknown(/'items\[1\]\.date': unknown option; valid options are/),
+    bq.publishMany([untyped({ message: URN, data: {} }), untyped({ message: URN, date: {} })]),
+    invalidOption(/'items\[1\]\.date': unknown option; valid options are/),
   );
   await assert.rejects(
-    bq.publishRaw("shop", new Uint8Array(), loose({ queue: "shop" })),
-    unknown(
+    bq.publishRaw("shop", new Uint8Array(), untyped({ queue: "shop" })),
+    invalidOption(
       /'queue': unknown option; valid options are key, delayMs, at, headers, timeoutMs, signal$/,
     ),
   );
   await bq.close();
 });
 
-test("options that are no object are refused", async () => {
+test("new BabelQueue() throws if its options are not an object", () => {
   for (const options of [null, 5, "queue", [], () => {}]) {
-    refused(() => new BabelQueue(memory(), options as never), "options", options, "an object");
+    assertInvalidOption(
+      () => new BabelQueue(memory(), options as never),
+      "options",
+      options,
+      "an object",
+    );
   }
+});
+
+test("run() rejects an array as its options, and publishMany() rejects a null item", async () => {
   const bq = new BabelQueue(memory());
   await assert.rejects(bq.run([] as never), /Cannot set option 'options' to an array/);
   await assert.rejects(bq.publishMany([null as never]), /Cannot set option 'items\[0\]' to null/);
   await bq.close();
 });
 
-test("a client does not change with its options object", async () => {
+test("changing the options object after construction does not affect the client", async () => {
   const retry = { baseMs: 5 };
   const options = { queue: "first", deadLetter: true, retry };
   const transport = memory();
@@ -211,27 +286,27 @@ test("a client does not change with its options object", async () => {
   await bq.close();
 });
 
-/** Bounds of the options of one call. */
-async function refusedBy(
+/** Asserts that `call` throws or rejects for each invalid value of each option in `table`. */
+async function assertRefusesEach(
   call: (options: never) => unknown,
-  table: readonly (readonly [name: string, bound: string, values: readonly unknown[]])[],
+  table: readonly OptionCase[],
   shownAs: (name: string) => string = (name) => name,
 ): Promise<void> {
-  for (const [name, bound, values] of table) {
-    for (const value of values) {
+  for (const { name, requirement, invalid } of table) {
+    for (const value of invalid) {
       let thrown: unknown;
       try {
         await call({ [name]: value } as never);
       } catch (error) {
         thrown = error;
       }
-      refused(
+      assertInvalidOption(
         () => {
           if (thrown !== undefined) throw thrown;
         },
         shownAs(name),
         value,
-        bound,
+        requirement,
       );
     }
   }
@@ -239,92 +314,115 @@ async function refusedBy(
 
 const nonSignals = [null, {}, new AbortController(), "stop", 5];
 const SIGNAL = "an AbortSignal";
-const SEND = [
-  ["timeoutMs", POSITIVE, [...nonNumbers, 0]],
-  ["signal", SIGNAL, nonSignals],
+const SEND_OPTIONS = [
+  { name: "timeoutMs", requirement: POSITIVE, invalid: [...nonNumbers, 0] },
+  { name: "signal", requirement: SIGNAL, invalid: nonSignals },
 ] as const;
-const RAW = [
-  ["key", "a string, bytes or null", [5, {}, [1], true]],
-  ["delayMs", DURATION, nonNumbers],
-  [
-    "headers",
-    "a plain object; convert Headers or a Map with Object.fromEntries()",
-    [null, "a=b", 5, ["a"], new Map([["a", "b"]]), new Headers({ a: "b" })],
-  ],
-  ...SEND,
+const RAW_OPTIONS = [
+  { name: "key", requirement: "a string, bytes or null", invalid: [5, {}, [1], true] },
+  { name: "delayMs", requirement: DURATION, invalid: nonNumbers },
+  {
+    name: "headers",
+    requirement: "a plain object; convert Headers or a Map with Object.fromEntries()",
+    invalid: [null, "a=b", 5, ["a"], new Map([["a", "b"]]), new Headers({ a: "b" })],
+  },
+  ...SEND_OPTIONS,
 ] as const;
-const MESSAGE = [
-  ...RAW,
-  ["queue", TEXT, [...nonTexts, null]],
-  ["traceId", "a string", [null, 5, {}]],
-  ["meta", "an object", [null, "x", 5]],
+const MESSAGE_OPTIONS = [
+  ...RAW_OPTIONS,
+  { name: "queue", requirement: TEXT, invalid: [...nonTexts, null] },
+  { name: "traceId", requirement: "a string", invalid: [null, 5, {}] },
+  { name: "meta", requirement: "an object", invalid: [null, "x", 5] },
 ] as const;
 
-test("handle() refuses options beyond their bounds by option, value and bound", async () => {
+test("handle() throws for an invalid option, and names its value and requirement", async () => {
   const bq = new BabelQueue(memory());
-  await refusedBy((options) => bq.handle(URN, () => {}, options), [
-    ["queue", TEXT, [...nonTexts, null]],
-    ["maxAttempts", INTEGER, nonIntegers],
-    ["timeoutMs", POSITIVE, [...nonNumbers, 0]],
-    ["bigint", FLAG, nonFlags],
+  await assertRefusesEach((options) => bq.handle(URN, () => {}, options), [
+    { name: "queue", requirement: TEXT, invalid: [...nonTexts, null] },
+    { name: "maxAttempts", requirement: INTEGER, invalid: nonIntegers },
+    { name: "timeoutMs", requirement: POSITIVE, invalid: [...nonNumbers, 0] },
+    { name: "bigint", requirement: FLAG, invalid: nonFlags },
   ]);
   await bq.close();
 });
 
-test("run() and consume() refuse options beyond their bounds by option, value and bound", async () => {
+test("run() rejects an invalid option, and names its value and requirement", async () => {
   const bq = new BabelQueue(memory());
-  await refusedBy((options) => bq.run(options), [
-    ["concurrency", INTEGER, nonIntegers],
-    ["signal", SIGNAL, nonSignals],
-    ["forceSignal", SIGNAL, nonSignals],
-  ]);
-  await refusedBy((options) => bq.consume(options), [
-    ["queue", TEXT, [...nonTexts, null]],
-    ["maxMessages", INTEGER, nonIntegers],
-    ["waitMs", DURATION, nonNumbers],
-    ["concurrency", INTEGER, nonIntegers],
-    ["signal", SIGNAL, nonSignals],
+  await assertRefusesEach((options) => bq.run(options), [
+    { name: "concurrency", requirement: INTEGER, invalid: nonIntegers },
+    { name: "signal", requirement: SIGNAL, invalid: nonSignals },
+    { name: "forceSignal", requirement: SIGNAL, invalid: nonSignals },
   ]);
   await bq.close();
 });
 
-test("run() refuses queues that are none, by the place in the list", async () => {
+test("consume() rejects an invalid option, and names its value and requirement", async () => {
   const bq = new BabelQueue(memory());
-  const rows: readonly [queues: unknown, message: RegExp][] = [
-    [[], /option 'queues' is empty/],
-    [{}, /option 'queues' is empty/],
-    [["shop", ""], /Cannot set option 'queues' to '': it must be a non-empty string/],
-    [[7], /Cannot set option 'queues' to 7/],
-    [{ shop: 0 }, /Cannot set option 'queues\.shop' to 0: it must be an integer from 1/],
-    [{ shop: "8" }, /Cannot set option 'queues\.shop' to '8'/],
-    [{ shop: 1.5 }, /Cannot set option 'queues\.shop' to 1\.5/],
-    [{ "": 1 }, /Cannot set option 'queues' to ''/],
-    ["shop", /Cannot set option 'queues' to 'shop': it must be/],
-    [5, /Cannot set option 'queues' to 5: it must be/],
-    [null, /Cannot set option 'queues' to null: it must be/],
-  ];
-  for (const [queues, message] of rows) {
+  await assertRefusesEach((options) => bq.consume(options), [
+    { name: "queue", requirement: TEXT, invalid: [...nonTexts, null] },
+    { name: "maxMessages", requirement: INTEGER, invalid: nonIntegers },
+    { name: "waitMs", requirement: DURATION, invalid: nonNumbers },
+    { name: "concurrency", requirement: INTEGER, invalid: nonIntegers },
+    { name: "signal", requirement: SIGNAL, invalid: nonSignals },
+  ]);
+  await bq.close();
+});
+
+const INVALID_QUEUES = [
+  { queues: [], message: /option 'queues' is empty/ },
+  { queues: {}, message: /option 'queues' is empty/ },
+  {
+    queues: ["shop", ""],
+    message: /Cannot set option 'queues' to '': it must be a non-empty string/,
+  },
+  { queues: [7], message: /Cannot set option 'queues' to 7/ },
+  {
+    queues: { shop: 0 },
+    message: /Cannot set option 'queues\.shop' to 0: it must be an integer from 1/,
+  },
+  { queues: { shop: "8" }, message: /Cannot set option 'queues\.shop' to '8'/ },
+  { queues: { shop: 1.5 }, message: /Cannot set option 'queues\.shop' to 1\.5/ },
+  { queues: { "": 1 }, message: /Cannot set option 'queues' to ''/ },
+  { queues: "shop", message: /Cannot set option 'queues' to 'shop': it must be/ },
+  { queues: 5, message: /Cannot set option 'queues' to 5: it must be/ },
+  { queues: null, message: /Cannot set option 'queues' to null: it must be/ },
+];
+
+for (const { queues, message } of INVALID_QUEUES) {
+  test(`run() rejects ${JSON.stringify(queues)} as its queues, and names what is invalid`, async () => {
+    const bq = new BabelQueue(memory());
     await assert.rejects(bq.run({ queues: queues as never }), { code: "invalid_option", message });
-  }
-  await bq.close();
-});
+    await bq.close();
+  });
+}
 
-test("publish(), publishMany() and publishRaw() refuse options beyond their bounds", async () => {
+test("publish(), publishMany() and publishRaw() reject invalid options, and send nothing", async () => {
   const transport = memory();
   const bq = new BabelQueue(transport);
-  await refusedBy((options) => bq.publish(URN, {}, options), MESSAGE);
-  await refusedBy(
+  await assertRefusesEach((options) => bq.publish(URN, {}, options), MESSAGE_OPTIONS);
+  await assertRefusesEach(
     (options) => bq.publishMany([{ message: URN, data: {}, ...options as object }]),
-    MESSAGE.filter(([name]) => name !== "timeoutMs" && name !== "signal"),
+    MESSAGE_OPTIONS.filter(({ name }) => name !== "timeoutMs" && name !== "signal"),
     (name) => `items[0].${name}`,
   );
-  await refusedBy((options) => bq.publishMany([], options), SEND);
-  await refusedBy((options) => bq.publishRaw("shop", new Uint8Array(), options), RAW);
+  await assertRefusesEach((options) => bq.publishMany([], options), SEND_OPTIONS);
+  await assertRefusesEach(
+    (options) => bq.publishRaw("shop", new Uint8Array(), options),
+    RAW_OPTIONS,
+  );
   for (const queue of nonTexts) {
-    await assert.rejects(bq.publishRaw(queue as never, new Uint8Array()), /option 'queue'/);
+    await assert.rejects(
+      bq.publishRaw(queue as never, new Uint8Array()),
+      /option 'queue'/,
+      `queue: ${inspect(queue)}`,
+    );
   }
   for (const body of ["text", null, [1], new ArrayBuffer(1)]) {
-    await assert.rejects(bq.publishRaw("shop", body as never), /option 'body' .* a Uint8Array$/);
+    await assert.rejects(
+      bq.publishRaw("shop", body as never),
+      /option 'body' .* a Uint8Array$/,
+      `body: ${inspect(body)}`,
+    );
   }
   await bq.connect();
   for (const queue of ["default", "shop"]) {
@@ -333,18 +431,18 @@ test("publish(), publishMany() and publishRaw() refuse options beyond their boun
   await bq.close();
 });
 
-test("options of a class are read once, checked and used", async () => {
+test("inherited options take effect, and their getters are read only once", async () => {
   const reads: Record<string, number> = {};
-  const read = <T>(name: string, value: T): T => {
+  const countRead = <T>(name: string, value: T): T => {
     reads[name] = (reads[name] ?? 0) + 1;
     return value;
   };
-  class Given {
+  class OptionsWithGetters {
     get queue(): string {
-      return read("queue", "orders");
+      return countRead("queue", "orders");
     }
     get delayMs(): number {
-      return read("delayMs", 5_000);
+      return countRead("delayMs", 5_000);
     }
   }
   const bq = new BabelQueue(
@@ -352,7 +450,7 @@ test("options of a class are read once, checked and used", async () => {
     Object.create({ queue: "home", retry: Object.create({ baseMs: 5 }) }),
   );
   await bq.publish("urn:babel:a:b", {});
-  await bq.publish("urn:babel:a:b", {}, new Given());
+  await bq.publish("urn:babel:a:b", {}, new OptionsWithGetters());
   assert.deepEqual(reads, { queue: 1, delayMs: 1 });
   assert.equal((await bq.size("home")).ready, 1);
   assert.equal((await bq.size("orders")).delayed, 1);
@@ -360,32 +458,35 @@ test("options of a class are read once, checked and used", async () => {
   assert.equal((await bq.size("many")).ready, 1);
   assert.equal((await Array.fromAsync(bq.peek("home", Object.create({ max: 1 })))).length, 1);
   await bq.close();
+});
+
+test("resolveOptions() reads an inherited field of an inherited retry option", () => {
   assert.equal(
     resolveOptions(Object.create({ retry: Object.create({ baseMs: 5 }) })).retry.baseMs,
     5,
   );
 });
 
-test("options of a class are refused beyond their bounds", async () => {
+test("an invalid option is refused even if it is inherited from a prototype", async () => {
   const bq = new BabelQueue(memory());
-  const code = { code: "invalid_option" };
-  const loose = (options: object): never => Object.create(options) as never;
-  assert.throws(() => new BabelQueue(memory(), loose({ maxAttempts: 0 })), code);
-  assert.throws(() => new BabelQueue(memory(), { retry: loose({ baseMs: -1 }) }), code);
-  assert.throws(() => memory(loose({ leaseMs: 0 })), code);
-  assert.throws(() => bq.handle("urn:babel:a:b", () => {}, loose({ maxAttempts: 0 })), code);
-  await assert.rejects(bq.publish("urn:babel:a:b", {}, loose({ timeoutMs: -5 })), code);
-  await assert.rejects(bq.publishMany([loose({ delayMs: -5 })]), code);
-  await assert.rejects(bq.publishRaw("shop", new Uint8Array(), loose({ headers: 5 })), code);
-  await assert.rejects(bq.run(loose({ concurrency: 0 })), code);
-  await assert.rejects(bq.consume(loose({ maxMessages: 0 })), code);
-  await assert.rejects(bq.connect(loose({ signal: 5 })), code);
-  await assert.rejects(Array.fromAsync(bq.peek("shop", loose({ max: 0 }))), code);
-  await assert.rejects(bq.run({ queues: [, "shop"] as never }), code);
+  const refusal = { code: "invalid_option" };
+  const inherited = (options: object): never => Object.create(options) as never;
+  assert.throws(() => new BabelQueue(memory(), inherited({ maxAttempts: 0 })), refusal);
+  assert.throws(() => new BabelQueue(memory(), { retry: inherited({ baseMs: -1 }) }), refusal);
+  assert.throws(() => memory(inherited({ leaseMs: 0 })), refusal);
+  assert.throws(() => bq.handle("urn:babel:a:b", () => {}, inherited({ maxAttempts: 0 })), refusal);
+  await assert.rejects(bq.publish("urn:babel:a:b", {}, inherited({ timeoutMs: -5 })), refusal);
+  await assert.rejects(bq.publishMany([inherited({ delayMs: -5 })]), refusal);
+  await assert.rejects(bq.publishRaw("shop", new Uint8Array(), inherited({ headers: 5 })), refusal);
+  await assert.rejects(bq.run(inherited({ concurrency: 0 })), refusal);
+  await assert.rejects(bq.consume(inherited({ maxMessages: 0 })), refusal);
+  await assert.rejects(bq.connect(inherited({ signal: 5 })), refusal);
+  await assert.rejects(Array.fromAsync(bq.peek("shop", inherited({ max: 0 }))), refusal);
+  await assert.rejects(bq.run({ queues: [, "shop"] as never }), refusal);
   await bq.close();
 });
 
-test("headers without a prototype are plain too", async () => {
+test("publish() accepts a headers object without a prototype", async () => {
   const bq = new BabelQueue(memory());
   const headers = Object.assign(Object.create(null), { tenant: "7" });
   await bq.publish("urn:babel:a:b", {}, { headers });
@@ -394,29 +495,36 @@ test("headers without a prototype are plain too", async () => {
   await bq.close();
 });
 
-test("a random() that throws or is outside 0 to 1 counts as 0", () => {
-  for (const drawn of [NaN, -1, 1, 7, "0.5", undefined]) {
+for (const drawn of [NaN, -1, 1, 7, "0.5", undefined]) {
+  test(`a random() that returns ${inspect(drawn)}, which is not a number in [0, 1), counts as 0`, () => {
     assert.equal(resolveOptions({ random: () => drawn as number }).random(), 0);
-  }
+  });
+}
+
+test("a random() that throws counts as 0", () => {
   const broken = (): number => {
     throw new Error("no entropy");
   };
   assert.equal(resolveOptions({ random: broken }).random(), 0);
+});
+
+test("a valid result of random() is used unchanged", () => {
   assert.equal(resolveOptions({ random: () => 0.25 }).random(), 0.25);
 });
 
-test("an option of BullMQ gets an error that names ours", async () => {
-  const bq = new BabelQueue(memory());
-  const ours = {
-    delay: "the publish option 'delayMs'",
-    attempts: "the handler or client option 'maxAttempts'",
-    backoff: "the handler or client option 'retry'",
-    jobId: "'messageId'",
-  };
-  for (const [theirs, advice] of Object.entries(ours)) {
-    const hint = new RegExp(`for BullMQ's '${theirs}', use ${advice}`);
-    await assert.rejects(bq.publish("urn:babel:mails:send", {}, { [theirs]: 1 }), hint);
-    assert.throws(() => bq.handle("urn:babel:mails:send", () => {}, { [theirs]: 1 }), hint);
-  }
-  await bq.close();
-});
+const BULLMQ_EQUIVALENTS = {
+  delay: "the publish option 'delayMs'",
+  attempts: "the handler or client option 'maxAttempts'",
+  backoff: "the handler or client option 'retry'",
+  jobId: "'messageId'",
+};
+
+for (const [option, advice] of Object.entries(BULLMQ_EQUIVALENTS)) {
+  test(`publish() and handle() refuse BullMQ's option '${option}', and name its equivalent`, async () => {
+    const bq = new BabelQueue(memory());
+    const hint = new RegExp(`for BullMQ's '${option}', use ${advice}`);
+    await assert.rejects(bq.publish("urn:babel:mails:send", {}, { [option]: 1 }), hint);
+    assert.throws(() => bq.handle("urn:babel:mails:send", () => {}, { [option]: 1 }), hint);
+    await bq.close();
+  });
+}

@@ -1,5 +1,7 @@
 /**
- * Plugins around subscriptions, and plugins that have nothing to do.
+ * Tests two plugin hooks (`runtime/api/plugin.ts`): `subscription`, which wraps a queue's receives
+ * and settlements, and `active`, which switches the plugin's `publish` and `handle` hooks on and
+ * off.
  *
  * @module
  * @level unit
@@ -11,28 +13,28 @@ import { BabelQueue, memory, type Plugin } from "@bq/core";
 import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
-test("subscription: plugins see every receive and settle, the first one outermost", async () => {
+test("subscription hooks wrap every receive and settlement, with the first plugin outermost", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
-    const seen: string[] = [];
-    const around = (name: string): Plugin => ({
+    const calls: string[] = [];
+    const recordingPlugin = (name: string): Plugin => ({
       name,
       subscription: (inner, queue) => ({
         maxConcurrentReceives: inner.maxConcurrentReceives,
         async receive(max, waitMs) {
           const deliveries = await inner.receive(max, waitMs);
-          if (deliveries.length > 0) seen.push(`${name} ${queue} receive ${deliveries.length}`);
+          if (deliveries.length > 0) calls.push(`${name} ${queue} receive ${deliveries.length}`);
           return deliveries;
         },
         settle(batch) {
           for (const { delivery, settlement } of batch) {
-            seen.push(`${name} ${delivery.queue} ${settlement.kind}`);
+            calls.push(`${name} ${delivery.queue} ${settlement.kind}`);
           }
           return inner.settle(batch);
         },
         close: (options) => inner.close(options),
       }),
     });
-    bq.use(around("outer")).use(around("inner"));
+    bq.use(recordingPlugin("outer")).use(recordingPlugin("inner"));
     bq.handle(URN, (data) => {
       if (data["fail"] === true) throw new Error("no");
     });
@@ -40,7 +42,9 @@ test("subscription: plugins see every receive and settle, the first one outermos
     await bq.publish(URN, { fail: true });
     await advanceUntilSettled(bq.consume({ waitMs: 0, maxMessages: 1 }), clock);
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(seen, [
+    // A receive is recorded as it returns, so the inner plugin comes first. A settlement is
+    // recorded as it is called, so the outer plugin comes first.
+    assert.deepEqual(calls, [
       "inner shop receive 1",
       "outer shop receive 1",
       "outer shop ack",
@@ -53,42 +57,61 @@ test("subscription: plugins see every receive and settle, the first one outermos
   });
 });
 
-test("active: while it says false, publish and handle are left out; the other sides are not", async () => {
+test("while active() is false, a plugin's publish and handle hooks are skipped, but check runs", async () => {
   const calls: string[] = [];
-  let active = false;
+  let isActive = false;
   const bq = new BabelQueue(memory(), { queue: "shop", onEvent: () => {} });
   bq.use({
     name: "sometimes",
     active() {
       assert.equal(this.name, "sometimes");
-      return active;
+      return isActive;
     },
-    publish: (_, next) => (calls.push("publish"), next()),
-    handle: (_, next) => (calls.push("handle"), next()),
+    publish: (_, next) => {
+      calls.push("publish");
+      return next();
+    },
+    handle: (_, next) => {
+      calls.push("handle");
+      return next();
+    },
     check: () => void calls.push("check"),
   });
-  bq.use({ name: "always", publish: (_, next) => (calls.push("always"), next()) });
+  bq.use({
+    name: "always",
+    publish: (_, next) => {
+      calls.push("always");
+      return next();
+    },
+  });
   bq.handle(URN, () => void calls.push("handler"));
-  for (active of [false, true, false]) {
+  for (const shouldBeActive of [false, true, false]) {
+    isActive = shouldBeActive;
     await bq.publish(URN, {});
     await bq.publishMany([{ message: URN, data: {} }]);
     await bq.consume({ waitMs: 0 });
-    const always = ["check", "always", "check", "handler"];
-    const names = active ? [...always, "publish", "handle"] : always;
-    assert.deepEqual(calls.splice(0).sort(), [...names, ...names].sort());
+    // `check` runs twice for each of the two messages: on publish, and before the handler.
+    const unconditional = ["check", "always", "check", "handler"];
+    const perMessage = isActive ? [...unconditional, "publish", "handle"] : unconditional;
+    const actual = calls.splice(0).sort();
+    assert.deepEqual(
+      actual,
+      [...perMessage, ...perMessage].sort(),
+      `with active() ${isActive}, the calls were ${actual}`,
+    );
   }
   await bq.close();
 });
 
-for (const side of ["subscription", "active"]) {
-  test(`use() refuses a plugin whose ${side} is not a function`, () => {
+for (const hook of ["subscription", "active"]) {
+  test(`use() refuses a plugin whose ${hook} is not a function`, () => {
     const bq = new BabelQueue(memory());
-    const plugin = { name: "bad", handle: () => {}, [side]: true };
+    const plugin = { name: "bad", handle: () => {}, [hook]: true };
     assert.throws(() => bq.use(plugin as unknown as Plugin), { code: "invalid_option" });
   });
 }
 
-test("use() refuses a plugin that has nothing but active", () => {
+test("use() refuses a plugin whose only hook is active", () => {
   const bq = new BabelQueue(memory());
   assert.throws(() => bq.use({ name: "bad", active: () => true }), { code: "invalid_option" });
 });

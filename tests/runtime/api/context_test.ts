@@ -152,6 +152,20 @@ test("ctx.traceId is generated once per delivery if trace_id is missing or blank
   assert.equal(ids.size, 4);
 });
 
+test("ctx.traceId is generated again when a message without a trace_id is retried", async () => {
+  await withClient({ maxAttempts: 2 }, async ({ bq, clock }) => {
+    const ids: string[] = [];
+    bq.handle(URN, (_, ctx) => {
+      ids.push(ctx.traceId);
+      throw new Error("boom");
+    });
+    await inject(bq, "shop", envelope({ trace_id: null }));
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(ids.length, 2);
+    assert.notEqual(ids[0], ids[1]);
+  });
+});
+
 // Contract: C133, G9.
 test("ctx.headers holds the message's headers in an object without a prototype", async () => {
   const headers = { tenant: "7", traceparent: "00-abc", constructor: "mine" };

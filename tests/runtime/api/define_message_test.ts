@@ -130,17 +130,18 @@ test("an async schema is awaited both on publish and before the handler", async 
     );
     const received: unknown[] = [];
     bq.handle(Slow, (data) => void received.push(data));
-    const startMs = clock.now();
     await advanceUntilSettled(bq.publish(Slow, { n: 1 }), clock);
     await assert.rejects(advanceUntilSettled(bq.publish(Slow, { n: 0 }), clock), {
       violation: "<root>: too small",
     });
+    const consumeStartMs = clock.now();
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     // Two publishes and one delivery.
     assert.equal(validated.length, 3);
     assert.equal(received.length, 1);
     const validatedAtMs = (received[0] as { at: number }).at;
-    assert.ok(validatedAtMs > startMs, `validated ${validatedAtMs - startMs} ms after the start`);
+    // The handler receives the output of the delivery's own validation, which sleeps for 50 ms.
+    assert.equal(validatedAtMs - consumeStartMs, 50);
   });
 });
 

@@ -261,7 +261,7 @@ test("lastPollAtMs is the time when a receive last returned, with or without mes
     transport.script.receive = () => hangForever();
     await clock.advance(20_000);
     assert.ok(
-      lastPollAtMs()! <= NOW_MS + 1_500,
+      lastPollAtMs()! >= NOW_MS + 800 && lastPollAtMs()! <= NOW_MS + 1_500,
       `the last poll was at ${lastPollAtMs()! - NOW_MS} ms`,
     );
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
@@ -309,6 +309,7 @@ test("health() is not ok while a dead letter cannot be written", async () => {
     transport.put("shop", "no JSON");
     void bq.run();
     await clock.advance(5_500);
+    assert.equal(bq.health().ok, false);
     assert.deepEqual(bq.health().reasons, [
       "the worker for 'shop' cannot write a retry or dead letter: its node is down",
     ]);

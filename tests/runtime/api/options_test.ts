@@ -14,7 +14,7 @@ import { inspect } from "node:util";
 import { BabelQueue, BabelQueueError, type BabelQueueOptions, memory } from "@bq/core";
 import { resolveOptions } from "../../../runtime/api/options.ts";
 import { test } from "../../fixtures/harness.ts";
-import { URN } from "../../fixtures/client.ts";
+import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
 const MAX = Number.MAX_SAFE_INTEGER;
 const INTEGER = `an integer from 1 to ${MAX}`;
@@ -237,7 +237,7 @@ test("the publish methods reject an unknown option, and list the valid ones", as
   const bq = new BabelQueue(memory());
   await assert.rejects(
     bq.publish(URN, {}, untyped({ delay: 1 })),
-    invalidOption(/'delay': unknown option; valid options/),
+    invalidOption(/'delay': unknown option; valid options are key, delayMs, .*cancelable/),
   );
   await assert.rejects(
     bq.publishMany([], untyped({ queue: "shop" })),
@@ -245,7 +245,7 @@ test("the publish methods reject an unknown option, and list the valid ones", as
   );
   await assert.rejects(
     bq.publishMany([untyped({ message: URN, data: {} }), untyped({ message: URN, date: {} })]),
-    invalidOption(/'items\[1\]\.date': unknown option; valid options are/),
+    invalidOption(/'items\[1\]\.date': unknown option; valid options are key, .*message, data/),
   );
   await assert.rejects(
     bq.publishRaw("shop", new Uint8Array(), untyped({ queue: "shop" })),
@@ -284,6 +284,17 @@ test("changing the options object after construction does not affect the client"
   await bq.publish(URN, {});
   assert.equal((await transport.size("first")).ready, 1);
   await bq.close();
+});
+
+test("changing the retry object after construction does not affect the retry delay", async () => {
+  const retry = { baseMs: 5 };
+  await withClient({ retry }, async ({ bq, clock, seen }) => {
+    retry.baseMs = 60_000;
+    bq.handle(URN, () => Promise.reject(new Error("boom")));
+    await bq.publish(URN, {});
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(seen.of("retried")[0]?.delayMs, 5);
+  });
 });
 
 /** Asserts that `call` throws or rejects for each invalid value of each option in `table`. */
@@ -456,6 +467,8 @@ test("inherited options take effect, and their getters are read only once", asyn
   assert.equal((await bq.size("orders")).delayed, 1);
   await bq.publishMany([Object.create({ message: "urn:babel:a:b", data: {}, queue: "many" })]);
   assert.equal((await bq.size("many")).ready, 1);
+  // Add a second message, so that `max` has one to leave out.
+  await bq.publish("urn:babel:a:b", {});
   assert.equal((await Array.fromAsync(bq.peek("home", Object.create({ max: 1 })))).length, 1);
   await bq.close();
 });
@@ -482,7 +495,12 @@ test("an invalid option is refused even if it is inherited from a prototype", as
   await assert.rejects(bq.consume(inherited({ maxMessages: 0 })), refusal);
   await assert.rejects(bq.connect(inherited({ signal: 5 })), refusal);
   await assert.rejects(Array.fromAsync(bq.peek("shop", inherited({ max: 0 }))), refusal);
-  await assert.rejects(bq.run({ queues: [, "shop"] as never }), refusal);
+  await bq.close();
+});
+
+test("run() rejects a sparse array of queues", async () => {
+  const bq = new BabelQueue(memory());
+  await assert.rejects(bq.run({ queues: [, "shop"] as never }), { code: "invalid_option" });
   await bq.close();
 });
 

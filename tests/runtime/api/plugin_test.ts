@@ -1,5 +1,9 @@
 /**
- * Plugins around handlers, and what is taken for a plugin.
+ * Tests `use()`, and how plugins run around a handler (`runtime/api/plugin.ts` and
+ * `runtime/delivery/handler.ts`).
+ *
+ * A plugin's `handle` wraps the handler and the _inner_ plugins, which were added after it. Its
+ * `check` validates the payload, both when a message is published and when it is received.
  *
  * @module
  * @level unit
@@ -24,49 +28,55 @@ async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
   return found;
 }
 
-test("handle: data that one plugin hands on is what the inner ones, the schema and the handler see", async () => {
+test("data passed to next() reaches the inner plugins, the schema and the handler", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const seen: unknown[] = [];
     bq.use({
       name: "outer",
       async handle(ctx, next) {
-        seen.push(["outer", ctx.data]);
+        seen.push({ step: "outer", ctxData: ctx.data });
         await next({ ...ctx.data as object, outer: 1 });
-        seen.push(["outer after", ctx.data]);
+        seen.push({ step: "outer after", ctxData: ctx.data });
       },
     });
     bq.use((ctx, next) => {
-      seen.push(["inner", ctx.data, ctx.envelope.data]);
+      seen.push({ step: "inner", ctxData: ctx.data, envelopeData: ctx.envelope.data });
       return next();
     });
-    const doubled = defineMessage(URN, {
+    const definition = defineMessage(URN, {
       "~standard": {
         version: 1,
         vendor: "test",
-        validate: (value) => (seen.push(["schema", value]), { value: { parsed: value } }),
+        validate: (value) => {
+          seen.push({ step: "schema", value });
+          return { value: { parsed: value } };
+        },
       },
     });
-    bq.handle(doubled, (data, ctx) => void seen.push(["handler", data, ctx.data]));
+    bq.handle(
+      definition,
+      (data, ctx) => void seen.push({ step: "handler", data, ctxData: ctx.data }),
+    );
     await bq.publish(URN, { n: 1 });
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const changed = { n: 1, outer: 1 };
     assert.deepEqual(seen, [
-      ["outer", { n: 1 }],
-      ["inner", changed, { n: 1 }],
-      ["schema", changed],
-      ["handler", { parsed: changed }, changed],
-      ["outer after", { n: 1 }],
+      { step: "outer", ctxData: { n: 1 } },
+      { step: "inner", ctxData: changed, envelopeData: { n: 1 } },
+      { step: "schema", value: changed },
+      { step: "handler", data: { parsed: changed }, ctxData: changed },
+      { step: "outer after", ctxData: { n: 1 } },
     ]);
   });
 });
 
-test("handle: next(undefined) hands on undefined, next() hands on nothing", async () => {
+test("next(undefined) replaces the data with undefined, and next() keeps the data", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const seen: unknown[] = [];
-    let pass = false;
-    bq.use((_, next) => pass ? next() : next(undefined));
+    let omitsArgument = false;
+    bq.use((_, next) => omitsArgument ? next() : next(undefined));
     bq.handle(URN, (data) => void seen.push(data));
-    for (pass of [false, true]) {
+    for (omitsArgument of [false, true]) {
       await bq.publish(URN, { n: 1 });
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     }
@@ -74,7 +84,7 @@ test("handle: next(undefined) hands on undefined, next() hands on nothing", asyn
   });
 });
 
-test("handle: a plugin's error takes the failure route, and the bytes stay unchanged", async () => {
+test("an error that passes through a plugin dead-letters the original bytes, not the plugin's data", async () => {
   await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
     bq.use({
       name: "decrypting",
@@ -83,6 +93,7 @@ test("handle: a plugin's error takes the failure route, and the bytes stay uncha
     bq.handle(URN, () => {
       throw new Error("failed");
     });
+    // Parsing and encoding this body again would lose the `1.0` and the duplicate key.
     const body =
       `{"job":"${URN}","trace_id":"t","data":{"n":1.0,"n":2},"meta":{"schema_version":1},` +
       `"attempts":0}`;
@@ -91,25 +102,30 @@ test("handle: a plugin's error takes the failure route, and the bytes stay uncha
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [record] = await bodiesOn(bq, "shop.dlq");
     assert.ok(record!.startsWith(body.replace('"attempts":0}', '"attempts":2')), record);
-    assert.ok(!record!.includes("canary"));
+    assert.ok(!record!.includes("canary"), record);
   });
 });
 
-for (
-  const bad of [null, undefined, 5, {}, { name: "", handle() {} }, { name: "x" }, {
-    name: "x",
-    publish: 5,
-  }] as unknown[]
-) {
-  test(`use() refuses ${JSON.stringify(bad)}`, async () => {
+const INVALID_PLUGINS: readonly unknown[] = [
+  null,
+  undefined,
+  5,
+  {},
+  { name: "", handle() {} },
+  { name: "x" },
+  { name: "x", publish: 5 },
+];
+
+for (const invalid of INVALID_PLUGINS) {
+  test(`use() throws invalid_option for ${JSON.stringify(invalid)}`, async () => {
     await withClient({}, ({ bq }) => {
-      assert.throws(() => bq.use(bad as Plugin), { code: "invalid_option" });
+      assert.throws(() => bq.use(invalid as Plugin), { code: "invalid_option" });
       return Promise.resolve();
     });
   });
 }
 
-test("use() keeps a plugin's own this", async () => {
+test("a plugin's methods are called with the plugin as `this`", async () => {
   class Counting implements Plugin {
     readonly name = "counting";
     published = 0;
@@ -128,31 +144,37 @@ test("use() keeps a plugin's own this", async () => {
     bq.use(counting).handle(URN, () => {});
     await bq.publish(URN, {});
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counting.published, counting.handled], [1, 1]);
+    assert.equal(counting.published, 1);
+    assert.equal(counting.handled, 1);
   });
 });
 
-test("check: sees clear data in both directions, at any position of the plugin", async () => {
-  for (const first of [true, false]) {
+for (const position of ["before", "after"]) {
+  test(`check() sees plain data on publish and receive if added ${position} a plugin that encodes it`, async () => {
     await withClient({}, async ({ bq, clock }) => {
       const seen: unknown[] = [];
-      const looking: Plugin = { name: "look", check: (urn, data) => void seen.push([urn, data]) };
+      const checking: Plugin = {
+        name: "look",
+        check: (urn, data) => void seen.push({ urn, data }),
+      };
       const sealing: Plugin = {
         name: "seal",
         publish: (message, next) => next({ data: { sealed: JSON.stringify(message.data) } }),
         handle: (ctx, next) => next(JSON.parse((ctx.data as { sealed: string }).sealed)),
       };
-      for (const plugin of first ? [looking, sealing] : [sealing, looking]) bq.use(plugin);
+      const plugins = position === "before" ? [checking, sealing] : [sealing, checking];
+      for (const plugin of plugins) bq.use(plugin);
       bq.handle(URN, (data) => void seen.push(data));
       await bq.publish(` ${URN} `, { at: new Date(0) });
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      const clear = { at: "1970-01-01T00:00:00.000Z" };
-      assert.deepEqual(seen, [[URN, clear], [URN, clear], clear]);
+      const data = { at: "1970-01-01T00:00:00.000Z" };
+      // The check on publish, the check on receive, and then the handler.
+      assert.deepEqual(seen, [{ urn: URN, data }, { urn: URN, data }, data]);
     });
-  }
-});
+  });
+}
 
-test("check: its error fails the publish, and takes the failure route on the way in", async () => {
+test("an error from check() rejects a publish, and fails a received message before its handler", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use({
@@ -164,6 +186,8 @@ test("check: its error fails the publish, and takes the failure route on the way
     const items = [{ message: URN, data: { n: 0 } }];
     await assert.rejects(bq.publishMany(items), { code: "invalid_payload" });
     assert.deepEqual(await bodiesOn(bq), []);
+
+    // `publishRaw()` skips the check, so this message reaches the worker.
     await bq.publishRaw(
       "shop",
       bytes(`{"job":"${URN}","trace_id":"t","data":{},"meta":{"schema_version":1},"attempts":0}`),

@@ -1,5 +1,9 @@
 /**
- * Tests where `meta.queue` counts and where the queue of the subscription counts.
+ * Tests which queue name the worker uses if a message's `meta.queue` differs from the queue that
+ * delivered it (`runtime/delivery/decide.ts` and `runtime/delivery/handler.ts`).
+ *
+ * The _source queue_, from which every test receives, is `shop`. The test bodies have `billing` as
+ * their `meta.queue`. Most clients here have a third queue, `home`, as their default.
  *
  * @module
  * @level unit
@@ -21,11 +25,12 @@ import {
   withClient,
 } from "../../fixtures/client.ts";
 
-// B0 says `billing` in its meta.queue; every test here receives it from `shop`.
-
-/** Dead-letters one body from `shop` and gives its `dead_letter` member. */
-async function block(body: string, options: BabelQueueOptions = {}): Promise<unknown> {
-  let found: unknown;
+/** Asserts that `body` is dead-lettered to `shop.dlq`, and returns its `dead_letter` member. */
+async function assertDeadLettered(
+  body: string,
+  options: BabelQueueOptions = {},
+): Promise<Record<string, unknown>> {
+  let deadLetter: unknown;
   await withClient(
     { queue: "home", maxAttempts: 1, deadLetter: true, ...options },
     async ({ bq, transport, clock }) => {
@@ -38,55 +43,85 @@ async function block(body: string, options: BabelQueueOptions = {}): Promise<unk
       const records = await queuedBodies(transport, "shop.dlq");
       assert.equal(records.length, 1);
       assert.equal((await queuedBodies(transport, "billing.dlq")).length, 0);
-      found = parseBody(records[0]).dead_letter;
+      deadLetter = parseBody(records[0]).dead_letter;
     },
   );
-  return found;
+  return deadLetter as Record<string, unknown>;
 }
 
-test("a record names the queue in the message's meta, and lies beside the queue received from", async () => {
-  const of = async (body: string, options?: BabelQueueOptions): Promise<unknown[]> => {
-    const { reason, original_queue } = await block(body, options) as Record<string, unknown>;
-    return [reason, original_queue];
-  };
-  const unknown = envelope({ job: '"urn:babel:unknown"' });
-  assert.deepEqual(await of(DEFAULT_BODY), ["failed", "billing"]);
-  assert.deepEqual(await of(unknown), ["unknown_urn", "billing"]);
-  assert.deepEqual(await of(unknown, { onUnknownUrn: "dead_letter" }), ["unknown_urn", "billing"]);
-  // Nothing in a body that is refused is believed.
-  assert.deepEqual(await of(envelope({ data: "[]" })), ["poison", "shop"]);
-});
+const UNKNOWN_URN_BODY = envelope({ job: '"urn:babel:unknown"' });
 
-test("a record names the queue received from where the message names none", async () => {
-  for (const queue of ['""', '" \\t"', "null"]) {
+const DEAD_LETTERS: readonly {
+  what: string;
+  body: string;
+  options?: BabelQueueOptions;
+  reason: string;
+  originalQueue: string;
+}[] = [
+  { what: "a failed message", body: DEFAULT_BODY, reason: "failed", originalQueue: "billing" },
+  {
+    what: "an unknown URN",
+    body: UNKNOWN_URN_BODY,
+    reason: "unknown_urn",
+    originalQueue: "billing",
+  },
+  {
+    what: "an unknown URN with onUnknownUrn 'dead_letter'",
+    body: UNKNOWN_URN_BODY,
+    options: { onUnknownUrn: "dead_letter" },
+    reason: "unknown_urn",
+    originalQueue: "billing",
+  },
+  // The worker trusts nothing in a poison body, including its `meta.queue`.
+  {
+    what: "a poison body",
+    body: envelope({ data: "[]" }),
+    reason: "poison",
+    originalQueue: "shop",
+  },
+];
+
+for (const { what, body, options, reason, originalQueue } of DEAD_LETTERS) {
+  test(`${what} is dead-lettered to shop.dlq, with original_queue '${originalQueue}'`, async () => {
+    const deadLetter = await assertDeadLettered(body, options);
+    assert.equal(deadLetter.reason, reason);
+    assert.equal(deadLetter.original_queue, originalQueue);
+  });
+}
+
+for (const queue of ['""', '" \\t"', "null"]) {
+  test(`a dead letter's original_queue is the source queue if meta.queue is ${queue}`, async () => {
     const meta = META.replace('"billing"', queue);
-    const { original_queue } = await block(envelope({ meta })) as Record<string, unknown>;
-    assert.equal(original_queue, "shop", queue);
-  }
-});
+    const { original_queue } = await assertDeadLettered(envelope({ meta }));
+    assert.equal(original_queue, "shop");
+  });
+}
 
-test("events, the context and a handler's queue name the queue received from", async () => {
+test("routing, ctx.queue and the handled event use the source queue", async () => {
   await withClient({ queue: "home" }, async ({ bq, clock, seen }) => {
-    const met: string[] = [];
-    bq.handle(URN, (_, ctx) => void met.push(`shop ${ctx.queue}`), { queue: "shop" });
-    bq.handle(URN, (_, ctx) => void met.push(`billing ${ctx.queue}`), { queue: "billing" });
+    const calls: { handlerQueue: string; ctxQueue: string }[] = [];
+    for (const queue of ["shop", "billing"]) {
+      bq.handle(URN, (_, ctx) => void calls.push({ handlerQueue: queue, ctxQueue: ctx.queue }), {
+        queue,
+      });
+    }
     await inject(bq, "shop", DEFAULT_BODY);
     await advanceUntilSettled(bq.consume({ queue: "shop", waitMs: 0 }), clock);
-    assert.deepEqual(met, ["shop shop"]);
+    assert.deepEqual(calls, [{ handlerQueue: "shop", ctxQueue: "shop" }]);
     assert.deepEqual(seen.of("handled").map(({ queue }) => queue), ["shop"]);
   });
 });
 
-test("a handler bound to the queue in meta does not meet a message from another one", async () => {
+test("a message has an unknown URN if its only handler is bound to its meta.queue", async () => {
   await withClient({ onUnknownUrn: "delete" }, async ({ bq, clock, seen }) => {
-    bq.handle(URN, () => assert.fail("it met the handler of 'billing'"), { queue: "billing" });
+    bq.handle(URN, () => assert.fail("the handler for 'billing' was called"), { queue: "billing" });
     await inject(bq, "shop", DEFAULT_BODY);
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("unknown_urn").map(({ queue }) => queue), ["shop"]);
   });
 });
 
-test("ctx.publish() without a queue goes to the client's own, wherever the message came from", async () => {
+test("ctx.publish() without a queue publishes to the client's default queue", async () => {
   await withClient({ queue: "home" }, async ({ bq, transport, clock }) => {
     bq.handle(URN, (_, ctx) => ctx.publish("urn:babel:next", {}));
     await inject(bq, "shop", DEFAULT_BODY);
@@ -99,7 +134,7 @@ test("ctx.publish() without a queue goes to the client's own, wherever the messa
   });
 });
 
-test("a retry stays on the queue received from, its meta untouched", async () => {
+test("a retry stays on the source queue, and keeps its meta", async () => {
   await withClient({ queue: "home", maxAttempts: 2 }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");

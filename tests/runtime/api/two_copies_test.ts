@@ -1,5 +1,6 @@
 /**
- * Tests that errors of another copy of the library are recognised.
+ * Tests that the runtime (`runtime/`) recognises _foreign_ errors: those from another copy of this
+ * library in the same process. They have the same `name` and `code`, but fail `instanceof`.
  *
  * @module
  * @level unit
@@ -12,14 +13,14 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** An error as another copy of this library makes it, for instance of another version. */
-function foreign(name: string, code: string, members: object = {}): Error {
+/** Creates an error as another copy of this library would, such as another release. */
+function foreignError(name: string, code: string, members: object = {}): Error {
   return Object.assign(new Error(`${code} of another copy`), { name, code, ...members });
 }
 
-test("an uncertain publish is uncertain, whichever copy of the library says so", async () => {
+test("publish() and publishMany() report a foreign PublishUncertainError as uncertain", async () => {
   const transport = new ScriptedTransport({
-    publish: () => Promise.reject(foreign("PublishUncertainError", "publish_uncertain")),
+    publish: () => Promise.reject(foreignError("PublishUncertainError", "publish_uncertain")),
   });
   await withClient({ transport }, async ({ bq }) => {
     await assert.rejects(bq.publish(URN, {}), PublishUncertainError);
@@ -31,11 +32,11 @@ test("an uncertain publish is uncertain, whichever copy of the library says so",
   });
 });
 
-test("a failed write before the acknowledgement is one, whichever copy says so", async () => {
+test("a message is requeued if its dead letter fails with a foreign SettleWriteError", async () => {
   const transport = new ScriptedTransport({
     settle: (_, { kind }) =>
       kind === "deadLetter"
-        ? Promise.reject(foreign("SettleWriteError", "settle_write_failed"))
+        ? Promise.reject(foreignError("SettleWriteError", "settle_write_failed"))
         : undefined,
   });
   await withClient({ transport, deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
@@ -47,16 +48,36 @@ test("a failed write before the acknowledgement is one, whichever copy says so",
   });
 });
 
-test("a fatal error ends connecting, whichever copy says so, and no other error with its code does", async () => {
-  const rows: readonly (readonly [error: Error, final: boolean])[] = [
-    [foreign("ConnectionError", "connection", { fatal: true }), true],
-    [foreign("ConnectionError", "connection"), false],
-    [foreign("BabelQueueError", "unsupported"), true],
-    // A client's own error.
-    [foreign("Error", "closed"), false],
-    [new BabelQueueError("invalid_option", "no such thing"), true],
-  ];
-  for (const [error, final] of rows) {
+const CONNECT_ERRORS = [
+  {
+    what: "a foreign fatal ConnectionError",
+    error: foreignError("ConnectionError", "connection", { fatal: true }),
+    isFinal: true,
+  },
+  {
+    what: "a foreign ConnectionError that is not fatal",
+    error: foreignError("ConnectionError", "connection"),
+    isFinal: false,
+  },
+  {
+    what: "a foreign BabelQueueError with the code 'unsupported'",
+    error: foreignError("BabelQueueError", "unsupported"),
+    isFinal: true,
+  },
+  {
+    what: "a driver's own error with the code 'closed'",
+    error: foreignError("Error", "closed"),
+    isFinal: false,
+  },
+  {
+    what: "this copy's BabelQueueError with the code 'invalid_option'",
+    error: new BabelQueueError("invalid_option", "no such thing"),
+    isFinal: true,
+  },
+];
+
+for (const { what, error, isFinal } of CONNECT_ERRORS) {
+  test(`connect() ${isFinal ? "does not retry" : "retries"} after ${what}`, async () => {
     const transport = new ScriptedTransport({ open: () => Promise.reject(error) });
     await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
       const connecting = bq.connect();
@@ -64,31 +85,58 @@ test("a fatal error ends connecting, whichever copy says so, and no other error 
         assert.rejects(connecting, (thrown) => thrown === error),
         advanceUntilSettled(connecting.catch(() => {}), clock),
       ]);
-      assert.equal(transport.opens === 1, final, error.message);
+      assert.equal(transport.opens === 1, isFinal, `open() was called ${transport.opens} times`);
     });
-  }
-});
+  });
+}
 
-test("the worker recognises a handler's error from another copy of the library", async () => {
-  const rows: readonly (readonly [error: Error, delivered: number, retriedAfter: number[]])[] = [
-    [foreign("NonRetriableError", "non_retriable"), 1, []],
-    [foreign("RetryAfterError", "retry_after", { delayMs: 70 }), 2, [70]],
-    // A wait that is none takes the computed one.
-    [foreign("RetryAfterError", "retry_after", { delayMs: NaN }), 2, [10]],
-    [foreign("RetryAfterError", "retry_after", { delayMs: 5n }), 2, [10]],
-    [foreign("RetryAfterError", "retry_after"), 2, [10]],
-  ];
-  for (const [error, delivered, retriedAfter] of rows) {
-    const options = { deadLetter: true, maxAttempts: 2, retry: { baseMs: 10 } };
+const BACKOFF_MS = 10;
+
+const HANDLER_ERRORS = [
+  {
+    what: "NonRetriableError prevents the retry",
+    error: foreignError("NonRetriableError", "non_retriable"),
+    attempts: 1,
+    retryDelaysMs: [],
+  },
+  {
+    what: "RetryAfterError sets the retry's delay",
+    error: foreignError("RetryAfterError", "retry_after", { delayMs: 70 }),
+    attempts: 2,
+    retryDelaysMs: [70],
+  },
+  {
+    what: "RetryAfterError whose delay is NaN gets the configured backoff",
+    error: foreignError("RetryAfterError", "retry_after", { delayMs: NaN }),
+    attempts: 2,
+    retryDelaysMs: [BACKOFF_MS],
+  },
+  {
+    what: "RetryAfterError whose delay is a bigint gets the configured backoff",
+    error: foreignError("RetryAfterError", "retry_after", { delayMs: 5n }),
+    attempts: 2,
+    retryDelaysMs: [BACKOFF_MS],
+  },
+  {
+    what: "RetryAfterError without a delay gets the configured backoff",
+    error: foreignError("RetryAfterError", "retry_after"),
+    attempts: 2,
+    retryDelaysMs: [BACKOFF_MS],
+  },
+];
+
+for (const { what, error, attempts, retryDelaysMs } of HANDLER_ERRORS) {
+  test(`a handler's foreign ${what}`, async () => {
+    const options = { deadLetter: true, maxAttempts: 2, retry: { baseMs: BACKOFF_MS } };
     await withClient(options, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {
         throw error;
       });
       await bq.publish(URN, {});
       await advanceUntilSettled(bq.consume({ waitMs: 1_000 }), clock);
-      assert.equal(seen.of("failed").length, delivered, error.message);
-      assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), retriedAfter);
+      assert.equal(seen.of("failed").length, attempts);
+      assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), retryDelaysMs);
       assert.equal(seen.of("deadLettered").length, 1);
     });
-  }
-});
+  });
+}

@@ -1,5 +1,9 @@
 /**
- * Tests the public types. `deno check` fails when an expected error is missing.
+ * Tests the public types of `BabelQueue` (`runtime/babel_queue.ts` and `runtime/api/`).
+ *
+ * The `check…` functions are never called. They are for `deno check`, which fails if a type is
+ * wrong or an expected error is missing. A schema's _input_ is the data that is published, and its
+ * _output_ is the data that the handler receives.
  *
  * @module
  * @level unit
@@ -27,42 +31,42 @@ import { URN } from "../../fixtures/client.ts";
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends (<T>() => T extends B ? 1 : 2) ? true
   : false;
-function same<A, B>(_same: Same<A, B>): void {}
+function assertSameType<A, B>(_same: Same<A, B>): void {}
 
 const Order = defineMessage(
   URN,
   z.object({ id: z.string().transform(Number), currency: z.string().default("EUR") }),
 );
 
-/** Never called: only its types count. */
-async function compiles(bq: BabelQueue): Promise<void> {
+/** Checks the types of payloads, options, the context, middleware and events. */
+async function checkClientTypes(bq: BabelQueue): Promise<void> {
   bq.handle(Order, (order, ctx) => {
-    same<typeof order, { id: number; currency: string }>(true);
-    same<typeof ctx, HandlerContext>(true);
+    assertSameType<typeof order, { id: number; currency: string }>(true);
+    assertSameType<typeof ctx, HandlerContext>(true);
     // @ts-expect-error: the schema's output has no such member
     order.total;
     void ctx.publish(Order, { id: "7" });
-    // @ts-expect-error: the input is a text, the output a number
+    // @ts-expect-error: the input is a string, and only the output is a number
     void ctx.publish(Order, { id: 7 });
     // @ts-expect-error: the context cannot be changed
     ctx.attempt = 5;
-    // @ts-expect-error: foreign headers cannot be changed
+    // @ts-expect-error: received headers cannot be changed
     ctx.headers.tenant = "7";
   });
   const effect: Promise<number | undefined> = ({} as HandlerContext).effect(() => 7);
   void effect;
 
   bq.handle(URN, (data) => {
-    same<typeof data, JsonObject>(true);
+    assertSameType<typeof data, JsonObject>(true);
   });
-  // @ts-expect-error: a handler of other data than the schema gives
+  // @ts-expect-error: the handler's parameter does not match the schema's output
   bq.handle(Order, (order: { id: string }) => order);
   // @ts-expect-error: an unknown option
   bq.handle(Order, () => {}, { retries: 5 });
 
   await bq.publish(Order, { id: "7" });
   await bq.publish(Order, { id: "7", currency: "USD" }, { delayMs: 5, headers: { a: "1" } });
-  // @ts-expect-error: the input lacks a member
+  // @ts-expect-error: the input is missing `id`
   await bq.publish(Order, { currency: "USD" });
   // @ts-expect-error: the output's type is not the input's
   await bq.publish(Order, { id: 7 });
@@ -73,25 +77,25 @@ async function compiles(bq: BabelQueue): Promise<void> {
   await bq.publish(URN, "text");
   // @ts-expect-error: an unknown option
   await bq.publish(URN, {}, { delay: 5 });
-  // @ts-expect-error: header values are texts
+  // @ts-expect-error: header values must be strings
   await bq.publish(URN, {}, { headers: { tenant: 7 } });
 
   const ids: string[] = await bq.publishMany([{ message: Order, data: { id: "7" } }]);
   void ids;
-  // @ts-expect-error: the input lacks a member
+  // @ts-expect-error: the input is missing `id`
   await bq.publishMany([{ message: Order, data: {} }]);
   const item: PublishItem<{ id: string }> = { message: URN, data: { id: "7" } };
   void item;
 
-  // @ts-expect-error: a strategy of the contract
+  // @ts-expect-error: the strategy is spelled `dead_letter`
   new BabelQueue(memory(), { onUnknownUrn: "deadLetter" });
-  // @ts-expect-error: concurrency of one queue
+  // @ts-expect-error: a queue's concurrency cannot be a string
   await bq.run({ queues: { shop: "8" } });
   const { handled }: { readonly handled: number } = await bq.consume();
   void handled;
 
   const timing: Middleware = async (ctx, next) => {
-    same<typeof ctx, HandlerContext>(true);
+    assertSameType<typeof ctx, HandlerContext>(true);
     const nothing: void = await next();
     return nothing;
   };
@@ -107,29 +111,43 @@ async function compiles(bq: BabelQueue): Promise<void> {
 
   for await (const event of bq.events()) {
     if (event.type === "failed") {
-      same<typeof event.error, unknown>(true);
-      same<typeof event.attempt, number>(true);
-      // @ts-expect-error: only a drop has a reason of its own
+      assertSameType<typeof event.error, unknown>(true);
+      assertSameType<typeof event.attempt, number>(true);
+      // @ts-expect-error: a `failed` event has no `reason`
       event.reason;
     }
     if (event.type === "dropped") {
-      same<typeof event.reason, "failed" | "unknown_urn" | "poison" | "gated">(true);
+      assertSameType<typeof event.reason, "failed" | "unknown_urn" | "poison" | "gated">(true);
     }
   }
 }
 
-/** Never called: the other ways to name a message, and to pass a handler on. */
-function registers<Urn extends string, Input, Output, Own extends MessageDefinition<Input, Output>>(
+/** Checks that `handle` and `handleBatch` accept generic and untyped URNs and definitions. */
+function checkHandlerRegistration<
+  Urn extends string,
+  Input,
+  Output,
+  Subtype extends MessageDefinition<Input, Output>,
+>(
   bq: BabelQueue,
-  [urn, definition, own]: [Urn, MessageDefinition<Input, Output>, Own],
-  [handler, batch]: [Handler<Output>, BatchHandler<Output>],
+  urn: Urn,
+  definition: MessageDefinition<Input, Output>,
+  subtype: Subtype,
+  handler: Handler<Output>,
+  batch: BatchHandler<Output>,
   untyped: ReturnType<typeof JSON.parse>,
 ): void {
-  bq.handle(urn, (data) => same<typeof data, JsonObject>(true));
-  bq.handleBatch(urn, ([item]) => same<NonNullable<typeof item>["data"], JsonObject>(true));
+  bq.handle(urn, (data) => assertSameType<typeof data, JsonObject>(true));
+  bq.handleBatch(
+    urn,
+    ([item]) => assertSameType<NonNullable<typeof item>["data"], JsonObject>(true),
+  );
   bq.handleBatch(Order, ([item]) => item!.data.id.toFixed());
-  bq.handle(definition, handler).handle(own, handler).handleBatch(own, batch);
-  bq.handle(own, (data, ctx) => handler(data, ctx)).handleBatch(own, (items) => items.length);
+  bq.handle(definition, handler).handle(subtype, handler).handleBatch(subtype, batch);
+  bq.handle(subtype, (data, ctx) => handler(data, ctx)).handleBatch(
+    subtype,
+    (items) => items.length,
+  );
   bq.handle<Input, Output>(definition, handler).handleBatch<Input, Output>(definition, batch);
   bq.handle(untyped, (data) => data.id).handle(untyped, (order: { id: number }) => order.id);
   bq.handle({ urn, schema: untyped }, (order: { id: number }) => order.id);
@@ -140,7 +158,7 @@ function registers<Urn extends string, Input, Output, Own extends MessageDefinit
   bq.handle(URN, (order: { id: number }) => order.id);
   bq.handle(
     Order,
-    // @ts-expect-error: the error stands at the handler, not at the definition
+    // @ts-expect-error: the error is reported at the handler, not at the definition
     (order: { id: string }) => order.id,
   );
   bq.handleBatch(
@@ -150,8 +168,8 @@ function registers<Urn extends string, Input, Output, Own extends MessageDefinit
   );
 }
 
-/** Never called: the data narrows and spreads, and its type reaches a handler through a generic wrapper. */
-function infers<Urn extends string>(
+/** Checks that `data` can be narrowed and spread, and is inferred through a generic wrapper. */
+function checkDataInference<Urn extends string>(
   bq: BabelQueue,
   urn: Urn,
   either: MessageDefinition<{ kind: "a"; a: number } | { kind: "b"; b: string }>,
@@ -184,8 +202,7 @@ class Overriding extends BabelQueue {
   }
 }
 
-test("a handler is registered by any kind of name, also through a subclass", async () => {
-  assert.deepEqual([typeof registers, typeof infers], ["function", "function"]);
+test("a subclass that overrides handle() registers a handler, which gets the schema's output", async () => {
   const bq = new Overriding(memory());
   const seen: number[] = [];
   bq.handle(Order, (order) => void seen.push(order.id));
@@ -195,6 +212,9 @@ test("a handler is registered by any kind of name, also through a subclass", asy
   assert.deepEqual(seen, [7]);
 });
 
-test("the types of data follow from the definition, on both sides", () => {
-  assert.equal(typeof compiles, "function");
+test("the types of published and handled data follow from the URN or definition", () => {
+  // `deno check` does the real work. These assertions only keep the functions in use.
+  assert.equal(typeof checkClientTypes, "function");
+  assert.equal(typeof checkHandlerRegistration, "function");
+  assert.equal(typeof checkDataInference, "function");
 });

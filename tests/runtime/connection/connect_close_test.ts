@@ -1,5 +1,7 @@
 /**
- * Tests `close()` while the client connects.
+ * Tests `close()` on a client that has not connected yet (`runtime/connection/connection.ts`).
+ *
+ * `open()` is the transport's method, which the client calls for each attempt to connect.
  *
  * @module
  * @level unit
@@ -12,15 +14,15 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("close() ends every wait for the connection, even for an open that ignores its signal", async () => {
-  for (const ignores of [false, true]) {
+for (const reaction of ["obeys", "ignores"]) {
+  test(`close() settles every call that waits to connect, if open() ${reaction} its signal`, async () => {
     let signal: AbortSignal | undefined;
     const transport = new ScriptedTransport({
-      open: (_context, given) => {
-        signal = given;
-        if (ignores) return hangForever();
+      open: (_context, callSignal) => {
+        signal = callSignal;
+        if (reaction === "ignores") return hangForever();
         return new Promise((_, reject) =>
-          given!.addEventListener("abort", () => reject(new Error("aborted")))
+          callSignal!.addEventListener("abort", () => reject(new Error("aborted")))
         );
       },
     });
@@ -33,30 +35,31 @@ test("close() ends every wait for the connection, even for an open that ignores 
       ]);
       await clock.advance(0);
       const closing = bq.close();
-      // The publish gets half of the time.
+      // The pending publish gets half of the handlers' time, which is nine tenths of 2 s.
       await clock.advance(900);
       assert.equal(signal?.aborted, true);
       await waiting;
       await advanceUntilSettled(closing, clock);
-      assert.ok(clock.now() <= NOW_MS + 2_000);
+      assert.ok(clock.now() <= NOW_MS + 2_000, `close() took ${clock.now() - NOW_MS} ms`);
       assert.equal(transport.published.length, 0);
     });
-  }
-});
+  });
+}
 
-test("an open that is under way ends before the transport is closed, and counts no more", async () => {
-  for (const succeeds of [true, false]) {
+for (const result of ["succeeds", "fails"]) {
+  test(`close() waits for a pending open() that ${result}, and the client stays disconnected`, async () => {
     const transport = new ScriptedTransport();
     transport.script.open = async ({ clock }) => {
-      // It ignores its signal, so it still runs when the client closes.
+      // This call ignores its signal, so it is still running when the client closes.
       await clock.sleep(500);
       transport.log.push("opened");
-      if (!succeeds) throw new Error("refused");
+      if (result === "fails") throw new Error("refused");
     };
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       const outcome = assert.rejects(bq.connect(), { code: "closed" });
       await clock.advance(100);
       const closing = bq.close();
+      // `open()` finishes at 500 ms, which is 400 ms from now.
       await clock.advance(399);
       assert.deepEqual(transport.log, []);
       await clock.advance(1);
@@ -65,14 +68,17 @@ test("an open that is under way ends before the transport is closed, and counts 
       assert.equal(bq.health().connected, false);
       assert.equal(seen.of("connected").length, 0);
     });
-  }
-});
+  });
+}
 
-test("a transport whose open never ends is still closed by the deadline", async () => {
+test("close() closes the transport within shutdownTimeoutMs if open() hangs", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({
     open: () => hangForever(),
-    close: (given) => (signal = given, undefined),
+    close: (callSignal) => {
+      signal = callSignal;
+      return undefined;
+    },
   });
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "closed" });
@@ -85,7 +91,7 @@ test("a transport whose open never ends is still closed by the deadline", async 
   });
 });
 
-test("close() ends the wait between two tries", async () => {
+test("close() immediately rejects a connect() that is in backoff", async () => {
   const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
   const transport = new ScriptedTransport({ open: refused });
   await withClient({ transport }, async ({ bq, clock }) => {
@@ -97,21 +103,23 @@ test("close() ends the wait between two tries", async () => {
   });
 });
 
-test("a client that is closed refuses every call by name", async () => {
+test("after close(), calls to connect, publish or consume reject with the code 'closed'", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     await bq.close();
-    const closed = (error: unknown): boolean => {
-      assert.ok(error instanceof BabelQueueError);
-      assert.deepEqual([error.code, /closed$/.test(error.message)], ["closed", true]);
+    const assertClosedError = (error: unknown): boolean => {
+      assert.ok(error instanceof BabelQueueError, String(error));
+      assert.equal(error.code, "closed");
+      assert.match(error.message, /closed$/);
       return true;
     };
-    await assert.rejects(bq.connect(), closed);
-    await assert.rejects(bq.publish(URN, {}), closed);
-    await assert.rejects(bq.publishRaw("shop", new Uint8Array()), closed);
-    await assert.rejects(bq.run(), closed);
-    await assert.rejects(bq.consume(), closed);
+    await assert.rejects(bq.connect(), assertClosedError);
+    await assert.rejects(bq.publish(URN, {}), assertClosedError);
+    await assert.rejects(bq.publishRaw("shop", new Uint8Array()), assertClosedError);
+    await assert.rejects(bq.run(), assertClosedError);
+    await assert.rejects(bq.consume(), assertClosedError);
     await assert.rejects(bq.publishMany([{ message: URN, data: {} }]), { code: "closed" });
-    assert.deepEqual([transport.opens, transport.log], [0, ["close"]]);
+    assert.equal(transport.opens, 0);
+    assert.deepEqual(transport.log, ["close"]);
   });
 });

@@ -1,5 +1,8 @@
 /**
- * Tests `connect()`: backoff, timeouts and fatal errors.
+ * Tests how a client connects: backoff, timeouts and fatal errors (`runtime/connection/`).
+ *
+ * Each _attempt_ to connect is one call of the transport's `open()`, which `transport.opens`
+ * counts. A _fatal_ error is one that is not retried. `random: () => 0` turns off the jitter.
  *
  * @module
  * @level unit
@@ -14,11 +17,11 @@ import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 const refused = (): Promise<never> => Promise.reject(new ConnectionError("refused"));
 
-test("connect() opens once for any number of callers", async () => {
+test("concurrent calls that need the connection share one open()", async () => {
   const opening = latch();
   const transport = new ScriptedTransport({ open: () => opening.opened });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
-    const asking = Promise.all([
+    const calls = Promise.all([
       bq.connect(),
       bq.connect(),
       bq.publish(URN, {}),
@@ -27,10 +30,11 @@ test("connect() opens once for any number of callers", async () => {
       bq.consume({ queue: "video", waitMs: 0 }),
     ]);
     await clock.advance(0);
-    assert.deepEqual([transport.opens, transport.published.length], [1, 0]);
+    assert.equal(transport.opens, 1);
+    assert.equal(transport.published.length, 0);
     assert.equal(bq.health().connected, false);
     opening.open();
-    await advanceUntilSettled(asking, clock);
+    await advanceUntilSettled(calls, clock);
     await bq.connect();
     assert.equal(transport.opens, 1);
     assert.equal(bq.health().connected, true);
@@ -38,138 +42,165 @@ test("connect() opens once for any number of callers", async () => {
   });
 });
 
-test("connect() rejects at once with a fatal error, and may be called again", async () => {
-  const wrong = new ConnectionError("wrong password", { fatal: true });
-  const transport = new ScriptedTransport({ open: () => Promise.reject(wrong) });
+test("connect() rejects immediately with a fatal error, and can be called again", async () => {
+  const wrongPassword = new ConnectionError("wrong password", { fatal: true });
+  const transport = new ScriptedTransport({ open: () => Promise.reject(wrongPassword) });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
-    await assert.rejects(bq.connect(), (error) => error === wrong);
-    await assert.rejects(bq.publish(URN, {}), (error) => error === wrong);
-    assert.deepEqual([transport.opens, transport.published.length, clock.now()], [2, 0, NOW_MS]);
+    await assert.rejects(bq.connect(), (error) => error === wrongPassword);
+    await assert.rejects(bq.publish(URN, {}), (error) => error === wrongPassword);
+    assert.equal(transport.opens, 2);
+    assert.equal(transport.published.length, 0);
+    assert.equal(clock.now(), NOW_MS);
     assert.equal(seen.of("disconnected").length, 0);
+
+    // The broker now accepts the connection.
     transport.script = {};
     await bq.connect();
     assert.equal(bq.health().connected, true);
   });
 });
 
-test("a permission error of the platform is fatal, also when it is wrapped", async () => {
-  const named = (name: string, message: string): Error =>
-    Object.assign(new Error(message), { name });
-  const refusal = named("NotCapable", 'Requires net access to "localhost:6379"');
-  const failures = [
-    refusal,
-    named("PermissionDenied", "Permission denied (os error 13)"),
-    new ConnectionError("Cannot connect", { cause: refusal }),
-    Object.assign(new Error("getaddrinfo EPERM"), { code: "EPERM", syscall: "getaddrinfo" }),
-    new Error("Cannot connect", { cause: new Error("socket", { cause: refusal }) }),
-  ];
-  for (const failure of failures) {
-    const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
-    await withClient({ transport }, async ({ bq, clock, seen }) => {
-      const isIt = (error: Error): boolean => error === failure || error.cause === failure;
-      await assert.rejects(advanceUntilSettled(bq.connect(), clock), isIt);
-      await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock), isIt);
-      const stop = new AbortController();
-      const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
-      await clock.advance(0);
-      // A worker that tries again is aborted here, and resolves.
-      stop.abort();
-      await running;
-      assert.deepEqual([transport.opens, clock.now()], [3, NOW_MS]);
-      assert.equal(seen.of("disconnected").length, 0);
-    });
-  }
-});
-
-test("a programming error ends connect() and run() at once, and is named", async () => {
-  for (const code of ["invalid_option", "unsupported", "closed"] as const) {
-    const mistake = new BabelQueueError(code, "Cannot open: not this way");
-    const transport = new ScriptedTransport({ open: () => Promise.reject(mistake) });
-    await withClient({ transport }, async ({ bq, clock, seen }) => {
-      const isIt = (error: unknown): boolean => error === mistake;
-      await assert.rejects(advanceUntilSettled(bq.connect(), clock), isIt);
-      await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock), isIt);
-      const stop = new AbortController();
-      const running = assert.rejects(bq.run({ signal: stop.signal }), isIt);
-      await clock.advance(0);
-      // A worker that tries again is aborted here, and resolves.
-      stop.abort();
-      await running;
-      assert.deepEqual([transport.opens, clock.now()], [3, NOW_MS]);
-      assert.equal(seen.of("disconnected").length, 0);
-    });
-  }
-});
-
-test("an error whose cause is itself or cannot be looked at, or that a network refused, is tried again", async () => {
-  const circular = new ConnectionError("refused");
-  Object.assign(circular, { cause: circular });
-  const opaque = new ConnectionError("refused");
-  Object.defineProperty(opaque, "cause", {
-    get: () => {
-      throw new Error("no cause");
-    },
+/** Asserts that `connect()`, `publish()` and `run()` each reject after one attempt to connect. */
+async function assertFatal(failure: Error, isExpected: (error: Error) => boolean): Promise<void> {
+  const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
+  await withClient({ transport }, async ({ bq, clock, seen }) => {
+    await assert.rejects(advanceUntilSettled(bq.connect(), clock), isExpected);
+    await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock), isExpected);
+    const stop = new AbortController();
+    const running = assert.rejects(bq.run({ signal: stop.signal }), isExpected);
+    await clock.advance(0);
+    // If the worker wrongly retries, this resolves `run()`, so the test fails instead of hanging.
+    stop.abort();
+    await running;
+    assert.equal(transport.opens, 3);
+    assert.equal(clock.now(), NOW_MS);
+    assert.equal(seen.of("disconnected").length, 0);
   });
-  const blocked = Object.assign(new Error("connect EPERM"), { code: "EPERM", syscall: "connect" });
-  for (const failure of [circular, opaque, blocked]) {
+}
+
+function namedError(name: string, message: string): Error {
+  return Object.assign(new Error(message), { name });
+}
+
+const notCapable = namedError("NotCapable", 'Requires net access to "localhost:6379"');
+const PERMISSION_ERRORS = [
+  { what: "NotCapable", failure: notCapable },
+  {
+    what: "PermissionDenied",
+    failure: namedError("PermissionDenied", "Permission denied (os error 13)"),
+  },
+  {
+    what: "NotCapable inside a ConnectionError",
+    failure: new ConnectionError("Cannot connect", { cause: notCapable }),
+  },
+  {
+    what: "EPERM from getaddrinfo",
+    failure: Object.assign(new Error("getaddrinfo EPERM"), {
+      code: "EPERM",
+      syscall: "getaddrinfo",
+    }),
+  },
+  {
+    what: "NotCapable inside two other errors",
+    failure: new Error("Cannot connect", { cause: new Error("socket", { cause: notCapable }) }),
+  },
+];
+
+for (const { what, failure } of PERMISSION_ERRORS) {
+  test(`the permission error ${what} is fatal while connecting`, async () => {
+    await assertFatal(failure, (error) => error === failure || error.cause === failure);
+  });
+}
+
+for (const code of ["invalid_option", "unsupported", "closed"] as const) {
+  test(`a BabelQueueError '${code}' is fatal while connecting, and is thrown unchanged`, async () => {
+    const mistake = new BabelQueueError(code, "Cannot open: not this way");
+    await assertFatal(mistake, (error) => error === mistake);
+  });
+}
+
+const circular = new ConnectionError("refused");
+Object.assign(circular, { cause: circular });
+
+const RETRIED_ERRORS = [
+  { what: "an error that is its own cause", failure: circular },
+  {
+    what: "an error whose `cause` getter throws",
+    failure: Object.defineProperty(new ConnectionError("refused"), "cause", {
+      get: () => {
+        throw new Error("no cause");
+      },
+    }),
+  },
+  {
+    what: "EPERM from the connect system call",
+    failure: Object.assign(new Error("connect EPERM"), { code: "EPERM", syscall: "connect" }),
+  },
+];
+
+for (const { what, failure } of RETRIED_ERRORS) {
+  test(`connect() retries after ${what}`, async () => {
     const transport = new ScriptedTransport({ open: () => Promise.reject(failure) });
     await withClient({ transport }, async ({ bq, clock }) => {
       await assert.rejects(advanceUntilSettled(bq.connect(), clock), (error) => error === failure);
-      assert.ok(transport.opens > 2);
+      assert.ok(transport.opens > 2, `open() was called ${transport.opens} times`);
     });
-  }
-});
+  });
+}
 
 test("connect() doubles its backoff and emits every failure", async () => {
   const failure = new ConnectionError("refused");
-  const at: number[] = [];
+  const attemptTimesMs: number[] = [];
   const transport = new ScriptedTransport({
     open: ({ clock }) => {
-      at.push(clock.now() - NOW_MS);
-      return at.length < 6 ? Promise.reject(failure) : undefined;
+      attemptTimesMs.push(clock.now() - NOW_MS);
+      return attemptTimesMs.length < 6 ? Promise.reject(failure) : undefined;
     },
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     await advanceUntilSettled(bq.connect(), clock);
-    assert.deepEqual(at, [0, 100, 300, 700, 1_500, 3_100]);
+    // The backoffs are 100, 200, 400, 800 and 1,600 ms.
+    assert.deepEqual(attemptTimesMs, [0, 100, 300, 700, 1_500, 3_100]);
     assert.deepEqual(seen.of("disconnected").map(({ error }) => error), Array(5).fill(failure));
     assert.equal(seen.events.at(-1)?.type, "connected");
   });
 });
 
 test("connect() shortens each backoff by up to 50 % jitter", async () => {
-  const at: number[] = [];
+  const attemptTimesMs: number[] = [];
   const transport = new ScriptedTransport({
     open: ({ clock }) => {
-      at.push(clock.now() - NOW_MS);
-      return at.length < 3 ? refused() : undefined;
+      attemptTimesMs.push(clock.now() - NOW_MS);
+      return attemptTimesMs.length < 3 ? refused() : undefined;
     },
   });
   await withClient({ transport, random: () => 0.5 }, async ({ bq, clock }) => {
     await advanceUntilSettled(bq.connect(), clock);
-    assert.deepEqual(at, [0, 75, 225]);
+    // A random value of 0.5 takes a quarter off the backoffs of 100 and 200 ms.
+    assert.deepEqual(attemptTimesMs, [0, 75, 225]);
   });
 });
 
 test("connect() gives up after 30 s with the last error", async () => {
-  let tries = 0;
+  let attempts = 0;
   const transport = new ScriptedTransport({
-    open: () => Promise.reject(new ConnectionError(`refused ${++tries}`)),
+    open: () => Promise.reject(new ConnectionError(`refused ${++attempts}`)),
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
+    // The backoff doubles from 100 ms, so attempt 9 is at 25.5 s, and the next would be at 51.1 s.
     const outcome = assert.rejects(bq.connect(), { code: "connection", message: "refused 9" });
-    let over = false;
-    void outcome.then(() => over = true);
+    let hasRejected = false;
+    void outcome.then(() => hasRejected = true);
     await clock.advance(29_999);
-    assert.equal(over, false);
+    assert.equal(hasRejected, false);
     await clock.advance(1);
     await outcome;
     await clock.advance(100_000);
-    assert.equal(tries, 9);
+    assert.equal(attempts, 9);
   });
 });
 
-test("connect() does not wait for an open that never answers", async () => {
+test("connect() rejects after 30 s if open() hangs, and names the transport", async () => {
   const transport = new ScriptedTransport({ open: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
     const outcome = assert.rejects(bq.connect(), { code: "connection", message: /'scripted'/ });
@@ -178,10 +209,10 @@ test("connect() does not wait for an open that never answers", async () => {
   });
 });
 
-test("connect() ends with its signal: before, while it opens, while it waits", async () => {
+test("connect() rejects immediately if its signal aborts before or during open()", async () => {
   const aborted = AbortSignal.abort();
-  const hanging = new ScriptedTransport({ open: () => hangForever() });
-  await withClient({ transport: hanging }, async ({ bq, clock }) => {
+  const transport = new ScriptedTransport({ open: () => hangForever() });
+  await withClient({ transport }, async ({ bq, clock }) => {
     await assert.rejects(bq.connect({ signal: aborted }), ConnectionError);
     const abort = new AbortController();
     const outcome = assert.rejects(bq.connect({ signal: abort.signal }), ConnectionError);
@@ -190,20 +221,23 @@ test("connect() ends with its signal: before, while it opens, while it waits", a
     await outcome;
     assert.equal(clock.now(), NOW_MS + 10);
   });
-  const refusing = new ScriptedTransport({ open: refused });
-  await withClient({ transport: refusing }, async ({ bq, clock }) => {
+});
+
+test("connect() rejects with the last error, and stops retrying, if its signal aborts in backoff", async () => {
+  const transport = new ScriptedTransport({ open: refused });
+  await withClient({ transport }, async ({ bq, clock }) => {
     const abort = new AbortController();
     const outcome = assert.rejects(bq.connect({ signal: abort.signal }), { message: "refused" });
     await clock.advance(0);
-    assert.equal(refusing.opens, 1);
+    assert.equal(transport.opens, 1);
     abort.abort();
     await outcome;
     await clock.advance(60_000);
-    assert.equal(refusing.opens, 1);
+    assert.equal(transport.opens, 1);
   });
 });
 
-test("a caller that gives up does not end the wait of another", async () => {
+test("aborting connect() does not affect a publish that waits for the same open()", async () => {
   const opening = latch();
   const transport = new ScriptedTransport({ open: () => opening.opened });
   await withClient({ transport }, async ({ bq, clock }) => {
@@ -219,11 +253,11 @@ test("a caller that gives up does not end the wait of another", async () => {
   });
 });
 
-test("a thrown value of a transport is reported as an Error", async () => {
+test("if open() rejects with a string, connect() and the disconnected event report an Error", async () => {
   const transport = new ScriptedTransport({ open: () => Promise.reject("no route to host") });
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     const outcome = assert.rejects(bq.connect(), (error) => {
-      assert.ok(error instanceof Error);
+      assert.ok(error instanceof Error, `connect() rejected with a value of type ${typeof error}`);
       assert.equal(error.message, "no route to host");
       return true;
     });
@@ -233,25 +267,32 @@ test("a thrown value of a transport is reported as an Error", async () => {
   });
 });
 
-test("an open without an answer is given up after 30 s, and the next one may succeed", async () => {
+test("a worker aborts an open() that hangs for 30 s, and connects on the next attempt", async () => {
   const signals: (AbortSignal | undefined)[] = [];
   const transport = new ScriptedTransport({
-    open: (_context, signal) => signals.push(signal) === 1 ? hangForever() : undefined,
+    open: (_context, signal) => {
+      signals.push(signal);
+      return signals.length === 1 ? hangForever() : undefined;
+    },
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(29_999);
-    assert.deepEqual([transport.opens, signals[0]?.aborted], [1, false]);
+    assert.equal(transport.opens, 1);
+    assert.equal(signals[0]?.aborted, false);
     await clock.advance(1);
     assert.equal(signals[0]?.aborted, true);
     assert.match(seen.of("disconnected")[0]!.error!.message, /timed out$/);
+
+    // The second attempt starts after a backoff of 100 ms.
     await clock.advance(100);
-    assert.deepEqual([transport.opens, bq.health().connected], [2, true]);
+    assert.equal(transport.opens, 2);
+    assert.equal(bq.health().connected, true);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("an open that was given up and succeeds late is a connection, whatever the next one met", async () => {
+test("an open() that succeeds after its timeout connects the worker, even if the next fails fatally", async () => {
   const answering = latch();
   const refusal = new ConnectionError("open already", { fatal: true });
   const transport = new ScriptedTransport();
@@ -259,11 +300,13 @@ test("an open that was given up and succeeds late is a connection, whatever the 
     transport.opens === 1 ? answering.opened : answering.opened.then(() => Promise.reject(refusal));
   await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
     const running = bq.run();
+    // The first attempt times out at 30 s, and the second starts after a backoff of 100 ms.
     await clock.advance(30_100);
     assert.equal(transport.opens, 2);
     answering.open();
     await clock.advance(0);
-    assert.deepEqual([bq.health().connected, bq.health().queues[0]?.state], [true, "working"]);
+    assert.equal(bq.health().connected, true);
+    assert.equal(bq.health().queues[0]?.state, "working");
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
@@ -290,7 +333,7 @@ test("a disconnect and a reconnect are each emitted once, and health() shows the
   });
 });
 
-test("the transport gets the client's clock and chance, and bytes that are random", async () => {
+test("open() receives the client's clock and random(), and a source of random bytes", async () => {
   const transport = new ScriptedTransport();
   const draws = [0.25, 0.75];
   await withClient({ transport, random: () => draws.shift() ?? 0 }, async ({ bq, clock }) => {
@@ -298,37 +341,42 @@ test("the transport gets the client's clock and chance, and bytes that are rando
     const context = transport.context!;
     assert.equal(context.clock, clock);
     assert.deepEqual([context.random(), context.random()], [0.25, 0.75]);
-    const [one, two] = [context.bytes(16), context.bytes(16)];
-    assert.equal(one.length, 16);
-    assert.notDeepEqual(one, two);
+    const firstBytes = context.bytes(16);
+    const secondBytes = context.bytes(16);
+    assert.equal(firstBytes.length, 16);
+    assert.notDeepEqual(firstBytes, secondBytes);
   });
 });
 
-test("a client that is given a URL says which package and which call make a transport of it", () => {
-  const rows = [
-    ["redis://localhost:6379/0", /"@bq\/redis".*redis\(url\)/],
-    ["rediss://user:secret@host", /"@bq\/redis"/],
-    ["amqps://host", /"@bq\/rabbitmq".*rabbitmq\(url\)/],
-    ["kafka://a,b", /"@bq\/kafka"/],
-    ["artemis+ssl://host", /"@bq\/artemis"/],
-    ["wss://host", /"@bq\/pulsar".*pulsar\(url\)/],
-    ["memory://", /memory\(\)/],
-    ["http://host", /must be a transport, not a string/],
-  ] as const;
-  for (const [url, text] of rows) {
-    const given: unknown[] = [url];
-    if (URL.canParse(url)) given.push(new URL(url));
-    for (const one of given) {
-      assert.throws(() => new BabelQueue(one as never), { code: "invalid_option", message: text });
+const URL_HINTS = [
+  { url: "redis://localhost:6379/0", hint: /"@bq\/redis".*redis\(url\)/ },
+  { url: "rediss://user:secret@host", hint: /"@bq\/redis"/ },
+  { url: "amqps://host", hint: /"@bq\/rabbitmq".*rabbitmq\(url\)/ },
+  { url: "kafka://a,b", hint: /"@bq\/kafka"/ },
+  { url: "artemis+ssl://host", hint: /"@bq\/artemis"/ },
+  { url: "wss://host", hint: /"@bq\/pulsar".*pulsar\(url\)/ },
+  { url: "memory://", hint: /memory\(\)/ },
+  { url: "http://host", hint: /must be a transport, not a string/ },
+];
+
+for (const { url, hint } of URL_HINTS) {
+  test(`new BabelQueue() with ${url} as its transport throws a hint that has no password`, () => {
+    const urlForms: unknown[] = [url];
+    if (URL.canParse(url)) urlForms.push(new URL(url));
+    for (const urlForm of urlForms) {
+      assert.throws(() => new BabelQueue(urlForm as never), {
+        code: "invalid_option",
+        message: hint,
+      });
       assert.throws(
-        () => new BabelQueue(one as never),
+        () => new BabelQueue(urlForm as never),
         (error) => error instanceof Error && !error.message.includes("secret"),
       );
     }
-  }
-});
+  });
+}
 
-test("handle() after close() is refused", async () => {
+test("handle() throws with the code 'closed' after close()", async () => {
   const bq = new BabelQueue(memory(), { deadLetter: true });
   await bq.close();
   assert.throws(() => bq.handle("urn:babel:late", () => {}), { code: "closed" });

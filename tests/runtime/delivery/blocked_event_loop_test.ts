@@ -1,5 +1,7 @@
 /**
- * Tests handlers and listeners that block the event loop.
+ * Tests durations and leases when user code blocks the event loop
+ * (`runtime/worker/handler_slots.ts`). To _block_, a handler or listener moves the clock forward
+ * without letting any timer fire.
  *
  * @module
  * @level unit
@@ -14,8 +16,8 @@ import { test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** A clock that stands until it is moved. */
-class MovedClock implements Clock {
+/** A clock that moves only when a test sets `atMs`. Moving it wakes no sleeper. */
+class ManualClock implements Clock {
   atMs = 0;
   now(): number {
     return this.atMs;
@@ -28,8 +30,8 @@ class MovedClock implements Clock {
   }
 }
 
-test("the time in which one handler of a batch blocks is not the next one's", async () => {
-  const clock = new MovedClock();
+test("a handler's durationMs excludes the time for which the previous handler blocked", async () => {
+  const clock = new ManualClock();
   const transport = new ScriptedTransport({}, { leaseMs: 1_000, extends: false });
   const seen = recorder();
   const bq = new BabelQueue(transport, {
@@ -39,24 +41,27 @@ test("the time in which one handler of a batch blocks is not the next one's", as
     clock,
     onEvent: seen,
   });
-  const blocksMs = [100, 900, 0];
+  const remainingBlocksMs = [100, 900, 0];
   bq.handle(URN, () => {
-    clock.atMs += blocksMs.shift()!;
+    clock.atMs += remainingBlocksMs.shift()!;
   });
   await bq.connect();
   for (let n = 0; n < 3; n++) transport.put("shop");
   await bq.consume({ waitMs: 0, maxMessages: 3 });
-  // Both ends are seen when the second one yields.
+  // The handlers start at 0 and 100 ms. The worker sees both finish at 1,000 ms, when the second
+  // one yields.
   assert.deepEqual(seen.of("handled").map(({ durationMs }) => durationMs), [1_000, 900]);
-  // All leases were over by then: nothing is settled, and the third handler never began.
-  assert.deepEqual([seen.of("leaseLost").length, transport.settled, blocksMs], [3, [], [0]]);
+  // All leases have expired by then, so nothing is settled, and the third handler never starts.
+  assert.equal(seen.of("leaseLost").length, 3);
+  assert.deepEqual(transport.settled, []);
+  assert.deepEqual(remainingBlocksMs, [0]);
   await bq.close();
 });
 
-test("the time in which a listener blocks is not the handler's either", async () => {
-  const clock = new MovedClock();
+test("a handler does not start if an event listener has blocked until its lease expired", async () => {
+  const clock = new ManualClock();
   const transport = new ScriptedTransport({}, { leaseMs: 1_000, extends: false });
-  let emitted = 0;
+  let poisonEvents = 0;
   const bq = new BabelQueue(transport, {
     queue: "shop",
     deadLetter: true,
@@ -64,16 +69,18 @@ test("the time in which a listener blocks is not the handler's either", async ()
     concurrency: 2,
     onEvent: ({ type }) => {
       if (type !== "poison") return;
-      emitted++;
+      poisonEvents++;
       clock.atMs += 2_000;
     },
   });
-  let began = 0;
-  bq.handle(URN, () => void began++);
+  let handlerCalls = 0;
+  bq.handle(URN, () => void handlerCalls++);
   await bq.connect();
   transport.put("shop", "no JSON");
   transport.put("shop");
   await bq.consume({ waitMs: 0 });
-  assert.deepEqual([emitted > 0, began, transport.settled], [true, 0, []]);
+  assert.ok(poisonEvents > 0, "no poison event was emitted");
+  assert.equal(handlerCalls, 0);
+  assert.deepEqual(transport.settled, []);
   await bq.close();
 });

@@ -1,5 +1,6 @@
 /**
- * Tests what follows when a handler throws.
+ * Tests what the worker does when a handler throws: retries, backoff and dead letters
+ * (`runtime/delivery/handler.ts`, `runtime/delivery/decide.ts` and `runtime/api/retry.ts`).
  *
  * @module
  * @level unit
@@ -25,7 +26,7 @@ import {
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-const hostile = {
+const unprintable = {
   toString(): string {
     throw new Error("no text");
   },
@@ -34,7 +35,7 @@ const hostile = {
   },
 };
 
-class Wordless extends Error {
+class UnreadableError extends Error {
   override get message(): string {
     throw new Error("no message");
   }
@@ -48,33 +49,52 @@ const circular: { self?: unknown } = {};
 circular.self = circular;
 
 /**
- * Thrown values and their description in the record; undefined where the test only checks that the
- * worker survives.
+ * Values that a handler may throw, with the `error` and `exception` that the dead letter records.
+ * A field that a row omits is not checked.
  */
-const THROWN: readonly (readonly [name: string, thrown: unknown, error?: string, type?: string])[] =
-  [
-    ["an Error", new TypeError("boom"), "boom", "TypeError"],
-    ["a string", "boom", "boom", "string"],
-    ["undefined", undefined, "undefined", "undefined"],
-    ["null", null],
-    ["a number", 7, "7", "number"],
-    ["a symbol", Symbol("s"), "Symbol(s)", "symbol"],
-    ["a bigint", 7n, "7", "bigint"],
-    ["false", false, "false", "boolean"],
-    ["an object with a message", { message: "boom" }, "boom", "Object"],
-    ["an object with a throwing toString", hostile, "[object Object]", "Object"],
-    ["an object without a prototype", Object.create(null), "[object Object]", "Object"],
-    ["a circular object", circular, "[object Object]", "Object"],
-    ["an Error whose members throw", new Wordless()],
-    ["an Error whose name is a symbol", oddlyNamed, "odd"],
-    ["a function", () => {}],
-    ["a message with an unpaired surrogate", new Error("\ud800"), "\ufffd", "Error"],
-  ];
+const THROWN: readonly { what: string; thrown: unknown; error?: string; exception?: string }[] = [
+  { what: "an Error", thrown: new TypeError("boom"), error: "boom", exception: "TypeError" },
+  { what: "a string", thrown: "boom", error: "boom", exception: "string" },
+  { what: "undefined", thrown: undefined, error: "undefined", exception: "undefined" },
+  { what: "null", thrown: null },
+  { what: "a number", thrown: 7, error: "7", exception: "number" },
+  { what: "a symbol", thrown: Symbol("s"), error: "Symbol(s)", exception: "symbol" },
+  { what: "a bigint", thrown: 7n, error: "7", exception: "bigint" },
+  { what: "false", thrown: false, error: "false", exception: "boolean" },
+  {
+    what: "an object with a message",
+    thrown: { message: "boom" },
+    error: "boom",
+    exception: "Object",
+  },
+  {
+    what: "an object with a throwing toString",
+    thrown: unprintable,
+    error: "[object Object]",
+    exception: "Object",
+  },
+  {
+    what: "an object without a prototype",
+    thrown: Object.create(null),
+    error: "[object Object]",
+    exception: "Object",
+  },
+  { what: "a circular object", thrown: circular, error: "[object Object]", exception: "Object" },
+  { what: "an Error whose members throw", thrown: new UnreadableError() },
+  { what: "an Error whose name is a symbol", thrown: oddlyNamed, error: "odd" },
+  { what: "a function", thrown: () => {} },
+  {
+    what: "a message with an unpaired surrogate",
+    thrown: new Error("\ud800"),
+    error: "\ufffd",
+    exception: "Error",
+  },
+];
 
-for (const [name, thrown, error, type] of THROWN) {
+for (const { what, thrown, error, exception } of THROWN) {
   for (const way of ["throws", "rejects with"]) {
     // Contract: C132.
-    test(`a handler that ${way} ${name} has failed, and the worker continues`, async () => {
+    test(`a handler that ${way} ${what} fails its message, and the worker continues`, async () => {
       await withClient(
         { maxAttempts: 2, deadLetter: true },
         async ({ bq, transport, clock, seen }) => {
@@ -82,8 +102,8 @@ for (const [name, thrown, error, type] of THROWN) {
             if (way === "throws") throw thrown;
             return Promise.reject(thrown);
           });
-          let others = 0;
-          bq.handle("urn:babel:other", () => void others++);
+          let otherHandlerCalls = 0;
+          bq.handle("urn:babel:other", () => void otherHandlerCalls++);
           await inject(bq, "shop", DEFAULT_BODY);
           await bq.publish("urn:babel:other", {});
           const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
@@ -94,21 +114,27 @@ for (const [name, thrown, error, type] of THROWN) {
             retried: 1,
             deadLettered: 1,
           });
-          assert.equal(others, 1);
-          assert.ok(seen.of("failed").every((event) => Object.is(event.error, thrown)));
+          assert.equal(otherHandlerCalls, 1);
+          // Some of these values cannot be printed, so they are kept out of the failure report.
+          assert.ok(
+            seen.of("failed").every((event) => Object.is(event.error, thrown)),
+            "a failed event does not carry the thrown value",
+          );
           const record = parseBody((await queuedBodies(transport, "shop.dlq"))[0]);
-          const block = record.dead_letter as Record<string, unknown>;
-          assert.deepEqual([block.reason, block.attempts, record.attempts], ["failed", 2, 2]);
-          if (error !== undefined) assert.equal(block.error, error);
-          if (type !== undefined) assert.equal(block.exception, type);
+          const deadLetter = record.dead_letter as Record<string, unknown>;
+          assert.equal(deadLetter.reason, "failed");
+          assert.equal(deadLetter.attempts, 2);
+          assert.equal(record.attempts, 2);
+          if (error !== undefined) assert.equal(deadLetter.error, error);
+          if (exception !== undefined) assert.equal(deadLetter.exception, exception);
         },
       );
     });
   }
 }
 
-test("any value that a handler throws can be printed on the console", async () => {
-  for (const [name, thrown] of THROWN) {
+for (const { what, thrown } of THROWN) {
+  test(`without onEvent, a handler that throws ${what} is logged to the console`, async () => {
     const lines = await captureConsoleWarnings(async () => {
       const clock = fakeClock();
       const bq = new BabelQueue(memory(), { clock, maxAttempts: 1, deadLetter: true });
@@ -116,20 +142,17 @@ test("any value that a handler throws can be printed on the console", async () =
         throw thrown;
       });
       await bq.publish(URN, {});
-      assert.equal(
-        (await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered,
-        1,
-        name,
-      );
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.equal(counts.deadLettered, 1);
       await bq.close();
     });
-    assert.equal(lines.length, 2, name);
+    assert.equal(lines.length, 2, `the console shows ${JSON.stringify(lines)}`);
     assert.match(lines[0]!, /^BabelQueue failed: /);
     assert.match(lines[1]!, /^BabelQueue deadLettered: /);
-  }
-});
+  });
+}
 
-test("a handler that fails twice has failed once", async () => {
+test("a handler that rejects its promise repeatedly fails once, with the first error", async () => {
   await withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () =>
       new Promise((_, reject) => {
@@ -139,25 +162,24 @@ test("a handler that fails twice has failed once", async () => {
       }));
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counts.failed, counts.dropped], [1, 1]);
+    assert.equal(counts.failed, 1);
+    assert.equal(counts.dropped, 1);
     assert.match(String(seen.of("failed")[0]?.error), /first/);
   });
 });
 
 // Contract: C132.
-test("a handler's result is of no interest, whatever it is", async () => {
-  const results = [undefined, null, false, 0, "error", new Error("returned"), hostile];
+test("a handler succeeds whatever it returns, even false or an Error", async () => {
+  const results = [undefined, null, false, 0, "error", new Error("returned"), unprintable];
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => results[n as number]);
     for (let n = 0; n < results.length; n++) await bq.publish(URN, { n });
-    assert.equal(
-      (await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled,
-      results.length,
-    );
+    const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(counts.handled, results.length);
   });
 });
 
-test("a thenable that a handler gives is waited for", async () => {
+test("a thenable that a handler returns is awaited like a promise", async () => {
   await withClient({ maxAttempts: 1 }, async ({ bq, clock }) => {
     bq.handle(URN, ({ fails }) => ({
       then(resolve: () => void, reject: (error: Error) => void): void {
@@ -167,11 +189,12 @@ test("a thenable that a handler gives is waited for", async () => {
     }));
     for (const fails of [true, false]) await bq.publish(URN, { fails });
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counts.handled, counts.failed], [1, 1]);
+    assert.equal(counts.handled, 1);
+    assert.equal(counts.failed, 1);
   });
 });
 
-test("a handler that changes its data and headers changes nothing of the retry", async () => {
+test("a handler's changes to its data and envelope do not reach the retry", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data, ctx) => {
@@ -189,56 +212,92 @@ test("a handler that changes its data and headers changes nothing of the retry",
   });
 });
 
-test("the backoff before a retry grows as configured, with jitter", async () => {
-  const rows: readonly [retry: RetryOptions, chance: number, delays: readonly number[]][] = [
-    [{ baseMs: 100 }, 0.5, [100, 100, 100, 100]],
-    [{ baseMs: 100, multiplier: 3 }, 0.5, [100, 300, 900, 2_700]],
-    [{ baseMs: 100, multiplier: 3, maxMs: 500 }, 0.5, [100, 300, 500, 500]],
-    [{ baseMs: 100, multiplier: 2, jitter: "full" }, 0.5, [50, 100, 200, 400]],
-    [{ baseMs: 100, multiplier: 2, jitter: "full" }, 0, [0, 0, 0, 0]],
-    [{ multiplier: 2, maxMs: 50 }, 0.5, [0, 0, 0, 0]],
-  ];
-  for (const [retry, chance, delays] of rows) {
+const BACKOFFS: readonly {
+  what: string;
+  retry: RetryOptions;
+  random: number;
+  delaysMs: readonly number[];
+}[] = [
+  {
+    what: "is constant without a multiplier",
+    retry: { baseMs: 100 },
+    random: 0.5,
+    delaysMs: [100, 100, 100, 100],
+  },
+  {
+    what: "grows by the multiplier",
+    retry: { baseMs: 100, multiplier: 3 },
+    random: 0.5,
+    delaysMs: [100, 300, 900, 2_700],
+  },
+  {
+    what: "stops growing at maxMs",
+    retry: { baseMs: 100, multiplier: 3, maxMs: 500 },
+    random: 0.5,
+    delaysMs: [100, 300, 500, 500],
+  },
+  {
+    what: "is halved by full jitter if random() returns 0.5",
+    retry: { baseMs: 100, multiplier: 2, jitter: "full" },
+    random: 0.5,
+    delaysMs: [50, 100, 200, 400],
+  },
+  {
+    what: "is zero with full jitter if random() returns 0",
+    retry: { baseMs: 100, multiplier: 2, jitter: "full" },
+    random: 0,
+    delaysMs: [0, 0, 0, 0],
+  },
+  {
+    what: "is zero without baseMs",
+    retry: { multiplier: 2, maxMs: 50 },
+    random: 0.5,
+    delaysMs: [0, 0, 0, 0],
+  },
+];
+
+for (const { what, retry, random, delaysMs } of BACKOFFS) {
+  test(`the retry backoff ${what}`, async () => {
     await withClient(
-      { retry, maxAttempts: 5, random: () => chance },
+      { retry, maxAttempts: 5, random: () => random },
       async ({ bq, clock, seen }) => {
-        const at: number[] = [];
+        const startTimesMs: number[] = [];
         bq.handle(URN, () => {
-          at.push(clock.now());
+          startTimesMs.push(clock.now());
           throw new Error("boom");
         });
         await bq.publish(URN, {});
         await advanceUntilSettled(bq.consume({ waitMs: 10_000 }), clock);
-        assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), delays);
-        assert.deepEqual(at.slice(1).map((time, n) => time - at[n]!), delays);
+        assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), delaysMs);
+        assert.deepEqual(startTimesMs.slice(1).map((time, n) => time - startTimesMs[n]!), delaysMs);
       },
     );
-  }
-});
+  });
+}
 
-test("RetryAfterError is waited for in place of the options, below the cap only", async () => {
+test("RetryAfterError overrides the configured backoff and its maxMs, but not maxAttempts", async () => {
   const retry = { baseMs: 100, maxMs: 500 };
   await withClient(
     { retry, maxAttempts: 3, deadLetter: true },
     async ({ bq, clock, seen, transport }) => {
-      const at: number[] = [];
+      const startTimesMs: number[] = [];
       bq.handle(URN, (_, ctx) => {
-        at.push(clock.now());
+        startTimesMs.push(clock.now());
         throw new RetryAfterError(ctx.attempt === 1 ? 7_000 : 0, "busy");
       });
       await bq.publish(URN, {});
       await advanceUntilSettled(bq.consume({ waitMs: 10_000 }), clock);
-      assert.deepEqual(at.map((time) => time - at[0]!), [0, 7_000, 7_000]);
+      assert.deepEqual(startTimesMs.map((time) => time - startTimesMs[0]!), [0, 7_000, 7_000]);
       assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [7_000, 0]);
-      const block = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
-      assert.deepEqual((block as { error: string }).error, "busy");
+      const deadLetter = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
+      assert.deepEqual((deadLetter as { error: string }).error, "busy");
     },
   );
 });
 
-test("NonRetriableError ends a message at once, with a record or without", async () => {
-  const cause = new Error("behind it");
-  for (const deadLetter of [true, false]) {
+for (const deadLetter of [true, false]) {
+  test(`with deadLetter ${deadLetter}, NonRetriableError ${deadLetter ? "dead-letters" : "drops"} a message without a retry`, async () => {
+    const cause = new Error("behind it");
     await withClient({ deadLetter }, async ({ bq, transport, clock }) => {
       let handled = 0;
       bq.handle(URN, () => {
@@ -247,21 +306,22 @@ test("NonRetriableError ends a message at once, with a record or without", async
       });
       await inject(bq, "shop", DEFAULT_BODY);
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual([handled, counts.failed, counts.retried], [1, 1, 0]);
-      assert.deepEqual([counts.deadLettered, counts.dropped], deadLetter ? [1, 0] : [0, 1]);
+      assert.equal(handled, 1);
+      assert.equal(counts.failed, 1);
+      assert.equal(counts.retried, 0);
+      assert.equal(counts.deadLettered, deadLetter ? 1 : 0);
+      assert.equal(counts.dropped, deadLetter ? 0 : 1);
       const [record] = await queuedBodies(transport, "shop.dlq");
       if (!deadLetter) return assert.equal(record, undefined);
       const { attempts, dead_letter } = parseBody(record);
       const { reason, exception, error } = dead_letter as JsonObject;
-      assert.deepEqual([attempts, reason, exception, error], [
-        1,
-        "failed",
-        "NonRetriableError",
-        "no such order",
-      ]);
+      assert.equal(attempts, 1);
+      assert.equal(reason, "failed");
+      assert.equal(exception, "NonRetriableError");
+      assert.equal(error, "no such order");
     });
-  }
-});
+  });
+}
 
 // Contract: C313.
 test("a handler cannot change its headers: a retry carries the original ones", async () => {
@@ -273,9 +333,10 @@ test("a handler cannot change its headers: a retry carries the original ones", a
       assert.equal(Reflect.set(headers, "tenant", "8"), false);
       assert.equal(Reflect.set(headers, "bq-replay-bypass", "1"), false);
       assert.equal(Reflect.deleteProperty(headers, "tenant"), false);
+      // This throws the `TypeError` that is expected below.
       headers.tenant = "8";
     });
-    // Not frozen by the transport, as those of most clients are.
+    // The transport does not freeze these headers, so the worker has to protect them.
     const headers = Object.assign(Object.create(null), { tenant: "7" });
     const delivery = transport.put("shop", DEFAULT_BODY, { headers });
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
@@ -288,7 +349,7 @@ test("a handler cannot change its headers: a retry carries the original ones", a
   });
 });
 
-test("a broker's limit cuts a retry's delay, with one warning for each queue", async () => {
+test("a retry's delay is cut to the broker's maximum, with one warning for each queue", async () => {
   const transport = new ScriptedTransport({}, {
     policy: { retryDelay: { kind: "native", maxMs: 5_000 } },
   });
@@ -308,7 +369,7 @@ test("a broker's limit cuts a retry's delay, with one warning for each queue", a
   });
 });
 
-test("a count past the cap when it comes is the last delivery, counted on", async () => {
+test("a message that arrives past maxAttempts runs once, and its dead letter counts that attempt", async () => {
   await withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, transport, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
@@ -321,6 +382,7 @@ test("a count past the cap when it comes is the last delivery, counted on", asyn
     const { attempts: count, dead_letter } = parseBody(
       (await queuedBodies(transport, "shop.dlq"))[0],
     );
-    assert.deepEqual([count, (dead_letter as JsonObject).attempts], [8, 8]);
+    assert.equal(count, 8);
+    assert.equal((dead_letter as JsonObject).attempts, 8);
   });
 });

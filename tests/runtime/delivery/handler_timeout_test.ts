@@ -1,5 +1,8 @@
 /**
- * Tests the timeout of a handler.
+ * Tests `handlerTimeoutMs` and a handler's own `timeoutMs` (`runtime/worker/handler_slots.ts`).
+ *
+ * At the timeout, the worker aborts `ctx.signal` and fails the message. It cannot stop the handler,
+ * so the handler may still return or throw. That is a _late result_.
  *
  * @module
  * @level unit
@@ -23,7 +26,7 @@ import {
 } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("a handler past its timeout: its message takes the failure route at once, its signal is aborted", async () => {
+test("when a handler times out, its signal aborts and its message fails immediately", async () => {
   await withClient(
     { handlerTimeoutMs: 500, maxAttempts: 3 },
     async ({ bq, transport, clock, seen }) => {
@@ -35,21 +38,23 @@ test("a handler past its timeout: its message takes the failure route at once, i
       await inject(bq, "shop", DEFAULT_BODY);
       const working = bq.consume({ maxMessages: 1, waitMs: 0 });
       await clock.advance(499);
-      assert.deepEqual([signals[0]?.aborted, seen.of("failed").length], [false, 0]);
+      assert.equal(signals[0]?.aborted, false);
+      assert.equal(seen.of("failed").length, 0);
       await clock.advance(1);
       assert.equal(signals[0]?.aborted, true);
       const reason: unknown = signals[0]?.reason;
-      assert.ok(reason instanceof HandlerTimeoutError);
+      assert.ok(reason instanceof HandlerTimeoutError, `the abort reason is ${reason}`);
       assert.equal(reason.message, `Cannot finish the handler of '${URN}': it ran past 500 ms`);
       const [failed] = seen.of("failed");
-      assert.deepEqual([failed?.error, failed?.durationMs], [reason, 500]);
+      assert.equal(failed?.error, reason);
+      assert.equal(failed?.durationMs, 500);
       await advanceUntilSettled(working, clock);
       assert.deepEqual(await queuedBodies(transport, "shop"), [envelope({ attempts: "1" })]);
     },
   );
 });
 
-test("a handler past its timeout gives its slot to the next message", async () => {
+test("a handler that times out frees its slot for the next message", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
     bq.handle(URN, ({ n }) => n === 0 ? hangForever() : handled.push(n));
@@ -63,14 +68,14 @@ test("a handler past its timeout gives its slot to the next message", async () =
   });
 });
 
-test("the late result of a handler is ignored and counted, a late failure too", async () => {
+test("a late success or failure is counted, but does not settle the message again", async () => {
   const transport = new ScriptedTransport();
   await withClient(
     { transport, handlerTimeoutMs: 500, concurrency: 2 },
     async ({ bq, clock, seen }) => {
-      const late = latch();
+      const resumeHandler = latch();
       bq.handle(URN, ({ fails }) =>
-        late.opened.then(() => {
+        resumeHandler.opened.then(() => {
           if (fails) throw new Error("too late");
         }));
       const running = bq.run();
@@ -81,36 +86,36 @@ test("the late result of a handler is ignored and counted, a late failure too", 
       await clock.advance(500);
       assert.deepEqual(transport.settlements, ["retry", "retry"]);
       assert.equal(bq.health().queues[0]?.lateResults, 0);
-      late.open();
+
+      // Both handlers finish, after their messages have been retried.
+      resumeHandler.open();
       await clock.advance(0);
       assert.equal(bq.health().queues[0]?.lateResults, 2);
       assert.equal(transport.settled.length, 2);
-      assert.deepEqual(
-        [seen.of("lateResult").length, seen.of("failed").length, seen.of("handled").length],
-        [2, 2, 0],
-      );
+      assert.equal(seen.of("lateResult").length, 2);
+      assert.equal(seen.of("failed").length, 2);
+      assert.equal(seen.of("handled").length, 0);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     },
   );
 });
 
-test("a handler that never returns is dead-lettered at its last attempt with the timeout", async () => {
+test("a message whose handler always hangs is dead-lettered with HandlerTimeoutError", async () => {
   await withClient({ maxAttempts: 2, deadLetter: true }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => hangForever(), { timeoutMs: 100 });
     await inject(bq, "shop", DEFAULT_BODY);
     await advanceUntilSettled(bq.consume({ waitMs: 1_000 }), clock);
-    const block = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
-    const { reason, exception, error, failed_at } = block as Record<string, unknown>;
-    assert.deepEqual([reason, exception, failed_at], [
-      "failed",
-      "HandlerTimeoutError",
-      NOW_MS + 200,
-    ]);
+    const deadLetter = parseBody((await queuedBodies(transport, "shop.dlq"))[0]).dead_letter;
+    const { reason, exception, error, failed_at } = deadLetter as Record<string, unknown>;
+    assert.equal(reason, "failed");
+    assert.equal(exception, "HandlerTimeoutError");
+    // Two attempts take 100 ms each, with no backoff between them.
+    assert.equal(failed_at, NOW_MS + 200);
     assert.match(String(error), /it ran past 100 ms$/);
   });
 });
 
-test("a handler that ends in time has no timeout afterwards", async () => {
+test("a handler that finishes just in time does not time out later", async () => {
   await withClient({ handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     const signals: AbortSignal[] = [];
     bq.handle(URN, async (_, ctx) => {
@@ -120,11 +125,12 @@ test("a handler that ends in time has no timeout afterwards", async () => {
     await bq.publish(URN, {});
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await clock.advance(10_000);
-    assert.deepEqual([signals[0]?.aborted, seen.of("failed").length], [false, 0]);
+    assert.equal(signals[0]?.aborted, false);
+    assert.equal(seen.of("failed").length, 0);
   });
 });
 
-test("a handler that ended in time has no timeout while its message is being settled", async () => {
+test("a handler that has finished does not time out while its message is being settled", async () => {
   const settling = latch();
   const transport = new ScriptedTransport({ settle: () => settling.opened.then(() => "settled") });
   await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
@@ -137,12 +143,13 @@ test("a handler that ended in time has no timeout while its message is being set
     settling.open();
     await clock.advance(0);
     assert.equal(signal?.aborted, false);
-    assert.deepEqual([seen.of("lateResult").length, bq.health().queues[0]?.lateResults], [0, 0]);
+    assert.equal(seen.of("lateResult").length, 0);
+    assert.equal(bq.health().queues[0]?.lateResults, 0);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("the timeout covers middlewares and the schema", async () => {
+test("time spent in middleware and the schema counts towards the timeout", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use(async (_, next) => {
@@ -156,30 +163,32 @@ test("the timeout covers middlewares and the schema", async () => {
     assert.equal(seen.of("failed").length, 1);
     await advanceUntilSettled(working, clock);
     await clock.advance(100);
-    // The message is dropped already, and a handler that has not begun never sees it.
-    assert.deepEqual([handled, seen.of("dropped").length, seen.of("lateResult").length], [0, 1, 1]);
+    // The middleware calls `next()` after the message was dropped, so the handler never starts.
+    assert.equal(handled, 0);
+    assert.equal(seen.of("dropped").length, 1);
+    assert.equal(seen.of("lateResult").length, 1);
   });
 });
 
-test("a signal that is asked for late is aborted already", async () => {
+test("ctx.signal is already aborted if the handler first reads it after the timeout", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock }) => {
-    const late = latch();
+    const resumeHandler = latch();
     let reason: unknown;
     bq.handle(URN, async (_, ctx) => {
-      await late.opened;
+      await resumeHandler.opened;
       reason = ctx.signal.reason;
     });
     await bq.publish(URN, {});
     const working = bq.consume({ waitMs: 0 });
     await clock.advance(500);
     await advanceUntilSettled(working, clock);
-    late.open();
+    resumeHandler.open();
     await clock.advance(0);
-    assert.ok(reason instanceof HandlerTimeoutError);
+    assert.ok(reason instanceof HandlerTimeoutError, `the abort reason is ${reason}`);
   });
 });
 
-test("the first reason of an abort stays: a timeout is not replaced by the shutdown", async () => {
+test("close() after a timeout leaves HandlerTimeoutError as the signal's reason", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, handlerTimeoutMs: 500 }, async ({ bq, clock }) => {
     let signal: AbortSignal | undefined;
@@ -192,32 +201,35 @@ test("the first reason of an abort stays: a timeout is not replaced by the shutd
     transport.put("shop");
     await clock.advance(500);
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
-    assert.ok(signal?.reason instanceof HandlerTimeoutError);
+    assert.ok(
+      signal?.reason instanceof HandlerTimeoutError,
+      `the abort reason is ${signal?.reason}`,
+    );
   });
 });
 
-test("a wall clock that is set back or forward changes no timeout", async () => {
-  for (const setMs of [-3_600_000, 3_600_000]) {
+for (const shiftMs of [-3_600_000, 3_600_000]) {
+  test(`shifting the wall clock by ${shiftMs} ms does not change when a handler times out`, async () => {
     await withClient({ handlerTimeoutMs: 500 }, async (fixture) => {
       const { clock } = fixture;
       let offsetMs = 0;
-      const wall = {
+      const shiftedClock = {
         now: () => clock.now() + offsetMs,
         elapsed: () => clock.elapsed(),
         sleep: (ms: number, signal?: AbortSignal) => clock.sleep(ms, signal),
       };
-      await withClient({ clock: wall }, async ({ bq, seen }) => {
+      await withClient({ clock: shiftedClock }, async ({ bq, seen }) => {
         bq.handle(URN, () => hangForever(), { timeoutMs: 500 });
         await bq.publish(URN, {});
         const working = bq.consume({ waitMs: 0, maxMessages: 1 });
         await clock.advance(250);
-        offsetMs = setMs;
+        offsetMs = shiftMs;
         await clock.advance(249);
-        assert.equal(seen.of("failed").length, 0, String(setMs));
+        assert.equal(seen.of("failed").length, 0);
         await clock.advance(1);
-        assert.equal(seen.of("failed").length, 1, String(setMs));
+        assert.equal(seen.of("failed").length, 1);
         await advanceUntilSettled(working, clock);
       });
     });
-  }
-});
+  });
+}

@@ -1,5 +1,6 @@
 /**
- * A worker at work on messages with leases.
+ * A fixture for tests of leases (`runtime/delivery/lease.ts`): a running worker on a scripted
+ * transport. By default, each message has a lease of 10 s, which can be extended.
  *
  * @module
  */
@@ -18,6 +19,7 @@ import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 export interface LeaseFixture extends ClientFixture<ScriptedTransport> {
   /** Lets the handlers return. */
   readonly finish: () => void;
+  /** The `ctx.signal` of each handler call, in order. */
   readonly signals: AbortSignal[];
 }
 
@@ -26,20 +28,24 @@ export async function withLeaseWorker(
   options: BabelQueueOptions & ScriptedOptions,
   work: (fixture: LeaseFixture) => Promise<void>,
 ): Promise<void> {
-  const { leaseMs = 10_000, extends: extend = true, maxConcurrentReceives = 1, ...settings } =
+  const { leaseMs = 10_000, extends: canExtend = true, maxConcurrentReceives = 1, ...settings } =
     options;
-  const transport = new ScriptedTransport({}, { leaseMs, extends: extend, maxConcurrentReceives });
+  const transport = new ScriptedTransport({}, {
+    leaseMs,
+    extends: canExtend,
+    maxConcurrentReceives,
+  });
   await withClient({ transport, ...settings }, async (fixture) => {
     const { bq, clock } = fixture;
-    const working = latch();
+    const handlersMayReturn = latch();
     const signals: AbortSignal[] = [];
     bq.handle(URN, (_, ctx) => {
       signals.push(ctx.signal);
-      return working.opened;
+      return handlersMayReturn.opened;
     });
     const running = bq.run();
     await clock.advance(0);
-    await work({ ...fixture, finish: working.open, signals });
+    await work({ ...fixture, finish: handlersMayReturn.open, signals });
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 }

@@ -1,5 +1,8 @@
 /**
- * Tests each way to lose a lease.
+ * Tests each way in which a worker can lose a lease (`runtime/delivery/lease.ts`).
+ *
+ * A _lease_ is the time for which the broker reserves a message for one worker. `withLeaseWorker`
+ * gives leases of 10 s, which the worker first tries to extend after 5 s.
  *
  * @module
  * @level unit
@@ -20,44 +23,50 @@ import {
 import { type LeaseFixture, withLeaseWorker } from "./lease.ts";
 import { hangForever } from "../scripted.ts";
 
-/** Asserts that a message was lost, once, and that nothing was or will be settled. */
-async function lostFor(fixture: LeaseFixture, cause?: Error): Promise<void> {
+/**
+ * Asserts that one lease was lost because of `cause`, and that its handler was aborted. Then lets
+ * the handler return, and asserts that the message is not settled.
+ */
+async function assertLeaseLost(fixture: LeaseFixture, cause?: Error): Promise<void> {
   const { bq, transport, clock, seen, signals, finish } = fixture;
   assert.deepEqual(seen.of("leaseLost").map(({ error }) => error), [cause]);
   const reason: unknown = signals[0]?.reason;
-  assert.ok(reason instanceof BabelQueueError);
-  assert.deepEqual([reason.code, reason.cause], ["lease_lost", cause]);
+  assert.ok(reason instanceof BabelQueueError, `the abort reason is ${reason}`);
+  assert.equal(reason.code, "lease_lost");
+  assert.equal(reason.cause, cause);
   assert.match(reason.message, /^Lost the lease on message '6f1c2a3e-.*' from 'shop'$/);
   assert.equal(bq.health().queues[0]?.inFlight, 0);
   finish();
   await clock.advance(60_000);
   assert.deepEqual(transport.settled, []);
-  assert.deepEqual([seen.of("lateResult").length, seen.of("handled").length], [1, 0]);
+  assert.equal(seen.of("lateResult").length, 1);
+  assert.equal(seen.of("handled").length, 0);
 }
 
-test("a lease that cannot be extended is lost when it ends", async () => {
+test("a lease that cannot be extended is lost when it expires", async () => {
   await withLeaseWorker({ leaseMs: 10_000, extends: false }, async (fixture) => {
     const { transport, clock, seen, signals } = fixture;
     transport.put("shop");
     await clock.advance(9_999);
-    assert.deepEqual([signals[0]?.aborted, seen.of("leaseLost").length], [false, 0]);
+    assert.equal(signals[0]?.aborted, false);
+    assert.equal(seen.of("leaseLost").length, 0);
     await clock.advance(1);
-    await lostFor(fixture);
+    await assertLeaseLost(fixture);
   });
 });
 
-test("a lease is lost when extend() gives null", async () => {
+test("a lease is lost as soon as extend() returns null", async () => {
   await withLeaseWorker({}, async (fixture) => {
     const { transport, clock } = fixture;
     transport.script.extend = () => Promise.resolve(null);
     transport.put("shop");
     await clock.advance(5_000);
     assert.equal(transport.extended.length, 1);
-    await lostFor(fixture);
+    await assertLeaseLost(fixture);
   });
 });
 
-test("a lease is lost when the transport says so", async () => {
+test("a lease is lost when the transport calls lost(), with the first call's cause", async () => {
   const cause = new Error("partition revoked");
   await withLeaseWorker({}, async (fixture) => {
     const { transport, clock } = fixture;
@@ -66,11 +75,11 @@ test("a lease is lost when the transport says so", async () => {
     transport.subscriptions[0]!.lost(delivery, cause);
     // A second report changes nothing.
     transport.subscriptions[0]!.lost(delivery, new Error("again"));
-    await lostFor(fixture, cause);
+    await assertLeaseLost(fixture, cause);
   });
 });
 
-test("a lease is lost at its end when extend() never answers", async () => {
+test("if extend() hangs, the lease is lost when it expires", async () => {
   await withLeaseWorker({}, async (fixture) => {
     const { transport, clock, seen } = fixture;
     transport.script.extend = () => hangForever();
@@ -79,11 +88,11 @@ test("a lease is lost at its end when extend() never answers", async () => {
     assert.equal(seen.of("leaseLost").length, 0);
     await clock.advance(1);
     assert.equal(transport.extended.length, 1);
-    await lostFor(fixture);
+    await assertLeaseLost(fixture);
   });
 });
 
-test("extend() that fails to the end loses the lease then, not sooner", async () => {
+test("if extend() keeps failing, the lease is lost when it expires and no sooner", async () => {
   await withLeaseWorker({}, async (fixture) => {
     const { transport, clock, seen } = fixture;
     const failure = new Error("reset by peer");
@@ -91,14 +100,14 @@ test("extend() that fails to the end loses the lease then, not sooner", async ()
     transport.put("shop");
     await clock.advance(9_999);
     assert.equal(seen.of("leaseLost").length, 0);
-    // At most one try every 20 ms at the end, not a storm.
-    assert.ok(transport.extended.length < 15, `${transport.extended.length}`);
+    // The wait between calls halves from 5 s, but not below 20 ms. The bound includes a margin.
+    assert.ok(transport.extended.length < 15, `${transport.extended.length} calls of extend()`);
     await clock.advance(1);
-    await lostFor(fixture, failure);
+    await assertLeaseLost(fixture, failure);
   });
 });
 
-test("a message whose lease was lost frees its slot, and its next delivery is another one", async () => {
+test("losing a lease frees the slot, and only the message's next delivery is settled", async () => {
   await withLeaseWorker({}, async ({ transport, clock, signals, finish, seen }) => {
     const first = transport.put("shop");
     await clock.advance(0);
@@ -109,28 +118,31 @@ test("a message whose lease was lost frees its slot, and its next delivery is an
     assert.deepEqual(signals.map(({ aborted }) => aborted), [true, false]);
     finish();
     await clock.advance(0);
-    assert.deepEqual(transport.settled.map(({ delivery }) => delivery === second), [true]);
+    assert.equal(transport.settled.length, 1);
+    assert.equal(transport.settled[0]?.delivery, second);
     assert.equal(seen.of("lateResult").length, 1);
   });
 });
 
-test("a message that is lost before it was received, or that comes too late, meets no handler", async () => {
+test("a message whose lease is already revoked or expired on arrival reaches no handler", async () => {
   await withLeaseWorker({}, async ({ transport, clock, signals, seen }) => {
-    const early = transport.put("elsewhere");
-    transport.subscriptions[0]!.lost(early, new Error("revoked"));
-    const stale = transport.put("elsewhere", DEFAULT_BODY, { leaseUntilMs: clock.now() - 1 });
+    // The worker does not read this queue. The scripted receive delivers both messages instead.
+    const revoked = transport.put("elsewhere");
+    transport.subscriptions[0]!.lost(revoked, new Error("revoked"));
+    const expired = transport.put("elsewhere", DEFAULT_BODY, { leaseUntilMs: clock.now() - 1 });
     transport.script.receive = () => {
       delete transport.script.receive;
-      return Promise.resolve([early, stale]);
+      return Promise.resolve([revoked, expired]);
     };
     await clock.advance(1_000);
     await clock.advance(1_000);
-    assert.deepEqual([signals.length, transport.settled.length], [0, 0]);
+    assert.equal(signals.length, 0);
+    assert.equal(transport.settled.length, 0);
     assert.equal(seen.of("leaseLost").length, 2);
   });
 });
 
-test("a report of a loss after the settle was issued changes nothing", async () => {
+test("lost() is ignored during and after the message's settlement", async () => {
   await withLeaseWorker({}, async ({ transport, clock, finish, seen, signals }) => {
     const settling = latch();
     transport.script.settle = () => settling.opened.then(() => "settled");
@@ -142,12 +154,13 @@ test("a report of a loss after the settle was issued changes nothing", async () 
     settling.open();
     await clock.advance(0);
     transport.subscriptions[0]!.lost(delivery, new Error("gone"));
-    assert.deepEqual([transport.settlements, seen.of("leaseLost").length], [["ack"], 0]);
+    assert.deepEqual(transport.settlements, ["ack"]);
+    assert.equal(seen.of("leaseLost").length, 0);
     assert.equal(signals[0]?.aborted, false);
   });
 });
 
-test("on memory a message whose lease ran out is handled again, and only its new owner settles it", async () => {
+test("the memory transport redelivers a message whose lease expired, and only the new delivery settles it", async () => {
   await withClient({}, async ({ bq, transport, clock, seen }) => {
     const first = latch();
     const attempts: number[] = [];
@@ -163,13 +176,16 @@ test("on memory a message whose lease ran out is handled again, and only its new
     };
     await bq.publishRaw("shop", bytes(DEFAULT_BODY));
     const running = bq.run();
+    // The memory transport's default lease is 30 s.
     await clock.advance(29_999);
     assert.deepEqual(attempts, [1]);
     await clock.advance(1_001);
+    // The redelivery does not count as another attempt.
     assert.deepEqual(attempts, [1, 1]);
     first.open();
     await clock.advance(0);
-    assert.deepEqual([seen.of("handled").length, seen.of("lateResult").length], [1, 1]);
+    assert.equal(seen.of("handled").length, 1);
+    assert.equal(seen.of("lateResult").length, 1);
     assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });

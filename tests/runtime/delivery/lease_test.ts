@@ -1,5 +1,9 @@
 /**
- * Tests how the worker extends leases.
+ * Tests how the worker extends leases (`runtime/delivery/lease.ts`).
+ *
+ * A _lease_ is the time for which the broker reserves a message for one worker. The worker calls
+ * `extend()` when half of the remaining time has passed, so every 5 s for the fixture's lease of
+ * 10 s. `transport.extended` has one entry for each call.
  *
  * @module
  * @level unit
@@ -21,7 +25,7 @@ import {
 import { withLeaseWorker } from "./lease.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("a lease is extended at half of what is left, again and again, until the settle", async () => {
+test("a lease is extended whenever half of it has passed, until the message is settled", async () => {
   await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
     const delivery = transport.put("shop");
     await clock.advance(4_999);
@@ -31,6 +35,7 @@ test("a lease is extended at half of what is left, again and again, until the se
     await clock.advance(4_999);
     assert.equal(transport.extended.length, 1);
     await clock.advance(50_001);
+    // One extension every 5 s, for 60 s.
     assert.equal(transport.extended.length, 12);
     finish();
     await clock.advance(60_000);
@@ -40,14 +45,15 @@ test("a lease is extended at half of what is left, again and again, until the se
   });
 });
 
-test("a lease is not extended once the settle was issued, however long the answer takes", async () => {
+test("a lease is not extended while a slow settlement is in flight", async () => {
   await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {
     const settling = latch();
     transport.script.settle = () => settling.opened.then(() => "settled");
     transport.put("shop");
     finish();
     await clock.advance(29_000);
-    assert.deepEqual([transport.extended.length, transport.settlements], [0, ["ack"]]);
+    assert.equal(transport.extended.length, 0);
+    assert.deepEqual(transport.settlements, ["ack"]);
     settling.open();
     await clock.advance(0);
     assert.equal(seen.of("leaseLost").length, 0);
@@ -62,7 +68,8 @@ test("a lease is extended until the handler's timeout, not beyond", async () => 
       await clock.advance(60_000);
       assert.deepEqual(transport.settlements, ["retry"]);
       const extended = transport.extended.length;
-      assert.ok(extended >= 11);
+      // The extensions are at 5 s, 10 s and so on. The twelfth is due together with the timeout.
+      assert.ok(extended >= 11, `the lease was extended ${extended} times`);
       await clock.advance(60_000);
       assert.equal(transport.extended.length, extended);
     },
@@ -71,21 +78,22 @@ test("a lease is extended until the handler's timeout, not beyond", async () => 
 
 test("the lease of a message that waits for its slot is extended too", async () => {
   await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish }) => {
-    const two = [transport.put("a"), transport.put("b")];
+    // The scripted receive delivers both messages together, but the worker has only one slot.
+    const deliveries = [transport.put("a"), transport.put("b")];
     transport.script.receive = () => {
       delete transport.script.receive;
-      return Promise.resolve(two);
+      return Promise.resolve(deliveries);
     };
     await clock.advance(1_000);
     await clock.advance(19_000);
-    assert.deepEqual(new Set(transport.extended), new Set(two));
+    assert.deepEqual(new Set(transport.extended), new Set(deliveries));
     finish();
     await clock.advance(0);
     assert.deepEqual(transport.settlements, ["ack", "ack"]);
   });
 });
 
-test("the lease of a message is extended while the worker drains after the request to stop", async () => {
+test("a lease is still extended while stop() waits for the handler", async () => {
   await withLeaseWorker({ leaseMs: 10_000 }, async ({ bq, transport, clock, finish, seen }) => {
     const delivery = transport.put("shop");
     await clock.advance(0);
@@ -94,54 +102,62 @@ test("the lease of a message is extended while the worker drains after the reque
     assert.deepEqual(transport.extended, Array(4).fill(delivery));
     finish();
     await advanceUntilSettled(stopping, clock);
-    assert.deepEqual([transport.settlements, seen.of("leaseLost").length], [["ack"], 0]);
+    assert.deepEqual(transport.settlements, ["ack"]);
+    assert.equal(seen.of("leaseLost").length, 0);
   });
 });
 
-test("extend() that fails is tried again while there is time, and its answer counts", async () => {
-  const failures: readonly (() => Promise<never>)[] = [
-    () => Promise.reject(new Error("reset by peer")),
-    () => Promise.reject("reset by peer"),
-    () => {
+const EXTEND_FAILURES: readonly { what: string; fail: () => Promise<never> }[] = [
+  { what: "rejects with an Error", fail: () => Promise.reject(new Error("reset by peer")) },
+  { what: "rejects with a string", fail: () => Promise.reject("reset by peer") },
+  {
+    what: "throws synchronously",
+    fail: () => {
       throw new Error("reset by peer");
     },
-  ];
-  for (const failure of failures) {
+  },
+];
+
+for (const { what, fail } of EXTEND_FAILURES) {
+  test(`an extend() that ${what} is retried, and a later success keeps the lease`, async () => {
     await withLeaseWorker({}, async ({ transport, clock, finish, seen }) => {
-      let fails = 3;
-      const at: number[] = [];
+      const extendTimesMs: number[] = [];
       transport.script.extend = () => {
-        at.push(clock.now() - NOW_MS);
-        return fails-- > 0 ? failure() : undefined;
+        extendTimesMs.push(clock.now() - NOW_MS);
+        return extendTimesMs.length <= 3 ? fail() : undefined;
       };
       transport.put("shop");
       await clock.advance(10_000);
-      assert.deepEqual(at, [5_000, 7_500, 8_750, 9_375]);
+      // Each call comes halfway to the expiry at 10 s. The fourth succeeds.
+      assert.deepEqual(extendTimesMs, [5_000, 7_500, 8_750, 9_375]);
       await clock.advance(5_000);
       finish();
       await clock.advance(0);
-      assert.deepEqual([transport.settlements, seen.of("leaseLost").length], [["ack"], 0]);
+      assert.deepEqual(transport.settlements, ["ack"]);
+      assert.equal(seen.of("leaseLost").length, 0);
     });
-  }
-});
+  });
+}
 
-test("extend() is not tried again within 20 ms, and not at all when less is left", async () => {
+test("retries of extend() are at least 20 ms apart, and stop when less than that remains", async () => {
   await withLeaseWorker({ leaseMs: 1_000 }, async ({ transport, clock, seen }) => {
-    const at: number[] = [];
+    const extendTimesMs: number[] = [];
     transport.script.extend = () => {
-      at.push(clock.now() - NOW_MS);
+      extendTimesMs.push(clock.now() - NOW_MS);
       return Promise.reject(new Error("reset by peer"));
     };
     transport.put("shop");
     await clock.advance(999);
-    assert.deepEqual(at, [500, 750, 875, 938, 969, 989]);
+    // Each call comes halfway to the expiry, except the last, which waits the minimum of 20 ms.
+    assert.deepEqual(extendTimesMs, [500, 750, 875, 938, 969, 989]);
     assert.equal(seen.of("leaseLost").length, 0);
     await clock.advance(1);
-    assert.deepEqual([at.length, seen.of("leaseLost").length], [6, 1]);
+    assert.equal(extendTimesMs.length, 6);
+    assert.equal(seen.of("leaseLost").length, 1);
   });
 });
 
-test("the lease is kept through the pause that follows a failed write", async () => {
+test("a lease is extended while its message waits to be requeued after a failed dead-letter write", async () => {
   const transport = new ScriptedTransport({
     settle: (_, { kind }) =>
       kind === "deadLetter" ? Promise.reject(new SettleWriteError("no space")) : undefined,
@@ -154,8 +170,10 @@ test("the lease is kept through the pause that follows a failed write", async ()
     const running = bq.run();
     await clock.advance(0);
     const delivery = transport.put("shop");
+    // The message waits 1 s, so its lease of 600 ms is extended at 300, 600 and 900 ms.
     await clock.advance(299);
-    assert.deepEqual([transport.extended, transport.settlements], [[], ["deadLetter"]]);
+    assert.deepEqual(transport.extended, []);
+    assert.deepEqual(transport.settlements, ["deadLetter"]);
     await clock.advance(1);
     assert.deepEqual(transport.extended, [delivery]);
     await clock.advance(700);
@@ -168,7 +186,7 @@ test("the lease is kept through the pause that follows a failed write", async ()
   });
 });
 
-test("an unsettled message without a lease is kept as long as it takes", async () => {
+test("a message without a lease is neither extended nor lost during a long handler", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => clock.sleep(1_000_000));
@@ -176,14 +194,15 @@ test("an unsettled message without a lease is kept as long as it takes", async (
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(1_000_000);
-    assert.deepEqual([transport.extended.length, seen.of("leaseLost").length], [0, 0]);
+    assert.equal(transport.extended.length, 0);
+    assert.equal(seen.of("leaseLost").length, 0);
     assert.deepEqual(transport.settlements, ["ack"]);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-/** A clock that can be moved in one step, as code that blocks the event loop moves it. */
-function jumping(base: Clock): Clock & { jump(elapsedMs: number, wallMs?: number): void } {
+/** Wraps a clock so that it can jump without firing timers, as when the event loop is blocked. */
+function jumpingClock(base: Clock): Clock & { jump(elapsedMs: number, wallMs?: number): void } {
   let elapsedMs = 0;
   let wallMs = 0;
   return {
@@ -197,10 +216,10 @@ function jumping(base: Clock): Clock & { jump(elapsedMs: number, wallMs?: number
   };
 }
 
-test("a handler that blocks the event loop past its lease settles nothing", async () => {
+test("a message is not settled if its handler blocks the event loop until the lease expires", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 10_000 });
   await withClient({}, async ({ clock: base }) => {
-    const clock = jumping(base);
+    const clock = jumpingClock(base);
     await withClient({ transport, clock }, async ({ bq, seen }) => {
       bq.handle(URN, () => clock.jump(10_000));
       const running = bq.run();
@@ -210,7 +229,8 @@ test("a handler that blocks the event loop past its lease settles nothing", asyn
       assert.deepEqual(transport.settled, []);
       assert.equal(seen.of("leaseLost").length, 1);
       assert.equal(bq.health().queues[0]?.inFlight, 0);
-      // The next one is handled in time.
+
+      // A handler that blocks for 1 ms less keeps its lease.
       bq.handle("urn:babel:quick", () => clock.jump(9_999));
       transport.put("shop", DEFAULT_BODY.replace(URN, "urn:babel:quick"));
       await base.advance(0);
@@ -220,29 +240,30 @@ test("a handler that blocks the event loop past its lease settles nothing", asyn
   });
 });
 
-test("a wall clock that is set neither ends nor prolongs a lease", async () => {
-  for (const setMs of [-3_600_000, 3_600_000]) {
+for (const shiftMs of [-3_600_000, 3_600_000]) {
+  test(`shifting the wall clock by ${shiftMs} ms does not change when a lease expires`, async () => {
     const transport = new ScriptedTransport({}, { leaseMs: 10_000, extends: false });
     await withClient({}, async ({ clock: base }) => {
-      const clock = jumping(base);
+      const clock = jumpingClock(base);
       await withClient({ transport, clock }, async ({ bq, seen }) => {
         bq.handle(URN, () => hangForever());
         const running = bq.run();
         await base.advance(0);
+        // In round 2, the wall clock is already shifted when the message arrives.
         for (let round = 1; round <= 2; round++) {
           transport.put("shop");
           await base.advance(1_000);
-          clock.jump(0, setMs);
+          clock.jump(0, shiftMs);
           await base.advance(8_999);
-          assert.equal(seen.of("leaseLost").length, round - 1, String(setMs));
+          assert.equal(seen.of("leaseLost").length, round - 1, `lease ${round} was lost early`);
           await base.advance(1);
-          assert.equal(seen.of("leaseLost").length, round, String(setMs));
+          assert.equal(seen.of("leaseLost").length, round, `lease ${round} must be lost at 10 s`);
         }
         await advanceUntilSettled(Promise.all([bq.stop(), running]), base);
       });
     });
-  }
-});
+  });
+}
 
 test("a lease that is extended to Infinity is neither lost nor extended again", async () => {
   await withLeaseWorker({ leaseMs: 10_000 }, async ({ transport, clock, finish, seen }) => {

@@ -1,5 +1,9 @@
 /**
- * Tests the option `limits` in the worker, in redrive and in a webhook.
+ * Tests the option `limits` (`core/limits.ts`) in the worker, in `redrive()`, in encrypted fields,
+ * in a webhook and in the Redis transport.
+ *
+ * A body that exceeds a limit is _poison_: it never reaches a handler. A _frame_ is the JSON object
+ * in which the Redis transport stores a body together with its headers.
  *
  * @module
  * @level unit
@@ -19,16 +23,21 @@ import { test } from "../../fixtures/harness.ts";
 import { visibleCipher } from "../../gdpr/visible_cipher.ts";
 
 const URN = "urn:babel:orders:created";
-const TOO_MANY = `[${"0,".repeat(2_000_000)}0]`;
+/** A JSON array that exceeds the default `maxValues` of 2,000,000. */
+const TOO_MANY_VALUES = `[${"0,".repeat(2_000_000)}0]`;
 
-const PAST = [
-  [{ maxBytes: 1_000 }, { text: "x".repeat(1_000) }, /bytes, limits.maxBytes is 1000$/],
-  [{ maxValues: 50 }, { list: Array(50).fill({}) }, /more than 50 values/],
-  [{ maxNesting: 3 }, { list: [[]] }, /nests deeper than 3 levels/],
+const EXCEEDED_LIMITS = [
+  {
+    limits: { maxBytes: 1_000 },
+    data: { text: "x".repeat(1_000) },
+    cause: /bytes, limits.maxBytes is 1000$/,
+  },
+  { limits: { maxValues: 50 }, data: { list: Array(50).fill({}) }, cause: /more than 50 values/ },
+  { limits: { maxNesting: 3 }, data: { list: [[]] }, cause: /nests deeper than 3 levels/ },
 ] as const;
 
-for (const [limits, data, cause] of PAST) {
-  test(`a body past ${Object.keys(limits)} is kept as poison, and redrive moves it with a higher limit`, async () => {
+for (const { limits, data, cause } of EXCEEDED_LIMITS) {
+  test(`a body over ${Object.keys(limits)} is dead-lettered as poison, and redrive() needs higher limits to move it`, async () => {
     const events: BabelQueueEvent[] = [];
     const onEvent = (event: BabelQueueEvent) => events.push(event);
     const bq = new BabelQueue(memory(), { deadLetter: "dead", limits, onEvent });
@@ -39,7 +48,8 @@ for (const [limits, data, cause] of PAST) {
     assert.equal((await bq.consume({ waitMs: 0 })).deadLettered, 1);
     assert.deepEqual(seen, [{ small: true }]);
     const poison = events.find((event) => event.type === "poison")!;
-    assert.deepEqual([poison.urn, poison.messageId], [URN, id]);
+    assert.equal(poison.urn, URN);
+    assert.equal(poison.messageId, id);
     assert.match(poison.cause, cause);
 
     const select = () => true;
@@ -51,7 +61,7 @@ for (const [limits, data, cause] of PAST) {
   });
 }
 
-test("the limits hold inside encrypted members, for all of them together", async () => {
+test("the limits apply to the decrypted fields of a message, counted together", async () => {
   const errors: string[] = [];
   const bq = new BabelQueue(memory(), {
     deadLetter: "dead",
@@ -64,25 +74,38 @@ test("the limits hold inside encrypted members, for all of them together", async
   const seen: unknown[] = [];
   bq.handle(URN, ({ list }) => seen.push(list));
   const zeros = (count: number) => Array(count).fill(0);
-  const [within, past] = [[[zeros(24), zeros(24)], [[[]]]], [[zeros(24), zeros(25)], [[[[]]]]]];
-  for (const list of [...past, ...within]) await bq.publish(URN, { list });
+  // Each item of `list` is encrypted. Two arrays of 24 zeros are exactly 50 values.
+  const atMaxValues = [zeros(24), zeros(24)];
+  const overMaxValues = [zeros(24), zeros(25)];
+  // The envelope and `data` are two levels, which leaves three for `list`.
+  const atMaxNesting = [[[]]];
+  const overMaxNesting = [[[[]]]];
+  for (const list of [overMaxValues, overMaxNesting, atMaxValues, atMaxNesting]) {
+    await bq.publish(URN, { list });
+  }
   await bq.consume({ waitMs: 0 });
-  assert.deepEqual(seen, within);
+  assert.deepEqual(seen, [atMaxValues, atMaxNesting]);
   assert.match(errors[0]!, /'list\[1\]': .* more than 50 values, which is limits.maxValues$/);
   assert.match(errors[1]!, /'list\[0\]': .* nests deeper than 5 levels$/);
   assert.equal((await bq.size("dead")).ready, 2);
   await bq.close();
 });
 
-test("limits that cannot hold are refused", () => {
-  for (
-    const limits of [{ maxBytes: 0 }, { maxValues: "9" }, { maxNesting: 1_001 }, { bytes: 1 }, 7]
-  ) {
-    assert.throws(() => new BabelQueue(memory(), { limits } as never), /option 'limits/);
-  }
-});
+const INVALID_LIMITS = [
+  { what: "a maxBytes of zero", limits: { maxBytes: 0 } },
+  { what: "a maxValues that is a string", limits: { maxValues: "9" } },
+  { what: "a maxNesting above 1,000", limits: { maxNesting: 1_001 } },
+  { what: "an unknown limit", limits: { bytes: 1 } },
+  { what: "limits that are not an object", limits: 7 },
+];
 
-test("a webhook rejects a message past a limit alone, and refuses a batch with too many values", async () => {
+for (const { what, limits } of INVALID_LIMITS) {
+  test(`new BabelQueue() throws for ${what}`, () => {
+    assert.throws(() => new BabelQueue(memory(), { limits } as never), /option 'limits/);
+  });
+}
+
+test("a webhook rejects only the message that exceeds a limit, but answers 413 if the batch has too many values", async () => {
   const bq = new BabelQueue(memory(), { limits: { maxValues: 20 }, onEvent() {} });
   bq.handle(URN, () => {});
   const secret = btoa("a secret of enough bytes");
@@ -95,14 +118,20 @@ test("a webhook rejects a message past a limit alone, and refuses a batch with t
   const { results: [large, small] } = await (await post(JSON.stringify(batch))).json();
   assert.match(large.cause, /more than 20 values/);
   assert.equal(small.status, "done");
-  assert.equal((await post(TOO_MANY)).status, 413);
+  assert.equal((await post(TOO_MANY_VALUES)).status, 413);
   await bq.close();
 });
 
-test("Redis frames a large body as it does a small one, and parses no frame with too many values", () => {
-  const [headers, body] = [{ tenant: "7" }, '€"\n'.repeat(900_000)];
+test("Redis frame() encodes a large body exactly as JSON.stringify() would", () => {
+  const headers = { tenant: "7" };
+  const body = '€"\n'.repeat(900_000);
   const framed = frame(encodeUtf8(body), headers);
-  assert.ok(decodeUtf8(framed) === JSON.stringify({ __bq_frame: 1, headers, body }));
-  const stored = encodeUtf8(`{"__bq_frame":1,"body":"","more":${TOO_MANY}}`);
+  const expected = JSON.stringify({ __bq_frame: 1, headers, body });
+  // `assert.equal` would print a difference of several megabytes.
+  assert.ok(decodeUtf8(framed) === expected, `the frame of ${framed.length} bytes differs`);
+});
+
+test("Redis unframe() treats a frame with too many values as a bare body", () => {
+  const stored = encodeUtf8(`{"__bq_frame":1,"body":"","more":${TOO_MANY_VALUES}}`);
   assert.equal(unframe(stored).body.length, stored.length);
 });

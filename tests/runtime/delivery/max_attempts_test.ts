@@ -1,5 +1,6 @@
 /**
- * `ctx.maxAttempts` is the limit that ends a message.
+ * Tests `ctx.maxAttempts` (`runtime/api/context.ts`). It is the limit that applies to the message:
+ * the handler's own `maxAttempts` if it has one, and otherwise the client's.
  *
  * @module
  * @level unit
@@ -12,36 +13,43 @@ import { URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 for (const kind of ["message", "batch", "job"]) {
-  for (const own of [undefined, 4]) {
-    test(`a ${kind} knows the limit of its ${own ? "handler" : "client"}`, () =>
+  for (const handlerLimit of [undefined, 4]) {
+    test(`ctx.maxAttempts of a ${kind} is the ${handlerLimit ? "handler" : "client"}'s limit, in the handler, middleware and onFinalFailure`, () =>
       withClient({ maxAttempts: 2, companion: true }, async ({ bq, clock }) => {
-        const last: Record<string, string> = {};
-        const note = (place: string, ctx: HandlerContext) =>
-          last[place] = `${ctx.attempt} of ${ctx.maxAttempts}`;
-        const fail = (_: unknown, ctx: HandlerContext) =>
-          Promise.reject(new Error(note("handler", ctx)));
-        const options = {
-          ...(own && { maxAttempts: own }),
-          onFinalFailure: (_: unknown, ctx: HandlerContext) => void note("hook", ctx),
+        const lastAttempt: Record<string, string> = {};
+        const recordAttempt = (caller: string, ctx: HandlerContext) => {
+          lastAttempt[caller] = `${ctx.attempt} of ${ctx.maxAttempts}`;
         };
-        bq.use((ctx, next) => next().finally(() => note("middleware", ctx)));
+        const fail = (_: unknown, ctx: HandlerContext) => {
+          recordAttempt("handler", ctx);
+          return Promise.reject(new Error(lastAttempt.handler));
+        };
+        const options = {
+          ...(handlerLimit && { maxAttempts: handlerLimit }),
+          onFinalFailure: (_: unknown, ctx: HandlerContext) => recordAttempt("hook", ctx),
+        };
+        bq.use((ctx, next) => next().finally(() => recordAttempt("middleware", ctx)));
         if (kind === "batch") bq.handleBatch(URN, ([item]) => fail(item, item!.ctx), options);
         else if (kind === "job") new Jobs(bq).handle(URN, fail, options);
         else bq.handle(URN, fail, options);
         await bq.publish(URN, {});
         void bq.run();
         await clock.advance(10_000);
-        const end = own ? "4 of 4" : "2 of 2";
-        assert.deepEqual(last, { handler: end, middleware: end, hook: end });
+        const expected = handlerLimit ? "4 of 4" : "2 of 2";
+        assert.deepEqual(lastAttempt, { handler: expected, middleware: expected, hook: expected });
       }));
   }
 }
 
-test("a middleware may keep its own maxAttempts on the context", () =>
+test("a middleware can overwrite ctx.maxAttempts, and the handler sees the new value", () =>
   withClient({}, async ({ bq }) => {
     const seen: unknown[] = [];
-    bq.use((ctx, next) => Object.assign(ctx, { maxAttempts: 7 }) && next());
-    await bq.handle(URN, (_, ctx) => seen.push(ctx.maxAttempts)).publish(URN, {});
+    bq.use((ctx, next) => {
+      Object.assign(ctx, { maxAttempts: 7 });
+      return next();
+    });
+    bq.handle(URN, (_, ctx) => seen.push(ctx.maxAttempts));
+    await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [7]);
   }));

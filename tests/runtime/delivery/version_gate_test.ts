@@ -1,5 +1,9 @@
 /**
- * Tests how the worker treats a message that the version gate stops.
+ * Tests how the worker applies the version gate (`runtime/delivery/examine.ts`) and reports it
+ * (`runtime/settle/reporter.ts`).
+ *
+ * A message is _gated_ if the broker's metadata names an unsupported schema version. The worker
+ * does not read its body, and calls no handler.
  *
  * @module
  * @level unit
@@ -19,24 +23,27 @@ import {
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** Delivers one message with an unsupported native version. */
-async function gated(
+/**
+ * Consumes one gated message, and asserts that no handler ran. `check` gets the transport and the
+ * `gated` events.
+ */
+async function withGatedMessage(
   delivery: Partial<Delivery>,
-  look: (transport: ScriptedTransport, events: readonly object[]) => void,
+  check: (transport: ScriptedTransport, events: readonly object[]) => void,
 ): Promise<void> {
   const transport = new ScriptedTransport();
   await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
     await bq.connect();
-    bq.handle(URN, () => assert.fail("a gated message met a handler"));
+    bq.handle(URN, () => assert.fail("a gated message reached a handler"));
     transport.put("shop", DEFAULT_BODY, { schemaVersion: "2", ...delivery });
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(seen.of("failed"), []);
-    look(transport, seen.of("gated"));
+    check(transport, seen.of("gated"));
   });
 }
 
-test("the event of a gated message has nothing from its body, not even the count", async () => {
-  await gated({ body: bytes(envelope({ attempts: "5" })) }, (_, events) => {
+test("a 'gated' event takes nothing from the body, not even the attempt count", async () => {
+  await withGatedMessage({ body: bytes(envelope({ attempts: "5" })) }, (_, events) => {
     assert.deepEqual(events, [{
       level: "warn",
       type: "gated",
@@ -50,8 +57,8 @@ test("the event of a gated message has nothing from its body, not even the count
   });
 });
 
-test("the event of a gated message has the broker's count", async () => {
-  await gated({ counting: { floor: 3 } }, (_, events) => {
+test("a 'gated' event reports attempt 4 if the broker has counted 3 earlier deliveries", async () => {
+  await withGatedMessage({ counting: { floor: 3 } }, (_, events) => {
     assert.deepEqual(events.map((event) => (event as { attempt: number }).attempt), [4]);
   });
 });
@@ -61,34 +68,61 @@ test("the worker does not parse a gated body, and forwards an unreadable one unc
   const unreadable = new Proxy(bytes(DEFAULT_BODY), {
     get(target, name) {
       if (name === "length") return target.length;
-      // A promise asks what it resolves with whether it is a promise.
-      return name === "then" ? undefined : assert.fail(`'${String(name)}' was read of ${target}`);
+      // Resolving a promise with the body reads its `then`.
+      return name === "then" ? undefined : assert.fail(`'${String(name)}' was read from ${target}`);
     },
   });
-  await gated({ body: unreadable }, ({ settled }, events) => {
+  await withGatedMessage({ body: unreadable }, ({ settled }, events) => {
     assert.equal(events.length, 1);
     assert.equal(settled.length, 1);
     const { settlement } = settled[0]!;
-    assert.ok(settlement.kind === "deadLetter");
-    assert.deepEqual([settlement.reason, settlement.queue], ["gated", "shop.dlq"]);
+    assert.ok(settlement.kind === "deadLetter", `the settlement is '${settlement.kind}'`);
+    assert.equal(settlement.reason, "gated");
+    assert.equal(settlement.queue, "shop.dlq");
     assert.equal(settlement.record, unreadable);
   });
 });
 
+const REPORTED_VERSIONS = [
+  {
+    what: "keeps a version of 64 characters whole",
+    schemaVersion: "9".repeat(64),
+    version: "9".repeat(64),
+    route: "9".repeat(64),
+  },
+  {
+    what: "truncates a longer version to 64 characters, in its route too",
+    schemaVersion: "9".repeat(65),
+    version: `${"9".repeat(64)}...`,
+    route: `${"9".repeat(64)}...`,
+  },
+  {
+    what: "counts an emoji as one character when it truncates a version",
+    schemaVersion: "\u{1f600}".repeat(65),
+    version: `${"\u{1f600}".repeat(64)}...`,
+    route: `${"%F0%9F%98%80".repeat(64)}...`,
+  },
+  {
+    what: "percent-encodes the version only in its route",
+    schemaVersion: "2 beta/ü",
+    version: "2 beta/ü",
+    route: "2%20beta%2F%C3%BC",
+  },
+  {
+    what: "reports a boolean version as text",
+    schemaVersion: true,
+    version: "true",
+    route: "true",
+  },
+];
+
 // Contract: G26.
-test("a gated event cuts a long version at 64 characters, in its route too", async () => {
-  const rows: readonly [schemaVersion: unknown, version: string, route: string][] = [
-    ["9".repeat(64), "9".repeat(64), "9".repeat(64)],
-    ["9".repeat(65), `${"9".repeat(64)}...`, `${"9".repeat(64)}...`],
-    ["\u{1f600}".repeat(65), `${"\u{1f600}".repeat(64)}...`, `${"%F0%9F%98%80".repeat(64)}...`],
-    ["2 beta/ü", "2 beta/ü", "2%20beta%2F%C3%BC"],
-    [true, "true", "true"],
-  ];
-  for (const [schemaVersion, version, route] of rows) {
-    await gated({ schemaVersion }, (_, [event]) => {
+for (const { what, schemaVersion, version, route } of REPORTED_VERSIONS) {
+  test(`a 'gated' event ${what}`, async () => {
+    await withGatedMessage({ schemaVersion }, (_, [event]) => {
       const emitted = event as { version: string; route: string };
       assert.equal(emitted.version, version);
       assert.equal(emitted.route, `babelqueue:unsupported-schema-version:${route}`);
     });
-  }
-});
+  });
+}

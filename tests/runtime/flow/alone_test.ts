@@ -1,5 +1,8 @@
 /**
- * Suspects run one at a time, with nothing else in the worker.
+ * Tests how a worker isolates suspects (`runtime/isolation/isolation.ts`).
+ *
+ * A _suspect_ is a message that was in a worker when it crashed. Before the worker runs a suspect
+ * alone, it _announces_ that to the transport with `runsAlone`.
  *
  * @module
  * @level unit
@@ -12,46 +15,50 @@ import { test } from "../../fixtures/harness.ts";
 import { numbersBelow, transportWithLatency } from "./distant.ts";
 import { withFlow } from "./fixture.ts";
 
-const isSuspect = (n: unknown): boolean => (n as number) >= 15 && (n as number) < 25;
+const isSuspect = (n: number): boolean => n >= 15 && n < 25;
 const marks = (n: number) => isSuspect(n) ? { crashes: 1 } : {};
 
-for (const batches of [false, true]) {
-  test(`suspects run once, the announced ones alone, and the window opens again${batches ? ", with batches" : ""}`, () => {
+for (const method of ["handle", "handleBatch"]) {
+  test(`with ${method}(), each suspect runs once, an announced suspect runs alone, and concurrency then recovers`, () => {
     const { transport, calls } = transportWithLatency({ marks, roundTripMs: 2, resizes: true });
     return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put, start, seen }) => {
-      const [handled, beside]: [number[], number[]] = [[], []];
+      const handled: number[] = [];
+      // How many other deliveries the worker held as an announced suspect started or finished.
+      const othersHeld: number[] = [];
       const run = async (numbers: number[]) => {
-        if (calls.alone.includes(numbers[0]!)) beside.push(calls.unsettled - 1);
+        if (calls.alone.includes(numbers[0]!)) othersHeld.push(calls.unsettled - 1);
         await clock.sleep(100);
-        if (calls.alone.includes(numbers[0]!)) beside.push(calls.unsettled - 1);
+        if (calls.alone.includes(numbers[0]!)) othersHeld.push(calls.unsettled - 1);
         handled.push(...numbers);
       };
-      if (batches) bq.handleBatch(URN, (items) => run(items.map(({ data }) => data.n as number)));
-      else bq.handle(URN, ({ n }) => run([n as number]));
+      if (method === "handleBatch") {
+        bq.handleBatch(URN, (items) => run(items.map(({ data }) => data.n as number)));
+      } else {
+        bq.handle(URN, ({ n }) => run([n as number]));
+      }
       await put(125);
       await start();
-      // One at a time, all of them would take 12.5 s.
+
+      // If the worker ran all 125 messages one at a time, it would need 12.5 s.
       await clock.advance(5_000);
       assert.deepEqual(handled.toSorted((a, b) => a - b), numbersBelow(125));
-      assert.deepEqual({ beside: [...new Set(beside)], first: calls.alone[0] }, {
-        beside: [0],
-        first: 15,
-      });
-      assert.ok(calls.sizes.includes(1));
+      assert.deepEqual([...new Set(othersHeld)], [0]);
+      assert.equal(calls.alone[0], 15);
+      assert.ok(calls.sizes.includes(1), `the window never shrank to 1: ${calls.sizes}`);
       assert.deepEqual(seen.of("warning").map(({ code }) => code), ["suspect"]);
     });
   });
 }
 
-test("consume() handles a suspect, also when it was asked for one message", () => {
+test("consume() handles suspects, even with maxMessages: 1", () => {
   const { transport } = transportWithLatency({ marks: () => ({ crashes: 1 }) });
   return withFlow({ transport, concurrency: 10 }, async ({ bq, clock, put }) => {
     bq.handle(URN, () => {});
     await put(4);
-    assert.equal(
-      (await advanceUntilSettled(bq.consume({ maxMessages: 1, waitMs: 0 }), clock)).handled,
-      1,
-    );
-    assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).handled, 3);
+
+    const first = await advanceUntilSettled(bq.consume({ maxMessages: 1, waitMs: 0 }), clock);
+    assert.equal(first.handled, 1);
+    const rest = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(rest.handled, 3);
   });
 });

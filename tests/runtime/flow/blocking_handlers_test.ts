@@ -1,5 +1,9 @@
 /**
- * A worker stops prefetching while its handlers keep blocking the event loop.
+ * Tests that a worker suspends its prefetch while handlers keep blocking the event loop
+ * (`runtime/flow/prefetch.ts`).
+ *
+ * A blocked worker cannot requeue what it has prefetched. So each _block_ suspends prefetch for
+ * twice the number of runs since the previous block, and for at least 1,000 runs.
  *
  * @module
  * @level unit
@@ -16,28 +20,38 @@ import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
 const BLOCK_MS = 2_000;
 
-/** A block moves the time at once, and the timers that it has passed fire late. */
+/** Creates a clock whose `block()` jumps ahead by `BLOCK_MS`, so that pending timers fire late. */
 function blockableClock() {
   const fake = fakeClock();
-  let [blockedMs, blocked] = [0, new AbortController()];
+  let blockedMs = 0;
+  let nextBlock = new AbortController();
   const elapsed = () => fake.elapsed() + blockedMs;
   async function sleep(ms: number, signal = new AbortController().signal) {
     const dueMs = elapsed() + ms;
-    do await fake.sleep(
-      Math.max(0, dueMs - elapsed()),
-      AbortSignal.any([signal, blocked.signal]),
-    ); while (!signal.aborted && elapsed() < dueMs);
+    do {
+      const remainingMs = Math.max(0, dueMs - elapsed());
+      await fake.sleep(remainingMs, AbortSignal.any([signal, nextBlock.signal]));
+    } while (!signal.aborted && elapsed() < dueMs);
   }
   function block() {
-    const before = blocked;
-    [blockedMs, blocked] = [blockedMs + BLOCK_MS, new AbortController()];
-    before.abort();
+    const thisBlock = nextBlock;
+    blockedMs += BLOCK_MS;
+    nextBlock = new AbortController();
+    thisBlock.abort();
   }
   return { clock: { now: () => fake.now() + blockedMs, elapsed, sleep }, fake, block };
 }
 
-/** Runs quick messages, of which `blocking` compute. Returns how many others the worker held at each of `watched`. */
-async function heldAt(watched: number[], blocking: number[], options: BabelQueueOptions = {}) {
+interface Scenario {
+  /** The numbers of the messages whose handlers block the event loop. */
+  blocking: number[];
+  /** The numbers of the messages at whose start the prefetch is checked, in ascending order. */
+  watched: number[];
+  options?: BabelQueueOptions;
+}
+
+/** Runs 1 ms handlers. Returns, for each watched message, whether the worker also held others. */
+async function observePrefetch({ blocking, watched, options = {} }: Scenario) {
   const { clock, fake, block } = blockableClock();
   const broker = new SimulatedBroker({ ...REDIS, receiveMs: 2 });
   const bq = new BabelQueue(broker, { deadLetter: true, clock, onEvent() {}, ...options });
@@ -51,22 +65,27 @@ async function heldAt(watched: number[], blocking: number[], options: BabelQueue
   const running = bq.run();
   while (held.length < watched.length) await fake.advance(100);
   await advanceUntilSettled(Promise.all([bq.close(), running]), fake);
-  return held;
+  return Object.fromEntries(held.map((count, index) => [watched[index], count > 0]));
 }
 
-const prefetches = (held: number[]) => held.map((count) => count > 0);
-
-test("after a handler has blocked the event loop, the next such handler holds no other message", async () => {
+test("after a handler blocks the event loop, nothing is prefetched when the next ones block", async () => {
   const blocking = [400, 800, 1_200];
-  assert.deepEqual(prefetches(await heldAt(blocking, blocking)), [true, false, false]);
+  const hasPrefetchedAt = await observePrefetch({ blocking, watched: blocking });
+  assert.deepEqual(hasPrefetchedAt, { 400: true, 800: false, 1_200: false });
 });
 
-test("the prefetch stays closed between rare blocks, and opens when they have ended", async () => {
+test("prefetch stays suspended between rare blocks, and resumes once they stop", async () => {
   const blocking = [100, 1_400, 2_700];
-  const held = await heldAt([...blocking, 5_500], blocking);
-  assert.deepEqual(prefetches(held), [true, true, false, true]);
+  const hasPrefetchedAt = await observePrefetch({ blocking, watched: [...blocking, 5_500] });
+  // The first block suspends prefetch for 1,000 runs, and each later block for 2 × 1,300 runs.
+  assert.deepEqual(hasPrefetchedAt, { 100: true, 1_400: true, 2_700: false, 5_500: true });
 });
 
-test("a block leaves the option `prefetch` alone", async () => {
-  assert.deepEqual(prefetches(await heldAt([100, 500], [100], { prefetch: 20 })), [true, true]);
+test("a block does not suspend a prefetch that the option `prefetch` has set", async () => {
+  const hasPrefetchedAt = await observePrefetch({
+    blocking: [100],
+    watched: [100, 500],
+    options: { prefetch: 20 },
+  });
+  assert.deepEqual(hasPrefetchedAt, { 100: true, 500: true });
 });

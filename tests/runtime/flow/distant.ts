@@ -1,5 +1,7 @@
 /**
- * Memory with the traits of a real broker: a distance, a policy, and marks on its deliveries.
+ * Wraps the memory transport so that it behaves more like a remote broker, with latency, another
+ * settlement policy, or extra fields on its deliveries. It also records the worker's calls.
+ * Messages are identified by their `data.n`.
  *
  * @module
  */
@@ -10,36 +12,38 @@ import type { MemoryTransport } from "@bq/core/types";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
 import { text } from "../../fixtures/bytes.ts";
 
-/** What differs from memory. */
+/** How the transport differs from the memory transport. */
 export interface Traits {
   readonly policy?: Partial<SettlementPolicy>;
-  /** The time that a receive takes, in milliseconds. */
+  /** How long each receive takes. */
   readonly roundTripMs?: number;
-  /** Returns members that the delivery of the message `n` gets. */
+  /** Returns extra fields for the delivery of message `n`. */
   marks?(n: number): Partial<Delivery>;
   readonly ordered?: boolean;
-  /** True for a broker that pushes. */
+  /** True to give subscriptions a `resize`, as on a broker that pushes messages. */
   readonly resizes?: boolean;
 }
 
-/** What the worker has done to the broker. */
+/** A record of the worker's calls to the transport. */
 export interface Calls {
   /** The `max` of each receive. */
   readonly asked: number[];
-  /** The first window of each subscription, and each later size. */
+  /** Each subscription's initial `window`, and the argument of each `resize`. */
   readonly sizes: number[];
-  /** The `n` of the messages that were returned, and of those that were announced to run alone. */
+  /** The `n` of each requeued message. */
   readonly returned: number[];
+  /** The `n` of each message that was passed to `runsAlone`. */
   readonly alone: number[];
-  /** Deliveries that are not settled, now and at most. */
+  /** The number of deliveries that have been received and not yet settled. */
   unsettled: number;
+  /** The peak of `unsettled`. */
   mostUnsettled: number;
   subscriptions: number;
 }
 
 const numberOf = ({ body }: Delivery): number => JSON.parse(text(body)).data.n;
 
-/** Makes the transport, and the record of its calls. */
+/** Creates the transport, and the record of its calls. */
 export function transportWithLatency(
   traits: Traits = {},
 ): { transport: MemoryTransport; calls: Calls } {
@@ -56,7 +60,10 @@ export function transportWithLatency(
   let clock: Clock;
   const transport = withOverrides(inner, {
     policy: { ...inner.policy, ...traits.policy },
-    open: (context, options) => inner.open(context, (clock = context.clock, options)),
+    open(context, options) {
+      clock = context.clock;
+      return inner.open(context, options);
+    },
     async subscribe(queue, options) {
       const subscription = await inner.subscribe(queue, options);
       calls.subscriptions++;
@@ -64,13 +71,19 @@ export function transportWithLatency(
       return withOverrides(subscription, {
         ordered: traits.ordered,
         ...(traits.resizes && { resize: (size: number) => void calls.sizes.push(size) }),
-        runsAlone: (delivery) => Promise.resolve(void calls.alone.push(numberOf(delivery))),
+        runsAlone(delivery) {
+          calls.alone.push(numberOf(delivery));
+          return Promise.resolve();
+        },
         async receive(max, waitMs) {
           calls.asked.push(max);
           const deliveries = await subscription.receive(max, waitMs);
-          calls.mostUnsettled = Math.max(calls.mostUnsettled, calls.unsettled += deliveries.length);
+          calls.unsettled += deliveries.length;
+          calls.mostUnsettled = Math.max(calls.mostUnsettled, calls.unsettled);
           if (traits.roundTripMs) await clock.sleep(traits.roundTripMs);
-          return deliveries.map((one) => Object.assign(one, traits.marks?.(numberOf(one))));
+          return deliveries.map((delivery) =>
+            Object.assign(delivery, traits.marks?.(numberOf(delivery)))
+          );
         },
         settle(batch) {
           calls.unsettled -= batch.length;
@@ -85,7 +98,7 @@ export function transportWithLatency(
   return { transport, calls };
 }
 
-/** Returns 0, 1, … below `count`. */
+/** Returns the integers from 0 to `count - 1`. */
 export function numbersBelow(count: number): number[] {
   return Array.from({ length: count }, (_, n) => n);
 }

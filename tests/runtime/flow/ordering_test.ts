@@ -1,5 +1,9 @@
 /**
- * The worker keeps the order within an ordering unit, and lets other units pass a busy one.
+ * Tests how a worker keeps the broker's order (`runtime/flow/ordering_units.ts` and
+ * `runtime/flow/backlog.ts`).
+ *
+ * A _unit_ is a partition, FIFO group or session, whose messages run one at a time. The others are
+ * _queued_ in the worker meanwhile. Message "a2" is the second of unit a, and "-1" has no unit.
  *
  * @module
  * @level unit
@@ -18,28 +22,29 @@ import {
 import { test } from "../../fixtures/harness.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-interface Ordered extends ClientFixture<ScriptedTransport> {
+interface OrderingFixture extends ClientFixture<ScriptedTransport> {
   /** The names of the messages whose handlers have started. */
   readonly started: string[];
-  /** Puts messages; the first letter of a name is its unit, and `-` is none. */
+  /** Enqueues one message per name. A name's first character is its unit, or `-` for none. */
   put(...names: string[]): Delivery[];
   /** Lets the handler of a message return. */
   finish(name: string): Promise<void>;
 }
 
+/** Runs `work` with a handler that does not return until the test calls `finish`. */
 function withUnits(
   { concurrency, ...order }: { lookAhead: number; cumulative?: boolean; concurrency: number },
-  work: (fixture: Ordered) => Promise<void>,
+  work: (fixture: OrderingFixture) => Promise<void>,
 ): Promise<void> {
   const transport = new ScriptedTransport({}, order);
   return withClient({ transport, concurrency, deadLetter: true }, async (fixture) => {
     const { bq, clock } = fixture;
     const started: string[] = [];
-    const ends = new Map<string, () => void>();
+    const handlerResolvers = new Map<string, () => void>();
     await bq.connect();
     bq.handle(URN, ({ name }) => {
       started.push(name as string);
-      return new Promise<void>((resolve) => ends.set(name as string, resolve));
+      return new Promise<void>((resolve) => handlerResolvers.set(name as string, resolve));
     });
     const put = (...names: string[]) =>
       names.map((name) =>
@@ -48,15 +53,15 @@ function withUnits(
         })
       );
     const finish = async (name: string) => {
-      ends.get(name)!();
+      handlerResolvers.get(name)!();
       await clock.advance(0);
     };
     await work({ ...fixture, started, put, finish });
-    for (const end of ends.values()) end();
+    for (const resolve of handlerResolvers.values()) resolve();
   });
 }
 
-test("other units and messages without one pass a busy unit, which keeps its order", () =>
+test("a busy unit keeps its order, while other units and messages without a unit overtake it", () =>
   withUnits({ lookAhead: 10, concurrency: 4 }, async ({ bq, clock, started, put, finish }) => {
     put("a1", "a2", "a3", "a4", "a5", "b1", "-1", "-2");
     void bq.run();
@@ -67,17 +72,18 @@ test("other units and messages without one pass a busy unit, which keeps its ord
     assert.deepEqual(started.slice(4), ["a2", "a3", "a4", "a5"]);
   }));
 
-test("the worker holds at most lookAhead deliveries beside its handler slots", () =>
+test("the worker holds at most lookAhead deliveries in addition to its handler slots", () =>
   withUnits({ lookAhead: 2, concurrency: 2 }, async ({ bq, clock, started, put, finish }) => {
     put("a1", "a2", "a3", "a4", "b1");
     void bq.run();
     await clock.advance(0);
-    assert.deepEqual([started, bq.health().queues[0]!.inFlight], [["a1"], 4]);
+    assert.deepEqual(started, ["a1"]);
+    assert.equal(bq.health().queues[0]!.inFlight, 4);
     await finish("a1");
     assert.deepEqual(started, ["a1", "a2", "b1"]);
   }));
 
-test("a unit stays busy until the settle of its delivery is answered", () =>
+test("a unit's next message waits until the broker confirms the previous settlement", () =>
   withUnits({ lookAhead: 2, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, started, put, finish } = fixture;
     const answer = Promise.withResolvers<"settled">();
@@ -92,7 +98,7 @@ test("a unit stays busy until the settle of its delivery is answered", () =>
     assert.deepEqual(started, ["a1", "a2"]);
   }));
 
-test("a queued delivery that the transport takes back does not run, and is no warning", () =>
+test("a queued delivery that the transport reports as lost does not run, and emits no 'leaseLost'", () =>
   withUnits({ lookAhead: 5, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, seen, started, put, finish } = fixture;
     const [, second] = put("a1", "a2", "a3");
@@ -104,7 +110,7 @@ test("a queued delivery that the transport takes back does not run, and is no wa
     assert.deepEqual(seen.of("leaseLost"), []);
   }));
 
-test("a stop returns the queued deliveries in their order, and lets the running one finish", () =>
+test("stop() requeues the queued deliveries in order, and lets the running handler finish", () =>
   withUnits({ lookAhead: 5, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, started, put, finish } = fixture;
     const [first, ...queued] = put("a1", "a2", "a3");
@@ -119,7 +125,7 @@ test("a stop returns the queued deliveries in their order, and lets the running 
     assert.deepEqual(transport.settlements, ["return", "return", "ack"]);
   }));
 
-test("consume() handles the queued deliveries that it has taken", () =>
+test("consume() handles its queued deliveries after it has received maxMessages", () =>
   withUnits({ lookAhead: 5, concurrency: 3 }, async ({ bq, clock, put, finish }) => {
     put("a1", "a2", "a3", "a4");
     const counts = bq.consume({ maxMessages: 3 });
@@ -128,7 +134,7 @@ test("consume() handles the queued deliveries that it has taken", () =>
     assert.equal((await advanceUntilSettled(counts, clock)).handled, 3);
   }));
 
-test("behind a plugin that passes on neither lookAhead nor cumulative, free keys pass and a stop leaves no gap", () =>
+test("lookAhead and cumulative still apply if a plugin's subscription wrapper omits them", () =>
   withUnits({ lookAhead: 5, cumulative: true, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, started, put, finish } = fixture;
     bq.use({
@@ -144,6 +150,8 @@ test("behind a plugin that passes on neither lookAhead nor cumulative, free keys
     const run = bq.run();
     await clock.advance(0);
     assert.deepEqual(started, ["a1", "b1"]);
+
+    // With cumulative acknowledgements, skipping a2 would leave a gap before b1, so a2 still runs.
     void bq.stop();
     for (const name of ["b1", "a1", "a2"]) await finish(name);
     await advanceUntilSettled(run, clock);

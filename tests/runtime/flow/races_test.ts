@@ -1,5 +1,10 @@
 /**
- * The control of the flow where two things meet: a pause and a stop, a limit and an end, a batch and its plugins.
+ * Tests races and interactions among pauses, rate limits, the circuit breaker and batches
+ * (`runtime/flow/`).
+ *
+ * A _probe_ is the trial message of an open circuit. A _pushed_ message comes from a webhook or a
+ * serverless platform, through `consumeFrom`. A _grant_ is a rate limit store's permission to
+ * start.
  *
  * @module
  * @level unit
@@ -20,11 +25,12 @@ import { test } from "../../fixtures/harness.ts";
 import { withFlow } from "./fixture.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-const grant = { taken: 100, left: 100, waitMs: 0 };
+const AMPLE_GRANT = { taken: 100, left: 100, waitMs: 0 };
 
-test("handlers from before and after a pause that end together settle on their own subscriptions", () =>
+test("messages from before and after a pause are each settled on their own subscription, even if they finish together", () =>
   withFlow({ concurrency: 2 }, async ({ bq, clock, put, start }) => {
-    const [both, settled] = [latch(), [] as number[]];
+    const bothHandlers = latch();
+    const settledOnSubscription: number[] = [];
     let subscriptions = 0;
     bq.use({
       name: "counting",
@@ -34,14 +40,14 @@ test("handlers from before and after a pause that end together settle on their o
           maxConcurrentReceives: 1,
           receive: (max, waitMs) => inner.receive(max, waitMs),
           settle(batch) {
-            settled.push(...batch.map(() => number));
+            settledOnSubscription.push(...batch.map(() => number));
             return inner.settle(batch);
           },
           close: (options) => inner.close(options),
         };
       },
     });
-    bq.handle(URN, () => both.opened);
+    bq.handle(URN, () => bothHandlers.opened);
     await put(1);
     await start();
     bq.pause();
@@ -49,12 +55,12 @@ test("handlers from before and after a pause that end together settle on their o
     bq.resume();
     await put(1);
     await clock.advance(0);
-    both.open();
+    bothHandlers.open();
     await clock.advance(0);
-    assert.deepEqual(settled, [2, 1]);
+    assert.deepEqual(settledOnSubscription, [2, 1]);
   }));
 
-test("a receive that answers during a pause has its messages returned before its subscription closes", () => {
+test("a message that arrives during a pause is requeued before its subscription closes", () => {
   const answer = Promise.withResolvers<Delivery[]>();
   const transport = new ScriptedTransport({ receive: () => answer.promise });
   return withClient({ transport }, async ({ bq, clock }) => {
@@ -70,21 +76,25 @@ test("a receive that answers during a pause has its messages returned before its
   });
 });
 
-test("a listener that pauses all queues during a resume of all has the last word", () =>
+test("all queues stay paused if an event listener calls pause() during resume()", () =>
   withFlow({}, async ({ bq, start }) => {
     bq.handle(URN, () => {});
     await start({ queues: ["a", "b"] });
     bq.pause();
-    let again = 1;
+    let hasPausedAgain = false;
     bq.use({
       name: "again",
-      event: ({ type }) => void (type === "resumed" && again-- && bq.pause()),
+      event({ type }) {
+        if (type !== "resumed" || hasPausedAgain) return;
+        hasPausedAgain = true;
+        bq.pause();
+      },
     });
     bq.resume();
     assert.deepEqual(bq.health().queues.map(({ state }) => state), ["paused", "paused"]);
   }));
 
-test("where each return counts, a failed probe waits in the worker until the circuit closes", () => {
+test("on a broker that counts requeues, a failed probe waits in the worker until the circuit closes", () => {
   const policy = { returnCounts: true, retryDelay: { kind: "local" } } as const;
   const transport = new ScriptedTransport({}, { policy });
   const circuitBreaker = { window: 1, openMs: 1_000 };
@@ -92,58 +102,72 @@ test("where each return counts, a failed probe waits in the worker until the cir
   return withClient({ transport, circuitBreaker, retry }, async ({ bq, clock }) => {
     let calls = 0;
     bq.handle(URN, () => {
-      if (++calls <= 2) throw new Error("down");
+      calls++;
+      if (calls <= 2) throw new Error("down");
     });
     for (let i = 0; i < 3; i++) transport.put("shop");
     void bq.run();
     await clock.advance(2_000);
-    assert.deepEqual([calls, transport.settlements], [2, ["retry"]]);
+    // The first message opened the circuit and was retried. The second failed as the probe.
+    assert.equal(calls, 2);
+    assert.deepEqual(transport.settlements, ["retry"]);
     bq.resume();
     await clock.advance(0);
     assert.deepEqual(transport.settlements, ["retry", "ack", "ack"]);
   });
 });
 
-test("where each return counts, no message goes back for a Retry-After", async () => {
-  for (const pauseMs of [1_000, 3_600_000]) {
+for (const pauseMs of [1_000, 3_600_000]) {
+  test(`on a broker that counts requeues, messages stay in the worker through a RateLimitError of ${pauseMs} ms`, async () => {
     const transport = new ScriptedTransport({}, { policy: { returnCounts: true } });
     const concurrency = { perKey: 1, key: (): string => "one" };
     await withClient({ transport, concurrency }, async ({ bq, clock }) => {
       let calls = 0;
       bq.handle(URN, async () => {
         await clock.sleep(10);
-        if (++calls === 1) throw new RateLimitError(pauseMs);
+        calls++;
+        if (calls === 1) throw new RateLimitError(pauseMs);
       });
       for (let i = 0; i < 3; i++) transport.put("shop");
       void bq.run();
       await clock.advance(pauseMs);
-      assert.deepEqual([calls, transport.settlements], [1, []]);
-      await clock.advance(100);
-      assert.deepEqual([calls, transport.settlements], [4, ["ack", "ack", "ack"]]);
-    });
-  }
-});
+      assert.equal(calls, 1);
+      assert.deepEqual(transport.settlements, []);
 
-test("consume() that has received its maximum gives up on a store that stays down", () =>
+      // After the pause, the first message runs again, followed by the other two.
+      await clock.advance(100);
+      assert.equal(calls, 4);
+      assert.deepEqual(transport.settlements, ["ack", "ack", "ack"]);
+    });
+  });
+}
+
+test("consume() that has received maxMessages requeues them and returns if the rate limit store stays down", () =>
   withFlow({}, async ({ bq, clock, put }) => {
     let calls = 0;
     const store = {
-      take: () => calls++ ? Promise.reject(new Error("down")) : Promise.resolve(grant),
+      take() {
+        calls++;
+        return calls === 1 ? Promise.resolve(AMPLE_GRANT) : Promise.reject(new Error("down"));
+      },
     };
     bq.handle(URN, () => {});
     await put("a");
-    const counts = bq.consume({
+    const consuming = bq.consume({
       maxMessages: 1,
       concurrency: { perKey: 1, key: ({ data }) => data.tenant },
       rateLimit: { max: 1, perMs: 1_000, store },
     });
     let returned = 0;
-    void counts.then((all) => returned = all.returned);
+    void consuming.then((counts) => {
+      returned = counts.returned;
+    });
+    // `consume()` waits 30 s for a failed dependency. The rest is a margin.
     await clock.advance(40_000);
     assert.equal(returned, 1);
   }));
 
-test("pushed work does not wait for the limit of a key for longer than maxLocalDelayMs", () => {
+test("a pushed message is returned immediately if its key's rate limit would delay it beyond maxLocalDelayMs", () => {
   const key = (): string => "one";
   const flow = { concurrency: { perKey: 1, key }, rateLimit: { max: 1, perMs: 3_600_000, key } };
   const transport = new ScriptedTransport();
@@ -157,7 +181,7 @@ test("pushed work does not wait for the limit of a key for longer than maxLocalD
   });
 });
 
-test("pushed work counts in the limits of a run on its queue", () =>
+test("a pushed message counts towards the rate limit of a run() on the same queue", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
     const source = new ScriptedTransport();
     let calls = 0;
@@ -171,28 +195,33 @@ test("pushed work counts in the limits of a run on its queue", () =>
     assert.equal(calls, 1);
   }));
 
-test("a grant is not used after it has waited for a request that hangs", () =>
+test("a batch does not use one key's grant after it has waited for another key's request to time out", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
-    let [hangs, calls] = [true, 0];
+    let isKeyBHanging = true;
+    let handled = 0;
     const take = (name: string) =>
-      hangs && name.endsWith("/b") ? hangForever<never>() : Promise.resolve(grant);
-    bq.handleBatch(URN, (items) => void (calls += items.length), { maxSize: 2 });
+      isKeyBHanging && name.endsWith("/b") ? hangForever<never>() : Promise.resolve(AMPLE_GRANT);
+    bq.handleBatch(URN, (items) => {
+      handled += items.length;
+    }, { maxSize: 2 });
     await put("ab");
     await start({
       rateLimit: { max: 1, perMs: 100, key: ({ data }) => data.tenant, store: { take } },
     });
-    hangs = false;
+    isKeyBHanging = false;
+
+    // The request for key b times out after 5 s. By then, the grant for key a is stale.
     await clock.advance(5_000);
-    assert.equal(calls, 0);
+    assert.equal(handled, 0);
     await clock.advance(5_000);
-    assert.equal(calls, 2);
+    assert.equal(handled, 2);
   }));
 
-test("a batch that meets a 429 tells the store of the pause once", () =>
+test("a RateLimitError from a batch calls the store's pause() once, not once per item", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
     const pauses: number[] = [];
     const store = {
-      take: () => Promise.resolve(grant),
+      take: () => Promise.resolve(AMPLE_GRANT),
       pause: (_: string, forMs: number) => Promise.resolve(void pauses.push(forMs)),
     };
     bq.handleBatch(URN, () => Promise.reject(new RateLimitError(5_000)), { maxSize: 5 });
@@ -202,15 +231,17 @@ test("a batch that meets a 429 tells the store of the pause once", () =>
     assert.deepEqual(pauses, [5_000]);
   }));
 
-test("a batch handler that is added while its message waits gets a batch", () =>
+test("a batch handler that is registered while its message waits in the worker gets it as a batch", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
-    const [first, sizes] = [latch(), [] as number[]];
+    const firstHandler = latch();
+    const sizes: number[] = [];
     const transport = bq.transport;
-    bq.handle("urn:first", () => first.opened);
+    bq.handle("urn:first", () => firstHandler.opened);
     bq.use({
       name: "eager",
       subscription: (inner) => ({
         maxConcurrentReceives: 1,
+        // Receives both messages, although the worker has only one slot.
         receive: (_, waitMs) => inner.receive(2, waitMs),
         settle: (batch) => inner.settle(batch),
         close: (options) => inner.close(options),
@@ -221,15 +252,16 @@ test("a batch handler that is added while its message waits gets a batch", () =>
     await start();
     assert.equal((await transport.size!("shop")).inFlight, 2);
     bq.handleBatch(URN, (items) => void sizes.push(items.length));
-    first.open();
+    firstHandler.open();
     await clock.advance(0);
     assert.deepEqual(sizes, [1]);
   }));
 
-test("a late item does not overtake one of its key whose call has met a failed dependency", () =>
+test("an item that misses its batch does not overtake an earlier item of its key that waits for a dependency", () =>
   withFlow({ concurrency: { perKey: 1, key: () => "one" } }, async ({ bq, clock, put, start }) => {
     const calls: string[] = [];
     bq.use(async (ctx, next) => {
+      // A batch waits 1 s for an item in a middleware, so item 1 just misses the call.
       if (calls.length === 0 && (ctx.data as { n: number }).n === 1) await clock.sleep(1_010);
       await next();
     });

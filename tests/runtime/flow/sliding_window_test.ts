@@ -1,5 +1,8 @@
 /**
- * A rate limit holds with very many keys, and with a very high maximum.
+ * Tests `SlidingWindows` (`runtime/flow/sliding_window.ts`) beyond its two size thresholds.
+ *
+ * A _start_ counts against its limit for `perMs`. With over 1,000 keys, idle windows are removed.
+ * With a `max` over 1,000, start times are rounded up to a thousandth of `perMs`.
  *
  * @module
  * @level unit
@@ -9,39 +12,39 @@ import assert from "node:assert/strict";
 import { SlidingWindows } from "../../../runtime/flow/sliding_window.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const ONE = { count: 1, max: 1, perMs: 1_000 };
+const ONE_PER_SECOND = { count: 1, max: 1, perMs: 1_000 };
 
-/** Returns the number of starts that 5,000 keys get. */
-function startsOfMany(windows: SlidingWindows, nowMs: number): number {
-  return Array.from({ length: 5_000 }, (_, key) => windows.take(`${key}`, ONE, nowMs))
+/** Requests one start for each of 5,000 keys, and returns how many are granted. */
+function takeForManyKeys(windows: SlidingWindows, nowMs: number): number {
+  return Array.from({ length: 5_000 }, (_, key) => windows.take(`${key}`, ONE_PER_SECOND, nowMs))
     .filter(({ taken }) => taken > 0).length;
 }
 
-test("each of 5,000 keys keeps its limit to the end of the span", () => {
+test("each of 5,000 keys stays limited until its period is over", () => {
   const windows = new SlidingWindows();
-  assert.deepEqual({
-    first: startsOfMany(windows, 0),
-    within: startsOfMany(windows, 999),
-    after: startsOfMany(windows, 1_000),
-  }, { first: 5_000, within: 0, after: 5_000 });
+  assert.equal(takeForManyKeys(windows, 0), 5_000);
+  assert.equal(takeForManyKeys(windows, 999), 0);
+  assert.equal(takeForManyKeys(windows, 1_000), 5_000);
 });
 
-test("among many keys, one whose oldest start has ended keeps its later starts", () => {
+test("removing idle windows keeps a key whose oldest start has expired but whose newest has not", () => {
   const windows = new SlidingWindows();
-  for (const nowMs of [0, 600]) windows.take("busy", { ...ONE, max: 2 }, nowMs);
-  startsOfMany(windows, 1_100);
-  assert.deepEqual(windows.take("busy", { ...ONE, count: 2, max: 2 }, 1_100), {
+  for (const nowMs of [0, 600]) windows.take("busy", { ...ONE_PER_SECOND, max: 2 }, nowMs);
+  takeForManyKeys(windows, 1_100);
+  // The start at 600 ms counts until 1,600 ms.
+  assert.deepEqual(windows.take("busy", { ...ONE_PER_SECOND, count: 2, max: 2 }, 1_100), {
     taken: 1,
     left: 0,
     waitMs: 500,
   });
 });
 
-test("a maximum above 1,000 frees no start early, and all of them a moment late", () => {
+test("with a max over 1,000, starts expire slightly late, and never early", () => {
   const windows = new SlidingWindows();
   const take = (count: number, nowMs: number) =>
     windows.take("all", { count, max: 2_000, perMs: 10_000 }, nowMs);
   for (const nowMs of [3, 4]) take(1_000, nowMs);
+  // Both times are rounded up to 10 ms, so all 2,000 starts expire at 10,010 ms.
   assert.deepEqual(take(1, 10_002), { taken: 0, left: 0, waitMs: 8 });
   assert.deepEqual(take(3_000, 10_010), { taken: 2_000, left: 0, waitMs: 10_000 });
 });

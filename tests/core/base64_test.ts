@@ -1,5 +1,6 @@
 /**
- * Base64 is read strictly, whether or not the platform has a decoder for bytes.
+ * Tests base64 encoding and strict decoding (`core/base64.ts`). The results must be the same
+ * whether or not the platform has `Uint8Array.fromBase64`.
  *
  * @module
  * @level unit
@@ -10,15 +11,16 @@ import assert from "node:assert/strict";
 import { fromBase64, toBase64Text } from "../../core/base64.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("base64 gives back bytes of every length", () => {
+test("fromBase64() reverses toBase64Text() for every length up to 260 bytes", () => {
   for (let length = 0; length <= 260; length++) {
-    const bytes = Uint8Array.from({ length }, (_, at) => 255 - at);
+    const bytes = Uint8Array.from({ length }, (_, index) => 255 - index);
     assert.deepEqual(fromBase64(toBase64Text(bytes)), bytes);
   }
 });
 
-test("base64 with white space, without padding or in the URL's alphabet is refused", () => {
-  const texts = ["QQ", "QUI", "QQ=", "Q===", "QQ==QQ==", "-_-_", "QUJé"];
+test("fromBase64() returns null for whitespace, wrong padding or a non-standard alphabet", () => {
+  const malformed = ["QQ", "QUI", "QQ=", "Q===", "QQ==QQ==", "-_-_", "QUJé"];
   const spaced = ["    ", "QUI ", "QQ==    ", "Q Q  =\n=", "QQ    ==", "QUJD\r\n\r\n", " QQ  \t=="];
-  assert.deepEqual([...texts, ...spaced].filter((text) => fromBase64(text) !== null), []);
+  const accepted = [...malformed, ...spaced].filter((text) => fromBase64(text) !== null);
+  assert.deepEqual(accepted, []);
 });

@@ -1,5 +1,6 @@
 /**
- * Tests the contract's six blank characters.
+ * Tests `isBlank()` and `trimAscii()` (`core/blank.ts`). A _blank_ is one of the six ASCII
+ * whitespace characters. Other spaces and control characters count as content.
  *
  * @module
  * @level unit
@@ -11,8 +12,8 @@ import fc from "fast-check";
 import { isBlank, trimAscii } from "../../core/blank.ts";
 import { test } from "../fixtures/harness.ts";
 
-const SIX = " \t\n\v\f\r";
-const OTHERS = [
+const BLANKS = " \t\n\v\f\r";
+const NON_BLANKS = [
   "\u00a0",
   "\u0085",
   "\u3000",
@@ -25,26 +26,26 @@ const OTHERS = [
 ];
 
 // Contract: C326.
-test("isBlank() knows six characters and no other space", () => {
-  assert(isBlank(""));
-  assert(isBlank(SIX));
-  for (const blank of SIX) assert(isBlank(blank));
-  for (const other of OTHERS) assert(!isBlank(other), JSON.stringify(other));
-  assert(!isBlank(`${SIX}x${SIX}`));
+test("isBlank() is true only for a string that is empty or consists of ASCII blanks", () => {
+  assert.ok(isBlank(""));
+  assert.ok(isBlank(BLANKS));
+  for (const blank of BLANKS) assert.ok(isBlank(blank), `${JSON.stringify(blank)} is not blank`);
+  for (const other of NON_BLANKS) assert.ok(!isBlank(other), `${encodeURI(other)} is blank`);
+  assert.ok(!isBlank(`${BLANKS}x${BLANKS}`));
 });
 
-test("trimAscii() takes the six characters off both ends and leaves the rest", () => {
-  assert.equal(trimAscii(`${SIX}a ${SIX} b${SIX}`), `a ${SIX} b`);
-  assert.equal(trimAscii(SIX), "");
-  for (const other of OTHERS) assert.equal(trimAscii(` ${other} `), other);
+test("trimAscii() removes blanks from both ends, and no other characters", () => {
+  assert.equal(trimAscii(`${BLANKS}a ${BLANKS} b${BLANKS}`), `a ${BLANKS} b`);
+  assert.equal(trimAscii(BLANKS), "");
+  for (const other of NON_BLANKS) assert.equal(trimAscii(` ${other} `), other);
 });
 
-test("trimAscii() leaves nothing to trim, and isBlank() says when nothing is left", () => {
-  const text = fc.string({ unit: fc.constantFrom(...SIX, ...OTHERS, "a") });
+test("trimAscii() is idempotent, and returns an empty string exactly when isBlank() is true", () => {
+  const text = fc.string({ unit: fc.constantFrom(...BLANKS, ...NON_BLANKS, "a") });
   fc.assert(fc.property(text, (value) => {
     const trimmed = trimAscii(value);
     assert.equal(trimAscii(trimmed), trimmed);
     assert.equal(isBlank(value), trimmed === "");
-    assert(value.includes(trimmed));
+    assert.ok(value.includes(trimmed), `${JSON.stringify(trimmed)} is not part of the input`);
   }));
 });

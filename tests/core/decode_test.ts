@@ -1,5 +1,8 @@
 /**
- * Tests `EnvelopeCodec.decode()`.
+ * Tests `EnvelopeCodec.decode()` and `decodeLenient()` (`core/codec.ts`, `core/fold.ts`).
+ *
+ * A message's URN is in `job`, or in its alias `urn`. The _forbidden_ fields are `timestamp` and,
+ * in `meta`, `max_retries`, `attempts`, `source` and `ts`.
  *
  * @module
  * @level unit
@@ -7,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { bytes } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import type { EnvelopeWarning } from "../../core/envelope.ts";
@@ -15,111 +19,132 @@ import { test } from "../fixtures/harness.ts";
 
 interface Decoded {
   readonly envelope: object;
-  readonly warned: readonly string[];
+  /** Each warning's code and JSON pointer, separated by a space. */
+  readonly warnings: readonly string[];
 }
 
 function decode(body: string | Uint8Array): Decoded {
-  const warned: string[] = [];
+  const warnings: string[] = [];
   const onWarning = ({ code, pointer }: EnvelopeWarning): void =>
-    void warned.push(`${code} ${pointer}`);
-  return { envelope: EnvelopeCodec.decode(body, { onWarning }), warned };
+    void warnings.push(`${code} ${pointer}`);
+  return { envelope: EnvelopeCodec.decode(body, { onWarning }), warnings };
 }
 
-function lenient(body: string | Uint8Array): Decoded {
-  const warned: string[] = [];
+function decodeLenient(body: string | Uint8Array): Decoded {
+  const warnings: string[] = [];
   const onWarning = ({ code, pointer }: EnvelopeWarning): void =>
-    void warned.push(`${code} ${pointer}`);
-  return { envelope: EnvelopeCodec.decodeLenient(body, { onWarning }), warned };
+    void warnings.push(`${code} ${pointer}`);
+  return { envelope: EnvelopeCodec.decodeLenient(body, { onWarning }), warnings };
 }
 
-test("EnvelopeCodec.decode() gives an empty envelope for a value that is not a JSON object", () => {
-  const bodies = [
-    "",
-    " ",
-    "null",
-    "7",
-    '"x"',
-    "[]",
-    "{",
-    '{"job":"u"}x',
-    '\ufeff{"job":"u"}',
-    '{"job":"u","a":NaN}',
-    `{"job":"u","a":${"[".repeat(1000)}${"]".repeat(1000)}}`,
-    Uint8Array.from([0x7b, 0xff, 0x7d]),
-  ];
-  for (const body of bodies) {
-    assert.deepEqual(decode(body), { envelope: {}, warned: [] });
-    assert.deepEqual(lenient(body), { envelope: {}, warned: [] });
-  }
-});
+const UNDECODABLE = [
+  { what: "an empty body", body: "" },
+  { what: "a blank body", body: " " },
+  { what: "null", body: "null" },
+  { what: "a number", body: "7" },
+  { what: "a string", body: '"x"' },
+  { what: "an array", body: "[]" },
+  { what: "an unclosed object", body: "{" },
+  { what: "text after the object", body: '{"job":"u"}x' },
+  { what: "a byte order mark", body: '\ufeff{"job":"u"}' },
+  { what: "a NaN literal", body: '{"job":"u","a":NaN}' },
+  {
+    what: "1,001 levels of nesting",
+    body: `{"job":"u","a":${"[".repeat(1000)}${"]".repeat(1000)}}`,
+  },
+  { what: "invalid UTF-8", body: Uint8Array.from([0x7b, 0xff, 0x7d]) },
+];
 
-test("EnvelopeCodec.decode() throws without an identity, decodeLenient() gives the object", () => {
-  const bodies = [
-    '{"x":1}',
-    "{}",
-    '{"job":""}',
-    '{"job":" \\t"}',
-    '{"job":"","urn":"\\n"}',
-    '{"urn":5}',
-    '{"JOB":"u","Urn":"u"}',
-    '{"urn":["u"],"trace_id":"t"}',
-  ];
-  for (const body of bodies) {
+for (const { what, body } of UNDECODABLE) {
+  test(`EnvelopeCodec.decode() and decodeLenient() return an empty envelope for ${what}`, () => {
+    assert.deepEqual(decode(body), { envelope: {}, warnings: [] });
+    assert.deepEqual(decodeLenient(body), { envelope: {}, warnings: [] });
+  });
+}
+
+const BODIES_WITHOUT_URN = [
+  '{"x":1}',
+  "{}",
+  '{"job":""}',
+  '{"job":" \\t"}',
+  '{"job":"","urn":"\\n"}',
+  '{"urn":5}',
+  '{"JOB":"u","Urn":"u"}',
+  '{"urn":["u"],"trace_id":"t"}',
+];
+
+for (const body of BODIES_WITHOUT_URN) {
+  test(`EnvelopeCodec.decode() throws for ${body}, which has no URN, but decodeLenient() returns it`, () => {
     assert.throws(() => decode(body), { name: "BabelQueueError", code: "invalid_envelope" });
-    const { envelope, warned } = lenient(body);
+    const { envelope, warnings } = decodeLenient(body);
     assert.deepEqual(envelope, JSON.parse(body));
-    assert.deepEqual(warned, []);
+    assert.deepEqual(warnings, []);
     assert.equal(EnvelopeCodec.urn(envelope), "");
-    assert(!EnvelopeCodec.accepts(envelope));
-  }
+    assert.equal(EnvelopeCodec.accepts(envelope), false);
+  });
+}
+
+test("EnvelopeCodec.decode() throws for an object that has only a forbidden field", () => {
   assert.throws(() => decode('{"timestamp":1}'), { code: "invalid_envelope" });
-  assert.deepEqual(lenient('{"job":5}'), { envelope: { job: 5 }, warned: ["jobIgnored /job"] });
 });
 
-// Contract: C328.
-test("EnvelopeCodec.decode() folds urn into job, which stands first", () => {
-  const rows: [string, object, string[]][] = [
-    ['{"urn":"u"}', { job: "u" }, []],
-    ['{"x":1,"urn":"u"}', { job: "u", x: 1 }, []],
-    ['{"job":"","urn":"u"}', { job: "u" }, []],
-    ['{"job":" \\t","urn":"u"}', { job: "u" }, []],
-    ['{"job":"\\u00a0","urn":"u"}', { job: "\u00a0" }, ["urnAlias /urn"]],
-    ['{"job":"j","urn":"u"}', { job: "j" }, ["urnAlias /urn"]],
-    ['{"job":"j","urn":" "}', { job: "j" }, ["urnAlias /urn"]],
-    ['{"job":"j","urn":{}}', { job: "j" }, ["urnAlias /urn"]],
-    ['{"job":5,"urn":"u"}', { job: "u" }, ["jobIgnored /job"]],
-    ['{"job":null,"urn":" u "}', { job: " u " }, ["jobIgnored /job"]],
-    ['{"job":[],"urn":"u"}', { job: "u" }, ["jobIgnored /job"]],
-    ['{"job":" padded ","trace_id":" t "}', { job: " padded ", trace_id: " t " }, []],
-  ];
-  for (const [body, envelope, warned] of rows) {
-    const decoded = decode(body);
-    assert.deepEqual(decoded, { envelope, warned }, body);
-    assert.equal(Object.keys(decoded.envelope)[0], "job");
-  }
+test("EnvelopeCodec.decodeLenient() keeps a job that is not a string, and warns about it", () => {
+  assert.deepEqual(decodeLenient('{"job":5}'), {
+    envelope: { job: 5 },
+    warnings: ["jobIgnored /job"],
+  });
 });
+
+const ALIAS_CASES = [
+  { body: '{"urn":"u"}', envelope: { job: "u" }, warnings: [] },
+  { body: '{"x":1,"urn":"u"}', envelope: { job: "u", x: 1 }, warnings: [] },
+  { body: '{"job":"","urn":"u"}', envelope: { job: "u" }, warnings: [] },
+  { body: '{"job":" \\t","urn":"u"}', envelope: { job: "u" }, warnings: [] },
+  { body: '{"job":"\\u00a0","urn":"u"}', envelope: { job: "\u00a0" }, warnings: ["urnAlias /urn"] },
+  { body: '{"job":"j","urn":"u"}', envelope: { job: "j" }, warnings: ["urnAlias /urn"] },
+  { body: '{"job":"j","urn":" "}', envelope: { job: "j" }, warnings: ["urnAlias /urn"] },
+  { body: '{"job":"j","urn":{}}', envelope: { job: "j" }, warnings: ["urnAlias /urn"] },
+  { body: '{"job":5,"urn":"u"}', envelope: { job: "u" }, warnings: ["jobIgnored /job"] },
+  { body: '{"job":null,"urn":" u "}', envelope: { job: " u " }, warnings: ["jobIgnored /job"] },
+  { body: '{"job":[],"urn":"u"}', envelope: { job: "u" }, warnings: ["jobIgnored /job"] },
+  {
+    body: '{"job":" padded ","trace_id":" t "}',
+    envelope: { job: " padded ", trace_id: " t " },
+    warnings: [],
+  },
+];
+
+for (const { body, envelope, warnings } of ALIAS_CASES) {
+  // Contract: C328.
+  test(`EnvelopeCodec.decode() of ${body} has the URN in job, as the first field, and no urn`, () => {
+    const decoded = decode(body);
+    assert.deepEqual(decoded, { envelope, warnings });
+    assert.equal(Object.keys(decoded.envelope)[0], "job");
+  });
+}
 
 // Contract: C33.
-test("EnvelopeCodec.decode() removes forbidden members, each with a warning", () => {
+test("EnvelopeCodec.decode() removes forbidden fields, each with a warning", () => {
   const body = '{"job":"u","timestamp":null,"meta":{"ts":1,"id":"x","source":{},"attempts":2,' +
     '"max_retries":3,"TS":4},"data":{"timestamp":1,"meta":{"ts":1}}}';
-  const { envelope, warned } = decode(body);
+  const { envelope, warnings } = decode(body);
   assert.deepEqual(envelope, {
     job: "u",
     meta: { id: "x", TS: 4 },
     data: { timestamp: 1, meta: { ts: 1 } },
   });
-  assert.deepEqual([...warned].sort(), [
+  assert.deepEqual([...warnings].sort(), [
     "forbiddenKey /meta/attempts",
     "forbiddenKey /meta/max_retries",
     "forbiddenKey /meta/source",
     "forbiddenKey /meta/ts",
     "forbiddenKey /timestamp",
   ]);
+  // `encode()` would throw if a forbidden field remained.
   assert.equal(typeof EnvelopeCodec.encode({ ...envelope }), "string");
 });
 
-test("EnvelopeCodec.decode() keeps unknown members, whatever their names", () => {
+test("EnvelopeCodec.decode() keeps unknown fields, whatever their names", () => {
   const body = '{"x":[1],"job":"u","__proto__":{"a":1},"constructor":null,"meta":{"__proto__":2,' +
     '"ext":{"b":[]}},"urn":"gone"}';
   const { envelope } = decode(body);
@@ -132,20 +157,20 @@ test("EnvelopeCodec.decode() keeps unknown members, whatever their names", () =>
   );
 });
 
-test("EnvelopeCodec.decode() does not mind a wrongly typed member", () => {
+test("EnvelopeCodec.decode() returns wrongly typed fields unchanged, without a warning", () => {
   const body = '{"job":"u","trace_id":7,"data":[],"meta":"m","attempts":1.5}';
-  assert.deepEqual(decode(body), { envelope: JSON.parse(body), warned: [] });
+  assert.deepEqual(decode(body), { envelope: JSON.parse(body), warnings: [] });
 });
 
 // Contract: C4, C37.
-test("EnvelopeCodec.decode() takes bytes, white space, any order and the last of repeated members", () => {
+test("EnvelopeCodec.decode() accepts bytes, whitespace and any order, and keeps a repeated field's last value", () => {
   const body = ' { "attempts" : 2 , "job":"a","data":{"a":1},\n"job":"u","data":{"b":1} } ';
   const envelope = { attempts: 2, job: "u", data: { b: 1 } };
   assert.deepEqual(decode(body).envelope, envelope);
   assert.deepEqual(decode(bytes(body)).envelope, envelope);
 });
 
-test("EnvelopeCodec.decode() gives long integers as bigint when asked to", () => {
+test("EnvelopeCodec.decode() returns integers beyond 2^53 in data as bigint only with the bigint option", () => {
   const body = '{"job":"u","data":{"n":12345678901234567890,"m":7},"x":12345678901234567890}';
   assert.deepEqual(EnvelopeCodec.decode(body, { bigint: true }), {
     job: "u",
@@ -158,32 +183,36 @@ test("EnvelopeCodec.decode() gives long integers as bigint when asked to", () =>
   );
 });
 
-test("EnvelopeCodec.decode() rounds nothing where a member has a wrong type", () => {
+test("EnvelopeCodec.decode() with bigint keeps data exact even if another field has the wrong type", () => {
   const data = '"data":{"n":12345678901234567890,"list":[-9007199254740993]}';
   const exact = { n: 12345678901234567890n, list: [-9007199254740993n] };
-  const rest = [
+  const invalidFields = [
     '"attempts":"3"',
     '"trace_id":7',
     '"meta":[]',
     '"dead_letter":1',
     '"meta":{"created_at":9223372036854775808}',
   ];
-  for (const member of rest) {
-    const body = `{"job":"u",${data},${member}}`;
-    const { status, data: read } = readEnvelope(body, { bigint: true }).validate();
-    assert.deepEqual([status, read], ["poison", exact], member);
+  for (const field of invalidFields) {
+    const body = `{"job":"u",${data},${field}}`;
+    const { status, data: validatedData } = readEnvelope(body, { bigint: true }).validate();
+    assert.equal(status, "poison", `a body with ${field} is ${status}`);
+    assert.deepEqual(validatedData, exact, field);
     for (const decode of [EnvelopeCodec.decode, EnvelopeCodec.decodeLenient]) {
-      assert.deepEqual(decode(body, { bigint: true })["data"], exact, member);
+      assert.deepEqual(decode(body, { bigint: true })["data"], exact, field);
     }
   }
-  const list = '{"job":"u","data":[12345678901234567890,1e400]}';
-  assert.deepEqual(EnvelopeCodec.decode(list, { bigint: true })["data"], [
+});
+
+test("EnvelopeCodec.decode() with bigint keeps integers exact even if data is an array", () => {
+  const listBody = '{"job":"u","data":[12345678901234567890,1e400]}';
+  assert.deepEqual(EnvelopeCodec.decode(listBody, { bigint: true })["data"], [
     12345678901234567890n,
     Infinity,
   ]);
 });
 
-test("EnvelopeCodec.decode() and make() agree", () => {
+test("an envelope from EnvelopeCodec.make() is unchanged after encode() and decode()", () => {
   const made = EnvelopeCodec.make("urn:babel:shop:paid", { id: 7 }, {
     queue: "shop",
     meta: { ext: { acme: [1, { a: null }] } },
@@ -193,22 +222,24 @@ test("EnvelopeCodec.decode() and make() agree", () => {
   assert.equal(EnvelopeCodec.encode(EnvelopeCodec.decode(text)), text);
 });
 
-test("a value that is neither bytes nor a string reads as an empty body", () => {
-  for (const odd of [undefined, null, 5, 5n, Symbol("5"), {}, [], () => {}, new Date(0)]) {
-    const reading = readEnvelope(odd as never);
-    assert.deepEqual([reading.urn, reading.attempts, reading.metaQueue], ["", null, null]);
+for (const value of [undefined, null, 5, 5n, Symbol("5"), {}, [], () => {}, new Date(0)]) {
+  test(`readEnvelope() treats ${inspect(value)}, which is not bytes or text, as an empty body`, () => {
+    const reading = readEnvelope(value as never);
+    assert.equal(reading.urn, "");
+    assert.equal(reading.attempts, null);
+    assert.equal(reading.metaQueue, null);
     assert.equal(reading.validate().status, "poison");
     assert.deepEqual(reading.validate().envelope(), {});
-  }
-});
+  });
+}
 
-test("EnvelopeCodec.decodeLenient() passes on what onWarning throws", () => {
-  const wrong = new Error("the log is full");
+test("EnvelopeCodec.decodeLenient() propagates an error thrown by onWarning", () => {
+  const listenerError = new Error("the log is full");
   const onWarning = (): never => {
-    throw wrong;
+    throw listenerError;
   };
   assert.throws(
     () => EnvelopeCodec.decodeLenient('{"job":"u","timestamp":1}', { onWarning }),
-    (error) => error === wrong,
+    (error) => error === listenerError,
   );
 });

@@ -1,20 +1,23 @@
 /**
- * Bodies that try to mislead a reader: look-alikes inside `data`, repeated members, escaped names,
- * odd values, white space, other orders.
+ * Generates message bodies for property tests of the codec (`core/`). They are meant to mislead a
+ * reader, with envelope-like text inside `data`, repeated fields, escaped names, unusual values,
+ * whitespace and unusual field orders.
+ *
+ * A _canonical_ body is laid out exactly as the encoder writes it.
  *
  * @module
  */
 
 import fc from "fast-check";
 
-/** A canonical body. */
+/** Returns one canonical body. `data` and `attempts` are inserted as text, without any check. */
 export function canonicalBodies(data = '{"id":7,"tags":[]}', attempts = "0"): string {
   return `{"job":"urn:babel:shop:paid","trace_id":"11111111-2222-4333-8444-555555555555",` +
     `"data":${data},"meta":{"id":"aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee","queue":"shop",` +
     `"lang":"go","schema_version":1,"created_at":1760000000123},"attempts":${attempts}}`;
 }
 
-const NAMES = [
+const ROOT_NAMES = [
   "job",
   "urn",
   "trace_id",
@@ -52,7 +55,8 @@ const META_NAMES = [
   "t\\u0073",
 ];
 
-const SCALARS = [
+/** Field values, as JSON text. */
+const LITERALS = [
   '"urn:babel:shop:paid"',
   '"u"',
   '""',
@@ -102,51 +106,61 @@ const SCALARS = [
 ];
 
 const space = fc.constantFrom("", "", "", "", " ", "\n", "\t\r\n ");
-const scalar = fc.constantFrom(...SCALARS);
+const literal = fc.constantFrom(...LITERALS);
 
-function object(
+/** Generates the text of an object with up to `maxLength` fields, whose names may repeat. */
+function objectText(
   names: readonly string[],
   value: fc.Arbitrary<string>,
   maxLength: number,
 ): fc.Arbitrary<string> {
   const member = fc.tuple(space, fc.constantFrom(...names), space, space, value, space)
-    .map(([a, name, b, c, inner, d]) => `${a}"${name}"${b}:${c}${inner}${d}`);
+    .map(([beforeName, name, beforeColon, afterColon, json, afterValue]) =>
+      `${beforeName}"${name}"${beforeColon}:${afterColon}${json}${afterValue}`
+    );
   return fc.array(member, { maxLength }).map((members) => `{${members.join(",")}}`);
 }
 
-const inner = fc.oneof(
-  scalar,
-  scalar,
-  object(META_NAMES, scalar, 5),
-  object(NAMES, scalar, 3),
-  fc.array(scalar, { maxLength: 4 }).map((items) => `[${items.join(",")}]`),
+const fieldValue = fc.oneof(
+  literal,
+  literal,
+  objectText(META_NAMES, literal, 5),
+  objectText(ROOT_NAMES, literal, 3),
+  fc.array(literal, { maxLength: 4 }).map((items) => `[${items.join(",")}]`),
 );
 
-/** Any object. */
-export const anyObject: fc.Arbitrary<string> = fc.tuple(space, object(NAMES, inner, 8), space)
+/** A JSON object with random fields, which need not be a valid envelope. */
+export const anyObject: fc.Arbitrary<string> = fc.tuple(
+  space,
+  objectText(ROOT_NAMES, fieldValue, 8),
+  space,
+)
   .map((parts) => parts.join(""));
 
-/** A canonical body with something between `data` and `meta`, or something odd as `data`. */
+/** A canonical body, but it may have extra fields after `data`, or unusual values. */
 export const nearlyCanonicalBodies: fc.Arbitrary<string> = fc.tuple(
-  fc.oneof(object(NAMES, inner, 4), scalar),
-  fc.array(fc.tuple(fc.constantFrom(...NAMES), inner), { maxLength: 2 }),
+  fc.oneof(objectText(ROOT_NAMES, fieldValue, 4), literal),
+  fc.array(fc.tuple(fc.constantFrom(...ROOT_NAMES), fieldValue), { maxLength: 2 }),
   fc.constantFrom("0", "1", "-3", "1.0", "12345678901234567", '"1"', "null"),
-).map(([data, hidden, attempts]) =>
-  canonicalBodies(data + hidden.map(([name, value]) => `,"${name}":${value}`).join(""), attempts)
+).map(([data, extraFields, attempts]) =>
+  canonicalBodies(
+    data + extraFields.map(([name, value]) => `,"${name}":${value}`).join(""),
+    attempts,
+  )
 );
 
-/** A body that is usually no JSON: cut off, or with one byte changed. */
+/** A body that is usually not JSON, because it is truncated or one character is changed. */
 export const damagedBodies: fc.Arbitrary<string> = fc.tuple(
   fc.oneof(nearlyCanonicalBodies, anyObject),
   fc.nat(),
   fc.constantFrom("", "{", "}", '"', "\\", ",", ":", "[", "0", "\u0001", " ", "e"),
   fc.boolean(),
-).map(([text, place, put, cut]) => {
-  const at = place % (text.length + 1);
-  return text.slice(0, at) + put + (cut ? "" : text.slice(at + 1));
+).map(([text, position, replacement, isTruncated]) => {
+  const at = position % (text.length + 1);
+  return text.slice(0, at) + replacement + (isTruncated ? "" : text.slice(at + 1));
 });
 
-/** Any of them. */
+/** A body from any of the generators above. */
 export const documents: fc.Arbitrary<string> = fc.oneof(
   anyObject,
   nearlyCanonicalBodies,
@@ -154,9 +168,15 @@ export const documents: fc.Arbitrary<string> = fc.oneof(
   damagedBodies,
 );
 
-/** A compact body that is accepted, its members in any order, with odd literals wherever they may stand. */
+/** A valid, compact body with shuffled fields, and unusual literals wherever they are allowed. */
 export const acceptedBodies: fc.Arbitrary<{ readonly body: string; readonly attempts: number }> = fc
-  .tuple(fc.nat({ max: 1000 }), scalar, scalar, scalar, fc.constantFrom("1e-400", "1.0", "-0", "7"))
+  .tuple(
+    fc.nat({ max: 1000 }),
+    literal,
+    literal,
+    literal,
+    fc.constantFrom("1e-400", "1.0", "-0", "7"),
+  )
   .chain(([attempts, unknown, extension, label, number]) => {
     const text = JSON.stringify(label);
     const members = [

@@ -1,5 +1,9 @@
 /**
- * Tests the encoding of envelopes.
+ * Tests the two encoders: `EnvelopeCodec.encode()` (`core/codec.ts`), which serializes an envelope
+ * object, and `encodeNew()` (`core/encode.ts`), which writes a new message's text directly.
+ *
+ * An _extension_ is a field that the application adds to `meta`. A _forbidden_ field, such as
+ * `timestamp`, must never be written. Errors locate a field by its JSON pointer.
  *
  * @module
  * @level unit
@@ -7,6 +11,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import fc from "fast-check";
 import { text } from "../fixtures/bytes.ts";
 import { EnvelopeCodec } from "../../core/codec.ts";
@@ -15,15 +20,19 @@ import type { Envelope } from "../../core/envelope.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 
-function counter(): () => string {
+function sequentialIds(): () => string {
   let next = 0;
   return () => `id-${++next}`;
 }
 
+function assertContains(json: string, part: string): void {
+  assert.ok(json.includes(part), `expected ${part} in ${json}`);
+}
+
 // Contract: C1, C2, C12–C14, C323.
-test("EnvelopeCodec.encode() is compact and escapes only what JSON demands", () => {
+test("EnvelopeCodec.encode() writes compact JSON, and escapes only what JSON requires", () => {
   const text = 'a/b<>&\u2028\u00e9\u{1f600}\u007f\u0001"\\\n';
-  const envelope = EnvelopeCodec.make("u", { text }, { now: 1, newId: counter() });
+  const envelope = EnvelopeCodec.make("u", { text }, { now: 1, newId: sequentialIds() });
   assert.equal(
     EnvelopeCodec.encode(envelope),
     '{"job":"u","trace_id":"id-1","data":{"text":"a/b<>&\u2028\u00e9\u{1f600}\u007f\\u0001' +
@@ -36,9 +45,10 @@ test("EnvelopeCodec.encode() is compact and escapes only what JSON demands", () 
 test("EnvelopeCodec.encode() writes numbers as JavaScript does, and bigints as literals", () => {
   const data = { a: 1.0, b: 1e21, c: 1e-7, d: -0, e: 12345678901234567890n, f: -5n, g: null };
   const text = EnvelopeCodec.encode(EnvelopeCodec.make("u", data));
-  assert(text.includes(
+  assertContains(
+    text,
     '"data":{"a":1,"b":1e+21,"c":1e-7,"d":0,"e":12345678901234567890,"f":-5,"g":null}',
-  ));
+  );
   const read = readEnvelope(text, { bigint: true }).validate();
   assert.deepEqual(read.data, {
     a: 1,
@@ -52,20 +62,20 @@ test("EnvelopeCodec.encode() writes numbers as JavaScript does, and bigints as l
 });
 
 // Contract: C17.
-test("EnvelopeCodec.encode() drops members that JSON has no value for", () => {
+test("EnvelopeCodec.encode() omits fields whose value is undefined, a function or a symbol", () => {
   const data = { a: undefined, b: () => {}, c: Symbol("s"), d: 1, e: [null] };
   const text = EnvelopeCodec.encode(EnvelopeCodec.make("u", data));
-  assert(text.includes('"data":{"d":1,"e":[null]}'));
+  assertContains(text, '"data":{"d":1,"e":[null]}');
 });
 
 // Contract: C19.
 test("EnvelopeCodec.encode() writes empty data as {}", () => {
-  assert(EnvelopeCodec.encode(EnvelopeCodec.make("u", {})).includes('"data":{},'));
+  assertContains(EnvelopeCodec.encode(EnvelopeCodec.make("u", {})), '"data":{},');
 });
 
-test("EnvelopeCodec.encode() refuses forbidden members in a fixed order", () => {
+test("EnvelopeCodec.encode() throws for the first forbidden field, in a fixed order", () => {
   const base = EnvelopeCodec.make("u", {});
-  const all = {
+  const envelope: { [field: string]: unknown; meta: Record<string, unknown> } = {
     ...base,
     urn: "u",
     timestamp: 1,
@@ -79,52 +89,57 @@ test("EnvelopeCodec.encode() refuses forbidden members in a fixed order", () => 
     "/meta/ts",
     "/urn",
   ];
-  const left: { [member: string]: unknown; meta: Record<string, unknown> } = all;
+  // Remove each field after it is reported, to reveal the next.
   for (const pointer of order) {
-    assert.throws(() => EnvelopeCodec.encode(left), {
+    assert.throws(() => EnvelopeCodec.encode(envelope), {
       name: "EnvelopeKeyError",
       code: "envelope_key",
       pointer,
     });
     const [, outer = "", inner] = pointer.split("/");
-    if (inner === undefined) delete left[outer];
-    else delete left.meta[inner];
+    if (inner === undefined) delete envelope[outer];
+    else delete envelope.meta[inner];
   }
-  assert.equal(typeof EnvelopeCodec.encode(left), "string");
+  assert.equal(typeof EnvelopeCodec.encode(envelope), "string");
 });
 
 // Contract: C17.
-test("EnvelopeCodec.encode() refuses what JSON would lose, at any position", () => {
+test("EnvelopeCodec.encode() throws for a non-finite number in any field, and names its path", () => {
   const base = EnvelopeCodec.make("u", {});
-  const envelopes: [object, string][] = [
-    [{ ...base, x: [Number.NaN] }, "/x/0"],
-    [{ ...base, data: { n: Infinity } }, "/data/n"],
-    [{ ...base, meta: { ...base.meta, ext: { n: Number.NaN } } }, "/meta/ext/n"],
+  const cases = [
+    { envelope: { ...base, x: [Number.NaN] }, pointer: "/x/0" },
+    { envelope: { ...base, data: { n: Infinity } }, pointer: "/data/n" },
+    {
+      envelope: { ...base, meta: { ...base.meta, ext: { n: Number.NaN } } },
+      pointer: "/meta/ext/n",
+    },
   ];
-  for (const [envelope, pointer] of envelopes) {
-    assert.throws(() => EnvelopeCodec.encode(envelope as typeof base), (error: Error) => {
-      assert(error.message.startsWith(`Cannot encode ${pointer}: `), error.message);
+  for (const { envelope, pointer } of cases) {
+    assert.throws(() => EnvelopeCodec.encode(envelope), (error: Error) => {
+      assert.ok(error.message.startsWith(`Cannot encode ${pointer}: `), error.message);
       return true;
-    });
-  }
-  for (const none of [null, undefined, [], "x"]) {
-    assert.throws(() => EnvelopeCodec.encode(none as unknown as typeof base), {
-      code: "invalid_envelope",
-    });
+    }, pointer);
   }
 });
 
-test("EnvelopeCodec.encode() takes the same object twice, and looks at no prototype", () => {
+for (const value of [null, undefined, [], "x"]) {
+  test(`EnvelopeCodec.encode() throws invalid_envelope if the envelope is ${inspect(value)}`, () => {
+    assert.throws(() => EnvelopeCodec.encode(value as never), { code: "invalid_envelope" });
+  });
+}
+
+test("EnvelopeCodec.encode() allows repeated references, and ignores inherited forbidden fields", () => {
   const shared = { a: [null] };
   const data = { x: shared, y: [shared, shared], n: 12345678901234567890n };
   const made = EnvelopeCodec.make("u", data);
   const text = EnvelopeCodec.encode(Object.assign(Object.create({ timestamp: 1, urn: "x" }), made));
-  assert(
-    text.includes('{"x":{"a":[null]},"y":[{"a":[null]},{"a":[null]}],"n":12345678901234567890}'),
+  assertContains(
+    text,
+    '{"x":{"a":[null]},"y":[{"a":[null]},{"a":[null]}],"n":12345678901234567890}',
   );
 });
 
-test("EnvelopeCodec.encode() passes on what a getter or toJSON throws, as the cause", () => {
+test("EnvelopeCodec.encode() throws invalid_data, with the cause, if a getter or toJSON throws", () => {
   const cause = new Error("from toJSON");
   const data = {
     toJSON(): never {
@@ -138,26 +153,26 @@ test("EnvelopeCodec.encode() passes on what a getter or toJSON throws, as the ca
   });
 });
 
-test("EnvelopeCodec.encode() refuses a forbidden member that only toJSON adds", () => {
+test("EnvelopeCodec.encode() refuses a forbidden field that only toJSON adds", () => {
   const { meta, ...base } = EnvelopeCodec.make("u", {});
-  const rows: [object, string][] = [
-    [{ toJSON: () => ({ ...base, meta, timestamp: 1 }) }, "/timestamp"],
-    [{ toJSON: () => ({ ...base, meta, urn: "u" }) }, "/urn"],
-    [{ ...base, meta: { toJSON: () => ({ ...meta, ts: 1 }) } }, "/meta/ts"],
-    [
-      { toJSON: () => ({ ...base, meta: { toJSON: () => ({ ...meta, source: 1 }) } }) },
-      "/meta/source",
-    ],
-    [
-      new class {
+  const cases: { envelope: object; pointer: string }[] = [
+    { envelope: { toJSON: () => ({ ...base, meta, timestamp: 1 }) }, pointer: "/timestamp" },
+    { envelope: { toJSON: () => ({ ...base, meta, urn: "u" }) }, pointer: "/urn" },
+    { envelope: { ...base, meta: { toJSON: () => ({ ...meta, ts: 1 }) } }, pointer: "/meta/ts" },
+    {
+      envelope: { toJSON: () => ({ ...base, meta: { toJSON: () => ({ ...meta, source: 1 }) } }) },
+      pointer: "/meta/source",
+    },
+    {
+      envelope: new class {
         toJSON(): object {
           return { ...base, meta: { ...meta, max_retries: 1 } };
         }
       }(),
-      "/meta/max_retries",
-    ],
+      pointer: "/meta/max_retries",
+    },
   ];
-  for (const [envelope, pointer] of rows) {
+  for (const { envelope, pointer } of cases) {
     assert.throws(() => EnvelopeCodec.encode(envelope as typeof base), {
       name: "EnvelopeKeyError",
       pointer,
@@ -165,44 +180,56 @@ test("EnvelopeCodec.encode() refuses a forbidden member that only toJSON adds", 
   }
 });
 
-test("EnvelopeCodec.encode() writes what toJSON gives, asked once as by JSON.stringify", () => {
+test("EnvelopeCodec.encode() calls meta.toJSON once, and writes its result", () => {
   const made = EnvelopeCodec.make("u", {});
-  let asked = 0;
+  let toJsonCalls = 0;
   const meta = {
     ts: "never written",
     toJSON(key: string): object {
-      asked++;
+      toJsonCalls++;
       assert.equal(key, "meta");
       return made.meta;
     },
   };
   assert.equal(EnvelopeCodec.encode({ ...made, meta }), EnvelopeCodec.encode(made));
-  assert.equal(asked, 1);
-  const twice = { toJSON: () => ({ ...made, toJSON: () => ({ timestamp: 1 }) }) };
-  assert.equal(JSON.stringify(twice), EnvelopeCodec.encode(made));
-  assert.equal(EnvelopeCodec.encode(twice), EnvelopeCodec.encode(made));
-  assert.equal(EnvelopeCodec.encode({ ...made, toJSON: "a text" }).includes('"a text"'), true);
-  for (const nothing of [undefined, null, 7, []]) {
-    assert.throws(() => EnvelopeCodec.encode({ toJSON: () => nothing }), {
-      code: "invalid_envelope",
-    });
-  }
+  assert.equal(toJsonCalls, 1);
 });
 
-test("EnvelopeCodec.encodeBytes() is encode() in UTF-8", () => {
+test("EnvelopeCodec.encode() ignores a toJSON on the result of toJSON, as JSON.stringify does", () => {
+  const made = EnvelopeCodec.make("u", {});
+  const nestedToJson = { toJSON: () => ({ ...made, toJSON: () => ({ timestamp: 1 }) }) };
+  assert.equal(JSON.stringify(nestedToJson), EnvelopeCodec.encode(made));
+  assert.equal(EnvelopeCodec.encode(nestedToJson), EnvelopeCodec.encode(made));
+});
+
+test("EnvelopeCodec.encode() writes a toJSON that is not a function as an ordinary field", () => {
+  const made = EnvelopeCodec.make("u", {});
+  assertContains(EnvelopeCodec.encode({ ...made, toJSON: "a text" }), '"a text"');
+});
+
+for (const result of [undefined, null, 7, []]) {
+  test(`EnvelopeCodec.encode() throws if the envelope's toJSON returns ${inspect(result)}`, () => {
+    assert.throws(() => EnvelopeCodec.encode({ toJSON: () => result }), {
+      code: "invalid_envelope",
+    });
+  });
+}
+
+test("EnvelopeCodec.encodeBytes() returns the result of encode() as UTF-8", () => {
   const envelope = EnvelopeCodec.make("u", { text: "\u00e9\u{1f600}" });
   assert.equal(text(EnvelopeCodec.encodeBytes(envelope)), EnvelopeCodec.encode(envelope));
 });
 
 test("encodeNew() writes the bytes that make() and encode() write", () => {
   const anyText = fc.string({ unit: "binary", minLength: 1 });
-  // A name like "1" stands before all others in an object of JavaScript.
-  const number = fc.nat({ max: 4_294_967_294 }).map(String);
-  const key = fc.oneof({ weight: 4, arbitrary: fc.string() }, number);
+  // A JavaScript object lists integer keys, up to 2^32-2, before all other keys.
+  const integerKey = fc.nat({ max: 4_294_967_294 }).map(String);
+  const key = fc.oneof({ weight: 4, arbitrary: fc.string() }, integerKey);
   const data = fc.dictionary(key, fc.jsonValue());
+  // The minimum length avoids short reserved names, such as `id` and `ts`.
   const meta = fc.option(
     fc.dictionary(
-      fc.oneof({ weight: 4, arbitrary: fc.string({ minLength: 12 }) }, number),
+      fc.oneof({ weight: 4, arbitrary: fc.string({ minLength: 12 }) }, integerKey),
       fc.jsonValue(),
     ),
     { nil: undefined },
@@ -212,67 +239,74 @@ test("encodeNew() writes the bytes that make() and encode() write", () => {
     fc.property(anyText, anyText, data, meta, traceId, (name, queue, payload, extension, trace) => {
       const urn = `u${name}`;
       const options = { queue, traceId: trace, meta: extension };
-      const made = EnvelopeCodec.make(urn, payload, { ...options, now: 5, newId: counter() });
-      const coded = encodeNew(urn, payload, { ...options, nowMs: 5, newId: counter() });
-      assert.equal(coded.text, inOrder(made, extension));
-      assert.equal(text(coded.body), coded.text);
-      assert.equal(coded.id, made.meta.id);
-      assert.equal(coded.traceId, made.trace_id);
+      const made = EnvelopeCodec.make(urn, payload, { ...options, now: 5, newId: sequentialIds() });
+      const encoded = encodeNew(urn, payload, { ...options, nowMs: 5, newId: sequentialIds() });
+      assert.equal(encoded.text, encodeWithCoreMetaFirst(made, extension));
+      assert.equal(text(encoded.body), encoded.text);
+      assert.equal(encoded.id, made.meta.id);
+      assert.equal(encoded.traceId, made.trace_id);
     }),
   );
 });
 
-/** Returns the output of encode(), with extensions like "1" behind the core members of `meta`. */
-function inOrder(made: Envelope, extension: object | undefined): string {
+/** Like `encode()`, but moves extensions with integer names after the core fields of `meta`. */
+function encodeWithCoreMetaFirst(made: Envelope, extension: object | undefined): string {
   const text = EnvelopeCodec.encode(made);
-  const numbers = Object.entries(extension ?? {}).filter(([name]) =>
-    String(Number(name) >>> 0) === name
-  )
+  const integerFields = Object.entries(extension ?? {})
+    .filter(([name]) => String(Number(name) >>> 0) === name)
     .map(([name, value]) => `${JSON.stringify(name)}:${JSON.stringify(value)},`).join("");
-  const core = '"created_at":5';
-  const at = text.lastIndexOf(`"meta":{${numbers}"id":`) + '"meta":{'.length;
-  if (numbers === "") return text;
-  assert.ok(at > '"meta":{'.length, text);
-  const moved = text.slice(0, at) + text.slice(at + numbers.length);
-  const end = moved.indexOf(core, at) + core.length;
-  return `${moved.slice(0, end)},${numbers.slice(0, -1)}${moved.slice(end)}`;
+  if (integerFields === "") return text;
+
+  const metaStart = text.lastIndexOf(`"meta":{${integerFields}"id":`) + '"meta":{'.length;
+  assert.ok(metaStart > '"meta":{'.length, `meta does not start with its integer keys: ${text}`);
+  const rest = text.slice(0, metaStart) + text.slice(metaStart + integerFields.length);
+  const lastCoreField = '"created_at":5';
+  const coreEnd = rest.indexOf(lastCoreField, metaStart) + lastCoreField.length;
+  return `${rest.slice(0, coreEnd)},${integerFields.slice(0, -1)}${rest.slice(coreEnd)}`;
 }
 
-test("encodeNew() writes extensions behind the core members, whatever their names", () => {
-  const options = { queue: "q", nowMs: 5, newId: counter(), meta: { z: 0, 1: 2 } };
+test("encodeNew() writes even an extension with an integer name after the core fields of meta", () => {
+  const options = { queue: "q", nowMs: 5, newId: sequentialIds(), meta: { z: 0, 1: 2 } };
   const { text } = encodeNew("u", {}, options);
   assert.ok(text.endsWith('"created_at":5,"1":2,"z":0},"attempts":0}'), text);
   const { meta } = options;
-  const made = EnvelopeCodec.make("u", {}, { queue: "q", now: 5, newId: counter(), meta });
+  const made = EnvelopeCodec.make("u", {}, { queue: "q", now: 5, newId: sequentialIds(), meta });
   assert.deepEqual(EnvelopeCodec.decode(text), made);
-  assert.ok(EnvelopeCodec.encode(made).includes('"meta":{"1":2,"id":'));
+  assertContains(EnvelopeCodec.encode(made), '"meta":{"1":2,"id":');
 });
 
-test("encodeNew() mints its own ids and is read as canonical", () => {
+test("encodeNew() generates new ids and normalizes its inputs, and its body validates as canonical", () => {
   const first = encodeNew(" urn:babel:shop:paid", { id: 7 }, { queue: "shop", nowMs: 5.5 });
   const second = encodeNew("urn:babel:shop:paid", null, { queue: "", nowMs: 5 });
   assert.notEqual(first.id, second.id);
   assert.notEqual(first.traceId, second.traceId);
   const reading = readEnvelope(first.body);
-  assert.deepEqual([reading.urn, reading.messageId, reading.traceId, reading.metaQueue], [
-    "urn:babel:shop:paid",
-    first.id,
-    first.traceId,
-    "shop",
-  ]);
-  assert(reading.validate().canonical);
+  assert.equal(reading.urn, "urn:babel:shop:paid");
+  assert.equal(reading.messageId, first.id);
+  assert.equal(reading.traceId, first.traceId);
+  assert.equal(reading.metaQueue, "shop");
+  assert.ok(reading.validate().canonical, `not canonical: ${first.text}`);
   assert.equal(readEnvelope(second.body).metaQueue, "default");
   assert.deepEqual(readEnvelope(second.body).validate().data, {});
 });
 
-test("encodeNew() writes the same with what it remembers, whatever came before", () => {
+test("encodeNew() behaves the same with an EncodeMemo as without, as the URN and queue change", () => {
   const memo = new EncodeMemo();
-  const rows = [["a", "q"], ["a", "q"], ["b", "q"], ["a", "r"], ["a", ""], ["b", "r"]] as const;
-  for (const [urn, queue] of rows) {
-    const plain = { queue, nowMs: 1, newId: () => "id" };
-    const { text } = encodeNew(urn, {}, { ...plain, memo });
-    assert.equal(text, encodeNew(urn, {}, plain).text);
+  const messages = [
+    { urn: "a", queue: "q" },
+    { urn: "a", queue: "q" },
+    { urn: "b", queue: "q" },
+    { urn: "a", queue: "r" },
+    { urn: "a", queue: "" },
+    { urn: "b", queue: "r" },
+  ];
+  for (const { urn, queue } of messages) {
+    const options = { queue, nowMs: 1, newId: () => "id" };
+    const { text } = encodeNew(urn, {}, { ...options, memo });
+    assert.equal(text, encodeNew(urn, {}, options).text);
   }
+
+  // The second call shows that the memo has not cached the invalid URN.
   for (let round = 0; round < 2; round++) {
     assert.throws(() => encodeNew(" ", {}, { queue: "q", nowMs: 1, memo }), {
       code: "invalid_envelope",
@@ -280,20 +314,22 @@ test("encodeNew() writes the same with what it remembers, whatever came before",
   }
 });
 
-test("encodeNew() escapes a trace id that it is given", () => {
+test("encodeNew() trims and escapes the caller's trace id", () => {
   const { text, traceId } = encodeNew("u", {}, { queue: "q", nowMs: 1, traceId: ' a"b\\ ' });
   assert.equal(traceId, 'a"b\\');
   assert.equal(EnvelopeCodec.decode(text)["trace_id"], traceId);
 });
 
-test("encodeNew() refuses what make() refuses", () => {
+test("encodeNew() refuses an invalid URN, data or extension, as make() does", () => {
   const options = { queue: "q", nowMs: 1 };
   assert.throws(() => encodeNew(" ", {}, options), { code: "invalid_envelope" });
   assert.throws(() => encodeNew("u", [], options), { code: "invalid_data" });
   assert.throws(() => encodeNew("u", { a: Number.NaN }, options), { code: "invalid_data" });
   assert.throws(() => encodeNew("u", {}, { ...options, meta: { ts: 1 } }), { pointer: "/meta/ts" });
-  const hidden = { toJSON: () => ({ queue: "other" }) };
-  assert.throws(() => encodeNew("u", {}, { ...options, meta: hidden }), { pointer: "/meta/queue" });
+  const metaWithToJson = { toJSON: () => ({ queue: "other" }) };
+  assert.throws(() => encodeNew("u", {}, { ...options, meta: metaWithToJson }), {
+    pointer: "/meta/queue",
+  });
   assert.throws(() => encodeNew("u", {}, { ...options, meta: { x: Number.NaN } }), {
     message: /^Cannot encode \/meta\/x: /,
   });

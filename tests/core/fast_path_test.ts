@@ -1,5 +1,9 @@
 /**
- * Compares the fast path, and `decode`, with the exact path on seeded envelopes of other writers.
+ * Tests that the _fast path_ of `core/reading.ts`, `validateQuickly()`, agrees with the _exact
+ * path_, `validateExactly()`, and that `decodeBody()` does too. The fast path parses `data`
+ * separately from the other fields. It may _decline_ a body, which then needs the exact path.
+ *
+ * A _plain_ envelope has each field once, in the contract's compact form, but in any order.
  *
  * @module
  * @level unit
@@ -17,9 +21,9 @@ import { test } from "../fixtures/harness.ts";
 import { canonicalBodies, documents } from "./documents.ts";
 
 const SEED = 20_261_226;
-const nested = (levels: number): string => "[".repeat(levels) + "]".repeat(levels);
+const nestedArrays = (levels: number): string => "[".repeat(levels) + "]".repeat(levels);
 
-function factsOf(validation: DetailedValidation): object {
+function comparableFieldsOf(validation: DetailedValidation): object {
   const { status, cause, data, meta, envelopeAttempts, missing, versionSupported } = validation;
   const { inexactIntegers, warnings, readable } = validation;
   const { urn, traceId, messageId, metaQueue, attempts } = validation.route;
@@ -35,22 +39,22 @@ function isJson(text: string): boolean {
   return orUndefined(() => JSON.parse(text)) !== undefined;
 }
 
-/** Compares the paths, and returns true when the fast one took the body. */
-function compare(text: string, bigint = false, wide = false): boolean {
+/** Asserts that the paths agree. Returns false if the fast path declined the body. */
+function assertPathsAgree(text: string, { bigint = false, wide = false } = {}): boolean {
   const exact = validateExactly(text, { bigint, wide });
-  const folded = { envelope: exact.envelope(), warnings: exact.warnings };
-  assert.deepEqual(decodeBody(text, bigint), exact.readable ? folded : null, text);
+  const normalized = { envelope: exact.envelope(), warnings: exact.warnings };
+  assert.deepEqual(decodeBody(text, bigint), exact.readable ? normalized : null, text);
   const frame = frameOfText(text);
   const quick = validateQuickly(bytes(text), text, frame, { bigint, wide });
   if (quick === null) return false;
-  assert.deepEqual(factsOf(quick), factsOf(exact), text);
-  // Only a body of exactly the five members may be spliced unseen.
+  assert.deepEqual(comparableFieldsOf(quick), comparableFieldsOf(exact), text);
+  // `reemit()` edits a canonical body without a scan, so it must have no extra fields.
   const isCanonical = frame !== null && isJson(text.slice(frame.dataStart, -frame.dataTail));
   assert.equal(quick.canonical, isCanonical, text);
   return true;
 }
 
-const ODD = [
+const UNUSUAL_VALUES = [
   ...["null", "true", "1", "-0", "1.0", "1e0", "1E2", "0.5", "-1.5e3", "1e400", "9007199254740993"],
   ...["9223372036854775808", "9".repeat(400), '"x"', '" "', '"{"', '"}"', '"a\\":1.5"', '":"'],
   ...['"\\ud800"', "[]", "{}", "[0.5,{}]", '{"data":{}}', '{"a":1,"a":2}', '{"id":7}'],
@@ -63,20 +67,24 @@ const NAMES = [
 ];
 type Pair = readonly [name: string, value: string];
 
-/** An object of the usual members and a few odd ones, in any order and with any spacing. */
+/** Generates an object in any order and spacing. It may drop one usual field, and add two. */
 function objectOf(usual: readonly Pair[]): fc.Arbitrary<string> {
-  const odd = fc.tuple(fc.constantFrom(...NAMES), fc.constantFrom(...ODD));
+  const extraField = fc.tuple(fc.constantFrom(...NAMES), fc.constantFrom(...UNUSUAL_VALUES));
   const spacing = fc.constantFrom([":", ","], [": ", ", "], [" :\t", "\n,"]);
-  return fc.tuple(fc.oneof(fc.constant([]), fc.array(odd, { maxLength: 2 })), spacing, fc.nat(15))
-    .chain(([more, [colon, comma], dropped]) => {
-      const pairs = [...usual.toSpliced(dropped, 1), ...more];
+  return fc.tuple(
+    fc.oneof(fc.constant([]), fc.array(extraField, { maxLength: 2 })),
+    spacing,
+    fc.nat(15),
+  )
+    .chain(([extraFields, [colon, comma], droppedIndex]) => {
+      const pairs = [...usual.toSpliced(droppedIndex, 1), ...extraFields];
       return fc.shuffledSubarray(pairs, { minLength: pairs.length }).map((members) =>
         `{${members.map(([name, value]) => `"${name}"${colon}${value}`).join(comma)}}`
       );
     });
 }
 
-const foreign = fc.tuple(
+const foreignEnvelopes = fc.tuple(
   objectOf([["n", "1.5"], ["lines", '[{"a":{}},{"b":"\\/\\u00e9"}]']]),
   objectOf([["id", '"m"'], ["queue", '"a\\/b"'], ["schema_version", "1"], ["created_at", "17"]]),
   objectOf([["reason", '"failed"'], ["error", "null"], ["attempts", "3"]]),
@@ -86,22 +94,24 @@ const foreign = fc.tuple(
   )
 );
 
-test("the fast path gives the verdict of the exact path on envelopes of any shape", () => {
+test("the fast path agrees with the exact path on envelopes of any shape", () => {
   let taken = 0;
   fc.assert(
-    fc.property(foreign, fc.boolean(), fc.boolean(), (text, bigint, wide) => {
-      if (compare(text, bigint, wide)) taken++;
+    fc.property(foreignEnvelopes, fc.boolean(), fc.boolean(), (text, bigint, wide) => {
+      const tookFastPath = assertPathsAgree(text, { bigint, wide });
+      if (tookFastPath) taken++;
     }),
     { seed: SEED, numRuns: 5_000 },
   );
-  assert.ok(taken > 1_500 && taken < 4_500, `the fast path took ${taken}`);
+  // These loose bounds only ensure that many bodies were taken, and many were declined.
+  assert.ok(taken > 1_500 && taken < 4_500, `the fast path took ${taken} of 5,000 bodies`);
 });
 
-/** Members as the contract writes them, in any order. One value, or one character, may be odd. */
-const plain = fc.tuple(
-  fc.constantFrom("", ...ODD, '{"a":{"b":{"c":1,"d":"\\n"}}}', '{"a":1,}', '"\\x"'),
+/** Plain envelopes, except that `meta.ext` may be unusual or malformed. */
+const plainEnvelopes = fc.tuple(
+  fc.constantFrom("", ...UNUSUAL_VALUES, '{"a":{"b":{"c":1,"d":"\\n"}}}', '{"a":1,}', '"\\x"'),
   fc.boolean(),
-).chain(([ext, isRecord]) =>
+).chain(([ext, isDeadLetter]) =>
   fc.shuffledSubarray([
     '"job":"u:a"',
     '"trace_id":"t"',
@@ -110,76 +120,103 @@ const plain = fc.tuple(
       ext && `,"ext":${ext}`
     }}`,
     '"attempts":2',
-    ...isRecord
+    ...isDeadLetter
       ? [
         '"dead_letter":{"reason":"failed","error":"a\\nb","exception":null,"failed_at":1,' +
         '"original_queue":"q","attempts":3,"lang":"php"}',
       ]
       : [],
-  ], { minLength: isRecord ? 6 : 5 })
+  ], { minLength: isDeadLetter ? 6 : 5 })
 ).map((members) => `{${members}}`);
 
-test("members that are written as the contract has them need no parse, and get the exact verdict", () => {
+test("plain envelopes skip the full parse, and both paths agree on them after a random edit", () => {
   let taken = 0;
   const edit = fc.tuple(fc.nat(600), fc.nat(2), fc.constantFrom("", ...' ",{}\\0.-eé'));
   fc.assert(
-    fc.property(plain, edit, fc.boolean(), (whole, [at, removed, added], wide) => {
+    fc.property(plainEnvelopes, edit, fc.boolean(), (whole, [at, removed, added], wide) => {
       const text = at > whole.length
         ? whole
         : whole.slice(0, at) + added + whole.slice(at + removed);
-      compare(text, false, wide);
+      assertPathsAgree(text, { bigint: false, wide });
       if (validateQuickly(text, text, null, { wide }) instanceof PlainValidation) taken++;
     }),
     { seed: SEED, numRuns: 8_000 },
   );
-  assert.ok(taken > 2_000 && taken < 7_000, `it took ${taken}`);
+  // These loose bounds only ensure that many bodies were plain, and many were not.
+  assert.ok(taken > 2_000 && taken < 7_000, `${taken} of 8,000 bodies were matched as plain`);
 });
 
-test("the fast path gives the verdict of the exact path on misleading documents", () => {
+test("the fast path agrees with the exact path on misleading bodies", () => {
   fc.assert(
     fc.property(documents, fc.boolean(), fc.boolean(), (text, bigint, wide) => {
-      if (text.isWellFormed()) compare(text, bigint, wide);
+      if (text.isWellFormed()) assertPathsAgree(text, { bigint, wide });
     }),
     { seed: SEED, numRuns: 2_000 },
   );
 });
 
-test("the fast path takes what other SDKs write", () => {
-  const own = canonicalBodies('{"url":"a/b","lines":[{"n":1.5},{"t":"{x}"}]}');
-  const { job, trace_id, data, meta } = JSON.parse(own);
+test("the fast path handles the layouts that other SDKs write", () => {
+  const canonical = canonicalBodies('{"url":"a/b","lines":[{"n":1.5},{"t":"{x}"}]}');
+  const { job, trace_id, data, meta } = JSON.parse(canonical);
   const error = 'Failed at {"a"}:\n' + "  at run (file:///app.ts:1:2)\n".repeat(50);
   const bodies = {
-    "meta.ext": own.replace("123}", '123,"ext":{"acme":{"tenant":7,"share":0.5,"tags":[1]}}}'),
-    "a member at the top": own.replace(',"meta"', ',"x":{"y":1},"meta"'),
-    "PHP's escapes": own.replace("shop:paid", "shop\\/p\\u00e4id").replace("a/b", "a\\/b"),
-    "Python's spaces": own.replaceAll('":', '": ').replaceAll(',"', ', "'),
+    "meta.ext": canonical.replace(
+      "123}",
+      '123,"ext":{"acme":{"tenant":7,"share":0.5,"tags":[1]}}}',
+    ),
+    "a member at the top": canonical.replace(',"meta"', ',"x":{"y":1},"meta"'),
+    "PHP's escapes": canonical.replace("shop:paid", "shop\\/p\\u00e4id").replace("a/b", "a\\/b"),
+    "Python's spaces": canonical.replaceAll('":', '": ').replaceAll(',"', ', "'),
     "cjson's order": JSON.stringify({ attempts: 1, meta, job, trace_id, data }),
-    "indented": JSON.stringify(JSON.parse(own), null, 2),
-    "a record": JSON.stringify({ ...JSON.parse(own), dead_letter: { reason: "failed", error } }),
-    "the alias": own.replace('"job"', '"urn"'),
+    "indented": JSON.stringify(JSON.parse(canonical), null, 2),
+    "a dead letter": JSON.stringify({
+      ...JSON.parse(canonical),
+      dead_letter: { reason: "failed", error },
+    }),
+    "the alias": canonical.replace('"job"', '"urn"'),
   };
-  for (const [name, text] of Object.entries(bodies)) assert.ok(compare(text), name);
+  for (const [name, text] of Object.entries(bodies)) {
+    const tookFastPath = assertPathsAgree(text);
+    assert.ok(tookFastPath, `the fast path declined the case "${name}": ${text}`);
+  }
 });
 
-test("a member that only looks like data, or hides behind it, misleads neither path", () => {
-  for (
-    const text of [
-      '{"job":"u","x":{"data":{"a":1}},"d\\u0061ta":null}',
-      '{"job":"u","x\\"data":{"a":1},"d\\u0061ta":null}',
-      '{"job":"u","data":{"a":"{"},"meta":5,"x":{},"meta":{}}',
-      '{"job":"u","data":{"a":1},"data":null}',
-      '[{"job":"u","data":{}}]',
-    ]
-  ) assert.equal(compare(text), false, text);
-});
+const MISLEADING_BODIES = [
+  { what: "a nested field named data", text: '{"job":"u","x":{"data":{"a":1}},"d\\u0061ta":null}' },
+  {
+    what: "a field whose name ends in data",
+    text: '{"job":"u","x\\"data":{"a":1},"d\\u0061ta":null}',
+  },
+  {
+    what: "a brace in a string of data, and a repeated meta",
+    text: '{"job":"u","data":{"a":"{"},"meta":5,"x":{},"meta":{}}',
+  },
+  { what: "a repeated data", text: '{"job":"u","data":{"a":1},"data":null}' },
+  { what: "an array around the envelope", text: '[{"job":"u","data":{}}]' },
+];
 
-test("both paths agree at the limit of nesting, inside and outside of data", () => {
+for (const { what, text } of MISLEADING_BODIES) {
+  test(`the fast path declines a body with ${what}`, () => {
+    const tookFastPath = assertPathsAgree(text);
+    assert.equal(tookFastPath, false);
+  });
+}
+
+test("both paths agree around the nesting limit, inside and outside data", () => {
   for (const pad of ["", "x".repeat(5_000)]) {
     for (let levels = 997; levels <= 1_000; levels++) {
-      const deep = nested(levels);
-      assert.equal(compare(`{"p":"${pad}","data":{"a":${deep}}}`), levels <= 998);
-      assert.equal(compare(`{"job":"u","data":{"a":${deep},"p":"${pad}"}}`), levels <= 998);
-      assert.equal(compare(`{"x":${deep},"data":{"p":"${pad}"}}`), levels <= 999);
+      const deep = nestedArrays(levels);
+      // Of the 1,000 levels allowed, the envelope uses one, and `data` uses another.
+      const cases = [
+        { text: `{"p":"${pad}","data":{"a":${deep}}}`, maxLevels: 998 },
+        { text: `{"job":"u","data":{"a":${deep},"p":"${pad}"}}`, maxLevels: 998 },
+        { text: `{"x":${deep},"data":{"p":"${pad}"}}`, maxLevels: 999 },
+      ];
+      for (const { text, maxLevels } of cases) {
+        const tookFastPath = assertPathsAgree(text);
+        const label = `${text.slice(0, 20)}… with ${levels} levels and ${pad.length} padding bytes`;
+        assert.equal(tookFastPath, levels <= maxLevels, `fast path: ${tookFastPath} for ${label}`);
+      }
     }
   }
 });

@@ -1,5 +1,6 @@
 /**
- * Tests header maps and the replay marker.
+ * Tests the header helpers (`core/headers.ts`). A message is a _replay_ if it has a non-empty
+ * `bq-replay-bypass` header, which lets its handler skip external side effects.
  *
  * @module
  * @level unit
@@ -7,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import {
   bypassExternalEffects,
   HEADER_REPLAY_BYPASS,
@@ -18,23 +20,21 @@ import {
 } from "../../core/headers.ts";
 import { test } from "../fixtures/harness.ts";
 
-const TP = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/** A map without a prototype. */
-function bare(entries: Record<string, string>): Record<string, string> {
+function withoutPrototype(entries: Record<string, string>): Record<string, string> {
   return Object.assign(Object.create(null), entries);
 }
 
 // Contract: C303, G7.
-test("the names of the riders are those of the other SDKs", () => {
-  assert.deepEqual(
-    [HEADER_REPLAY_BYPASS, HEADER_TRACEPARENT, HEADER_TRACESTATE],
-    ["bq-replay-bypass", "traceparent", "tracestate"],
-  );
+test("the replay and trace headers have the same names as in the other SDKs", () => {
+  assert.equal(HEADER_REPLAY_BYPASS, "bq-replay-bypass");
+  assert.equal(HEADER_TRACEPARENT, "traceparent");
+  assert.equal(HEADER_TRACESTATE, "tracestate");
 });
 
 // Contract: C304, G6.
-test("sanitizeHeaders() drops empty names and values and writes the rest as text", () => {
+test("sanitizeHeaders() drops empty names and values, and converts the other values to strings", () => {
   const headers = {
     "": "x",
     a: "",
@@ -45,49 +45,71 @@ test("sanitizeHeaders() drops empty names and values and writes the rest as text
     f: " ",
     g: 12n,
     h: Object.create(null) as unknown,
-    traceparent: TP,
+    traceparent: TRACEPARENT,
   };
   const clean = sanitizeHeaders(headers);
-  assert.deepEqual(clean, bare({ d: "7", e: "false", f: " ", g: "12", traceparent: TP }));
+  assert.deepEqual(
+    clean,
+    withoutPrototype({ d: "7", e: "false", f: " ", g: "12", traceparent: TRACEPARENT }),
+  );
   assert.equal(headers.d, 7);
 });
 
 // Contract: C315.
-test("sanitizeHeaders() gives an empty map for none, and never one with a prototype", () => {
-  for (const none of [null, undefined, {}, { a: "" }]) {
-    const clean = sanitizeHeaders(none);
+for (const headers of [null, undefined, {}, { a: "" }]) {
+  test(`sanitizeHeaders(${inspect(headers)}) returns an empty map without a prototype`, () => {
+    const clean = sanitizeHeaders(headers);
     assert.equal(Object.getPrototypeOf(clean), null);
     assert.deepEqual(Object.keys(clean), []);
-  }
-});
+  });
+}
 
-test("sanitizeHeaders() takes __proto__ for a name like any other", () => {
+test("sanitizeHeaders() treats __proto__ and constructor as ordinary names", () => {
   const clean = sanitizeHeaders(JSON.parse('{"__proto__":"x","constructor":"y"}'));
   assert.deepEqual(Object.keys(clean), ["__proto__", "constructor"]);
   assert.equal(clean["toString"], undefined);
 });
 
 // Contract: C304, G6.
-test("mergeHeaders() lets a contract slot win over a rider", () => {
-  const riders = { "": "x", a: "", traceparent: TP, "bq-job": "evil" };
-  const merged = mergeHeaders(riders, bare({ "bq-job": "urn:babel:shop:paid" }));
-  assert.deepEqual(merged, bare({ traceparent: TP, "bq-job": "urn:babel:shop:paid" }));
-  assert.equal(riders["bq-job"], "evil");
-  assert.deepEqual(mergeHeaders({ a: "" }, bare({ k: "v" })), mergeHeaders(null, bare({ k: "v" })));
+test("mergeHeaders() prefers the transport's header to a message header with the same name", () => {
+  const messageHeaders = { "": "x", a: "", traceparent: TRACEPARENT, "bq-job": "evil" };
+  const merged = mergeHeaders(
+    messageHeaders,
+    withoutPrototype({ "bq-job": "urn:babel:shop:paid" }),
+  );
+  assert.deepEqual(
+    merged,
+    withoutPrototype({ traceparent: TRACEPARENT, "bq-job": "urn:babel:shop:paid" }),
+  );
+  assert.equal(messageHeaders["bq-job"], "evil");
+});
+
+// Contract: C304, G6.
+test("mergeHeaders() treats message headers with only empty values like null", () => {
+  assert.deepEqual(
+    mergeHeaders({ a: "" }, withoutPrototype({ k: "v" })),
+    mergeHeaders(null, withoutPrototype({ k: "v" })),
+  );
 });
 
 // Contract: C199, G7.
-test("isReplay() takes any value but an empty one", () => {
-  for (const value of ["1", "0", "false", " "]) assert(isReplay({ "bq-replay-bypass": value }));
-  assert(!isReplay({ "bq-replay-bypass": "" }));
-  assert(!isReplay({ "BQ-Replay-Bypass": "1" }));
-  assert(!isReplay({}));
-  assert(!isReplay(null));
-  assert(!isReplay(undefined));
-  assert(!isReplay(Object.create({ "bq-replay-bypass": "1" })));
+test("isReplay() is true for any non-empty value of the replay header", () => {
+  for (const value of ["1", "0", "false", " "]) {
+    assert.ok(isReplay({ "bq-replay-bypass": value }), `"${value}" did not count as a replay`);
+  }
 });
 
-test("bypassExternalEffects() runs the effect, or skips it on a replay and reports that", async () => {
+// Contract: C199, G7.
+test("isReplay() is false if the replay header is empty, capitalized, missing or inherited", () => {
+  assert.equal(isReplay({ "bq-replay-bypass": "" }), false);
+  assert.equal(isReplay({ "BQ-Replay-Bypass": "1" }), false);
+  assert.equal(isReplay({}), false);
+  assert.equal(isReplay(null), false);
+  assert.equal(isReplay(undefined), false);
+  assert.equal(isReplay(Object.create({ "bq-replay-bypass": "1" })), false);
+});
+
+test("bypassExternalEffects() runs the effect, but on a replay calls onBypass instead", async () => {
   let ran = 0;
   let skipped = 0;
   const effect = (): number => ++ran;
@@ -98,10 +120,10 @@ test("bypassExternalEffects() runs the effect, or skips it on a replay and repor
     await bypassExternalEffects({ "bq-replay-bypass": "0" }, effect, options),
     undefined,
   );
-  assert.deepEqual([ran, skipped], [2, 1]);
+  assert.deepEqual({ ran, skipped }, { ran: 2, skipped: 1 });
 });
 
-test("bypassExternalEffects() passes on what the effect throws", async () => {
+test("bypassExternalEffects() rejects with the error that the effect throws", async () => {
   await assert.rejects(
     bypassExternalEffects({}, () => {
       throw new TypeError("no mail");

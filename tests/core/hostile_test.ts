@@ -1,5 +1,6 @@
 /**
- * Tests the reader on large and deeply nested bodies.
+ * Tests reading, dead-lettering and editing (`core/reading.ts`, `core/poison.ts`, `core/splice.ts`)
+ * on bodies of about 1 MB that are deeply nested or highly repetitive.
  *
  * @module
  * @level unit
@@ -18,59 +19,98 @@ import { canonicalBodies } from "./documents.ts";
 const SIZE = 1_000_000;
 const BLOCK = poisonBlock({ cause: "x", originalQueue: "q", attempts: 0, failedAtMs: 0 });
 
-/** Bodies that punish recursion and anything that grows faster than the body. */
-function hostile(): [name: string, body: string, ok: boolean][] {
+/** Returns bodies that would overflow the stack of a recursive reader, or stall a quadratic one. */
+function hostileBodies(): { what: string; body: string; isValid: boolean }[] {
   const digits = "1".repeat(SIZE);
-  const many = (text: string, join = ","): string =>
+  const repeatToSize = (text: string, join = ","): string =>
     new Array(Math.floor(SIZE / (text.length + 1))).fill(text).join(join);
   return [
-    ["open arrays", "[".repeat(SIZE), false],
-    ["open objects", '{"a":'.repeat(SIZE / 5), false],
-    ["open arrays in data", canonicalBodies(`{"a":${"[".repeat(SIZE)}}`), false],
-    [
-      "closed arrays in data",
-      canonicalBodies(`{"a":${"[".repeat(SIZE / 2)}${"]".repeat(SIZE / 2)}}`),
-      false,
-    ],
-    ["closing brackets", canonicalBodies(`{"a":${"]".repeat(SIZE)}}`), false],
-    ["quotes", '"'.repeat(SIZE), false],
-    ["quotes in an object", `{${'"'.repeat(SIZE)}`, false],
-    ["backslashes", `{"job":"${"\\".repeat(SIZE)}`, false],
-    ["escaped quotes", `{"job":"${'\\"'.repeat(SIZE / 2)}`, false],
-    ["escapes in data", canonicalBodies(`{"a":"${"\\\\".repeat(SIZE / 2)}"}`), true],
-    ["surrogate escapes", `{"job":"u","a":"${"\\ud83d\\ude00".repeat(SIZE / 12)}"}`, true],
-    ["white space", " ".repeat(SIZE), false],
-    ["white space and a word", `${" ".repeat(SIZE)}nul`, false],
-    ["one long number in data", canonicalBodies(`{"n":${digits}}`), false],
-    ["one long number", `{"job":"u","n":${digits}}`, true],
-    ["one long fraction", canonicalBodies(`{"n":0.${digits}}`), true],
-    ["one long exponent", canonicalBodies(`{"n":1e${digits}}`), false],
-    ["exponents in a string", canonicalBodies(`{"n":"${many("1e999")}"}`), true],
-    ["a long count", `{"job":"u","attempts":${digits}}`, false],
-    ["many members", `{"job":"u",${many('"a":0')}}`, true],
-    ["many jobs", `{${many('"job":"u"')}}`, true],
-    ["many urns", `{${many('"urn":"u"')}}`, true],
-    ["many metas", `{"job":"u",${many('"meta":{"ts":1}')}}`, true],
-    ["many data", `{"job":"u",${many('"data":{}')}}`, true],
-    ["many escaped names", `{"job":"u",${many('"\\u006aob2":0')}}`, true],
-    ["many tails", canonicalBodies(`{"a":"x"},${many('"meta":{"id":""}')}`), true],
-    ["many heads", canonicalBodies().slice(0, 20).repeat(SIZE / 20), false],
-    ["a long urn", canonicalBodies().replace("urn:", "u".repeat(SIZE)), true],
-    ["a long name", `{"job":"u","${"n".repeat(SIZE)}":1}`, true],
-    ["NUL", "\0".repeat(SIZE), false],
-    ["commas", `{${",".repeat(SIZE)}}`, false],
+    { what: "open arrays", body: "[".repeat(SIZE), isValid: false },
+    { what: "open objects", body: '{"a":'.repeat(SIZE / 5), isValid: false },
+    {
+      what: "open arrays in data",
+      body: canonicalBodies(`{"a":${"[".repeat(SIZE)}}`),
+      isValid: false,
+    },
+    {
+      what: "closed arrays in data",
+      body: canonicalBodies(`{"a":${"[".repeat(SIZE / 2)}${"]".repeat(SIZE / 2)}}`),
+      isValid: false,
+    },
+    {
+      what: "closing brackets",
+      body: canonicalBodies(`{"a":${"]".repeat(SIZE)}}`),
+      isValid: false,
+    },
+    { what: "quotes", body: '"'.repeat(SIZE), isValid: false },
+    { what: "quotes in an object", body: `{${'"'.repeat(SIZE)}`, isValid: false },
+    { what: "backslashes", body: `{"job":"${"\\".repeat(SIZE)}`, isValid: false },
+    { what: "escaped quotes", body: `{"job":"${'\\"'.repeat(SIZE / 2)}`, isValid: false },
+    {
+      what: "escapes in data",
+      body: canonicalBodies(`{"a":"${"\\\\".repeat(SIZE / 2)}"}`),
+      isValid: true,
+    },
+    {
+      what: "surrogate escapes",
+      body: `{"job":"u","a":"${"\\ud83d\\ude00".repeat(SIZE / 12)}"}`,
+      isValid: true,
+    },
+    { what: "whitespace", body: " ".repeat(SIZE), isValid: false },
+    { what: "whitespace and a word", body: `${" ".repeat(SIZE)}nul`, isValid: false },
+    { what: "one long number in data", body: canonicalBodies(`{"n":${digits}}`), isValid: false },
+    { what: "one long number", body: `{"job":"u","n":${digits}}`, isValid: true },
+    { what: "one long fraction", body: canonicalBodies(`{"n":0.${digits}}`), isValid: true },
+    { what: "one long exponent", body: canonicalBodies(`{"n":1e${digits}}`), isValid: false },
+    {
+      what: "exponents in a string",
+      body: canonicalBodies(`{"n":"${repeatToSize("1e999")}"}`),
+      isValid: true,
+    },
+    { what: "a long count", body: `{"job":"u","attempts":${digits}}`, isValid: false },
+    { what: "many members", body: `{"job":"u",${repeatToSize('"a":0')}}`, isValid: true },
+    { what: "many jobs", body: `{${repeatToSize('"job":"u"')}}`, isValid: true },
+    { what: "many urns", body: `{${repeatToSize('"urn":"u"')}}`, isValid: true },
+    { what: "many metas", body: `{"job":"u",${repeatToSize('"meta":{"ts":1}')}}`, isValid: true },
+    { what: "many data", body: `{"job":"u",${repeatToSize('"data":{}')}}`, isValid: true },
+    {
+      what: "many escaped names",
+      body: `{"job":"u",${repeatToSize('"\\u006aob2":0')}}`,
+      isValid: true,
+    },
+    {
+      what: "many tails",
+      body: canonicalBodies(`{"a":"x"},${repeatToSize('"meta":{"id":""}')}`),
+      isValid: true,
+    },
+    { what: "many heads", body: canonicalBodies().slice(0, 20).repeat(SIZE / 20), isValid: false },
+    {
+      what: "a long urn",
+      body: canonicalBodies().replace("urn:", "u".repeat(SIZE)),
+      isValid: true,
+    },
+    { what: "a long name", body: `{"job":"u","${"n".repeat(SIZE)}":1}`, isValid: true },
+    { what: "NUL", body: "\0".repeat(SIZE), isValid: false },
+    { what: "commas", body: `{${",".repeat(SIZE)}}`, isValid: false },
   ];
 }
 
-for (const [name, body, ok] of hostile()) {
-  test(`a megabyte of ${name} is validated without recursion`, () => {
+for (const { what, body, isValid } of hostileBodies()) {
+  test(`a megabyte of ${what} is ${isValid ? "accepted" : "rejected"} without a stack overflow`, () => {
     const encoded = bytes(body);
     const reading = readEnvelope(encoded);
     assert.equal(typeof reading.urn, "string");
-    assert.equal(reading.validate().status === "ok", ok);
+    const { status, cause } = reading.validate();
+    assert.equal(status === "ok", isValid, `the status is ${status}, with the cause "${cause}"`);
     assert.equal(typeof reading.validate().inexactIntegers, "boolean");
     assert.equal(identityVerdict(body).verdict, reading.validate().status);
-    assert(poisonRecord(encoded, BLOCK).length > encoded.length / 2);
-    if (ok) assert(reemit(encoded, { attempts: 1 }).length > 2);
+
+    // The size bounds are loose. What matters is that both calls finish.
+    const record = poisonRecord(encoded, BLOCK);
+    assert.ok(record.length > encoded.length / 2, `the dead letter has ${record.length} bytes`);
+    if (isValid) {
+      const retry = reemit(encoded, { attempts: 1 });
+      assert.ok(retry.length > 2, `the edited body has ${retry.length} bytes`);
+    }
   });
 }

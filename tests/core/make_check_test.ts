@@ -1,5 +1,7 @@
 /**
- * `make` checks plain data without writing it, and refuses exactly what writing would.
+ * Tests the data check of `EnvelopeCodec.make()` (`assertWritable()` in `core/json.ts`). It avoids
+ * serializing plain data, but must refuse exactly the values that the serializer `toJson()`
+ * refuses.
  *
  * @module
  * @level unit
@@ -14,7 +16,7 @@ import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 
-function refusalOf(work: () => unknown): string | undefined {
+function errorTextOf(work: () => unknown): string | undefined {
   try {
     work();
   } catch (error) {
@@ -22,10 +24,10 @@ function refusalOf(work: () => unknown): string | undefined {
   }
 }
 
-test("make() refuses what writing its data refuses, in the same words", () => {
+test("make() refuses the same data as toJson(), with the same error message", () => {
   const cycle: unknown[] = [];
   cycle.push(cycle, cycle);
-  const odd = fc.constantFrom<unknown>(
+  const edgeCases = fc.constantFrom<unknown>(
     cycle,
     10n ** 400n,
     Symbol("s"),
@@ -38,7 +40,7 @@ test("make() refuses what writing its data refuses, in the same words", () => {
     },
     JSON.parse("[".repeat(1_001) + "]".repeat(1_001)),
   );
-  const any = fc.anything({
+  const anyValue = fc.anything({
     withBigInt: true,
     withBoxedValues: true,
     withDate: true,
@@ -47,11 +49,11 @@ test("make() refuses what writing its data refuses, in the same words", () => {
     withTypedArray: true,
   });
   fc.assert(
-    fc.property(fc.oneof(odd, any, fc.jsonValue()), (value) => {
+    fc.property(fc.oneof(edgeCases, anyValue, fc.jsonValue()), (value) => {
       for (const data of [{ value }, { list: [value] }]) {
         assert.equal(
-          refusalOf(() => EnvelopeCodec.make(URN, data)),
-          refusalOf(() => toJson(data, "/data")),
+          errorTextOf(() => EnvelopeCodec.make(URN, data)),
+          errorTextOf(() => toJson(data, "/data")),
         );
       }
     }),
@@ -59,21 +61,24 @@ test("make() refuses what writing its data refuses, in the same words", () => {
   );
 });
 
-test("make() and fromMessage() write no plain data", () => {
+test("make() and fromMessage() do not call JSON.stringify for plain data", () => {
   const data = { lines: [{ sku: "a", cents: 1.5, isGift: false, note: null, tag: undefined }] };
   const { stringify } = JSON;
-  let writes = 0;
-  JSON.stringify = (value) => (writes++, stringify(value));
+  let stringifyCalls = 0;
+  JSON.stringify = (value) => {
+    stringifyCalls++;
+    return stringify(value);
+  };
   try {
     EnvelopeCodec.make(URN, data, { meta: { tenant: "ada" } });
     EnvelopeCodec.fromMessage({ getBabelUrn: () => URN, toPayload: () => data });
   } finally {
     JSON.stringify = stringify;
   }
-  assert.equal(writes, 0);
+  assert.equal(stringifyCalls, 0);
 });
 
-test("encode() writes or refuses data that has changed since make()", () => {
+test("encode() sees nested data that changed after make(), and checks it again", () => {
   const line = { cents: 1 };
   const envelope = EnvelopeCodec.make(URN, { line });
   line.cents = 2;
@@ -82,9 +87,13 @@ test("encode() writes or refuses data that has changed since make()", () => {
   assert.throws(() => EnvelopeCodec.encode(envelope), { code: "invalid_data" });
 });
 
-test("make() refuses a getter that throws only once", () => {
+test("make() refuses data with a getter that throws only on the first read", () => {
   let reads = 0;
-  const get = () => reads++ > 0 || assert.fail("not yet");
+  const get = () => {
+    reads++;
+    if (reads === 1) assert.fail("not yet");
+    return true;
+  };
   const data = Object.defineProperty({}, "late", { get, enumerable: true });
   assert.throws(() => EnvelopeCodec.make(URN, data), { code: "invalid_data" });
 });

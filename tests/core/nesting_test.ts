@@ -1,5 +1,6 @@
 /**
- * Tests that `nestsTooDeep` is exact, although it skips the brackets of siblings when it counts.
+ * Tests that `nestsTooDeep()` (`core/scan.ts`) is exact. As a shortcut, it first counts opening
+ * brackets, and skips a bracket that follows a _sibling_, that is, directly after `},` or `],`.
  *
  * @module
  * @level unit
@@ -24,6 +25,7 @@ test("a flat list has two levels, however long it is", () => {
 });
 
 test("a level counts when it opens after a sibling", () => {
+  // Both texts open 20 levels. In the first, the innermost sibling adds one more.
   for (const sibling of ["{}", "[]"]) {
     assertDepth(`${`[${sibling},`.repeat(20)}0${"]".repeat(20)}`, 21);
     assertDepth(`${`[${sibling},{"a":`.repeat(10)}0${"}]".repeat(10)}`, 20);

@@ -1,5 +1,9 @@
 /**
- * Tests the dead-letter record of a poison message.
+ * Tests the dead letter of a _poison_ message, whose body is not a valid envelope
+ * (`core/poison.ts`).
+ *
+ * The _block_ is the value of the `dead_letter` field. It is appended to a body that is a strict
+ * JSON object without that field. Any other body is stored in the `raw` field of a new object.
  *
  * @module
  * @level unit
@@ -20,7 +24,7 @@ const BLOCK = poisonBlock({
   attempts: 2,
   failedAtMs: 1760000005000,
 });
-const D = `"dead_letter":{"reason":"poison","error":"Undecodable BabelQueue body: why",` +
+const BLOCK_FIELD = `"dead_letter":{"reason":"poison","error":"Undecodable BabelQueue body: why",` +
   `"exception":"BabelQueueError","failed_at":1760000005000,"original_queue":"shop",` +
   `"attempts":2,"lang":"node"}`;
 
@@ -29,39 +33,81 @@ function recordOf(body: string | Uint8Array): string {
   return strictText(poisonRecord(encoded, BLOCK));
 }
 
-function levels(count: number): string {
+function objectOfDepth(count: number): string {
   return `{"a":${"[".repeat(count - 1)}${"]".repeat(count - 1)}}`;
 }
 
-test("poisonBlock() has the members of the contract in their order", () => {
-  assert.equal(JSON.stringify(BLOCK), D.slice(D.indexOf("{")));
-  const odd = poisonBlock({ cause: "x", originalQueue: "\ud800", attempts: -1, failedAtMs: 1 });
-  assert.equal(odd.original_queue, "\ufffd");
-  assert.equal(odd.attempts, 0);
+test("poisonBlock() returns the contract's fields, in the contract's order", () => {
+  assert.equal(JSON.stringify(BLOCK), BLOCK_FIELD.slice(BLOCK_FIELD.indexOf("{")));
 });
 
-// Contract: G13, G14.
-test("poisonRecord() splices the block into a strict object and keeps every byte of it", () => {
-  const rows: [string, string][] = [
-    ['{"a":1}', `{"a":1,${D}}`],
-    ["{}", `{${D}}`],
-    [" { } ", `{${D}}`],
-    ['{"a" : 1e400}', `{"a" : 1e400,${D}}`],
-    [' \t{"x" : 1, "x":2}\n', `{"x" : 1, "x":2,${D}}`],
-    ['{"x":1 }', `{"x":1 ,${D}}`],
-    ['{"n":12345678901234567890}', `{"n":12345678901234567890,${D}}`],
-    ['{"job":5,"urn":"u","timestamp":1}', `{"job":5,"urn":"u","timestamp":1,${D}}`],
-    ['{"s":"\\ud83d\\ude00\\\\ud800"}', `{"s":"\\ud83d\\ude00\\\\ud800",${D}}`],
-    ['{"s":"caf\u00e9 \u2615 \ud83d\ude00"}', `{"s":"caf\u00e9 \u2615 \ud83d\ude00",${D}}`],
-    ['{"x":{"dead_letter":1}}', `{"x":{"dead_letter":1},${D}}`],
-    ['{"Dead_letter":1}', `{"Dead_letter":1,${D}}`],
-    [levels(1000), `${levels(1000).slice(0, -1)},${D}}`],
-  ];
-  for (const [body, record] of rows) assert.equal(recordOf(body), record);
+test("poisonBlock() replaces a lone surrogate in the queue's name, and clamps negative attempts", () => {
+  const block = poisonBlock({ cause: "x", originalQueue: "\ud800", attempts: -1, failedAtMs: 1 });
+  assert.equal(block.original_queue, "\ufffd");
+  assert.equal(block.attempts, 0);
 });
+
+const STRICT_OBJECTS = [
+  { what: "one field", body: '{"a":1}', record: `{"a":1,${BLOCK_FIELD}}` },
+  { what: "no fields", body: "{}", record: `{${BLOCK_FIELD}}` },
+  { what: "only whitespace", body: " { } ", record: `{${BLOCK_FIELD}}` },
+  {
+    what: "a number that overflows a double",
+    body: '{"a" : 1e400}',
+    record: `{"a" : 1e400,${BLOCK_FIELD}}`,
+  },
+  {
+    what: "whitespace and a repeated field",
+    body: ' \t{"x" : 1, "x":2}\n',
+    record: `{"x" : 1, "x":2,${BLOCK_FIELD}}`,
+  },
+  { what: "a space before the closing brace", body: '{"x":1 }', record: `{"x":1 ,${BLOCK_FIELD}}` },
+  {
+    what: "an integer beyond 2^53",
+    body: '{"n":12345678901234567890}',
+    record: `{"n":12345678901234567890,${BLOCK_FIELD}}`,
+  },
+  {
+    what: "the alias urn and a forbidden field",
+    body: '{"job":5,"urn":"u","timestamp":1}',
+    record: `{"job":5,"urn":"u","timestamp":1,${BLOCK_FIELD}}`,
+  },
+  {
+    what: "an escaped surrogate pair and an escaped backslash",
+    body: '{"s":"\\ud83d\\ude00\\\\ud800"}',
+    record: `{"s":"\\ud83d\\ude00\\\\ud800",${BLOCK_FIELD}}`,
+  },
+  {
+    what: "multibyte characters",
+    body: '{"s":"caf\u00e9 \u2615 \ud83d\ude00"}',
+    record: `{"s":"caf\u00e9 \u2615 \ud83d\ude00",${BLOCK_FIELD}}`,
+  },
+  {
+    what: "a nested dead_letter",
+    body: '{"x":{"dead_letter":1}}',
+    record: `{"x":{"dead_letter":1},${BLOCK_FIELD}}`,
+  },
+  {
+    what: "a capitalized Dead_letter",
+    body: '{"Dead_letter":1}',
+    record: `{"Dead_letter":1,${BLOCK_FIELD}}`,
+  },
+  {
+    what: "the maximum of 1,000 levels",
+    body: objectOfDepth(1000),
+    record: `${objectOfDepth(1000).slice(0, -1)},${BLOCK_FIELD}}`,
+  },
+];
+
+for (const { what, body, record } of STRICT_OBJECTS) {
+  // Contract: G13, G14.
+  test(`poisonRecord() appends the block to an object with ${what}, and changes no field`, () => {
+    assert.equal(recordOf(body), record);
+  });
+}
 
 // Contract: C64, C72, G13.
-test("poisonRecord() wraps every other text", () => {
+test("poisonRecord() stores text in raw if it is not a strict JSON object, or already has a block", () => {
   const bodies = [
     "not json",
     "",
@@ -82,46 +128,49 @@ test("poisonRecord() wraps every other text", () => {
     '{"s":"\\ud83d\ude00'.slice(0, 12) + '"}',
     '{"a":01}',
     "line1\nline2\ttab \u0001",
-    levels(1001),
+    objectOfDepth(1001),
   ];
-  for (const body of bodies) assert.equal(recordOf(body), `{"raw":${JSON.stringify(body)},${D}}`);
-});
-
-test("poisonRecord() writes bytes that are not UTF-8 as padded base64", () => {
-  const rows: [readonly number[], string][] = [
-    [[0xff, 0xfe], "//4="],
-    [[0xff], "/w=="],
-    [[0xff, 0xfe, 0xfd], "//79"],
-    [[0x7b, 0x22, 0x61, 0x22, 0x3a, 0x22, 0xff, 0x22, 0x7d], "eyJhIjoi/yJ9"],
-    [[0xc0, 0x80], "wIA="],
-    [[0xed, 0xa0, 0x80], "7aCA"],
-    [[0xf4, 0x90, 0x80, 0x80], "9JCAgA=="],
-  ];
-  for (const [bytes, base64] of rows) {
-    const record = recordOf(Uint8Array.from(bytes));
-    assert.equal(record, `{"raw":"${base64}","raw_encoding":"base64",${D}}`);
+  for (const body of bodies) {
+    assert.equal(recordOf(body), `{"raw":${JSON.stringify(body)},${BLOCK_FIELD}}`);
   }
 });
 
-test("poisonRecord() gives back what it was given", () => {
+test("poisonRecord() stores a body that is not UTF-8 as padded base64", () => {
+  const cases = [
+    { body: [0xff, 0xfe], base64: "//4=" },
+    { body: [0xff], base64: "/w==" },
+    { body: [0xff, 0xfe, 0xfd], base64: "//79" },
+    { body: [0x7b, 0x22, 0x61, 0x22, 0x3a, 0x22, 0xff, 0x22, 0x7d], base64: "eyJhIjoi/yJ9" },
+    { body: [0xc0, 0x80], base64: "wIA=" },
+    { body: [0xed, 0xa0, 0x80], base64: "7aCA" },
+    { body: [0xf4, 0x90, 0x80, 0x80], base64: "9JCAgA==" },
+  ];
+  for (const { body, base64 } of cases) {
+    const record = recordOf(Uint8Array.from(body));
+    assert.equal(record, `{"raw":"${base64}","raw_encoding":"base64",${BLOCK_FIELD}}`);
+  }
+});
+
+test("poisonRecord() preserves any body, and ends with exactly one dead_letter field", () => {
   const bodies = fc.oneof(
     fc.uint8Array({ maxLength: 40 }),
-    documents.map((t) => bytes(t)),
+    documents.map((json) => bytes(json)),
   );
   fc.assert(
     fc.property(bodies, (body) => {
       const record = recordOf(body);
       const { members = [] } = parseJson(record);
-      const own = new Map<string, Node>(members);
+      const fields = new Map<string, Node>(members);
       assert.equal(members.at(-1)?.[0], "dead_letter");
       assert.equal(members.filter(([name]) => name === "dead_letter").length, 1);
-      if (own.get("raw_encoding")?.text === "base64" && members.length === 3) {
-        const text = own.get("raw")?.text ?? "";
+      if (fields.get("raw_encoding")?.text === "base64" && members.length === 3) {
+        const text = fields.get("raw")?.text ?? "";
         assert.deepEqual(Uint8Array.from(atob(text), (c) => c.charCodeAt(0)), body);
       } else if (members.length === 2 && members[0]?.[0] === "raw") {
-        assert.equal(own.get("raw")?.text, strictText(body));
+        assert.equal(fields.get("raw")?.text, strictText(body));
       } else {
-        const spliced = record.slice(0, -D.length - 1).replace(/,$/, "");
+        // The block was appended. Without it, the record is the body up to its closing brace.
+        const spliced = record.slice(0, -BLOCK_FIELD.length - 1).replace(/,$/, "");
         assert.equal(
           spliced,
           members.length === 1 ? "{" : strictText(body).trim().slice(0, -1),

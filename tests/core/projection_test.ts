@@ -1,5 +1,7 @@
 /**
- * Tests the projection of a body into the native slots of a broker.
+ * Tests `projectionOf()` (`core/projection.ts`). A body's _projection_ is the set of envelope
+ * fields that a transport copies into the broker's native metadata. A _canonical_ body is laid out
+ * exactly as the encoder writes it.
  *
  * @module
  * @level unit
@@ -14,7 +16,7 @@ import { test } from "../fixtures/harness.ts";
 const CANONICAL = '{"job":"urn:babel:shop:paid","trace_id":"t-1","data":{"id":7},' +
   '"meta":{"id":"i-1","queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},' +
   '"attempts":2}';
-const SLOTS = {
+const PROJECTION = {
   urn: "urn:babel:shop:paid",
   traceId: "t-1",
   messageId: "i-1",
@@ -25,22 +27,25 @@ const SLOTS = {
   attempts: 2,
 };
 
-const ofText = (text: string): unknown => projectionOf(bytes(text));
+const projectionOfText = (text: string): unknown => projectionOf(bytes(text));
 
-test("a body has the same projection in the canonical order of members and in any other", () => {
-  assert.deepEqual(ofText(CANONICAL), SLOTS);
+test("a body has the same projection whether it is canonical, reordered or indented", () => {
+  assert.deepEqual(projectionOfText(CANONICAL), PROJECTION);
   const { data, ...rest } = JSON.parse(CANONICAL);
-  assert.deepEqual(ofText(JSON.stringify({ data, ...rest })), SLOTS);
-  assert.deepEqual(ofText(JSON.stringify(JSON.parse(CANONICAL), null, 1)), SLOTS);
+  assert.deepEqual(projectionOfText(JSON.stringify({ data, ...rest })), PROJECTION);
+  assert.deepEqual(projectionOfText(JSON.stringify(JSON.parse(CANONICAL), null, 1)), PROJECTION);
 });
 
-test("a record has the projection of its message", () => {
-  assert.deepEqual(ofText(CANONICAL.replace(/}$/, ',"dead_letter":{"reason":"failed"}}')), SLOTS);
+test("a dead letter has the same projection as the original message", () => {
+  assert.deepEqual(
+    projectionOfText(CANONICAL.replace(/}$/, ',"dead_letter":{"reason":"failed"}}')),
+    PROJECTION,
+  );
 });
 
 // Contract: G4.
-test("the projection leaves missing members empty, and reads the alias urn", () => {
-  assert.deepEqual(ofText('{"urn":"u"}'), {
+test("the projection leaves missing fields empty, and reads the alias urn", () => {
+  assert.deepEqual(projectionOfText('{"urn":"u"}'), {
     urn: "u",
     traceId: null,
     messageId: "",
@@ -53,45 +58,51 @@ test("the projection leaves missing members empty, and reads the alias urn", () 
 });
 
 // Contract: G4.
-test("attempts are projected from 0 to the largest count that is ever written", () => {
-  for (const [written, projected] of [[-4, 0], ["9223372036854775807", Number.MAX_SAFE_INTEGER]]) {
+test("the projection clamps attempts to the range 0 to 2^53-1", () => {
+  const cases = [
+    { written: -4, projected: 0 },
+    { written: "9223372036854775807", projected: Number.MAX_SAFE_INTEGER },
+  ];
+  for (const { written, projected } of cases) {
     const projection = projectionOf(bytes(CANONICAL.replace(/2}$/, `${written}}`)));
     assert.equal(projection?.attempts, projected);
   }
 });
 
-test("another version of the envelope is projected as it is", () => {
+test("the projection keeps an unsupported schema_version unchanged", () => {
   const other = CANONICAL.replace('"schema_version":1', '"schema_version":2');
   assert.equal(projectionOf(bytes(other))?.schemaVersion, 2);
 });
 
-test("a body that does not decode has no projection, whatever its ends look like", () => {
+test("an invalid body has no projection, even if its start and end are canonical", () => {
   const infinite = CANONICAL.replace('"id":7', '"id":1e400');
   const broken = CANONICAL.replace('"id":7', '"id":7}');
-  for (
-    const text of [
-      "",
-      "no",
-      "[1]",
-      "{}",
-      '{"job":7}',
-      '{"job":"u","attempts":"1"}',
-      infinite,
-      broken,
-    ]
-  ) {
-    assert.equal(ofText(text), null, text);
+  const bodies = [
+    "",
+    "no",
+    "[1]",
+    "{}",
+    '{"job":7}',
+    '{"job":"u","attempts":"1"}',
+    infinite,
+    broken,
+  ];
+  for (const body of bodies) {
+    assert.equal(projectionOfText(body), null, `'${body}' has a projection`);
   }
+});
+
+test("a body that is not UTF-8 has no projection", () => {
   assert.equal(projectionOf(Uint8Array.of(0x7b, 0xff, 0x7d)), null);
 });
 
-test("the projection takes the last value of a member that is repeated after data", () => {
-  const twice = CANONICAL.replace(',"meta":', ',"job":"urn:babel:shop:sent","meta":');
-  assert.equal(projectionOf(bytes(twice))?.urn, "urn:babel:shop:sent");
+test("the projection takes the last value of a field that is repeated after data", () => {
+  const withSecondJob = CANONICAL.replace(',"meta":', ',"job":"urn:babel:shop:sent","meta":');
+  assert.equal(projectionOf(bytes(withSecondJob))?.urn, "urn:babel:shop:sent");
 });
 
-test("the projection reads only the start and the end of a body that the publisher encoded", () => {
-  assert.deepEqual(projectionOf(bytes(CANONICAL), true), SLOTS);
-  const unread = CANONICAL.replace('"id":7', '"id":1e400');
-  assert.deepEqual(projectionOf(bytes(unread), true), SLOTS);
+test("projectionOf() does not read data if the caller says that the body is canonical", () => {
+  assert.deepEqual(projectionOf(bytes(CANONICAL), true), PROJECTION);
+  const withInvalidData = CANONICAL.replace('"id":7', '"id":1e400');
+  assert.deepEqual(projectionOf(bytes(withInvalidData), true), PROJECTION);
 });

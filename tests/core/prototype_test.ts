@@ -1,5 +1,6 @@
 /**
- * Tests that a member named `__proto__` changes no prototype.
+ * Tests that the codec and the header helpers (`core/`) treat a field named `__proto__` as an
+ * ordinary field, so that a message cannot change an object's prototype.
  *
  * @module
  * @level unit
@@ -7,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { EnvelopeCodec } from "../../core/codec.ts";
 import { annotate } from "../../core/dead_letter.ts";
 import { encodeNew } from "../../core/encode.ts";
@@ -14,15 +16,15 @@ import { mergeHeaders, recordHeaders, sanitizeHeaders } from "../../core/headers
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
 
-const TRAP = "__proto__";
+const PROTO = "__proto__";
 
 /**
- * Runs with the accessor `Object.prototype.__proto__` in place. Deno takes it away, and without it an
- * assignment to that name is as harmless as to any other: a test would see nothing there.
+ * Calls `run` with the accessor `Object.prototype.__proto__` installed. Deno removes the accessor,
+ * which makes an assignment to `__proto__` harmless, and would hide a bug from these tests.
  */
 function withAccessor(run: () => void): void {
-  const before = Object.getOwnPropertyDescriptor(Object.prototype, TRAP);
-  Object.defineProperty(Object.prototype, TRAP, {
+  const before = Object.getOwnPropertyDescriptor(Object.prototype, PROTO);
+  Object.defineProperty(Object.prototype, PROTO, {
     configurable: true,
     enumerable: false,
     get(this: object): unknown {
@@ -34,77 +36,96 @@ function withAccessor(run: () => void): void {
   });
   try {
     const probe: Record<string, unknown> = {};
-    probe[TRAP] = { seen: true };
-    assert.equal(probe["seen"], true, "the accessor works");
+    probe[PROTO] = { seen: true };
+    assert.equal(probe["seen"], true, "the installed accessor did not set the prototype");
     run();
   } finally {
-    if (before) Object.defineProperty(Object.prototype, TRAP, before);
-    else delete (Object.prototype as unknown as Record<string, unknown>)[TRAP];
+    if (before) Object.defineProperty(Object.prototype, PROTO, before);
+    else delete (Object.prototype as unknown as Record<string, unknown>)[PROTO];
   }
 }
 
-/** The value of the own member, which has to be there, on an object of the usual prototype. */
-function trapOf(object: unknown, prototype: object | null = Object.prototype): unknown {
-  assert.ok(typeof object === "object" && object !== null);
+/** Asserts that `object` has its own `__proto__` field, and that its prototype is unchanged. */
+function assertProtoField(
+  object: unknown,
+  expected: unknown,
+  { prototype }: { prototype: object | null } = { prototype: Object.prototype },
+): void {
+  assert.ok(typeof object === "object" && object !== null, `not an object: ${inspect(object)}`);
   assert.equal(Object.getPrototypeOf(object), prototype);
-  const found = Object.getOwnPropertyDescriptor(object, TRAP);
-  assert.ok(found, "the member is an own one");
-  return found.value;
+  const descriptor = Object.getOwnPropertyDescriptor(object, PROTO);
+  assert.ok(descriptor, `__proto__ is not among the own fields: ${Object.keys(object)}`);
+  assert.deepEqual(descriptor.value, expected);
 }
 
-const BODY = `{"job":"u","trace_id":"t","data":{"${TRAP}":{"a":1},"n":12345678901234567890},` +
-  `"meta":{"id":"i","schema_version":1,"${TRAP}":{"b":2}},"attempts":0,"${TRAP}":{"c":3}}`;
+const BODY = `{"job":"u","trace_id":"t","data":{"${PROTO}":{"a":1},"n":12345678901234567890},` +
+  `"meta":{"id":"i","schema_version":1,"${PROTO}":{"b":2}},"attempts":0,"${PROTO}":{"c":3}}`;
 
-for (const [what, accessor] of [["with", true], ["without", false]] as const) {
-  const at = (name: string, run: () => void): void =>
+const objectWithProtoField = (): Record<string, unknown> => JSON.parse(`{"${PROTO}":{"a":1}}`);
+
+for (const installsAccessor of [true, false]) {
+  const setup = installsAccessor ? "with the accessor installed" : "with the platform's default";
+  const testProtoField = (result: string, run: () => void): void =>
     // Contract: C73.
-    test(`a member named __proto__ ${name}, ${what} the accessor of that name`, () =>
-      accessor ? withAccessor(run) : run());
+    test(`a field named __proto__ ${result}, ${setup}`, () =>
+      installsAccessor ? withAccessor(run) : run());
 
-  at("stays a member when a body is read", () => {
-    const folded = BODY.replace('"job":"u"', '"job":"u","urn":"x","timestamp":1')
+  testProtoField("is preserved when a body is read", () => {
+    const withForbiddenFields = BODY.replace('"job":"u"', '"job":"u","urn":"x","timestamp":1')
       .replace('"id":"i"', '"id":"i","ts":1');
-    for (const body of [BODY, folded]) {
+    for (const body of [BODY, withForbiddenFields]) {
       for (const bigint of [false, true]) {
         const validation = readEnvelope(body, { bigint }).validate();
         assert.equal(validation.status, "ok");
-        assert.deepEqual(trapOf(validation.envelope()), { c: 3 });
-        assert.deepEqual(trapOf(validation.data), { a: 1 });
-        assert.deepEqual(trapOf(validation.meta), { b: 2 });
+        assertProtoField(validation.envelope(), { c: 3 });
+        assertProtoField(validation.data, { a: 1 });
+        assertProtoField(validation.meta, { b: 2 });
         const decoded = EnvelopeCodec.decode(body, { bigint });
-        assert.deepEqual(trapOf(decoded), { c: 3 });
-        assert.deepEqual(trapOf(decoded["meta"]), { b: 2 });
+        assertProtoField(decoded, { c: 3 });
+        assertProtoField(decoded["meta"], { b: 2 });
       }
     }
   });
 
-  at("stays a member when an envelope is made, annotated and written", () => {
-    const odd = (): Record<string, unknown> => JSON.parse(`{"${TRAP}":{"a":1}}`);
-    const made = EnvelopeCodec.make("u", odd(), { meta: odd() });
-    assert.deepEqual([trapOf(made.data), trapOf(made.meta)], [{ a: 1 }, { a: 1 }]);
-    const { text } = encodeNew("u", odd(), { queue: "q", nowMs: 1, meta: odd() });
+  testProtoField("is preserved when an envelope is created and encoded", () => {
+    const made = EnvelopeCodec.make("u", objectWithProtoField(), { meta: objectWithProtoField() });
+    assertProtoField(made.data, { a: 1 });
+    assertProtoField(made.meta, { a: 1 });
+    const { text } = encodeNew("u", objectWithProtoField(), {
+      queue: "q",
+      nowMs: 1,
+      meta: objectWithProtoField(),
+    });
     for (const written of [text, EnvelopeCodec.encode(made)]) {
-      assert.equal(written.split(`"${TRAP}":{"a":1}`).length, 3, written);
+      // The field occurs in `data` and in `meta`, which splits the text into three parts.
+      assert.equal(written.split(`"${PROTO}":{"a":1}`).length, 3, written);
     }
+  });
+
+  testProtoField("is preserved when an envelope is annotated and encoded", () => {
     const record = annotate({ ...EnvelopeCodec.decode(BODY) }, "failed", "q");
-    assert.deepEqual(trapOf(record), { c: 3 });
-    assert.ok(EnvelopeCodec.encode(record).includes(`"${TRAP}":{"c":3}`));
-    const own = JSON.parse(`{"${TRAP}":{"a":1},"job":"u"}`);
-    own.toJSON = (): object => JSON.parse(`{"${TRAP}":{"a":1},"job":"u"}`);
-    own.meta = { toJSON: odd };
-    assert.equal(EnvelopeCodec.encode(own), `{"${TRAP}":{"a":1},"job":"u"}`);
-    delete own.toJSON;
+    assertProtoField(record, { c: 3 });
+    const written = EnvelopeCodec.encode(record);
+    assert.ok(written.includes(`"${PROTO}":{"c":3}`), written);
+  });
+
+  testProtoField("is encoded if the toJSON of an envelope or its meta returns it", () => {
+    const envelope = JSON.parse(`{"${PROTO}":{"a":1},"job":"u"}`);
+    envelope.toJSON = (): object => JSON.parse(`{"${PROTO}":{"a":1},"job":"u"}`);
+    envelope.meta = { toJSON: objectWithProtoField };
+    assert.equal(EnvelopeCodec.encode(envelope), `{"${PROTO}":{"a":1},"job":"u"}`);
+    delete envelope.toJSON;
     assert.equal(
-      EnvelopeCodec.encode(own),
-      `{"${TRAP}":{"a":1},"job":"u","meta":{"${TRAP}":{"a":1}}}`,
+      EnvelopeCodec.encode(envelope),
+      `{"${PROTO}":{"a":1},"job":"u","meta":{"${PROTO}":{"a":1}}}`,
     );
   });
 
-  at("stays a header", () => {
-    const given = JSON.parse(`{"${TRAP}":"x","bq-replay-bypass":"1","tenant":"7"}`);
-    const clean = sanitizeHeaders(given);
-    assert.equal(trapOf(clean, null), "x");
-    assert.equal(trapOf(mergeHeaders(given, { job: "u" }), null), "x");
-    assert.equal(trapOf(recordHeaders(clean), null), "x");
+  testProtoField("is preserved when headers are copied", () => {
+    const headers = JSON.parse(`{"${PROTO}":"x","bq-replay-bypass":"1","tenant":"7"}`);
+    const clean = sanitizeHeaders(headers);
+    assertProtoField(clean, "x", { prototype: null });
+    assertProtoField(mergeHeaders(headers, { job: "u" }), "x", { prototype: null });
+    assertProtoField(recordHeaders(clean), "x", { prototype: null });
   });
 }

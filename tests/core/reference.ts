@@ -1,14 +1,16 @@
 /**
- * A slow and simple reader of bodies, written from the contract alone: the tests hold the codec
- * against it.
+ * The _reference reader_: a slow, simple reader of message bodies, written from the wire contract
+ * alone. Property tests compare the codec (`core/`) with it.
  *
  * @module
  */
 
-/** A JSON value with its literal. */
+/** A parsed JSON value that keeps its source text, and any repeated fields. */
 export interface Node {
   readonly kind: "null" | "boolean" | "number" | "string" | "array" | "object";
+  /** The value exactly as it was written. */
   readonly raw: string;
+  /** A string's unescaped content. */
   readonly text?: string;
   readonly items?: readonly Node[];
   readonly members?: readonly (readonly [name: string, value: Node])[];
@@ -16,95 +18,99 @@ export interface Node {
 
 /** Parses one strict JSON text; throws on anything else. */
 export function parseJson(text: string): Node {
-  let at = 0;
-  const space = (): void => {
-    while (" \t\n\r".includes(text.charAt(at)) && at < text.length) at++;
+  let position = 0;
+  const skipSpace = (): void => {
+    while (" \t\n\r".includes(text.charAt(position)) && position < text.length) position++;
   };
-  const token = (pattern: RegExp): string => {
-    pattern.lastIndex = at;
+  const readToken = (pattern: RegExp): string => {
+    pattern.lastIndex = position;
     const found = pattern.exec(text)?.[0];
-    if (found === undefined) throw new SyntaxError(`unexpected text at ${at}`);
-    at += found.length;
+    if (found === undefined) throw new SyntaxError(`unexpected text at ${position}`);
+    position += found.length;
     return found;
   };
-  const string = (): string =>
-    JSON.parse(token(/"(?:[^"\\\p{Cc}]|[\u007f-\u009f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*"/uy));
-  const list = <T>(close: string, item: () => T): T[] => {
-    at++;
+  const readString = (): string =>
+    JSON.parse(
+      readToken(/"(?:[^"\\\p{Cc}]|[\u007f-\u009f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*"/uy),
+    );
+  const readList = <T>(close: string, readItem: () => T): T[] => {
+    position++;
     const found: T[] = [];
-    space();
-    if (text[at] === close) at++;
+    skipSpace();
+    if (text[position] === close) position++;
     else {
       for (;;) {
-        space();
-        found.push(item());
-        space();
-        if (text[at++] === close) break;
-        if (text[at - 1] !== ",") throw new SyntaxError(`no comma at ${at}`);
+        skipSpace();
+        found.push(readItem());
+        skipSpace();
+        const delimiter = text[position];
+        position++;
+        if (delimiter === close) break;
+        if (delimiter !== ",") throw new SyntaxError(`no comma at ${position}`);
       }
     }
     return found;
   };
-  const value = (): Node => {
-    const start = at;
+  const readValue = (): Node => {
+    const start = position;
     const node = (kind: Node["kind"], rest: Partial<Node> = {}): Node => ({
       kind,
-      raw: text.slice(start, at),
+      raw: text.slice(start, position),
       ...rest,
     });
-    switch (text[at]) {
+    switch (text[position]) {
       case "{": {
-        const members = list("}", () => {
-          const name = string();
-          space();
-          token(/:/y);
-          space();
-          return [name, value()] as const;
+        const members = readList("}", () => {
+          const name = readString();
+          skipSpace();
+          readToken(/:/y);
+          skipSpace();
+          return [name, readValue()] as const;
         });
         return node("object", { members });
       }
       case "[": {
-        const items = list("]", value);
+        const items = readList("]", readValue);
         return node("array", { items });
       }
       case '"': {
-        const content = string();
+        const content = readString();
         return node("string", { text: content });
       }
       case "t":
       case "f":
-        token(/true|false/y);
+        readToken(/true|false/y);
         return node("boolean");
       case "n":
-        token(/null/y);
+        readToken(/null/y);
         return node("null");
       default:
-        token(/-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?/y);
+        readToken(/-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?/y);
         return node("number");
     }
   };
-  space();
-  const root = value();
-  space();
-  if (at !== text.length) throw new SyntaxError(`text behind the value at ${at}`);
+  skipSpace();
+  const root = readValue();
+  skipSpace();
+  if (position !== text.length) throw new SyntaxError(`text after the value at ${position}`);
   return root;
 }
 
 const BLANK = /^[ \t\n\v\f\r]*$/;
 
-/** Checks whether a node is a string that is not blank. */
-function isContent(node: Node | undefined): node is Node & { text: string } {
+function isNonBlankString(node: Node | undefined): node is Node & { text: string } {
   return node?.kind === "string" && !BLANK.test(node.text ?? "");
 }
 
-function all(object: Node, name: string): Node[] {
-  return (object.members ?? []).filter(([own]) => own === name).map(([, value]) => value);
+function allValuesOf(object: Node, name: string): Node[] {
+  return (object.members ?? []).filter(([key]) => key === name).map(([, value]) => value);
 }
 
-function last(object: Node | undefined, name: string): Node | undefined {
-  return object && all(object, name).at(-1);
+function lastValueOf(object: Node | undefined, name: string): Node | undefined {
+  return object && allValuesOf(object, name).at(-1);
 }
 
+/** The required field types, by the name of the enclosing object. `""` is the envelope itself. */
 const TYPES: Record<string, Record<string, string>> = {
   "": {
     trace_id: "string",
@@ -138,10 +144,10 @@ function everyNumber(node: Node, test: (raw: string) => boolean): boolean {
     .every((inner) => everyNumber(inner, test));
 }
 
-function depth(node: Node): number {
+function depthOf(node: Node): number {
   const inner = [...(node.items ?? []), ...(node.members ?? []).map(([, value]) => value)];
-  const own = node.kind === "array" || node.kind === "object" ? 1 : 0;
-  return own + inner.reduce((deepest, value) => Math.max(deepest, depth(value)), 0);
+  const ownLevel = node.kind === "array" || node.kind === "object" ? 1 : 0;
+  return ownLevel + inner.reduce((deepest, value) => Math.max(deepest, depthOf(value)), 0);
 }
 
 /** The reading that the contract requires for a body. */
@@ -155,7 +161,7 @@ export interface Reference {
   readonly inexactIntegers: boolean;
 }
 
-/** Reads a body by the contract; null when it is not one strict JSON object. */
+/** Reads a body as the contract requires. Returns null unless it is one strict JSON object. */
 export function referenceRead(text: string): Reference | null {
   if (!text.isWellFormed()) return null;
   let root: Node;
@@ -164,32 +170,39 @@ export function referenceRead(text: string): Reference | null {
   } catch {
     return null;
   }
-  if (root.kind !== "object" || depth(root) > 1000) return null;
-  const typed = Object.entries(TYPES).every(([outer, members]) =>
-    (outer === "" ? [root] : all(root, outer)).every((object) =>
+  if (root.kind !== "object" || depthOf(root) > 1000) return null;
+  const hasValidTypes = Object.entries(TYPES).every(([outer, members]) =>
+    (outer === "" ? [root] : allValuesOf(root, outer)).every((object) =>
       Object.entries(members).every(([name, type]) =>
-        all(object, name).every((node) => isOfType(node, type))
+        allValuesOf(object, name).every((node) => isOfType(node, type))
       )
     )
   );
-  const finite = all(root, "data").filter(({ kind }) => kind === "object")
+  const hasOnlyFiniteData = allValuesOf(root, "data").filter(({ kind }) => kind === "object")
     .every((data) => everyNumber(data, (raw) => Number.isFinite(Number(raw))));
-  const job = last(root, "job");
-  const urn = last(root, "urn");
-  const identity = isContent(job) ? job.text : isContent(urn) ? urn.text : "";
-  const meta = last(root, "meta");
-  const trace = last(root, "trace_id");
-  const queue = last(meta, "queue");
-  const attempts = last(root, "attempts");
-  const counted = attempts !== undefined && attempts.kind === "number" && isOfType(attempts, "int");
-  const data = last(root, "data");
+  const job = lastValueOf(root, "job");
+  const urn = lastValueOf(root, "urn");
+  const identity = isNonBlankString(job) ? job.text : isNonBlankString(urn) ? urn.text : "";
+  const meta = lastValueOf(root, "meta");
+  const trace = lastValueOf(root, "trace_id");
+  const queue = lastValueOf(meta, "queue");
+  const attempts = lastValueOf(root, "attempts");
+  const hasCount = attempts !== undefined && attempts.kind === "number" &&
+    isOfType(attempts, "int");
+  const data = lastValueOf(root, "data");
   return {
-    status: !typed || !finite ? "poison" : identity === "" ? "no_identity" : "ok",
+    status: !hasValidTypes || !hasOnlyFiniteData
+      ? "poison"
+      : identity === ""
+      ? "no_identity"
+      : "ok",
     urn: identity,
-    traceId: isContent(trace) ? trace.text : null,
-    messageId: last(meta, "id")?.text ?? "",
-    metaQueue: isContent(queue) ? queue.text : null,
-    attempts: counted ? Math.min(Math.max(Number(attempts.raw), 0), Number.MAX_SAFE_INTEGER) : null,
+    traceId: isNonBlankString(trace) ? trace.text : null,
+    messageId: lastValueOf(meta, "id")?.text ?? "",
+    metaQueue: isNonBlankString(queue) ? queue.text : null,
+    attempts: hasCount
+      ? Math.min(Math.max(Number(attempts.raw), 0), Number.MAX_SAFE_INTEGER)
+      : null,
     inexactIntegers: data?.kind === "object" &&
       !everyNumber(data, (raw) => !/^-?[0-9]+$/.test(raw) || Number.isSafeInteger(Number(raw))),
   };

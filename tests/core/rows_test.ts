@@ -1,6 +1,7 @@
 /**
- * Tests payloads shaped like database rows, with a `null` next to dates and class instances. A
- * `null` in the JSON text makes the encoder inspect the value, because `NaN` is written that way too.
+ * Tests the encoder's data checks (`core/json.ts`) on payloads shaped like database _rows_, with a
+ * `null` next to dates and class instances. A `null` in the JSON text makes the encoder inspect the
+ * value, because `NaN` is written that way too.
  *
  * @module
  * @level unit
@@ -42,14 +43,17 @@ test("a row is written as JSON.stringify writes it", () => {
 
 test("make() checks a row without serializing it", () => {
   const { stringify } = JSON;
-  let writes = 0;
-  JSON.stringify = (value) => (writes++, stringify(value));
+  let stringifyCalls = 0;
+  JSON.stringify = (value) => {
+    stringifyCalls++;
+    return stringify(value);
+  };
   try {
     EnvelopeCodec.make(URN, { rows: [new Row(1), new Row(() => {})] });
   } finally {
     JSON.stringify = stringify;
   }
-  assert.equal(writes, 0);
+  assert.equal(stringifyCalls, 0);
 });
 
 test("a value that JSON would lose is refused inside a row, with its path", () => {
@@ -79,12 +83,14 @@ test("a function whose toJSON throws is refused", () => {
   assertRefused(Object.assign(() => {}, { toJSON }), /reading it failed: no JSON form$/);
 });
 
-test("class instances that form a cycle or nest too deeply are refused", () => {
+test("class instances that form a cycle are refused", () => {
   const children: Row[] = [];
   const parent = new Row(children);
   children.push(parent, parent);
   assertRefused(parent, /the value contains itself$/);
+});
 
+test("class instances that nest deeper than 1,000 levels are refused", () => {
   let chain = new Row(0);
   for (let level = 0; level < 1_000; level++) chain = new Row(chain);
   assertRefused(chain, /nests deeper than/);

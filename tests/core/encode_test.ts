@@ -139,10 +139,24 @@ test("EnvelopeCodec.encode() allows repeated references, and ignores inherited f
   );
 });
 
-test("EnvelopeCodec.encode() throws invalid_data, with the cause, if a getter or toJSON throws", () => {
+test("EnvelopeCodec.encode() throws invalid_data, with the cause, if toJSON throws", () => {
   const cause = new Error("from toJSON");
   const data = {
     toJSON(): never {
+      throw cause;
+    },
+  };
+  assert.throws(() => EnvelopeCodec.encode({ job: "u", data }), (error: Error) => {
+    assert.equal((error as { code?: string }).code, "invalid_data");
+    assert.equal(error.cause, cause);
+    return true;
+  });
+});
+
+test("EnvelopeCodec.encode() throws invalid_data, with the cause, if a getter throws", () => {
+  const cause = new Error("from a getter");
+  const data = {
+    get total(): never {
       throw cause;
     },
   };
@@ -320,17 +334,26 @@ test("encodeNew() trims and escapes the caller's trace id", () => {
   assert.equal(EnvelopeCodec.decode(text)["trace_id"], traceId);
 });
 
-test("encodeNew() refuses an invalid URN, data or extension, as make() does", () => {
-  const options = { queue: "q", nowMs: 1 };
-  assert.throws(() => encodeNew(" ", {}, options), { code: "invalid_envelope" });
-  assert.throws(() => encodeNew("u", [], options), { code: "invalid_data" });
-  assert.throws(() => encodeNew("u", { a: Number.NaN }, options), { code: "invalid_data" });
-  assert.throws(() => encodeNew("u", {}, { ...options, meta: { ts: 1 } }), { pointer: "/meta/ts" });
-  const metaWithToJson = { toJSON: () => ({ queue: "other" }) };
-  assert.throws(() => encodeNew("u", {}, { ...options, meta: metaWithToJson }), {
-    pointer: "/meta/queue",
+const INVALID_INPUTS = [
+  { what: "a blank URN", urn: " ", error: { code: "invalid_envelope" } },
+  { what: "an array as data", data: [], error: { code: "invalid_data" } },
+  { what: "NaN in data", data: { a: Number.NaN }, error: { code: "invalid_data" } },
+  { what: "a forbidden extension", meta: { ts: 1 }, error: { pointer: "/meta/ts" } },
+  {
+    what: "a core field in the result of meta.toJSON",
+    meta: { toJSON: () => ({ queue: "other" }) },
+    error: { pointer: "/meta/queue" },
+  },
+  {
+    what: "NaN in an extension",
+    meta: { x: Number.NaN },
+    error: { message: /^Cannot encode \/meta\/x: / },
+  },
+];
+
+for (const { what, urn = "u", data = {}, meta, error } of INVALID_INPUTS) {
+  test(`encodeNew() refuses ${what}, as make() does`, () => {
+    assert.throws(() => encodeNew(urn, data, { queue: "q", nowMs: 1, meta }), error);
+    assert.throws(() => EnvelopeCodec.make(urn, data, { queue: "q", now: 1, meta }), error);
   });
-  assert.throws(() => encodeNew("u", {}, { ...options, meta: { x: Number.NaN } }), {
-    message: /^Cannot encode \/meta\/x: /,
-  });
-});
+}

@@ -129,7 +129,7 @@ const plainEnvelopes = fc.tuple(
   ], { minLength: isDeadLetter ? 6 : 5 })
 ).map((members) => `{${members}}`);
 
-test("plain envelopes skip the full parse, and both paths agree on them after a random edit", () => {
+test("the fast path recognizes plain envelopes, and agrees with the exact path after a random edit", () => {
   let taken = 0;
   const edit = fc.tuple(fc.nat(600), fc.nat(2), fc.constantFrom("", ...' ",{}\\0.-eé'));
   fc.assert(
@@ -144,6 +144,23 @@ test("plain envelopes skip the full parse, and both paths agree on them after a 
   );
   // These loose bounds only ensure that many bodies were plain, and many were not.
   assert.ok(taken > 2_000 && taken < 7_000, `${taken} of 8,000 bodies were matched as plain`);
+});
+
+test("the fast path parses only the data of a plain envelope", () => {
+  const { job, ...otherFields } = JSON.parse(canonicalBodies('{"n":1}'));
+  const text = JSON.stringify({ ...otherFields, job });
+  const { parse } = JSON;
+  const parsedTexts: string[] = [];
+  JSON.parse = (json) => {
+    parsedTexts.push(json);
+    return parse(json);
+  };
+  try {
+    assert.equal(validateQuickly(text, text, null, {})?.status, "ok");
+  } finally {
+    JSON.parse = parse;
+  }
+  assert.deepEqual(parsedTexts, ['{"n":1}']);
 });
 
 test("the fast path agrees with the exact path on misleading bodies", () => {

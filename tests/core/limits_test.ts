@@ -112,7 +112,18 @@ test("poisonRecord() preserves a body that spans several pieces", () => {
 
 test("projectionOf() returns null instead of parsing a non-canonical body with too many values", () => {
   const data = `{"list":[${"0,".repeat(DEFAULT_LIMITS.maxValues)}0]}`;
-  assert.equal(projectionOf(encodeUtf8(`{"job":"a","data":${data}}`)), null);
+  const { parse } = JSON;
+  let parseCalls = 0;
+  JSON.parse = (json) => {
+    parseCalls++;
+    return parse(json);
+  };
+  try {
+    assert.equal(projectionOf(encodeUtf8(`{"job":"a","data":${data}}`)), null);
+  } finally {
+    JSON.parse = parse;
+  }
+  assert.equal(parseCalls, 0);
 });
 
 test("deep nesting in a large body is not mistaken for too many values", () => {

@@ -45,6 +45,17 @@ function withAccessor(run: () => void): void {
   }
 }
 
+/** Calls `run` with the accessor removed, because Node and Bun have it by default. */
+function withoutAccessor(run: () => void): void {
+  const before = Object.getOwnPropertyDescriptor(Object.prototype, PROTO);
+  delete (Object.prototype as unknown as Record<string, unknown>)[PROTO];
+  try {
+    run();
+  } finally {
+    if (before) Object.defineProperty(Object.prototype, PROTO, before);
+  }
+}
+
 /** Asserts that `object` has its own `__proto__` field, and that its prototype is unchanged. */
 function assertProtoField(
   object: unknown,
@@ -64,11 +75,11 @@ const BODY = `{"job":"u","trace_id":"t","data":{"${PROTO}":{"a":1},"n":123456789
 const objectWithProtoField = (): Record<string, unknown> => JSON.parse(`{"${PROTO}":{"a":1}}`);
 
 for (const installsAccessor of [true, false]) {
-  const setup = installsAccessor ? "with the accessor installed" : "with the platform's default";
+  const setup = installsAccessor ? "with the accessor installed" : "without the accessor";
   const testProtoField = (result: string, run: () => void): void =>
     // Contract: C73.
     test(`a field named __proto__ ${result}, ${setup}`, () =>
-      installsAccessor ? withAccessor(run) : run());
+      installsAccessor ? withAccessor(run) : withoutAccessor(run));
 
   testProtoField("is preserved when a body is read", () => {
     const withForbiddenFields = BODY.replace('"job":"u"', '"job":"u","urn":"x","timestamp":1')

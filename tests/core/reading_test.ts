@@ -131,6 +131,15 @@ test("readEnvelope() finds the routing fields of a large body, even with a long 
   }
 });
 
+test("readEnvelope() finds the URN of a large body whose data starts around byte 512", () => {
+  // In a body of over 4,096 bytes, the fast path looks for `data` only in the first 512 bytes.
+  const body = canonicalBodies(`{"text":"${"x".repeat(5_000)}"}`);
+  for (const dataStart of [510, 511, 512, 513]) {
+    const urn = URN + "x".repeat(dataStart - body.indexOf('{"text"'));
+    assert.deepEqual(checkedRoutingFields(body.replace(URN, urn)), { ...ROUTING_FIELDS, urn });
+  }
+});
+
 test("readEnvelope() accepts a real replacement character in the URN", () => {
   const body = canonicalBodies().replace(URN, "urn:\ufffd");
   assert.equal(checkedRoutingFields(body).urn, "urn:\ufffd");

@@ -106,6 +106,27 @@ test("an error that passes through a plugin dead-letters the original bytes, not
   });
 });
 
+test("a plugin that throws fails the message, and the dead letter keeps the original bytes", async () => {
+  await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock, seen }) => {
+    const failure = new Error("cannot decrypt");
+    bq.use({
+      name: "decrypting",
+      handle() {
+        throw failure;
+      },
+    });
+    bq.handle(URN, () => {});
+    const body =
+      `{"job":"${URN}","trace_id":"t","data":{"n":1.0,"n":2},"meta":{"schema_version":1},` +
+      `"attempts":0}`;
+    await bq.publishRaw("shop", bytes(body));
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.deepEqual(seen.of("failed").map(({ error }) => error), [failure, failure]);
+    const [record] = await bodiesOn(bq, "shop.dlq");
+    assert.ok(record!.startsWith(body.replace('"attempts":0}', '"attempts":2')), record);
+  });
+});
+
 const INVALID_PLUGINS: readonly unknown[] = [
   null,
   undefined,

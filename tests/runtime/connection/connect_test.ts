@@ -363,6 +363,7 @@ for (const { url, hint } of URL_HINTS) {
   test(`new BabelQueue() with ${url} as its transport throws a hint that has no password`, () => {
     const urlForms: unknown[] = [url];
     if (URL.canParse(url)) urlForms.push(new URL(url));
+    if (!url.includes("secret")) urlForms.push(url.replace("://", "://user:secret@"));
     for (const urlForm of urlForms) {
       assert.throws(() => new BabelQueue(urlForm as never), {
         code: "invalid_option",

@@ -2,7 +2,8 @@
  * A property test of how the worker reads bodies (`runtime/delivery/examine.ts`).
  *
  * Any body either reaches its handler or is dead-lettered. The dead letter of a _poison_ body,
- * which is not a valid envelope, preserves that body's bytes.
+ * which is not a valid envelope, preserves that body's bytes. So does the dead letter of an unknown
+ * URN, except for the members that every republish edits, such as `attempts`.
  *
  * @module
  * @level unit
@@ -10,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import { EnvelopeCodec, readEnvelope } from "@bq/core/codec";
+import { EnvelopeCodec, readEnvelope, reemit } from "@bq/core/codec";
 import fc from "fast-check";
 import { bytes, text } from "../../fixtures/bytes.ts";
 import { canonicalBodies, documents } from "../../core/documents.ts";
@@ -95,6 +96,16 @@ for (const strict of [false, true]) {
         assert.equal(poisonRecords.length, poisonBodies.length);
         for (const [n, body] of poisonBodies.entries()) {
           assertPreservesBody(poisonRecords[n]!, body);
+        }
+
+        const unknownRecords = records.filter((record) => !poisonRecords.includes(record));
+        const unknownBodies = sent.filter((_, n) =>
+          urns[n] !== null && !HANDLED_URNS.includes(urns[n]!)
+        );
+        for (const [n, body] of unknownBodies.entries()) {
+          // `reemit` edits these two members, and preserves the payload byte for byte. Contract: C56.
+          const { attempts, dead_letter: deadLetter } = JSON.parse(unknownRecords[n]!);
+          assert.equal(unknownRecords[n], text(reemit(body, { attempts, deadLetter })));
         }
       });
     };

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { HandlerTimeoutError } from "@bq/core";
+import { defineMessage, HandlerTimeoutError } from "@bq/core";
 import { inject } from "@bq/core/testing";
 import { test } from "../../fixtures/harness.ts";
 import {
@@ -149,7 +149,7 @@ test("a handler that has finished does not time out while its message is being s
   });
 });
 
-test("time spent in middleware and the schema counts towards the timeout", async () => {
+test("time spent in middleware counts towards the timeout", async () => {
   await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.use(async (_, next) => {
@@ -167,6 +167,29 @@ test("time spent in middleware and the schema counts towards the timeout", async
     assert.equal(handled, 0);
     assert.equal(seen.of("dropped").length, 1);
     assert.equal(seen.of("lateResult").length, 1);
+  });
+});
+
+test("time spent in the schema counts towards the timeout", async () => {
+  await withClient({ handlerTimeoutMs: 500, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
+    const definition = defineMessage(URN, {
+      "~standard": {
+        version: 1,
+        vendor: "test",
+        validate: (value) => clock.sleep(600).then(() => ({ value })),
+      },
+    });
+    let handled = 0;
+    bq.handle(definition, () => void handled++);
+    await bq.publish(URN, {});
+    const working = bq.consume({ waitMs: 0 });
+    await clock.advance(500);
+    const error = seen.of("failed")[0]?.error;
+    assert.ok(error instanceof HandlerTimeoutError, `the error is ${error}`);
+    await advanceUntilSettled(working, clock);
+    await clock.advance(100);
+    // The schema finishes after the message was dropped, so the handler never starts.
+    assert.equal(handled, 0);
   });
 });
 

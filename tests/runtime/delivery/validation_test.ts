@@ -136,6 +136,8 @@ for (const onUnknownUrn of ["release", "fail", "delete", "dead_letter"] as const
       await inject(bq, "shop", envelope({ trace_id: null, data: null }));
       await advanceUntilSettled(bq.consume({ maxMessages: 5, waitMs: 0 }), clock);
       if (onUnknownUrn === "release") assert.equal(seen.of("released").length, 5);
+      // The default of 3 attempts allows two retries.
+      if (onUnknownUrn === "fail") assert.equal(seen.of("retried").length, 2);
       assert.ok(seen.of("unknown_urn").length > 0, "no unknown_urn event was emitted");
       assert.deepEqual(seen.of("warning"), []);
     });
@@ -406,6 +408,15 @@ test("an unknown URN with two earlier attempts is reported as attempt 3, and is 
     assert.equal(counts.deadLettered, 1);
     assert.equal(seen.of("unknown_urn")[0]?.attempt, 3);
     assert.equal(seen.of("deadLettered")[0]?.reason, "unknown_urn");
+  });
+});
+
+test("an unknown URN that the broker has delivered twice before is reported as attempt 3", async () => {
+  const transport = new ScriptedTransport();
+  await withClient({ transport, deadLetter: true }, async ({ bq, clock, seen }) => {
+    transport.put("shop", envelope({ job: UNKNOWN_JOB }), { counting: { floor: 2 } });
+    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    assert.equal(seen.of("unknown_urn")[0]?.attempt, 3);
   });
 });
 

@@ -30,7 +30,7 @@ const BATCH_ERRORS = [
 
 for (const { error, sizes } of BATCH_ERRORS) {
   test(`if a batch throws ${error.name}, each item gets a single run, and only the bad item is dead-lettered`, () =>
-    withFlow({}, async ({ bq, put, start, seen, clock }) => {
+    withFlow({}, async ({ bq, put, start, seen, clock, transport }) => {
       const calls: number[] = [];
       bq.handleBatch(URN, (items) => {
         calls.push(items.length);
@@ -42,6 +42,8 @@ for (const { error, sizes } of BATCH_ERRORS) {
       assert.deepEqual(calls, [...sizes, ...Array(10).fill(1)]);
       assert.equal(seen.of("handled").length, 9);
       assert.equal(seen.of("deadLettered").length, 1);
+      const deadLetters = await queuedBodies(transport, "shop.dlq");
+      assert.deepEqual(deadLetters.map((body) => JSON.parse(body).data.n), [3]);
     }));
 }
 

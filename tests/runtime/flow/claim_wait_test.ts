@@ -7,6 +7,8 @@
  * tries again every 5 s. If it may not wait, it is _deferred_: postponed through the broker. A
  * _shared_ rate limit is one with a `store`.
  *
+ * On Pulsar and Kafka, a deferral is settled as a `retry` with an unchanged attempt count.
+ *
  * @module
  * @level unit
  * @portable long
@@ -114,11 +116,12 @@ for (const [name, brokerTraits] of Object.entries(traits)) {
 }
 
 test("a duplicate is deferred after two leases if the owner keeps extending the claim", () =>
-  withClaims(traits.PULSAR, {}, async ({ start, put, keepClaimAlive, broker }) => {
+  withClaims(traits.PULSAR, {}, async ({ start, put, keepClaimAlive, broker, settledKinds }) => {
     put(0, LEASE_MS);
     await start(() => {});
     await keepClaimAlive(0, 3);
     assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [2 * LEASE_MS]);
+    assert.deepEqual(settledKinds(), ["retry"]);
   }));
 
 test("SQS: a duplicate waits through a claim of 20 minutes, because a deferral would use an attempt", () =>
@@ -159,6 +162,7 @@ test("at most 1,000 duplicates plus one per slot wait in the worker, and the res
       const waiting = bq.health().queues[0]!.delayedLocally;
       const deferred = settledKinds().length;
       assert.deepEqual({ waiting, deferred }, { waiting: 1_010, deferred: 5 });
+      assert.deepEqual(settledKinds(), Array(5).fill("retry"));
     },
   ));
 
@@ -178,13 +182,15 @@ test("pause() and close() each requeue a waiting duplicate unchanged, without a 
 
 for (const [name, brokerTraits] of Object.entries({ Pulsar: traits.PULSAR, SQS: traits.SQS })) {
   test(`${name}: a duplicate goes back to the broker if a long handler has taken the only slot`, () =>
-    withClaims(brokerTraits, { concurrency: 1 }, async ({ clock, start, put, broker }) => {
+    withClaims(brokerTraits, { concurrency: 1 }, async (fixture) => {
+      const { clock, start, put, broker, settledKinds } = fixture;
       put(0, LEASE_MS);
       put(1);
       await start(() => clock.sleep(MINUTE_MS));
       await clock.advance(20_000);
       // The duplicate is due to try again after 5 s, and then waits at most 10 s for a slot.
       assert.deepEqual(broker.settled.map(({ n }) => n), [0]);
+      assert.deepEqual(settledKinds(), [name === "SQS" ? "release" : "retry"]);
       await clock.advance(2 * MINUTE_MS);
     }));
 }
@@ -268,7 +274,8 @@ test("at most 32 MiB of duplicates wait in the worker, and they block no other m
   }));
 
 test("Kafka: a duplicate is deferred once the claim is extended, and the next duplicate immediately", () =>
-  withClaims(traits.KAFKA, {}, async ({ broker, clock, start, put, keepClaimAlive }) => {
+  withClaims(traits.KAFKA, {}, async (fixture) => {
+    const { broker, clock, start, put, keepClaimAlive, settledKinds } = fixture;
     put(0, LEASE_MS);
     await start(() => {});
     await keepClaimAlive(0, 1);
@@ -276,6 +283,7 @@ test("Kafka: a duplicate is deferred once the claim is extended, and the next du
     await clock.advance(0);
     // The owner extends the claim at 20 s, and the duplicate sees that on its next try, at 25 s.
     assert.deepEqual(broker.settled.map(({ atMs }) => atMs), [25_000, MINUTE_MS]);
+    assert.deepEqual(settledKinds(), ["retry", "retry"]);
   }));
 
 test("Kafka: a duplicate does not wait if the original is running in the same worker", () =>
@@ -284,7 +292,7 @@ test("Kafka: a duplicate does not wait if the original is running in the same wo
     await start(() => clock.sleep(MINUTE_MS));
     put(0);
     await clock.advance(0);
-    assert.equal(settledKinds().length, 1);
+    assert.deepEqual(settledKinds(), ["retry"]);
     await clock.advance(MINUTE_MS);
   }));
 
@@ -296,6 +304,8 @@ test("Pulsar: a waiting duplicate does not keep a recalled consumer from closing
     put(1, 0, { key: "b", orderingUnit: "b" });
     await clock.advance(100);
     assert.deepEqual(started, [1]);
+    // Pulsar redelivers message 0 only once its consumer has closed.
+    assert.deepEqual(broker.answers.flat().filter((n) => n === 0), [0, 0]);
   }));
 
 test("two duplicates that compete for a claim and a shared rate limit do not livelock", () =>

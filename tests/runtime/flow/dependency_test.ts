@@ -265,7 +265,9 @@ test("if each run fails only after a minute, the worker wrongly turns healthy on
     void bq.run();
     // The first proof time is capped at 30 s, so the second run looks like a recovery. Its failure
     // at about 120 s lifts the cap.
-    await clock.advance(121_000);
+    await clock.advance(100_000);
+    assert.equal(bq.health().ok, true);
+    await clock.advance(21_000);
     for (let step = 0; step < 30; step++) {
       assert.equal(bq.health().ok, false, `healthy at ${121 + step * 10} s`);
       await clock.advance(10_000);

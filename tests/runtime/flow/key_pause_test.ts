@@ -137,8 +137,10 @@ test("receiveMessages() skips the messages of a paused key without waiting, and 
       started.push(n);
       if (n === 0) return pauseKeyFor10s();
     });
-    await receiveMessages(bq, [0, 2, 1].map((n) => ({ body: envelope({ data: `{"n":${n}}` }) })));
+    const messages = [0, 2, 1].map((n) => ({ body: envelope({ data: `{"n":${n}}` }) }));
+    const results = await receiveMessages(bq, messages);
     assert.deepEqual(started, [0, 1]);
+    assert.deepEqual(results.map(({ status }) => status), ["retry", "retry", "done"]);
   }));
 
 test("SQS: stop() does not wait for a key's pause", () =>

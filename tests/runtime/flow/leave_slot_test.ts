@@ -123,7 +123,10 @@ test("a circuit breaker's probe keeps its slot until its record is written, even
 
 test("stop() waits for pending records, and acknowledges their messages", () =>
   withSlowRecords({ ids: [0, 1, 2] }, async ({ bq, broker, clock }) => {
-    await Promise.all([bq.stop(), clock.advance(WRITE_MS)]);
+    const stopping = bq.stop().then(() => clock.elapsed());
+    await clock.advance(WRITE_MS);
+    const stoppedAtMs = await stopping;
+    assert.equal(stoppedAtMs, WRITE_MS);
     assert.deepEqual(broker.settled.map(({ settlement }) => settlement.kind), [
       "ack",
       "ack",

@@ -165,6 +165,7 @@ test("a key function that throws or returns an object fails only that message", 
     assert.deepEqual(keys, ["7"]);
     assert.equal(seen.of("deadLettered").length, 2);
     assert.match(`${seen.of("failed")[0]!.error}`, /'concurrency.key' returned \[object Object\]/);
+    assert.match(`${seen.of("failed")[1]!.error}`, /: no$/);
   }));
 
 const VALID_LIMIT = { max: 1, perMs: 1 };

@@ -98,7 +98,7 @@ test("a unit's next message waits until the broker confirms the previous settlem
     assert.deepEqual(started, ["a1", "a2"]);
   }));
 
-test("a queued delivery that the transport reports as lost does not run, and emits no 'leaseLost'", () =>
+test("a queued delivery that the transport reports as lost does not run, and causes no warning", () =>
   withUnits({ lookAhead: 5, concurrency: 2 }, async (fixture) => {
     const { bq, transport, clock, seen, started, put, finish } = fixture;
     const [, second] = put("a1", "a2", "a3");
@@ -108,6 +108,7 @@ test("a queued delivery that the transport reports as lost does not run, and emi
     await finish("a1");
     assert.deepEqual(started, ["a1", "a3"]);
     assert.deepEqual(seen.of("leaseLost"), []);
+    assert.deepEqual(seen.of("warning"), []);
   }));
 
 test("stop() requeues the queued deliveries in order, and lets the running handler finish", () =>

@@ -73,6 +73,7 @@ test("a message that arrives during a pause is requeued before its subscription 
     answer.resolve([transport.put("elsewhere")]);
     await clock.advance(0);
     assert.deepEqual(transport.log, ["subscribe shop", "settle", "unsubscribe shop"]);
+    assert.deepEqual(transport.settlements, ["return"]);
   });
 });
 

@@ -1,7 +1,11 @@
 /**
- * Tests that handlers which end one callback after another share their settle and their receive.
- * It needs the system's clock, because a worker on a fake one waits for no turn of the event loop. That clock's
- * elapsed time stands still here, since the worker would take a stall of the machine for a handler that computes.
+ * Tests when a worker sends its settlements (`runtime/worker/settlement_batcher.ts`).
+ *
+ * While prefetched messages keep all handler slots busy, the worker _defers_ settlements to the end
+ * of the event-loop turn, so that handlers which finish in separate callbacks share one `settle`.
+ *
+ * The tests need the system clock, because a worker on a fake clock never defers. They freeze its
+ * elapsed time, or the worker would mistake a stall of the machine for a CPU-bound handler.
  *
  * @module
  * @level unit
@@ -17,21 +21,22 @@ import { test } from "../../fixtures/harness.ts";
 import { REDIS } from "../traits/brokers.ts";
 import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
-const turn = () => new Promise((resolve) => setImmediate(resolve));
+const nextTurn = () => new Promise((resolve) => setImmediate(resolve));
 
 interface Setup {
   readonly bq: BabelQueue;
-  /** The ends of the handlers that have started. */
-  readonly ends: (() => void)[];
+  /** For each handler that has started, a function that resolves it. */
+  readonly resolvers: (() => void)[];
   /** The number of deliveries in each call of `settle`. */
-  readonly settles: number[];
-  /** Ends a handler as a callback does: all promise jobs run before the next one. */
-  end(n: number): Promise<void>;
+  readonly settleSizes: number[];
+  /** Finishes handler `n` as an I/O callback does: its microtasks run before the next callback. */
+  finishHandler(n: number): Promise<void>;
   /** Lets time pass without a turn of the event loop. */
-  compute(ms: number): void;
+  blockEventLoop(ms: number): void;
 }
 
-async function withTenAtWork(
+/** Runs `work` once 10 handlers are running. The worker prefetches up to 90 further messages. */
+async function withTenRunning(
   messages: number,
   work: (setup: Setup) => Promise<void>,
   options: BabelQueueOptions = {},
@@ -46,81 +51,97 @@ async function withTenAtWork(
     prefetch: 100,
     ...options,
   });
-  const [ends, settles] = [[] as (() => void)[], [] as number[]];
+  const resolvers: (() => void)[] = [];
+  const settleSizes: number[] = [];
   bq.use({
     name: "count",
     subscription: (inner) => ({
       ...inner,
-      settle: (batch) => (settles.push(batch.length), inner.settle(batch)),
+      settle: (batch) => {
+        settleSizes.push(batch.length);
+        return inner.settle(batch);
+      },
     }),
   });
-  bq.handle(URN, () => new Promise<void>((resolve) => ends.push(resolve)));
+  bq.handle(URN, () => new Promise<void>((resolve) => resolvers.push(resolve)));
   broker.put(messages);
   const running = bq.run();
-  while (ends.length < 10) await turn();
-  const end = async (n: number) => {
-    ends[n]!();
+  while (resolvers.length < 10) await nextTurn();
+  const finishHandler = async (n: number) => {
+    resolvers[n]!();
     for (let job = 0; job < 200; job++) await undefined;
   };
   try {
-    await work({ bq, ends, settles, end, compute: (ms) => void (elapsedMs += ms) });
+    await work({
+      bq,
+      resolvers,
+      settleSizes,
+      finishHandler,
+      blockEventLoop: (ms) => void (elapsedMs += ms),
+    });
   } finally {
     performance.now = now;
     const closing = bq.close();
-    for (const end of ends) end();
+    for (const resolve of resolvers) resolve();
     await Promise.all([closing, running]);
   }
 }
 
-test("the next handlers start at once, and the settles of one turn leave together", () =>
-  withTenAtWork(100, async ({ ends, settles, end }) => {
-    for (let n = 0; n < 5; n++) await end(n);
-    assert.deepEqual({ started: ends.length, settles }, { started: 15, settles: [] });
-    await turn();
-    assert.deepEqual(settles, [5]);
+test("prefetched messages start immediately, and the settlements of one turn are sent together", () =>
+  withTenRunning(100, async ({ resolvers, settleSizes, finishHandler }) => {
+    for (let n = 0; n < 5; n++) await finishHandler(n);
+    assert.equal(resolvers.length, 10 + 5);
+    assert.deepEqual(settleSizes, []);
+
+    await nextTurn();
+    assert.deepEqual(settleSizes, [5]);
   }));
 
-test("without prefetched messages, each one is settled at once", () =>
-  withTenAtWork(10, async ({ settles, end }) => {
-    for (let n = 0; n < 2; n++) await end(n);
-    assert.deepEqual(settles, [1, 1]);
+test("without prefetched messages, each message is settled immediately", () =>
+  withTenRunning(10, async ({ settleSizes, finishHandler }) => {
+    for (let n = 0; n < 2; n++) await finishHandler(n);
+    assert.deepEqual(settleSizes, [1, 1]);
   }));
 
-test("handlers that compute do not hold back the settles of those that have finished", () =>
-  withTenAtWork(100, async ({ settles, end, compute }) => {
-    await end(0);
-    compute(15);
-    await end(1);
-    assert.deepEqual(settles, [2]);
+test("a CPU-bound handler causes the deferred settlements to be sent within the turn", () =>
+  withTenRunning(100, async ({ settleSizes, finishHandler, blockEventLoop }) => {
+    await finishHandler(0);
+    // After 10 ms of deferral, the next handler to finish causes a `settle`.
+    blockEventLoop(15);
+    await finishHandler(1);
+    assert.deepEqual(settleSizes, [2]);
   }));
 
-test("a pause does not wait for the end of the turn", () =>
-  withTenAtWork(100, async ({ bq, settles, end }) => {
-    await end(0);
+test("pause() settles all but the running messages within the turn", () =>
+  withTenRunning(100, async ({ bq, settleSizes, finishHandler }) => {
+    await finishHandler(0);
     bq.pause();
-    await end(1);
-    assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
+    await finishHandler(1);
+    // Of 100 messages, 11 have started. Two are acknowledged, and the other 89 are requeued.
+    assert.equal(settleSizes.reduce((sum, count) => sum + count), 2 + 89);
   }));
 
-test("a stop does not wait for the end of the turn", () =>
-  withTenAtWork(100, async ({ bq, settles, end }) => {
-    await end(0);
+test("close() settles all but the running messages within the turn", () =>
+  withTenRunning(100, async ({ bq, settleSizes, finishHandler }) => {
+    await finishHandler(0);
     void bq.close();
-    await end(1);
-    assert.equal(settles.reduce((sum, count) => sum + count), 2 + 89);
+    await finishHandler(1);
+    // Of 100 messages, 11 have started. Two are acknowledged, and the other 89 are requeued.
+    assert.equal(settleSizes.reduce((sum, count) => sum + count), 2 + 89);
   }));
 
-test("on a fake clock, no settle waits for the end of the turn", () =>
-  withTenAtWork(100, async ({ settles, end }) => {
-    for (let n = 0; n < 2; n++) await end(n);
-    assert.deepEqual(settles, [1, 1]);
+test("on a fake clock, settlements are not deferred", () =>
+  withTenRunning(100, async ({ settleSizes, finishHandler }) => {
+    for (let n = 0; n < 2; n++) await finishHandler(n);
+    assert.deepEqual(settleSizes, [1, 1]);
   }, { clock: fakeClock() }));
 
-test("after a handler has computed for long, no settle waits for the end of a turn", () =>
-  withTenAtWork(100, async ({ settles, end, compute }) => {
-    await end(0);
-    compute(80);
-    await turn();
-    await end(1);
-    assert.deepEqual(settles, [1, 1]);
+test("after a handler has blocked the event loop, the next settlement is not deferred", () =>
+  withTenRunning(100, async ({ settleSizes, finishHandler, blockEventLoop }) => {
+    await finishHandler(0);
+    // A turn of 75 ms or more counts as blocked.
+    blockEventLoop(80);
+    await nextTurn();
+    await finishHandler(1);
+    assert.deepEqual(settleSizes, [1, 1]);
   }));

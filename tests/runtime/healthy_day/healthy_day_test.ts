@@ -1,6 +1,6 @@
 /**
- * Checks what the safeguards cost when nothing is wrong. Both tests run with each broker's traits,
- * and every new feature must be added to both.
+ * Tests what the safeguards of `runtime/` and the plugins cost when nothing is wrong. The two main
+ * tests run with each broker's traits, and every new feature must be added to both.
  *
  * - The first takes the service of `service.ts` through a rolling deploy, with jobs of 5 ms to 20
  *   minutes, duplicates, a debounce, scheduled messages, and a job's retry and restart. It fails on
@@ -8,7 +8,8 @@
  *   tenant.
  * - The second asserts the exact broker and store calls of each operation.
  *
- * Both also run with `fair`, which must not move any message to its backlog.
+ * Both also run with `fair`, which must not move any message to its backlog. A third test counts
+ * the calls that `fair` adds.
  *
  * @module
  * @level unit
@@ -38,9 +39,10 @@ const TICK_MS = 2 * MINUTE;
 
 const DELIVERED = { "broker.publish": 1, "broker.receive": 1, "broker.settle": 1 };
 const HANDLED = { ...DELIVERED, "idempotency.claim": 1, "idempotency.remember": 1 };
+/** The calls for a message that waits in the companion store before it is published and handled. */
 const RELEASED = { ...HANDLED, "companion.change": 1, "companion.remove": 1 };
 
-/** The calls of each operation, beside those of an idle worker. A change that raises one costs every user. */
+/** The calls that each operation adds to an idle worker's. Raising a count costs every user. */
 const CALLS = {
   message: HANDLED,
   duplicate: { ...DELIVERED, "idempotency.claim": 1 },
@@ -64,7 +66,7 @@ const CALLS = {
     "companion.swap": 4,
   },
   erasedJob: { "companion.find": 2, "companion.swap": 1 },
-  // With the calls of the plan, which also reads the status of the queue.
+  // Includes the calls of `planRetryJobs()`, which also reads the queue's status.
   retriedJob: {
     ...HANDLED,
     "broker.peek": 2,
@@ -83,7 +85,7 @@ const CALLS = {
   tick: { ...RELEASED, "companion.find": 6, "companion.swap": 4 },
 };
 
-/** A fair worker counts the queue when a message has come shortly before its look for a backlog. */
+/** A fair worker reads the queue's size if a message arrived just before its backlog check. */
 const CALLS_WITH_FAIR = {
   ...CALLS,
   debounce: { ...CALLS.debounce, "broker.size": 1 },
@@ -93,17 +95,22 @@ const CALLS_WITH_FAIR = {
 /** What the option `fair` adds to a minute without a backlog. */
 const FAIR_CALLS = { idle: { "companion.claim": 59 }, busy: { "broker.size": 120 } };
 
-interface SetUp {
+interface Setup {
+  readonly name: string;
   readonly traits: Traits;
   readonly isFair: boolean;
 }
 
-const SET_UPS = Object.entries(BROKERS).flatMap(([name, traits]): [string, SetUp][] => [
-  [name, { traits, isFair: false }],
-  ...name === "Kafka" ? [] : [[`${name}, fair`, { traits, isFair: true }] as [string, SetUp]],
-]);
+const SETUPS = Object.entries(BROKERS).flatMap(([name, traits]): Setup[] => {
+  const plain = { name, traits, isFair: false };
+  const fair = { name: `${name}, fair`, traits, isFair: true };
+  return name === "Kafka" ? [plain] : [plain, fair];
+});
 
-async function withService({ traits, isFair }: SetUp, work: (service: Service) => Promise<void>) {
+async function withService(
+  { traits, isFair }: Omit<Setup, "name">,
+  work: (service: Service) => Promise<void>,
+) {
   const service = new Service(traits, isFair);
   try {
     await work(service);
@@ -112,73 +119,78 @@ async function withService({ traits, isFair }: SetUp, work: (service: Service) =
   }
 }
 
-for (const [name, broker] of SET_UPS) {
-  test(`${name}: a healthy day has no warning, no unready worker and no idle slot`, () =>
-    withService(broker, async (service) => {
+for (const { name, ...setup } of SETUPS) {
+  test(`${name}: a rolling deploy under load causes no warning, unready worker, late message or tenant leak`, () =>
+    withService(setup, async (service) => {
       const { clock, tenant, runs } = service;
       const web = service.client();
+      /** When each message should start, by its name. */
       const dueAtMs = new Map<string, number>();
+      /** Publishes one message for each tenant. The same name gives the same `messageId`. */
       const publish = (
         name: string,
         workMs: number,
         options: Parameters<BabelQueue["publish"]>[2] = {},
       ) =>
-        Promise.all(TENANTS.map((one) =>
-          tenant.run(one, () => {
-            const own = `${one}-${name}`;
-            if (options.cancelable || !dueAtMs.has(own)) {
-              dueAtMs.set(own, clock.elapsed() + (options.delayMs ?? 0));
+        Promise.all(TENANTS.map((tenantName) =>
+          tenant.run(tenantName, () => {
+            const id = `${tenantName}-${name}`;
+            // A cancelable message replaces the earlier message. Any other repeat is a duplicate.
+            if (options.cancelable || !dueAtMs.has(id)) {
+              dueAtMs.set(id, clock.elapsed() + (options.delayMs ?? 0));
             }
-            return web.publish(WORK, service.data(own, workMs), { ...options, messageId: own });
+            return web.publish(WORK, service.data(id, workMs), { ...options, messageId: id });
           })
         ));
       const jobs = service.jobs.get(web)!;
       const results: Promise<unknown>[] = [];
-      /** Publishes a job of ten minutes that waits for two quick parts, and waits for its result. */
-      const follow = () =>
-        Promise.all(TENANTS.map((one) =>
-          tenant.run(one, async () => {
+      /** Publishes a 10-minute job that runs after two quick parts, and collects its result. */
+      const publishJobWithParts = () =>
+        Promise.all(TENANTS.map((tenantName) =>
+          tenant.run(tenantName, async () => {
             const data = (name: string, workMs: number) => {
-              dueAtMs.set(`${one}-${name}`, clock.elapsed());
-              return service.data(`${one}-${name}`, workMs);
+              dueAtMs.set(`${tenantName}-${name}`, clock.elapsed());
+              return service.data(`${tenantName}-${name}`, workMs);
             };
             const after = ["a", "b"].map((name) => ({
               message: JOB,
               data: data(`${name}-job`, 5),
             }));
-            results.push(jobs.result(await jobs.publish(JOB, data("job", 10 * MINUTE), { after })));
+            const id = await jobs.publish(JOB, data("job", 10 * MINUTE), { after });
+            results.push(jobs.result(id));
           })
         ));
-      const retry = async () => {
-        for (const id of TENANTS.map((one) => `${one}-retried`)) {
+      const retryFailedJobs = async () => {
+        for (const id of TENANTS.map((tenantName) => `${tenantName}-retried`)) {
           dueAtMs.set(id, clock.elapsed());
           await service.retry(web, id);
           results.push(jobs.result(id));
         }
       };
-      /** Publishes one id twice, of which the first runs. */
-      const restart = (round: number) =>
-        Promise.all(TENANTS.map((one) =>
-          tenant.run(one, async () => {
-            const name = `${one}-${round}-unique-job`;
-            const options = { messageId: `${one}-unique`, restart: "finished" } as const;
+      /** Publishes a job twice with the same id. Only the first publish should cause a run. */
+      const publishRestartableJob = (round: number) =>
+        Promise.all(TENANTS.map((tenantName) =>
+          tenant.run(tenantName, async () => {
+            const name = `${tenantName}-${round}-unique-job`;
+            const options = { messageId: `${tenantName}-unique`, restart: "finished" } as const;
             dueAtMs.set(name, clock.elapsed());
             for (let n = 0; n < 2; n++) await jobs.publish(JOB, service.data(name, 5), options);
             results.push(jobs.result(options.messageId));
           })
         ));
       const workers: BabelQueue[] = [];
+      /** Starts a new instance, and closes the oldest if that makes more than two. */
       const deploy = async () => {
         const bq = service.client();
-        for (const one of TENANTS) {
+        for (const tenantName of TENANTS) {
           await tenant.run(
-            one,
+            tenantName,
             () =>
               bq.schedule(
-                one,
+                tenantName,
                 { everyMs: TICK_MS },
                 WORK,
-                service.data(`tick ${one}`, 3 * MINUTE),
+                service.data(`tick ${tenantName}`, 3 * MINUTE),
                 {
                   overlap: "skip",
                 },
@@ -187,76 +199,82 @@ for (const [name, broker] of SET_UPS) {
         }
         void bq.run();
         await clock.advance(0);
-        if (workers.push(bq) > 2) void workers.shift()!.close();
+        workers.push(bq);
+        if (workers.length > 2) void workers.shift()!.close();
       };
-      const happenings: Record<number, () => Promise<unknown>> = {
+      const actionsByStep: Record<number, () => Promise<unknown>> = {
         0: () => publish("export", 20 * MINUTE),
         1: () => publish("export", 20 * MINUTE),
         2: () => publish("report", 90 * SECOND),
         3: () => publish("report", 90 * SECOND),
         10: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
         11: () => publish("index", 5, { delayMs: 30 * SECOND, cancelable: true }),
-        20: follow,
-        24: () => restart(1),
+        20: publishJobWithParts,
+        24: () => publishRestartableJob(1),
         25: deploy,
         26: deploy,
-        27: retry,
-        28: () => restart(2),
+        27: retryFailedJobs,
+        28: () => publishRestartableJob(2),
       };
+
+      // The service starts with two instances, and one failed job for each tenant.
       await deploy();
       await deploy();
-      for (const one of TENANTS) {
-        await tenant.run(one, () => service.failedJob(web, `${one}-retried`));
+      for (const tenantName of TENANTS) {
+        await tenant.run(tenantName, () => service.publishFailingJob(web, `${tenantName}-retried`));
       }
+
+      // It then runs for 22 minutes, in steps of 20 s.
       const unready = new Set<string>();
       for (let step = 0; step < 66; step++) {
-        await happenings[step]?.();
+        await actionsByStep[step]?.();
         await publish(`mail-${step}`, step % 5 === 0 ? 2 * SECOND : 5);
         await clock.advance(20 * SECOND);
         for (const bq of workers) bq.health().reasons.forEach((reason) => unready.add(reason));
       }
 
-      const [ticks, messages] = [true, false].map((isTick) =>
-        runs.filter(({ name }) => name.startsWith("tick") === isTick)
-      );
+      const ticks = runs.filter(({ name }) => name.startsWith("tick"));
+      const messages = runs.filter(({ name }) => !name.startsWith("tick"));
       const { ready, inFlight } = await web.size();
-      assert.deepEqual({
-        aboveInfo: service.aboveInfo,
-        unready: [...unready],
-        crossed: service.crossed,
-        moved: service.moved,
-        ran: messages!.map(({ name }) => name).sort(),
-        late: messages!.filter(({ name, atMs }) =>
-          atMs - dueAtMs.get(name)! > (/(index|job)$/.test(name) ? SECOND : 0)
-        ),
-        laterAttempts: runs.filter(({ attempt }) => attempt > 1),
-        ticks: ticks!.map(({ atMs }) => Math.floor(atMs / MINUTE)),
-        results: await Promise.all(results),
-        left: { ready, inFlight },
-      }, {
-        aboveInfo: [],
-        unready: [],
-        crossed: [],
-        moved: 0,
-        ran: [...dueAtMs.keys()].sort(),
-        late: [],
-        laterAttempts: [],
-        ticks: [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
-        results: [...TENANTS, ...TENANTS, ...TENANTS, ...TENANTS],
-        left: { ready: 0, inFlight: 2 },
-      });
+      assert.deepEqual(service.eventsAboveInfo, []);
+      assert.deepEqual([...unready], []);
+      assert.deepEqual(service.tenantLeaks, []);
+      assert.equal(service.movedToBacklog, 0);
+
+      // Every message runs once and on time. Debounced messages and jobs have a margin of 1 s.
+      assert.deepEqual(messages.map(({ name }) => name).sort(), [...dueAtMs.keys()].sort());
+      const lateMessages = messages.filter(({ name, atMs }) =>
+        atMs - dueAtMs.get(name)! > (/(index|job)$/.test(name) ? SECOND : 0)
+      );
+      assert.deepEqual(lateMessages, []);
+      assert.deepEqual(runs.filter(({ attempt }) => attempt > 1), []);
+
+      // Each tenant's tick is due every 2 minutes but takes 3, so every other tick is skipped.
+      assert.deepEqual(
+        ticks.map(({ atMs }) => Math.floor(atMs / MINUTE)),
+        [2, 6, 10, 14, 18, 22].flatMap((minute) => [minute, minute]),
+      );
+      // A job returns its tenant. The results are those of steps 20, 24, 27 and 28.
+      assert.deepEqual(await Promise.all(results), [
+        ...TENANTS,
+        ...TENANTS,
+        ...TENANTS,
+        ...TENANTS,
+      ]);
+      // Only the two ticks of minute 22 are still running.
+      assert.deepEqual({ ready, inFlight }, { ready: 0, inFlight: 2 });
     }));
 
-  test(`${name}: each operation of a healthy day makes a fixed number of calls`, () =>
-    withService(broker, (service) =>
+  test(`${name}: each operation makes exactly the expected broker and store calls`, () =>
+    withService(setup, (service) =>
       service.tenant.run("north", async () => {
         const { clock } = service;
         const bq = service.client();
         const jobs = service.jobs.get(bq)!;
         void bq.run();
-        await service.failedJob(bq, "retried");
+        await service.publishFailingJob(bq, "retried");
         await clock.advance(MINUTE + 10 * SECOND);
-        /** Returns the calls of an operation, without those that an idle worker makes in the same time. */
+        /** Returns an operation's calls, minus an idle worker's calls in the same time. */
         const callsOf = async (operation: () => Promise<unknown>) => {
           const measure = async (work?: () => Promise<unknown>) => {
             service.calls = {};
@@ -264,12 +282,13 @@ for (const [name, broker] of SET_UPS) {
             await clock.advance(MINUTE);
             return service.calls;
           };
-          return beyond(await measure(), await measure(operation));
+          const idleCalls = await measure();
+          return callsBeyond(idleCalls, await measure(operation));
         };
         const publish = (workMs: number, options = {}) =>
           bq.publish(WORK, service.data("work", workMs), options);
         const debounce = { messageId: "index", delayMs: 5 * SECOND, cancelable: true };
-        const found = {
+        const measured = {
           message: await callsOf(() => publish(5, { messageId: "once" })),
           duplicate: await callsOf(() => publish(5, { messageId: "once" })),
           longJob: await callsOf(() => publish(44 * SECOND)),
@@ -292,13 +311,13 @@ for (const [name, broker] of SET_UPS) {
             });
           }),
         };
-        assert.deepEqual(found, broker.isFair ? CALLS_WITH_FAIR : CALLS);
+        assert.deepEqual(measured, setup.isFair ? CALLS_WITH_FAIR : CALLS);
       })));
 }
 
-for (const [name, { traits }] of SET_UPS.filter(([, { isFair }]) => isFair)) {
-  test(`${name}: a minute without a backlog makes a fixed number of further calls`, async () => {
-    /** Returns the calls of a minute in which so many long messages run. */
+for (const { name, traits } of SETUPS.filter(({ isFair }) => isFair)) {
+  test(`${name}: the fair option adds exactly the expected calls to a minute without a backlog`, async () => {
+    /** Returns the calls of a minute during which `running` long handlers are in progress. */
     const callsOf = async (isFair: boolean, running: number) => {
       let calls: Record<string, number> = {};
       await withService({ traits, isFair }, (service) =>
@@ -311,18 +330,27 @@ for (const [name, { traits }] of SET_UPS.filter(([, { isFair }]) => isFair)) {
           await service.clock.advance(MINUTE + 10 * SECOND);
           service.calls = {};
           await service.clock.advance(MINUTE);
-          calls = { ...service.calls, moved: service.moved, aboveInfo: service.aboveInfo.length };
+          calls = {
+            ...service.calls,
+            moved: service.movedToBacklog,
+            aboveInfo: service.eventsAboveInfo.length,
+          };
         }));
       return calls;
     };
-    const furtherCalls = async (running: number) =>
-      beyond(await callsOf(false, running), await callsOf(true, running));
-    assert.deepEqual({ idle: await furtherCalls(0), busy: await furtherCalls(10) }, FAIR_CALLS);
+    const callsAddedByFair = async (running: number) =>
+      callsBeyond(await callsOf(false, running), await callsOf(true, running));
+    assert.deepEqual(
+      { idle: await callsAddedByFair(0), busy: await callsAddedByFair(10) },
+      FAIR_CALLS,
+    );
   });
 }
 
-/** Returns the counts that differ from the usual ones, as differences. */
-function beyond(usual: Record<string, number>, found: Record<string, number>): object {
-  const more = Object.entries(found).map(([call, count]) => [call, count - (usual[call] ?? 0)]);
-  return Object.fromEntries(more.filter(([, count]) => count !== 0));
+/** Subtracts `baseline` from each count in `measured`, and omits the differences that are 0. */
+function callsBeyond(baseline: Record<string, number>, measured: Record<string, number>): object {
+  const differences = Object.entries(measured).map((
+    [call, count],
+  ) => [call, count - (baseline[call] ?? 0)]);
+  return Object.fromEntries(differences.filter(([, count]) => count !== 0));
 }

@@ -1,6 +1,9 @@
 /**
- * A service with two tenants, the production settings and the recommended plugins, on the fake clock.
- * It counts each call of the broker and the stores, and notes each value that has crossed tenants.
+ * A multi-tenant service for `healthy_day_test.ts`, with production settings and the recommended
+ * plugins, on a fake clock.
+ *
+ * It counts every call to the broker and the stores. It also records each _tenant leak_: a payload
+ * or an idempotency key that is used in the context of the wrong tenant.
  *
  * @module
  */
@@ -51,30 +54,33 @@ const TRACER = {
   },
 };
 
+/** The broker, stores and measurements that all instances of the service share. */
 export class Service {
   readonly clock: FakeClock = fakeClock(Date.UTC(2026, 0, 5));
   readonly tenant: AsyncLocalStorage<string> = new AsyncLocalStorage();
   readonly runs: Run[] = [];
-  readonly aboveInfo: BabelQueueEvent[] = [];
-  readonly crossed: string[] = [];
+  readonly eventsAboveInfo: BabelQueueEvent[] = [];
+  readonly tenantLeaks: string[] = [];
   readonly jobs: Map<BabelQueue, Jobs> = new Map();
+  /** Call counts by component and method, such as `broker.publish`. A test may reset them. */
   calls: Record<string, number> = {};
-  /** The number of messages that went into the line of a fair queue. */
-  moved = 0;
-  #isBroken = false;
+  /** The number of messages that were moved to the fair backlog. */
+  movedToBacklog = 0;
+  #shouldJobsFail = false;
   readonly #traits: Traits;
   readonly #isFair: boolean;
   readonly #queues = new MemoryStore();
-  readonly #timers = this.#counting("companion", new MemoryCompanionStore());
-  readonly #marks = new Map<unknown, InMemoryStore>();
-  readonly #deliveries = new Map<string, number>();
+  readonly #timers = this.#countCalls("companion", new MemoryCompanionStore());
+  readonly #idempotencyStores = new Map<unknown, InMemoryStore>();
+  readonly #tenantByKey = new Map<string, unknown>();
+  readonly #deliveryCounts = new Map<string, number>();
 
   constructor(traits: Traits, isFair: boolean = false) {
     this.#traits = traits;
     this.#isFair = isFair;
   }
 
-  /** Makes one process of the service. */
+  /** Creates the client of one instance of the service. */
   client(): BabelQueue {
     const { clock, tenant } = this;
     const bq = new BabelQueue(this.#transport(), {
@@ -88,7 +94,9 @@ export class Service {
       handlerTimeoutMs: 25 * MINUTE,
       shutdownTimeoutMs: 25 * MINUTE,
       concurrency: this.#isFair ? { max: 10, key: ({ data }) => data.owner, fair: true } : 10,
-      onEvent: (event) => void (event.level !== "info" && this.aboveInfo.push(event)),
+      onEvent: (event) => {
+        if (event.level !== "info") this.eventsAboveInfo.push(event);
+      },
     });
     bq.use({
       name: "tenant",
@@ -96,12 +104,12 @@ export class Service {
       handle: (ctx, next) => tenant.run(ctx.headers.tenant!, next),
     });
     bq.use(otel({ tracer: TRACER }));
-    bq.use(idempotent(this.#counting("idempotency", this.#marksOfTenant()), { clock }));
+    bq.use(idempotent(this.#countCalls("idempotency", this.#createIdempotencyRouter()), { clock }));
     bq.use(gdpr({ schemas: SCHEMAS, cipher: CIPHER }));
     bq.handle(WORK, (data, ctx) => this.work(data, ctx));
     const jobs = new Jobs(bq, { keepFailedMs: 7 * 86_400_000 });
     jobs.handle(JOB, async (data, ctx) => {
-      if (this.#isBroken) throw new NonRetriableError("a bad release");
+      if (this.#shouldJobsFail) throw new NonRetriableError("a bad release");
       ctx.progress("begun");
       await this.work(data, ctx);
       return this.tenant.getStore();
@@ -110,18 +118,21 @@ export class Service {
     return bq;
   }
 
-  /** Lets a job of the present tenant fail on a running worker, and forgets the events of that. It takes no time. */
-  async failedJob(bq: BabelQueue, name: string): Promise<void> {
-    this.#isBroken = true;
+  /** Makes a job of the current tenant fail, and discards its events. Needs a running worker. */
+  async publishFailingJob(bq: BabelQueue, name: string): Promise<void> {
+    this.#shouldJobsFail = true;
     await this.jobs.get(bq)!.publish(JOB, this.data(name, 5), { messageId: name });
     await this.clock.advance(0);
-    this.#isBroken = false;
-    // Its retry has the same body, but is a new message for the broker.
-    this.#deliveries.clear();
-    assert.deepEqual(this.aboveInfo.splice(0).map(({ type }) => type), ["failed", "deadLettered"]);
+    this.#shouldJobsFail = false;
+    // The job's retry has the same body, but is a new message for the broker.
+    this.#deliveryCounts.clear();
+    assert.deepEqual(this.eventsAboveInfo.splice(0).map(({ type }) => type), [
+      "failed",
+      "deadLettered",
+    ]);
   }
 
-  /** Retries a job as an operator does, who is no tenant. */
+  /** Retries a job as an operator would, outside the context of the job's tenant. */
   retry(bq: BabelQueue, id: string): Promise<void> {
     return this.tenant.run("operator", async () => {
       const plan = await planRetryJobs(bq, { id });
@@ -130,7 +141,7 @@ export class Service {
     });
   }
 
-  /** The payload of the present tenant. */
+  /** Returns a payload for the current tenant, whose handler takes `workMs`. */
   data(name: string, workMs: number): object {
     const owner = this.tenant.getStore();
     return { name, workMs, owner, email: `owner@${owner}.example` };
@@ -145,7 +156,7 @@ export class Service {
     this.runs.push({ name: String(name), attempt: ctx.attempt, atMs: clock.elapsed() });
     await clock.sleep(Number(workMs));
     if (email !== `owner@${tenant.getStore()}.example`) {
-      this.crossed.push(`${name} of ${email} ran for ${tenant.getStore()}`);
+      this.tenantLeaks.push(`${name} of ${email} ran for ${tenant.getStore()}`);
     }
   }
 
@@ -157,24 +168,23 @@ export class Service {
     await closing;
   }
 
-  /** Each tenant has a database of its own. A key that meets two of them has crossed. */
-  #marksOfTenant(): ClaimingStore {
+  /** Routes each call to the current tenant's store. A key that reaches two stores is a leak. */
+  #createIdempotencyRouter(): ClaimingStore {
     const route = (method: keyof ClaimingStore) => (key: string, ...rest: unknown[]) => {
       const name = this.tenant.getStore();
-      const store = this.#marks.get(name) ?? new InMemoryStore({ clock: this.clock });
-      this.#marks.set(name, store);
-      if (name === undefined || (this.#owners.get(key) ?? name) !== name) {
-        this.crossed.push(`${method} of ${key} went to ${name}`);
+      const store = this.#idempotencyStores.get(name) ?? new InMemoryStore({ clock: this.clock });
+      this.#idempotencyStores.set(name, store);
+      if (name === undefined || (this.#tenantByKey.get(key) ?? name) !== name) {
+        this.tenantLeaks.push(`${method} of ${key} went to ${name}`);
       }
-      this.#owners.set(key, name);
+      this.#tenantByKey.set(key, name);
       return Reflect.apply(store[method], store, [key, ...rest]);
     };
     const methods = ["seen", "remember", "forget", "claim", "extend", "release"] as const;
-    return Object.fromEntries(methods.map((one) => [one, route(one)])) as never;
+    return Object.fromEntries(methods.map((method) => [method, route(method)])) as never;
   }
-  readonly #owners = new Map<string, unknown>();
 
-  /** Queues in memory, with the policy and the subscriptions of the real transport. */
+  /** Creates a memory transport with the policy and subscription settings of the real transport. */
   #transport(): Transport {
     const { policy, capabilities = memory().capabilities, subscription } = this.#traits;
     const inner = memory({ store: this.#queues, like: { policy, capabilities } as Transport });
@@ -183,49 +193,54 @@ export class Service {
       const methods: Subscription = {
         maxConcurrentReceives: 1,
         ...subscription,
-        receive: async (max, waitMs) => (await source.receive(max, waitMs)).map(this.#delivered),
+        receive: async (max, waitMs) =>
+          (await source.receive(max, waitMs)).map(this.#addDeliveryCount),
         settle: (batch) =>
           source.settle(
-            batch.map((one) =>
-              one.settlement.kind === "leave" ? { ...one, settlement: { kind: "return" } } : one
+            batch.map((entry) =>
+              entry.settlement.kind === "leave"
+                ? { ...entry, settlement: { kind: "return" } }
+                : entry
             ),
           ),
         extend: (delivery) => source.extend!(delivery),
         close: (options) => source.close(options),
       };
-      return this.#counting("broker", methods);
+      return this.#countCalls("broker", methods);
     };
-    return this.#counting("broker", { ...inner, policy, subscribe });
+    return this.#countCalls("broker", { ...inner, policy, subscribe });
   }
 
-  /** Counts a delivery, where the broker does. */
-  readonly #delivered = (delivery: Delivery): Delivery => {
+  /** Adds the delivery count to a delivery, if the broker has a delivery limit. */
+  readonly #addDeliveryCount = (delivery: Delivery): Delivery => {
     const { maxDeliveries } = this.#traits;
     if (maxDeliveries === undefined) return delivery;
-    const floor = this.#deliveries.get(text(delivery.body)) ?? 0;
-    this.#deliveries.set(text(delivery.body), floor + 1);
+    const floor = this.#deliveryCounts.get(text(delivery.body)) ?? 0;
+    this.#deliveryCounts.set(text(delivery.body), floor + 1);
     return Object.assign(delivery, {
       counting: { floor },
       deliveriesLeft: maxDeliveries - 1 - floor,
     });
   };
 
+  /** Counts the writes to the fair backlog, which is stored as timers of a queue named `line …`. */
   #countMoves(written: unknown): void {
-    this.moved += (written as (StoredTimer | { timers: StoredTimer[] })[])
-      .flatMap((one) => "timers" in one ? one.timers : one)
+    this.movedToBacklog += (written as (StoredTimer | { timers: StoredTimer[] })[])
+      .flatMap((entry) => "timers" in entry ? entry.timers : entry)
       .filter(({ queue }) => queue.startsWith("line ")).length;
   }
 
-  #counting<T extends object>(part: string, target: T): T {
+  /** Wraps `target` so that its method calls are counted in `calls`. */
+  #countCalls<T extends object>(component: string, target: T): T {
     return new Proxy(target, {
       get: (_, name) => {
         const member = Reflect.get(target, name);
         if (typeof member !== "function") return member;
-        return (...given: unknown[]) => {
-          const call = `${part}.${String(name)}`;
+        return (...args: unknown[]) => {
+          const call = `${component}.${String(name)}`;
           this.calls[call] = (this.calls[call] ?? 0) + 1;
-          if (call === "companion.put" || call === "companion.swap") this.#countMoves(given[0]);
-          return Reflect.apply(member, target, given);
+          if (call === "companion.put" || call === "companion.swap") this.#countMoves(args[0]);
+          return Reflect.apply(member, target, args);
         };
       },
     });

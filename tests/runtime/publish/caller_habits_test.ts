@@ -1,5 +1,7 @@
 /**
- * Callers as people write them: `Promise.all`, a reused object, bytes, a timestamp, a wrong clock.
+ * Tests how the client (`runtime/`), `Outbox` and `Jobs` cope with common habits and mistakes of
+ * callers: concurrent publishes in `Promise.all`, a reused data object, bytes in the data, a
+ * timestamp used as a delay, and a wrong clock.
  *
  * @module
  * @level unit
@@ -22,9 +24,14 @@ import {
 } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const codesOf = ({ seen }: ClientFixture) => seen.of("warning").map(({ code }) => code);
+const warningCodes = ({ seen }: ClientFixture) => seen.of("warning").map(({ code }) => code);
+const describeWarnings = (codes: string[]) =>
+  codes.length > 0 ? `one ${codes} warning` : "no warning";
 
-/** An outbox whose plugin takes `ms` for a message, and refuses one without. */
+/**
+ * Creates an outbox with a plugin that delays each publish by `data.ms`, and rejects it if `ms` is
+ * missing. With `data.nests`, the plugin first awaits a nested publish, which fails.
+ */
 function slowOutbox({ bq, clock }: ClientFixture) {
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
@@ -37,116 +44,143 @@ function slowOutbox({ bq, clock }: ClientFixture) {
       return await next();
     },
   });
-  const now = () => ({ rows: store.pendingCount(), ms: clock.now() - NOW_MS });
-  return { outbox, now };
+  const snapshot = () => ({ rows: store.pendingCount(), ms: clock.now() - NOW_MS });
+  return { outbox, snapshot };
 }
 
-const TICKS = [
-  ["waits for its neighbours", [{ ms: 10 }, {}, { ms: 30 }], { rows: 2, ms: 30 }],
-  ["waits two seconds at most", [{}, { ms: 5_000 }], { rows: 0, ms: 2_000 }],
-  ["does not wait for the publish around it", [{ nests: true }], { rows: 0, ms: 0 }],
-] as const;
+// `atError` has the stored rows and the elapsed time at the moment when the caller gets the error.
+const OUTBOX_FAILURES = [
+  {
+    title: "rejects only after concurrent publishes have written their rows",
+    messages: [{ ms: 10 }, {}, { ms: 30 }],
+    atError: { rows: 2, ms: 30 },
+  },
+  {
+    title: "waits at most 2 s for a concurrent publish",
+    messages: [{}, { ms: 5_000 }],
+    atError: { rows: 0, ms: 2_000 },
+  },
+  {
+    title: "does not wait for the publish that it is nested in",
+    messages: [{ nests: true }],
+    atError: { rows: 0, ms: 0 },
+  },
+];
 
-for (const [title, messages, atError] of TICKS) {
+for (const { title, messages, atError } of OUTBOX_FAILURES) {
   test(`a failed outbox publish ${title}`, () =>
     withClient({}, async (fixture) => {
-      const { outbox, now } = slowOutbox(fixture);
+      const { outbox, snapshot } = slowOutbox(fixture);
       const all = Promise.all(messages.map((data) => outbox.publish({}, URN, data)));
-      assert.deepEqual(await advanceUntilSettled(all.catch(now), fixture.clock), atError);
+      assert.deepEqual(await advanceUntilSettled(all.catch(snapshot), fixture.clock), atError);
     }));
 }
 
 test("an outbox writes no row after a timeout or an abort", () =>
   withClient({}, async (fixture) => {
-    const { outbox, now } = slowOutbox(fixture);
+    const { outbox, snapshot } = slowOutbox(fixture);
     const stop = new AbortController();
-    const refusals = [{ timeoutMs: 10 }, { signal: stop.signal }].map((options) =>
+    const rejections = [{ timeoutMs: 10 }, { signal: stop.signal }].map((options) =>
       assert.rejects(outbox.publish({}, URN, { ms: 500 }, options))
     );
     stop.abort();
     await fixture.clock.advance(1_000);
-    await Promise.all(refusals);
-    assert.equal(now().rows, 0);
+    await Promise.all(rejections);
+    assert.equal(snapshot().rows, 0);
   }));
 
-const SLIPS = [
-  ["a Buffer", { pdf: Buffer.from("a") }, {}, ["notPortable"]],
-  ["a Buffer as the data", Buffer.from("a"), {}, ["notPortable"]],
-  ["nested bytes", { url: new URL("a:b"), all: [new Uint8Array(1)] }, {}, ["notPortable"]],
-  ["data that resembles bytes", { type: "Buffer", data: [1], stars: { 0: 1 } }, {}, []],
-  ["a timestamp as the delay", {}, { delayMs: NOW_MS }, ["longDelay"]],
-  ["a delay of a century", {}, { delayMs: 36_500 * 86_400_000 }, []],
-  ["a distant date", {}, { at: new Date(2 * NOW_MS) }, []],
-] as const;
+const PUBLISH_WARNINGS = [
+  { what: "a Buffer in the data", data: { pdf: Buffer.from("a") }, codes: ["notPortable"] },
+  { what: "a Buffer as the data", data: Buffer.from("a"), codes: ["notPortable"] },
+  {
+    what: "nested bytes",
+    data: { url: new URL("a:b"), all: [new Uint8Array(1)] },
+    codes: ["notPortable"],
+  },
+  {
+    what: "data that only resembles bytes",
+    data: { type: "Buffer", data: [1], stars: { 0: 1 } },
+    codes: [],
+  },
+  { what: "a timestamp as delayMs", options: { delayMs: NOW_MS }, codes: ["longDelay"] },
+  // A delay is taken for a timestamp only if it is within two years of the current Unix time.
+  { what: "a delay of a century", options: { delayMs: 36_500 * 86_400_000 }, codes: [] },
+  { what: "a distant date", options: { at: new Date(2 * NOW_MS) }, codes: [] },
+];
 
-for (const [title, data, options, codes] of SLIPS) {
-  test(`two publishes with ${title} give the warnings [${codes}]`, () =>
+for (const { what, data = {}, options = {}, codes } of PUBLISH_WARNINGS) {
+  test(`two publishes with ${what} emit ${describeWarnings(codes)}`, () =>
     withClient({}, async (fixture) => {
       for (let count = 0; count < 2; count++) await fixture.bq.publish(URN, data, options);
-      assert.deepEqual(codesOf(fixture), codes);
+      assert.deepEqual(warningCodes(fixture), codes);
     }));
 }
 
-const HANDLER_SLIPS = [
-  ["a timestamp in DeferError", new DeferError(NOW_MS + 500), ["longDelay"]],
-  ["a timestamp in RetryAfterError", new RetryAfterError(NOW_MS + 500), ["longDelay"]],
-  ["a deferral of 30 days", new DeferError(30 * 86_400_000), []],
-] as const;
+const HANDLER_WARNINGS = [
+  { what: "a timestamp in DeferError", error: new DeferError(NOW_MS + 500), codes: ["longDelay"] },
+  {
+    what: "a timestamp in RetryAfterError",
+    error: new RetryAfterError(NOW_MS + 500),
+    codes: ["longDelay"],
+  },
+  { what: "a DeferError of 30 days", error: new DeferError(30 * 86_400_000), codes: [] },
+];
 
-for (const [title, error, codes] of HANDLER_SLIPS) {
-  test(`two messages with ${title} give the warnings [${codes}]`, () =>
+for (const { what, error, codes } of HANDLER_WARNINGS) {
+  test(`${what} delays two messages, and emits ${describeWarnings(codes)}`, () =>
     withClient({}, async (fixture) => {
       const { bq } = fixture;
       bq.handle(URN, () => Promise.reject(error));
       for (let count = 0; count < 2; count++) await bq.publish(URN, {});
       await bq.consume({ waitMs: 0 });
-      assert.deepEqual({ codes: codesOf(fixture), delayed: (await bq.size()).delayed }, {
-        codes,
-        delayed: 2,
-      });
+      assert.deepEqual(warningCodes(fixture), codes);
+      assert.equal((await bq.size()).delayed, 2);
     }));
 }
 
 test("the dead letter of a thrown object shows its status, and no other field", () =>
   withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, transport }) => {
-    await bq.handle(URN, () => Promise.reject({ status: 502, token: "secret" })).publish(URN, {});
+    bq.handle(URN, () => Promise.reject({ status: 502, token: "secret" }));
+    await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
     const [letter] = await queuedBodies(transport, "shop.dlq");
     assert.equal(JSON.parse(letter!).dead_letter.error, '{"status":502}');
   }));
 
-test("the first jobs and their parts have the data of their call", () =>
+test("a client's first jobs and their parts keep their data if the caller reuses the object", () =>
   withClient({ companion: true }, async ({ bq, clock }) => {
-    const seen: string[] = [];
+    const handled: string[] = [];
     const data = { tenant: { name: "" } };
-    const jobs = new Jobs(bq).handle<typeof data>(URN, ({ tenant }) => seen.push(tenant.name));
+    const jobs = new Jobs(bq).handle<typeof data>(URN, ({ tenant }) => handled.push(tenant.name));
     await Promise.all(["a", "b", "c"].map((name) => {
       data.tenant.name = name;
       return jobs.publish(URN, data, name === "b" ? { after: [{ message: URN, data }] } : {});
     }));
     void bq.run();
     await clock.advance(5_000);
-    assert.deepEqual(seen.sort(), ["a", "b", "b", "c"]);
+    // Tenant "b" has a job and a part.
+    assert.deepEqual(handled.sort(), ["a", "b", "b", "c"]);
   }));
 
-test("a handler's next run does not overwrite a correction that waits", () =>
+test("a handler that reschedules its message does not overwrite a replacement published during its run", () =>
   withClient({ companion: memoryCompanion() }, async ({ bq, clock }) => {
-    const next = { messageId: "poll", cancelable: true, delayMs: 5_000 };
-    const seen: unknown[] = [];
+    const nextPoll = { messageId: "poll", cancelable: true, delayMs: 5_000 };
+    const handled: unknown[] = [];
     bq.handle(URN, async (feed, ctx) => {
-      seen.push(feed.address);
+      handled.push(feed.address);
       await clock.sleep(3_000);
-      if (seen.length < 3) await ctx.publish(URN, feed, next);
+      if (handled.length < 3) await ctx.publish(URN, feed, nextPoll);
     });
-    await bq.publish(URN, { address: "old" }, next);
+    await bq.publish(URN, { address: "old" }, nextPoll);
     void bq.run();
+    // The first run lasts from 5 s to 8 s, so the new address is published during that run.
     await clock.advance(7_000);
-    await bq.publish(URN, { address: "new" }, next);
+    await bq.publish(URN, { address: "new" }, nextPoll);
     await clock.advance(30_000);
-    assert.deepEqual(seen, ["old", "new", "new"]);
+    assert.deepEqual(handled, ["old", "new", "new"]);
   }));
 
-test("a schedule from the future warns, and ticks after the advised cure", async () => {
+test("schedule() warns of a schedule stored by a clock that was ahead, and unschedule() fixes it", async () => {
   const companion = memoryCompanion();
   const declare = ({ bq }: ClientFixture) => bq.schedule("sweep", { everyMs: 1_000 }, URN, {});
   await withClient({ companion }, async (ahead) => {
@@ -162,17 +196,18 @@ test("a schedule from the future warns, and ticks after the advised cure", async
     await declare(restarted);
     await restarted.clock.advance(1_000);
     const { handled } = await drain(restarted.bq.handle(URN, () => {}));
-    assert.deepEqual({ handled, codes: codesOf(restarted) }, { handled: 1, codes: [] });
+    assert.equal(handled, 1);
+    assert.deepEqual(warningCodes(restarted), []);
   });
 });
 
-test("a publish hook that returns next without calling it is refused", () =>
+test("publish() rejects if a plugin returns next without calling it", () =>
   withClient({}, async ({ bq }) => {
     bq.use({ name: "slip", publish: (_, next) => next as never });
     await assert.rejects(bq.publish(URN, {}), /without calling it/);
   }));
 
-test("a first job keeps raw JSON, and an inherited getter fails no publish", () =>
+test("a client's first job preserves JSON.rawJSON(), and ignores an inherited getter that throws", () =>
   withClient({ companion: true }, async ({ bq, transport }) => {
     const price = (JSON as unknown as { rawJSON(text: string): object }).rawJSON("1.10");
     const model = Object.create({
@@ -184,17 +219,19 @@ test("a first job keeps raw JSON, and an inherited getter fails no publish", () 
     assert.match((await queuedBodies(transport, "shop"))[0]!, /{"price":1.10,"model":{"id":7}}/);
   }));
 
-test("the single run of a batch's item has the same context, with a fresh envelope", () =>
+test("an item that is rerun alone after its batch failed has the same context, and unmodified data", () =>
   withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock }) => {
-    const amounts = new Map<object, unknown>();
+    const amountByContext = new Map<object, unknown>();
     bq.handleBatch<{ amount: number }>(URN, (items) => {
       for (const { ctx, data } of items) {
-        amounts.set(ctx, ctx.envelope.data.amount);
+        amountByContext.set(ctx, ctx.envelope.data.amount);
         data.amount *= 100;
       }
       if (items.length > 1) throw new Error("a bad row");
     });
     for (const amount of [1, 2]) await bq.publish(URN, { amount });
     const { handled } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual({ handled, amounts: [...amounts.values()] }, { handled: 2, amounts: [1, 2] });
+    assert.equal(handled, 2);
+    // New contexts would add entries to the map, and reused data would give 100 and 200.
+    assert.deepEqual([...amountByContext.values()], [1, 2]);
   }));

@@ -1,5 +1,8 @@
 /**
- * A close lets the publishes that were already called finish.
+ * Tests how `close()` waits for the publishes in progress (`runtime/publish/publisher.ts`).
+ *
+ * It waits for at most 5 s, and not at all if the broker is down or after a _forced stop_: an abort
+ * of the `forceSignal` that was passed to `run()`.
  *
  * @module
  * @level unit
@@ -15,7 +18,7 @@ import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
 for (const Client of [BabelQueue, BabelPublisher]) {
-  test(`${Client.name}.close() lets a publish connect and pass its plugins, and refuses a later one`, async () => {
+  test(`${Client.name}.close() lets a pending publish connect and run its plugins, but rejects a later publish`, async () => {
     const store = new MemoryStore();
     const client = new Client(memory({ store }));
     client.use({
@@ -26,56 +29,59 @@ for (const Client of [BabelQueue, BabelPublisher]) {
         return await next();
       },
     });
-    const later = client.publish(URN, {}).then(() => client.publish(URN, {})).catch(({ code }) =>
-      code
-    );
+    const laterErrorCode = client.publish(URN, {})
+      .then(() => client.publish(URN, {}))
+      .catch(({ code }) => code);
     await client.close();
     const reader = new BabelQueue(memory({ store }));
-    assert.deepEqual({ ready: (await reader.size()).ready, later: await later }, {
-      ready: 2,
-      later: "closed",
-    });
+    // The queue has the first message, and the plugin's audit message.
+    assert.equal((await reader.size()).ready, 2);
+    assert.equal(await laterErrorCode, "closed");
     await reader.close();
   });
 }
 
-for (
-  const [when, wantedMs] of [["hangs", 5_000], ["hangs after a forced stop", 0], [
-    "finds the broker down",
-    0,
-  ]] as const
-) {
-  test(`close() waits ${wantedMs} ms for a publish that ${when}`, async () => {
-    const [clock, transport] = [fakeClock(), memory()];
+const STUCK_PUBLISHES = [
+  { when: "hangs", waitMs: 5_000 },
+  { when: "hangs after a forced stop", isForced: true, waitMs: 0 },
+  { when: "finds the broker down", isBrokerDown: true, waitMs: 0 },
+];
+
+for (const { when, isForced, isBrokerDown, waitMs } of STUCK_PUBLISHES) {
+  test(`close() waits ${waitMs} ms for a publish that ${when}`, async () => {
+    const clock = fakeClock();
+    const transport = memory();
     const bq = new BabelQueue(transport, { clock, onEvent() {} });
-    if (when.startsWith("hangs")) bq.use({ name: "hangs", publish: () => new Promise(() => {}) });
-    else transport.open = () => Promise.reject(new ConnectionError("refused"));
-    if (when.endsWith("stop")) await bq.run({ forceSignal: AbortSignal.abort() });
-    const [endedAtMs] = await Promise.all([
+    if (isBrokerDown) transport.open = () => Promise.reject(new ConnectionError("refused"));
+    else bq.use({ name: "hangs", publish: () => new Promise(() => {}) });
+    if (isForced) await bq.run({ forceSignal: AbortSignal.abort() });
+    const [rejectedAtMs] = await Promise.all([
       bq.publish(URN, {}).catch(() => clock.elapsed()),
       bq.close(),
       clock.advance(30_000),
     ]);
-    assert.equal(endedAtMs, wantedMs);
+    assert.equal(rejectedAtMs, waitMs);
   });
 }
 
 for (const isBusy of [true, false]) {
-  test(`a forced stop during the close() of ${isBusy ? "a busy" : "an idle"} worker ends a publish at once`, async () => {
-    const [clock, force] = [fakeClock(), new AbortController()];
+  test(`a forced stop during the close() of ${isBusy ? "a busy" : "an idle"} worker rejects a pending publish immediately`, async () => {
+    const clock = fakeClock();
+    const force = new AbortController();
     const bq = new BabelQueue(memory(), { clock, onEvent() {} });
     bq.handle(URN, () => clock.sleep(isBusy ? 20_000 : 0));
     await bq.publish(URN, {});
     const running = bq.run({ forceSignal: force.signal });
     await clock.advance(100);
     bq.use({ name: "hangs", publish: () => new Promise(() => {}) });
-    const [endedAtMs] = await Promise.all([
+    const [rejectedAtMs] = await Promise.all([
       bq.publish(URN, {}).catch(() => clock.elapsed()),
       bq.close(),
       running,
       clock.sleep(100).then(() => force.abort()),
       clock.advance(30_000),
     ]);
-    assert.equal(endedAtMs, 200);
+    // The publish starts at 100 ms, and the forced stop follows 100 ms later.
+    assert.equal(rejectedAtMs, 200);
   });
 }

@@ -1,5 +1,8 @@
 /**
- * The rate of `publishFailed` is bounded, and its sum stays exact.
+ * Tests the rate limit on `publishFailed` events (`runtime/api/failure_throttle.ts`).
+ *
+ * The first ten failures of each second are emitted immediately. Later failures are _merged_ into
+ * one event per queue, whose `count` is their total. Built-in observers still get every failure.
  *
  * @module
  * @level unit
@@ -13,25 +16,32 @@ import { FailureThrottle } from "../../../runtime/api/failure_throttle.ts";
 import { URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** Lets every publish fail, and returns a function that tries one. */
-function refusing(bq: BabelQueue): (queue: string) => Promise<void> {
+/** Makes every publish fail. Returns a function that publishes and asserts the rejection. */
+function failAllPublishes(bq: BabelQueue): (queue: string) => Promise<void> {
   bq.use({ name: "refusal", publish: () => Promise.reject(new DependencyError("down")) });
   return (queue) => assert.rejects(bq.publish(URN, {}, { queue }));
 }
 
-for (const end of ["the end of the second", "the close"]) {
-  test(`failed publishes beyond ten come as a sum for each queue at ${end}`, () =>
+const FLUSHES = [
+  { when: "at the end of the second", closesClient: false },
+  { when: "on close()", closesClient: true },
+];
+
+for (const { when, closesClient } of FLUSHES) {
+  test(`failures after the first ten are emitted as one merged event per queue ${when}`, () =>
     withClient({}, async ({ bq, clock, seen }) => {
-      const publish = refusing(bq);
-      let counted = 0;
-      const event = markBuiltInObserver(({ type }) => void (type === "publishFailed" && counted++));
-      bq.use({ name: "metrics", event });
-      for (let n = 0; n < 30; n++) await publish(n < 25 ? "a" : "b");
-      assert.deepEqual({ heard: seen.of("publishFailed").length, counted }, {
-        heard: 10,
-        counted: 30,
+      const assertPublishFails = failAllPublishes(bq);
+      let builtInObserverCount = 0;
+      const event = markBuiltInObserver(({ type }) => {
+        if (type === "publishFailed") builtInObserverCount++;
       });
-      await (end === "the close" ? bq.close() : clock.advance(1_000));
+      bq.use({ name: "metrics", event });
+      for (let n = 0; n < 30; n++) await assertPublishFails(n < 25 ? "a" : "b");
+      assert.equal(seen.of("publishFailed").length, 10);
+      assert.equal(builtInObserverCount, 30);
+
+      await (closesClient ? bq.close() : clock.advance(1_000));
+      // Ten of the 25 failures of queue "a" have already been emitted.
       assert.deepEqual(
         seen.of("publishFailed").slice(10).map(({ queue, count }) => ({ queue, count })),
         [{ queue: "a", count: 15 }, { queue: "b", count: 5 }],
@@ -39,22 +49,26 @@ for (const end of ["the end of the second", "the close"]) {
     }));
 }
 
-test("a plugin that publishes each failed publish does so ten times a second", () =>
+test("a plugin that publishes on every publishFailed event causes only ten events per second", () =>
   withClient({}, async ({ bq, clock, seen }) => {
-    const publish = refusing(bq);
+    const assertPublishFails = failAllPublishes(bq);
     bq.use({
       name: "audit",
-      event: ({ type }) => void (type === "publishFailed" && publish("audit")),
+      event: ({ type }) => {
+        if (type === "publishFailed") void assertPublishFails("audit");
+      },
     });
-    await publish("shop");
+    await assertPublishFails("shop");
     await clock.advance(2_500);
+    // Ten events are emitted at each of 0, 1 and 2 s.
     assert.equal(seen.of("publishFailed").length, 30);
   }));
 
-test("a sum counts each message of a failed batch", () => {
+test("a merged failure counts every message of its failed batches", () => {
   const counts: number[] = [];
   const throttle = new FailureThrottle(fakeClock(), ({ count }) => void counts.push(count));
   for (let n = 0; n < 13; n++) throttle.add({ queue: "a", count: 5 });
   throttle.flush();
+  // The last three batches of five messages are merged.
   assert.deepEqual(counts.slice(10), [15]);
 });

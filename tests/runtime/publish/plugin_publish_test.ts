@@ -1,5 +1,8 @@
 /**
- * Plugins around publishes.
+ * Tests the `publish` hook of plugins (`runtime/publish/publish_plugins.ts`).
+ *
+ * A hook wraps the publish of one message. It calls `next()`, optionally with changes to the
+ * message, to run the remaining plugins and the send.
  *
  * @module
  * @level unit
@@ -19,7 +22,7 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 
-/** Everything that lies on a queue, as it was written. */
+/** Returns the bodies in a queue, without consuming them. */
 async function bodiesOn(bq: BabelQueue, queue = "shop"): Promise<string[]> {
   const found: string[] = [];
   for await (const { body } of bq.peek(queue)) found.push(text(body));
@@ -30,7 +33,7 @@ async function dataOn(bq: BabelQueue, queue = "shop"): Promise<unknown[]> {
   return (await bodiesOn(bq, queue)).map((body) => JSON.parse(body).data);
 }
 
-test("publish: the first plugin is outermost and sees what it hands on confirmed", async () => {
+test("the first plugin is outermost, and next() resolves to the message's id after the send", async () => {
   await withClient({}, async ({ bq }) => {
     const steps: string[] = [];
     for (const name of ["outer", "inner"]) {
@@ -39,7 +42,8 @@ test("publish: the first plugin is outermost and sees what it hands on confirmed
         async publish(message, next) {
           steps.push(`${name} ${message.urn} ${JSON.stringify(message.data)}`);
           const id = await next({ data: { ...message.data, [name]: 1 } });
-          steps.push(`${name} ${id === message.messageId} ${(await bq.size()).ready}`);
+          const { ready } = await bq.size();
+          steps.push(`${name} sameId=${id === message.messageId} ready=${ready}`);
           return id;
         },
       });
@@ -48,16 +52,18 @@ test("publish: the first plugin is outermost and sees what it hands on confirmed
     assert.deepEqual(steps, [
       `outer ${URN} {"n":1}`,
       `inner ${URN} {"n":1,"outer":1}`,
-      "inner true 1",
-      "outer true 1",
+      "inner sameId=true ready=1",
+      "outer sameId=true ready=1",
     ]);
     const [body] = await bodiesOn(bq);
     const { data, meta, job } = JSON.parse(body!);
-    assert.deepEqual([job, data, meta.id], [URN, { n: 1, outer: 1, inner: 1 }, id]);
+    assert.equal(job, URN);
+    assert.deepEqual(data, { n: 1, outer: 1, inner: 1 });
+    assert.equal(meta.id, id);
   });
 });
 
-test("publish: a plugin that only looks leaves the same bytes as none", async () => {
+test("a plugin that only reads the URN or the data does not change the body", async () => {
   const values = {
     big: 9007199254740993n,
     2: "two",
@@ -65,10 +71,15 @@ test("publish: a plugin that only looks leaves the same bytes as none", async ()
     nested: { b: 1, a: [] },
   };
   const bodies: string[] = [];
-  for (const plugin of [undefined, (m: PublishContext) => m.urn, (m: PublishContext) => m.data]) {
+  const readUrn = (message: PublishContext) => message.urn;
+  const readData = (message: PublishContext) => message.data;
+  for (const read of [undefined, readUrn, readData]) {
     await withClient({}, async ({ bq }) => {
-      if (plugin) {
-        const publish: Plugin["publish"] = (message, next) => (plugin(message), next());
+      if (read) {
+        const publish: Plugin["publish"] = (message, next) => {
+          read(message);
+          return next();
+        };
         bq.use({ name: "look", publish });
       }
       await bq.publish(URN, values, { traceId: "t", meta: { ext: { a: 1 } } });
@@ -76,11 +87,12 @@ test("publish: a plugin that only looks leaves the same bytes as none", async ()
       bodies.push(body!.replace(/"id":"[^"]*"/, ""));
     });
   }
-  assert.equal(bodies[1], bodies[0]);
-  assert.equal(bodies[2], bodies[0]);
+  const [withoutPlugin, afterReadingUrn, afterReadingData] = bodies;
+  assert.equal(afterReadingUrn, withoutPlugin);
+  assert.equal(afterReadingData, withoutPlugin);
 });
 
-test("publish: the message has a plugin's changes and keeps its other fields", async () => {
+test("a message is sent with the changes passed to next(), and keeps its other fields", async () => {
   const transport = memory();
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.use({
@@ -98,20 +110,18 @@ test("publish: the message has a plugin's changes and keeps its other fields", a
     await bq.publish(URN, { n: 1 }, { headers: { b: "2" } });
     await advanceUntilSettled(clock.advance(60_000), clock);
     const found = [];
-    for await (const one of bq.peek("other")) found.push(one);
-    const [one] = found;
-    const envelope = JSON.parse(text(one!.body));
-    assert.match(text(one!.body), /"data":\{"changed":1152921504606846976\}/);
-    assert.deepEqual([envelope.trace_id, envelope.meta.tenant, envelope.meta.queue], [
-      "trace",
-      7,
-      "other",
-    ]);
-    assert.deepEqual({ ...one!.headers }, { a: "1" });
+    for await (const queued of bq.peek("other")) found.push(queued);
+    const [queued] = found;
+    const envelope = JSON.parse(text(queued!.body));
+    assert.match(text(queued!.body), /"data":\{"changed":1152921504606846976\}/);
+    assert.equal(envelope.trace_id, "trace");
+    assert.equal(envelope.meta.tenant, 7);
+    assert.equal(envelope.meta.queue, "other");
+    assert.deepEqual({ ...queued!.headers }, { a: "1" });
   });
 });
 
-test("publish: data changed in place is written, so that nothing stays in clear by mistake", async () => {
+test("if a plugin masks data in place, the masked data is sent and the caller's object is unchanged", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({
       name: "in place",
@@ -127,7 +137,7 @@ test("publish: data changed in place is written, so that nothing stays in clear 
   });
 });
 
-test("publish: the message is taken in the call, whatever the caller changes meanwhile", async () => {
+test("publish() ignores changes that the caller makes to data and headers while a plugin waits", async () => {
   await withClient({}, async ({ bq }) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     bq.use({
@@ -145,51 +155,62 @@ test("publish: the message is taken in the call, whatever the caller changes mea
     resolve();
     await publishing;
     assert.deepEqual(await dataOn(bq), [{ list: [1], seen: true }]);
-    for await (const one of bq.peek()) assert.deepEqual({ ...one.headers }, { a: "1" });
+    for await (const queued of bq.peek()) assert.deepEqual({ ...queued.headers }, { a: "1" });
   });
 });
 
-test("publish: the schema comes first, and a plugin's error is the publish's", async () => {
+test("publish() rejects invalid data before a plugin runs, and otherwise rejects with the plugin's error", async () => {
   await withClient({}, async ({ bq }) => {
-    let seen = 0;
+    let pluginCalls = 0;
     const error = new Error("vault is down");
-    bq.use({ name: "failing", publish: () => (seen++, Promise.reject(error)) });
-    const refusing = defineMessage(URN, {
+    bq.use({
+      name: "failing",
+      publish: () => {
+        pluginCalls++;
+        return Promise.reject(error);
+      },
+    });
+    const AlwaysInvalid = defineMessage(URN, {
       "~standard": {
         version: 1,
         vendor: "test",
         validate: () => ({ issues: [{ message: "no" }] }),
       },
     });
-    await assert.rejects(bq.publish(refusing, {}), { code: "invalid_payload" });
+    await assert.rejects(bq.publish(AlwaysInvalid, {}), { code: "invalid_payload" });
     await assert.rejects(bq.publish(URN, { n: Number.NaN }), { code: "invalid_data" });
-    assert.equal(seen, 0);
+    assert.equal(pluginCalls, 0);
+
     await assert.rejects(bq.publish(URN, {}), error);
     assert.deepEqual(await dataOn(bq), []);
   });
 });
 
-for (
-  const [name, changed, code] of [
-    ["data that JSON cannot carry", { data: { n: Number.NaN } }, "invalid_data"],
-    ["data that is no object", { data: [] }, "invalid_data"],
-    ["an unknown member", { urn: "urn:other" }, "invalid_option"],
-    ["a delay below zero", { delayMs: -1 }, "invalid_option"],
-    ["a blank queue", { queue: "" }, "invalid_option"],
-    ["headers that are no object", { headers: [] }, "invalid_option"],
-    ["a forbidden extension", { meta: { attempts: 1 } }, "envelope_key"],
-  ] as const
-) {
-  test(`publish: a plugin that hands on ${name} fails the publish, and nothing is sent`, async () => {
+const INVALID_CHANGES = [
+  {
+    what: "data that JSON cannot represent",
+    changes: { data: { n: Number.NaN } },
+    code: "invalid_data",
+  },
+  { what: "an array as the data", changes: { data: [] }, code: "invalid_data" },
+  { what: "an unknown option", changes: { urn: "urn:other" }, code: "invalid_option" },
+  { what: "a negative delay", changes: { delayMs: -1 }, code: "invalid_option" },
+  { what: "an empty queue name", changes: { queue: "" }, code: "invalid_option" },
+  { what: "an array as the headers", changes: { headers: [] }, code: "invalid_option" },
+  { what: "a forbidden meta key", changes: { meta: { attempts: 1 } }, code: "envelope_key" },
+];
+
+for (const { what, changes, code } of INVALID_CHANGES) {
+  test(`if a plugin passes ${what} to next(), publish() rejects and sends nothing`, async () => {
     await withClient({}, async ({ bq }) => {
-      bq.use({ name: "bad", publish: (_, next) => next(changed as object) });
+      bq.use({ name: "bad", publish: (_, next) => next(changes as object) });
       await assert.rejects(bq.publish(URN, {}), { code });
       assert.deepEqual(await dataOn(bq), []);
     });
   });
 }
 
-test("publish: a plugin may call next() only once", async () => {
+test("if a plugin calls next() twice, publish() rejects and sends the message only once", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({
       name: "twice",
@@ -203,7 +224,7 @@ test("publish: a plugin may call next() only once", async () => {
   });
 });
 
-test("publish: a plugin that does not call next() has published by its own means", async () => {
+test("if a plugin does not call next(), nothing is sent and the caller gets the plugin's id", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({ name: "sink", publish: () => Promise.resolve("elsewhere") });
     assert.equal(await bq.publish(URN, {}), "elsewhere");
@@ -212,21 +233,21 @@ test("publish: a plugin that does not call next() has published by its own means
   });
 });
 
-test("publish: a plugin that hangs is left at the timeout, and nothing is sent later", async () => {
+test("if a plugin hangs before next(), publish() times out and a late next() sends nothing", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const { promise, resolve } = Promise.withResolvers<void>();
     bq.use({ name: "hanging", publish: (_, next) => promise.then(() => next()) });
     const publishing = bq.publish(URN, {}, { timeoutMs: 1_000 });
-    const refused = assert.rejects(publishing, { code: "publish_failed", message: /1000 ms/ });
+    const rejection = assert.rejects(publishing, { code: "publish_failed", message: /1000 ms/ });
     await clock.advance(1_000);
-    await refused;
+    await rejection;
     resolve();
     await clock.advance(1_000);
     assert.deepEqual(await dataOn(bq), []);
   });
 });
 
-test("publish: the broker's answer counts when a plugin hangs afterwards", async () => {
+test("if a plugin hangs after the broker's confirmation, publish() resolves by its timeout", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.use({
       name: "hanging",
@@ -242,16 +263,16 @@ test("publish: the broker's answer counts when a plugin hangs afterwards", async
   });
 });
 
-test("publishMany: each message passes, in order, and all are sent at once", async () => {
+test("publishMany() runs the plugins for all messages first, and then sends the messages in order", async () => {
   await withClient({}, async ({ bq }) => {
-    const sizes: number[] = [];
+    const queueSizes: number[] = [];
     bq.use({
       name: "count",
       async publish(message, next) {
         const { n } = message.data as { n: number };
-        // Later ones arrive first.
+        // Later messages wait for fewer microtasks, and so reach `next()` first.
         for (let turn = n; turn < 5; turn++) await Promise.resolve();
-        sizes.push((await bq.size()).ready);
+        queueSizes.push((await bq.size()).ready);
         return await next({ data: { n: n * 10 } });
       },
     });
@@ -259,13 +280,13 @@ test("publishMany: each message passes, in order, and all are sent at once", asy
     const ids = await bq.publishMany(items);
     assert.deepEqual(await dataOn(bq), [{ n: 10 }, { n: 20 }, { n: 30 }]);
     assert.deepEqual((await bodiesOn(bq)).map((body) => JSON.parse(body).meta.id), ids);
-    assert.deepEqual(sizes, [0, 0, 0]);
+    assert.deepEqual(queueSizes, [0, 0, 0]);
   });
 });
 
-test("publishMany: one message that a plugin refuses keeps all from being sent", async () => {
+test("if a plugin rejects one message, publishMany() sends none, and next() rejects for the others", async () => {
   await withClient({}, async ({ bq }) => {
-    const heard: unknown[] = [];
+    const errorsFromNext: unknown[] = [];
     const error = new Error("no key for tenant 2");
     bq.use({
       name: "refusing",
@@ -274,7 +295,7 @@ test("publishMany: one message that a plugin refuses keeps all from being sent",
         try {
           return await next();
         } catch (thrown) {
-          heard.push(thrown);
+          errorsFromNext.push(thrown);
           throw thrown;
         }
       },
@@ -282,15 +303,15 @@ test("publishMany: one message that a plugin refuses keeps all from being sent",
     const items = [1, 2, 3].map((n) => ({ message: URN, data: { n } }));
     await assert.rejects(bq.publishMany(items), error);
     assert.deepEqual(await dataOn(bq), []);
-    assert.equal(heard.length, 2);
-    for (const thrown of heard) {
-      assert.ok(thrown instanceof BabelQueueError);
+    assert.equal(errorsFromNext.length, 2);
+    for (const thrown of errorsFromNext) {
+      assert.ok(thrown instanceof BabelQueueError, String(thrown));
       assert.match(thrown.message, /another message in the same call.*tenant 2/);
     }
   });
 });
 
-test("ctx.publish passes the plugins and continues the trace", async () => {
+test("ctx.publish() runs the plugins with the trace id of the message being handled", async () => {
   await withClient({}, async ({ bq, clock }) => {
     const traces: string[] = [];
     bq.use({
@@ -309,7 +330,7 @@ test("ctx.publish passes the plugins and continues the trace", async () => {
   });
 });
 
-test("publishRaw passes no plugin", async () => {
+test("publishRaw() does not run plugins", async () => {
   await withClient({}, async ({ bq }) => {
     bq.use({ name: "none", publish: () => Promise.reject(new Error("asked")) });
     await bq.publishRaw("shop", bytes("raw"));
@@ -317,20 +338,32 @@ test("publishRaw passes no plugin", async () => {
   });
 });
 
-test("publish: a plugin that changes the trace id changes nothing else", async () => {
-  const uuid = crypto.randomUUID();
-  for (const given of [uuid, "order-42", "é".repeat(36)]) {
-    for (const traceId of [given, crypto.randomUUID(), "abc", '"'.repeat(36)]) {
+const uuid = crypto.randomUUID();
+const ORIGINAL_TRACE_IDS = [
+  { from: "a UUID that is also in the URN and the data", original: uuid },
+  { from: "a short string", original: "order-42" },
+  { from: "36 non-ASCII characters", original: "é".repeat(36) },
+];
+
+for (const { from, original } of ORIGINAL_TRACE_IDS) {
+  const replacements = [
+    { to: "the same value", traceId: original },
+    { to: "a new UUID", traceId: crypto.randomUUID() },
+    { to: "a shorter string", traceId: "abc" },
+    { to: "36 quotation marks", traceId: '"'.repeat(36) },
+  ];
+  for (const { to, traceId } of replacements) {
+    test(`a plugin that changes the trace id from ${from} to ${to} changes nothing else`, async () => {
       await withClient({}, async ({ bq }) => {
         bq.use({ name: "trace", publish: (_, next) => next({ traceId }) });
         const job = `urn:babel:café:"${uuid}"`;
-        const id = await bq.publish(` ${job} `, { uuid }, { traceId: given });
+        const id = await bq.publish(` ${job} `, { uuid }, { traceId: original });
         const { meta, ...rest } = JSON.parse((await bodiesOn(bq))[0]!);
         assert.deepEqual(
           { ...rest, id: meta.id },
           { job, trace_id: traceId, data: { uuid }, attempts: 0, id },
         );
       });
-    }
+    });
   }
-});
+}

@@ -1,5 +1,9 @@
 /**
- * The warning of messages that the .NET SDK refuses. Contract: C68a.
+ * Tests the `notPortable` warning (`core/portable.ts`).
+ *
+ * The .NET SDK cannot read a message that nests deeper than 64 levels, or that has a _lone
+ * surrogate_: half of a UTF-16 pair. Such a message is still sent, with one warning for each kind
+ * of fault. Contract: C68a.
  *
  * @module
  * @level unit
@@ -11,70 +15,90 @@ import { publishOnce } from "@bq/core/edge";
 import { URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** Returns data with which an envelope nests that many levels. */
+/** Returns data that makes a message `levels` deep, counting the envelope as level 1. */
 function nested(levels: number): object {
   let data: unknown = 1;
   for (let level = levels; level > 1; level--) data = level % 2 === 0 ? { data, n: 1 } : [0, data];
   return data as object;
 }
 
-const HALF = "📦".slice(0, 1);
-const DEEP = /nests deeper than 64 levels, so the \.NET SDK/;
-const SPLIT = /lone surrogate.*the \.NET SDK/;
+const LONE_SURROGATE = "📦".slice(0, 1);
+const NESTING_WARNING = /nests deeper than 64 levels, so the \.NET SDK/;
+const SURROGATE_WARNING = /lone surrogate.*the \.NET SDK/;
 
-const ROWS: readonly (readonly [string, object, RegExp | null])[] = [
-  ["64 levels", nested(64), null],
-  ["65 levels", nested(65), DEEP],
-  ["65 levels from toJSON", { toJSON: () => nested(65) }, DEEP],
-  ["65 levels beside a bigint", { ...nested(65), big: 1n }, DEEP],
-  [
-    "a deep object with a flat toJSON",
-    { a: { ...nested(99), toJSON: () => "[".repeat(200) } },
-    null,
-  ],
-  ["many flat objects", { items: Array.from({ length: 200 }, () => ({ at: new Date(0) })) }, null],
-  ["a whole emoji, and the text of an escape", { text: "📦 \\ud83d\n" }, null],
-  ["the first half of a pair", { text: HALF }, SPLIT],
-  ["the second half of a pair in a name", { ["📦".slice(1)]: 1 }, SPLIT],
+const PAYLOADS: readonly { name: string; data: object; warning: RegExp | null }[] = [
+  { name: "64 levels", data: nested(64), warning: null },
+  { name: "65 levels", data: nested(65), warning: NESTING_WARNING },
+  { name: "65 levels from toJSON", data: { toJSON: () => nested(65) }, warning: NESTING_WARNING },
+  {
+    name: "65 levels alongside a bigint",
+    data: { ...nested(65), big: 1n },
+    warning: NESTING_WARNING,
+  },
+  {
+    name: "a deep object with a flat toJSON",
+    data: { a: { ...nested(99), toJSON: () => "[".repeat(200) } },
+    warning: null,
+  },
+  {
+    name: "many flat objects",
+    data: { items: Array.from({ length: 200 }, () => ({ at: new Date(0) })) },
+    warning: null,
+  },
+  {
+    name: "a whole emoji and text that resembles an escape",
+    data: { text: "📦 \\ud83d\n" },
+    warning: null,
+  },
+  {
+    name: "a lone high surrogate in a value",
+    data: { text: LONE_SURROGATE },
+    warning: SURROGATE_WARNING,
+  },
+  {
+    name: "a lone low surrogate in a key",
+    data: { ["📦".slice(1)]: 1 },
+    warning: SURROGATE_WARNING,
+  },
 ];
 
-for (const [name, data, expected] of ROWS) {
-  test(`publish() ${expected ? "warns once" : "does not warn"} of ${name}, and sends the message`, () =>
+for (const { name, data, warning } of PAYLOADS) {
+  test(`publish() ${warning ? "warns once" : "does not warn"} of ${name}, and sends the message`, () =>
     withClient({}, async ({ bq, seen }) => {
       await bq.publishMany([{ message: URN, data }]);
       await bq.publish(URN, data);
       const warnings = seen.of("warning");
-      assert.deepEqual(warnings.map(({ code }) => code), expected ? ["notPortable"] : []);
-      if (expected) assert.match(warnings[0]!.message, expected);
+      assert.deepEqual(warnings.map(({ code }) => code), warning ? ["notPortable"] : []);
+      if (warning) assert.match(warnings[0]!.message, warning);
       assert.equal((await bq.size()).ready, 2);
     }));
 }
 
-test("each fault has its own warning, also in meta and in the data of a plugin", () =>
+test("deep nesting in meta and a lone surrogate from a plugin each get their own warning", () =>
   withClient({}, async ({ bq, seen }) => {
     await bq.publish(URN, {}, { meta: { tree: nested(66) } });
-    bq.use({ name: "cut", publish: (_, next) => next({ data: { text: HALF } }) });
+    bq.use({ name: "cut", publish: (_, next) => next({ data: { text: LONE_SURROGATE } }) });
     await bq.publish(URN, {});
     const [first, second] = seen.of("warning");
-    assert.match(first!.message, DEEP);
-    assert.match(second!.message, SPLIT);
+    assert.match(first!.message, NESTING_WARNING);
+    assert.match(second!.message, SURROGATE_WARNING);
   }));
 
-test("publish() still refuses more than 1000 levels", () =>
+test("publish() rejects more than 1,000 levels, without a warning", () =>
   withClient({}, async ({ bq, seen }) => {
     await assert.rejects(bq.publish(URN, nested(1_001)), { code: "invalid_data" });
     assert.deepEqual(seen.of("warning"), []);
   }));
 
-test("publishOnce() warns once on the console", async () => {
+test("two publishOnce() calls with a lone surrogate log one console warning", async () => {
   const { warn } = console;
   const lines: string[] = [];
   console.warn = (line) => void lines.push(line);
   try {
-    for (const text of [HALF, HALF]) await publishOnce(memory(), URN, { text });
+    for (const text of [LONE_SURROGATE, LONE_SURROGATE]) await publishOnce(memory(), URN, { text });
   } finally {
     console.warn = warn;
   }
   assert.equal(lines.length, 1);
-  assert.match(lines[0]!, SPLIT);
+  assert.match(lines[0]!, SURROGATE_WARNING);
 });

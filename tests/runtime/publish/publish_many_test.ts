@@ -1,5 +1,8 @@
 /**
- * Tests `publishMany()`.
+ * Tests `publishMany()` (`runtime/publish/publisher.ts`).
+ *
+ * An _item_ is one message with its own options. The client validates all items, and then sends one
+ * batch to each queue. An item without a queue goes to the client's queue, `shop`.
  *
  * @module
  * @level unit
@@ -28,7 +31,7 @@ const item = (n: number, queue?: string) => ({
   ...(queue === undefined ? {} : { queue }),
 });
 
-test("publishMany() keeps the order within a queue and gives the ids in the order given", async () => {
+test("publishMany() keeps the order within each queue, and returns the ids in the order of the items", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     const ids = await bq.publishMany([
@@ -38,25 +41,27 @@ test("publishMany() keeps the order within a queue and gives the ids in the orde
       item(3, "video"),
       item(4, "shop"),
     ]);
-    const sent = transport.published.map(({ queue, messages }) =>
-      [
-        queue,
-        messages.map(({ body }) => parseBody(text(body))),
-      ] as const
-    );
+    const batches = transport.published.map(({ queue, messages }) => ({
+      queue,
+      envelopes: messages.map(({ body }) =>
+        parseBody(text(body)) as { data: { n: number }; meta: { id: string } }
+      ),
+    }));
     assert.deepEqual(
-      sent.map(([queue, all]) => [queue, all.map(({ data }) => (data as { n: number }).n)]),
-      [["shop", [0, 2, 4]], ["video", [1, 3]]],
+      batches.map(({ queue, envelopes }) => ({
+        queue,
+        items: envelopes.map(({ data }) => data.n),
+      })),
+      [{ queue: "shop", items: [0, 2, 4] }, { queue: "video", items: [1, 3] }],
     );
-    const byId = sent.flatMap(([, all]) => all.map(({ meta, data }) => [meta, data] as const));
-    for (const [meta, data] of byId) {
-      assert.equal((meta as { id: string }).id, ids[(data as { n: number }).n]);
+    for (const { meta, data } of batches.flatMap(({ envelopes }) => envelopes)) {
+      assert.equal(meta.id, ids[data.n], `item ${data.n} has the id ${meta.id}; returned: ${ids}`);
     }
     assert.equal(new Set(ids).size, 5);
   });
 });
 
-test("publishMany() takes each message's own options, and definitions beside URNs", async () => {
+test("publishMany() applies each item's own options, and accepts both URNs and definitions", async () => {
   const Order = defineMessage("urn:babel:orders:paid", z.object({ id: z.number() }));
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
@@ -65,68 +70,97 @@ test("publishMany() takes each message's own options, and definitions beside URN
       { message: Order, data: { id: 7 }, meta: { ext: { a: 1 } } },
     ]);
     const [first, second] = transport.published[0]!.messages;
-    assert.deepEqual([first?.delayMs, first?.key, first?.headers?.a], [5, "k", "1"]);
+    assert.equal(first?.delayMs, 5);
+    assert.equal(first?.key, "k");
+    assert.equal(first?.headers?.a, "1");
     assert.equal(parseBody(text(first!.body)).trace_id, "t");
+    // The second item does not inherit the first item's delay, key or headers.
     assert.deepEqual(Object.keys(second!), ["body", "canonical"]);
     const { job, data, meta } = parseBody(text(second!.body));
-    assert.deepEqual([job, data], ["urn:babel:orders:paid", { id: 7 }]);
+    assert.equal(job, "urn:babel:orders:paid");
+    assert.deepEqual(data, { id: 7 });
     assert.deepEqual((meta as { ext: unknown }).ext, { a: 1 });
   });
 });
 
-test("publishMany() of nothing does nothing", async () => {
+test("publishMany([]) returns no ids, and does not connect", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
     assert.deepEqual(await bq.publishMany([]), []);
-    assert.deepEqual([transport.opens, transport.published.length], [0, 0]);
+    assert.equal(transport.opens, 0);
+    assert.equal(transport.published.length, 0);
   });
 });
 
-test("publishMany() sends nothing when one message is not valid, and names its index", async () => {
-  const Order = defineMessage(URN, z.object({ id: z.number() }));
-  const invalid: readonly [bad: object, code: string][] = [
-    [{ message: URN, data: { n: NaN } }, "invalid_data"],
-    [{ message: " ", data: {} }, "invalid_envelope"],
-    [{ data: {} }, "invalid_envelope"],
-    [{ message: URN, data: {}, delayMs: 60_001 }, "unsupported"],
-    [{ message: URN, data: {}, queue: "" }, "invalid_option"],
-    [{ message: URN, data: {}, meta: { id: "x" } }, "envelope_key"],
-    [{ message: Order, data: { id: "seven" } }, "invalid_payload"],
-  ];
-  const capabilities = { publishDelay: { kind: "native", maxMs: 60_000 } } as const;
-  const transport = new ScriptedTransport({}, { capabilities });
-  await withClient({ transport }, async ({ bq }) => {
-    for (const [bad, code] of invalid) {
-      for (const items of [[item(0), bad], [bad, item(0)], [item(0), bad, item(1, "video")]]) {
-        const named = new RegExp(`items\\[${items.indexOf(bad)}\\]`);
-        const expected = { code, message: named, stack: named };
+const NumberedOrder = defineMessage(URN, z.object({ id: z.number() }));
+const INVALID_ITEMS: readonly { what: string; invalid: object; code: string }[] = [
+  { what: "NaN in its data", invalid: { message: URN, data: { n: NaN } }, code: "invalid_data" },
+  { what: "a blank URN", invalid: { message: " ", data: {} }, code: "invalid_envelope" },
+  { what: "no URN", invalid: { data: {} }, code: "invalid_envelope" },
+  {
+    what: "a delay above the transport's limit",
+    invalid: { message: URN, data: {}, delayMs: 60_001 },
+    code: "unsupported",
+  },
+  {
+    what: "an empty queue name",
+    invalid: { message: URN, data: {}, queue: "" },
+    code: "invalid_option",
+  },
+  {
+    what: "a reserved meta key",
+    invalid: { message: URN, data: {}, meta: { id: "x" } },
+    code: "envelope_key",
+  },
+  {
+    what: "data that fails its schema",
+    invalid: { message: NumberedOrder, data: { id: "seven" } },
+    code: "invalid_payload",
+  },
+];
+
+for (const { what, invalid, code } of INVALID_ITEMS) {
+  test(`if an item has ${what}, publishMany() rejects with its index and sends nothing`, async () => {
+    const capabilities = { publishDelay: { kind: "native", maxMs: 60_000 } } as const;
+    const transport = new ScriptedTransport({}, { capabilities });
+    await withClient({ transport }, async ({ bq }) => {
+      const arrangements = [[item(0), invalid], [invalid, item(0)], [
+        item(0),
+        invalid,
+        item(1, "video"),
+      ]];
+      for (const items of arrangements) {
+        const indexPattern = new RegExp(`items\\[${items.indexOf(invalid)}\\]`);
+        const expected = { code, message: indexPattern, stack: indexPattern };
         await assert.rejects(bq.publishMany(items as never), expected);
       }
-    }
-    assert.deepEqual([transport.opens, transport.published.length], [0, 0]);
+      assert.equal(transport.opens, 0);
+      assert.equal(transport.published.length, 0);
+    });
   });
-});
+}
 
-test("publishMany() throws one error that says what became of each message", async () => {
-  const full = new Error("queue full");
-  const cut = new Error("connection cut");
-  const answers: Record<string, () => Promise<readonly PublishOutcome[]>> = {
+test("if some messages are not confirmed, publishMany() rejects with the result of every item", async () => {
+  const queueFull = new Error("queue full");
+  const connectionCut = new Error("connection cut");
+  const answersByQueue: Record<string, () => Promise<readonly PublishOutcome[]>> = {
     shop: () =>
       Promise.resolve([
         { status: "confirmed" },
-        { status: "failed", error: full },
-        { status: "uncertain", error: cut },
+        { status: "failed", error: queueFull },
+        { status: "uncertain", error: connectionCut },
       ]),
-    half: () => Promise.resolve([{ status: "confirmed" }, { status: "uncertain", error: cut }]),
-    broken: () => Promise.reject(full),
+    half: () =>
+      Promise.resolve([{ status: "confirmed" }, { status: "uncertain", error: connectionCut }]),
+    broken: () => Promise.reject(queueFull),
     fine: () => Promise.resolve([{ status: "confirmed" }]),
   };
-  const transport = new ScriptedTransport({ publish: (queue) => answers[queue]!() });
+  const transport = new ScriptedTransport({ publish: (queue) => answersByQueue[queue]!() });
   await withClient({ transport }, async ({ bq }) => {
     const queues = ["shop", "half", "shop", "broken", "half", "shop", "fine"];
     const publishing = bq.publishMany(queues.map((queue, n) => item(n, queue)));
     await assert.rejects(publishing, (error) => {
-      assert.ok(error instanceof PublishManyError);
+      assert.ok(error instanceof PublishManyError, String(error));
       assert.deepEqual(error.results.map(({ status }) => status), [
         "confirmed",
         "confirmed",
@@ -141,25 +175,26 @@ test("publishMany() throws one error that says what became of each message", asy
       assert.deepEqual(errors[3], "Cannot publish to 'broken': queue full");
       assert.match(errors[4]!, /connection cut/);
       assert.deepEqual(errors[5], "connection cut");
-      const sent = transport.published.flatMap(({ messages }) =>
+      const sentIds = transport.published.flatMap(({ messages }) =>
         messages.map(({ body }) => (parseBody(text(body)).meta as { id: string }).id)
       );
-      assert.deepEqual(error.results.map(({ id }) => id).sort(), sent.sort());
+      assert.deepEqual(error.results.map(({ id }) => id).sort(), sentIds.sort());
       assert.match(error.message, /^Cannot publish 4 of 7 messages; first error: queue full$/);
-      assert.deepEqual([error.code, error.cause], ["publish_failed", full]);
+      assert.equal(error.code, "publish_failed");
+      assert.deepEqual(error.cause, queueFull);
       return true;
     });
   });
 });
 
-test("publishMany() has one deadline for the whole", async () => {
+test("publishMany() has one timeout for all queues, after which only unconfirmed items are uncertain", async () => {
   const transport = new ScriptedTransport({
     publish: (queue) => queue === "slow" ? hangForever() : undefined,
   });
   await withClient({ transport }, async ({ bq, clock }) => {
     const publishing = bq.publishMany([item(0, "slow"), item(1, "video")], { timeoutMs: 2_000 });
     const outcome = assert.rejects(publishing, (error) => {
-      assert.ok(error instanceof PublishManyError);
+      assert.ok(error instanceof PublishManyError, String(error));
       assert.deepEqual(error.results.map(({ status }) => status), ["uncertain", "confirmed"]);
       assert.equal(clock.now(), NOW_MS + 2_000);
       return true;
@@ -169,36 +204,36 @@ test("publishMany() has one deadline for the whole", async () => {
   });
 });
 
-test("publishMany() puts hundreds of messages on memory in their order", async () => {
+test("300 messages from one publishMany() are handled in order on the memory transport", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     const ids = await bq.publishMany(Array.from({ length: 300 }, (_, n) => item(n)));
     assert.equal(new Set(ids).size, 300);
-    const seen: unknown[] = [];
-    bq.handle(URN, ({ n }) => void seen.push(n));
+    const handled: unknown[] = [];
+    bq.handle(URN, ({ n }) => void handled.push(n));
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(seen, Array.from({ length: 300 }, (_, n) => n));
+    assert.deepEqual(handled, Array.from({ length: 300 }, (_, n) => n));
     assert.deepEqual(await queuedBodies(transport, "shop"), []);
   });
 });
 
-for (
-  const [name, shared] of Object.entries({
-    signal: { signal: AbortSignal.abort() },
-    timeoutMs: { timeoutMs: 5_000 },
-  })
-) {
-  test(`'${name}' of an item warns once, and the message is published`, () =>
+const CALL_OPTIONS = [
+  { name: "signal", options: { signal: AbortSignal.abort() } },
+  { name: "timeoutMs", options: { timeoutMs: 5_000 } },
+];
+
+for (const { name, options } of CALL_OPTIONS) {
+  test(`publishMany() ignores '${name}' on an item, and warns once`, () =>
     withClient({}, async ({ bq, seen }) => {
-      for (let n = 0; n < 2; n++) await bq.publishMany([{ message: URN, data: {}, ...shared }]);
+      for (let n = 0; n < 2; n++) await bq.publishMany([{ message: URN, data: {}, ...options }]);
       const warnings = seen.of("warning").filter(({ code }) => code === "optionIgnored");
       assert.deepEqual(warnings.map(({ message }) => message.split(" ")[0]), [`'${name}'`]);
       assert.equal((await bq.size()).ready, 2);
     }));
 }
 
-test("options that the items share with their call give no warning", () =>
+test("publishMany() does not warn if an item has the same signal and timeoutMs as the call", () =>
   withClient({}, async ({ bq, seen }) => {
-    const shared = { signal: new AbortController().signal, timeoutMs: 5_000 };
-    await bq.publishMany([{ message: URN, data: {}, ...shared }], shared);
+    const options = { signal: new AbortController().signal, timeoutMs: 5_000 };
+    await bq.publishMany([{ message: URN, data: {}, ...options }], options);
     assert.deepEqual(seen.of("warning"), []);
   }));

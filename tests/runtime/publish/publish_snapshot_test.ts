@@ -1,5 +1,8 @@
 /**
- * Tests that a publish uses its arguments as they are at the time of the call.
+ * Tests how a publish copies and validates its arguments (`runtime/publish/publisher.ts`).
+ *
+ * A publish may have to wait for the connection, or for an asynchronous schema. It must still send
+ * its arguments as they were at the call, and report their errors in a fixed order.
  *
  * @module
  * @level unit
@@ -22,10 +25,10 @@ import {
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-const OTHER = "urn:babel:orders:changed";
+const OTHER_URN = "urn:babel:orders:changed";
 
-/** A schema whose answer the test controls. */
-function schema(opened: Promise<void>, issue?: string): StandardSchema<object, object> {
+/** Creates a schema that waits for `opened`, and then reports `issue` or accepts the value. */
+function asyncSchema(opened: Promise<void>, issue?: string): StandardSchema<object, object> {
   const validate = async (value: unknown) => {
     await opened;
     return issue === undefined ? { value: value as object } : { issues: [{ message: issue }] };
@@ -33,8 +36,8 @@ function schema(opened: Promise<void>, issue?: string): StandardSchema<object, o
   return { "~standard": { version: 1, vendor: "test", validate } };
 }
 
-/** Returns the messages that were published on a connection that opened late. */
-async function published(
+/** Starts `work` before the connection can open, and returns the messages that are then sent. */
+async function sentAfterSlowConnect(
   work: (fixture: ClientFixture<ScriptedTransport>) => Promise<unknown>,
 ): Promise<readonly Outgoing[]> {
   const transport = new ScriptedTransport();
@@ -49,83 +52,96 @@ async function published(
   return transport.published.flatMap(({ messages }) => messages);
 }
 
-test("publishMany() publishes what it was given, whatever becomes of the array and its items", async () => {
-  const Checked = defineMessage(OTHER, schema(Promise.resolve()));
-  for (const message of [URN, Checked]) {
-    const sent = await published(({ bq }) => {
+const MESSAGE_TYPES = [
+  { what: "a URN", message: URN },
+  { what: "a schema", message: defineMessage(OTHER_URN, asyncSchema(Promise.resolve())) },
+];
+
+for (const { what, message } of MESSAGE_TYPES) {
+  test(`publishMany() with ${what} ignores later changes to the array and its items`, async () => {
+    const sent = await sentAfterSlowConnect(({ bq }) => {
       const items = [0, 1, 2].map((n) => ({ message, data: { n }, delayMs: n * 1_000 }));
       const publishing = bq.publishMany(items);
       for (const item of items) Object.assign(item, { delayMs: -5, message: undefined, data: {} });
       items.length = 0;
       return publishing;
     });
-    const seen = sent.map(({ body, delayMs = 0 }) => [parseBody(text(body))["data"], delayMs]);
-    assert.deepEqual(seen, [[{ n: 0 }, 0], [{ n: 1 }, 1_000], [{ n: 2 }, 2_000]]);
-  }
-});
+    const sentItems = sent.map(({ body, delayMs = 0 }) => ({
+      data: parseBody(text(body))["data"],
+      delayMs,
+    }));
+    assert.deepEqual(sentItems, [
+      { data: { n: 0 }, delayMs: 0 },
+      { data: { n: 1 }, delayMs: 1_000 },
+      { data: { n: 2 }, delayMs: 2_000 },
+    ]);
+  });
+}
 
-test("a publish takes the data as they are in the call, with a schema that answers late too", async () => {
-  const agreed = latch();
-  const Late = defineMessage(URN, schema(agreed.opened));
-  const sent = await published(({ bq }) => {
+test("a publish ignores later changes to its data, key and headers, even with a slow schema", async () => {
+  const validation = latch();
+  const SlowlyValidated = defineMessage(URN, asyncSchema(validation.opened));
+  const sent = await sentAfterSlowConnect(({ bq }) => {
     const order = { n: 0 };
     const key = new Uint8Array([1]);
     const headers = { tenant: "7" };
     const calls = [
       bq.publish(URN, order, { key, headers }),
-      bq.publish(Late, order, { key, headers }),
-      bq.publishMany([{ message: Late, data: order, key, headers }]),
+      bq.publish(SlowlyValidated, order, { key, headers }),
+      bq.publishMany([{ message: SlowlyValidated, data: order, key, headers }]),
     ];
     order.n = 99;
     key[0] = 99;
     headers.tenant = "99";
-    agreed.open();
+    validation.open();
     return Promise.all(calls);
   });
   assert.equal(sent.length, 3);
   for (const { body, key, headers } of sent) {
     assert.deepEqual(parseBody(text(body))["data"], { n: 0 });
-    assert.deepEqual([key, { ...headers }], [new Uint8Array([1]), { tenant: "7" }]);
+    assert.deepEqual(key, new Uint8Array([1]));
+    assert.deepEqual({ ...headers }, { tenant: "7" });
   }
 });
 
-test("publishRaw() takes the bytes as they are in the call, of a subclass of Uint8Array too", async () => {
-  // As Node's Buffer does, whose slice shares the memory.
-  class Shared extends Uint8Array<ArrayBuffer> {
-    override slice(): Uint8Array<ArrayBuffer> {
-      return this.subarray();
-    }
+/** Like Node's `Buffer`, its `slice()` shares memory with the original. */
+class BufferLikeArray extends Uint8Array<ArrayBuffer> {
+  override slice(): Uint8Array<ArrayBuffer> {
+    return this.subarray();
   }
-  for (const Bytes of [Uint8Array, Shared]) {
-    const sent = await published(({ bq }) => {
+}
+
+for (const Bytes of [Uint8Array, BufferLikeArray]) {
+  test(`publishRaw() ignores later changes to a body that is a ${Bytes.name}`, async () => {
+    const sent = await sentAfterSlowConnect(({ bq }) => {
       const body = Bytes.from([104, 105]);
       const publishing = bq.publishRaw("shop", body);
       body.fill(0);
       return publishing;
     });
     assert.deepEqual(sent.map(({ body }) => text(body)), ["hi"]);
-  }
-});
+  });
+}
 
-test("a schema error comes before a codec error, and nothing is sent", async () => {
-  const Refusing = defineMessage(URN, schema(Promise.resolve(), "not today"));
-  const Agreeing = defineMessage(URN, schema(Promise.resolve()));
+test("if data fails both its schema and encoding, a publish rejects with the schema's error and sends nothing", async () => {
+  const AlwaysInvalid = defineMessage(URN, asyncSchema(Promise.resolve(), "not today"));
+  const AlwaysValid = defineMessage(URN, asyncSchema(Promise.resolve()));
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq }) => {
-    const loop: Record<string, unknown> = {};
-    loop["self"] = loop;
-    await assert.rejects(bq.publish(Refusing, loop), { code: "invalid_payload" });
-    await assert.rejects(bq.publish(Agreeing, loop), { code: "invalid_data" });
-    const items = [{ message: Agreeing, data: {} }, { message: Refusing, data: loop }];
+    const circular: Record<string, unknown> = {};
+    circular["self"] = circular;
+    await assert.rejects(bq.publish(AlwaysInvalid, circular), { code: "invalid_payload" });
+    await assert.rejects(bq.publish(AlwaysValid, circular), { code: "invalid_data" });
+    const items = [{ message: AlwaysValid, data: {} }, { message: AlwaysInvalid, data: circular }];
     await assert.rejects(bq.publishMany(items), { code: "invalid_payload" });
   });
   assert.deepEqual(transport.published, []);
 });
 
-test("publishMany() rejects with the first message that is not valid", async () => {
+test("publishMany() reports the first invalid item, even if a later item's schema fails sooner", async () => {
   const late = latch();
-  const First = defineMessage(URN, schema(late.opened, "first"));
-  const Second = defineMessage(OTHER, schema(Promise.resolve(), "second"));
+  const First = defineMessage(URN, asyncSchema(late.opened, "first"));
+  const Second = defineMessage(OTHER_URN, asyncSchema(Promise.resolve(), "second"));
   await withClient({}, async ({ bq, clock }) => {
     const publishing = bq.publishMany([First, Second].map((message) => ({ message, data: {} })));
     const rejected = assert.rejects(publishing, /: <root>: first \(items\[0\]\)$/);
@@ -135,14 +151,19 @@ test("publishMany() rejects with the first message that is not valid", async () 
   });
 });
 
-test("publishMany() refuses a value that is not an array of messages", async () => {
-  await withClient({}, async ({ bq }) => {
-    for (const items of [null, {}, "ab", 5, undefined]) {
+for (const items of [null, {}, "ab", 5, undefined]) {
+  test(`publishMany() rejects ${JSON.stringify(items)} in place of an array`, async () => {
+    await withClient({}, async ({ bq }) => {
       await assert.rejects(bq.publishMany(items as never), {
         code: "invalid_option",
         message: /^Cannot set option 'items' to .*: it must be an array$/,
       });
-    }
+    });
+  });
+}
+
+test("publishMany() rejects a sparse array, and names the missing index", async () => {
+  await withClient({}, async ({ bq }) => {
     await assert.rejects(bq.publishMany([, { message: URN, data: {} }] as never), {
       code: "invalid_option",
       message: /'items\[0\]'/,

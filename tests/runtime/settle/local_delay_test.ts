@@ -1,5 +1,9 @@
 /**
- * Tests local delays, on a broker that cannot delay.
+ * Tests local delays (`runtime/settle/settler.ts`).
+ *
+ * If the broker cannot delay a retry or a release, the worker applies a _local delay_: it holds the
+ * unsettled message for that time, and then settles it without a delay. A broker with _retry tiers_
+ * has fixed delays of its own.
  *
  * @module
  * @level unit
@@ -8,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
-import type { Settlement, SettlementPolicy } from "@bq/core/transport";
+import type { Delivery, Settlement, SettlementPolicy } from "@bq/core/transport";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
@@ -24,8 +28,11 @@ import { hangForever, type ScriptedOptions, ScriptedTransport } from "../scripte
 
 const cannotDelay: ScriptedOptions = { policy: { retryDelay: { kind: "local" } } };
 
-/** Runs a test on a broker that cannot delay, its worker at work and its handler asking for delays. */
-async function whileDelayed(
+/**
+ * Runs `work` with a running worker, by default on a broker that cannot delay. The handler throws a
+ * `RetryAfterError` for a body from `bodyRetriedAfter`, and otherwise succeeds.
+ */
+async function withRunningWorker(
   options: BabelQueueOptions,
   work: (fixture: ClientFixture<ScriptedTransport>, running: Promise<void>) => Promise<void>,
   transport: ScriptedTransport = new ScriptedTransport({}, cannotDelay),
@@ -42,39 +49,48 @@ async function whileDelayed(
   });
 }
 
-const after = (ms: number): string => envelope({ data: `{"afterMs":${ms}}` });
+const bodyRetriedAfter = (ms: number): string => envelope({ data: `{"afterMs":${ms}}` });
 
-/** The count that a retry writes. */
-function written(settlement: Settlement | undefined): unknown {
+/** Asserts that a settlement retries a message after its first attempt, with no broker delay. */
+function assertUndelayedFirstRetry(settlement: Settlement | undefined): void {
   assert.equal(settlement?.kind, "retry");
-  return [settlement.attempts, settlement.delayMs, parseBody(text(settlement.body)).attempts];
+  assert.equal(settlement.attempts, 1);
+  assert.equal(settlement.delayMs, 0);
+  assert.equal(parseBody(text(settlement.body)).attempts, 1);
 }
 
-test("where the broker cannot delay, the worker delays locally without a handler slot, then retries", async () => {
-  await whileDelayed({}, async ({ bq, transport, clock, seen }) => {
-    transport.put("shop", after(5_000));
+test("if the broker cannot delay, a retry waits in the worker without occupying a handler slot", async () => {
+  await withRunningWorker({}, async ({ bq, transport, clock, seen }) => {
+    transport.put("shop", bodyRetriedAfter(5_000));
     await clock.advance(0);
-    const health = bq.health().queues[0]!;
-    assert.deepEqual([health.delayedLocally, health.inFlight, health.settling], [1, 0, 0]);
+    const { delayedLocally, inFlight, settling } = bq.health().queues[0]!;
+    assert.deepEqual({ delayedLocally, inFlight, settling }, {
+      delayedLocally: 1,
+      inFlight: 0,
+      settling: 0,
+    });
+
+    // Three other messages use the only handler slot during the delay.
     for (let n = 0; n < 3; n++) transport.put("shop");
     await clock.advance(4_999);
     assert.deepEqual(transport.settlements, ["ack", "ack", "ack"]);
     assert.equal(seen.of("retried").length, 0);
     await clock.advance(1);
-    assert.deepEqual(written(transport.settled[3]?.settlement), [1, 0, 1]);
+    assertUndelayedFirstRetry(transport.settled[3]?.settlement);
     assert.equal(bq.health().queues[0]!.delayedLocally, 0);
     assert.equal(seen.of("retried").length, 1);
   });
 });
 
 test("a local delay follows the retry options when the handler asks for no delay", async () => {
-  await whileDelayed(
+  await withRunningWorker(
     { retry: { baseMs: 300, multiplier: 2 } },
     async ({ bq, transport, clock }) => {
       bq.handle("urn:babel:boom", () => {
         throw new Error("boom");
       });
       transport.put("shop", envelope({ job: '"urn:babel:boom"', attempts: "1" }));
+      // This is the second attempt, so the delay is 300 ms * 2.
       await clock.advance(599);
       assert.deepEqual(transport.settlements, []);
       await clock.advance(1);
@@ -83,15 +99,16 @@ test("a local delay follows the retry options when the handler asks for no delay
   );
 });
 
-test("a local delay is cut by maxLocalDelayMs, with one warning for the worker", async () => {
-  for (
-    const [retry, maxMs] of [[{}, 30_000], [{ maxLocalDelayMs: 700 }, 700], [
-      { maxLocalDelayMs: 0 },
-      0,
-    ]] as const
-  ) {
-    await whileDelayed({ retry, concurrency: 3 }, async ({ transport, clock, seen }) => {
-      for (let n = 0; n < 3; n++) transport.put("shop", after(60_000));
+const DELAY_CAPS = [
+  { what: "the default maxLocalDelayMs", retry: {}, maxMs: 30_000 },
+  { what: "maxLocalDelayMs", retry: { maxLocalDelayMs: 700 }, maxMs: 700 },
+  { what: "maxLocalDelayMs", retry: { maxLocalDelayMs: 0 }, maxMs: 0 },
+];
+
+for (const { what, retry, maxMs } of DELAY_CAPS) {
+  test(`${what} caps local delays at ${maxMs} ms, with one warning per worker`, async () => {
+    await withRunningWorker({ retry, concurrency: 3 }, async ({ transport, clock, seen }) => {
+      for (let n = 0; n < 3; n++) transport.put("shop", bodyRetriedAfter(60_000));
       if (maxMs > 0) {
         await clock.advance(maxMs - 1);
         assert.deepEqual(transport.settlements, []);
@@ -102,25 +119,26 @@ test("a local delay is cut by maxLocalDelayMs, with one warning for the worker",
       assert.deepEqual(warnings.map(({ level }) => level), ["warn"]);
       assert.match(warnings[0]!.message, /60000 ms/);
     });
-  }
-});
+  });
+}
 
-test("stop() cuts local delays short: the messages are retried, counted, at once", async () => {
-  await whileDelayed({ concurrency: 2 }, async ({ bq, transport, clock, seen }, running) => {
-    for (let n = 0; n < 2; n++) transport.put("shop", after(10_000));
+test("stop() retries locally delayed messages immediately, and counts their attempts", async () => {
+  await withRunningWorker({ concurrency: 2 }, async ({ bq, transport, clock, seen }, running) => {
+    for (let n = 0; n < 2; n++) transport.put("shop", bodyRetriedAfter(10_000));
     await clock.advance(1_000);
     assert.equal(bq.health().queues[0]!.delayedLocally, 2);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.equal(clock.now(), NOW_MS + 1_000);
     for (const { settlement } of transport.settled) {
-      assert.deepEqual(written(settlement), [1, 0, 1]);
+      assertUndelayedFirstRetry(settlement);
     }
-    assert.deepEqual([transport.settled.length, seen.of("retried").length], [2, 2]);
+    assert.equal(transport.settled.length, 2);
+    assert.equal(seen.of("retried").length, 2);
   });
 });
 
 test("a message that fails while the worker stops is not delayed locally", async () => {
-  await whileDelayed({}, async ({ bq, transport, clock }, running) => {
+  await withRunningWorker({}, async ({ bq, transport, clock }, running) => {
     bq.handle("urn:babel:slow", async () => {
       await clock.sleep(2_000);
       throw new RetryAfterError(10_000);
@@ -135,7 +153,7 @@ test("a message that fails while the worker stops is not delayed locally", async
   });
 });
 
-test("consume() that ends cuts local delays short too", async () => {
+test("consume() retries a locally delayed message as soon as waitMs has passed", async () => {
   const transport = new ScriptedTransport({}, cannotDelay);
   await withClient({ transport }, async ({ bq, clock }) => {
     await bq.connect();
@@ -148,13 +166,14 @@ test("consume() that ends cuts local delays short too", async () => {
     assert.equal(transport.settled.length, 0);
     await clock.advance(1);
     const counts = await consuming;
-    assert.deepEqual([counts.failed, counts.retried], [1, 1]);
+    assert.equal(counts.failed, 1);
+    assert.equal(counts.retried, 1);
   });
 });
 
-test("a thousand messages are delayed locally at a time; further ones are retried at once, with one warning", async () => {
-  await whileDelayed({ concurrency: 10 }, async ({ bq, transport, clock, seen }) => {
-    for (let n = 0; n < 1_010; n++) transport.put("shop", after(5_000));
+test("while 1,000 messages are delayed locally, further messages are retried immediately, with one warning", async () => {
+  await withRunningWorker({ concurrency: 10 }, async ({ bq, transport, clock, seen }) => {
+    for (let n = 0; n < 1_010; n++) transport.put("shop", bodyRetriedAfter(5_000));
     await clock.advance(100);
     assert.equal(bq.health().queues[0]!.delayedLocally, 1_000);
     assert.equal(transport.settled.length, 10);
@@ -166,7 +185,7 @@ test("a thousand messages are delayed locally at a time; further ones are retrie
   });
 });
 
-test("a message that cannot be retried waits before its return, also beyond a thousand", async () => {
+test("if the broker cannot retry, every failed message waits before its requeue, even beyond 1,000", async () => {
   const transport = new ScriptedTransport({}, {
     policy: { retry: "impossible", writeFailed: { kind: "return", localDelayMs: 1_000 } },
   });
@@ -182,11 +201,13 @@ test("a message that cannot be retried waits before its return, also beyond a th
   });
 });
 
-test("the release of an unknown URN is delayed locally for a second where the broker redelivers at once", async () => {
-  const options = { onUnknownUrn: "release" } as const;
-  for (const [releaseMs, waitMs] of [[0, 1_000], [400, 400]] as const) {
-    await whileDelayed(
-      { ...options, unknownUrnReleaseDelayMs: releaseMs },
+// A delay of 0 becomes 1 s, because the broker would redeliver the message immediately.
+const RELEASE_DELAYS = [{ releaseMs: 0, waitMs: 1_000 }, { releaseMs: 400, waitMs: 400 }];
+
+for (const { releaseMs, waitMs } of RELEASE_DELAYS) {
+  test(`with an unknownUrnReleaseDelayMs of ${releaseMs}, an unknown URN is released after a local delay of ${waitMs} ms`, async () => {
+    await withRunningWorker(
+      { onUnknownUrn: "release", unknownUrnReleaseDelayMs: releaseMs },
       async ({ transport, clock }) => {
         transport.put("shop", envelope({ job: '"urn:babel:unknown"' }));
         await clock.advance(waitMs - 1);
@@ -197,72 +218,105 @@ test("the release of an unknown URN is delayed locally for a second where the br
         ]);
       },
     );
-  }
-});
+  });
+}
 
-test("the lease of a message that is delayed locally is extended", async () => {
+test("a message's lease is extended during its local delay, and not afterwards", async () => {
   const transport = new ScriptedTransport({}, { ...cannotDelay, leaseMs: 1_000 });
-  await whileDelayed({}, async ({ clock, seen }) => {
-    const delivery = transport.put("shop", after(3_000));
+  await withRunningWorker({}, async ({ clock, seen }) => {
+    const delivery = transport.put("shop", bodyRetriedAfter(3_000));
     await clock.advance(3_000);
     assert.deepEqual(transport.settlements, ["retry"]);
-    assert.ok(transport.extended.length >= 4, `${transport.extended.length}`);
-    assert.ok(transport.extended.every((extended) => extended === delivery));
-    const extended = transport.extended.length;
+    // The lease of 1 s is extended about every 500 ms. The bound leaves a margin.
+    const extensions = transport.extended.length;
+    assert.ok(extensions >= 4, `the lease was extended ${extensions} times`);
+    for (const extended of transport.extended) assert.equal(extended, delivery);
+
     await clock.advance(10_000);
-    assert.deepEqual([transport.extended.length, seen.of("leaseLost").length], [extended, 0]);
+    assert.equal(transport.extended.length, extensions);
+    assert.equal(seen.of("leaseLost").length, 0);
   }, transport);
 });
 
-test("a message that is lost while it is delayed locally is not settled", async () => {
-  const ways: Record<string, (fixture: ClientFixture<ScriptedTransport>) => Promise<void>> = {
-    "the transport says so": async ({ transport, clock }) => {
+interface LeaseLoss {
+  readonly when: string;
+  loseLease(fixture: ClientFixture<ScriptedTransport>, delivery: Delivery): Promise<void>;
+}
+
+const LEASE_LOSSES: readonly LeaseLoss[] = [
+  {
+    when: "the transport reports it as lost",
+    async loseLease({ transport, clock }, delivery) {
       await clock.advance(100);
-      transport.subscriptions[0]!.lost(last!, new Error("channel gone"));
+      transport.subscriptions[0]!.lost(delivery, new Error("channel gone"));
     },
-    "extend() gives null": async ({ transport, clock }) => {
+  },
+  {
+    when: "extend() returns null",
+    async loseLease({ transport, clock }) {
       transport.script.extend = () => Promise.resolve(null);
       await clock.advance(500);
     },
-    "the lease runs out": async ({ transport, clock }) => {
+  },
+  {
+    when: "its lease expires",
+    async loseLease({ transport, clock }) {
       transport.script.extend = () => hangForever();
       await clock.advance(1_000);
     },
-  };
-  let last: ReturnType<ScriptedTransport["put"]> | undefined;
-  for (const [way, happen] of Object.entries(ways)) {
+  },
+];
+
+for (const { when, loseLease } of LEASE_LOSSES) {
+  test(`a locally delayed message is not settled if ${when}`, async () => {
     const transport = new ScriptedTransport({}, { ...cannotDelay, leaseMs: 1_000 });
-    await whileDelayed({}, async (fixture) => {
-      last = transport.put("shop", after(20_000));
+    await withRunningWorker({}, async (fixture) => {
+      const delivery = transport.put("shop", bodyRetriedAfter(20_000));
       await fixture.clock.advance(0);
-      await happen(fixture);
-      assert.equal(fixture.bq.health().queues[0]!.delayedLocally, 0, way);
+      await loseLease(fixture, delivery);
+      assert.equal(fixture.bq.health().queues[0]!.delayedLocally, 0);
       await fixture.clock.advance(60_000);
-      assert.deepEqual(transport.settled, [], way);
-      assert.equal(fixture.seen.of("leaseLost").length, 1, way);
+      assert.deepEqual(transport.settled, []);
+      assert.equal(fixture.seen.of("leaseLost").length, 1);
     }, transport);
-  }
-});
+  });
+}
 
 test("a broker with retry tiers gets no local delay", async () => {
   const transport = new ScriptedTransport({}, { policy: { retryDelay: { kind: "tiers" } } });
-  await whileDelayed({}, async ({ clock, seen }) => {
-    transport.put("shop", after(60_000));
+  await withRunningWorker({}, async ({ clock, seen }) => {
+    transport.put("shop", bodyRetriedAfter(60_000));
     await clock.advance(0);
-    assert.deepEqual(written(transport.settled[0]?.settlement), [1, 0, 1]);
+    assertUndelayedFirstRetry(transport.settled[0]?.settlement);
     assert.equal(seen.of("warning").filter(({ code }) => code === "delayCut").length, 0);
   }, transport);
 });
 
-test("an event says how long a message waits in all, in the worker and at the broker", async () => {
-  const rows: readonly (readonly [SettlementPolicy["retryDelay"], number])[] = [
-    [{ kind: "local" }, 1_500],
-    [{ kind: "native" }, 1_500],
-    [{ kind: "native", waitsMs: (delayMs) => Math.ceil(delayMs / 1_000) * 1_000 }, 2_000],
-    [{ kind: "tiers" }, 0],
-    [{ kind: "tiers", waitsMs: (attempts) => attempts * 5_000 }, 5_000],
-  ];
-  for (const [retryDelay, waitsMs] of rows) {
+interface ReportedDelay {
+  readonly what: string;
+  readonly retryDelay: SettlementPolicy["retryDelay"];
+  readonly reportedMs: number;
+}
+
+// The event reports the total wait, in the worker and at the broker.
+const REPORTED_DELAYS: readonly ReportedDelay[] = [
+  { what: "a local delay", retryDelay: { kind: "local" }, reportedMs: 1_500 },
+  { what: "a native delay", retryDelay: { kind: "native" }, reportedMs: 1_500 },
+  {
+    what: "a native delay in whole seconds",
+    retryDelay: { kind: "native", waitsMs: (delayMs) => Math.ceil(delayMs / 1_000) * 1_000 },
+    reportedMs: 2_000,
+  },
+  { what: "retry tiers of unknown length", retryDelay: { kind: "tiers" }, reportedMs: 0 },
+  {
+    what: "a first retry tier of 5 s",
+    retryDelay: { kind: "tiers", waitsMs: (attempts) => attempts * 5_000 },
+    reportedMs: 5_000,
+  },
+];
+
+for (const { what, retryDelay, reportedMs } of REPORTED_DELAYS) {
+  test(`with ${what}, the 'retried' event reports ${reportedMs} ms for a requested 1500 ms`, async () => {
     const transport = new ScriptedTransport({}, { policy: { retryDelay } });
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
@@ -272,15 +326,15 @@ test("an event says how long a message waits in all, in the worker and at the br
       const running = bq.run();
       transport.put("shop");
       await clock.advance(10_000);
-      assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [waitsMs]);
+      assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [reportedMs]);
       assert.equal(seen.of("warning").some(({ code }) => code === "delayCut"), false);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
-  }
-});
+  });
+}
 
-test("a local delay that a stop cuts short reports its real length, with a warning", async () => {
-  for (const verb of ["stop", "consume"] as const) {
+for (const method of ["stop", "consume"] as const) {
+  test(`if ${method}() cuts a local delay short, the worker warns and reports the actual delay`, async () => {
     const transport = new ScriptedTransport({}, cannotDelay);
     await withClient({ transport }, async ({ bq, clock, seen }) => {
       await bq.connect();
@@ -288,17 +342,19 @@ test("a local delay that a stop cuts short reports its real length, with a warni
         throw new RetryAfterError(20_000);
       });
       transport.put("shop");
-      if (verb === "consume") await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      if (method === "consume") await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       else {
         const running = bq.run();
         await clock.advance(3_000);
         await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       }
       const delayMs = seen.of("retried")[0]!.delayMs;
-      assert.ok(verb === "stop" ? delayMs > 0 && delayMs <= 3_000 : delayMs < 20_000, `${delayMs}`);
-      const cuts = seen.of("warning").filter(({ code }) => code === "delayCut");
-      assert.equal(cuts.length, 1, verb);
-      assert.match(cuts[0]!.message, /20000 ms .* stopped receiving/);
+      const failure = `the event reports ${delayMs} ms`;
+      if (method === "stop") assert.ok(delayMs > 0 && delayMs <= 3_000, failure);
+      else assert.ok(delayMs < 20_000, failure);
+      const warnings = seen.of("warning").filter(({ code }) => code === "delayCut");
+      assert.equal(warnings.length, 1);
+      assert.match(warnings[0]!.message, /20000 ms .* stopped receiving/);
     });
-  }
-});
+  });
+}

@@ -2,7 +2,8 @@
  * Tests when a worker sends its settlements (`runtime/worker/settlement_batcher.ts`).
  *
  * While prefetched messages keep all handler slots busy, the worker _defers_ settlements to the end
- * of the event-loop turn, so that handlers which finish in separate callbacks share one `settle`.
+ * of the event-loop turn, so that handlers which finish in separate callbacks share one `settle`
+ * and one `receive`.
  *
  * The tests need the system clock, because a worker on a fake clock never defers. They freeze its
  * elapsed time, or the worker would mistake a stall of the machine for a CPU-bound handler.
@@ -29,6 +30,8 @@ interface Setup {
   readonly resolvers: (() => void)[];
   /** The number of deliveries in each call of `settle`. */
   readonly settleSizes: number[];
+  /** The number of messages requested in each call of `receive`. */
+  readonly receiveSizes: number[];
   /** Finishes handler `n` as an I/O callback does: its microtasks run before the next callback. */
   finishHandler(n: number): Promise<void>;
   /** Lets time pass without a turn of the event loop. */
@@ -53,10 +56,15 @@ async function withTenRunning(
   });
   const resolvers: (() => void)[] = [];
   const settleSizes: number[] = [];
+  const receiveSizes: number[] = [];
   bq.use({
     name: "count",
     subscription: (inner) => ({
       ...inner,
+      receive: (max, waitMs) => {
+        receiveSizes.push(max);
+        return inner.receive(max, waitMs);
+      },
       settle: (batch) => {
         settleSizes.push(batch.length);
         return inner.settle(batch);
@@ -76,6 +84,7 @@ async function withTenRunning(
       bq,
       resolvers,
       settleSizes,
+      receiveSizes,
       finishHandler,
       blockEventLoop: (ms) => void (elapsedMs += ms),
     });
@@ -95,6 +104,15 @@ test("prefetched messages start immediately, and the settlements of one turn are
 
     await nextTurn();
     assert.deepEqual(settleSizes, [5]);
+  }));
+
+test("handlers that finish in the same turn share one receive", () =>
+  withTenRunning(200, async ({ receiveSizes, finishHandler }) => {
+    // Without deferral, the worker would receive once a quarter of its prefetch of 90 is free.
+    for (let n = 0; n < 30; n++) await finishHandler(n);
+    await nextTurn();
+    // The first receive fills the window, and the second replaces the 30 finished messages.
+    assert.deepEqual(receiveSizes, [100, 30]);
   }));
 
 test("without prefetched messages, each message is settled immediately", () =>

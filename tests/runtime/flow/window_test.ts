@@ -444,6 +444,7 @@ test("if a rate limit's period exceeds maxHoldMs, the worker unsubscribes while 
     await clock.advance(2.5 * HOUR);
     // The worker subscribes at 0, 1 and 2 hours, each time for five messages.
     assert.equal(seen.of("handled").length, 15);
+    assert.equal(calls.subscriptions, 3);
     assert.deepEqual(calls.sizes, [5, 5, 5]);
     assert.deepEqual(calls.returned, []);
     assert.equal(bq.health().ok, true);

@@ -107,13 +107,16 @@ test("a message is sent with the changes passed to next(), and keeps its other f
           delayMs: 60_000,
         }),
     });
-    await bq.publish(URN, { n: 1 }, { headers: { b: "2" } });
+    const id = await bq.publish(URN, { n: 1 }, { headers: { b: "2" } });
+    assert.equal((await bq.size("other")).delayed, 1);
     await advanceUntilSettled(clock.advance(60_000), clock);
     const found = [];
     for await (const queued of bq.peek("other")) found.push(queued);
     const [queued] = found;
     const envelope = JSON.parse(text(queued!.body));
     assert.match(text(queued!.body), /"data":\{"changed":1152921504606846976\}/);
+    assert.equal(envelope.job, URN);
+    assert.equal(envelope.meta.id, id);
     assert.equal(envelope.trace_id, "trace");
     assert.equal(envelope.meta.tenant, 7);
     assert.equal(envelope.meta.queue, "other");

@@ -66,6 +66,7 @@ test("publish() gives every message its own id, and replaces a blank trace id", 
     for (const traceId of ["", " \t"]) ids.push(await bq.publish(URN, {}, { traceId }));
     const sent = (await queuedBodies(transport, "shop")).map(parseBody);
     assert.equal(new Set(ids).size, 2);
+    assert.equal(sent.length, 2);
     for (const { trace_id } of sent) assert.match(String(trace_id), UUID);
   });
 });
@@ -140,6 +141,7 @@ test("publish() ignores changes to the data and headers after the call", async (
     data.n = 2;
     headers.tenant = "8";
     await publishing;
+    assert.equal((await transport.size("shop")).ready, 1);
     for await (const message of transport.peek("shop")) {
       assert.deepEqual(parseBody(text(message.body)).data, { n: 1 });
       assert.equal(message.headers.tenant, "7");

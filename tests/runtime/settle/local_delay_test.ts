@@ -349,9 +349,8 @@ for (const method of ["stop", "consume"] as const) {
         await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       }
       const delayMs = seen.of("retried")[0]!.delayMs;
-      const failure = `the event reports ${delayMs} ms`;
-      if (method === "stop") assert.ok(delayMs > 0 && delayMs <= 3_000, failure);
-      else assert.ok(delayMs < 20_000, failure);
+      // `stop()` is called after 3 s, whereas `consume()` stops as soon as the queue is empty.
+      assert.equal(delayMs, method === "stop" ? 3_000 : 0);
       const warnings = seen.of("warning").filter(({ code }) => code === "delayCut");
       assert.equal(warnings.length, 1);
       assert.match(warnings[0]!.message, /20000 ms .* stopped receiving/);

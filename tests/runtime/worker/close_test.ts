@@ -1,5 +1,9 @@
 /**
- * Tests `close()`: its order of steps and its timeout.
+ * Tests the order of steps and the timeout of `close()` (`runtime/babel_queue.ts`,
+ * `runtime/worker/shutdown.ts`).
+ *
+ * The last tenth of `shutdownTimeoutMs`, but at most 1 s, is reserved for cleanup. A handler that
+ * still runs at that _deadline_ is aborted, and its message is requeued with a "return" settlement.
  *
  * @module
  * @level unit
@@ -20,7 +24,7 @@ import {
 } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("close() before any use closes the transport, once for all callers", async () => {
+test("close() on an unused client closes the transport once, however often it is called", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, seen }) => {
     const first = bq.close();
@@ -28,8 +32,10 @@ test("close() before any use closes the transport, once for all callers", async 
     assert.equal(bq[Symbol.asyncDispose](), first);
     await first;
     await bq.close();
+
     assert.deepEqual(transport.log, ["close"]);
-    assert.deepEqual([transport.opens, seen.events.length], [0, 0]);
+    assert.equal(transport.opens, 0);
+    assert.equal(seen.events.length, 0);
     assert.deepEqual(bq.health(), {
       ok: false,
       reasons: ["the client is closed"],
@@ -41,7 +47,7 @@ test("close() before any use closes the transport, once for all callers", async 
   });
 });
 
-test("close() stops, settles what is in flight, ends the subscription, then disconnects", async () => {
+test("close() lets a running handler finish, settles its message, unsubscribes, then disconnects", async () => {
   const transport = new ScriptedTransport();
   transport.script.settle = () => {
     transport.log.push("settle");
@@ -50,7 +56,7 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
   await withClient({ transport }, async ({ bq, clock }) => {
     bq.handle(URN, async (_, ctx) => {
       await clock.sleep(2_000);
-      // The connection is there for what is still at work.
+      // A running handler can still publish after `close()` is called.
       await ctx.publish("urn:babel:orders:paid", {});
       transport.log.push("handled");
     });
@@ -71,7 +77,7 @@ test("close() stops, settles what is in flight, ends the subscription, then disc
   });
 });
 
-test("close() gives back what a handler cannot finish, then disconnects, within its time", async () => {
+test("close() requeues a hung handler's message and disconnects within shutdownTimeoutMs", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, shutdownTimeoutMs: 3_000 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => hangForever());
@@ -80,42 +86,59 @@ test("close() gives back what a handler cannot finish, then disconnects, within 
     transport.put("shop");
     await clock.advance(0);
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
-    assert.ok(clock.now() <= NOW_MS + 3_000);
+    assert.ok(clock.now() <= NOW_MS + 3_000, `the shutdown took ${clock.now() - NOW_MS} ms`);
     assert.deepEqual(transport.settlements, ["return"]);
     assert.equal(transport.log.at(-1), "close");
     assert.equal(seen.of("shutdownTimedOut").length, 0);
   });
 });
 
-test("close() ends within its time although the transport never does, and says so", async () => {
-  for (const [shutdownTimeoutMs, within] of [[4_000, 4_000], [0, 1_000]] as const) {
+const CLOSE_TIMEOUTS = [
+  { shutdownTimeoutMs: 4_000, givesUpAfterMs: 4_000 },
+  // A shutdown may always take 1 s.
+  { shutdownTimeoutMs: 0, givesUpAfterMs: 1_000 },
+];
+
+for (const { shutdownTimeoutMs, givesUpAfterMs } of CLOSE_TIMEOUTS) {
+  test(`close() gives up on a hung transport after ${givesUpAfterMs} ms and emits shutdownTimedOut, if shutdownTimeoutMs is ${shutdownTimeoutMs}`, async () => {
     let signal: AbortSignal | undefined;
-    const transport = new ScriptedTransport({ close: (given) => (signal = given, hangForever()) });
+    const transport = new ScriptedTransport({
+      close(given) {
+        signal = given;
+        return hangForever();
+      },
+    });
     await withClient({ transport, shutdownTimeoutMs }, async ({ bq, clock, seen }) => {
       await bq.connect();
-      let over = false;
-      const closing = bq.close().then(() => over = true);
-      await clock.advance(within - 1);
-      assert.deepEqual([over, signal?.aborted], [false, false]);
+      let hasClosed = false;
+      const closing = bq.close().then(() => hasClosed = true);
+      await clock.advance(givesUpAfterMs - 1);
+      assert.equal(hasClosed, false);
+      assert.equal(signal?.aborted, false);
+
       await clock.advance(1);
-      assert.deepEqual([over, signal?.aborted], [true, true]);
+      assert.equal(hasClosed, true);
+      assert.equal(signal?.aborted, true);
       await closing;
       assert.deepEqual(seen.of("shutdownTimedOut").map(({ unfinished }) => unfinished), [0]);
       assert.equal(bq.health().state, "closed");
     });
-  }
-});
+  });
+}
 
-test("close() ends within its time although a subscription never does", async () => {
+test("close() aborts a hung unsubscribe and disconnects within shutdownTimeoutMs", async () => {
   let signal: AbortSignal | undefined;
   const transport = new ScriptedTransport({
-    endSubscription: (_queue, given) => (signal = given, hangForever()),
+    endSubscription(_queue, given) {
+      signal = given;
+      return hangForever();
+    },
   });
   await withClient({ transport, shutdownTimeoutMs: 4_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
-    assert.ok(clock.now() <= NOW_MS + 4_000);
+    assert.ok(clock.now() <= NOW_MS + 4_000, `the shutdown took ${clock.now() - NOW_MS} ms`);
     assert.equal(signal?.aborted, true);
     assert.equal(transport.log.at(-1), "close");
   });
@@ -134,7 +157,7 @@ test("a subscription that fails to close causes a warning, and consume() still r
   });
 });
 
-test("close() rejects with what the transport's close rejects with, for every caller", async () => {
+test("if the transport fails to close, every call of close() rejects with that error", async () => {
   const failure = new Error("cannot disconnect");
   const transport = new ScriptedTransport({ close: () => Promise.reject(failure) });
   const bq = new BabelQueue(transport, { clock: fakeClock() });
@@ -143,7 +166,7 @@ test("close() rejects with what the transport's close rejects with, for every ca
   assert.equal(bq.health().state, "closed");
 });
 
-test("close() called inside a handler and not awaited lets that handler finish and settles it", async () => {
+test("a handler that calls close() without awaiting it finishes, and its message is acknowledged", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     let closing: Promise<void> | undefined;
@@ -162,13 +185,13 @@ test("close() called inside a handler and not awaited lets that handler finish a
   });
 });
 
-test("close() awaited inside a handler ends at the deadline, its message given back", async () => {
+test("a handler that awaits close() has its message requeued at the deadline, and then resumes", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, shutdownTimeoutMs: 5_000 }, async ({ bq, clock }) => {
-    let after = false;
+    let hasHandlerResumed = false;
     bq.handle(URN, async () => {
       await bq.close();
-      after = true;
+      hasHandlerResumed = true;
     });
     const running = bq.run();
     await clock.advance(0);
@@ -176,13 +199,13 @@ test("close() awaited inside a handler ends at the deadline, its message given b
     await clock.advance(0);
     await advanceUntilSettled(running, clock);
     await clock.advance(0);
-    assert.equal(after, true);
-    assert.ok(clock.now() <= NOW_MS + 5_000);
+    assert.equal(hasHandlerResumed, true);
+    assert.ok(clock.now() <= NOW_MS + 5_000, `the shutdown took ${clock.now() - NOW_MS} ms`);
     assert.deepEqual(transport.settlements, ["return"]);
   });
 });
 
-test("close() while the worker backs off ends at once", async () => {
+test("close() resolves immediately while the worker backs off after a failed receive", async () => {
   const transport = new ScriptedTransport({ receive: () => Promise.reject(new Error("down")) });
   await withClient({ transport }, async ({ bq, clock }) => {
     const running = bq.run();
@@ -193,7 +216,7 @@ test("close() while the worker backs off ends at once", async () => {
   });
 });
 
-test("a stop() that is under way and close() end together", async () => {
+test("close() during a stop() keeps the deadline of that stop()", async () => {
   await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
     bq.handle(URN, () => hangForever());
     await bq.publish(URN, {});
@@ -202,13 +225,15 @@ test("a stop() that is under way and close() end together", async () => {
     const stopping = bq.stop();
     await clock.advance(5_000);
     const closing = bq.close();
+
+    // The handler is aborted 9 s after `stop()`: the 10 s timeout minus 1 s for cleanup.
     await clock.advance(4_000);
     await Promise.all([stopping, closing, running]);
     assert.equal(clock.now(), NOW_MS + 9_000);
   });
 });
 
-test("a closed client leaves no wait behind", async () => {
+test("close() leaves no timer pending, even with leased messages and a hung publish", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 60_000 });
   await withClient({ transport, shutdownTimeoutMs: 1_000 }, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => n === 0 ? hangForever() : undefined);
@@ -216,15 +241,15 @@ test("a closed client leaves no wait behind", async () => {
     await clock.advance(0);
     for (let n = 0; n < 3; n++) transport.put("shop");
     transport.script.publish = () => hangForever();
-    const outcome = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
+    const publishRejected = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
     await clock.advance(10);
-    await advanceUntilSettled(Promise.all([bq.close(), running, outcome]), clock);
+    await advanceUntilSettled(Promise.all([bq.close(), running, publishRejected]), clock);
     assert.equal(clock.pending, 0);
   });
 });
 
 test("a client that closes gracefully emits no warning", async () => {
-  const lines = await captureConsoleWarnings(async () => {
+  const consoleWarnings = await captureConsoleWarnings(async () => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory(), { clock, deadLetter: true });
     bq.handle(URN, () => {});
@@ -235,22 +260,24 @@ test("a client that closes gracefully emits no warning", async () => {
     await running;
     await advanceUntilSettled(bq.consume(), clock);
     await bq.close();
-    const early = new BabelQueue(memory());
-    await early.close();
+
+    const unusedClient = new BabelQueue(memory());
+    await unusedClient.close();
   });
-  assert.deepEqual(lines, []);
+  assert.deepEqual(consoleWarnings, []);
 });
 
-test("the next client receives a message that close() left, as its first attempt", async () => {
+test("a message that close() requeued reaches the next client as attempt 1", async () => {
   const store = new MemoryStore();
-  const first = { transport: memory({ store }), shutdownTimeoutMs: 1_000 };
-  await withClient(first, async ({ bq, clock }) => {
+  const firstClientOptions = { transport: memory({ store }), shutdownTimeoutMs: 1_000 };
+  await withClient(firstClientOptions, async ({ bq, clock }) => {
     bq.handle(URN, () => hangForever());
     await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
     await clock.advance(0);
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
   });
+
   await withClient({ transport: memory({ store }) }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => void attempts.push(ctx.attempt));

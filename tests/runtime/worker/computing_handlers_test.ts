@@ -1,5 +1,6 @@
 /**
- * Handlers that compute leave turns to the event loop, whatever the broker.
+ * Tests that a worker yields to the event loop between CPU-bound handlers, so that timers still
+ * fire (`runtime/delivery/time_slice.ts`).
  *
  * @module
  * @level unit
@@ -17,55 +18,66 @@ import { SimulatedBroker } from "../traits/simulated_broker.ts";
 
 const QUIET = { deadLetter: true, onEvent() {} };
 
-/** Runs a test in which only `compute` moves the time. Returns the most work between two turns of the timers. */
-async function longestWork(run: (compute: (ms: number) => void) => Promise<void>) {
+/**
+ * Calls `run` while only `compute(ms)`, which simulates CPU work, advances the system clock.
+ * Returns the longest stretch of that work during which no timer fired.
+ */
+async function measureLongestBlockMs(run: (compute: (ms: number) => void) => Promise<void>) {
   const { elapsed } = systemClock;
-  let [workedMs, inTurnMs, longestMs] = [0, 0, 0];
-  const turns = setInterval(() => inTurnMs = 0, 0);
+  let workedMs = 0;
+  let blockedMs = 0;
+  let longestMs = 0;
+  const resetTimer = setInterval(() => blockedMs = 0, 0);
   systemClock.elapsed = () => workedMs;
   try {
     await run((ms) => {
       workedMs += ms;
-      longestMs = Math.max(longestMs, inTurnMs += ms);
+      blockedMs += ms;
+      longestMs = Math.max(longestMs, blockedMs);
     });
     return longestMs;
   } finally {
-    clearInterval(turns);
+    clearInterval(resetTimer);
     systemClock.elapsed = elapsed;
   }
 }
 
-const SET_UPS: Record<string, (bq: BabelQueue, work: () => void) => unknown> = {
+const HANDLER_KINDS: Record<string, (bq: BabelQueue, work: () => void) => unknown> = {
   "a plain handler": (bq, work) => bq.handle(URN, work),
-  "a handler behind a plugin that waits": (bq, work) =>
+  "a handler wrapped in an async plugin": (bq, work) =>
     bq.use((_, next) => Promise.resolve().then(() => next())).handle(URN, work),
   "a batch handler": (bq, work) => bq.handleBatch(URN, work, { maxSize: 1, maxWaitMs: 0 }),
 };
 
-for (const [name, setUp] of Object.entries(SET_UPS)) {
-  test(`the event loop turns after about 100 ms of ${name}`, async () => {
+for (const [name, registerHandler] of Object.entries(HANDLER_KINDS)) {
+  test(`the worker yields to the event loop after about 100 ms of CPU work in ${name}`, async () => {
     for (const traits of [REDIS, RABBITMQ, KAFKA, PULSAR, SQS, SERVICE_BUS]) {
       for (const concurrency of [1, 100]) {
         const broker = new SimulatedBroker(traits);
-        const longestMs = await longestWork(async (compute) => {
+        const label = `${broker.name} at concurrency ${concurrency}`;
+        const longestMs = await measureLongestBlockMs(async (compute) => {
           const bq = new BabelQueue(broker, { ...QUIET, concurrency });
-          setUp(bq, () => compute(30));
+          registerHandler(bq, () => compute(30));
           broker.put(150);
           const { handled } = await drain(bq);
           await bq.close();
-          assert.equal(handled, 150);
+          assert.equal(handled, 150, `${label} handled ${handled} of 150 messages`);
         });
-        assert.ok(longestMs <= 150, `${broker.name}, ${concurrency}: ${longestMs} ms`);
+        // The handler that crosses the 100 ms limit still finishes, so the bound has a margin.
+        assert.ok(longestMs <= 150, `${label} blocked the event loop for ${longestMs} ms`);
       }
     }
   });
 }
 
-test("two queues whose handlers compute take turns", async () => {
+test("two queues with CPU-bound handlers alternate, and neither runs four messages in a row", async () => {
   const order: string[] = [];
-  await longestWork(async (compute) => {
+  await measureLongestBlockMs(async (compute) => {
     const bq = new BabelQueue(memory(), { ...QUIET, concurrency: 10 });
-    bq.handle(URN, (_, { queue }) => (order.push(queue), compute(200)));
+    bq.handle(URN, (_, { queue }) => {
+      order.push(queue);
+      compute(200);
+    });
     for (const queue of "ab".repeat(10)) await bq.publish(URN, {}, { queue });
     await Promise.all([..."ab"].map((queue) => drain(bq, { queue })));
     await bq.close();
@@ -74,22 +86,27 @@ test("two queues whose handlers compute take turns", async () => {
   assert.doesNotMatch(order.join(""), /aaaa|bbbb/);
 });
 
-for (const fakes of ["the clock", "the timers"]) {
-  test(`drain() runs handlers that compute, and what they publish, while a test fakes ${fakes}`, async () => {
-    const real = globalThis.setTimeout;
-    const clock = fakes === "the clock" ? fakeClock() : systemClock;
+for (const faked of ["the clock", "the timers"]) {
+  test(`drain() runs CPU-bound handlers, and handles what they publish, while a test fakes ${faked}`, async () => {
+    const realSetTimeout = globalThis.setTimeout;
+    const clock = faked === "the clock" ? fakeClock() : systemClock;
     if (clock === systemClock) globalThis.setTimeout = (() => 0) as never;
     try {
       const bq = new BabelQueue(memory(), { ...QUIET, clock, concurrency: 10 });
       bq.handle(URN, ({ n }, { publish }) => {
-        for (const untilMs = performance.now() + 60; performance.now() < untilMs;);
+        const untilMs = performance.now() + 60;
+        while (performance.now() < untilMs) {
+          // Block the event loop in real time.
+        }
         if (n === 4) return publish(URN, { n: 5 });
       });
       for (let n = 0; n < 5; n++) await bq.publish(URN, { n });
+
+      // The sixth message is published by the handler of the fifth.
       assert.equal((await drain(bq)).handled, 6);
       await bq.close();
     } finally {
-      globalThis.setTimeout = real;
+      globalThis.setTimeout = realSetTimeout;
     }
   });
 }

@@ -1,5 +1,8 @@
 /**
- * Tests `consume()`: its counts and when it ends.
+ * Tests the counts that `consume()` returns, and when it stops (`runtime/worker/worker.ts`).
+ *
+ * `consume()` works until a receive finds no message within `waitMs`, which is 1 s by default, or
+ * until it has received `maxMessages`.
  *
  * @module
  * @level unit
@@ -22,7 +25,7 @@ import {
 } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-test("consume() counts what became of every delivery", async () => {
+test("consume() counts the outcome of every delivery", async () => {
   await withClient({ deadLetter: true, onUnknownUrn: "dead_letter" }, async ({ bq, clock }) => {
     bq.handle(URN, ({ fails }, ctx) => {
       if (ctx.attempt <= Number(fails)) throw new Error("boom");
@@ -32,6 +35,9 @@ test("consume() counts what became of every delivery", async () => {
     await inject(bq, "shop", envelope({ data: '{"fails":9}' }));
     await inject(bq, "shop", envelope({ job: '"urn:babel:unknown"' }));
     await inject(bq, "shop", "not json");
+
+    // The second message fails once, and is retried once. The third fails all 3 attempts, so it
+    // is retried twice and then dead-lettered. The last two are dead-lettered without running.
     assert.deepEqual(await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock), {
       ...NO_COUNTS,
       handled: 2,
@@ -43,7 +49,7 @@ test("consume() counts what became of every delivery", async () => {
   });
 });
 
-test("consume() counts drops where nothing may be dead-lettered", async () => {
+test("consume() counts failed, poison and unknown messages as dropped if dead-lettering is off", async () => {
   await withClient({ onUnknownUrn: "delete", maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
@@ -62,24 +68,28 @@ test("consume() counts drops where nothing may be dead-lettered", async () => {
 });
 
 // Contract: C170.
-test("consume() of an empty queue ends after its wait, at once with a wait of 0", async () => {
+test("consume() on an empty queue resolves after waitMs, or immediately if waitMs is 0", async () => {
   await withClient({}, async ({ bq, clock }) => {
     assert.deepEqual(await bq.consume({ waitMs: 0 }), NO_COUNTS);
-    for (const [options, waitMs] of [[{ waitMs: 250 }, 250], [{}, 1_000]] as const) {
-      let over = false;
-      const consuming = bq.consume(options).then(() => over = true);
+
+    const waits = [{ options: { waitMs: 250 }, waitMs: 250 }, { options: {}, waitMs: 1_000 }];
+    for (const { options, waitMs } of waits) {
+      let hasResolved = false;
+      const consuming = bq.consume(options).then(() => hasResolved = true);
       await clock.advance(waitMs - 1);
-      assert.equal(over, false);
+      assert.equal(hasResolved, false, `consume() resolved before ${waitMs} ms`);
       await clock.advance(1);
-      assert.equal(over, true);
+      assert.equal(hasResolved, true, `consume() is still pending after ${waitMs} ms`);
       await consuming;
     }
   });
 });
 
-test("consume() waits for each next message again, and ends after an empty receive", async () => {
+test("consume() restarts its wait after each message, and stops at the first empty receive", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
+
+    // The gaps are 80, 80 and 101 ms, so only the third message misses the wait of 100 ms.
     for (const delayMs of [80, 160, 261]) await bq.publish(URN, {}, { delayMs });
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 100 }), clock);
     assert.equal(counts.handled, 2);
@@ -87,36 +97,46 @@ test("consume() waits for each next message again, and ends after an empty recei
 });
 
 // Contract: C170.
-test("consume() takes exactly maxMessages, whatever the concurrency and the receives at a time", async () => {
-  for (
-    const [concurrency, maxConcurrentReceives] of [[1, 1], [2, 1], [3, 2], [8, 3], [50, 1]] as const
-  ) {
-    for (const maxMessages of [1, 3, 7, 20]) {
+const PARALLELISM = [
+  { concurrency: 1, maxConcurrentReceives: 1 },
+  { concurrency: 2, maxConcurrentReceives: 1 },
+  { concurrency: 3, maxConcurrentReceives: 2 },
+  { concurrency: 8, maxConcurrentReceives: 3 },
+  { concurrency: 50, maxConcurrentReceives: 1 },
+];
+
+for (const { concurrency, maxConcurrentReceives } of PARALLELISM) {
+  for (const maxMessages of [1, 3, 7, 20]) {
+    test(`consume() takes exactly maxMessages (${maxMessages}), with concurrency ${concurrency} and maxConcurrentReceives ${maxConcurrentReceives}`, async () => {
       const transport = new ScriptedTransport({}, { maxConcurrentReceives });
       await withClient({ transport }, async ({ bq, clock }) => {
         await bq.connect();
-        let most = 0;
-        let now = 0;
+        let peakHandlers = 0;
+        let runningHandlers = 0;
         bq.handle(URN, async () => {
-          most = Math.max(most, ++now);
+          runningHandlers++;
+          peakHandlers = Math.max(peakHandlers, runningHandlers);
           await clock.sleep(100);
-          now--;
+          runningHandlers--;
         });
         for (let n = 0; n < 20; n++) transport.put("shop");
-        const working = bq.consume({ concurrency, maxMessages, waitMs: 1_000 });
-        assert.deepEqual(await advanceUntilSettled(working, clock), {
+        const consuming = bq.consume({ concurrency, maxMessages, waitMs: 1_000 });
+        assert.deepEqual(await advanceUntilSettled(consuming, clock), {
           ...NO_COUNTS,
           handled: maxMessages,
         });
         assert.equal(transport.settled.length, maxMessages);
-        assert.ok(transport.settlements.every((kind) => kind === "ack"));
-        assert.equal(most, Math.min(concurrency, maxMessages));
+        assert.ok(
+          transport.settlements.every((kind) => kind === "ack"),
+          `the settlements were ${transport.settlements}`,
+        );
+        assert.equal(peakHandlers, Math.min(concurrency, maxMessages));
       });
-    }
+    });
   }
-});
+}
 
-test("consume() with a maximum ends early on an empty queue", async () => {
+test("consume() stops before maxMessages if the queue runs empty", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
@@ -128,7 +148,7 @@ test("consume() with a maximum ends early on an empty queue", async () => {
   });
 });
 
-test("every delivery counts towards maxMessages, a repeated one too", async () => {
+test("a retry of the same message counts towards maxMessages", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
@@ -143,22 +163,22 @@ test("every delivery counts towards maxMessages, a repeated one too", async () =
   });
 });
 
-test("consume() ends when its signal is aborted: what is in flight is finished, the rest stays", async () => {
+test("when its signal aborts, consume() finishes the running handlers and leaves the rest queued", async () => {
   await withClient({ concurrency: 2 }, async ({ bq, transport, clock }) => {
-    const working = latch();
+    const handlersMayReturn = latch();
     const stop = new AbortController();
-    bq.handle(URN, () => working.opened);
+    bq.handle(URN, () => handlersMayReturn.opened);
     for (let n = 0; n < 5; n++) await bq.publish(URN, {});
     const consuming = bq.consume({ signal: stop.signal });
     await clock.advance(0);
     stop.abort();
-    working.open();
+    handlersMayReturn.open();
     assert.equal((await advanceUntilSettled(consuming, clock)).handled, 2);
     assert.deepEqual(await transport.size("shop"), { ready: 3, delayed: 0, inFlight: 0 });
   });
 });
 
-test("consume() works on the queue it is given", async () => {
+test("consume() with the queue option reads that queue, and not the default queue", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     const queues: string[] = [];
     bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
@@ -173,18 +193,19 @@ test("consume() works on the queue it is given", async () => {
   });
 });
 
-test("the counts of one consume() are its own and do not change later", async () => {
+test("each consume() returns its own counts, which a later call does not change", async () => {
   await withClient({}, async ({ bq, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
     const first = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await bq.publish(URN, {});
     const second = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([first.handled, second.handled], [1, 1]);
+    assert.equal(first.handled, 1);
+    assert.equal(second.handled, 1);
   });
 });
 
-test("consume() does not wait for a message that is delayed beyond its wait", async () => {
+test("consume() does not wait for a message that is delayed beyond waitMs", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {}, { delayMs: 5_000 });

@@ -1,5 +1,8 @@
 /**
- * Tests that busy loops yield to the event loop.
+ * Tests that a loop of client calls does not starve timers (`internal/util/event_loop_yield.ts`).
+ *
+ * Calls on the memory transport, and calls that fail immediately, do no I/O. Unless they yield to
+ * the event loop now and then, a loop that awaits them would run only microtasks.
  *
  * @module
  * @level unit
@@ -12,24 +15,24 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { URN } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-/** More rounds than one turn of the event loop can take, however fast. */
-const ENDLESS = 500_000;
+/** More attempts than a worker can make in one event-loop turn, however fast the machine is. */
+const UNREACHABLE_ATTEMPTS = 500_000;
 
-/** Checks whether a timer runs while something goes round and round without ever waiting. */
-async function letsTimersRun(round: () => Promise<unknown>): Promise<boolean> {
-  let ran = false;
-  const timer = setTimeout(() => ran = true, 20);
-  const start = performance.now();
-  // A look at the time ends what would go on forever.
-  while (!ran && performance.now() - start < 5_000) await round();
+/** Awaits `call` in a tight loop, and returns true if a timer fires meanwhile. */
+async function letsTimersRun(call: () => Promise<unknown>): Promise<boolean> {
+  let hasTimerFired = false;
+  const timer = setTimeout(() => hasTimerFired = true, 20);
+  const startMs = performance.now();
+  // Give up after 5 s, because the loop would never end if timers are starved.
+  while (!hasTimerFired && performance.now() - startMs < 5_000) await call();
   clearTimeout(timer);
-  return ran;
+  return hasTimerFired;
 }
 
 test("a loop of publish(), size(), peek() or consume() on memory lets timers run", async () => {
   const bq = new BabelQueue(memory(), { deadLetter: true, onEvent: () => {} });
   bq.handle(URN, () => {});
-  const rounds: Record<string, () => Promise<unknown>> = {
+  const calls: Record<string, () => Promise<unknown>> = {
     publish: () => bq.publish(URN, {}, { queue: "elsewhere" }),
     publishMany: () => bq.publishMany([{ message: URN, data: {}, queue: "elsewhere" }]),
     publishRaw: () => bq.publishRaw("elsewhere", new Uint8Array([1])),
@@ -37,13 +40,13 @@ test("a loop of publish(), size(), peek() or consume() on memory lets timers run
     peek: () => Array.fromAsync(bq.peek()),
     consume: () => bq.consume({ waitMs: 0 }),
   };
-  for (const [name, round] of Object.entries(rounds)) {
-    assert.equal(await letsTimersRun(round), true, name);
+  for (const [name, call] of Object.entries(calls)) {
+    assert.equal(await letsTimersRun(call), true, `looping on ${name}() starved the timer`);
   }
   await bq.close();
 });
 
-test("a loop of calls that a disconnected transport refuses at once lets timers run", async () => {
+test("a loop of calls that a disconnected transport rejects immediately lets timers run", async () => {
   const error = new Error("no connection");
   const refuse = () => Promise.reject(error);
   const transport = Object.assign(
@@ -54,14 +57,15 @@ test("a loop of calls that a disconnected transport refuses at once lets timers 
     { size: refuse, peek: () => ({ [Symbol.asyncIterator]: () => ({ next: refuse }) }) },
   );
   const bq = new BabelQueue(transport, { onEvent: () => {} });
-  const rounds: Record<string, () => Promise<unknown>> = {
+  const calls: Record<string, () => Promise<unknown>> = {
     "a failed outcome": () => bq.publish(URN, {}),
     "a rejected publish": () => bq.publish(URN, {}, { queue: "rejects" }),
     size: () => bq.size("shop"),
     peek: () => Array.fromAsync(bq.peek("shop")),
   };
-  for (const [name, round] of Object.entries(rounds)) {
-    assert.ok(await letsTimersRun(() => assert.rejects(round, /no connection/)), name);
+  for (const [name, call] of Object.entries(calls)) {
+    const hasTimerFired = await letsTimersRun(() => assert.rejects(call, /no connection/));
+    assert.ok(hasTimerFired, `looping on ${name} starved the timer`);
   }
   await bq.close();
 });
@@ -73,38 +77,41 @@ test("a handler that publishes in a loop on memory is aborted by its timeout", a
     handlerTimeoutMs: 100,
     onEvent: () => {},
   });
-  let aborted = false;
-  const { promise, resolve } = Promise.withResolvers<void>();
+  let wasAborted = false;
+  const handlerFinished = Promise.withResolvers<void>();
   bq.handle(URN, async (_, ctx) => {
-    const start = performance.now();
-    while (!ctx.signal.aborted && performance.now() - start < 5_000) {
+    const startMs = performance.now();
+    while (!ctx.signal.aborted && performance.now() - startMs < 5_000) {
       await ctx.publish(URN, {}, { queue: "elsewhere" });
     }
-    aborted = ctx.signal.aborted;
-    resolve();
+    wasAborted = ctx.signal.aborted;
+    handlerFinished.resolve();
   });
   await bq.publish(URN, {});
   await bq.consume({ waitMs: 0 });
-  await promise;
-  assert.equal(aborted, true);
+  await handlerFinished.promise;
+  assert.equal(wasAborted, true);
   await bq.close();
 });
 
-test("a worker whose message fails again and again on memory lets timers run", async () => {
+test("a worker that keeps retrying a failing message on memory lets timers run", async () => {
   const bq = new BabelQueue(memory(), {
     deadLetter: true,
-    maxAttempts: ENDLESS,
+    maxAttempts: UNREACHABLE_ATTEMPTS,
     onEvent: () => {},
   });
   let attempts = 0;
   bq.handle(URN, () => {
-    throw ++attempts;
+    attempts++;
+    throw attempts;
   });
   await bq.publish(URN, {});
   const running = bq.run();
+
+  // `eventually` polls on a timer. If timers starve, it returns only after the last attempt.
   await eventually(() => attempts > 1);
   await Promise.all([bq.close(), running]);
-  assert.ok(attempts < ENDLESS);
+  assert.ok(attempts < UNREACHABLE_ATTEMPTS, `no timer fired during ${attempts} attempts`);
 });
 
 test("run() waits 10 ms for a message when pollTimeoutMs is 0", async () => {

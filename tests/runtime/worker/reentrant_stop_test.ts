@@ -1,5 +1,8 @@
 /**
- * Tests handlers that force a stop from their abort listener.
+ * Tests handlers that stop the worker from an abort listener on `ctx.signal` (`runtime/worker/`).
+ *
+ * The listener runs synchronously, so the stop begins while the worker is still aborting that
+ * handler. No message may be settled twice as a result. A "return" settlement is a requeue.
  *
  * @module
  * @level unit
@@ -12,7 +15,7 @@ import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { withLeaseWorker } from "../delivery/lease.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("a handler that forces the stop when its time is over leaves its own message to its fault", async () => {
+test("if a handler forces a stop when it times out, its message is dead-lettered, not requeued", async () => {
   const transport = new ScriptedTransport();
   const force = new AbortController();
   const options = { transport, deadLetter: true, maxAttempts: 1, handlerTimeoutMs: 100 };
@@ -29,16 +32,21 @@ test("a handler that forces the stop when its time is over leaves its own messag
   });
 });
 
-test("a handler that forces the stop when its lease is lost is not settled, and the others are returned", async () => {
+test("if a handler calls close() when its lease is lost, only the other message is requeued", async () => {
   await withLeaseWorker({ concurrency: 2 }, async ({ bq, transport, clock, seen, signals }) => {
-    const first = transport.put("shop");
+    const lostDelivery = transport.put("shop");
     transport.put("shop");
     await clock.advance(0);
     signals[0]!.addEventListener("abort", () => void bq.close());
-    let inFlight: number | undefined;
-    signals[0]!.addEventListener("abort", () => inFlight = bq.health().queues[0]?.inFlight);
-    transport.subscriptions[0]!.lost(first, new Error("gone"));
-    assert.equal(inFlight, 1);
+    let inFlightDuringAbort: number | undefined;
+    signals[0]!.addEventListener(
+      "abort",
+      () => inFlightDuringAbort = bq.health().queues[0]?.inFlight,
+    );
+
+    transport.subscriptions[0]!.lost(lostDelivery, new Error("gone"));
+    assert.equal(inFlightDuringAbort, 1);
+
     await advanceUntilSettled(bq.close(), clock);
     assert.deepEqual(transport.settlements, ["return"]);
     assert.equal(seen.of("leaseLost").length, 1);
@@ -46,7 +54,7 @@ test("a handler that forces the stop when its lease is lost is not settled, and 
   });
 });
 
-test("handlers that force the stop at its deadline give back each message once", async () => {
+test("if handlers force a stop when the shutdown deadline aborts them, each message is requeued once", async () => {
   const transport = new ScriptedTransport();
   const force = new AbortController();
   const stop = new AbortController();

@@ -1,5 +1,9 @@
 /**
- * Tests `run()`: queues, handler slots and its end.
+ * Tests which queues `run()` consumes, how many messages it takes, and when it resolves
+ * (`runtime/worker/worker_pool.ts`, `runtime/worker/worker.ts`).
+ *
+ * Each queue gets one worker. A worker has `concurrency` _slots_, each of which runs one handler at
+ * a time.
  *
  * @module
  * @level unit
@@ -23,77 +27,84 @@ import {
 import { ScriptedTransport } from "../scripted.ts";
 
 /** Tracks the number of concurrent handlers of each queue. */
-class Meter {
-  readonly now: Record<string, number> = {};
-  readonly most: Record<string, number> = {};
+class ConcurrencyMeter {
+  readonly running: Record<string, number> = {};
+  readonly peak: Record<string, number> = {};
 
-  async during(queue: string, work: Promise<void>): Promise<void> {
-    const count = this.now[queue] = (this.now[queue] ?? 0) + 1;
-    this.most[queue] = Math.max(this.most[queue] ?? 0, count);
+  async track(queue: string, work: Promise<void>): Promise<void> {
+    const count = (this.running[queue] ?? 0) + 1;
+    this.running[queue] = count;
+    this.peak[queue] = Math.max(this.peak[queue] ?? 0, count);
     await work;
-    this.now[queue]!--;
+    this.running[queue]!--;
   }
 }
 
-// Contract: C171, G53.
-test("run() has as many handlers at work as each queue was given, and never more", async () => {
-  const rows: readonly [options: RunOptions, most: Record<string, number>][] = [
-    [{ queues: { shop: 3, video: 1 } }, { shop: 3, video: 1 }],
-    [{ queues: { shop: 3, video: 1 }, concurrency: 9 }, { shop: 3, video: 1 }],
-    [{ queues: ["shop", "video"], concurrency: 4 }, { shop: 4, video: 4 }],
-    [{ queues: ["shop", "video"] }, { shop: 2, video: 2 }],
-    [{ concurrency: 5 }, { shop: 5 }],
-    [{}, { shop: 2 }],
-  ];
-  for (const [options, most] of rows) {
+const SLOT_CASES: readonly { options: RunOptions; slots: Record<string, number> }[] = [
+  { options: { queues: { shop: 3, video: 1 } }, slots: { shop: 3, video: 1 } },
+  { options: { queues: { shop: 3, video: 1 }, concurrency: 9 }, slots: { shop: 3, video: 1 } },
+  { options: { queues: ["shop", "video"], concurrency: 4 }, slots: { shop: 4, video: 4 } },
+  { options: { queues: ["shop", "video"] }, slots: { shop: 2, video: 2 } },
+  { options: { concurrency: 5 }, slots: { shop: 5 } },
+  { options: {}, slots: { shop: 2 } },
+];
+
+for (const { options, slots } of SLOT_CASES) {
+  const given = JSON.stringify(options);
+  // Contract: C171, G53.
+  test(`run(${given}) fills each queue's slots, and never runs more handlers`, async () => {
     await withClient({ concurrency: 2 }, async ({ bq, clock, transport }) => {
-      const meter = new Meter();
-      bq.handle(URN, (_, ctx) => meter.during(ctx.queue, clock.sleep(100)));
-      for (const queue of Object.keys(most)) {
+      const meter = new ConcurrencyMeter();
+      bq.handle(URN, (_, ctx) => meter.track(ctx.queue, clock.sleep(100)));
+      for (const queue of Object.keys(slots)) {
         for (let n = 0; n < 20; n++) await bq.publish(URN, {}, { queue });
       }
       const running = bq.run(options);
       await clock.advance(99);
-      assert.deepEqual(meter.now, most, JSON.stringify(options));
+      assert.deepEqual(meter.running, slots);
+
+      // This is long enough for even a single slot to handle all 20 messages.
       await clock.advance(100 * 20);
-      assert.deepEqual(meter.most, most, JSON.stringify(options));
-      for (const queue of Object.keys(most)) {
+      assert.deepEqual(meter.peak, slots);
+      for (const queue of Object.keys(slots)) {
         assert.deepEqual(await transport.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
       }
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
-  }
-});
+  });
+}
 
-test("run() asks for its free slots only, in no more receives at a time than the transport allows", async () => {
-  for (const maxConcurrentReceives of [1, 2, 3]) {
-    let outstanding = 0;
-    let most = 0;
-    let asked = 0;
+for (const maxConcurrentReceives of [1, 2, 3]) {
+  test(`run() requests one message per free slot, within a maxConcurrentReceives of ${maxConcurrentReceives}`, async () => {
+    let openReceives = 0;
+    let peakOpenReceives = 0;
+    let requestedMessages = 0;
     const transport = new ScriptedTransport({}, { maxConcurrentReceives });
     transport.script.receive = (_queue, max) => {
-      outstanding++;
-      asked += max;
-      most = Math.max(most, outstanding);
+      openReceives++;
+      requestedMessages += max;
+      peakOpenReceives = Math.max(peakOpenReceives, openReceives);
       return transport.context!.clock.sleep(50).then(() => {
-        outstanding--;
-        asked -= max;
+        openReceives--;
+        requestedMessages -= max;
         return [];
       });
     };
     await withClient({ transport, concurrency: 7 }, async ({ bq, clock }) => {
       const running = bq.run();
+
+      // Sample at different points within the receives, which take 50 ms each.
       for (let n = 0; n < 20; n++) {
         await clock.advance(13);
-        assert.equal(asked, 7);
+        assert.equal(requestedMessages, 7, `sample ${n}: ${requestedMessages} requested, not 7`);
       }
-      assert.equal(most, maxConcurrentReceives);
+      assert.equal(peakOpenReceives, maxConcurrentReceives);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
-  }
-});
+  });
+}
 
-test("a slot is free when the settle is issued: the next receive goes out in the same turn", async () => {
+test("a slot is freed when its settlement is sent, so the next receive starts in the same event-loop turn", async () => {
   const order: string[] = [];
   const transport = new ScriptedTransport();
   transport.script.settle = () => {
@@ -106,14 +117,15 @@ test("a slot is free when the settle is issued: the next receive goes out in the
     return undefined;
   };
   await withClient({ transport }, async ({ bq, clock }) => {
-    const handling = latch();
-    bq.handle(URN, () => handling.opened);
+    const handlerMayReturn = latch();
+    bq.handle(URN, () => handlerMayReturn.opened);
     const running = bq.run();
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
+
     order.length = 0;
-    handling.open();
+    handlerMayReturn.open();
     await clock.advance(0);
     await clock.advance(0);
     assert.deepEqual(order, ["settle", "receive", "next turn"]);
@@ -121,10 +133,10 @@ test("a slot is free when the settle is issued: the next receive goes out in the
   });
 });
 
-test("receiving pauses once as many settles are open as there are slots and prefetched messages", async () => {
-  const settling = latch();
+test("the worker stops receiving while its pending settlements equal concurrency plus prefetch", async () => {
+  const settlesMayFinish = latch();
   const transport = new ScriptedTransport({
-    settle: () => settling.opened.then(() => "settled"),
+    settle: () => settlesMayFinish.opened.then(() => "settled"),
   });
   await withClient({ transport, concurrency: 2, prefetch: 3 }, async ({ bq, clock }) => {
     let handled = 0;
@@ -133,9 +145,10 @@ test("receiving pauses once as many settles are open as there are slots and pref
     await clock.advance(0);
     for (let n = 0; n < 20; n++) transport.put("shop");
     await clock.advance(0);
-    assert.equal(bq.health().queues[0]!.settling, 5);
-    assert.equal(handled, 5);
-    settling.open();
+    assert.equal(bq.health().queues[0]!.settling, 2 + 3);
+    assert.equal(handled, 2 + 3);
+
+    settlesMayFinish.open();
     await clock.advance(1_000);
     assert.equal(handled, 20);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
@@ -143,35 +156,38 @@ test("receiving pauses once as many settles are open as there are slots and pref
 });
 
 // Contract: C171, G53.
-test("a queue is worked on once at a time; another run for another queue is legal", async () => {
+test("run() and consume() reject a queue that already has a worker, but accept other queues", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
-    const refusal = {
+    const alreadyHasWorker = {
       name: "BabelQueueError",
       code: "invalid_option",
       message: "Cannot consume 'shop': it already has a worker",
     };
-    await assert.rejects(bq.run({ queues: ["shop", "video", "shop"] }), refusal);
-    const first = bq.run({ queues: ["shop"] });
-    await assert.rejects(bq.run({ queues: ["shop"] }), refusal);
-    await assert.rejects(bq.run({ queues: { video: 1, shop: 1 } }), refusal);
-    await assert.rejects(bq.consume({ queue: "shop" }), refusal);
-    // All or none: video was not taken by the run that was refused.
-    const second = bq.run({ queues: ["video"] });
-    const counts = bq.consume({ queue: "mail", waitMs: 0 });
+    await assert.rejects(bq.run({ queues: ["shop", "video", "shop"] }), alreadyHasWorker);
+    const shopRun = bq.run({ queues: ["shop"] });
+    await assert.rejects(bq.run({ queues: ["shop"] }), alreadyHasWorker);
+    await assert.rejects(bq.run({ queues: { video: 1, shop: 1 } }), alreadyHasWorker);
+    await assert.rejects(bq.consume({ queue: "shop" }), alreadyHasWorker);
+
+    // A rejected `run()` reserves none of its queues, so "video" is still free.
+    const videoRun = bq.run({ queues: ["video"] });
+    const consuming = bq.consume({ queue: "mail", waitMs: 0 });
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop", "video"]);
-    assert.equal((await advanceUntilSettled(counts, clock)).handled, 0);
+    assert.equal((await advanceUntilSettled(consuming, clock)).handled, 0);
     await advanceUntilSettled(bq.stop(), clock);
-    await Promise.all([first, second]);
-    const again = bq.run({ queues: ["shop", "video"] });
+    await Promise.all([shopRun, videoRun]);
+
+    // After the stop, both queues are free again.
+    const restarted = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     assert.deepEqual(bq.health().queues.map(({ state }) => state), ["working", "working"]);
-    await advanceUntilSettled(Promise.all([bq.stop(), again]), clock);
+    await advanceUntilSettled(Promise.all([bq.stop(), restarted]), clock);
   });
 });
 
-test("a queue that is its own dead-letter queue is refused, before anything begins", async () => {
+test("run() and consume() reject a queue that is its own dead-letter queue, without connecting", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, deadLetter: "dead" }, async ({ bq }) => {
     const refusal = {
@@ -180,14 +196,18 @@ test("a queue that is its own dead-letter queue is refused, before anything begi
     };
     await assert.rejects(bq.run({ queues: ["shop", "dead"] }), refusal);
     await assert.rejects(bq.consume({ queue: "dead" }), refusal);
-    assert.deepEqual([transport.opens, transport.subscriptions.length], [0, 0]);
+    assert.equal(transport.opens, 0);
+    assert.equal(transport.subscriptions.length, 0);
   });
+});
+
+test("run() rejects if the client's default queue is its own dead-letter queue", async () => {
   await withClient({ queue: "dead", deadLetter: "dead" }, async ({ bq }) => {
     await assert.rejects(bq.run(), { code: "invalid_option" });
   });
 });
 
-test("a derived dead-letter queue may be worked on", async () => {
+test("consume() accepts shop.dlq, and dead-letters its failures to shop.dlq.dlq", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, transport, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");
@@ -199,7 +219,7 @@ test("a derived dead-letter queue may be worked on", async () => {
   });
 });
 
-test("run() with a signal that was aborted before takes nothing and resolves", async () => {
+test("run() and consume() resolve immediately and receive nothing if their signal is already aborted", async () => {
   await withClient({}, async ({ bq, transport, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
@@ -215,30 +235,32 @@ test("run() with a signal that was aborted before takes nothing and resolves", a
   });
 });
 
-test("run() resolves when its signal is aborted and what is in flight is settled", async () => {
+test("after its signal aborts, run() resolves once the running handlers' messages are settled", async () => {
   await withClient({ concurrency: 2 }, async ({ bq, transport, clock }) => {
     const stop = new AbortController();
-    const aborted: boolean[] = [];
+    const handlersAborted: boolean[] = [];
     bq.handle(URN, async (_, ctx) => {
       await clock.sleep(5_000);
-      aborted.push(ctx.signal.aborted);
+      handlersAborted.push(ctx.signal.aborted);
     });
     for (let n = 0; n < 6; n++) await bq.publish(URN, {});
-    let over = false;
-    const running = bq.run({ signal: stop.signal }).then(() => over = true);
+    let hasResolved = false;
+    const running = bq.run({ signal: stop.signal }).then(() => hasResolved = true);
     await clock.advance(1_000);
+
+    // The two running handlers have 4 s left.
     stop.abort();
     await clock.advance(3_999);
-    assert.equal(over, false);
+    assert.equal(hasResolved, false);
     await clock.advance(1);
-    assert.equal(over, true);
+    assert.equal(hasResolved, true);
     await running;
-    assert.deepEqual(aborted, [false, false]);
+    assert.deepEqual(handlersAborted, [false, false]);
     assert.deepEqual(await transport.size("shop"), { ready: 4, delayed: 0, inFlight: 0 });
   });
 });
 
-test("run() reports when it starts and stops, and on which queues", async () => {
+test("run() emits started and stopped events that list its queues", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
@@ -249,7 +271,7 @@ test("run() reports when it starts and stops, and on which queues", async () => 
   });
 });
 
-test("thousands of messages that meet no handler are settled, however many come at once", async () => {
+test("20,000 poison messages that arrive together are all dead-lettered", async () => {
   const count = 20_000;
   const transport = new ScriptedTransport();
   await withClient({ transport, concurrency: count, deadLetter: true }, async ({ bq, clock }) => {

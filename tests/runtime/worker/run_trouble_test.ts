@@ -1,5 +1,9 @@
 /**
- * Tests `run()` when the transport fails or hangs.
+ * Tests `run()` and `consume()` when the transport fails or hangs (`runtime/worker/receivers.ts`).
+ *
+ * A _fatal_ error stops the worker. After any other failed receive or subscribe, the worker backs
+ * off for 100 ms, which doubles with each further failure. `random: () => 0` removes the jitter. A
+ * "return" settlement is a requeue.
  *
  * @module
  * @level unit
@@ -13,29 +17,34 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, latch, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-const revoked = new ConnectionError("access revoked", { fatal: true });
+const fatalError = new ConnectionError("access revoked", { fatal: true });
 
-test("a fatal receive rejects run(), and the other queue ends gracefully", async () => {
+test("a fatal receive error on one queue rejects run() after the other queue stops gracefully", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
-    const working = latch();
+    const handlerMayReturn = latch();
     const handled: string[] = [];
     bq.handle(URN, async (_, ctx) => {
-      await working.opened;
+      await handlerMayReturn.opened;
       handled.push(ctx.queue);
     });
     const running = bq.run({ queues: ["shop", "video"] });
-    const outcome = assert.rejects(running, (error) => error === revoked);
+    const runRejected = assert.rejects(running, (error) => error === fatalError);
     await clock.advance(0);
     transport.put("video");
     await clock.advance(0);
-    transport.script.receive = (queue) => queue === "shop" ? Promise.reject(revoked) : undefined;
+
+    // The next receive on "shop" fails, while a handler is still running on "video".
+    transport.script.receive = (queue) => queue === "shop" ? Promise.reject(fatalError) : undefined;
     await clock.advance(1_000);
-    assert.deepEqual([handled, transport.settled.length], [[], 0]);
+    assert.deepEqual(handled, []);
+    assert.equal(transport.settled.length, 0);
     assert.deepEqual(bq.health().queues.map(({ state }) => state), ["stopping", "stopping"]);
-    working.open();
-    await advanceUntilSettled(outcome, clock);
-    assert.deepEqual([handled, transport.settlements], [["video"], ["ack"]]);
+
+    handlerMayReturn.open();
+    await advanceUntilSettled(runRejected, clock);
+    assert.deepEqual(handled, ["video"]);
+    assert.deepEqual(transport.settlements, ["ack"]);
     assert.deepEqual(transport.log.slice(2).sort(), ["unsubscribe shop", "unsubscribe video"]);
     assert.deepEqual(bq.health().queues, []);
     assert.equal(seen.of("receiveFailed").length, 0);
@@ -46,38 +55,41 @@ test("a fatal receive rejects run(), and the other queue ends gracefully", async
 test("a worker settles its active deliveries before a fatal error rejects run()", async () => {
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
   await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
-    const working = latch();
-    bq.handle(URN, () => working.opened);
-    const outcome = assert.rejects(bq.run(), (error) => error === revoked);
+    const handlerMayReturn = latch();
+    bq.handle(URN, () => handlerMayReturn.opened);
+    const runRejected = assert.rejects(bq.run(), (error) => error === fatalError);
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
-    transport.script.receive = () => Promise.reject(revoked);
+    transport.script.receive = () => Promise.reject(fatalError);
     await clock.advance(1_500);
     assert.equal(transport.settled.length, 0);
-    working.open();
-    await advanceUntilSettled(outcome, clock);
+    handlerMayReturn.open();
+    await advanceUntilSettled(runRejected, clock);
     assert.deepEqual(transport.settlements, ["ack"]);
   });
 });
 
-test("a fatal error on connecting or subscribing rejects run() and consume()", async () => {
-  for (const where of ["open", "subscribe"] as const) {
-    const transport = new ScriptedTransport({ [where]: () => Promise.reject(revoked) });
+for (const method of ["open", "subscribe"] as const) {
+  test(`a fatal error from the transport's ${method}() rejects run() and consume() immediately`, async () => {
+    const transport = new ScriptedTransport({ [method]: () => Promise.reject(fatalError) });
     await withClient({ transport }, async ({ bq, clock }) => {
-      await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === revoked);
-      await assert.rejects(advanceUntilSettled(bq.consume(), clock), (error) => error === revoked);
+      await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === fatalError);
+      await assert.rejects(
+        advanceUntilSettled(bq.consume(), clock),
+        (error) => error === fatalError,
+      );
       assert.equal(clock.now(), NOW_MS);
       assert.equal(bq.health().state, "idle");
     });
-  }
-});
+  });
+}
 
-test("a transport that is closed under the worker ends the run", async () => {
-  const gone = new BabelQueueError("closed", "Cannot receive: the subscription is closed");
-  const transport = new ScriptedTransport({ receive: () => Promise.reject(gone) });
+test("run() rejects if a receive reports that the subscription is closed", async () => {
+  const closedError = new BabelQueueError("closed", "Cannot receive: the subscription is closed");
+  const transport = new ScriptedTransport({ receive: () => Promise.reject(closedError) });
   await withClient({ transport }, async ({ bq, clock }) => {
-    await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === gone);
+    await assert.rejects(advanceUntilSettled(bq.run(), clock), (error) => error === closedError);
   });
 });
 
@@ -88,31 +100,35 @@ test("the worker reports failed receives, doubles its backoff and continues", as
     "just a text",
     undefined,
   ];
-  const at: number[] = [];
+  const receivedAtMs: number[] = [];
   const transport = new ScriptedTransport();
   transport.script.receive = () => {
-    at.push(transport.context!.clock.now() - NOW_MS);
-    return at.length <= failures.length ? Promise.reject(failures[at.length - 1]) : undefined;
+    receivedAtMs.push(transport.context!.clock.now() - NOW_MS);
+    return receivedAtMs.length <= failures.length
+      ? Promise.reject(failures[receivedAtMs.length - 1])
+      : undefined;
   };
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
     const running = bq.run();
     await clock.advance(1_500);
-    assert.deepEqual(at, [0, 100, 300, 700, 1_500]);
+    assert.deepEqual(receivedAtMs, [0, 100, 300, 700, 1_500]);
     assert.deepEqual(
-      seen.of("receiveFailed").map(({ queue, error, backOffMs }) => [
+      seen.of("receiveFailed").map(({ queue, error, backOffMs }) => ({
         queue,
-        error.message,
+        message: error.message,
         backOffMs,
-      ]),
+      })),
       [
-        ["shop", "reset by peer", 100],
-        ["shop", "protocol error", 200],
-        ["shop", "just a text", 400],
-        ["shop", "undefined", 800],
+        { queue: "shop", message: "reset by peer", backOffMs: 100 },
+        { queue: "shop", message: "protocol error", backOffMs: 200 },
+        { queue: "shop", message: "just a text", backOffMs: 400 },
+        { queue: "shop", message: "undefined", backOffMs: 800 },
       ],
     );
+
+    // The fifth receive works, and is waiting for a message.
     transport.put("shop");
     await clock.advance(0);
     assert.equal(handled, 1);
@@ -120,35 +136,37 @@ test("the worker reports failed receives, doubles its backoff and continues", as
   });
 });
 
-test("the wait after a failure begins at 100 ms again once a receive has answered", async () => {
-  let fails = true;
+test("the backoff resets to 100 ms after a successful receive", async () => {
+  let succeeds = true;
   const transport = new ScriptedTransport();
+
+  // Every other receive fails, starting with the first.
   transport.script.receive = () => {
-    fails = !fails;
-    return fails ? undefined : Promise.reject(new Error("flapping"));
+    succeeds = !succeeds;
+    return succeeds ? undefined : Promise.reject(new Error("flapping"));
   };
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(10_000);
-    const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
-    assert.ok(waits.length > 5);
-    assert.ok(waits.every((wait) => wait === 100), String(waits));
+    const backoffsMs = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
+    assert.ok(backoffsMs.length > 5, `only ${backoffsMs.length} receives failed`);
+    assert.ok(backoffsMs.every((ms) => ms === 100), `the backoffs were ${backoffsMs}`);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("the wait after a failure never grows beyond 30 s", async () => {
+test("the backoff after failed receives is capped at 30 s", async () => {
   const transport = new ScriptedTransport({ receive: () => Promise.reject(new Error("down")) });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(300_000);
-    const waits = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
-    assert.deepEqual(waits.slice(-3), [30_000, 30_000, 30_000]);
+    const backoffsMs = seen.of("receiveFailed").map(({ backOffMs }) => backOffMs);
+    assert.deepEqual(backoffsMs.slice(-3), [30_000, 30_000, 30_000]);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("a receive that throws before it gives a promise is a failed receive", async () => {
+test("a receive that throws synchronously is reported as receiveFailed, and retried", async () => {
   const transport = new ScriptedTransport();
   transport.script.receive = () => {
     delete transport.script.receive;
@@ -163,64 +181,80 @@ test("a receive that throws before it gives a promise is a failed receive", asyn
   });
 });
 
-test("a subscribe that fails is reported and tried again", async () => {
-  let tries = 0;
+test("a failed subscribe is reported as receiveFailed, and retried with backoff", async () => {
+  let subscribeCalls = 0;
   const transport = new ScriptedTransport({
-    subscribe: () => ++tries < 4 ? Promise.reject(new Error("no such queue yet")) : undefined,
+    subscribe() {
+      subscribeCalls++;
+      return subscribeCalls < 4 ? Promise.reject(new Error("no such queue yet")) : undefined;
+    },
   });
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
+
+    // The fourth call is due after backoffs of 100 + 200 + 400 = 700 ms.
     await clock.advance(699);
-    assert.deepEqual([tries, transport.receives.length], [3, 0]);
+    assert.equal(subscribeCalls, 3);
+    assert.equal(transport.receives.length, 0);
     await clock.advance(1);
-    assert.deepEqual([tries, transport.receives.length], [4, 1]);
+    assert.equal(subscribeCalls, 4);
+    assert.equal(transport.receives.length, 1);
     assert.deepEqual(seen.of("receiveFailed").map(({ backOffMs }) => backOffMs), [100, 200, 400]);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("a subscribe without an answer times out after 30 s, and a late subscription is closed", async () => {
-  const answering = latch();
+test("a hung subscribe times out after 30 s, and its subscription is closed if it arrives later", async () => {
+  const brokerMayAnswer = latch();
   const transport = new ScriptedTransport();
-  let tries = 0;
-  transport.script.subscribe = () => ++tries === 1 ? answering.opened : undefined;
+  let subscribeCalls = 0;
+  transport.script.subscribe = () => {
+    subscribeCalls++;
+    return subscribeCalls === 1 ? brokerMayAnswer.opened : undefined;
+  };
   await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     const running = bq.run();
     await clock.advance(29_999);
-    assert.deepEqual([tries, seen.of("receiveFailed").length], [1, 0]);
+    assert.equal(subscribeCalls, 1);
+    assert.equal(seen.of("receiveFailed").length, 0);
     await clock.advance(1);
     assert.match(seen.of("receiveFailed")[0]!.error.message, /'shop': timed out$/);
+
+    // The second subscribe succeeds after the backoff.
     await clock.advance(100);
-    assert.deepEqual([tries, bq.health().queues[0]?.state], [2, "working"]);
+    assert.equal(subscribeCalls, 2);
+    assert.equal(bq.health().queues[0]?.state, "working");
     assert.equal(transport.log.includes("unsubscribe shop"), false);
-    answering.open();
+
+    // The first subscribe finally returns.
+    brokerMayAnswer.open();
     await clock.advance(0);
     assert.deepEqual(transport.log, ["subscribe shop", "subscribe shop", "unsubscribe shop"]);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-    assert.equal(transport.receives.length > 0, true);
+    assert.equal(transport.receives.length > 0, true, "the worker never called receive()");
   });
 });
 
-test("consume() waits a second at most for a subscription that does not end", async () => {
+test("consume() waits at most 1 s for a hung unsubscribe", async () => {
   const transport = new ScriptedTransport({ endSubscription: () => hangForever() });
   await withClient({ transport }, async ({ bq, clock }) => {
-    let over = false;
-    const consuming = bq.consume({ waitMs: 0 }).then(() => over = true);
+    let hasResolved = false;
+    const consuming = bq.consume({ waitMs: 0 }).then(() => hasResolved = true);
     await clock.advance(999);
-    assert.equal(over, false);
+    assert.equal(hasResolved, false);
     await clock.advance(1);
-    assert.equal(over, true);
+    assert.equal(hasResolved, true);
     await consuming;
   });
 });
 
-test("a receive that never answers is abandoned 30 s past its wait, and its late messages are handled", async () => {
-  const answering = latch();
+test("a hung receive times out 30 s after pollTimeoutMs, but a message that it returns later is handled", async () => {
+  const brokerMayAnswer = latch();
   const transport = new ScriptedTransport();
-  let late: Delivery | undefined;
+  let lateDelivery: Delivery | undefined;
   transport.script.receive = () => {
     delete transport.script.receive;
-    return answering.opened.then(() => [late!]);
+    return brokerMayAnswer.opened.then(() => [lateDelivery!]);
   };
   await withClient({ transport, pollTimeoutMs: 500 }, async ({ bq, clock, seen }) => {
     const handled: string[] = [];
@@ -232,19 +266,21 @@ test("a receive that never answers is abandoned 30 s past its wait, and its late
     assert.match(seen.of("receiveFailed")[0]!.error.message, /timed out$/);
     await clock.advance(100);
     assert.equal(transport.receives.length, 2);
-    late = transport.put("elsewhere");
-    answering.open();
+
+    // No worker reads "elsewhere", so this message can arrive only through the hung receive.
+    lateDelivery = transport.put("elsewhere");
+    brokerMayAnswer.open();
     await clock.advance(0);
     assert.equal(handled.length, 1);
-    assert.deepEqual(transport.settled.map(({ delivery }) => delivery === late), [true]);
+    assert.deepEqual(transport.settled.map(({ delivery }) => delivery === lateDelivery), [true]);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("the messages of a hung receive are returned at once when the run has ended", async () => {
-  const answering = latch();
+test("a message that a hung receive returns after the shutdown is requeued immediately", async () => {
+  const brokerMayAnswer = latch();
   const transport = new ScriptedTransport();
-  transport.script.receive = () => answering.opened.then(() => [transport.put("elsewhere")]);
+  transport.script.receive = () => brokerMayAnswer.opened.then(() => [transport.put("elsewhere")]);
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
@@ -253,30 +289,34 @@ test("the messages of a hung receive are returned at once when the run has ended
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     assert.equal(clock.now(), NOW_MS + 2_000);
     assert.deepEqual(seen.of("shutdownTimedOut").map(({ unfinished }) => unfinished), [0]);
-    answering.open();
+
+    brokerMayAnswer.open();
     await clock.advance(0);
-    assert.deepEqual([handled, transport.settlements], [0, ["return"]]);
+    assert.equal(handled, 0);
+    assert.deepEqual(transport.settlements, ["return"]);
   });
 });
 
-test("the messages of a hung receive are not settled when the run and their lease have ended", async () => {
-  const answering = latch();
+test("a message that a hung receive returns after the shutdown is not settled if its lease has expired", async () => {
+  const brokerMayAnswer = latch();
   const transport = new ScriptedTransport();
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock, seen }) => {
     await bq.connect();
     const stale = transport.put("elsewhere", undefined, { leaseUntilMs: NOW_MS + 1_000 });
-    transport.script.receive = () => answering.opened.then(() => [stale]);
+    transport.script.receive = () => brokerMayAnswer.opened.then(() => [stale]);
     const running = bq.run();
     await clock.advance(0);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-    answering.open();
+
+    // The shutdown took 2 s, and the lease lasted only 1 s.
+    brokerMayAnswer.open();
     await clock.advance(0);
     assert.deepEqual(transport.settled, []);
     assert.equal(seen.of("leaseLost").length, 1);
   });
 });
 
-test("a plugin whose settle() is async fails the settle, and does not crash the process", async () => {
+test("a plugin whose settle() returns one promise for the whole batch causes settleFailed, not a crash", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock, seen }) => {
     bq.use({
@@ -294,11 +334,11 @@ test("a plugin whose settle() is async fails the settle, and does not crash the 
 });
 
 // Contract: C134, G44.
-test("one bad message never stops the loop: every kind of trouble in a row", async () => {
+test("the worker continues through failing and hung handlers, unknown URNs, poison and failed settlements", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, handlerTimeoutMs: 50 }, async ({ bq, clock }) => {
     const handled: unknown[] = [];
-    const deeds: Record<string, () => unknown> = {
+    const handlersByUrn: Record<string, () => unknown> = {
       throws: () => {
         throw new Error("boom");
       },
@@ -306,31 +346,35 @@ test("one bad message never stops the loop: every kind of trouble in a row", asy
       hangs: () => hangForever(),
       fine: () => handled.push("fine"),
     };
-    for (const [name, deed] of Object.entries(deeds)) bq.handle(name, () => deed());
+    for (const [urn, handler] of Object.entries(handlersByUrn)) bq.handle(urn, () => handler());
     const running = bq.run();
     await clock.advance(0);
-    let settles = 0;
+    let settleCalls = 0;
     transport.script.settle = () => {
-      settles++;
-      return settles % 2 === 0 ? Promise.reject(new Error("settle failed")) : undefined;
+      settleCalls++;
+      return settleCalls % 2 === 0 ? Promise.reject(new Error("settle failed")) : undefined;
     };
-    for (const name of ["throws", "unknown", "fine", "rejects", "hangs", "constructor", "fine"]) {
-      transport.put("shop", `{"job":"${name}"}`);
+    for (const urn of ["throws", "unknown", "fine", "rejects", "hangs", "constructor", "fine"]) {
+      transport.put("shop", `{"job":"${urn}"}`);
       transport.put("shop", "not json");
     }
     await clock.advance(60_000);
+
+    // Two of the seven envelopes are "fine", and each of the seven is followed by a poison body.
     assert.equal(handled.length, 2);
-    assert.equal(settles, 14);
+    assert.equal(settleCalls, 7 * 2);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
   });
 });
 
-test("receives that fail together count as one failure", async () => {
+test("concurrent receives that fail together double the backoff only once", async () => {
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 8 });
   await withClient({ transport, concurrency: 8, random: () => 0 }, async ({ bq, clock, seen }) => {
     transport.script.receive = () =>
       clock.sleep(10).then(() => Promise.reject(new Error("throttled")));
     const running = bq.handle(URN, () => {}).run();
+
+    // All eight receives fail at 10, 120 and 330 ms.
     await clock.advance(400);
     assert.deepEqual(
       seen.of("receiveFailed").map(({ backOffMs }) => backOffMs),

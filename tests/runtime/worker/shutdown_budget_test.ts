@@ -1,6 +1,10 @@
 /**
- * One budget for a shutdown: from the first request to stop until the transport is closed, whatever is
- * called in between.
+ * Tests that all requests to stop share one timeout (`ShutdownBudget` in
+ * `runtime/worker/shutdown.ts`).
+ *
+ * The _budget_ is `shutdownTimeoutMs`. It starts with the first request that stops all workers (an
+ * aborted signal, `stop()`, `close()` or a fatal error), and includes closing the transport. The
+ * transports here hang when closed, so the time at which `close()` resolves shows the budget's end.
  *
  * @module
  * @level unit
@@ -21,8 +25,8 @@ import { hangForever, type Script, ScriptedTransport } from "../scripted.ts";
 
 const SHUTDOWN_MS = 8_000;
 
-/** A broker that does not answer any more: neither a settle nor the end of anything. */
-function silent(script: Script = {}): ScriptedTransport {
+/** Creates a transport that hangs when it settles, unsubscribes or closes. */
+function unresponsiveTransport(script: Script = {}): ScriptedTransport {
   return new ScriptedTransport({
     settle: () => hangForever(),
     endSubscription: () => hangForever(),
@@ -31,21 +35,22 @@ function silent(script: Script = {}): ScriptedTransport {
   });
 }
 
-/** A worker at work, and all that can ask it to stop. */
-interface Work extends ClientFixture<ScriptedTransport> {
+/** A client with a pending `run()`, and the controllers of its `signal` and `forceSignal`. */
+interface WorkerFixture extends ClientFixture<ScriptedTransport> {
   readonly running: Promise<void>;
   readonly stop: AbortController;
   readonly force: AbortController;
 }
 
-/** Runs a test on a worker with one message whose settle is not answered. */
-async function atWork(
-  work: (on: Work) => Promise<void>,
-  transport: ScriptedTransport = silent(),
+/** Runs `work` once the worker has sent one acknowledgement, which by default hangs. */
+async function withRunningWorker(
+  work: (fixture: WorkerFixture) => Promise<void>,
+  transport: ScriptedTransport = unresponsiveTransport(),
 ): Promise<void> {
   await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async (fixture) => {
     const { bq, clock } = fixture;
-    const [stop, force] = [new AbortController(), new AbortController()];
+    const stop = new AbortController();
+    const force = new AbortController();
     bq.handle(URN, () => {});
     const running = bq.run({ signal: stop.signal, forceSignal: force.signal });
     running.catch(() => {});
@@ -57,7 +62,7 @@ async function atWork(
   });
 }
 
-const REQUESTS: Readonly<Record<string, (on: Work) => Promise<unknown>>> = {
+const SHUTDOWN_SEQUENCES: Readonly<Record<string, (fixture: WorkerFixture) => Promise<unknown>>> = {
   "signal, then close()": async ({ bq, running, stop }) => {
     stop.abort();
     await running;
@@ -86,18 +91,18 @@ const REQUESTS: Readonly<Record<string, (on: Work) => Promise<unknown>>> = {
   },
 };
 
-for (const [name, request] of Object.entries(REQUESTS)) {
-  test(`one budget from the first request to stop: ${name}`, async () => {
-    await atWork(async (on) => {
-      await advanceUntilSettled(request(on), on.clock);
-      assert.equal(on.clock.now(), NOW_MS + SHUTDOWN_MS);
-      assert.equal(on.bq.health().state, "closed");
+for (const [name, shutDown] of Object.entries(SHUTDOWN_SEQUENCES)) {
+  test(`a shutdown on an unresponsive broker takes shutdownTimeoutMs in total: ${name}`, async () => {
+    await withRunningWorker(async (fixture) => {
+      await advanceUntilSettled(shutDown(fixture), fixture.clock);
+      assert.equal(fixture.clock.now(), NOW_MS + SHUTDOWN_MS);
+      assert.equal(fixture.bq.health().state, "closed");
     });
   });
 }
 
-test("a fatal error is a request to stop, and close() gets what it left", async () => {
-  const transport = silent({
+test("a fatal error starts the budget, and close() gets only the remainder", async () => {
+  const transport = unresponsiveTransport({
     receive: (queue) =>
       queue === "bad"
         ? Promise.reject(new ConnectionError("no such user", { fatal: true }))
@@ -116,23 +121,30 @@ test("a fatal error is a request to stop, and close() gets what it left", async 
   });
 });
 
-test("a forced stop shortens the budget, and close() has no more than it left", async () => {
-  await atWork(async ({ bq, clock, running, stop, force }) => {
+test("a forced stop ends a hung shutdown after 1 s, and close() gets no extra time", async () => {
+  await withRunningWorker(async ({ bq, clock, running, stop, force }) => {
     stop.abort();
     await clock.advance(2_000);
     force.abort();
     await advanceUntilSettled(running.then(() => bq.close()), clock);
-    assert.equal(clock.now(), NOW_MS + 3_000);
+    assert.equal(clock.now(), NOW_MS + 2_000 + 1_000);
   });
 });
 
-test("close() has the rest of the time when the run ended early, and then aborts the transport's signal", async () => {
+test("if run() stops early, close() waits for the rest of the budget and then aborts the transport's signal", async () => {
   let signal: AbortSignal | undefined;
-  const transport = new ScriptedTransport({ close: (given) => (signal = given, hangForever()) });
-  await atWork(async ({ bq, clock, running, stop }) => {
+  const transport = new ScriptedTransport({
+    close(given) {
+      signal = given;
+      return hangForever();
+    },
+  });
+  await withRunningWorker(async ({ bq, clock, running, stop }) => {
     stop.abort();
     await running;
     assert.equal(clock.now(), NOW_MS);
+
+    // The 3 s before `close()` count against the budget.
     await clock.advance(3_000);
     const closing = bq.close();
     await clock.advance(SHUTDOWN_MS - 3_001);
@@ -143,8 +155,8 @@ test("close() has the rest of the time when the run ended early, and then aborts
   }, transport);
 });
 
-test("close() while a first connection is still being made keeps the time, the signal of the run included", async () => {
-  const transport = silent({ open: () => hangForever() });
+test("aborting run()'s signal starts the budget even while the first connection is pending", async () => {
+  const transport = unresponsiveTransport({ open: () => hangForever() });
   await withClient({ transport, shutdownTimeoutMs: SHUTDOWN_MS }, async ({ bq, clock }) => {
     const stop = new AbortController();
     const running = bq.run({ signal: stop.signal });
@@ -157,28 +169,31 @@ test("close() while a first connection is still being made keeps the time, the s
   });
 });
 
-test("a run after a stop, or work that continues, begins the next budget", async () => {
+test("a new run() resets the budget, and stopping only one of two runs does not start it", async () => {
   const transport = new ScriptedTransport({ close: () => hangForever() });
-  await atWork(async ({ bq, clock, running }) => {
+  await withRunningWorker(async ({ bq, clock, running }) => {
     await bq.stop();
     await running;
     await clock.advance(5_000);
-    // Still within the time of the first stop.
-    const again = bq.run();
-    const other = new AbortController();
-    const beside = bq.run({ queues: ["video"], signal: other.signal });
+
+    // Two runs start before the first stop's budget has expired. One of them stops at 6 s.
+    const shopRun = bq.run();
+    const stopVideo = new AbortController();
+    const videoRun = bq.run({ queues: ["video"], signal: stopVideo.signal });
     await clock.advance(1_000);
-    other.abort();
-    await beside;
+    stopVideo.abort();
+    await videoRun;
     await clock.advance(1_000);
-    await advanceUntilSettled(Promise.all([bq.close(), again]), clock);
+
+    // Only `close()`, at 7 s, stops all workers.
+    await advanceUntilSettled(Promise.all([bq.close(), shopRun]), clock);
     assert.equal(clock.now(), NOW_MS + 7_000 + SHUTDOWN_MS);
   }, transport);
 });
 
-test("a close() a while after a forced stop ends with the budget that the first request began", async () => {
+test("close() 5 s after a completed forced stop gets the rest of the original budget", async () => {
   const transport = new ScriptedTransport({ close: () => hangForever() });
-  await atWork(async ({ bq, clock, running, stop, force }) => {
+  await withRunningWorker(async ({ bq, clock, running, stop, force }) => {
     stop.abort();
     force.abort();
     await running;
@@ -188,9 +203,9 @@ test("a close() a while after a forced stop ends with the budget that the first 
   }, transport);
 });
 
-test("a stop that ended in time is over with its time: a later close() has its own", async () => {
+test("close() gets a new budget an hour after a stop() that finished in time", async () => {
   const transport = new ScriptedTransport({ close: () => hangForever() });
-  await atWork(async ({ bq, clock, running }) => {
+  await withRunningWorker(async ({ bq, clock, running }) => {
     await bq.stop();
     await running;
     await clock.advance(3_600_000);
@@ -199,13 +214,15 @@ test("a stop that ended in time is over with its time: a later close() has its o
   }, transport);
 });
 
-test("a stop that took all the time leaves none for a close() a while later", async () => {
-  await atWork(async ({ bq, clock, running, stop }) => {
+test("close() gets no new budget after a stop that timed out", async () => {
+  await withRunningWorker(async ({ bq, clock, running, stop }) => {
     stop.abort();
     await advanceUntilSettled(running, clock);
     await clock.advance(500);
-    const before = clock.now();
+    const closeCalledAtMs = clock.now();
     await advanceUntilSettled(bq.close(), clock);
-    assert.ok(clock.now() - before <= 1_000);
+    // `advanceUntilSettled` moves the clock in steps of 1 s, so this allows one step.
+    const tookMs = clock.now() - closeCalledAtMs;
+    assert.ok(tookMs <= 1_000, `close() took ${tookMs} ms`);
   });
 });

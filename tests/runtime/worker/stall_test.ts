@@ -1,5 +1,9 @@
 /**
- * No stall is silent: `health()`, an event and a metric say why and since when.
+ * Tests how a worker reports a stall (`runtime/worker/stall_watch.ts`).
+ *
+ * A queue is _stalled_ if messages are waiting, but none has started for `stallAfterMs`, which is
+ * 60 s by default. The `stalled` event, `health()` and the `bq_stalled_seconds` metric each report
+ * why, and since when.
  *
  * @module
  * @level unit
@@ -22,80 +26,133 @@ import { transportWithLatency } from "../flow/distant.ts";
 import { type FlowFixture, withFlow } from "../flow/fixture.ts";
 import { hangForever } from "../scripted.ts";
 
-const HOUR = 3_600_000;
-const fail = (error: Error) => () => Promise.reject(error);
-const store = (take: () => Promise<{ taken: number; left: number; waitMs: number }>) => ({
-  rateLimit: { max: 1, perMs: HOUR, store: { take } },
+const HOUR_MS = 3_600_000;
+const rejectsWith = (error: Error) => () => Promise.reject(error);
+const sharedRateLimit = (take: () => Promise<{ taken: number; left: number; waitMs: number }>) => ({
+  rateLimit: { max: 1, perMs: HOUR_MS, store: { take } },
 });
 
-const STALLS: readonly [StallReason, BabelQueueOptions, () => unknown][] = [
-  ["handlersBusy", { concurrency: 2 }, hangForever],
-  ["blocked", { concurrency: { max: 5, perKey: 1, key: () => "one" } }, hangForever],
-  ["rateLimit", { rateLimit: { max: 1, perMs: HOUR } }, () => {}],
-  ["rateLimit", store(() => Promise.resolve({ taken: 0, left: 0, waitMs: HOUR })), () => {}],
-  ["rateLimitStore", store(fail(new Error("down"))), () => {}],
-  ["retryAfter", {}, fail(new RateLimitError(HOUR))],
-  ["circuitOpen", { circuitBreaker: { window: 1 } }, fail(new Error("down"))],
-  ["dependency", {}, fail(new DependencyError("down"))],
+interface StallCase {
+  readonly when: string;
+  readonly reason: StallReason;
+  readonly options: BabelQueueOptions;
+  readonly handler: () => unknown;
+}
+
+const STALLS: readonly StallCase[] = [
+  {
+    when: "every handler hangs",
+    reason: "handlersBusy",
+    options: { concurrency: 2 },
+    handler: hangForever,
+  },
+  {
+    when: "a hung handler blocks the only key",
+    reason: "blocked",
+    options: { concurrency: { max: 5, perKey: 1, key: () => "one" } },
+    handler: hangForever,
+  },
+  {
+    when: "a local rate limit is used up",
+    reason: "rateLimit",
+    options: { rateLimit: { max: 1, perMs: HOUR_MS } },
+    handler: () => {},
+  },
+  {
+    when: "a shared rate limit is used up",
+    reason: "rateLimit",
+    options: sharedRateLimit(() => Promise.resolve({ taken: 0, left: 0, waitMs: HOUR_MS })),
+    handler: () => {},
+  },
+  {
+    when: "the rate limit's store is down",
+    reason: "rateLimitStore",
+    options: sharedRateLimit(rejectsWith(new Error("down"))),
+    handler: () => {},
+  },
+  {
+    when: "a handler throws RateLimitError",
+    reason: "retryAfter",
+    options: {},
+    handler: rejectsWith(new RateLimitError(HOUR_MS)),
+  },
+  {
+    when: "the circuit breaker is open",
+    reason: "circuitOpen",
+    options: { circuitBreaker: { window: 1 } },
+    handler: rejectsWith(new Error("down")),
+  },
+  {
+    when: "a handler throws DependencyError",
+    reason: "dependency",
+    options: {},
+    handler: rejectsWith(new DependencyError("down")),
+  },
 ];
 
-for (const [reason, options, handler] of STALLS) {
-  test(`a stall is reported: ${reason}, with ${Object.keys(options)}`, () =>
+for (const { when, reason, options, handler } of STALLS) {
+  test(`a stall is reported as '${reason}' when ${when}`, () =>
     withFlow(options, async ({ bq, clock, put, start, seen }) => {
-      const ask = monitor(bq, { queues: [] });
+      const fetchMonitor = monitor(bq, { queues: [] });
       bq.handle(URN, handler);
       await put(10);
-      const zeroMs = clock.now();
+      const startedAtMs = clock.now();
       await start();
       await clock.advance(59_000);
-      assert.deepEqual([seen.of("stalled"), bq.health().queues[0]!.stalled], [[], undefined]);
+      assert.deepEqual(seen.of("stalled"), []);
+      assert.equal(bq.health().queues[0]!.stalled, undefined);
+
+      // The worker checks once a second, so at 120 s the stall is 119 or 120 s old.
       await clock.advance(61_000);
       const { stalled } = bq.health().queues[0]!;
       assert.equal(stalled?.reason, reason);
-      assert.ok(stalled.sinceMs - zeroMs <= 1_000, `${stalled.sinceMs - zeroMs}`);
+      const beganAfterMs = stalled.sinceMs - startedAtMs;
+      assert.ok(beganAfterMs <= 1_000, `the stall began ${beganAfterMs} ms after the start`);
       assert.deepEqual(seen.of("stalled"), [{
         level: "warn",
         type: "stalled",
         queue: "shop",
         ...stalled,
       }]);
-      const metrics = await (await ask(new Request("http://host/metrics"))).text();
+      const metrics = await (await fetchMonitor(new Request("http://host/metrics"))).text();
       assert.match(
         metrics,
         new RegExp(`^bq_stalled_seconds{queue="shop",reason="${reason}"} 1(19|20)$`, "m"),
       );
-      assert.equal((await ask(new Request("http://host/live"))).status, 200);
+      assert.equal((await fetchMonitor(new Request("http://host/live"))).status, 200);
     }));
 }
 
-/** Returns the reason of a stall in the event, in `health()` and in the metric. */
-async function reasonsOf({ bq, seen }: FlowFixture): Promise<unknown[]> {
-  const answer = await monitor(bq, { queues: [] })(new Request("http://host/metrics"));
-  const metric = /^bq_stalled_seconds{.*reason="(\w+)"/m.exec(await answer.text())?.[1];
-  return [seen.of("stalled")[0]?.reason, bq.health().queues[0]!.stalled?.reason, metric];
+/** Asserts that the `stalled` event, `health()` and the metric all report `reason`. */
+async function assertStallReason({ bq, seen }: FlowFixture, reason: StallReason): Promise<void> {
+  const response = await monitor(bq, { queues: [] })(new Request("http://host/metrics"));
+  const metric = /^bq_stalled_seconds{.*reason="(\w+)"/m.exec(await response.text())?.[1];
+  const event = seen.of("stalled")[0]?.reason;
+  const health = bq.health().queues[0]!.stalled?.reason;
+  assert.deepEqual({ event, health, metric }, { event: reason, health: reason, metric: reason });
 }
 
-test("a stall is reported: manual", () =>
+test("a stall is reported as 'manual' after pause()", () =>
   withFlow({}, async (fixture) => {
     const { bq, clock, put, start } = fixture;
     bq.handle(URN, () => {}).pause();
     await put(1);
     await start();
     await clock.advance(65_000);
-    assert.deepEqual(await reasonsOf(fixture), Array(3).fill("manual"));
+    await assertStallReason(fixture, "manual");
   }));
 
-test("a stall is reported: batch", () =>
+test("a stall is reported as 'batch' while a batch waits to fill", () =>
   withFlow({}, async (fixture) => {
     const { bq, clock, put, start } = fixture;
-    bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR });
+    bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR_MS });
     await put(1);
     await start();
     await clock.advance(65_000);
-    assert.deepEqual(await reasonsOf(fixture), Array(3).fill("batch"));
+    await assertStallReason(fixture, "batch");
   }));
 
-test("a stall is reported: suspect", () => {
+test("a stall is reported as 'suspect' when a message that may have crashed a worker hangs", () => {
   const { transport } = transportWithLatency({ marks: () => ({ crashes: 1 }) });
   return withFlow({ transport, concurrency: 5 }, async (fixture) => {
     const { bq, clock, put, start } = fixture;
@@ -103,39 +160,46 @@ test("a stall is reported: suspect", () => {
     await put(3);
     await start();
     await clock.advance(65_000);
-    assert.deepEqual(await reasonsOf(fixture), Array(3).fill("suspect"));
+    await assertStallReason(fixture, "suspect");
   });
 });
 
-test("a stall is reported: connection", () => {
+test("a stall is reported as 'connection' when every receive fails", () => {
   const { transport: inner } = transportWithLatency();
   const subscribe: typeof inner.subscribe = async (...args) =>
-    withOverrides(await inner.subscribe(...args), { receive: fail(new ConnectionError("down")) });
+    withOverrides(await inner.subscribe(...args), {
+      receive: rejectsWith(new ConnectionError("down")),
+    });
   return withFlow({ transport: withOverrides(inner, { subscribe }) }, async (fixture) => {
     const { bq, clock, put, start } = fixture;
     bq.handle(URN, () => {});
     await put(1);
     await start();
     await clock.advance(65_000);
-    assert.deepEqual(await reasonsOf(fixture), Array(3).fill("connection"));
+    await assertStallReason(fixture, "connection");
   });
 });
 
-test("a long handler is no stall while no message waits, and a stall ends with the next start", () =>
+test("a slow handler causes a stall only once another message waits, and only until that message starts", () =>
   withFlow({}, async ({ bq, clock, put, start, seen }) => {
     bq.handle(URN, () => clock.sleep(600_000));
     await put(1);
     await start();
     await clock.advance(300_000);
     assert.deepEqual(seen.of("stalled"), []);
+
+    // A second message waits from 300 s until the first handler finishes at 600 s.
     await put(1);
     await clock.advance(302_000);
-    assert.deepEqual([seen.of("stalled").length, seen.of("stallEnded").length], [1, 1]);
+    assert.equal(seen.of("stalled").length, 1);
+    assert.equal(seen.of("stallEnded").length, 1);
     assert.equal(bq.health().queues[0]!.stalled, undefined);
+
+    // Let the second handler finish.
     await clock.advance(600_000);
   }));
 
-test("a message that is returned without an end is a stall, while others go on", () => {
+test("a message that is requeued endlessly is reported as 'blocked', even while other messages run", () => {
   const writeFailed = { kind: "return", localDelayMs: 1_000 } as const;
   const { transport } = transportWithLatency({ policy: { retry: "impossible", writeFailed } });
   return withFlow({ transport, concurrency: 2 }, async ({ bq, clock, put, start, seen }) => {
@@ -147,18 +211,23 @@ test("a message that is returned without an end is a stall, while others go on",
   });
 });
 
-test("/live fails for handlers that hang only by the option maxStallMs", () =>
-  withFlow({}, async ({ bq, clock, put, start }) => {
+test("monitor() rejects a maxStallMs below the client's stallAfterMs", () =>
+  withFlow({}, ({ bq }) => {
     assert.throws(() => monitor(bq, { maxStallMs: 1_000 }), /at least the client's stallAfterMs/);
-    const ask = monitor(bq, { maxStallMs: 300_000 });
-    const live = () => ask(new Request("http://host/live"));
+    return Promise.resolve();
+  }));
+
+test("/live returns 503 once handlers have hung for maxStallMs", () =>
+  withFlow({}, async ({ bq, clock, put, start }) => {
+    const fetchMonitor = monitor(bq, { maxStallMs: 300_000 });
+    const fetchLive = () => fetchMonitor(new Request("http://host/live"));
     bq.handle(URN, hangForever);
     await put(2);
     await start();
     await clock.advance(200_000);
-    assert.equal((await live()).status, 200);
+    assert.equal((await fetchLive()).status, 200);
     await clock.advance(200_000);
-    const answer = await live();
-    assert.equal(answer.status, 503);
-    assert.match(await answer.text(), /no handler on 'shop' has finished in the last \d+ ms/);
+    const response = await fetchLive();
+    assert.equal(response.status, 503);
+    assert.match(await response.text(), /no handler on 'shop' has finished in the last \d+ ms/);
   }));

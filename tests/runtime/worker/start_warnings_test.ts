@@ -1,5 +1,8 @@
 /**
- * Tests the warnings of a worker that starts.
+ * Tests the warnings about likely configuration mistakes that a worker emits when it starts
+ * (`runtime/worker/start_warnings.ts`, `runtime/worker/worker_pool.ts`).
+ *
+ * `deadLetter: undefined` leaves that option unset, where `withClient` would default it to false.
  *
  * @module
  * @level unit
@@ -13,161 +16,194 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
-/** The codes that a worker warns with when it starts. */
-async function warnings(
+/**
+ * Runs a worker with the given number of `handlers`, and returns the codes of its warnings. Fails
+ * if a warning's level is not "warn", or if stopping the worker adds a warning.
+ */
+async function startWarningCodes(
   options: BabelQueueOptions & { readonly handlers?: number },
   broker: ScriptedOptions = {},
 ): Promise<WarningCode[]> {
-  const { handlers = 1, ...rest } = options;
+  const { handlers = 1, ...clientOptions } = options;
   const transport = new ScriptedTransport({}, broker);
   let codes: WarningCode[] = [];
   await withClient(
-    { transport, deadLetter: undefined as never, ...rest },
+    { transport, deadLetter: undefined as never, ...clientOptions },
     async ({ bq, clock, seen }) => {
       for (let n = 0; n < handlers; n++) bq.handle(`${URN}:${n}`, () => {});
       const running = bq.run();
       await clock.advance(5_000);
       codes = seen.of("warning").map(({ code }) => code);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-      assert.ok(seen.of("warning").every(({ level }) => level === "warn"));
+      const levels = seen.of("warning").map(({ level }) => level);
+      assert.ok(levels.every((level) => level === "warn"), `the levels were ${levels}`);
       assert.equal(seen.of("warning").length, codes.length);
     },
   );
   return codes;
 }
 
-test("a worker without a handler says so when it starts", async () => {
-  assert.deepEqual(await warnings({ handlers: 0, deadLetter: true }), ["noHandlers"]);
-  assert.deepEqual(await warnings({ handlers: 1, deadLetter: true }), []);
+test("run() warns noHandlers only if no handler is registered", async () => {
+  assert.deepEqual(await startWarningCodes({ handlers: 0, deadLetter: true }), ["noHandlers"]);
+  assert.deepEqual(await startWarningCodes({ handlers: 1, deadLetter: true }), []);
 });
 
-test("a worker without a deadLetter setting warns when it starts", async () => {
-  assert.deepEqual(await warnings({}), ["deadLetterNotSet"]);
-  for (
-    const undecided of [
-      { onUnknownUrn: "fail" },
-      { onUnknownUrn: "delete" },
-      { deadLetter: undefined as never },
-    ] as const
-  ) {
-    assert.deepEqual(await warnings(undecided), ["deadLetterNotSet"], JSON.stringify(undecided));
-  }
-  for (
-    const decided of [
-      { deadLetter: true },
-      { deadLetter: false },
-      { deadLetter: "dead" },
-      { deadLetter: { suffix: "-dead" } },
-      { onUnknownUrn: "dead_letter" },
-    ] as const
-  ) {
-    assert.deepEqual(await warnings(decided), [], JSON.stringify(decided));
-  }
+const DEAD_LETTER_UNDECIDED: readonly { when: string; options: BabelQueueOptions }[] = [
+  { when: "no option is set", options: {} },
+  { when: "only onUnknownUrn is set, to 'fail'", options: { onUnknownUrn: "fail" } },
+  { when: "only onUnknownUrn is set, to 'delete'", options: { onUnknownUrn: "delete" } },
+  { when: "deadLetter is explicitly undefined", options: { deadLetter: undefined as never } },
+];
+
+for (const { when, options } of DEAD_LETTER_UNDECIDED) {
+  test(`run() warns deadLetterNotSet if ${when}`, async () => {
+    assert.deepEqual(await startWarningCodes(options), ["deadLetterNotSet"]);
+  });
+}
+
+const DEAD_LETTER_DECIDED: readonly BabelQueueOptions[] = [
+  { deadLetter: true },
+  { deadLetter: false },
+  { deadLetter: "dead" },
+  { deadLetter: { suffix: "-dead" } },
+  { onUnknownUrn: "dead_letter" },
+];
+
+for (const options of DEAD_LETTER_DECIDED) {
+  test(`run() does not warn deadLetterNotSet with ${JSON.stringify(options)}`, async () => {
+    assert.deepEqual(await startWarningCodes(options), []);
+  });
+}
+
+const CANNOT_RETRY: ScriptedOptions = { policy: { retry: "impossible" } };
+
+test("run() warns retryImpossible on a broker that cannot retry, unless maxAttempts is 1", async () => {
+  assert.deepEqual(await startWarningCodes({ deadLetter: true }, CANNOT_RETRY), [
+    "retryImpossible",
+  ]);
+  assert.deepEqual(await startWarningCodes({ deadLetter: true, maxAttempts: 1 }, CANNOT_RETRY), []);
 });
 
-test("a worker with retries on a broker that cannot retry warns when it starts", async () => {
-  const impossible: ScriptedOptions = { policy: { retry: "impossible" } };
-  assert.deepEqual(await warnings({ deadLetter: true }, impossible), ["retryImpossible"]);
-  assert.deepEqual(await warnings({ deadLetter: true, maxAttempts: 1 }, impossible), []);
-  assert.deepEqual(await warnings({ handlers: 0 }, impossible), [
+test("run() emits every warning that applies", async () => {
+  assert.deepEqual(await startWarningCodes({ handlers: 0 }, CANNOT_RETRY), [
     "noHandlers",
     "deadLetterNotSet",
     "retryImpossible",
   ]);
 });
 
-test("every run() warns, a run() that is refused does not, and consume() warns once", async () => {
+test("consume() warns only on its first call, and run() on every call that is not rejected", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, deadLetter: undefined as never }, async ({ bq, clock, seen }) => {
-    const count = (): number => seen.of("warning").length;
+    const warningCount = (): number => seen.of("warning").length;
     for (let n = 0; n < 3; n++) await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const codes = seen.of("warning").map(({ code }) => code);
     assert.deepEqual(codes, ["noHandlers", "deadLetterNotSet"]);
+
     await assert.rejects(bq.run({ queues: [] }));
-    assert.equal(count(), 2);
+    assert.equal(warningCount(), 2);
+
+    // Each round's first `run()` repeats both warnings. Its second is rejected, and adds none.
     for (const total of [4, 6]) {
       const running = bq.run();
       await assert.rejects(bq.run());
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-      assert.equal(count(), total);
+      assert.equal(warningCount(), total);
     }
   });
 });
 
-test("a worker on a queue that is named like a dead-letter queue says where failures go", async () => {
-  const rows = [
-    [{ deadLetter: true }, "orders.dlq", /'orders\.dlq\.dlq'/],
-    [{ deadLetter: { suffix: "-dead" } }, "orders-dead", /'orders-dead-dead'/],
-    [{ deadLetter: { suffix: "-dead" } }, "orders.dlq", null],
-    [{ deadLetter: true }, ".dlq", null],
-    [{ deadLetter: true }, "orders", null],
-  ] as const;
-  for (const [options, queue, text] of rows) {
+/** `target` matches the queue that the warning names, or is null if no warning is expected. */
+const QUEUE_NAMES = [
+  { options: { deadLetter: true }, queue: "orders.dlq", target: /'orders\.dlq\.dlq'/ },
+  {
+    options: { deadLetter: { suffix: "-dead" } },
+    queue: "orders-dead",
+    target: /'orders-dead-dead'/,
+  },
+  { options: { deadLetter: { suffix: "-dead" } }, queue: "orders.dlq", target: null },
+  { options: { deadLetter: true }, queue: ".dlq", target: null },
+  { options: { deadLetter: true }, queue: "orders", target: null },
+] as const;
+
+for (const { options, queue, target } of QUEUE_NAMES) {
+  const result = target === null
+    ? "does not warn deadLetterWorker"
+    : "warns deadLetterWorker, and names the queue that failures go to";
+  test(`consuming '${queue}' with ${JSON.stringify(options)} ${result}`, async () => {
     await withClient({ ...options, queue }, async ({ bq, clock, seen }) => {
       bq.handle(URN, () => {});
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      const warned = seen.of("warning").filter(({ code }) => code === "deadLetterWorker");
-      assert.equal(warned.length, text === null ? 0 : 1, queue);
-      if (text !== null) assert.match(warned[0]!.message, text);
+      const warnings = seen.of("warning").filter(({ code }) => code === "deadLetterWorker");
+      assert.equal(warnings.length, target === null ? 0 : 1);
+      if (target !== null) assert.match(warnings[0]!.message, target);
     });
-  }
-});
+  });
+}
 
-test("a run() or a consume() from a listener of the start warnings meets a queue that is worked on", async () => {
-  for (const verb of ["run", "consume"] as const) {
+for (const method of ["run", "consume"] as const) {
+  test(`${method}() called from a start warning's listener rejects, because the queue already has a worker`, async () => {
     const clock = fakeClock();
-    const again: Promise<unknown>[] = [];
-    const types: string[] = [];
+    const listenerCalls: Promise<unknown>[] = [];
+    const eventTypes: string[] = [];
     const bq: BabelQueue = new BabelQueue(memory(), {
       clock,
       onEvent(event) {
-        types.push(event.type);
-        if (event.type === "warning") again.push(bq[verb]());
+        eventTypes.push(event.type);
+        if (event.type === "warning") listenerCalls.push(bq[method]());
       },
     });
     bq.handle(URN, () => {});
     const running = bq.run();
-    await assert.rejects(again[0]!, { code: "invalid_option", message: /already has a worker$/ });
+    await assert.rejects(listenerCalls[0]!, {
+      code: "invalid_option",
+      message: /already has a worker$/,
+    });
     assert.equal(bq.health().queues.length, 1);
     await advanceUntilSettled(Promise.all([bq.close(), running]), clock);
-    assert.deepEqual(types.filter((type) => type === "started"), ["started"]);
-  }
-});
+    assert.deepEqual(eventTypes.filter((type) => type === "started"), ["started"]);
+  });
+}
 
-test("a stop() or a close() from a listener of the start warnings ends the run", async () => {
-  for (const verb of ["stop", "close"] as const) {
+for (const method of ["stop", "close"] as const) {
+  test(`${method}() called from a start warning's listener makes run() resolve`, async () => {
     const clock = fakeClock();
     const bq: BabelQueue = new BabelQueue(memory(), {
       clock,
       onEvent(event) {
-        if (event.type === "warning") void bq[verb]();
+        if (event.type === "warning") void bq[method]();
       },
     });
     bq.handle(URN, () => {});
     await advanceUntilSettled(bq.run(), clock);
     await advanceUntilSettled(bq.close(), clock);
     assert.deepEqual(bq.health().queues, []);
-  }
-});
+  });
+}
 
-test("run() warns once of each queue that has a handler and is not read", () =>
+test("run() warns unreadQueue once for each queue that has a handler but no worker", () =>
   withClient({ deadLetter: true }, async ({ bq, clock, seen }) => {
     for (const queue of ["mail", "video", "audit"]) bq.handle(URN, () => {}, { queue });
-    const warned = () =>
+    const warnings = () =>
       seen.of("warning").map(({ code, message }) => `${code} ${/'\w+'/.exec(message)}`);
+
+    // `consume()` does not warn about other queues.
     await bq.consume({ queue: "mail", waitMs: 0 });
-    assert.deepEqual(warned(), []);
+    assert.deepEqual(warnings(), []);
+
     const running = [bq.run({ queue: "mail" }), bq.run({ queues: ["video"] })];
     await clock.advance(0);
-    assert.deepEqual(warned(), ["unreadQueue 'audit'"]);
+    assert.deepEqual(warnings(), ["unreadQueue 'audit'"]);
+
+    // A handler that is registered during the run is checked too.
     bq.handleBatch(URN, () => {}, { queue: "late" });
     await clock.advance(0);
-    assert.deepEqual(warned(), ["unreadQueue 'audit'", "unreadQueue 'late'"]);
+    assert.deepEqual(warnings(), ["unreadQueue 'audit'", "unreadQueue 'late'"]);
     assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["mail", "video"]);
     await advanceUntilSettled(Promise.all([bq.stop(), ...running]), clock);
   }));
 
-test("run() refuses `queue` together with `queues`", () =>
+test("run() rejects `queue` together with `queues`", () =>
   withClient({}, async ({ bq }) => {
     await assert.rejects(bq.run({ queue: "a", queues: ["b"] }), {
       code: "invalid_option",

@@ -1,5 +1,9 @@
 /**
- * Tests `stop()`: draining, its deadline and a forced stop.
+ * Tests graceful and forced stops (`runtime/worker/worker.ts`, `runtime/worker/shutdown.ts`).
+ *
+ * The last tenth of `shutdownTimeoutMs`, but at most 1 s, is reserved for cleanup. A handler that
+ * still runs at that _deadline_ is aborted, and its message is requeued with a "return" settlement.
+ * If the handler finishes afterwards, the worker only emits `lateResult`.
  *
  * @module
  * @level unit
@@ -22,7 +26,7 @@ import {
 } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-test("stop() before any use, and again, is not an error, and work may follow", async () => {
+test("stop() on an idle client resolves, even repeatedly, and consume() works afterwards", async () => {
   await withClient({}, async ({ bq, clock }) => {
     await bq.stop();
     await bq.stop();
@@ -35,7 +39,7 @@ test("stop() before any use, and again, is not an error, and work may follow", a
   });
 });
 
-test("stop() is not remembered: a run() that begins after it works until it is stopped itself", async () => {
+test("an earlier stop() does not stop a later run()", async () => {
   await withClient({}, async ({ bq, clock, seen }) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
@@ -44,7 +48,8 @@ test("stop() is not remembered: a run() that begins after it works until it is s
       const running = bq.run();
       await bq.publish(URN, {});
       await clock.advance(60_000);
-      assert.deepEqual([handled, bq.health().state], [round, "working"]);
+      assert.equal(handled, round);
+      assert.equal(bq.health().state, "working");
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     }
     assert.equal(seen.of("stopped").length, 2);
@@ -52,7 +57,7 @@ test("stop() is not remembered: a run() that begins after it works until it is s
 });
 
 // Contract: C164, G49.
-test("stop() lets handlers finish, settles what they did, and takes nothing more", async () => {
+test("stop() lets running handlers finish, settles their messages, and receives no more", async () => {
   await withClient({ concurrency: 3 }, async ({ bq, transport, clock, seen }) => {
     const signals: AbortSignal[] = [];
     bq.handle(URN, async ({ n }, ctx) => {
@@ -63,100 +68,121 @@ test("stop() lets handlers finish, settles what they did, and takes nothing more
     for (let n = 0; n < 5; n++) await bq.publish(URN, { n });
     const running = bq.run();
     await clock.advance(1_000);
+
+    // The three running handlers have 9 s left.
     const stopping = bq.stop();
     await clock.advance(8_999);
     assert.equal(bq.health().state, "stopping");
-    assert.ok(signals.every(({ aborted }) => !aborted));
+    assert.ok(
+      signals.every(({ aborted }) => !aborted),
+      `the handlers' abort flags are ${signals.map(({ aborted }) => aborted)}`,
+    );
+
     await clock.advance(1);
     await Promise.all([stopping, running]);
     assert.equal(clock.now(), NOW_MS + 10_000);
-    assert.deepEqual([seen.of("handled").length, seen.of("retried").length], [2, 1]);
+    assert.equal(seen.of("handled").length, 2);
+    assert.equal(seen.of("retried").length, 1);
+
+    // The queue holds the retry and the two messages that never started.
     assert.deepEqual(await transport.size("shop"), { ready: 3, delayed: 0, inFlight: 0 });
   });
 });
 
 // Contract: C167.
-test("a message that waits for a slot, or comes after the request to stop, is returned unhandled", async () => {
-  const answering = latch();
+test("stop() requeues a message that waits for a handler slot or arrives later, without running it", async () => {
+  const secondReceiveMayReturn = latch();
   const transport = new ScriptedTransport({}, { maxConcurrentReceives: 2 });
   await withClient({ transport, concurrency: 2 }, async ({ bq, clock, seen }) => {
     await bq.connect();
-    const working = latch();
+    const handlersMayReturn = latch();
     let handled = 0;
     bq.handle(URN, () => {
       handled++;
-      return working.opened;
+      return handlersMayReturn.opened;
     });
+
+    // The queue names only label the messages. "a" and "b" take the two slots, and "c" waits.
     const batches = [
       () => Promise.resolve(["a", "b", "c"].map((queue) => transport.put(queue))),
-      () => answering.opened.then(() => [transport.put("late")]),
+      () => secondReceiveMayReturn.opened.then(() => [transport.put("late")]),
     ];
     transport.script.receive = () => batches.shift()?.();
     const running = bq.run();
     await clock.advance(0);
-    assert.deepEqual([handled, bq.health().queues[0]?.inFlight], [2, 3]);
+    assert.equal(handled, 2);
+    assert.equal(bq.health().queues[0]?.inFlight, 3);
+
     const stopping = bq.stop();
     await clock.advance(0);
-    answering.open();
+    secondReceiveMayReturn.open();
     await clock.advance(0);
-    const settles = (): string[] =>
+    const settlements = (): string[] =>
       transport.settled.map(({ delivery, settlement }) => `${delivery.queue} ${settlement.kind}`);
-    assert.deepEqual(settles(), ["c return", "late return"]);
-    working.open();
+    assert.deepEqual(settlements(), ["c return", "late return"]);
+
+    handlersMayReturn.open();
     await advanceUntilSettled(Promise.all([stopping, running]), clock);
-    assert.deepEqual(settles().slice(2).sort(), ["a ack", "b ack"]);
+    assert.deepEqual(settlements().slice(2).sort(), ["a ack", "b ack"]);
     assert.equal(handled, 2);
     assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown", "shutdown"]);
   });
 });
 
-// Contract: C58, C165, C168, C169, G49.
-test("at the deadline the handler's signal is aborted and its message is returned as it came", async () => {
-  const body = ` ${envelope({ data: '{"n":12345678901234567890, "x":1.0}', extra: "[1e400]" })}\n`;
-  const rows: readonly [timeoutMs: number, handlersMs: number][] = [
-    [30_000, 29_000],
-    [10_000, 9_000],
-    [5_000, 4_500],
-    [500, 450],
-    [0, 0],
-  ];
-  for (const [shutdownTimeoutMs, handlersMs] of rows) {
+const HANDLER_DEADLINES = [
+  { shutdownTimeoutMs: 30_000, abortsAfterMs: 29_000 },
+  { shutdownTimeoutMs: 10_000, abortsAfterMs: 9_000 },
+  { shutdownTimeoutMs: 5_000, abortsAfterMs: 4_500 },
+  { shutdownTimeoutMs: 500, abortsAfterMs: 450 },
+  { shutdownTimeoutMs: 0, abortsAfterMs: 0 },
+];
+
+for (const { shutdownTimeoutMs, abortsAfterMs } of HANDLER_DEADLINES) {
+  // Contract: C58, C165, C168, C169, G49.
+  test(`stop() aborts a handler after ${abortsAfterMs} ms and requeues its message unchanged, if shutdownTimeoutMs is ${shutdownTimeoutMs}`, async () => {
+    // Parsing and re-encoding this body would change its whitespace and its numbers.
+    const data = '{"n":12345678901234567890, "x":1.0}';
+    const body = ` ${envelope({ data, extra: "[1e400]" })}\n`;
     await withClient({ shutdownTimeoutMs }, async ({ bq, transport, clock, seen }) => {
       const contexts: HandlerContext[] = [];
-      const late = latch();
+      const handlerMayReturn = latch();
       bq.handle(URN, (_, ctx) => {
         contexts.push(ctx);
         void ctx.signal;
-        return late.opened;
+        return handlerMayReturn.opened;
       });
       await inject(bq, "shop", body, { headers: { tenant: "7" } });
       const running = bq.run();
       await clock.advance(50);
-      const before = clock.now();
+
+      const stopCalledAtMs = clock.now();
       const stopping = bq.stop();
-      if (handlersMs > 0) {
-        await clock.advance(handlersMs - 1);
+      if (abortsAfterMs > 0) {
+        await clock.advance(abortsAfterMs - 1);
         assert.equal(contexts[0]!.signal.aborted, false);
         await clock.advance(1);
       }
       const reason: unknown = contexts[0]!.signal.reason;
-      assert.ok(reason instanceof BabelQueueError);
+      assert.ok(reason instanceof BabelQueueError, `the abort reason is ${reason}`);
       assert.equal(reason.code, "shutdown");
       await clock.advance(0);
       await Promise.all([stopping, running]);
-      assert.equal(clock.now() - before, handlersMs);
+      assert.equal(clock.now() - stopCalledAtMs, abortsAfterMs);
       assert.deepEqual(await queuedBodies(transport, "shop"), [body]);
-      late.open();
+
+      // The handler succeeds too late, so its message stays on the queue.
+      handlerMayReturn.open();
       await clock.advance(0);
       assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown"]);
-      assert.deepEqual([seen.of("lateResult").length, seen.of("handled").length], [1, 0]);
+      assert.equal(seen.of("lateResult").length, 1);
+      assert.equal(seen.of("handled").length, 0);
       assert.equal(seen.of("shutdownTimedOut").length, 0);
       assert.deepEqual(await queuedBodies(transport, "shop"), [body]);
     });
-  }
-});
+  });
+}
 
-test("a message that was returned at the deadline is the first attempt of the next worker", async () => {
+test("a message that is requeued at the deadline reaches the next worker as attempt 1", async () => {
   await withClient({ shutdownTimeoutMs: 100 }, async ({ bq, clock }) => {
     const attempts: number[] = [];
     bq.handle(URN, (_, ctx) => {
@@ -172,7 +198,7 @@ test("a message that was returned at the deadline is the first attempt of the ne
   });
 });
 
-test("a handler that fails because its signal was aborted is late: its message was given back", async () => {
+test("a handler that rejects when aborted at the deadline causes a requeue and lateResult, not a failure", async () => {
   const transport = new ScriptedTransport();
   await withClient(
     { transport, shutdownTimeoutMs: 100, maxAttempts: 1 },
@@ -188,14 +214,16 @@ test("a handler that fails because its signal was aborted is late: its message w
       await clock.advance(0);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
       assert.deepEqual(transport.settlements, ["return"]);
-      assert.deepEqual([seen.of("failed").length, seen.of("lateResult").length], [0, 1]);
+      assert.equal(seen.of("failed").length, 0);
+      assert.equal(seen.of("lateResult").length, 1);
     },
   );
 });
 
-// Contract: C166.
-test("forceSignal ends handlers at once, with and without a stop before it", async () => {
-  for (const stopsFirst of [false, true]) {
+for (const stopsFirst of [false, true]) {
+  const when = stopsFirst ? "during a graceful stop" : "without an earlier stop";
+  // Contract: C166.
+  test(`forceSignal aborts handlers and requeues their messages immediately, ${when}`, async () => {
     const transport = new ScriptedTransport();
     await withClient({ transport, concurrency: 2 }, async ({ bq, clock }) => {
       const stop = new AbortController();
@@ -212,17 +240,21 @@ test("forceSignal ends handlers at once, with and without a stop before it", asy
       if (stopsFirst) stop.abort();
       await clock.advance(100);
       assert.equal(transport.settled.length, 0);
+
       force.abort();
       assert.deepEqual(transport.settlements, ["return", "return"]);
-      assert.ok(signals.every(({ aborted }) => aborted));
+      assert.ok(
+        signals.every(({ aborted }) => aborted),
+        `the handlers' abort flags are ${signals.map(({ aborted }) => aborted)}`,
+      );
       await clock.advance(0);
       await running;
       assert.equal(clock.now(), NOW_MS + 100);
     });
-  }
-});
+  });
+}
 
-test("a second stop() waits for the first and gives no more time", async () => {
+test("a second stop() waits for the first, and does not extend its deadline", async () => {
   await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
     bq.handle(URN, () => hangForever());
     await bq.publish(URN, {});
@@ -231,16 +263,23 @@ test("a second stop() waits for the first and gives no more time", async () => {
     const first = bq.stop();
     await clock.advance(5_000);
     const second = bq.stop();
+
+    // The handler is aborted 9 s after the first call: the 10 s timeout minus 1 s for cleanup.
     await clock.advance(4_000);
     await Promise.all([first, second, running]);
     assert.equal(clock.now(), NOW_MS + 9_000);
   });
 });
 
-test("stop() ends within its time although a settle never answers, and says what is unfinished", async () => {
-  for (
-    const [shutdownTimeoutMs, within] of [[20_000, 20_000], [5_000, 5_000], [0, 1_000]] as const
-  ) {
+const STOP_TIMEOUTS = [
+  { shutdownTimeoutMs: 20_000, givesUpAfterMs: 20_000 },
+  { shutdownTimeoutMs: 5_000, givesUpAfterMs: 5_000 },
+  // A shutdown may always take 1 s.
+  { shutdownTimeoutMs: 0, givesUpAfterMs: 1_000 },
+];
+
+for (const { shutdownTimeoutMs, givesUpAfterMs } of STOP_TIMEOUTS) {
+  test(`stop() gives up on hung settlements after ${givesUpAfterMs} ms and reports them as unfinished, if shutdownTimeoutMs is ${shutdownTimeoutMs}`, async () => {
     const transport = new ScriptedTransport({ settle: () => hangForever() });
     await withClient(
       { transport, shutdownTimeoutMs, concurrency: 2 },
@@ -251,26 +290,31 @@ test("stop() ends within its time although a settle never answers, and says what
         transport.put("shop", envelope({ data: '{"hangs":true}' }));
         transport.put("shop");
         await clock.advance(0);
-        const before = clock.now();
+
+        const stopCalledAtMs = clock.now();
         const stopping = bq.stop();
         await advanceUntilSettled(Promise.all([stopping, running]), clock);
-        assert.equal(clock.now() - before, within);
+        assert.equal(clock.now() - stopCalledAtMs, givesUpAfterMs);
         assert.deepEqual(transport.settlements, ["ack", "return"]);
         assert.deepEqual(seen.of("shutdownTimedOut"), [
           { level: "error", type: "shutdownTimedOut", unfinished: 2 },
         ]);
       },
     );
-  }
-});
+  });
+}
 
-test("stop() ends at once while the worker backs off, subscribes or connects", async () => {
-  const down = (): Promise<never> => Promise.reject(new Error("down"));
-  for (
-    const script of [{ receive: down }, { subscribe: down }, { open: down }, {
-      open: () => hangForever<void>(),
-    }]
-  ) {
+const fails = (): Promise<never> => Promise.reject(new Error("down"));
+
+const OUTAGES = [
+  { when: "receiving keeps failing", script: { receive: fails } },
+  { when: "subscribing keeps failing", script: { subscribe: fails } },
+  { when: "connecting keeps failing", script: { open: fails } },
+  { when: "connecting hangs", script: { open: () => hangForever<void>() } },
+];
+
+for (const { when, script } of OUTAGES) {
+  test(`stop() resolves immediately while ${when}`, async () => {
     const transport = new ScriptedTransport(script);
     await withClient({ transport, random: () => 0 }, async ({ bq, clock }) => {
       const running = bq.run();
@@ -280,22 +324,23 @@ test("stop() ends at once while the worker backs off, subscribes or connects", a
       await Promise.all([stopping, running]);
       assert.equal(clock.now(), NOW_MS + 5_000);
       const health = bq.health();
-      assert.deepEqual([health.state, health.queues], ["idle", []]);
+      assert.equal(health.state, "idle");
+      assert.deepEqual(health.queues, []);
     });
-  }
-});
+  });
+}
 
-test("stop() does not wait beyond its time for a subscribe that never answers", async () => {
+test("stop() resolves within shutdownTimeoutMs if a subscribe hangs", async () => {
   const transport = new ScriptedTransport({ subscribe: () => hangForever() });
   await withClient({ transport, shutdownTimeoutMs: 2_000 }, async ({ bq, clock }) => {
     const running = bq.run();
     await clock.advance(0);
     await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-    assert.ok(clock.now() <= NOW_MS + 2_000);
+    assert.ok(clock.now() <= NOW_MS + 2_000, `the shutdown took ${clock.now() - NOW_MS} ms`);
   });
 });
 
-test("stop() called inside a handler and not awaited lets that handler finish", async () => {
+test("a handler that calls stop() without awaiting it finishes, and the next message stays queued", async () => {
   await withClient({}, async ({ bq, transport, clock }) => {
     let stopping: Promise<void> | undefined;
     bq.handle(URN, async () => {
@@ -310,25 +355,25 @@ test("stop() called inside a handler and not awaited lets that handler finish", 
   });
 });
 
-test("stop() awaited inside a handler cannot end before it: the message is returned at the deadline", async () => {
+test("a handler that awaits stop() has its message requeued at the deadline, and then resumes", async () => {
   await withClient({ shutdownTimeoutMs: 5_000 }, async ({ bq, transport, clock, seen }) => {
-    let after = false;
+    let hasHandlerResumed = false;
     bq.handle(URN, async () => {
       await bq.stop();
-      after = true;
+      hasHandlerResumed = true;
     });
     await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
     await advanceUntilSettled(running, clock);
     assert.deepEqual(await queuedBodies(transport, "shop"), [DEFAULT_BODY]);
     await clock.advance(0);
-    assert.equal(after, true);
+    assert.equal(hasHandlerResumed, true);
     assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["shutdown"]);
     assert.equal(seen.of("lateResult").length, 1);
   });
 });
 
-test("stop() ends every run and every consume, and only those", async () => {
+test("stop() stops every run() and consume(), but leaves the transport open for publishing", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport }, async ({ bq, clock }) => {
     const runs = [
@@ -346,7 +391,7 @@ test("stop() ends every run and every consume, and only those", async () => {
   });
 });
 
-test("a broker that is left alone at shutdown gets no return", async () => {
+test("stop() leaves an unfinished message instead of requeuing it, if the transport's shutdown policy is 'leave'", async () => {
   const transport = new ScriptedTransport({}, { policy: { shutdown: "leave" } });
   await withClient({ transport, shutdownTimeoutMs: 100 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => hangForever());

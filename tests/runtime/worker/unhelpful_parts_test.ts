@@ -1,5 +1,6 @@
 /**
- * Tests the client against faulty schemas, middlewares and listeners.
+ * Tests the client (`runtime/`) with user-supplied code that hangs, throws or misuses the API:
+ * schemas, middleware, handlers, event listeners and transports.
  *
  * @module
  * @level unit
@@ -19,42 +20,56 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
-/** A schema with the given answer. */
-function schema(answer: () => Promise<{ value: object }>): StandardSchema<object, object> {
-  return { "~standard": { version: 1, vendor: "test", validate: answer } };
+/** Creates a schema from its `validate` function. */
+function schema(validate: () => Promise<{ value: object }>): StandardSchema<object, object> {
+  return { "~standard": { version: 1, vendor: "test", validate } };
 }
 
-test("a publish whose schema never answers ends with its timeout, its signal and close()", async () => {
-  const Silent = defineMessage(URN, schema(hangForever));
+const HangsInValidation = defineMessage(URN, schema(hangForever));
+const PUBLISH_FAILED = { code: "publish_failed" };
+
+test("publish() rejects after timeoutMs if the schema hangs", async () => {
   await withClient({}, async ({ bq, clock }) => {
-    const refused = { code: "publish_failed" };
-    const late = assert.rejects(bq.publish(Silent, {}, { timeoutMs: 100 }), refused);
+    const publishing = bq.publish(HangsInValidation, {}, { timeoutMs: 100 });
+    const rejected = assert.rejects(publishing, PUBLISH_FAILED);
     await clock.advance(100);
-    await late;
-    const abort = new AbortController();
-    const cancelled = assert.rejects(bq.publish(Silent, {}, { signal: abort.signal }), refused);
-    abort.abort();
-    await cancelled;
-    const closed = assert.rejects(bq.publishMany([{ message: Silent, data: {} }]), refused);
-    await clock.advance(0);
-    await advanceUntilSettled(bq.close(), clock);
-    await closed;
-    await assert.rejects(bq.publish(Silent, {}), { code: "closed" });
+    await rejected;
   });
 });
 
-test("a definition without a URN is refused, whatever was published before", async () => {
-  const broken = { schema: schema(() => Promise.resolve({ value: {} })) } as MessageDefinition;
+test("publish() rejects when its signal aborts if the schema hangs", async () => {
+  await withClient({}, async ({ bq }) => {
+    const abort = new AbortController();
+    const publishing = bq.publish(HangsInValidation, {}, { signal: abort.signal });
+    const rejected = assert.rejects(publishing, PUBLISH_FAILED);
+    abort.abort();
+    await rejected;
+  });
+});
+
+test("close() rejects a pending publishMany() whose schema hangs, and any later publish()", async () => {
+  await withClient({}, async ({ bq, clock }) => {
+    const publishing = bq.publishMany([{ message: HangsInValidation, data: {} }]);
+    const rejected = assert.rejects(publishing, PUBLISH_FAILED);
+    await clock.advance(0);
+    await advanceUntilSettled(bq.close(), clock);
+    await rejected;
+    await assert.rejects(bq.publish(HangsInValidation, {}), { code: "closed" });
+  });
+});
+
+test("publish() rejects a definition without a URN, both before and after a valid publish", async () => {
+  const withoutUrn = { schema: schema(() => Promise.resolve({ value: {} })) } as MessageDefinition;
   await withClient({}, async ({ bq, transport }) => {
     for (let round = 0; round < 2; round++) {
-      await assert.rejects(bq.publish(broken, {}), { code: "invalid_envelope" });
+      await assert.rejects(bq.publish(withoutUrn, {}), { code: "invalid_envelope" });
       await bq.publish(URN, {});
     }
     assert.equal((await transport.size("shop")).ready, 2);
   });
 });
 
-test("a settle that rejects with something unprintable is reported, and the worker continues", async () => {
+test("if settle() rejects with an unprintable value, settleFailed carries an Error and the worker continues", async () => {
   const transport = new ScriptedTransport({
     settle: () => Promise.reject(Object.create(null)),
   });
@@ -71,7 +86,7 @@ test("a settle that rejects with something unprintable is reported, and the work
   });
 });
 
-test("an open that throws at once leaves no timer behind", async () => {
+test("if the transport's open() throws immediately, publish() rejects and leaves no timer pending", async () => {
   const transport = new ScriptedTransport({
     open: () => {
       throw new Error("no such host");
@@ -87,43 +102,43 @@ test("an open that throws at once leaves no timer behind", async () => {
   });
 });
 
-test("a trace id that is undefined continues the handler's trace", async () => {
+test("ctx.publish() with an explicitly undefined traceId continues the handler's trace", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
-    const traces: string[] = [];
+    const traceIds: string[] = [];
     bq.handle(URN, async (_, ctx) => {
-      traces.push(ctx.traceId);
-      if (traces.length < 2) await ctx.publish(URN, {}, { traceId: undefined as never });
+      traceIds.push(ctx.traceId);
+      if (traceIds.length < 2) await ctx.publish(URN, {}, { traceId: undefined as never });
     });
     await bq.publish(URN, {}, { traceId: "t-1" });
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(traces, ["t-1", "t-1"]);
+    assert.deepEqual(traceIds, ["t-1", "t-1"]);
   });
 });
 
-test("a middleware sees a message that fails its schema", async () => {
+test("a middleware's next() rejects with InvalidPayloadError if the message fails its schema", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
-    const seen: string[] = [];
+    const caughtErrors: string[] = [];
     bq.use(async (ctx, next) => {
       await next().catch((error) => {
-        seen.push(`${ctx.urn}: ${error.name}`);
+        caughtErrors.push(`${ctx.urn}: ${error.name}`);
         throw error;
       });
     });
-    const strict = defineMessage(URN, {
+    const AlwaysInvalid = defineMessage(URN, {
       "~standard": {
         version: 1 as const,
         vendor: "test",
         validate: () => ({ issues: [{ message: "never right" }] }),
       },
     } as StandardSchema<object, object>);
-    bq.handle(strict, () => {});
+    bq.handle(AlwaysInvalid, () => {});
     await bq.publish(URN, {});
     assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
-    assert.deepEqual(seen, [`${URN}: InvalidPayloadError`]);
+    assert.deepEqual(caughtErrors, [`${URN}: InvalidPayloadError`]);
   });
 });
 
-test("a middleware that does not wait for next() has no message acknowledged too early", async () => {
+test("if a middleware does not await next(), the handler's later failure still dead-letters the message", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     bq.use((_, next) => void next());
     bq.handle(URN, async () => {
@@ -136,7 +151,7 @@ test("a middleware that does not wait for next() has no message acknowledged too
   });
 });
 
-test("publish and effect can be taken off the context", async () => {
+test("publish() and effect() work when destructured from the handler's context", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock, transport }) => {
     bq.handle(URN, async (_, { publish, effect }) => {
       await effect(() => publish("urn:babel:audit:seen", {}, { queue: "audit" }));
@@ -147,7 +162,7 @@ test("publish and effect can be taken off the context", async () => {
   });
 });
 
-test("a middleware that calls next() twice fails the message, and ends no process", async () => {
+test("a middleware that calls next() twice fails the message, and does not crash the process", async () => {
   await withClient({ deadLetter: true, maxAttempts: 1 }, async ({ bq, clock }) => {
     bq.use(async (_, next) => {
       await next();
@@ -159,26 +174,29 @@ test("a middleware that calls next() twice fails the message, and ends no proces
   });
 });
 
-test("a middleware that throws while next() runs has no second run beside it", async () => {
+test("if a middleware throws while the handler runs, the retry does not overlap that handler", async () => {
   await withClient({ deadLetter: true, maxAttempts: 2 }, async ({ bq, clock }) => {
-    let [atOnce, most] = [0, 0];
+    let runningHandlers = 0;
+    let peakHandlers = 0;
     bq.use((_, next) => {
       void next();
       throw new Error("too early");
     });
     bq.handle(URN, async () => {
-      most = Math.max(most, ++atOnce);
+      runningHandlers++;
+      peakHandlers = Math.max(peakHandlers, runningHandlers);
       await clock.sleep(50);
-      atOnce--;
+      runningHandlers--;
     });
     await bq.publish(URN, {});
     assert.equal((await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock)).deadLettered, 1);
-    assert.equal(most, 1);
+    assert.equal(peakHandlers, 1);
   });
 });
 
-test("a handler that throws what no instanceof can look at is counted like any other", async () => {
+test("a handler that throws a revoked proxy has its message retried and dead-lettered as usual", async () => {
   await withClient({ deadLetter: true, maxAttempts: 3 }, async ({ bq, clock }) => {
+    // Even `instanceof` throws on a revoked proxy.
     const { proxy, revoke } = Proxy.revocable({}, {});
     revoke();
     bq.handle(URN, () => {
@@ -186,72 +204,87 @@ test("a handler that throws what no instanceof can look at is counted like any o
     });
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual([counts.failed, counts.deadLettered], [3, 1]);
+    assert.equal(counts.failed, 3);
+    assert.equal(counts.deadLettered, 1);
   });
 });
 
-test("a stop at once from inside a listener settles the active delivery once", async () => {
-  for (const type of ["handled", "failed", "unknown_urn", "warning"] as const) {
+const STOP_EVENTS = [
+  { type: "handled", expectedHandlerCalls: 1 },
+  { type: "failed", expectedHandlerCalls: 1 },
+  { type: "unknown_urn", expectedHandlerCalls: 0 },
+  { type: "warning", expectedHandlerCalls: 0 },
+] as const;
+
+for (const { type, expectedHandlerCalls } of STOP_EVENTS) {
+  test(`a forced stop from a listener of the '${type}' event settles the active delivery once`, async () => {
     const transport = new ScriptedTransport();
     const force = new AbortController();
     const onEvent = (event: { type: string }): void => {
       if (event.type === type) force.abort();
     };
     await withClient({ transport, deadLetter: true, onEvent }, async ({ bq, clock }) => {
-      let calls = 0;
+      let handlerCalls = 0;
       if (type !== "unknown_urn") {
         bq.handle(URN, () => {
-          calls++;
+          handlerCalls++;
           if (type === "failed") throw new Error("no stock");
         });
       }
+
+      // A body without a `trace_id` causes a warning before its handler starts.
       const body = type === "warning" ? envelope({ trace_id: null }) : undefined;
       const delivery = transport.put("shop", body);
       await advanceUntilSettled(bq.run({ forceSignal: force.signal }), clock);
       const settles = transport.settled.filter((settle) => settle.delivery === delivery);
-      assert.equal(settles.length, 1, type);
-      assert.equal(calls, type === "warning" || type === "unknown_urn" ? 0 : 1, type);
+      assert.equal(settles.length, 1);
+      assert.equal(handlerCalls, expectedHandlerCalls);
     });
-  }
-});
+  });
+}
 
-test("a definition whose URN publishing would trim is refused", () => {
-  for (const urn of [" x", "x\n", "\u000bx"]) {
+for (const urn of [" x", "x\n", "\u000bx"]) {
+  test(`defineMessage() rejects the URN ${JSON.stringify(urn)}, which publishing would trim`, () => {
     assert.throws(() => defineMessage(urn, schema(hangForever)), { code: "invalid_option" });
-  }
-});
+  });
+}
 
-test("a value that is not a transport is refused by the constructor", () => {
-  const wrong: readonly (readonly [unknown, RegExp])[] = [
-    [memory, /call the function, as in memory\(\)/],
-    ["redis://localhost", /must be a transport/],
-    [undefined, /must be a transport/],
-  ];
-  for (const [transport, message] of wrong) {
+const NOT_TRANSPORTS = [
+  {
+    what: "an uncalled factory",
+    transport: memory,
+    message: /call the function, as in memory\(\)/,
+  },
+  { what: "a URL", transport: "redis://localhost", message: /must be a transport/ },
+  { what: "undefined", transport: undefined, message: /must be a transport/ },
+];
+
+for (const { what, transport, message } of NOT_TRANSPORTS) {
+  test(`the BabelQueue constructor rejects ${what} in place of a transport`, () => {
     assert.throws(() => new BabelQueue(transport as never), (error) => {
-      assert.ok(error instanceof BabelQueueError);
+      assert.ok(error instanceof BabelQueueError, `the constructor threw ${error}`);
       assert.equal(error.code, "invalid_option");
       assert.match(error.message, message);
       return true;
     });
-  }
-});
+  });
+}
 
-test("two clients on one transport: the second one's work ends at once with the reason", async () => {
+test("consume() and publish() reject immediately if another client has already opened the transport", async () => {
   await withClient({}, async ({ bq, transport }) => {
     await bq.connect();
-    const second = new BabelQueue(transport, { queue: "other", onEvent: () => {} });
-    second.handle(URN, () => {});
-    await assert.rejects(second.consume({ waitMs: 0 }), /already open/);
-    await assert.rejects(second.publish(URN, {}), /already open/);
-    await second.close();
+    const secondClient = new BabelQueue(transport, { queue: "other", onEvent: () => {} });
+    secondClient.handle(URN, () => {});
+    await assert.rejects(secondClient.consume({ waitMs: 0 }), /already open/);
+    await assert.rejects(secondClient.publish(URN, {}), /already open/);
+    await secondClient.close();
   });
 });
 
-test("a client refuses a transport without capabilities or policy", () => {
-  for (const missing of ["capabilities", "policy", "open"]) {
+for (const missing of ["capabilities", "policy", "open"]) {
+  test(`the BabelQueue constructor rejects a transport without '${missing}'`, () => {
     const transport = new ScriptedTransport();
     Object.assign(transport, { [missing]: undefined });
     assert.throws(() => new BabelQueue(transport), /the first argument must be a transport$/);
-  }
-});
+  });
+}

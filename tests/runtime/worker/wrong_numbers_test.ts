@@ -1,5 +1,7 @@
 /**
- * Tests delays and deadlines that are not valid numbers.
+ * Tests that invalid delays and deadlines cannot hang a worker (`internal/util/deadlines.ts`,
+ * `RetryAfterError`). Also covers a transport policy that throws, and a clock whose `sleep()`
+ * rejects.
  *
  * @module
  * @level unit
@@ -7,6 +9,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { BabelQueue, memory, RetryAfterError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { fakeClock } from "@bq/core/testing";
@@ -15,7 +18,7 @@ import { test } from "../../fixtures/harness.ts";
 import { advanceUntilSettled, URN, withClient } from "../../fixtures/client.ts";
 import { ScriptedTransport } from "../scripted.ts";
 
-test("a deadline that is not a number is due at once, and the others keep theirs", async () => {
+test("a deadline of NaN is due immediately, and does not disturb the other deadlines", async () => {
   const clock = fakeClock();
   const deadlines = new Deadlines(clock);
   const due: string[] = [];
@@ -29,32 +32,37 @@ test("a deadline that is not a number is due at once, and the others keep theirs
   deadlines.close();
 });
 
-test("RetryAfterError takes a finite number of at least 0 and nothing else", () => {
-  for (const delayMs of [5n, "5", NaN, -1, Infinity, null, undefined, {}, Symbol("5")]) {
+for (const delayMs of [5n, "5", NaN, -1, Infinity, null, undefined, {}, Symbol("5")]) {
+  test(`RetryAfterError rejects a delay of ${inspect(delayMs)}`, () => {
     assert.throws(() => new RetryAfterError(delayMs as number), { code: "invalid_option" });
-  }
+  });
+}
+
+test("RetryAfterError accepts a delay of zero or a fraction of a millisecond", () => {
   assert.equal(new RetryAfterError(0).delayMs, 0);
   assert.equal(new RetryAfterError(0.5).delayMs, 0.5);
 });
 
-test("a wait that was changed to no number does not keep a message forever", async () => {
-  const cannotDelay = { policy: { retryDelay: { kind: "local" } } } as const;
-  for (const delayMs of [NaN, 5n, "5", -1, Infinity]) {
-    const transport = new ScriptedTransport({}, cannotDelay);
+/** A broker that cannot delay a retry, so the worker has to wait itself. */
+const CANNOT_DELAY = { policy: { retryDelay: { kind: "local" } } } as const;
+
+for (const delayMs of [NaN, 5n, "5", -1, Infinity]) {
+  test(`a message is still retried if its RetryAfterError's delayMs is overwritten with ${inspect(delayMs)}`, async () => {
+    const transport = new ScriptedTransport({}, CANNOT_DELAY);
     await withClient({ transport, maxAttempts: 3, deadLetter: true }, async ({ bq, clock }) => {
       bq.handle(URN, () => {
         throw Object.assign(new RetryAfterError(60_000), { delayMs });
       });
       transport.put("shop");
-      const working = bq.consume({ waitMs: 0 });
+      const consuming = bq.consume({ waitMs: 0 });
       await clock.advance(0);
-      await advanceUntilSettled(working, clock);
+      await advanceUntilSettled(consuming, clock);
       assert.deepEqual(transport.settlements, ["retry"]);
     });
-  }
-});
+  });
+}
 
-test("a message whose decision throws is delayed locally for a second and returned", async () => {
+test("if the policy's deadLetterQueue() throws, the worker emits writeFailed and requeues the message after 1 s", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => assert.fail("no stock"));
@@ -74,18 +82,19 @@ test("a message whose decision throws is delayed locally for a second and return
   });
 });
 
-test("a clock whose sleeps reject when they are aborted leaves no rejection behind", async () => {
+test("a clock whose sleep() rejects on abort causes no unhandled rejection", async () => {
   const rejections: unknown[] = [];
-  const heard = (event: PromiseRejectionEvent): void => {
+  const onGlobalRejection = (event: PromiseRejectionEvent): void => {
     event.preventDefault();
     rejections.push(event.reason);
   };
-  const noted = (reason: unknown): void => void rejections.push(reason);
+  const onProcessRejection = (reason: unknown): void => void rejections.push(reason);
   const { process } = globalThis as unknown as {
     process?: { on(name: string, run: unknown): void; off(name: string, run: unknown): void };
   };
-  globalThis.addEventListener?.("unhandledrejection", heard);
-  process?.on("unhandledRejection", noted);
+  globalThis.addEventListener?.("unhandledrejection", onGlobalRejection);
+  process?.on("unhandledRejection", onProcessRejection);
+
   const bq = new BabelQueue(memory(), {
     deadLetter: true,
     onEvent: () => {},
@@ -102,9 +111,10 @@ test("a clock whose sleeps reject when they are aborted leaves no rejection behi
   await bq.publish(URN, {});
   assert.equal((await bq.consume({ waitMs: 5 })).handled, 1);
   await bq.close();
-  // A platform reports an unhandled rejection before its next turn.
+
+  // A platform reports an unhandled rejection before the next event-loop turn.
   await systemClock.sleep(0);
-  globalThis.removeEventListener?.("unhandledrejection", heard);
-  process?.off("unhandledRejection", noted);
+  globalThis.removeEventListener?.("unhandledrejection", onGlobalRejection);
+  process?.off("unhandledRejection", onProcessRejection);
   assert.deepEqual(rejections, []);
 });

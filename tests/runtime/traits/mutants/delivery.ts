@@ -1,15 +1,19 @@
 /**
- * Faults in the broker-specific branches of `runtime/delivery/`.
+ * Mutants (deliberate faults) of the broker-specific branches that examine a delivery and decide
+ * how to settle it, mostly in `runtime/delivery/`.
+ *
+ * A _suspect_ is a message that may have crashed a worker. A _copy_ is a message that is published
+ * again to replace the original. A _tier_ is a Kafka retry topic.
  *
  * @module
  */
 
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
 
-/** Each misreads one trait in the examination of a delivery, or the decision about it. */
+/** Each mutant replaces `text` with `instead`, and its name describes the resulting bug. */
 export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
   {
-    name: "Redis: sees no suspect in the count of a zset body",
+    name: "Redis: does not detect a suspect from the count in a zset body",
     file: "runtime/isolation/verdict.ts",
     symbol: "mayBeSuspect",
     text: `crashCountSource === "body"`,
@@ -17,7 +21,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/suspects_test.ts",
   },
   {
-    name: "sees no suspect in the broker's count",
+    name: "does not detect a suspect from the broker's delivery count",
     file: "runtime/isolation/verdict.ts",
     symbol: "mayBeSuspect",
     text: `(delivery.counting.floor ?? 0) > 0`,
@@ -25,7 +29,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/suspects_test.ts",
   },
   {
-    name: "sees no suspect in the mark of a crash",
+    name: "does not detect a suspect from its recorded crashes",
     file: "runtime/isolation/verdict.ts",
     symbol: "mayBeSuspect",
     text: `(delivery.crashes ?? 0) > 0`,
@@ -33,7 +37,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/flow/alone_test.ts",
   },
   {
-    name: "RabbitMQ: ignores the broker's count",
+    name: "RabbitMQ: ignores the broker's delivery count when counting crashes",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `crashCountSource === "beside" ?`,
@@ -41,7 +45,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "SQS: takes each receive for a crash",
+    name: "SQS: counts each receive as a crash",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `crashCountSource === "beside" ?`,
@@ -49,7 +53,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "SQS: sees no suspect near the broker's limit",
+    name: "SQS: does not treat a message near the delivery limit as a suspect",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `deliveriesLeft <= 1`,
@@ -57,7 +61,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "extends no lease",
+    name: "never extends a lease",
     file: "runtime/delivery/lease.ts",
     symbol: "LeaseKeeper.start",
     text: `this.#leasedDelivery.subscription.extend === undefined`,
@@ -73,7 +77,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/lease_loss_test.ts",
   },
   {
-    name: "Kafka: an item of a batch passes an earlier one of its partition",
+    name: "Kafka: a batch item overtakes an earlier record of its partition",
     file: "runtime/flow/order.ts",
     symbol: "Order.follows",
     text: `unit !== undefined`,
@@ -81,7 +85,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/order_test.ts",
   },
   {
-    name: "has no version gate",
+    name: "ignores an unsupported schema version reported by the transport",
     file: "runtime/delivery/examine.ts",
     symbol: "examine",
     text: `versionGate(delivery.schemaVersion) === "gated"`,
@@ -97,7 +101,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/dead_letters_test.ts",
   },
   {
-    name: "Redis: applies the rules of Lua to a body of a list",
+    name: "Redis: applies Lua's parsing restrictions to a body from a list",
     file: "runtime/delivery/examine.ts",
     symbol: "examine",
     text: `rules.choices.validatesAll`,
@@ -121,7 +125,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/vectors_worker_routes_unit_test.ts",
   },
   {
-    name: "leaves the broker's count out of the attempt",
+    name: "leaves the broker's delivery count out of the attempt number",
     file: "runtime/delivery/examine.ts",
     symbol: "examine",
     text: `reconcile(envelopeFields.attempts, brokerCounters)`,
@@ -129,7 +133,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "leaves the crashes out of the error never_settled",
+    name: "leaves the crash count out of the never_settled error",
     file: "runtime/delivery/examine.ts",
     symbol: "examine",
     text: `delivery.crashes ?? 0`,
@@ -145,7 +149,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/validation_test.ts",
   },
   {
-    name: "takes a body without attempts for poison on every broker",
+    name: "treats a body without attempts as poison on every broker",
     file: "runtime/delivery/examine.ts",
     symbol: "findPoisonCause",
     text: `rules.choices.needsAttempts`,
@@ -161,7 +165,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/start_test.ts",
   },
   {
-    name: "Pulsar: requeues at a stop what it should leave",
+    name: "Pulsar: requeues messages at shutdown instead of leaving them",
     file: "runtime/delivery/decide.ts",
     symbol: "decideRequeue",
     text: `{ shutdown: kind }: SettlementPolicy, unstarted: true | undefined): Decision {`,
@@ -169,7 +173,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "does not say that a requeued message has not started",
+    name: "does not tell the transport that a requeued message has not started",
     file: "runtime/delivery/decide.ts",
     symbol: "decideRequeue",
     text: `kind === "return"`,
@@ -177,7 +181,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/pause_test.ts",
   },
   {
-    name: "lets every broker delay a retry",
+    name: "assumes that every broker can delay a retry",
     file: "runtime/delivery/decide.ts",
     symbol: "decideFailure",
     text: `policy.retryDelay`,
@@ -201,7 +205,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "SQS: lets the broker delay a deferral near its limit",
+    name: "SQS: lets the broker delay a deferral near its delivery limit",
     file: "runtime/delivery/decide.ts",
     symbol: "decideDeferral",
     text: `subject.isNearLimit ?`,
@@ -209,7 +213,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "lets every broker delay a deferral",
+    name: "assumes that every broker can delay a deferral",
     file: "runtime/delivery/decide.ts",
     symbol: "decideDeferral",
     text: `: policy.retryDelay;`,
@@ -217,7 +221,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/defer_test.ts",
   },
   {
-    name: "SQS: releases a deferred message near its limit",
+    name: "SQS: releases a deferred message near its delivery limit",
     file: "runtime/delivery/decide.ts",
     symbol: "decideDeferral",
     text: `if (subject.isNearLimit)`,
@@ -241,7 +245,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/defer_test.ts",
   },
   {
-    name: "RabbitMQ: warns of a tier that it does not have",
+    name: "RabbitMQ: warns about a retry tier that it does not have",
     file: "runtime/delivery/decide.ts",
     symbol: "delayCutShortByTier",
     text: `delayMethod.kind !== "tiers"`,
@@ -249,7 +253,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "Kafka: warns of a delay that its tier keeps",
+    name: "Kafka: warns about a delay that its retry tier honours",
     file: "runtime/delivery/decide.ts",
     symbol: "delayCutShortByTier",
     text: `delayMethod.waitsMs?.(settlement.attempts)`,
@@ -273,7 +277,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "lets every broker delay the release of an unknown URN",
+    name: "assumes that every broker can delay the release of an unknown URN",
     file: "runtime/delivery/decide.ts",
     symbol: "decideUnknownUrn",
     text: `policy.retryDelay`,
@@ -305,7 +309,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "deletes poison on no broker",
+    name: "never deletes poison, on any broker",
     file: "runtime/delivery/decide.ts",
     symbol: "decidePoison",
     text: `policy.poison.deletable`,
@@ -313,7 +317,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "Pulsar: retries poison of a queue that has opted out",
+    name: "Pulsar: retries poison on a queue that has opted out",
     file: "runtime/delivery/decide.ts",
     symbol: "decidePoison",
     text: `policy.poison.optedOut`,
@@ -321,7 +325,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "Pulsar: drops poison at once with dead-lettering off",
+    name: "Pulsar: drops poison immediately with dead-lettering off",
     file: "runtime/delivery/decide.ts",
     symbol: "decidePoison",
     text: `policy.poison.off`,
@@ -329,7 +333,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "lets every broker delay a retry of poison",
+    name: "assumes that every broker can delay a retry of poison",
     file: "runtime/delivery/decide.ts",
     symbol: "decidePoison",
     text: `policy.retryDelay`,
@@ -337,7 +341,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
-    name: "SQS: drops a gated message with dead-lettering off",
+    name: "SQS: drops a message of an unsupported version with dead-lettering off",
     file: "runtime/delivery/decide.ts",
     symbol: "decideUnsupportedVersion",
     text: `input.policy.gatedOff`,
@@ -345,7 +349,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "Redis: requeues after a failed write what it should leave",
+    name: "Redis: requeues a message after a failed write instead of leaving it",
     file: "runtime/delivery/decide.ts",
     symbol: "decideFailedWrite",
     text: `kind: rule.kind`,
@@ -353,7 +357,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/decision_tables_unit_test.ts",
   },
   {
-    name: "takes every broker for one on which a failed write is repeated",
+    name: "repeats a failed write on every broker",
     file: "runtime/delivery/decide.ts",
     symbol: "decideFailedWrite",
     text: `rule.kind !== "again"`,
@@ -449,7 +453,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "Redis: convicts a message by shared crashes",
+    name: "Redis: blames a message for crashes that it shared with other messages",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `crashCountSource === "body" &&`,
@@ -457,7 +461,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "SQS: takes a retry for a crash",
+    name: "SQS: counts a retry as a crash",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `crashCountSource === "none"`,
@@ -473,7 +477,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/delivery/suspects_test.ts",
   },
   {
-    name: "takes a message that was in crashes for healthy",
+    name: "treats a message that was involved in crashes as healthy",
     file: "runtime/isolation/verdict.ts",
     symbol: "crashVerdict",
     text: `if (crashes === 0)`,

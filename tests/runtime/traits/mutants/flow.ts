@@ -1,15 +1,19 @@
 /**
- * Faults in the broker-specific branches of `runtime/flow/`.
+ * Mutants (deliberate faults) of the broker-specific branches that control prefetch, rate limits
+ * and ordering, in `runtime/flow/`.
+ *
+ * An _ordering unit_ is a partition, group or session whose messages must run in order. To _spend a
+ * delivery_ is to requeue a message on a broker that counts this against its delivery limit.
  *
  * @module
  */
 
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
 
-/** Each misreads one trait in the prefetch, a rate limit or an ordering unit. */
+/** Each mutant replaces `text` with `instead`, and its name describes the resulting bug. */
 export const FLOW_MUTANTS: readonly TraitMutant[] = [
   {
-    name: "runs two messages of an ordering unit at a time",
+    name: "runs two messages of an ordering unit concurrently",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.constructor",
     text: `delivery.orderingUnit`,
@@ -25,7 +29,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "Pulsar: requeues the head of a key for a rate limit",
+    name: "Pulsar: requeues a key's first message because of a rate limit",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.#onRefused",
     text: `active.delivery.orderingUnit !== undefined`,
@@ -33,7 +37,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "RabbitMQ: gathers a batch beyond the broker's timeout",
+    name: "RabbitMQ: waits for a batch to fill beyond the broker's timeout",
     file: "runtime/flow/backlog.ts",
     symbol: "Backlog.#openBatch",
     text: `this.#env.choices.maxWaitMs`,
@@ -41,7 +45,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/hold_test.ts",
   },
   {
-    name: "lets a message pass the head of its ordering unit",
+    name: "lets a message overtake the first message of its ordering unit",
     file: "runtime/flow/backlog.ts",
     symbol: "hasNoLine",
     text: `delivery.orderingUnit === undefined`,
@@ -49,7 +53,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/flow/ordering_test.ts",
   },
   {
-    name: "Service Bus: locks further sessions for the option prefetch",
+    name: "Service Bus: locks extra sessions if the prefetch option is set",
     file: "runtime/flow/prefetch.ts",
     symbol: "Prefetch.constructor",
     text: `transportMax > 0`,
@@ -57,7 +61,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/prefetch_test.ts",
   },
   {
-    name: "SQS: prefetches more than one receive brings",
+    name: "SQS: prefetches more than one receive can return",
     file: "runtime/flow/prefetch.ts",
     symbol: "Prefetch.recordRun",
     text: `Math.floor(targetCount), this.#maxAdaptiveCount`,
@@ -73,7 +77,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "SQS: restarts the count of a message that may have crashed its worker",
+    name: "SQS: resets the delivery count of a message that may have crashed its worker",
     file: "runtime/flow/limit_waits.ts",
     symbol: "LimitWaits.#mayHaveCrashed",
     text: `choices.turnedAway !== "keep"`,
@@ -89,7 +93,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "RabbitMQ: spares deliveries under a rate limit as on SQS",
+    name: "RabbitMQ: conserves deliveries under a rate limit, as if it were SQS",
     file: "runtime/flow/limit_waits.ts",
     symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "delayOnce"`,
@@ -97,7 +101,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/limits_test.ts",
   },
   {
-    name: "Redis: requeues a rate-limited message of a list at once",
+    name: "Redis: requeues a rate-limited message of a list immediately",
     file: "runtime/flow/limit_waits.ts",
     symbol: "LimitWaits.bookBrokerDelay",
     text: `waitStrategy === "requeue"`,

@@ -1,15 +1,18 @@
 /**
- * Faults in the broker-specific branches of `runtime/settle/`.
+ * Mutants (deliberate faults) of the broker-specific branches that settle a delivery, in
+ * `runtime/settle/`.
+ *
+ * A _copy_ is a message that is published again to replace the original.
  *
  * @module
  */
 
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
 
-/** Each misreads one trait in a settlement. */
+/** Each mutant replaces `text` with `instead`, and its name describes the resulting bug. */
 export const SETTLE_MUTANTS: readonly TraitMutant[] = [
   {
-    name: "Redis: does not acknowledge a success after its lease",
+    name: "Redis: does not acknowledge a success after its lease has expired",
     file: "runtime/settle/settler.ts",
     symbol: "Settler.#mayAckLate",
     text: `this.#env.transport.policy.acceptsLateAck === true`,
@@ -17,7 +20,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/late_ack_test.ts",
   },
   {
-    name: "SQS: acknowledges a success after its lease",
+    name: "SQS: acknowledges a success after its lease has expired",
     file: "runtime/settle/settler.ts",
     symbol: "Settler.#mayAckLate",
     text: `this.#env.transport.policy.acceptsLateAck === true`,
@@ -41,7 +44,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "SQS: does not see that a deferred message is near the limit",
+    name: "SQS: does not detect that a deferred message is near the delivery limit",
     file: "runtime/settle/decide_delivery.ts",
     symbol: "decideDelivery",
     text: `requeuesAsCopy && !delivery.isCopy`,
@@ -49,7 +52,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "Service Bus: does not see that a deferred message is a copy",
+    name: "Service Bus: does not detect that a deferred message is a copy",
     file: "runtime/settle/decide_delivery.ts",
     symbol: "decideDelivery",
     text: `requeuesAsCopy && delivery.isCopy`,
@@ -57,7 +60,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "Service Bus: waits in the worker near the limit although it has a companion",
+    name: "Service Bus: waits in the worker near the delivery limit although it has a companion",
     file: "runtime/settle/decide_delivery.ts",
     symbol: "decideDelivery",
     text: `policy.returnCounts ?`,
@@ -65,7 +68,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/delays_test.ts",
   },
   {
-    name: "SQS: requeues a late message whose lease is over",
+    name: "SQS: requeues a late message whose lease has expired",
     file: "runtime/settle/settler.ts",
     symbol: "Settler.requeueLate",
     text: `delivery.leaseUntilMs`,
@@ -73,7 +76,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/stop_test.ts",
   },
   {
-    name: "Service Bus: writes a copy that is too large to a queue of records",
+    name: "Service Bus: sends an oversized copy to a dead-letter queue that is not the native one",
     file: "runtime/settle/too_large.ts",
     symbol: "smallerSettlement",
     text: `&& policy.exhaustedOff !== "native"`,
@@ -81,7 +84,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/dead_letters_test.ts",
   },
   {
-    name: "SQS: writes a copy that is too large to the dead-letter queue of another broker",
+    name: "SQS: uses another broker's dead-letter queue name for an oversized copy",
     file: "runtime/settle/too_large.ts",
     symbol: "smallerSettlement",
     text: `deadLetterQueueOf(queue, policy, options)`,
@@ -89,7 +92,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/dead_letters_test.ts",
   },
   {
-    name: "Service Bus: keeps a message whose record is too large",
+    name: "Service Bus: keeps a message whose dead-letter record is too large",
     file: "runtime/settle/too_large.ts",
     symbol: "smallerSettlement",
     text: `if (policy.exhaustedOff !== "native")`,
@@ -105,7 +108,7 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/too_large_test.ts",
   },
   {
-    name: "a blocked write keeps its place in the window",
+    name: "a blocked write still counts against the worker's window",
     file: "runtime/settle/blocked_writes.ts",
     symbol: "BlockedWrites.settleStarted",
     text: `transport.policy.writeFailed.kind !== "again"`,

@@ -1,5 +1,11 @@
 /**
- * Tests settles that fail, expire or hang.
+ * Tests settles that fail, expire or hang, and the events that report each kind of settlement
+ * (`runtime/settle/`).
+ *
+ * To _settle_ a delivery is to acknowledge, retry, requeue (`return` or `leave`) or dead-letter it.
+ * A retry or a dead letter needs a _write_, which publishes a new message. A `SettleWriteError`
+ * means that the write failed and the worker still has the original. The bodies "[]" and "not json"
+ * are _poison_: they are not valid envelopes.
  *
  * @module
  * @level unit
@@ -24,8 +30,8 @@ import {
 } from "../../fixtures/client.ts";
 import { hangForever, type Script, type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
-/** Runs a test with a handler that throws where the data says so. */
-async function onScript(
+/** Runs `work` with a connected client whose handler throws for `FAILING_BODY`. */
+async function withScript(
   { script = {}, ...rest }: BabelQueueOptions & ScriptedOptions & { readonly script?: Script },
   work: (fixture: ClientFixture<ScriptedTransport>) => Promise<void>,
 ): Promise<void> {
@@ -43,125 +49,137 @@ async function onScript(
   });
 }
 
-const fails = envelope({ data: '{"fails":true}' });
+const FAILING_BODY = envelope({ data: '{"fails":true}' });
 
-// Contract: G42.
-test("a failed settle is reported and not repeated, and the next message is handled", async () => {
-  const failures: readonly (() => Promise<never>)[] = [
-    () => Promise.reject(new Error("channel gone")),
-    () => Promise.reject("channel gone"),
-    () => {
+/** Returns a script that answers the first `count` settles with `fail`. Later settles succeed. */
+function failFirstSettles(count: number, fail: () => Promise<never>): Script {
+  let calls = 0;
+  return {
+    settle() {
+      calls++;
+      return calls <= count ? fail() : undefined;
+    },
+  };
+}
+
+const rejectAsDiskFull = () => Promise.reject(new SettleWriteError("disk full"));
+
+const SETTLE_FAILURES = [
+  { what: "rejects with an Error", fail: () => Promise.reject(new Error("channel gone")) },
+  { what: "rejects with a string", fail: () => Promise.reject("channel gone") },
+  {
+    what: "throws",
+    fail: () => {
       throw new Error("channel gone");
     },
-  ];
-  for (const failure of failures) {
-    let first = true;
-    const settle = (): Promise<never> | undefined => {
-      if (!first) return undefined;
-      first = false;
-      return failure();
-    };
-    await onScript(
-      { script: { settle }, deadLetter: true },
-      async ({ bq, transport, clock, seen }) => {
-        for (let n = 0; n < 2; n++) transport.put("shop");
-        const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-        assert.deepEqual(counts, { ...NO_COUNTS, handled: 2 });
-        assert.deepEqual(transport.settlements, ["ack", "ack"]);
-        assert.deepEqual(
-          seen.of("settleFailed").map(({ error, level }) => [error.message, level]),
-          [
-            ["channel gone", "error"],
-          ],
-        );
-      },
-    );
-  }
-});
+  },
+];
+
+// Contract: G42.
+for (const { what, fail } of SETTLE_FAILURES) {
+  test(`a settle that ${what} is reported and not repeated, and the next message is handled`, async () => {
+    const script = failFirstSettles(1, fail);
+    await withScript({ script, deadLetter: true }, async ({ bq, transport, clock, seen }) => {
+      for (let n = 0; n < 2; n++) transport.put("shop");
+      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(counts, { ...NO_COUNTS, handled: 2 });
+      assert.deepEqual(transport.settlements, ["ack", "ack"]);
+      assert.deepEqual(
+        seen.of("settleFailed").map(({ error, level }) => ({ message: error.message, level })),
+        [{ message: "channel gone", level: "error" }],
+      );
+    });
+  });
+}
 
 // Contract: C142, C143, G43.
-test("a retry that fails on the way is reported, and counted as no retry", async () => {
+test("a retry whose settle fails is reported as settleFailed, and not counted as retried", async () => {
   const settle = (): Promise<never> => Promise.reject(new Error("channel gone"));
-  await onScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
-    transport.put("shop", fails);
+  await withScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
+    transport.put("shop", FAILING_BODY);
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.deepEqual(counts, { ...NO_COUNTS, failed: 1 });
     assert.deepEqual(transport.settlements, ["retry"]);
-    assert.deepEqual([seen.of("retried").length, seen.of("settleFailed").length], [0, 1]);
+    assert.equal(seen.of("retried").length, 0);
+    assert.equal(seen.of("settleFailed").length, 1);
   });
 });
 
-test("a write that fails keeps the message in the broker's way, once", async () => {
-  const writes = (settles: number) => {
-    let n = 0;
-    return {
-      settle: (): Promise<never> | undefined =>
-        ++n <= settles ? Promise.reject(new SettleWriteError("disk full")) : undefined,
-    };
-  };
-  for (const deadLetter of [true, false]) {
-    const options = { deadLetter, maxAttempts: deadLetter ? 1 : 3 };
-    const wanted: Settlement["kind"] = deadLetter ? "deadLetter" : "retry";
-    await onScript({ script: writes(1), ...options }, async ({ bq, transport, clock, seen }) => {
-      transport.put("shop", fails);
+/** The writes that can follow a handler's first failure, with the options that lead to each. */
+const WRITES = [
+  { kind: "deadLetter", options: { deadLetter: true, maxAttempts: 1 }, event: "deadLettered" },
+  { kind: "retry", options: { deadLetter: false, maxAttempts: 3 }, event: "retried" },
+] as const;
+
+for (const { kind, options } of WRITES) {
+  test(`a failed '${kind}' write is reported, and the original is requeued`, async () => {
+    const script = failFirstSettles(1, rejectAsDiskFull);
+    await withScript({ script, ...options }, async ({ bq, transport, clock, seen }) => {
+      transport.put("shop", FAILING_BODY);
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, returned: 1 });
-      assert.deepEqual(transport.settlements, [wanted, "return"]);
+      assert.deepEqual(transport.settlements, [kind, "return"]);
       assert.deepEqual(seen.of("writeFailed").map(({ error }) => error.message), ["disk full"]);
       assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
       assert.equal(seen.of("settleFailed").length, 0);
     });
-    await onScript({ script: writes(2), ...options }, async ({ bq, transport, clock, seen }) => {
-      transport.put("shop", fails);
-      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(transport.settlements, [wanted, "return"]);
-      assert.deepEqual([seen.of("writeFailed").length, seen.of("settleFailed").length], [1, 1]);
-    });
-  }
-});
+  });
 
-test("a decision that cannot be made keeps the message, and is reported", async () => {
-  const broken = (): never => {
-    throw new Error("no name for it");
-  };
-  const onUnknownUrn = "dead_letter" as const;
-  const rows: readonly (readonly [body: string, options: BabelQueueOptions])[] = [
-    [fails, { deadLetter: true, maxAttempts: 1 }],
-    ["[]", { deadLetter: true }],
-    [envelope({ job: '"urn:babel:unknown"' }), { onUnknownUrn }],
-  ];
-  for (const [body, options] of rows) {
-    const policy = { deadLetterQueue: broken };
-    await onScript({ policy, ...options }, async ({ bq, transport, clock, seen }) => {
+  test(`a requeue that fails after a failed '${kind}' write is reported and not repeated`, async () => {
+    const script = failFirstSettles(2, rejectAsDiskFull);
+    await withScript({ script, ...options }, async ({ bq, transport, clock, seen }) => {
+      transport.put("shop", FAILING_BODY);
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(transport.settlements, [kind, "return"]);
+      assert.equal(seen.of("writeFailed").length, 1);
+      assert.equal(seen.of("settleFailed").length, 1);
+    });
+  });
+}
+
+const DEAD_LETTER_CAUSES = [
+  { what: "a failed message", body: FAILING_BODY, options: { deadLetter: true, maxAttempts: 1 } },
+  { what: "a poison message", body: "[]", options: { deadLetter: true } },
+  {
+    what: "a message with an unknown URN",
+    body: envelope({ job: '"urn:babel:unknown"' }),
+    options: { onUnknownUrn: "dead_letter" },
+  },
+] as const;
+
+for (const { what, body, options } of DEAD_LETTER_CAUSES) {
+  test(`if policy.deadLetterQueue() throws, ${what} stays on the broker and the error is reported`, async () => {
+    const policy = {
+      deadLetterQueue(): never {
+        throw new Error("no name for it");
+      },
+    };
+    await withScript({ policy, ...options }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
       transport.put("shop");
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual([counts.deadLettered, counts.dropped, counts.handled], [0, 0, 1]);
+      assert.equal(counts.deadLettered, 0);
+      assert.equal(counts.dropped, 0);
+      assert.equal(counts.handled, 1);
       assert.equal(transport.settled.length, 2);
       const first = transport.settled.find(({ delivery }) => text(delivery.body) === body);
-      // Whichever way it is kept: what must not happen is that it is gone.
-      assert.ok(
-        ["return", "leave", "retry"].includes(first!.settlement.kind),
-        first!.settlement.kind,
-      );
+      const { kind } = first!.settlement;
+      // Any settlement that keeps the message is acceptable.
+      assert.ok(["return", "leave", "retry"].includes(kind), `it was settled with '${kind}'`);
       assert.equal(seen.of("settleFailed").length, 0);
-      const emitted = seen.of("writeFailed");
-      assert.deepEqual(emitted.map(({ error }) => error.message), ["no name for it"]);
+      const failedWrites = seen.of("writeFailed");
+      assert.deepEqual(failedWrites.map(({ error }) => error.message), ["no name for it"]);
       assert.equal(seen.of("dropped").length, 0);
     });
-  }
-});
+  });
+}
 
-test("a broker that would give the message back at once is asked after a pause", async () => {
-  let first = true;
-  const settle = (): Promise<never> | undefined => {
-    if (!first) return undefined;
-    first = false;
-    return Promise.reject(new SettleWriteError("disk full"));
-  };
+test("after a failed write, the requeue waits for the policy's localDelayMs", async () => {
+  const script = failFirstSettles(1, rejectAsDiskFull);
+  // The delay is for a broker that would redeliver the message immediately.
   const policy = { writeFailed: { kind: "leave", localDelayMs: 1_000 } } as const;
-  await onScript({ script: { settle }, policy }, async ({ bq, transport, clock }) => {
-    transport.put("shop", fails);
+  await withScript({ script, policy }, async ({ bq, transport, clock }) => {
+    transport.put("shop", FAILING_BODY);
     const working = bq.run();
     await clock.advance(999);
     assert.deepEqual(transport.settlements, ["retry"]);
@@ -172,103 +190,136 @@ test("a broker that would give the message back at once is asked after a pause",
   });
 });
 
-/** Delay the delivery locally and write again, as RabbitMQ's rule says. */
-const AGAIN = {
+/** As on RabbitMQ, the delivery waits in the worker, which then repeats the failed write. */
+const REPEATS_WRITES = {
   writeFailed: { kind: "again", localDelayMs: 1_000, maxLocalDelayMs: 4_000, forMs: 20_000 },
 } as const;
 
-test("the worker repeats a failed write with backoff, keeps the delivery and does not rerun the handler", async () => {
-  for (const deadLetter of [true, false]) {
-    const options = { policy: AGAIN, deadLetter, maxAttempts: deadLetter ? 1 : 3 };
-    const wanted: Settlement["kind"] = deadLetter ? "deadLetter" : "retry";
-    let failures = 0;
-    const settle = (): Promise<never> | undefined =>
-      ++failures <= 4 ? Promise.reject(new SettleWriteError("queue full")) : undefined;
-    await onScript({ script: { settle }, ...options }, async ({ bq, transport, clock, seen }) => {
-      transport.put("shop", fails);
+for (const { kind, options, event } of WRITES) {
+  test(`the worker repeats a failed '${kind}' write with backoff, and neither requeues nor reruns the message`, async () => {
+    const script = failFirstSettles(4, () => Promise.reject(new SettleWriteError("queue full")));
+    const setup = { script, policy: REPEATS_WRITES, ...options };
+    await withScript(setup, async ({ bq, transport, clock, seen }) => {
+      transport.put("shop", FAILING_BODY);
       const working = bq.run();
-      // Again after 1, 2, 4 and 4 s.
-      for (const [waitMs, settles] of [[999, 1], [1, 2], [2_000, 3], [3_999, 3], [4_000, 4]]) {
-        await clock.advance(waitMs!);
-        assert.equal(transport.settled.length, settles);
+      // The backoff is 1, 2, 4 and 4 s, so the writes happen at 0, 1, 3, 7 and 11 s.
+      const steps = [
+        { advanceMs: 999, writes: 1 },
+        { advanceMs: 1, writes: 2 },
+        { advanceMs: 2_000, writes: 3 },
+        { advanceMs: 3_999, writes: 3 },
+        { advanceMs: 4_000, writes: 4 },
+      ];
+      for (const { advanceMs, writes } of steps) {
+        await clock.advance(advanceMs);
+        const actual = transport.settled.length;
+        assert.equal(actual, writes, `${actual} writes at ${clock.elapsed()} ms, not ${writes}`);
       }
       assert.equal(seen.of("writeFailed").length, 4);
       assert.equal(bq.health().queues[0]?.delayedLocally, 1);
+
+      // The fifth write succeeds.
       await clock.advance(1);
-      assert.deepEqual(transport.settlements, Array.from({ length: 5 }, () => wanted));
-      assert.equal(seen.of("failed").length, 1, "the handler ran once");
-      assert.equal(seen.of(deadLetter ? "deadLettered" : "retried").length, 1);
+      assert.deepEqual(transport.settlements, Array.from({ length: 5 }, () => kind));
+      assert.equal(seen.of("failed").length, 1);
+      assert.equal(seen.of(event).length, 1);
       assert.equal(seen.of("returned").length, 0);
       await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
     });
-  }
-});
+  });
+}
 
-test("a message whose write fails is returned when the worker stops or its time is over", async () => {
-  const settle = (_: unknown, settlement: Settlement): Promise<never> | undefined =>
-    settlement.kind === "return" ? undefined : Promise.reject(new SettleWriteError("queue full"));
-  for (const stops of [true, false]) {
-    const options = { policy: AGAIN, deadLetter: true, maxAttempts: 1 };
-    await onScript({ script: { settle }, ...options }, async ({ bq, transport, clock, seen }) => {
-      transport.put("shop", fails);
-      const working = bq.run();
-      await clock.advance(stops ? 3_500 : 19_000);
-      assert.equal(seen.of("returned").length, 0);
-      if (stops) await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
-      else await clock.advance(8_000);
-      assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
-      assert.equal(transport.settlements.at(-1), "return");
-      assert.equal(seen.of("failed").length, 1);
-      if (!stops) await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
-    });
-  }
-});
+const DEAD_LETTER_WRITES_FAIL = {
+  script: {
+    settle: (_: unknown, { kind }: Settlement) =>
+      kind === "return" ? undefined : Promise.reject(new SettleWriteError("queue full")),
+  },
+  policy: REPEATS_WRITES,
+  deadLetter: true,
+  maxAttempts: 1,
+};
 
-test("while a thousand messages cannot be written no further one is taken, and one that goes makes room", async () => {
-  let refuses = true;
-  const settle = (): Promise<never> | undefined =>
-    refuses ? Promise.reject(new SettleWriteError("queue full")) : undefined;
-  const options = { policy: AGAIN, deadLetter: true, maxAttempts: 1, concurrency: 100 };
-  await onScript({ script: { settle }, ...options }, async ({ bq, transport, clock, seen }) => {
-    for (let n = 0; n < 1_200; n++) transport.put("shop", fails);
+test("stop() requeues a message whose write keeps failing", async () => {
+  await withScript(DEAD_LETTER_WRITES_FAIL, async ({ bq, transport, clock, seen }) => {
+    transport.put("shop", FAILING_BODY);
     const working = bq.run();
-    await clock.advance(3_000);
-    assert.ok(seen.of("failed").length >= 1_000 && seen.of("failed").length <= 1_100);
-    refuses = false;
-    await clock.advance(10_000);
-    assert.equal(seen.of("deadLettered").length, 1_200);
-    assert.equal(seen.of("failed").length, 1_200, "each handler ran once");
+    await clock.advance(3_500);
+    assert.equal(seen.of("returned").length, 0);
+
+    await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
+    assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
+    assert.equal(transport.settlements.at(-1), "return");
+    assert.equal(seen.of("failed").length, 1);
+  });
+});
+
+test("a message is requeued once its write has been failing for writeFailed.forMs", async () => {
+  await withScript(DEAD_LETTER_WRITES_FAIL, async ({ bq, transport, clock, seen }) => {
+    transport.put("shop", FAILING_BODY);
+    const working = bq.run();
+    await clock.advance(19_000);
+    assert.equal(seen.of("returned").length, 0);
+
+    // `forMs` is 20 s. This allows for two more backoffs of 4 s.
+    await clock.advance(8_000);
+    assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
+    assert.equal(transport.settlements.at(-1), "return");
+    assert.equal(seen.of("failed").length, 1);
     await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
   });
 });
 
-test("an expired settle is reported and not counted", async () => {
+test("the worker stops receiving at 1,000 failing writes, and resumes when they succeed", async () => {
+  let areWritesRefused = true;
+  const settle = (): Promise<never> | undefined =>
+    areWritesRefused ? Promise.reject(new SettleWriteError("queue full")) : undefined;
+  const options = { policy: REPEATS_WRITES, deadLetter: true, maxAttempts: 1, concurrency: 100 };
+  await withScript({ script: { settle }, ...options }, async ({ bq, transport, clock, seen }) => {
+    for (let n = 0; n < 1_200; n++) transport.put("shop", FAILING_BODY);
+    const working = bq.run();
+    await clock.advance(3_000);
+    // Up to 100 more messages (`concurrency`) may be running when the limit is reached.
+    const runs = seen.of("failed").length;
+    assert.ok(runs >= 1_000 && runs <= 1_100, `the handler ran ${runs} times`);
+
+    areWritesRefused = false;
+    await clock.advance(10_000);
+    assert.equal(seen.of("deadLettered").length, 1_200);
+    // No message ran twice.
+    assert.equal(seen.of("failed").length, 1_200);
+    await advanceUntilSettled(Promise.all([bq.stop(), working]), clock);
+  });
+});
+
+test("an expired settle is reported, and counts as neither retried nor dead-lettered", async () => {
   const settle = (): Promise<"expired"> => Promise.resolve("expired");
-  await onScript(
+  await withScript(
     { script: { settle }, deadLetter: true },
     async ({ bq, transport, clock, seen }) => {
       transport.put("shop");
-      transport.put("shop", fails);
+      transport.put("shop", FAILING_BODY);
       transport.put("shop", "not json");
       const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       assert.deepEqual(counts, { ...NO_COUNTS, handled: 1, failed: 1 });
       assert.deepEqual(seen.of("expired").map(({ level }) => level), ["warn", "warn", "warn"]);
-      assert.deepEqual([seen.of("retried").length, seen.of("deadLettered").length], [0, 0]);
+      assert.equal(seen.of("retried").length, 0);
+      assert.equal(seen.of("deadLettered").length, 0);
     },
   );
 });
 
-test("a settle without an answer is given up after 30 s, and a late answer changes nothing", async () => {
-  const late: readonly (() => Promise<"settled" | "expired">)[] = [
-    () => Promise.resolve("settled"),
-    () => Promise.resolve("expired"),
-    () => Promise.reject(new Error("too late")),
-    () => Promise.reject(new SettleWriteError("too late")),
-  ];
-  for (const answer of late) {
+const LATE_ANSWERS: readonly { what: string; answer(): Promise<"settled" | "expired"> }[] = [
+  { what: "'settled'", answer: () => Promise.resolve("settled") },
+  { what: "'expired'", answer: () => Promise.resolve("expired") },
+  { what: "Error", answer: () => Promise.reject(new Error("too late")) },
+  { what: "SettleWriteError", answer: () => Promise.reject(new SettleWriteError("too late")) },
+];
+
+for (const { what, answer } of LATE_ANSWERS) {
+  test(`an unanswered settle times out after 30 s, and a late ${what} is ignored`, async () => {
     const answering = latch();
     const settle = (): Promise<"settled" | "expired"> => answering.opened.then(answer);
-    await onScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
+    await withScript({ script: { settle } }, async ({ bq, transport, clock, seen }) => {
       const running = bq.run();
       await clock.advance(0);
       transport.put("shop");
@@ -278,23 +329,27 @@ test("a settle without an answer is given up after 30 s, and a late answer chang
       assert.equal(bq.health().queues[0]?.settling, 0);
       const [failed] = seen.of("settleFailed");
       assert.equal(failed?.error.message, "no response within 30000 ms");
+
       answering.open();
       await clock.advance(0);
       assert.equal(bq.health().queues[0]?.settling, 0);
-      assert.deepEqual([seen.of("settleFailed").length, transport.settled.length], [1, 1]);
-      assert.deepEqual([seen.of("expired").length, seen.of("writeFailed").length], [0, 0]);
+      assert.equal(seen.of("settleFailed").length, 1);
+      assert.equal(transport.settled.length, 1);
+      assert.equal(seen.of("expired").length, 0);
+      assert.equal(seen.of("writeFailed").length, 0);
       await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
     });
-  }
-});
+  });
+}
 
-test("a worker whose settles all hang continues once they are given up", async () => {
+test("a worker whose settles all hang continues once they time out", async () => {
   const script = { settle: () => hangForever<"settled">() };
-  await onScript({ script }, async ({ bq, transport, clock, seen }) => {
+  await withScript({ script }, async ({ bq, transport, clock, seen }) => {
     const running = bq.run();
     await clock.advance(0);
     for (let n = 0; n < 5; n++) transport.put("shop");
     await clock.advance(29_999);
+    // A worker with one slot tolerates one unanswered settle, and stops receiving at the second.
     assert.equal(seen.of("handled").length, 2);
     await clock.advance(1);
     assert.equal(seen.of("handled").length, 4);
@@ -302,92 +357,122 @@ test("a worker whose settles all hang continues once they are given up", async (
   });
 });
 
-test("every end of a message that meets no handler is one call and one event", async () => {
-  const rows: readonly [
-    policy: ScriptedOptions["policy"] & object,
-    body: string,
-    settlement: Settlement["kind"],
-    event: "left" | "deadLettered" | "dropped" | "returned" | "retried",
-    count: Partial<typeof NO_COUNTS>,
-  ][] = [
-    [{ poison: { deletable: true, off: "leave", optedOut: "leave" } }, "[]", "leave", "left", {}],
-    [
-      { poison: { deletable: true, off: "native", optedOut: "native" } },
-      "[]",
-      "deadLetterNatively",
-      "deadLettered",
-      { deadLettered: 1 },
-    ],
-    [
-      { poison: { deletable: true, off: "deadLetter", optedOut: "deadLetter" } },
-      "[]",
-      "deadLetter",
-      "deadLettered",
-      { deadLettered: 1 },
-    ],
-    [
-      { poison: { deletable: true, off: "drop", optedOut: "drop" } },
-      "[]",
-      "ack",
-      "dropped",
-      { dropped: 1 },
-    ],
-    [
-      { poison: { deletable: true, off: "retry", optedOut: "retry" } },
-      "[]",
-      "retry",
-      "retried",
-      { retried: 1 },
-    ],
-    [
-      { exhaustedOff: "native" },
-      envelope({ data: '{"fails":true}', attempts: "2" }),
-      "deadLetterNatively",
-      "deadLettered",
-      { failed: 1, deadLettered: 1 },
-    ],
-    [{ retry: "impossible" }, fails, "return", "returned", { failed: 1, returned: 1 }],
-  ];
-  for (const [policy, body, settlement, event, count] of rows) {
-    await onScript({ policy }, async ({ bq, transport, clock, seen }) => {
+interface PolicyCase {
+  readonly what: string;
+  readonly policy: NonNullable<ScriptedOptions["policy"]>;
+  readonly body: string;
+  readonly settlement: Settlement["kind"];
+  readonly event: "left" | "deadLettered" | "dropped" | "returned" | "retried";
+  readonly counts: Partial<typeof NO_COUNTS>;
+}
+
+/** Dead-lettering is off in these cases, so the transport's policy chooses the settlement. */
+const POLICY_CASES: readonly PolicyCase[] = [
+  {
+    what: "a poison message under the policy 'leave'",
+    policy: { poison: { deletable: true, off: "leave", optedOut: "leave" } },
+    body: "[]",
+    settlement: "leave",
+    event: "left",
+    counts: {},
+  },
+  {
+    what: "a poison message under the policy 'native'",
+    policy: { poison: { deletable: true, off: "native", optedOut: "native" } },
+    body: "[]",
+    settlement: "deadLetterNatively",
+    event: "deadLettered",
+    counts: { deadLettered: 1 },
+  },
+  {
+    what: "a poison message under the policy 'deadLetter'",
+    policy: { poison: { deletable: true, off: "deadLetter", optedOut: "deadLetter" } },
+    body: "[]",
+    settlement: "deadLetter",
+    event: "deadLettered",
+    counts: { deadLettered: 1 },
+  },
+  {
+    what: "a poison message under the policy 'drop'",
+    policy: { poison: { deletable: true, off: "drop", optedOut: "drop" } },
+    body: "[]",
+    settlement: "ack",
+    event: "dropped",
+    counts: { dropped: 1 },
+  },
+  {
+    what: "a poison message under the policy 'retry'",
+    policy: { poison: { deletable: true, off: "retry", optedOut: "retry" } },
+    body: "[]",
+    settlement: "retry",
+    event: "retried",
+    counts: { retried: 1 },
+  },
+  {
+    what: "a failed last attempt under the policy 'native'",
+    policy: { exhaustedOff: "native" },
+    body: envelope({ data: '{"fails":true}', attempts: "2" }),
+    settlement: "deadLetterNatively",
+    event: "deadLettered",
+    counts: { failed: 1, deadLettered: 1 },
+  },
+  {
+    what: "a failure on a broker that cannot retry",
+    policy: { retry: "impossible" },
+    body: FAILING_BODY,
+    settlement: "return",
+    event: "returned",
+    counts: { failed: 1, returned: 1 },
+  },
+];
+
+for (const { what, policy, body, settlement, event, counts } of POLICY_CASES) {
+  test(`${what} immediately causes one '${settlement}' settlement and one '${event}' event`, async () => {
+    await withScript({ policy }, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", body);
-      const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual(counts, { ...NO_COUNTS, ...count }, settlement);
+      const actualCounts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(actualCounts, { ...NO_COUNTS, ...counts });
       assert.deepEqual(transport.settlements, [settlement]);
-      assert.equal(seen.of(event).length, 1, event);
+      assert.equal(seen.of(event).length, 1);
       assert.equal(clock.now(), NOW_MS);
     });
-  }
-});
+  });
+}
 
-test("an event names the place of a dead-lettered message and why it is there", async () => {
+test("a natively dead-lettered poison message is reported with its cause, and with no dead-letter queue", async () => {
   const policy = { poison: { deletable: true, off: "native", optedOut: "native" } } as const;
-  await onScript({ policy }, async ({ bq, transport, clock, seen }) => {
+  await withScript({ policy }, async ({ bq, transport, clock, seen }) => {
     transport.put("shop", "[]");
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     const [event] = seen.of("deadLettered");
-    assert.deepEqual([event?.reason, event?.deadLetterQueue], ["native", ""]);
+    assert.equal(event?.reason, "native");
+    assert.equal(event?.deadLetterQueue, "");
     const [poison] = seen.of("poison");
     assert.deepEqual(transport.settled[0]?.settlement, {
       kind: "deadLetterNatively",
       reason: "poison",
       description: `Undecodable BabelQueue body: ${poison?.cause}`,
     });
-    assert.deepEqual([poison?.queue, poison?.urn, poison?.messageId], ["shop", "", ""]);
-    assert.ok(poison!.cause.length > 0);
+    const { queue, urn, messageId, cause } = poison!;
+    assert.deepEqual({ queue, urn, messageId }, { queue: "shop", urn: "", messageId: "" });
+    assert.ok(cause.length > 0, "the poison event's cause is empty");
   });
-  for (
-    const [options, queue] of [
-      [{ deadLetter: { suffix: "-dead" } }, "shop-dead"],
-      [{ deadLetter: "graveyard" }, "graveyard"],
-      [{ onUnknownUrn: "dead_letter" }, "shop.dlq"],
-    ] as const
-  ) {
-    await onScript(options, async ({ bq, transport, clock, seen }) => {
+});
+
+const DEAD_LETTER_QUEUES = [
+  { what: "a deadLetter suffix", options: { deadLetter: { suffix: "-dead" } }, queue: "shop-dead" },
+  { what: "a deadLetter name", options: { deadLetter: "graveyard" }, queue: "graveyard" },
+  { what: "only onUnknownUrn", options: { onUnknownUrn: "dead_letter" }, queue: "shop.dlq" },
+] as const;
+
+for (const { what, options, queue } of DEAD_LETTER_QUEUES) {
+  test(`with ${what}, a poison message's deadLettered event names its reason and '${queue}'`, async () => {
+    await withScript(options, async ({ bq, transport, clock, seen }) => {
       transport.put("shop", "[]");
       await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
       const [event] = seen.of("deadLettered");
-      assert.deepEqual([event?.reason, event?.deadLetterQueue], ["poison", queue]);
+      assert.equal(event?.reason, "poison");
+      assert.equal(event?.deadLetterQueue, queue);
     });
-  }
-});
+  });
+}

@@ -1,5 +1,9 @@
 /**
- * A message whose retry copy or record is larger than the broker allows ends in a defined place.
+ * Tests where a message goes if the broker refuses a write as too large
+ * (`runtime/settle/too_large.ts`).
+ *
+ * A _copy_ is the message that is published for a retry or a deferral. A _record_ is a dead letter:
+ * the body plus the cause of the failure. Both can be larger than the original body.
  *
  * @module
  * @level unit
@@ -16,8 +20,9 @@ import { type ScriptedOptions, ScriptedTransport } from "../scripted.ts";
 
 interface Setup extends BabelQueueOptions, Pick<ScriptedOptions, "policy"> {
   readonly body?: string;
+  /** The error that the handler throws. */
   readonly thrown?: Error;
-  /** Refuses a write; by default every one but a record that is the unchanged body. */
+  /** True if a write is too large. By default, only a dead letter of the unchanged body fits. */
   refuses?(settlement: Settlement): boolean;
 }
 
@@ -42,11 +47,12 @@ async function consumeOne(
     // The worker has stopped receiving when the write fails.
     const counts = await advanceUntilSettled(bq.consume({ maxMessages: 1 }), clock);
     result = {
-      kinds: transport.settlements,
+      settlements: transport.settlements,
       deadLettered: counts.deadLettered,
-      places: seen.of("deadLettered").map((
-        { reason, deadLetterQueue },
-      ) => [reason, deadLetterQueue]),
+      deadLetterEvents: seen.of("deadLettered").map(({ reason, deadLetterQueue }) => ({
+        reason,
+        deadLetterQueue,
+      })),
       warnings: seen.of("warning").filter(({ code }) => code === "tooLarge").map((w) => w.message),
       failedWrites: seen.of("writeFailed").length,
     };
@@ -54,60 +60,86 @@ async function consumeOne(
   return result;
 }
 
-const UNCHANGED = "Cannot write: limit 10 bytes; the original message goes unchanged to 'shop.dlq'";
-const STAYS =
+const MOVED_WARNING =
+  "Cannot write: limit 10 bytes; the original message goes unchanged to 'shop.dlq'";
+const STAYS_WARNING =
   "Cannot write: limit 10 bytes; the message stays on its queue until the size limit is raised";
 
-const MOVED: readonly [string, Setup, first: string, reason: string][] = [
-  ["a record", { deadLetter: true, maxAttempts: 1 }, "deadLetter", "failed"],
-  ["a poison record", { deadLetter: true, body: "not json" }, "deadLetter", "poison"],
-  ["a retry copy", { deadLetter: true }, "retry", "failed"],
-  ["a retry copy, with dead-lettering off,", { deadLetter: false }, "retry", "failed"],
-  ["a released copy", { deadLetter: true, thrown: new DeferError(0) }, "release", "failed"],
+const OVERSIZED_WRITES = [
+  {
+    what: "a record",
+    setup: { deadLetter: true, maxAttempts: 1 },
+    refusedKind: "deadLetter",
+    reason: "failed",
+  },
+  {
+    what: "a poison record",
+    setup: { deadLetter: true, body: "not json" },
+    refusedKind: "deadLetter",
+    reason: "poison",
+  },
+  {
+    what: "a retry copy",
+    setup: { deadLetter: true },
+    refusedKind: "retry",
+    reason: "failed",
+  },
+  {
+    what: "a retry copy (with dead-lettering off)",
+    setup: { deadLetter: false },
+    refusedKind: "retry",
+    reason: "failed",
+  },
+  {
+    what: "a deferred message's copy",
+    setup: { deadLetter: true, thrown: new DeferError(0) },
+    refusedKind: "release",
+    reason: "failed",
+  },
 ];
 
-for (const [what, setup, first, reason] of MOVED) {
-  test(`${what} that is too large leaves the unchanged bytes in the dead-letter queue`, async () => {
+for (const { what, setup, refusedKind, reason } of OVERSIZED_WRITES) {
+  test(`if ${what} is too large, the unchanged body goes to the dead-letter queue`, async () => {
     assert.deepEqual(await consumeOne(setup), {
-      kinds: [first, "deadLetter"],
+      settlements: [refusedKind, "deadLetter"],
       deadLettered: 1,
-      places: [[reason, "shop.dlq"]],
-      warnings: [UNCHANGED],
+      deadLetterEvents: [{ reason, deadLetterQueue: "shop.dlq" }],
+      warnings: [MOVED_WARNING],
       failedWrites: 0,
     });
   });
 }
 
-test("bytes that the dead-letter queue refuses too stay on their queue", async () => {
+test("if the dead-letter queue also refuses the unchanged body, the message is requeued", async () => {
   assert.deepEqual(await consumeOne({ deadLetter: true, maxAttempts: 1, refuses: () => true }), {
-    kinds: ["deadLetter", "deadLetter", "return"],
+    settlements: ["deadLetter", "deadLetter", "return"],
     deadLettered: 0,
-    places: [],
-    warnings: [UNCHANGED, STAYS],
+    deadLetterEvents: [],
+    warnings: [MOVED_WARNING, STAYS_WARNING],
     failedWrites: 1,
   });
 });
 
-test("a queue that has opted out of dead letters keeps the message", async () => {
+test("with deadLetter.queue set to null, a message whose copy is too large is requeued", async () => {
   assert.deepEqual(await consumeOne({ deadLetter: { queue: null } }), {
-    kinds: ["retry", "return"],
+    settlements: ["retry", "return"],
     deadLettered: 0,
-    places: [],
-    warnings: [STAYS],
+    deadLetterEvents: [],
+    warnings: [STAYS_WARNING],
     failedWrites: 1,
   });
 });
 
-test("a broker's own dead-letter place takes the bytes that no queue takes", async () => {
+test("if the unchanged body is refused too, a broker with its own dead-letter queue takes the message", async () => {
   const policy = { exhaustedOff: "native" } as const;
   assert.deepEqual(
     await consumeOne({ deadLetter: true, maxAttempts: 1, policy, refuses: () => true }),
     {
-      kinds: ["deadLetter", "deadLetter", "deadLetterNatively"],
+      settlements: ["deadLetter", "deadLetter", "deadLetterNatively"],
       deadLettered: 1,
-      places: [["native", ""]],
+      deadLetterEvents: [{ reason: "native", deadLetterQueue: "" }],
       warnings: [
-        UNCHANGED,
+        MOVED_WARNING,
         "Cannot write: limit 10 bytes; the message goes to the broker's own dead-letter queue",
       ],
       failedWrites: 0,

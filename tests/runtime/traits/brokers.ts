@@ -1,5 +1,6 @@
 /**
- * The traits of each broker: the policy of its real transport, and the fields of its subscriptions.
+ * The _traits_ that make a `SimulatedBroker` behave like each real broker: the policy of the real
+ * transport, and the fields of its subscriptions.
  *
  * @module
  */
@@ -32,7 +33,7 @@ export const SQS: Traits = {
   maxDeliveries: 10,
 };
 
-/** The same under load, when the transport allows several long polls at a time. */
+/** A standard queue under load, when the transport allows several concurrent long polls. */
 export const SQS_BUSY: Traits = {
   ...SQS,
   subscription: { ...SQS.subscription, maxConcurrentReceives: 4 },
@@ -69,7 +70,7 @@ export const PULSAR_KEY_SHARED: Traits = {
   pushes: true,
 };
 
-/** Kafka in the order of its partitions, with one retry tier of 5 s. */
+/** Kafka ordered by partition, with one retry tier of 5 s. */
 export const KAFKA: Traits = {
   policy: kafkaPolicy({ tiers: true, tiersMs: [5_000] }),
   subscription: { ordered: true },

@@ -1,5 +1,7 @@
 /**
- * The choices of a worker on each broker.
+ * Tests `choicesOf` (`runtime/delivery/choices.ts`), which translates a transport's _policy_, the
+ * description of its broker, into _choices_, which say how the worker behaves there. The `Choices`
+ * interface explains each value.
  *
  * @module
  * @level unit
@@ -15,8 +17,8 @@ import { KAFKA, PULSAR, RABBITMQ, REDIS, REDIS_ZSET, SERVICE_BUS, SQS } from "./
 
 const MINUTE_MS = 60_000;
 
-/** A broker that delays messages, and takes one back without harm. */
-const USUAL: Choices = {
+/** The choices for a broker that can delay messages, and on which a requeue is harmless. */
+const BASELINE: Choices = {
   pause: "unsubscribe",
   resubscribe: "afterRequeues",
   requeueAwaitsReceives: true,
@@ -38,6 +40,7 @@ const USUAL: Choices = {
   validatesAll: false,
 };
 
+/** What differs on a broker that counts a requeue as a delivery. */
 const EACH_DELIVERY_COUNTS: Partial<Choices> = {
   resubscribe: "atOnce",
   requeueAwaitsReceives: false,
@@ -52,45 +55,73 @@ const EACH_DELIVERY_COUNTS: Partial<Choices> = {
 
 const waitsAtMost = (ms: number) => ({ maxWaitMs: ms, maxDependencyWaitMs: ms });
 
-const ROWS = [
-  ["memory", memoryPolicy(), { maxPrefetch: 0 }],
-  ["Redis with lists", REDIS.policy, { rateLimited: "requeue" }],
-  ["Redis with sorted sets", REDIS_ZSET.policy, {
-    crashCountSource: "body",
-    needsAttempts: true,
-    validatesAll: true,
-  }],
-  ["RabbitMQ", RABBITMQ.policy, { crashCountSource: "beside", ...waitsAtMost(15 * MINUTE_MS) }],
-  ["Artemis", artemisPolicy(), { crashCountSource: "beside" }],
-  ["Pulsar", PULSAR.policy, {
-    resubscribe: "afterClose",
-    turnedAway: "defer",
-    crashCountSource: "beside",
-  }],
-  ["Kafka", KAFKA.policy, {
-    pause: "stopPolling",
-    requeueAwaitsReceives: false,
-    maxPrefetch: 0,
-    excessPrefetch: "run",
-    rateLimited: "requeue",
-    isAlwaysOrdered: true,
-  }],
-  ["SQS", SQS.policy, {
-    ...EACH_DELIVERY_COUNTS,
-    ...waitsAtMost(11 * 60 * MINUTE_MS),
-    rateLimited: "delayOnce",
-    isolationAwaitsPolls: true,
-  }],
-  ["Service Bus", SERVICE_BUS.policy, {
-    ...EACH_DELIVERY_COUNTS,
-    rateLimited: "keep",
-    keepsExhausted: true,
-  }],
-  ["pushed work", { ...memoryPolicy(), maxHoldMs: 0 }, { maxPrefetch: 0, maxDependencyWaitMs: 0 }],
+const BROKERS = [
+  { broker: "memory", policy: memoryPolicy(), differences: { maxPrefetch: 0 } },
+  { broker: "Redis with lists", policy: REDIS.policy, differences: { rateLimited: "requeue" } },
+  {
+    broker: "Redis with sorted sets",
+    policy: REDIS_ZSET.policy,
+    differences: {
+      crashCountSource: "body",
+      needsAttempts: true,
+      validatesAll: true,
+    },
+  },
+  {
+    broker: "RabbitMQ",
+    policy: RABBITMQ.policy,
+    differences: { crashCountSource: "beside", ...waitsAtMost(15 * MINUTE_MS) },
+  },
+  { broker: "Artemis", policy: artemisPolicy(), differences: { crashCountSource: "beside" } },
+  {
+    broker: "Pulsar",
+    policy: PULSAR.policy,
+    differences: {
+      resubscribe: "afterClose",
+      turnedAway: "defer",
+      crashCountSource: "beside",
+    },
+  },
+  {
+    broker: "Kafka",
+    policy: KAFKA.policy,
+    differences: {
+      pause: "stopPolling",
+      requeueAwaitsReceives: false,
+      maxPrefetch: 0,
+      excessPrefetch: "run",
+      rateLimited: "requeue",
+      isAlwaysOrdered: true,
+    },
+  },
+  {
+    broker: "SQS",
+    policy: SQS.policy,
+    differences: {
+      ...EACH_DELIVERY_COUNTS,
+      ...waitsAtMost(11 * 60 * MINUTE_MS),
+      rateLimited: "delayOnce",
+      isolationAwaitsPolls: true,
+    },
+  },
+  {
+    broker: "Service Bus",
+    policy: SERVICE_BUS.policy,
+    differences: {
+      ...EACH_DELIVERY_COUNTS,
+      rateLimited: "keep",
+      keepsExhausted: true,
+    },
+  },
+  {
+    broker: "pushed messages, such as webhooks",
+    policy: { ...memoryPolicy(), maxHoldMs: 0 },
+    differences: { maxPrefetch: 0, maxDependencyWaitMs: 0 },
+  },
 ] as const;
 
-for (const [broker, policy, own] of ROWS) {
-  test(`the choices of a worker: ${broker}`, () => {
-    assert.deepEqual(choicesOf(policy), { ...USUAL, ...own });
+for (const { broker, policy, differences } of BROKERS) {
+  test(`choicesOf() derives the worker's choices from the policy for ${broker}`, () => {
+    assert.deepEqual(choicesOf(policy), { ...BASELINE, ...differences });
   });
 }

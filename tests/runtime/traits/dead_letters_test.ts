@@ -1,5 +1,9 @@
 /**
- * Which bodies are poison on each broker, and where a message goes whose copy is too large.
+ * Tests how dead-lettering differs between brokers (`examine.ts` and `decide.ts` in
+ * `runtime/delivery/`, and `runtime/settle/too_large.ts`).
+ *
+ * A body is _poison_ if it is not a valid envelope. A _copy_ is the message that the worker
+ * publishes for a retry.
  *
  * @module
  * @level unit
@@ -15,12 +19,12 @@ import { RABBITMQ, REDIS, REDIS_ZSET, SERVICE_BUS, SQS } from "./brokers.ts";
 import { withBroker } from "./fixture.ts";
 
 for (
-  const { layout, traits, kind, is } of [
-    { layout: "a sorted set", traits: REDIS_ZSET, kind: "deadLetter", is: "is poison" },
-    { layout: "a list", traits: REDIS, kind: "ack", is: "is handled" },
+  const { layout, traits, kind, outcome } of [
+    { layout: "a sorted set", traits: REDIS_ZSET, kind: "deadLetter", outcome: "is poison" },
+    { layout: "a list", traits: REDIS, kind: "ack", outcome: "is handled" },
   ]
 ) {
-  test(`Redis: on ${layout}, a body with an infinite number outside its data ${is}`, () =>
+  test(`Redis: on ${layout}, a body with an infinite number outside its data ${outcome}`, () =>
     withBroker(traits, {}, async ({ broker, start }) => {
       broker.put([{ body: bytes(envelope({ extra: "1e999" })) }]);
       await start(() => {});
@@ -33,11 +37,12 @@ test("RabbitMQ: a dead letter names the queue to which an exchange routed the me
     broker.put([{ routedTo: "audit" }]);
     await start(() => Promise.reject(new Error("no")));
     const { settlement } = broker.settled[0]!;
-    assert(settlement.kind === "deadLetter");
+    assert(settlement.kind === "deadLetter", `it was settled with '${settlement.kind}'`);
     const record = JSON.parse(new TextDecoder().decode(settlement.record));
     assert.equal(record.dead_letter.original_queue, "audit");
   }));
 
+/** Refuses every retry copy as too large. */
 function refusal({ kind }: Settlement): Error | undefined {
   if (kind !== "retry") return undefined;
   return new SettleWriteError("Cannot write: limit 10 bytes", { tooLarge: true });

@@ -1,5 +1,10 @@
 /**
- * Where a deferred message or a retry waits on each broker, and when the worker warns of a shorter wait.
+ * Tests where a deferred message or a retry waits on each broker, and when the worker warns that it
+ * shortened a delay (`runtime/delivery/decide.ts`, `runtime/settle/decide_delivery.ts`).
+ *
+ * The settlement `release` has the broker delay a message. SQS and Service Bus count every
+ * delivery, so near their delivery _limit_ the transport replaces a message with a _copy_, whose
+ * count starts again. A _timer_ is a delayed message in the companion store.
  *
  * @module
  * @level unit
@@ -18,20 +23,21 @@ interface Deferral {
   readonly traits: Traits;
   readonly message: Given;
   readonly delayMs?: number;
+  /** The first settlement that the broker should receive. */
   readonly settled: Omit<Settled, "n">;
 }
 
-/** It has two of its ten deliveries left after this one. */
+/** A message on delivery 8 of 10. */
 const NEAR_LIMIT = { earlier: 7 };
-const IS_DELAYED = { settlement: { kind: "release", delayMs: 5_000 }, atMs: 0 } as const;
+const DELAYED_BY_BROKER = { settlement: { kind: "release", delayMs: 5_000 }, atMs: 0 } as const;
 
 const DEFERRALS: Readonly<Record<string, Deferral>> = {
   "SQS: the broker delays a deferred message that has many deliveries left": {
     traits: SQS,
     message: { earlier: 6 },
-    settled: IS_DELAYED,
+    settled: DELAYED_BY_BROKER,
   },
-  "SQS: a message that is deferred without a delay is released at once": {
+  "SQS: a message that is deferred without a delay is released immediately": {
     traits: SQS,
     message: {},
     delayMs: 0,
@@ -45,12 +51,12 @@ const DEFERRALS: Readonly<Record<string, Deferral>> = {
   "SQS: a deferred message of a FIFO group is not copied near the limit": {
     traits: SQS_FIFO,
     message: NEAR_LIMIT,
-    settled: IS_DELAYED,
+    settled: DELAYED_BY_BROKER,
   },
   "Service Bus: the broker delays the next copy of a deferred copy": {
     traits: SERVICE_BUS,
     message: { isCopy: true },
-    settled: IS_DELAYED,
+    settled: DELAYED_BY_BROKER,
   },
   "Service Bus: a copy that is deferred without a delay still waits a second": {
     traits: SERVICE_BUS,
@@ -64,7 +70,9 @@ for (const [title, { traits, message, delayMs = 5_000, settled }] of Object.entr
   test(title, () =>
     withBroker(traits, {}, async ({ broker, clock, start, started }) => {
       broker.put([message]);
-      await start(() => started.length === 1 && Promise.reject(new DeferError(delayMs)));
+      await start(() => {
+        if (started.length === 1) return Promise.reject(new DeferError(delayMs));
+      });
       await clock.advance(6_000);
       assert.deepEqual(broker.settled[0], { n: 0, ...settled });
     }));
@@ -75,17 +83,17 @@ test("Service Bus: with a companion, a deferred message near the limit waits in 
     broker.put([NEAR_LIMIT]);
     await start(() => Promise.reject(new DeferError(60_000)));
     await clock.advance(1_000);
+    // The timer replaces the original, which is acknowledged.
     assert.deepEqual(broker.settled.map(({ settlement }) => settlement.kind), ["ack"]);
   }));
 
-for (
-  const { delayMs, codes } of [{ delayMs: 5_000, codes: [] }, {
-    delayMs: 5_001,
-    codes: ["delayCut"],
-  }]
-) {
-  const gives = codes.length > 0 ? "a warning" : "no warning";
-  test(`Kafka: a retry after ${delayMs} ms on a tier of 5000 ms gives ${gives}`, () =>
+const TIER_DELAYS = [
+  { delayMs: 5_000, outcome: "without a warning", codes: [] },
+  { delayMs: 5_001, outcome: "with a warning", codes: ["delayCut"] },
+];
+
+for (const { delayMs, outcome, codes } of TIER_DELAYS) {
+  test(`Kafka: a retry after ${delayMs} ms uses the only retry tier, of 5000 ms, ${outcome}`, () =>
     withBroker(KAFKA, {}, async ({ broker, seen, start, warnings }) => {
       broker.put(1);
       await start(() => Promise.reject(new RetryAfterError(delayMs)));
@@ -94,7 +102,7 @@ for (
     }));
 }
 
-test("RabbitMQ: a retry whose jitter leaves no delay gives no warning", () =>
+test("RabbitMQ: the worker does not warn when jitter reduces a retry delay to 0", () =>
   withBroker(
     RABBITMQ,
     { retry: { baseMs: 20_000, jitter: "full" }, random: () => 0 },

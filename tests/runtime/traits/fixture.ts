@@ -1,5 +1,7 @@
 /**
- * The real worker on a simulated broker and the fake clock.
+ * Provides `withBroker`, which runs a real worker on a `SimulatedBroker` and a fake clock.
+ *
+ * Messages are identified by `n`, which counts from 0 in the order of `broker.put`.
  *
  * @module
  */
@@ -8,18 +10,18 @@ import type { BabelQueueOptions } from "@bq/core";
 import { type ClientFixture, URN, withClient } from "../../fixtures/client.ts";
 import { type Given, SimulatedBroker, type Traits } from "./simulated_broker.ts";
 
-/** A client, and what its tests need. */
+/** A client under test, with its simulated broker. */
 export interface BrokerFixture extends Omit<ClientFixture, "transport"> {
   readonly broker: SimulatedBroker;
-  /** The `n` of each message for which the handler of `start` was called. */
+  /** The `n` of each call of the handler that was passed to `start`, in order. */
   readonly started: number[];
-  /** Starts the worker, with a handler for `URN` if one is given, and lets it do what it can without time. */
+  /** Registers `handler` for `URN` if given, starts the worker, and advances the clock by 0 ms. */
   start(handler?: (n: number) => unknown): Promise<void>;
   /** Returns the codes of the warnings so far. */
   warnings(): string[];
 }
 
-/** With this `concurrency`, one message runs, the others wait behind it, and a receive stays open. */
+/** A `concurrency` that runs messages one at a time, while a free slot keeps a receive pending. */
 export const ONE_KEY = { max: 2, perKey: 1, key: (): string => "one" };
 
 /** Returns a message for each letter, which is its key and its ordering unit. */
@@ -27,7 +29,7 @@ export function keyed(keys: string): Given[] {
   return [...keys].map((key) => ({ key, orderingUnit: key }));
 }
 
-/** Runs a test. Dead-lettering is on unless the options say otherwise. */
+/** Runs `work` with a new client, and then closes it. Dead-lettering is on by default. */
 export async function withBroker(
   traits: Traits,
   options: BabelQueueOptions,
@@ -46,7 +48,12 @@ export async function withBroker(
         broker,
         started,
         async start(handler) {
-          if (handler) bq.handle(URN, ({ n }) => (started.push(Number(n)), handler(Number(n))));
+          if (handler) {
+            bq.handle(URN, ({ n }) => {
+              started.push(Number(n));
+              return handler(Number(n));
+            });
+          }
           running = bq.run();
           await clock.advance(0);
         },

@@ -1,5 +1,8 @@
 /**
- * The attempts of a message whose copy the broker refuses for lack of room.
+ * Tests retries on a full queue (`runtime/settle/full_queue.ts`).
+ *
+ * To retry a message, a worker normally publishes a _copy_ and acknowledges the original. If the
+ * queue is too full for the copy, the worker keeps the message and runs the next attempt itself.
  *
  * @module
  * @level unit
@@ -20,7 +23,8 @@ import type { SimulatedBroker, Traits } from "./simulated_broker.ts";
 const ARTEMIS: Traits = { policy: artemisPolicy(), pushes: true };
 const FAILOVER: Traits = { ...PULSAR, policy: pulsarPolicy({ subscriptionType: "Failover" }) };
 
-function full(traits: Traits, isFull: () => boolean = () => true): Traits {
+/** Returns traits that refuse every copy while `isFull` returns true. */
+function fullQueue(traits: Traits, isFull: () => boolean = () => true): Traits {
   const refusal = ({ kind }: Settlement): Error | undefined =>
     isFull() && (kind === "retry" || kind === "release")
       ? new SettleWriteError("Cannot write", { cause: markFull(new Error("no room")) })
@@ -28,7 +32,7 @@ function full(traits: Traits, isFull: () => boolean = () => true): Traits {
   return { ...traits, refusal };
 }
 
-function every(baseMs: number, maxAttempts: number = 3): BabelQueueOptions {
+function retryEvery(baseMs: number, maxAttempts: number = 3): BabelQueueOptions {
   return { maxAttempts, retry: { baseMs, multiplier: 1, maxMs: 0, jitter: "none" } };
 }
 
@@ -36,36 +40,49 @@ function fail(): never {
   throw new Error("no");
 }
 
-function kindsOf({ settled }: SimulatedBroker): string[] {
+function settledKinds({ settled }: SimulatedBroker): string[] {
   return settled.map(({ settlement }) => settlement.kind);
 }
 
 for (const [name, traits] of Object.entries({ ARTEMIS, RABBITMQ, PULSAR, FAILOVER, REDIS_ZSET })) {
-  test(`${name}: each attempt comes on time, and the hook and the dead letter follow the last`, () =>
-    withBroker(full(traits), every(20_000), async ({ bq, broker, clock, seen, start }) => {
-      const runs: [number | string, number][] = [];
-      const startMs = clock.elapsed();
-      const note = (what: number | string): void => {
-        runs.push([what, clock.elapsed() - startMs]);
-      };
-      bq.handle(URN, (_, { attempt }) => (note(attempt), fail()), {
-        onFinalFailure: () => note("hook"),
-      });
-      broker.put(1);
-      await start();
-      await clock.advance(100_000);
-      assert.deepEqual(runs, [[1, 0], [2, 20_000], [3, 40_000], ["hook", 40_000]]);
-      const retries = seen.of("retried").map(({ attempt, delayMs }) => [attempt, delayMs]);
-      assert.deepEqual(retries, [[1, 20_000], [2, 20_000]]);
-      assert.deepEqual(kindsOf(broker), ["deadLetter"]);
-      const { record } = broker.settled[0]!.settlement as { record: Uint8Array };
-      assert.equal(JSON.parse(new TextDecoder().decode(record)).attempts, 3);
-    }));
+  test(`${name}: on a full queue, each attempt runs on time, and onFinalFailure and a dead letter follow the last`, () =>
+    withBroker(
+      fullQueue(traits),
+      retryEvery(20_000),
+      async ({ bq, broker, clock, seen, start }) => {
+        const calls: { call: number | string; atMs: number }[] = [];
+        const startMs = clock.elapsed();
+        const recordCall = (call: number | string): void => {
+          calls.push({ call, atMs: clock.elapsed() - startMs });
+        };
+        bq.handle(URN, (_, { attempt }) => {
+          recordCall(attempt);
+          fail();
+        }, { onFinalFailure: () => recordCall("hook") });
+        broker.put(1);
+        await start();
+        await clock.advance(100_000);
+        assert.deepEqual(calls, [
+          { call: 1, atMs: 0 },
+          { call: 2, atMs: 20_000 },
+          { call: 3, atMs: 40_000 },
+          { call: "hook", atMs: 40_000 },
+        ]);
+        const retries = seen.of("retried").map(({ attempt, delayMs }) => ({ attempt, delayMs }));
+        assert.deepEqual(retries, [
+          { attempt: 1, delayMs: 20_000 },
+          { attempt: 2, delayMs: 20_000 },
+        ]);
+        assert.deepEqual(settledKinds(broker), ["deadLetter"]);
+        const { record } = broker.settled[0]!.settlement as { record: Uint8Array };
+        assert.equal(JSON.parse(new TextDecoder().decode(record)).attempts, 3);
+      },
+    ));
 }
 
-test("once there is room, the copy takes the count and the rest of a long delay", () => {
+test("once the queue has room, the copy carries the attempt count and the remaining delay", () => {
   let isFull = true;
-  return withBroker(full(PULSAR, () => isFull), every(300_000), async (fixture) => {
+  return withBroker(fullQueue(PULSAR, () => isFull), retryEvery(300_000), async (fixture) => {
     const { broker, clock, start, started } = fixture;
     broker.put(1);
     await start(fail);
@@ -74,85 +91,109 @@ test("once there is room, the copy takes the count and the rest of a long delay"
     await clock.advance(30_000);
     assert.equal(started.length, 2);
     const { kind, attempts, delayMs } = broker.settled[0]!.settlement as Record<string, unknown>;
-    assert.deepEqual([kind, attempts, delayMs], ["retry", 2, 180_000]);
+    // Attempts 1 and 2 fail at 0 s and 300 s, so attempt 3 is due at 600 s.
+    // The worker tries to publish the copy every 30 s, and so succeeds at 420 s.
+    assert.deepEqual({ kind, attempts }, { kind: "retry", attempts: 2 });
+    assert.equal(delayMs, 600_000 - 420_000);
   });
 });
 
-test("a deferral uses no attempt, makes no busy loop, and its copy carries the kept count", () => {
+test("on a full queue, a deferral uses no attempt and does not spin, and its copy keeps the attempt count", () => {
   let isFull = true;
-  return withBroker(full(ARTEMIS, () => isFull), every(1_000), async (fixture) => {
+  return withBroker(fullQueue(ARTEMIS, () => isFull), retryEvery(1_000), async (fixture) => {
     const { bq, broker, clock, start } = fixture;
     const attempts: number[] = [];
     bq.handle(URN, (_, { attempt }) => {
-      if (attempts.push(attempt) === 1) fail();
+      attempts.push(attempt);
+      if (attempts.length === 1) fail();
       throw new DeferError(0);
     });
     broker.put(1);
     await start();
     await clock.advance(3_500);
+    // Attempt 1 fails at 0 s. Attempt 2 defers at 1, 2 and 3 s, as a deferral waits at least 1 s.
     assert.deepEqual(attempts, [1, 2, 2, 2]);
+
     isFull = false;
     await clock.advance(1_000);
     assert.equal((broker.settled[0]!.settlement as { attempts?: number }).attempts, 1);
   });
 });
 
-test("a message keeps its attempts when the excess prefetch around it is requeued", () =>
-  withBroker(full(REDIS_ZSET), every(100), async ({ bq, broker, clock, start }) => {
+test("a retry waiting in the worker keeps its attempt count when excess prefetch is requeued", () =>
+  withBroker(fullQueue(REDIS_ZSET), retryEvery(100), async ({ bq, broker, clock, start }) => {
     const attempts: number[] = [];
-    // Quick messages open the prefetch. Then a slow one has the only slot when the retry is due.
+    const failing = 20;
+    const slow = 21;
+    const prefetched = 22;
+    // Quick messages start the prefetch. The slow one then has the only slot when the retry is due.
     bq.handle(URN, async ({ n }, { attempt }) => {
-      if (n === 21) await clock.sleep(5_000);
-      if (n !== 20) return;
+      if (n === slow) await clock.sleep(5_000);
+      if (n !== failing) return;
       attempts.push(attempt);
       fail();
     });
     broker.put(30);
     await start();
     await clock.advance(10_000);
-    assert.deepEqual({ attempts, requeuedOthers: broker.requeued.includes(22) }, {
-      attempts: [1, 2, 3],
-      requeuedOthers: true,
-    });
+    assert.deepEqual(attempts, [1, 2, 3]);
+    assert.ok(broker.requeued.includes(prefetched), `requeued: [${broker.requeued}]`);
   }));
 
-test("the later messages of a unit wait for the one that is kept", () =>
-  withBroker(full(PULSAR), { ...every(1_000), concurrency: 5 }, async (fixture) => {
+test("a retry waiting in the worker blocks later messages with its key, but not other keys", () =>
+  withBroker(fullQueue(PULSAR), { ...retryEvery(1_000), concurrency: 5 }, async (fixture) => {
     const { broker, clock, start, started } = fixture;
+    const failing = 0;
+    const sameKey = 1;
+    const otherKey = 2;
     broker.put(keyed("aab"));
-    await start((n) => n === 0 && fail());
+    await start((n) => {
+      if (n === failing) fail();
+    });
     await clock.advance(5_000);
-    assert.deepEqual(started, [0, 2, 0, 0, 1]);
+    assert.deepEqual(started, [failing, otherKey, failing, failing, sameKey]);
   }));
 
 for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
-  test(`${name}: beyond the bound the worker warns, and attempts come late and never early`, () =>
-    withBroker(full(traits), { ...every(10_000, 2), concurrency: 50 }, async (fixture) => {
-      const { broker, clock, seen, start } = fixture;
-      const firstMs = new Map<number, number>();
-      const waits: number[] = [];
-      broker.put(4_000);
-      await start((n) => {
-        if (firstMs.has(n)) return void waits.push(clock.elapsed() - firstMs.get(n)!);
-        firstMs.set(n, clock.elapsed());
-        fail();
-      });
-      await clock.advance(100_000);
-      assert.deepEqual(kindsOf(broker), Array(4_000).fill("ack"));
-      assert.equal(Math.min(...waits), 10_000);
-      // Local delays, refused copies and the prefetch have a bound of 1,000 each.
-      assert.ok(broker.mostUnsettled <= 3_100, String(broker.mostUnsettled));
-      assert.equal(
-        seen.of("warning").filter(({ message }) => /is too full to accept/.test(message)).length,
-        1,
-      );
-    }));
+  test(`${name}: with more retries than it can hold, the worker warns once, and attempts run late but never early`, () =>
+    withBroker(
+      fullQueue(traits),
+      { ...retryEvery(10_000, 2), concurrency: 50 },
+      async (fixture) => {
+        const { broker, clock, seen, start } = fixture;
+        const failedAtMs = new Map<number, number>();
+        const retryDelaysMs: number[] = [];
+        broker.put(4_000);
+        await start((n) => {
+          if (failedAtMs.has(n)) {
+            retryDelaysMs.push(clock.elapsed() - failedAtMs.get(n)!);
+            return;
+          }
+          failedAtMs.set(n, clock.elapsed());
+          fail();
+        });
+        await clock.advance(100_000);
+        assert.deepEqual(settledKinds(broker), Array(4_000).fill("ack"));
+        assert.equal(Math.min(...retryDelaysMs), 10_000);
+        // Local delays, refused copies and the prefetch are limited to 1,000 each. 100 is a margin.
+        assert.ok(broker.mostUnsettled <= 3_100, `${broker.mostUnsettled} were unsettled`);
+        assert.equal(
+          seen.of("warning").filter(({ message }) => /is too full to accept/.test(message)).length,
+          1,
+        );
+      },
+    ));
 }
 
-for (const [hasRoom, kind] of [[true, "retry"], [false, "return"]] as const) {
-  test(`a stop ends the wait with a ${kind}`, () => {
+const CLOSE_CASES = [
+  { outcome: "publishes a waiting retry if the queue has room", hasRoom: true, kind: "retry" },
+  { outcome: "requeues a waiting retry if the queue is full", hasRoom: false, kind: "return" },
+];
+
+for (const { outcome, hasRoom, kind } of CLOSE_CASES) {
+  test(`close() ${outcome}`, () => {
     let isFull = true;
-    return withBroker(full(ARTEMIS, () => isFull), every(20_000), async (fixture) => {
+    return withBroker(fullQueue(ARTEMIS, () => isFull), retryEvery(20_000), async (fixture) => {
       const { bq, broker, clock, start, started } = fixture;
       broker.put(1);
       await start(fail);
@@ -161,35 +202,43 @@ for (const [hasRoom, kind] of [[true, "retry"], [false, "return"]] as const) {
       const closing = bq.close();
       await clock.advance(0);
       await closing;
-      assert.deepEqual([started, kindsOf(broker)], [[0], [kind]]);
+      assert.deepEqual(started, [0]);
+      assert.deepEqual(settledKinds(broker), [kind]);
     });
   });
 }
 
-test("a message is requeued, with a warning, when the broker allows no longer wait", () =>
-  withBroker(full(RABBITMQ), every(3_600_000), async ({ broker, clock, start, warnings }) => {
-    broker.put(1);
-    await start(fail);
-    await clock.advance(RABBITMQ.policy.maxHoldMs! - 1);
-    assert.deepEqual(broker.requeued, []);
-    await clock.advance(1);
-    assert.deepEqual([broker.requeued, warnings()], [[0], ["delayCut"]]);
-  }));
+test("a retry waiting in the worker is requeued with a warning at the broker's maxHoldMs", () =>
+  withBroker(
+    fullQueue(RABBITMQ),
+    retryEvery(3_600_000),
+    async ({ broker, clock, start, warnings }) => {
+      broker.put(1);
+      await start(fail);
+      await clock.advance(RABBITMQ.policy.maxHoldMs! - 1);
+      assert.deepEqual(broker.requeued, []);
+      await clock.advance(1);
+      assert.deepEqual(broker.requeued, [0]);
+      assert.deepEqual(warnings(), ["delayCut"]);
+    },
+  ));
 
-test("a message that is lost during its wait does not run again", () =>
-  withBroker(full(ARTEMIS), every(1_000), async ({ broker, clock, start, started }) => {
+test("a retry waiting in the worker does not run if its delivery is lost", () =>
+  withBroker(fullQueue(ARTEMIS), retryEvery(1_000), async ({ broker, clock, start, started }) => {
     broker.put(1);
     await start(fail);
     broker.lose(0);
     await clock.advance(5_000);
-    assert.deepEqual([started, kindsOf(broker)], [[0], []]);
+    assert.deepEqual(started, [0]);
+    assert.deepEqual(settledKinds(broker), []);
   }));
 
-test("a copy that the transport leaves out as a precaution is no failed write", () => {
-  const cause = markFull(new Error("nearly full"), true);
+test("a copy that the transport declines as a precaution is not reported as writeFailed", () => {
+  const isPrecaution = true;
+  const cause = markFull(new Error("nearly full"), isPrecaution);
   const refusal = ({ kind }: Settlement) =>
     kind === "retry" ? new SettleWriteError("Cannot write", { cause }) : undefined;
-  return withBroker({ ...RABBITMQ, refusal }, every(20_000), async (fixture) => {
+  return withBroker({ ...RABBITMQ, refusal }, retryEvery(20_000), async (fixture) => {
     const { broker, clock, seen, start, started } = fixture;
     broker.put(1);
     await start(fail);
@@ -202,13 +251,13 @@ test("a copy that the transport leaves out as a precaution is no failed write", 
   });
 });
 
-test("a message that a limit has deferred, and whose copy finds no room, runs in its turn", () => {
+test("a rate-limited message still runs if the queue is too full for its delayed copy", () => {
   const key = (): string => "shop";
   const options = {
     concurrency: { max: 4, perKey: 2, key },
     rateLimit: { max: 1, perMs: 40_000, key },
   };
-  return withBroker(full(REDIS_ZSET), options, async ({ broker, clock, start, started }) => {
+  return withBroker(fullQueue(REDIS_ZSET), options, async ({ broker, clock, start, started }) => {
     broker.put(3);
     await start(() => {});
     await clock.advance(200_000);

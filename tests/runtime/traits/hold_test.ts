@@ -1,5 +1,9 @@
 /**
- * No message stays unsettled in the worker until the broker's own timeout.
+ * Tests that no message stays unsettled until RabbitMQ's `consumer_timeout` takes it back
+ * (`runtime/worker/`, `runtime/flow/backlog.ts`).
+ *
+ * The policy's `maxHoldMs` (15 minutes) limits how long a message may wait in the worker.
+ * `broker.receiving` is the number of subscriptions that have not been cancelled.
  *
  * @module
  * @level unit
@@ -16,7 +20,7 @@ import { withBroker } from "./fixture.ts";
 const HOUR = 3_600_000;
 const MAX_HOLD_MS = RABBITMQ.policy.maxHoldMs!;
 
-test("RabbitMQ: the worker cancels its consumer as soon as a rate limit outlasts the timeout", () =>
+test("RabbitMQ: the worker cancels its consumer as soon as a rate limit outlasts maxHoldMs", () =>
   withBroker(RABBITMQ, { rateLimit: { max: 1, perMs: HOUR } }, async (fixture) => {
     const { broker, clock, start, started } = fixture;
     broker.put(2);
@@ -35,7 +39,7 @@ for (
     { behaviour: "keeps a subscription that polls", traits: RABBITMQ_POLLED, receiving: 1 },
   ]
 ) {
-  test(`RabbitMQ: a worker that is busy beyond the timeout ${behaviour}`, () =>
+  test(`RabbitMQ: a worker that is busy beyond maxHoldMs ${behaviour}`, () =>
     withBroker(traits, { handlerTimeoutMs: 2 * HOUR }, async ({ broker, clock, start }) => {
       broker.put(2);
       await start(() => clock.sleep(HOUR));
@@ -46,7 +50,7 @@ for (
     }));
 }
 
-test("RabbitMQ: a prefetched message is requeued at the timeout", () =>
+test("RabbitMQ: a prefetched message is requeued after waiting for maxHoldMs", () =>
   withBroker(RABBITMQ_POLLED, { prefetch: 2, handlerTimeoutMs: 2 * HOUR }, async (fixture) => {
     const { broker, clock, start } = fixture;
     broker.put(2);
@@ -57,7 +61,7 @@ test("RabbitMQ: a prefetched message is requeued at the timeout", () =>
     assert.deepEqual(broker.requeued, [1]);
   }));
 
-test("RabbitMQ: a batch stops gathering before the timeout", () =>
+test("RabbitMQ: a batch with a longer maxWaitMs runs at 90% of maxHoldMs", () =>
   withBroker(RABBITMQ, {}, async ({ bq, broker, clock, start }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: HOUR });
     broker.put(1);
@@ -68,7 +72,7 @@ test("RabbitMQ: a batch stops gathering before the timeout", () =>
     ]);
   }));
 
-test("RabbitMQ: the message that uses up a shared limit of a day runs", () => {
+test("RabbitMQ: the message that uses up a shared daily rate limit still runs", () => {
   let left = 1;
   const store = {
     take(_: string, { count }: { count: number }) {
@@ -86,25 +90,33 @@ test("RabbitMQ: the message that uses up a shared limit of a day runs", () => {
   });
 });
 
-for (
-  const { version, timeoutMs, endMs } of [
-    { version: "4.3.6", endMs: HOUR / 2 - 25_000 },
-    { version: "4.10.0", endMs: HOUR / 2 - 25_000 },
-    { version: undefined, endMs: HOUR / 2 - 25_000 },
-    { version: "4.3.6", timeoutMs: HOUR, endMs: HOUR - 25_000 },
-    { version: "4.3.6", timeoutMs: HOUR / 3, endMs: HOUR / 3 },
-    { version: "4.2.5", endMs: HOUR / 2 },
-    { version: "3.13.7", endMs: HOUR / 2 },
-  ]
-) {
+const DEFAULT_TIMEOUT_MS = HOUR / 2;
+const SETTLE_MARGIN_MS = 25_000;
+
+// From version 4.3 on, the broker's timeout (30 minutes by default) is exact. So a handler timeout
+// of at least that length is shortened, to leave time for the retry. An unknown version may be new.
+const HUNG_HANDLERS = [
+  { version: "4.3.6", failsAtMs: DEFAULT_TIMEOUT_MS - SETTLE_MARGIN_MS },
+  { version: "4.10.0", failsAtMs: DEFAULT_TIMEOUT_MS - SETTLE_MARGIN_MS },
+  { version: undefined, failsAtMs: DEFAULT_TIMEOUT_MS - SETTLE_MARGIN_MS },
+  { version: "4.3.6", timeoutMs: HOUR, failsAtMs: HOUR - SETTLE_MARGIN_MS },
+  { version: "4.3.6", timeoutMs: HOUR / 3, failsAtMs: HOUR / 3 },
+  { version: "4.2.5", failsAtMs: DEFAULT_TIMEOUT_MS },
+  { version: "3.13.7", failsAtMs: DEFAULT_TIMEOUT_MS },
+];
+
+for (const { version, timeoutMs, failsAtMs } of HUNG_HANDLERS) {
   const subscription = { handlerTimeoutOf: (ms: number) => handlerTimeoutOn(version, ms) };
-  test(`RabbitMQ ${version ?? "of unknown version"}: a hung handler fails after ${endMs} ms`, () =>
+  test(`RabbitMQ ${version ?? "of unknown version"}: a hung handler fails after ${failsAtMs} ms`, () =>
     withBroker({ ...RABBITMQ, subscription }, {}, async ({ bq, broker, clock, start }) => {
       bq.handle(URN, () => new Promise(() => {}), timeoutMs ? { timeoutMs } : {});
       broker.put(1);
       await start();
-      await clock.advance(endMs);
-      const settled = broker.settled.map(({ settlement, atMs }) => [settlement.kind, atMs]);
-      assert.deepEqual(settled, [["retry", endMs]]);
+      await clock.advance(failsAtMs);
+      const settled = broker.settled.map(({ settlement, atMs }) => ({
+        kind: settlement.kind,
+        atMs,
+      }));
+      assert.deepEqual(settled, [{ kind: "retry", atMs: failsAtMs }]);
     }));
 }

@@ -1,6 +1,7 @@
 /**
- * One fault or more for each branch of `runtime/` that reads the traits of a transport: its policy, its
- * capabilities, and the optional fields of its subscriptions and deliveries.
+ * Lists the _mutants_, or deliberate faults, for the branches in `runtime/` that read a transport's
+ * _traits_: its policy, its capabilities, and the optional fields of its subscriptions and
+ * deliveries. Each such branch has at least one mutant.
  *
  * @module
  */
@@ -13,7 +14,7 @@ import { FLOW_MUTANTS } from "./mutants/flow.ts";
 import { SETTLE_MUTANTS } from "./mutants/settle.ts";
 import { WORKER_MUTANTS } from "./mutants/worker.ts";
 
-/** Faults that the unit tests have to find. `deno task mutants` runs the test file that each of them names. */
+/** `deno task mutants` applies each mutant, and expects the test file in its `killedBy` to fail. */
 export const TRAIT_MUTANTS: readonly TraitMutant[] = [
   ...CHOICE_MUTANTS,
   ...FLIPPED_CHOICES,

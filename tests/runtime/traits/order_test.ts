@@ -1,5 +1,9 @@
 /**
- * The order of a key or a partition holds, or the worker says that it does not.
+ * Tests that the worker keeps the order of a key or partition, or reports that it cannot
+ * (`runtime/flow/order.ts`, `runtime/worker/delivery_manager.ts`, `runtime/api/flow_options.ts`).
+ *
+ * `ONE_KEY` gives all messages the same key, with `perKey: 1`. `keyed("aa")` is two messages with
+ * the key "a". Messages are numbered from 0.
  *
  * @module
  * @level unit
@@ -13,14 +17,14 @@ import { test } from "../../fixtures/harness.ts";
 import { KAFKA, SQS } from "./brokers.ts";
 import { keyed, ONE_KEY, withBroker } from "./fixture.ts";
 
-test("SQS: on a standard queue, the worker warns that a retry leaves the order of its key", () =>
+test("SQS: on a standard queue, the worker warns that a retry breaks its key's order", () =>
   withBroker(SQS, { concurrency: ONE_KEY }, async ({ broker, start, warnings }) => {
     broker.put(1);
     await start(() => Promise.reject(new Error("no")));
     assert.deepEqual(warnings(), ["promiseLimited"]);
   }));
 
-test("a broker that keeps the order of keys refuses a fair queue", () => {
+test("the constructor rejects concurrency.fair on a broker that orders messages by key", () => {
   const capabilities = { ...memory().capabilities, order: "key" as const };
   const concurrency = { max: 2, fair: true, key: () => "one" };
   assert.throws(
@@ -30,11 +34,11 @@ test("a broker that keeps the order of keys refuses a fair queue", () => {
   );
 });
 
-test("Kafka: a late item of a batch does not pass an earlier record that waits for a dependency", () =>
+test("Kafka: a late batch item does not overtake an earlier record that waits for a dependency", () =>
   withBroker(KAFKA, {}, async ({ bq, broker, clock, start }) => {
     const calls: unknown[][] = [];
     bq.use(async (ctx, next) => {
-      // The call waits a second for an item that is still in a plugin.
+      // A batch waits 1 s for an item that is still in a plugin, so record 1 misses the first call.
       if (calls.length === 0 && (ctx.data as { n: number }).n === 1) await clock.sleep(1_010);
       await next();
     });

@@ -1,5 +1,11 @@
 /**
- * A pause or a recall requeues what waits, and each broker's traits say when, and what becomes of the subscription.
+ * Tests when a pause or a recall requeues the waiting messages on each broker, and what happens to
+ * the subscription (`runtime/worker/`).
+ *
+ * With a _recall_, the transport asks the worker to requeue its waiting messages, for example
+ * before a rebalance. `broker.subscriptions` lists every subscription ever created, and
+ * `broker.receiving` counts those that still receive. Messages are numbered from 0, and
+ * `keyed("aa")` is two messages with the key "a".
  *
  * @module
  * @level unit
@@ -20,8 +26,8 @@ import {
 } from "./brokers.ts";
 import { type BrokerFixture, keyed, ONE_KEY, withBroker } from "./fixture.ts";
 
-/** Starts handlers that take a second, pauses at once, and resumes after 10 ms. */
-async function pauseBriefly({ bq, clock, start }: BrokerFixture): Promise<void> {
+/** Starts handlers that take a second, pauses immediately, and resumes after 10 ms. */
+async function startPauseAndResume({ bq, clock, start }: BrokerFixture): Promise<void> {
   await start(() => clock.sleep(1_000));
   bq.pause();
   await clock.advance(10);
@@ -29,11 +35,11 @@ async function pauseBriefly({ bq, clock, start }: BrokerFixture): Promise<void> 
   await clock.advance(10);
 }
 
-test("Kafka: a paused worker stays in its group", () =>
+test("Kafka: a paused worker stays in its consumer group", () =>
   withBroker(KAFKA, {}, async (fixture) => {
-    await pauseBriefly(fixture);
+    await startPauseAndResume(fixture);
     const { subscriptions, receiving } = fixture.broker;
-    assert.deepEqual({ made: subscriptions.length, receiving }, { made: 1, receiving: 1 });
+    assert.deepEqual({ created: subscriptions.length, receiving }, { created: 1, receiving: 1 });
   }));
 
 test("RabbitMQ: a paused worker cancels its consumer", () =>
@@ -49,7 +55,7 @@ test("Pulsar: a single handler keeps the order through a pause, although only a 
   withBroker(PULSAR, { prefetch: 3 }, async (fixture) => {
     const { broker, clock, started } = fixture;
     broker.put(5);
-    await pauseBriefly(fixture);
+    await startPauseAndResume(fixture);
     assert.deepEqual(broker.requeued, [1, 2]);
     await clock.advance(5_000);
     assert.deepEqual(started, [0, 1, 2, 3, 4]);
@@ -58,20 +64,20 @@ test("Pulsar: a single handler keeps the order through a pause, although only a 
 for (
   const [name, traits] of Object.entries({
     "RabbitMQ": RABBITMQ,
-    "a broker like Pulsar whose requeues lose their place": {
+    "a broker like Pulsar whose requeues lose their position": {
       policy: { ...PULSAR.policy, returnsInPlace: false },
     },
   })
 ) {
-  test(`${name}: a resume subscribes again while the single handler still runs`, () =>
+  test(`${name}: resume() subscribes again while the single handler still runs`, () =>
     withBroker(traits, { prefetch: 3 }, async (fixture) => {
       fixture.broker.put(5);
-      await pauseBriefly(fixture);
+      await startPauseAndResume(fixture);
       assert.equal(fixture.broker.subscriptions.length, 2);
     }));
 }
 
-test("Pulsar: a resume subscribes again only when no key is unsettled on the old consumer", () => {
+test("Pulsar: resume() subscribes again only when the old consumer has no unsettled key", () => {
   const options = { concurrency: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
   const policy = { ...PULSAR_KEY_SHARED.policy, retryDelay: { kind: "local" } } as const;
   return withBroker({ ...PULSAR_KEY_SHARED, policy }, options, async (fixture) => {
@@ -83,25 +89,29 @@ test("Pulsar: a resume subscribes again only when no key is unsettled on the old
     bq.resume();
     await clock.advance(10);
     assert.equal(broker.subscriptions.length, 1);
+
+    // The failed message is settled after its local retry delay of 1 s.
     await clock.advance(1_000);
     assert.equal(broker.subscriptions.length, 2);
   });
 });
 
-test("Pulsar: beside a long job, a pause keeps the consumer, so that a resume goes on at once", () =>
+test("Pulsar: pause() keeps the consumer while a keyed handler runs, so resume() continues immediately", () =>
   withBroker(PULSAR_KEY_SHARED, { concurrency: 2 }, async (fixture) => {
     const { bq, broker, clock, started } = fixture;
     broker.put(keyed("a"));
-    await pauseBriefly(fixture);
+    await startPauseAndResume(fixture);
     broker.put(keyed("b"));
     await clock.advance(0);
     assert.deepEqual(started, [0, 1]);
+
+    // A pause that outlasts the handlers does cancel the consumer.
     bq.pause();
     await clock.advance(1_000);
     assert.equal(broker.receiving, 0);
   }));
 
-test("Pulsar: a stop during such a pause warns of no message that the pause has kept", () =>
+test("Pulsar: stop() during a pause requeues a waiting message without a 'left' warning", () =>
   withBroker(PULSAR_KEY_SHARED, { concurrency: 2 }, async ({ bq, broker, clock, seen, start }) => {
     broker.put(keyed("aa"));
     await start(() => clock.sleep(1_000));
@@ -113,39 +123,46 @@ test("Pulsar: a stop during such a pause warns of no message that the pause has 
     });
   }));
 
-test("Pulsar: beside a long job, prefetch that has turned slow is run, and no slot stays empty", () =>
+test("Pulsar: during a long job, neither slow handlers nor a recall leave a slot idle", () =>
   withBroker(PULSAR_KEY_SHARED, { concurrency: 10 }, async ({ broker, clock, start, started }) => {
     broker.put(Array.from({ length: 800 }, (_, n) => ({ key: `${n}`, orderingUnit: `${n}` })));
-    await start((n) => clock.sleep(n === 0 ? 60_000 : n > 100 && n < 110 ? 2_000 : 2));
+    await start((n) => {
+      if (n === 0) return clock.sleep(60_000);
+      // Nine slow messages fill the other nine slots, while prefetched messages wait.
+      const isSlow = n > 100 && n < 110;
+      return clock.sleep(isSlow ? 2_000 : 2);
+    });
     await clock.advance(1_000);
     broker.subscriptions[0]!.recall!();
     await clock.advance(9_000);
     assert.equal(started.length, 800);
+    // Let the long job finish.
     await clock.advance(60_000);
   }));
 
-test("Redis: a resume receives only when the requeued messages are back in their place", () =>
+test("Redis: resume() receives only once the requeued messages are back, so the order holds", () =>
   withBroker({ ...REDIS, settleMs: 100 }, { concurrency: 2, prefetch: 4 }, async (fixture) => {
     const { broker, clock, started } = fixture;
     broker.put(6);
-    await pauseBriefly(fixture);
+    await startPauseAndResume(fixture);
     assert.deepEqual(broker.requeued, [2, 3]);
     await clock.advance(4_000);
     assert.deepEqual(started, [0, 1, 2, 3, 4, 5]);
   }));
 
-test("Service Bus: a resume does not wait for requeues, which keep no order anyway", () =>
+test("Service Bus: resume() does not wait for requeues, which keep no order anyway", () =>
   withBroker(
     { ...SERVICE_BUS, settleMs: 100 },
     { concurrency: 2, prefetch: 4 },
     async (fixture) => {
       fixture.broker.put(6);
-      await pauseBriefly(fixture);
+      await startPauseAndResume(fixture);
+      // The second receive gets messages 4 and 5 while 2 and 3 are still being requeued.
       assert.deepEqual(fixture.broker.answers, [[0, 1, 2, 3], [4, 5]]);
     },
   ));
 
-test("Redis: a pause requeues what waits together with the messages of an open receive", () =>
+test("Redis: pause() waits for a pending receive, and requeues its messages with the waiting ones", () =>
   withBroker({ ...REDIS, receiveMs: 50 }, { prefetch: 3 }, async ({ bq, broker, clock, start }) => {
     broker.put(2);
     await start(() => clock.sleep(1_000));
@@ -154,6 +171,7 @@ test("Redis: a pause requeues what waits together with the messages of an open r
     await clock.advance(10);
     bq.pause();
     await clock.advance(100);
+    // Message 2 is put at 50 ms, and its receive takes another 50 ms.
     const settlement = { kind: "return", unstarted: true };
     assert.deepEqual(broker.settled, [
       { n: 1, settlement, atMs: 100 },
@@ -162,7 +180,7 @@ test("Redis: a pause requeues what waits together with the messages of an open r
   }));
 
 for (const [name, traits] of Object.entries({ Kafka: KAFKA_BY_KEY, SQS })) {
-  test(`${name}: a pause requeues what waits without waiting for an open receive`, () =>
+  test(`${name}: pause() requeues a waiting message immediately, although a receive is pending`, () =>
     withBroker(traits, { concurrency: ONE_KEY }, async ({ bq, broker, clock, start }) => {
       broker.put(2);
       await start(() => clock.sleep(1_000));
@@ -172,7 +190,7 @@ for (const [name, traits] of Object.entries({ Kafka: KAFKA_BY_KEY, SQS })) {
     }));
 }
 
-test("Kafka: a recall before a rebalance requeues what waits as a pause does, and stays in the group", () =>
+test("Kafka: a recall requeues the waiting records, and the worker stays in its consumer group", () =>
   withBroker(KAFKA_BY_KEY, { concurrency: 2 }, async ({ broker, clock, seen, start }) => {
     broker.put(keyed("aaa"));
     await start(() => clock.sleep(1_000));
@@ -191,10 +209,10 @@ test("Pulsar: a recall replaces the consumer", () =>
     broker.subscriptions[0]!.recall!();
     await clock.advance(0);
     const { subscriptions, receiving } = broker;
-    assert.deepEqual({ made: subscriptions.length, receiving }, { made: 2, receiving: 1 });
+    assert.deepEqual({ created: subscriptions.length, receiving }, { created: 2, receiving: 1 });
   }));
 
-test("Redis: a requeue through two subscriptions begins with the newer, as each goes to the head", () =>
+test("Redis: with messages from two subscriptions, pause() requeues the newer subscription's first", () =>
   withBroker({ ...REDIS, receiveMs: 100 }, { concurrency: ONE_KEY }, async (fixture) => {
     const { bq, broker, clock, start } = fixture;
     broker.put(2);
@@ -202,14 +220,18 @@ test("Redis: a requeue through two subscriptions begins with the newer, as each 
     await clock.advance(100);
     broker.put(1);
     await clock.advance(10);
-    // This pause ends before the open receive answers, so it requeues nothing.
+
+    // This pause is over before the pending receive returns, so it requeues nothing.
     bq.pause();
     await clock.advance(10);
     bq.resume();
     await clock.advance(100);
+
+    // Messages 3 and 4 arrive through the second subscription.
     broker.put(2);
     await clock.advance(500);
     bq.pause();
     await clock.advance(0);
+    // Redis puts each batch at the head of the queue, so this restores the original order.
     assert.deepEqual(broker.requeued, [3, 4, 1, 2]);
   }));

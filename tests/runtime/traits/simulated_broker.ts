@@ -1,5 +1,6 @@
 /**
- * A broker with one queue that behaves as its traits say, and records what the worker does to it.
+ * An in-memory broker with one queue, which records the worker's calls. Its _traits_ select which
+ * real broker it imitates (see `brokers.ts`).
  *
  * @module
  */
@@ -24,7 +25,7 @@ import {
 import { bytes } from "../../fixtures/bytes.ts";
 import { envelope } from "../../fixtures/client.ts";
 
-/** The description of a broker. */
+/** How a simulated broker behaves. */
 export interface Traits {
   readonly policy: SettlementPolicy;
   readonly capabilities?: Capabilities;
@@ -33,17 +34,17 @@ export interface Traits {
   readonly subscription?: Partial<Subscription>;
   /** True for a broker that pushes, so that its subscriptions have `resize`. */
   readonly pushes?: boolean;
-  /** The number of deliveries after which the broker itself would move a message. It then counts each delivery. */
+  /** The delivery limit. If set, deliveries report their count and `deliveriesLeft`. */
   readonly maxDeliveries?: number;
-  /** The time until the messages of a receive arrive, in milliseconds. */
+  /** How long received messages take to reach the worker. */
   readonly receiveMs?: number;
-  /** The time until a settle takes effect and is answered, in milliseconds. */
+  /** How long a settle takes to be applied and answered. */
   readonly settleMs?: number;
-  /** Returns the error with which a settle fails. */
+  /** Returns the error with which a settle fails, or undefined to accept it. */
   refusal?(settlement: Settlement): Error | undefined;
 }
 
-/** A message for the queue: the fields of its deliveries, and the number of deliveries that it has had. */
+/** A message for `put`: fields for its deliveries, and its number of `earlier` deliveries. */
 export type Given = Partial<Delivery> & { readonly earlier?: number };
 
 interface Message {
@@ -61,7 +62,7 @@ export interface Settled {
   readonly atMs: number;
 }
 
-/** Only `return` and `leave` bring a message again, so a test sees one retry or release and no loop of them. */
+/** Redelivers only after `return` and `leave`. A retry or release is only recorded. */
 export class SimulatedBroker implements Transport {
   readonly name: string;
   readonly policy: SettlementPolicy;
@@ -71,11 +72,11 @@ export class SimulatedBroker implements Transport {
   readonly subscriptions: SubscribeOptions[] = [];
   /** The `max` of each receive. */
   readonly asked: number[] = [];
-  /** The messages of each receive that brought some. */
+  /** The message numbers that each non-empty receive returned. */
   readonly answers: number[][] = [];
   /** The argument of each `resize`. */
   readonly sizes: number[] = [];
-  /** The messages that were announced to run alone. */
+  /** The messages for which the worker called `runsAlone`, as it does to isolate a suspect. */
   readonly alone: number[] = [];
   readonly settled: Settled[] = [];
   /** The largest number of unsettled deliveries so far. */
@@ -83,7 +84,7 @@ export class SimulatedBroker implements Transport {
   readonly #traits: Traits;
   readonly #ready: Message[] = [];
   readonly #unsettled: Map<Delivery, Message> = new Map();
-  #count = 0;
+  #nextNumber = 0;
   /** Aborted and replaced when a message becomes ready. */
   #arrival: AbortController = new AbortController();
   #clock!: Clock;
@@ -96,7 +97,7 @@ export class SimulatedBroker implements Transport {
     this.forCompanion = traits.forCompanion ?? {};
   }
 
-  /** The number of deliveries that the worker has. */
+  /** The number of deliveries that the worker has not settled yet. */
   get unsettled(): number {
     return this.#unsettled.size;
   }
@@ -111,11 +112,11 @@ export class SimulatedBroker implements Transport {
     return this.settled.filter(({ settlement }) => isRequeue(settlement)).map(({ n }) => n);
   }
 
-  /** Adds messages to the queue, or a number of plain ones. */
+  /** Adds the given messages to the queue, or that many default messages. */
   put(messages: number | readonly Given[]): void {
     const all = typeof messages === "number" ? Array<Given>(messages).fill({}) : messages;
     for (const { earlier = 0, ...fields } of all) {
-      this.#enqueue({ n: this.#count++, fields, deliveries: earlier });
+      this.#enqueue({ n: this.#nextNumber++, fields, deliveries: earlier });
     }
   }
 
@@ -138,15 +139,20 @@ export class SimulatedBroker implements Transport {
   subscribe(queue: string, options: SubscribeOptions): Promise<Subscription> {
     this.subscriptions.push(options);
     const { subscription = {}, pushes } = this.#traits;
-    // The broker takes these back when the subscription closes.
-    const left: Message[] = [];
+    // The messages that were settled with `leave`.
+    const requeueOnClose: Message[] = [];
     const methods: Subscription = {
       maxConcurrentReceives: 1,
       ...(pushes && { resize: (size) => void this.sizes.push(size) }),
-      runsAlone: (one) => Promise.resolve(void this.alone.push(this.#unsettled.get(one)!.n)),
+      runsAlone: (delivery) =>
+        Promise.resolve(void this.alone.push(this.#unsettled.get(delivery)!.n)),
       receive: (max, waitMs) => this.#receive(queue, max, waitMs, options.receiving),
-      settle: (batch) => settleEach(batch, (one, how) => this.#settle(one, how, left)),
-      close: () => Promise.resolve(left.forEach((message) => this.#enqueue(message))),
+      settle: (batch) =>
+        settleEach(
+          batch,
+          (delivery, settlement) => this.#settle(delivery, settlement, requeueOnClose),
+        ),
+      close: () => Promise.resolve(requeueOnClose.forEach((message) => this.#enqueue(message))),
     };
     return Promise.resolve(
       Object.defineProperties(methods, Object.getOwnPropertyDescriptors(subscription)),
@@ -166,10 +172,10 @@ export class SimulatedBroker implements Transport {
   }
 
   #enqueue(message: Message): void {
-    const behind = this.policy.returnsInPlace
+    const laterIndex = this.policy.returnsInPlace
       ? this.#ready.findIndex(({ n }) => n > message.n)
       : -1;
-    this.#ready.splice(behind < 0 ? this.#ready.length : behind, 0, message);
+    this.#ready.splice(laterIndex < 0 ? this.#ready.length : laterIndex, 0, message);
     const arrival = this.#arrival;
     this.#arrival = new AbortController();
     arrival.abort();
@@ -183,15 +189,16 @@ export class SimulatedBroker implements Transport {
   ): Promise<readonly Delivery[]> {
     this.asked.push(max);
     const clock = this.#clock;
-    const withdrawn = this.policy.pollsOutlast ? new AbortController().signal : receiving;
+    // With `pollsOutlast`, as on SQS, the worker cannot cancel a pending receive.
+    const cancelled = this.policy.pollsOutlast ? new AbortController().signal : receiving;
     const untilMs = clock.elapsed() + waitMs;
-    while (this.#ready.length === 0 && clock.elapsed() < untilMs && !withdrawn.aborted) {
+    while (this.#ready.length === 0 && clock.elapsed() < untilMs && !cancelled.aborted) {
       await clock.sleep(
         untilMs - clock.elapsed(),
-        AbortSignal.any([withdrawn, this.#arrival.signal]),
+        AbortSignal.any([cancelled, this.#arrival.signal]),
       );
     }
-    const messages = this.#ready.splice(0, withdrawn.aborted ? 0 : max);
+    const messages = this.#ready.splice(0, cancelled.aborted ? 0 : max);
     if (messages.length === 0) return [];
     this.answers.push(messages.map(({ n }) => n));
     const deliveries = messages.map((message) => this.#deliver(queue, message));
@@ -216,7 +223,11 @@ export class SimulatedBroker implements Transport {
     return delivery;
   }
 
-  async #settle(delivery: Delivery, settlement: Settlement, left: Message[]): Promise<"settled"> {
+  async #settle(
+    delivery: Delivery,
+    settlement: Settlement,
+    requeueOnClose: Message[],
+  ): Promise<"settled"> {
     const refusal = this.#traits.refusal?.(settlement);
     if (refusal !== undefined) throw refusal;
     const message = this.#unsettled.get(delivery)!;
@@ -224,7 +235,7 @@ export class SimulatedBroker implements Transport {
     this.settled.push({ n: message.n, settlement, atMs: this.#clock.elapsed() });
     if (this.#traits.settleMs) await this.#clock.sleep(this.#traits.settleMs);
     if (settlement.kind === "return") this.#enqueue(message);
-    if (settlement.kind === "leave") left.push(message);
+    if (settlement.kind === "leave") requeueOnClose.push(message);
     return "settled";
   }
 }

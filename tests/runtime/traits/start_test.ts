@@ -1,5 +1,7 @@
 /**
- * What a worker accepts, refuses and warns of when it starts on each broker.
+ * Tests what a client accepts, rejects and warns of at startup on each broker. The checks are
+ * mainly in `runtime/worker/` (`start_warnings.ts`, `subscribe_options.ts`, `receivers.ts`) and
+ * `runtime/connection/transport_argument.ts`.
  *
  * @module
  * @level unit
@@ -15,14 +17,14 @@ import { test } from "../../fixtures/harness.ts";
 import { KAFKA_WITHOUT_TIERS, RABBITMQ, REDIS, SQS, SQS_FIFO } from "./brokers.ts";
 import { withBroker } from "./fixture.ts";
 
-test("Kafka: without retry tiers, the worker warns and names the option", () =>
+test("Kafka: without retry tiers, the worker warns and names the option retryTiersMs", () =>
   withBroker(KAFKA_WITHOUT_TIERS, {}, async ({ seen, start, warnings }) => {
     await start(() => {});
     assert.deepEqual(warnings(), ["retryImpossible"]);
     assert.match(seen.of("warning")[0]!.message, /'kafka' cannot retry .* 'retryTiersMs'/);
   }));
 
-test("RabbitMQ: the worker warns of a batch that would wait beyond the broker's timeout", () =>
+test("RabbitMQ: the worker warns if a batch's maxWaitMs reaches the broker's maxHoldMs", () =>
   withBroker(RABBITMQ, {}, async ({ bq, start, warnings }) => {
     bq.handleBatch(URN, () => {}, { maxWaitMs: RABBITMQ.policy.maxHoldMs! });
     await start();
@@ -35,19 +37,20 @@ test("SQS: the worker warns on a queue whose name ends in -dlq", () =>
     assert.deepEqual(warnings(), ["deadLetterWorker"]);
   }));
 
-test("SQS: the subscription learns the name of its dead-letter queue", () =>
+test("SQS: subscribe() is given the name of a FIFO queue's dead-letter queue", () =>
   withBroker(SQS_FIFO, { queue: "shop.fifo" }, async ({ broker, start }) => {
     await start(() => {});
     assert.equal(broker.subscriptions[0]?.deadLetterQueue, "shop-dlq.fifo");
   }));
 
-test("SQS: perKey needs no function, because a message carries its key", () =>
+test("SQS: perKey without a key function uses the message's own key", () =>
   withBroker(
     SQS,
     { concurrency: { max: 3, perKey: 1 } },
     async ({ broker, clock, start, started }) => {
       broker.put([{ key: "a" }, { key: "a" }, { key: "b" }]);
       await start(() => clock.sleep(100));
+      // Message 1 waits for message 0, which has the same key.
       assert.deepEqual(started, [0, 2]);
     },
   ));
@@ -65,7 +68,7 @@ test("Redis: with companion true, the broker's own store keeps a delayed message
   );
 });
 
-test("a subscription that allows no receive is a fatal error", () =>
+test("run() rejects if a subscription's maxConcurrentReceives is 0", () =>
   withBroker(
     { ...REDIS, subscription: { maxConcurrentReceives: 0 } },
     {},
@@ -79,7 +82,7 @@ test("a subscription that allows no receive is a fatal error", () =>
   ));
 
 for (const field of ["policy", "capabilities"]) {
-  test(`a transport without its ${field} is refused`, () => {
+  test(`the constructor rejects a transport without its ${field}`, () => {
     const transport = withOverrides(memory(), { [field]: undefined });
     assert.throws(() => new BabelQueue(transport), { code: "invalid_option" });
   });

@@ -1,5 +1,7 @@
 /**
- * A stop runs the waiting messages only where a requeue would harm them.
+ * Tests what `stop()` does with messages that have not started (`runtime/worker/`, and `atStop` in
+ * `runtime/delivery/choices.ts`). It requeues them, unless the broker would count that as a
+ * delivery. Messages are numbered from 0.
  *
  * @module
  * @level unit
@@ -15,12 +17,12 @@ import { keyed, withBroker } from "./fixture.ts";
 for (
   const { title, traits, expected } of [
     {
-      title: "Redis: a stop requeues the prefetched messages",
+      title: "Redis: stop() requeues the prefetched messages",
       traits: REDIS,
       expected: { started: [0], requeued: [1, 2] },
     },
     {
-      title: "SQS: a stop runs the prefetched messages, because a requeue would use a delivery",
+      title: "SQS: stop() runs the prefetched messages, because a requeue would use a delivery",
       traits: SQS,
       expected: { started: [0, 1, 2], requeued: [] },
     },
@@ -38,7 +40,7 @@ for (
   );
 }
 
-test("Pulsar: a stop requeues a waiting message, also one that another key has passed", () =>
+test("Pulsar: stop() requeues a waiting message, even if another key has overtaken it", () =>
   withBroker(
     PULSAR_KEY_SHARED,
     { concurrency: 2 },
@@ -50,9 +52,10 @@ test("Pulsar: a stop requeues a waiting message, also one that another key has p
     },
   ));
 
-test("SQS: a message that arrives after the stop is requeued only while its lease lasts", () =>
+test("SQS: a message that arrives after stop() is requeued only while its lease lasts", () =>
   withBroker({ ...SQS, receiveMs: 60_000 }, { concurrency: 2 }, async (fixture) => {
     const { bq, broker, clock, seen, start } = fixture;
+    // Both messages arrive at 60 s, when only the second still has its lease.
     broker.put([{ leaseUntilMs: NOW_MS + 30_000 }, { leaseUntilMs: NOW_MS + 90_000 }]);
     await start(() => {});
     await advanceUntilSettled(bq.stop(), clock);

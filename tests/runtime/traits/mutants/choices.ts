@@ -1,5 +1,6 @@
 /**
- * Faults in the function that turns a policy into the choices of a worker.
+ * Mutants (deliberate faults) of `choicesOf` in `runtime/delivery/choices.ts`, which translates a
+ * transport's policy into the worker's behaviour. Each replaces `text` with `instead`.
  *
  * @module
  */
@@ -7,24 +8,24 @@
 import type { Choices } from "../../../../runtime/delivery/choices.ts";
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
 
-const MISREADINGS: readonly (readonly [text: string, instead: string])[] = [
-  [`policy.returnsInPlace === true`, `true`],
-  [`policy.returnCounts === true`, `false`],
-  [`policy.staysWhenPaused === true`, `false`],
-  [`policy.shutdown === "leave"`, `false`],
-  [`policy.retryDelay.kind === "native"`, `true`],
-  [`policy.retryDelay.kind === "tiers"`, `false`],
-  [`policy.maxHoldMs ||`, `policy.maxHoldMs ??`],
-  [`policy.maxHoldMs ??`, `policy.maxHoldMs ||`],
-  [`policy.pollsOutlast === true`, `false`],
-  [`policy.brokerCount`, `"none"`],
-  [`policy.exhaustedOff === "native"`, `false`],
-  [`policy.missingAttempts === "poison"`, `false`],
-  [`policy.poisonBeyondData === true`, `false`],
+const MISREADINGS = [
+  { text: `policy.returnsInPlace === true`, instead: `true` },
+  { text: `policy.returnCounts === true`, instead: `false` },
+  { text: `policy.staysWhenPaused === true`, instead: `false` },
+  { text: `policy.shutdown === "leave"`, instead: `false` },
+  { text: `policy.retryDelay.kind === "native"`, instead: `true` },
+  { text: `policy.retryDelay.kind === "tiers"`, instead: `false` },
+  { text: `policy.maxHoldMs ||`, instead: `policy.maxHoldMs ??` },
+  { text: `policy.maxHoldMs ??`, instead: `policy.maxHoldMs ||` },
+  { text: `policy.pollsOutlast === true`, instead: `false` },
+  { text: `policy.brokerCount`, instead: `"none"` },
+  { text: `policy.exhaustedOff === "native"`, instead: `false` },
+  { text: `policy.missingAttempts === "poison"`, instead: `false` },
+  { text: `policy.poisonBeyondData === true`, instead: `false` },
 ];
 
-/** Each misreads one trait. */
-export const CHOICE_MUTANTS: readonly TraitMutant[] = MISREADINGS.map(([text, instead]) => ({
+/** Each mutant misreads one field of the policy. */
+export const CHOICE_MUTANTS: readonly TraitMutant[] = MISREADINGS.map(({ text, instead }) => ({
   name: `reads '${instead}' for '${text}'`,
   file: "runtime/delivery/choices.ts",
   symbol: "choicesOf",
@@ -33,88 +34,126 @@ export const CHOICE_MUTANTS: readonly TraitMutant[] = MISREADINGS.map(([text, in
   killedBy: "tests/runtime/traits/choices_test.ts",
 }));
 
-const FLIPS: readonly (readonly [name: string, wrong: Partial<Choices>, test: string])[] = [
-  ["Pulsar: a single handler subscribes again before its old consumer has closed", {
-    resubscribe: "afterRequeues",
-  }, "traits/pause"],
-  ["RabbitMQ: a single handler delays the next subscription as on Pulsar", {
-    resubscribe: "afterClose",
-  }, "traits/pause"],
-  [
-    "Redis: receives again before the requeued messages are back",
-    { resubscribe: "atOnce" },
-    "traits/pause",
-  ],
-  [
-    "Service Bus: waits for requeues that keep no order",
-    { resubscribe: "afterRequeues" },
-    "traits/pause",
-  ],
-  [
-    "SQS: takes its long polls for ones that can be withdrawn",
-    { isolationAwaitsPolls: false },
-    "traits/suspects",
-  ],
-  [
-    "RabbitMQ: waits for open receives as on SQS",
-    { isolationAwaitsPolls: true },
-    "traits/suspects",
-  ],
-  [
-    "Redis: requeues before an open receive has answered",
-    { requeueAwaitsReceives: false },
-    "traits/pause",
-  ],
-  ["SQS: a stop spends a delivery of each waiting message", { atStop: "requeue" }, "traits/stop"],
-  ["Redis: starts handlers after a stop", { atStop: "run" }, "traits/stop"],
-  [
-    "SQS: prefetches with receives that are mostly empty",
-    { refillFraction: 0.25 },
-    "traits/receives",
-  ],
-  [
-    "Redis: prefetches only when all of its prefetch is used up",
-    { refillFraction: 1 },
-    "traits/receives",
-  ],
-  ["Redis: keeps excess prefetch", { excessPrefetch: "run" }, "traits/prefetch"],
-  ["Redis: never prefetches", { maxPrefetch: 0 }, "traits/prefetch"],
-  ["RabbitMQ: waits for a dependency beyond the broker's timeout", {
-    maxDependencyWaitMs: Infinity,
-  }, "flow/dependency"],
-  [
-    "Pulsar: leaves a message to the broker after its third 429",
-    { turnedAway: "requeue" },
-    "traits/limits",
-  ],
-  [
-    "Redis: delays a message after its third 429 as on Pulsar",
-    { turnedAway: "defer" },
-    "traits/limits",
-  ],
-  ["Redis: keeps a message through any number of 429", { turnedAway: "keep" }, "traits/limits"],
-  ["SQS: warns that a retry leaves its FIFO group", { retryKeepsOrder: false }, "flow/retry_order"],
-  [
-    "Kafka: does not warn that a retry leaves its partition",
-    { retryKeepsOrder: true },
-    "flow/retry_order",
-  ],
-  [
-    "Redis: runs a suspect with other messages in the worker",
-    { isolation: "requeueSuspects" },
-    "traits/suspects",
-  ],
-  ["SQS: requeues healthy messages for a suspect", { isolation: "requeueAll" }, "traits/suspects"],
+interface Flip {
+  readonly name: string;
+  /** One choice, with a value that is wrong for the broker in `name`. */
+  readonly wrong: Partial<Choices>;
+  /** The test file that must fail, relative to `tests/runtime/` and without `_test.ts`. */
+  readonly test: string;
+}
+
+const FLIPS: readonly Flip[] = [
+  {
+    name: "Pulsar: a single handler subscribes again before its old consumer has closed",
+    wrong: { resubscribe: "afterRequeues" },
+    test: "traits/pause",
+  },
+  {
+    name: "RabbitMQ: a single handler delays the next subscription as on Pulsar",
+    wrong: { resubscribe: "afterClose" },
+    test: "traits/pause",
+  },
+  {
+    name: "Redis: receives again before the requeued messages are back",
+    wrong: { resubscribe: "atOnce" },
+    test: "traits/pause",
+  },
+  {
+    name: "Service Bus: waits for requeues that keep no order",
+    wrong: { resubscribe: "afterRequeues" },
+    test: "traits/pause",
+  },
+  {
+    name: "SQS: assumes that long polls can be cancelled",
+    wrong: { isolationAwaitsPolls: false },
+    test: "traits/suspects",
+  },
+  {
+    name: "RabbitMQ: waits for pending receives as on SQS",
+    wrong: { isolationAwaitsPolls: true },
+    test: "traits/suspects",
+  },
+  {
+    name: "Redis: requeues before a pending receive has returned",
+    wrong: { requeueAwaitsReceives: false },
+    test: "traits/pause",
+  },
+  {
+    name: "SQS: a stop spends a delivery of each waiting message",
+    wrong: { atStop: "requeue" },
+    test: "traits/stop",
+  },
+  { name: "Redis: starts handlers after a stop", wrong: { atStop: "run" }, test: "traits/stop" },
+  {
+    name: "SQS: prefetches with receives that are mostly empty",
+    wrong: { refillFraction: 0.25 },
+    test: "traits/receives",
+  },
+  {
+    name: "Redis: prefetches only when all of its prefetch is used up",
+    wrong: { refillFraction: 1 },
+    test: "traits/receives",
+  },
+  {
+    name: "Redis: keeps excess prefetch",
+    wrong: { excessPrefetch: "run" },
+    test: "traits/prefetch",
+  },
+  { name: "Redis: never prefetches", wrong: { maxPrefetch: 0 }, test: "traits/prefetch" },
+  {
+    name: "RabbitMQ: waits for a dependency beyond the broker's timeout",
+    wrong: { maxDependencyWaitMs: Infinity },
+    test: "flow/dependency",
+  },
+  {
+    name: "Pulsar: leaves a message to the broker after its third 429",
+    wrong: { turnedAway: "requeue" },
+    test: "traits/limits",
+  },
+  {
+    name: "Redis: delays a message after its third 429 as on Pulsar",
+    wrong: { turnedAway: "defer" },
+    test: "traits/limits",
+  },
+  {
+    name: "Redis: keeps a message through any number of 429s",
+    wrong: { turnedAway: "keep" },
+    test: "traits/limits",
+  },
+  {
+    name: "SQS: warns that a retry leaves its FIFO group",
+    wrong: { retryKeepsOrder: false },
+    test: "flow/retry_order",
+  },
+  {
+    name: "Kafka: does not warn that a retry leaves its partition",
+    wrong: { retryKeepsOrder: true },
+    test: "flow/retry_order",
+  },
+  {
+    name: "Redis: runs a suspect with other messages in the worker",
+    wrong: { isolation: "requeueSuspects" },
+    test: "traits/suspects",
+  },
+  {
+    name: "SQS: requeues healthy messages for a suspect",
+    wrong: { isolation: "requeueAll" },
+    test: "traits/suspects",
+  },
 ];
 
-/** Each gives one choice the same value on every broker. They show that the worker follows it, and quote none of its code. */
-export const FLIPPED_CHOICES: readonly TraitMutant[] = FLIPS.map(([name, wrong, test]) => {
+/**
+ * Each mutant gives one choice the same value on every broker. This shows that the worker follows
+ * the choice, without quoting any of the worker's code.
+ */
+export const FLIPPED_CHOICES: readonly TraitMutant[] = FLIPS.map(({ name, wrong, test }) => {
   const [field, value] = Object.entries(wrong)[0]!;
   return {
     name,
     file: "runtime/delivery/choices.ts",
     symbol: "choicesOf",
     text: `${field}:`,
+    // The original expression becomes the value of a field that nothing reads.
     instead: `${field}: ${typeof value === "string" ? `"${value}"` : value}, unused:`,
     killedBy: `tests/runtime/${test}_test.ts`,
   };

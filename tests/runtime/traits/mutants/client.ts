@@ -1,15 +1,16 @@
 /**
- * Faults in the broker-specific branches of the client: options, retry delays, publishing and browsing.
+ * Mutants (deliberate faults) of the client's broker-specific branches: options, retry delays,
+ * publishing and browsing.
  *
  * @module
  */
 
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
 
-/** Each misreads one trait in a call of the client, or the delay of a retry. */
+/** Each mutant replaces `text` with `instead`, and its name describes the resulting bug. */
 export const CLIENT_MUTANTS: readonly TraitMutant[] = [
   {
-    name: "Kafka: adds a delay to that of its tier",
+    name: "Kafka: adds a delay on top of the retry tier's",
     file: "runtime/api/retry.ts",
     symbol: "retryPace",
     text: `delayMethod.kind === "tiers"`,
@@ -33,7 +34,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/contract/policy_delays_unit_test.ts",
   },
   {
-    name: "asks for a delay of a broker that has none",
+    name: "requests a delay from a broker that cannot delay",
     file: "runtime/api/retry.ts",
     symbol: "retryPace",
     text: `pace = delayMethod.kind === "local"`,
@@ -73,7 +74,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/settle/local_delay_test.ts",
   },
   {
-    name: "accepts a limit by the broker's key where there is none",
+    name: "accepts a limit by the broker's key on a broker without keys",
     file: "runtime/api/flow_options.ts",
     symbol: "assertKeySource",
     text: `transport.capabilities.keys`,
@@ -97,7 +98,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/start_test.ts",
   },
   {
-    name: "accepts a delay that the broker cannot keep",
+    name: "accepts a delay that the broker does not support",
     file: "runtime/publish/publisher.ts",
     symbol: "Publisher.#createOutgoing",
     text: `assertCanDelay(queue, delayMs, this.#env.transport)`,
@@ -121,7 +122,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/publish/publish_test.ts",
   },
   {
-    name: "peeks on a transport that cannot",
+    name: "calls peek() on a transport without it",
     file: "runtime/inspect.ts",
     symbol: "peekOnBroker",
     text: `client.transport.peek === undefined`,
@@ -129,7 +130,7 @@ export const CLIENT_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/inspect_test.ts",
   },
   {
-    name: "counts on a transport that cannot",
+    name: "calls size() on a transport without it",
     file: "runtime/inspect.ts",
     symbol: "sizeOnBroker",
     text: `client.transport.size === undefined`,

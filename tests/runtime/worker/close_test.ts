@@ -18,6 +18,7 @@ import {
   advanceUntilSettled,
   captureConsoleWarnings,
   DEFAULT_BODY,
+  envelope,
   NOW_MS,
   URN,
   withClient,
@@ -197,6 +198,14 @@ test("a handler that awaits close() has its message requeued at the deadline, an
     await clock.advance(0);
     transport.put("shop");
     await clock.advance(0);
+
+    // The deadline is the 5 s timeout minus 500 ms for cleanup.
+    await clock.advance(4_499);
+    assert.equal(hasHandlerResumed, false);
+    assert.deepEqual(transport.settlements, []);
+    await clock.advance(1);
+    assert.deepEqual(transport.settlements, ["return"]);
+
     await advanceUntilSettled(running, clock);
     await clock.advance(0);
     assert.equal(hasHandlerResumed, true);
@@ -216,7 +225,7 @@ test("close() resolves immediately while the worker backs off after a failed rec
   });
 });
 
-test("close() during a stop() keeps the deadline of that stop()", async () => {
+test("close() during a stop() resolves together with that stop(), at its deadline", async () => {
   await withClient({ shutdownTimeoutMs: 10_000 }, async ({ bq, clock }) => {
     bq.handle(URN, () => hangForever());
     await bq.publish(URN, {});
@@ -227,23 +236,29 @@ test("close() during a stop() keeps the deadline of that stop()", async () => {
     const closing = bq.close();
 
     // The handler is aborted 9 s after `stop()`: the 10 s timeout minus 1 s for cleanup.
-    await clock.advance(4_000);
+    let hasEitherResolved = false;
+    void Promise.race([stopping, closing]).then(() => hasEitherResolved = true);
+    await clock.advance(3_999);
+    assert.equal(hasEitherResolved, false);
+    await clock.advance(1);
     await Promise.all([stopping, closing, running]);
     assert.equal(clock.now(), NOW_MS + 9_000);
   });
 });
 
-test("close() leaves no timer pending, even with leased messages and a hung publish", async () => {
+test("close() leaves no timer pending, even with leased messages, a hung handler and a hung publish", async () => {
   const transport = new ScriptedTransport({}, { leaseMs: 60_000 });
   await withClient({ transport, shutdownTimeoutMs: 1_000 }, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => n === 0 ? hangForever() : undefined);
     const running = bq.run({ queues: ["shop", "video"] });
     await clock.advance(0);
     for (let n = 0; n < 3; n++) transport.put("shop");
+    transport.put("shop", envelope({ data: '{"n":0}' }));
     transport.script.publish = () => hangForever();
     const publishRejected = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
     await clock.advance(10);
     await advanceUntilSettled(Promise.all([bq.close(), running, publishRejected]), clock);
+    assert.deepEqual(transport.settlements, ["ack", "ack", "ack", "return"]);
     assert.equal(clock.pending, 0);
   });
 });

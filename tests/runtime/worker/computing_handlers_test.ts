@@ -51,6 +51,7 @@ const HANDLER_KINDS: Record<string, (bq: BabelQueue, work: () => void) => unknow
 
 for (const [name, registerHandler] of Object.entries(HANDLER_KINDS)) {
   test(`the worker yields to the event loop after about 100 ms of CPU work in ${name}`, async () => {
+    let longestOfAllMs = 0;
     for (const traits of [REDIS, RABBITMQ, KAFKA, PULSAR, SQS, SERVICE_BUS]) {
       for (const concurrency of [1, 100]) {
         const broker = new SimulatedBroker(traits);
@@ -65,8 +66,12 @@ for (const [name, registerHandler] of Object.entries(HANDLER_KINDS)) {
         });
         // The handler that crosses the 100 ms limit still finishes, so the bound has a margin.
         assert.ok(longestMs <= 150, `${label} blocked the event loop for ${longestMs} ms`);
+        longestOfAllMs = Math.max(longestOfAllMs, longestMs);
       }
     }
+
+    // A wait for the broker may let timers fire sooner, so only one case has to reach the limit.
+    assert.ok(longestOfAllMs >= 100, `the worker always yielded within ${longestOfAllMs} ms`);
   });
 }
 

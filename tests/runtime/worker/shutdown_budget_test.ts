@@ -214,15 +214,13 @@ test("close() gets a new budget an hour after a stop() that finished in time", a
   }, transport);
 });
 
-test("close() gets no new budget after a stop that timed out", async () => {
+test("close() gets no time after a stop that timed out", async () => {
   await withRunningWorker(async ({ bq, clock, running, stop }) => {
     stop.abort();
     await advanceUntilSettled(running, clock);
     await clock.advance(500);
     const closeCalledAtMs = clock.now();
     await advanceUntilSettled(bq.close(), clock);
-    // `advanceUntilSettled` moves the clock in steps of 1 s, so this allows one step.
-    const tookMs = clock.now() - closeCalledAtMs;
-    assert.ok(tookMs <= 1_000, `close() took ${tookMs} ms`);
+    assert.equal(clock.now() - closeCalledAtMs, 0);
   });
 });

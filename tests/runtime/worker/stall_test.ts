@@ -217,7 +217,7 @@ test("monitor() rejects a maxStallMs below the client's stallAfterMs", () =>
     return Promise.resolve();
   }));
 
-test("/live returns 503 once handlers have hung for maxStallMs", () =>
+test("/live returns 503 once handlers have hung for maxStallMs, and only if that option is set", () =>
   withFlow({}, async ({ bq, clock, put, start }) => {
     const fetchMonitor = monitor(bq, { maxStallMs: 300_000 });
     const fetchLive = () => fetchMonitor(new Request("http://host/live"));
@@ -230,4 +230,7 @@ test("/live returns 503 once handlers have hung for maxStallMs", () =>
     const response = await fetchLive();
     assert.equal(response.status, 503);
     assert.match(await response.text(), /no handler on 'shop' has finished in the last \d+ ms/);
+
+    const fetchDefaultMonitor = monitor(bq, { queues: [] });
+    assert.equal((await fetchDefaultMonitor(new Request("http://host/live"))).status, 200);
   }));

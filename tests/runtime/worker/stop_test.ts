@@ -169,6 +169,8 @@ for (const { shutdownTimeoutMs, abortsAfterMs } of HANDLER_DEADLINES) {
       await Promise.all([stopping, running]);
       assert.equal(clock.now() - stopCalledAtMs, abortsAfterMs);
       assert.deepEqual(await queuedBodies(transport, "shop"), [body]);
+      const [requeued] = await Array.fromAsync(transport.peek("shop"));
+      assert.deepEqual({ ...requeued?.headers }, { tenant: "7" });
 
       // The handler succeeds too late, so its message stays on the queue.
       handlerMayReturn.open();
@@ -265,7 +267,11 @@ test("a second stop() waits for the first, and does not extend its deadline", as
     const second = bq.stop();
 
     // The handler is aborted 9 s after the first call: the 10 s timeout minus 1 s for cleanup.
-    await clock.advance(4_000);
+    let hasEitherResolved = false;
+    void Promise.race([first, second]).then(() => hasEitherResolved = true);
+    await clock.advance(3_999);
+    assert.equal(hasEitherResolved, false);
+    await clock.advance(1);
     await Promise.all([first, second, running]);
     assert.equal(clock.now(), NOW_MS + 9_000);
   });
@@ -364,6 +370,15 @@ test("a handler that awaits stop() has its message requeued at the deadline, and
     });
     await inject(bq, "shop", DEFAULT_BODY);
     const running = bq.run();
+    await clock.advance(0);
+
+    // The deadline is the 5 s timeout minus 500 ms for cleanup.
+    await clock.advance(4_499);
+    assert.equal(hasHandlerResumed, false);
+    assert.equal(seen.of("returned").length, 0);
+    await clock.advance(1);
+    assert.equal(seen.of("returned").length, 1);
+
     await advanceUntilSettled(running, clock);
     assert.deepEqual(await queuedBodies(transport, "shop"), [DEFAULT_BODY]);
     await clock.advance(0);

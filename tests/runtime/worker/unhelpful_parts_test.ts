@@ -17,7 +17,7 @@ import {
 } from "@bq/core";
 import type { StandardSchema } from "@bq/core/types";
 import { test } from "../../fixtures/harness.ts";
-import { advanceUntilSettled, envelope, URN, withClient } from "../../fixtures/client.ts";
+import { advanceUntilSettled, envelope, NOW_MS, URN, withClient } from "../../fixtures/client.ts";
 import { hangForever, ScriptedTransport } from "../scripted.ts";
 
 /** Creates a schema from its `validate` function. */
@@ -86,21 +86,26 @@ test("if settle() rejects with an unprintable value, settleFailed carries an Err
   });
 });
 
-test("if the transport's open() throws immediately, publish() rejects and leaves no timer pending", async () => {
-  const transport = new ScriptedTransport({
-    open: () => {
-      throw new Error("no such host");
-    },
+const FAILING_OPENS: Record<string, () => Promise<void>> = {
+  "rejects immediately": () => Promise.reject(new Error("no such host")),
+  "throws synchronously": () => {
+    throw new Error("no such host");
+  },
+};
+
+for (const [fails, open] of Object.entries(FAILING_OPENS)) {
+  test(`if the transport's open() ${fails}, publish() rejects and leaves no timer pending`, async () => {
+    const transport = Object.assign(new ScriptedTransport(), { open });
+    await withClient({ transport }, async ({ bq, clock }) => {
+      await assert.rejects(
+        advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 50 }), clock),
+        /no such host/,
+      );
+      await clock.advance(1_000);
+      assert.equal(clock.pending, 0);
+    });
   });
-  await withClient({ transport }, async ({ bq, clock }) => {
-    await assert.rejects(
-      advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 50 }), clock),
-      /no such host/,
-    );
-    await clock.advance(1_000);
-    assert.equal(clock.pending, 0);
-  });
-});
+}
 
 test("ctx.publish() with an explicitly undefined traceId continues the handler's trace", async () => {
   await withClient({ deadLetter: true }, async ({ bq, clock }) => {
@@ -271,12 +276,14 @@ for (const { what, transport, message } of NOT_TRANSPORTS) {
 }
 
 test("consume() and publish() reject immediately if another client has already opened the transport", async () => {
-  await withClient({}, async ({ bq, transport }) => {
+  await withClient({}, async ({ bq, transport, clock }) => {
     await bq.connect();
-    const secondClient = new BabelQueue(transport, { queue: "other", onEvent: () => {} });
+    const secondClient = new BabelQueue(transport, { queue: "other", clock, onEvent: () => {} });
     secondClient.handle(URN, () => {});
-    await assert.rejects(secondClient.consume({ waitMs: 0 }), /already open/);
-    await assert.rejects(secondClient.publish(URN, {}), /already open/);
+    const consuming = secondClient.consume({ waitMs: 0 });
+    await assert.rejects(advanceUntilSettled(consuming, clock), /already open/);
+    await assert.rejects(advanceUntilSettled(secondClient.publish(URN, {}), clock), /already open/);
+    assert.equal(clock.now(), NOW_MS);
     await secondClient.close();
   });
 });

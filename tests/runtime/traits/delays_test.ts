@@ -79,12 +79,14 @@ for (const [title, { traits, message, delayMs = 5_000, settled }] of Object.entr
 }
 
 test("Service Bus: with a companion, a deferred message near the limit waits in a timer", () =>
-  withBroker(SERVICE_BUS, { companion: memoryCompanion() }, async ({ broker, clock, start }) => {
+  withBroker(SERVICE_BUS, { companion: memoryCompanion() }, async (fixture) => {
+    const { bq, broker, clock, start } = fixture;
     broker.put([NEAR_LIMIT]);
     await start(() => Promise.reject(new DeferError(60_000)));
     await clock.advance(1_000);
     // The timer replaces the original, which is acknowledged.
     assert.deepEqual(broker.settled.map(({ settlement }) => settlement.kind), ["ack"]);
+    assert.equal((await bq.size()).timers, 1);
   }));
 
 const TIER_DELAYS = [

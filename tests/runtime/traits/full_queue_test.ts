@@ -155,7 +155,7 @@ test("a retry waiting in the worker blocks later messages with its key, but not 
   }));
 
 for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
-  test(`${name}: with more retries than it can hold, the worker warns once, and attempts run late but never early`, () =>
+  test(`${name}: with more retries than it can hold, the worker warns once, delays new messages, and never retries early`, () =>
     withBroker(
       fullQueue(traits),
       { ...retryEvery(10_000, 2), concurrency: 50 },
@@ -175,6 +175,9 @@ for (const [name, traits] of Object.entries({ ARTEMIS, FAILOVER })) {
         await clock.advance(100_000);
         assert.deepEqual(settledKinds(broker), Array(4_000).fill("ack"));
         assert.equal(Math.min(...retryDelaysMs), 10_000);
+        // The worker stops receiving, so some first attempts wait until earlier retries have run.
+        const lastMs = Math.max(...failedAtMs.values());
+        assert.ok(lastMs >= 10_000, `every first attempt had run by ${lastMs} ms`);
         // Local delays, refused copies and the prefetch are limited to 1,000 each. 100 is a margin.
         assert.ok(broker.mostUnsettled <= 3_100, `${broker.mostUnsettled} were unsettled`);
         assert.equal(

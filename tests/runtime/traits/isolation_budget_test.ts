@@ -34,9 +34,11 @@ for (const [name, traits] of Object.entries({ REDIS, RABBITMQ, PULSAR, KAFKA_BY_
       const running = new Set<number>();
       // Suspects that were running when a healthy message started, and vice versa.
       const overlaps: number[] = [];
+      let mostSuspectsRunning = 0;
       await start(async (n) => {
         overlaps.push(...[...running].filter((other) => isSuspect(other) !== isSuspect(n)));
         running.add(n);
+        if (isSuspect(n)) mostSuspectsRunning = Math.max(mostSuspectsRunning, running.size);
         await clock.sleep(200);
         running.delete(n);
       });
@@ -49,6 +51,8 @@ for (const [name, traits] of Object.entries({ REDIS, RABBITMQ, PULSAR, KAFKA_BY_
       await clock.advance(30_000);
       assert.equal(started.length, 1_200);
       assert.deepEqual(overlaps, []);
+      // The groups grow until they fill all five slots.
+      assert.equal(mostSuspectsRunning, 5);
     }));
 }
 

@@ -137,7 +137,7 @@ for (const [title, { traits, message = {}, settled }] of Object.entries(RATE_LIM
 
 test("Service Bus: with a companion, a rate-limited message waits in a timer", () =>
   withBroker(SERVICE_BUS, { ...ONE_PER_PERIOD, companion: memoryCompanion() }, async (fixture) => {
-    const { broker, clock, seen, start, started } = fixture;
+    const { bq, broker, clock, seen, start, started } = fixture;
     broker.put(2);
     await start(() => {});
     await clock.advance(1_000);
@@ -146,6 +146,7 @@ test("Service Bus: with a companion, a rate-limited message waits in a timer", (
       { started, unsettled: broker.unsettled, delaysMs },
       { started: [0], unsettled: 0, delaysMs: [PERIOD_MS] },
     );
+    assert.equal((await bq.size()).timers, 1);
   }));
 
 for (const [name, traits] of Object.entries({ "SQS": SQS, "Service Bus": SERVICE_BUS })) {
@@ -197,7 +198,7 @@ test("with perKey above 1, a rate-limited key's backlog waits in the companion, 
     concurrency: { max: 20, perKey: 4, key },
     rateLimit: { max: 5, perMs: 1_000, key },
   };
-  return withBroker(REDIS, options, async ({ broker, clock, start, started }) => {
+  return withBroker(REDIS, options, async ({ bq, broker, clock, start, started }) => {
     let runningOfBigKey = 0;
     let mostRunningOfBigKey = 0;
     broker.put(1_001);
@@ -212,6 +213,8 @@ test("with perKey above 1, a rate-limited key's backlog waits in the companion, 
     await clock.advance(500);
     assert.ok(started.includes(1_000), `only the big key's messages started: ${started}`);
     assert.equal(mostRunningOfBigKey, 4);
+    // Five of the big key's messages have run, and 100 (`lookAhead`) wait in the worker.
+    assert.equal((await bq.size()).timers, 1_000 - 5 - 100);
   });
 });
 

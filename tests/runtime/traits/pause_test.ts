@@ -126,7 +126,9 @@ test("Pulsar: stop() during a pause requeues a waiting message without a 'left' 
 test("Pulsar: during a long job, neither slow handlers nor a recall leave a slot idle", () =>
   withBroker(PULSAR_KEY_SHARED, { concurrency: 10 }, async ({ broker, clock, start, started }) => {
     broker.put(Array.from({ length: 800 }, (_, n) => ({ key: `${n}`, orderingUnit: `${n}` })));
+    let lastStartMs = 0;
     await start((n) => {
+      lastStartMs = clock.elapsed();
       if (n === 0) return clock.sleep(60_000);
       // Nine slow messages fill the other nine slots, while prefetched messages wait.
       const isSlow = n > 100 && n < 110;
@@ -136,6 +138,9 @@ test("Pulsar: during a long job, neither slow handlers nor a recall leave a slot
     broker.subscriptions[0]!.recall!();
     await clock.advance(9_000);
     assert.equal(started.length, 800);
+    // Nine slots that are never idle share 9 slow and 790 quick messages.
+    const busyMs = (9 * 2_000 + 790 * 2) / 9;
+    assert.ok(lastStartMs <= busyMs, `the last message started at ${lastStartMs} ms`);
     // Let the long job finish.
     await clock.advance(60_000);
   }));

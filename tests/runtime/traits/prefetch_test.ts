@@ -43,6 +43,7 @@ for (const [name, traits] of Object.entries({ Redis: REDIS, RabbitMQ: RABBITMQ }
         firstRequeued: 31,
         unsettled: 1,
       });
+      assert.deepEqual(requeued, fixture.broker.answers.flat().filter((n) => n > 30));
     }));
 }
 

@@ -143,7 +143,11 @@ for (const { name, outcome, traits, suspect, duringStartup } of LAST_TRIES_AT_ST
 
 test("a long-running last try blocks other queues for 30 s, and their suspects until it finishes", () =>
   withBroker(REDIS, {}, async ({ bq, broker, clock, seen }) => {
-    bq.handle(URN, ({ n }) => clock.sleep(n === 0 ? 40_000 : 1));
+    const startsMs: number[] = [];
+    bq.handle(URN, ({ n }) => {
+      startsMs.push(clock.elapsed());
+      return clock.sleep(n === 0 ? 40_000 : 1);
+    });
     // The last try runs from 5 s to 45 s. The other two messages arrive at 6 s and 12 s.
     const messages = { video: SUSPECT_ON_LAST_TRY, orders: HEALTHY, mails: SUSPECT };
     for (const [queue, message] of Object.entries(messages)) {
@@ -156,6 +160,8 @@ test("a long-running last try blocks other queues for 30 s, and their suspects u
       handled: seen.of("handled").map(({ queue }) => queue),
       exceptions: seen.of("warning").flatMap(({ exception }) => exception ?? []),
     }, { handled: ["orders", "video", "mails"], exceptions: [] });
+    const [video, orders, mails] = startsMs.map((ms) => Math.floor(ms / 1_000));
+    assert.deepEqual({ video, orders, mails }, { video: 5, orders: 5 + 30, mails: 45 });
   }));
 
 test("SQS: further suspects near the delivery limit are requeued without waiting for handlers or long polls", () =>
@@ -228,6 +234,9 @@ test("SQS: at the last delivery the other suspects are requeued, so that the tra
     broker.put(Array(3).fill({ earlier: 9 }));
     await start(() => clock.sleep(100));
     assert.deepEqual(broker.requeued, [1, 2]);
+    // The SQS transport copies a requeued message only if it is `unstarted`.
+    const copyable = { kind: "return", unstarted: true };
+    assert.deepEqual(broker.settled.map(({ settlement }) => settlement), [copyable, copyable]);
   }));
 
 /** Queues on which a message must keep its position, so that a copy cannot replace it. */

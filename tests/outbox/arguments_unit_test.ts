@@ -1,5 +1,6 @@
 /**
- * Tests the errors for outbox calls that omit the transaction, or pass one where none belongs.
+ * Tests the errors for `Outbox` calls that omit the transaction, or pass one where none belongs
+ * (`outbox/outbox.ts`).
  *
  * @module
  * @level unit
@@ -19,23 +20,47 @@ const Order = defineMessage(URN, {
 /** An outbox as plain JavaScript sees it. */
 type Untyped = Record<keyof Outbox, (...values: unknown[]) => Promise<unknown>>;
 
-test("publish() and write() without a transaction say that it must come first", () =>
-  withClient({}, async ({ bq }) => {
+const TRANSACTION_MUST_BE_FIRST = {
+  code: "invalid_envelope",
+  message: /first argument must be .* transaction.*publish\(transaction, message, data\)$/,
+};
+
+const CALLS_WITHOUT_TRANSACTION = [
+  { call: "publish(urn, data)", args: [URN, {}] },
+  { call: "publish(definition, data)", args: [Order, {}] },
+  { call: "publish(urn, data, options)", args: [URN, {}, { key: "k" }] },
+];
+
+for (const { call, args } of CALLS_WITHOUT_TRANSACTION) {
+  test(`${call} says that the transaction must come first`, () =>
+    withClient({}, async ({ bq }) => {
+      const outbox = new Outbox(bq, postgresStore()) as Untyped;
+      await assert.rejects(outbox.publish(...args), TRANSACTION_MUST_BE_FIRST);
+    }));
+}
+
+test("write(envelope) says that the transaction must come first", () =>
+  withClient({}, ({ bq }) => {
     const outbox = new Outbox(bq, postgresStore()) as Untyped;
-    for (const values of [[URN, {}], [Order, {}], [URN, {}, { key: "k" }]]) {
-      await assert.rejects(outbox.publish(...values), {
-        code: "invalid_envelope",
-        message: /first argument must be .* transaction.*publish\(transaction, message, data\)$/,
-      });
-    }
     assert.throws(() => outbox.write(EnvelopeCodec.make(URN, {})), {
       code: "invalid_envelope",
       message: /first argument must be .* transaction.*write\(transaction, envelope\)$/,
     });
+    return Promise.resolve();
+  }));
+
+test("publish() rejects a transaction that is undefined", () =>
+  withClient({}, async ({ bq }) => {
+    const outbox = new Outbox(bq, postgresStore()) as Untyped;
     await assert.rejects(outbox.publish(undefined, URN, {}), {
       code: "invalid_option",
       message: /transaction .*: it is undefined/,
     });
+  }));
+
+test("publish() asks for a URN if none of its arguments is a message", () =>
+  withClient({}, async ({ bq }) => {
+    const outbox = new Outbox(bq, postgresStore()) as Untyped;
     await assert.rejects(outbox.publish({}, {}, {}), /the message must be a URN/);
   }));
 

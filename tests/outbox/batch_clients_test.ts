@@ -1,5 +1,8 @@
 /**
- * The outbox over the makers' own clients of D1, Neon and libSQL.
+ * Tests the outbox with the official clients of D1, Neon and libSQL (`outbox/http_clients.ts`).
+ *
+ * These _batch clients_ commit a list of statements in one call, so the application adds
+ * `outbox.statement()` to its batch. `checkBatches` asserts the whole life cycle of a row.
  *
  * @module
  * @level short
@@ -21,6 +24,7 @@ import { libsqlGateway, neonGateway } from "./gateways.ts";
 const ignore = await absentSql("postgres");
 const server = brokerOfFile(ignore, () => startSql("postgres"));
 
+/** Registers a test in which Neon's client reaches PostgreSQL through a loopback gateway. */
 function neonTest(name: string, body: (url: string) => Promise<void>): void {
   test(name, async () => {
     const gateway = await neonGateway(server().url);
@@ -29,27 +33,34 @@ function neonTest(name: string, body: (url: string) => Promise<void>): void {
   }, { ignore });
 }
 
-neonTest("an outbox works in the batches of Neon, whatever form its rows have", async (url) => {
-  for (const arrayMode of [false, true]) {
-    const db = neon(url, { arrayMode });
-    const commit: Commit = (batch) =>
-      db.transaction(batch.map(({ sql, params }) => db.query(sql, params)));
-    await checkBatches(db, postgresStore(db, { table: tableName() }), commit);
-  }
-});
+neonTest(
+  "outbox rows commit in Neon batches and are relayed, with or without arrayMode",
+  async (url) => {
+    for (const arrayMode of [false, true]) {
+      const db = neon(url, { arrayMode });
+      const commit: Commit = (batch) =>
+        db.transaction(batch.map(({ sql, params }) => db.query(sql, params)));
+      await checkBatches(db, postgresStore(db, { table: tableName() }), commit);
+    }
+  },
+);
 
-neonTest("each other write through Neon adds its row or is refused", async (url) => {
+neonTest("a write through Neon outside a batch either adds its row or rejects", async (url) => {
   const db = neon(url, { fullResults: true });
   const store = postgresStore(db, { table: tableName() });
   const bq = new BabelQueue(memory());
   const outbox = new Outbox(bq, store);
   await store.migrate();
+
+  // Neither a copy of the client nor the runner for the `postgres` package can write.
   for (const wrapped of [{ ...db }, postgresRunner(db as never)]) {
     await assert.rejects(outbox.publish(wrapped, URN, {}), {
       code: "invalid_option",
       message: /outbox\.statement/,
     });
   }
+
+  // A statement adds its row only when it runs. The runner for `pg` adds the second row.
   const { strings, params } = await outbox.statement(URN, {});
   assert.equal((await store.backlog()).pending, 0);
   await db(strings, ...params);
@@ -58,7 +69,7 @@ neonTest("each other write through Neon adds its row or is refused", async (url)
   await bq.close();
 });
 
-test("an outbox works in the batches of libSQL, whatever type its integers have", async () => {
+test("outbox rows commit in libSQL batches and are relayed, with every intMode", async () => {
   const { url, close } = await libsqlGateway();
   try {
     for (const intMode of ["number", "bigint", "string"] as const) {
@@ -73,26 +84,31 @@ test("an outbox works in the batches of libSQL, whatever type its integers have"
   }
 });
 
-test("an outbox works in the batches of D1 and of its sessions, on workerd", async () => {
-  const edge = await startWorkerd("tests/outbox/programs/d1.ts", {}, true);
-  const answer = fetch(edge.url, { method: "POST" }).then((response) => response.text());
-  assert.equal(await answer.finally(edge.stop), "checked", edge.log());
-}, { ignore: absentWorkerd() });
+test(
+  "outbox rows commit in batches of a D1 binding or session and are relayed, on workerd",
+  async () => {
+    const edge = await startWorkerd("tests/outbox/programs/d1.ts", {}, true);
+    const answer = fetch(edge.url, { method: "POST" }).then((response) => response.text());
+    assert.equal(await answer.finally(edge.stop), "checked", edge.log());
+  },
+  { ignore: absentWorkerd() },
+);
 
-test("a synchronous database and a runner still write when they have a method 'batch'", async () => {
+test("a SQLite database or runner with a batch() method is not mistaken for a batch client", async () => {
   const { client, executor, close } = await openSqlite(":memory:");
-  for (const given of [client, executor]) {
+  for (const [what, given] of Object.entries({ client, executor })) {
     Object.assign(given as object, { batch: assert.fail, executeMultiple: assert.fail });
     const store = sqliteStore(given, { table: tableName() });
     await store.migrate();
     await store.save("{}", "orders", {}, given);
-    assert.equal((await store.backlog()).pending, 1);
+    const { pending } = await store.backlog();
+    assert.equal(pending, 1, `the ${what} wrote ${pending} rows`);
   }
   await close();
 });
 
-test("a test double of 'postgres' need not return a row", async () => {
-  for (const result of [[], {}, { count: 1 }]) {
+for (const result of [[], {}, { count: 1 }]) {
+  test(`save() accepts a mock 'postgres' client that returns ${JSON.stringify(result)}`, async () => {
     const statements: string[] = [];
     const unsafe = (sql: string): unknown => {
       statements.push(sql);
@@ -100,5 +116,5 @@ test("a test double of 'postgres' need not return a row", async () => {
     };
     await postgresStore().save("{}", "orders", {}, { unsafe });
     assert.match(statements.join(), /INSERT INTO babelqueue_outbox/);
-  }
-});
+  });
+}

@@ -1,5 +1,8 @@
 /**
- * A row that a real broker never takes is parked alone.
+ * Tests that the relay isolates an oversized row on real brokers (`outbox/batch.ts`).
+ *
+ * Each broker is limited to 1 MiB per message, and a larger message can also fail the others in
+ * flight. The relay must _park_ (stop trying) only the oversized row.
  *
  * @module
  * @level long
@@ -49,11 +52,13 @@ for (const { name, ignore, start, transport } of BROKERS) {
         async () => assert.equal((await store.backlog()).pending, 0),
       );
       assert.deepEqual((await store.parked()).map(({ id }) => id), ["5"]);
-      const seen = new Set();
-      bq.handle(URN, ({ n }) => void seen.add(n));
+
+      // The other 19 rows arrive, although a resend may have duplicated some.
+      const handledNumbers = new Set();
+      bq.handle(URN, ({ n }) => void handledNumbers.add(n));
       await eventually(async () => {
         await bq.consume({ waitMs: 0 });
-        assert.equal(seen.size, 19);
+        assert.equal(handledNumbers.size, 19);
       });
     } finally {
       await bq.close();

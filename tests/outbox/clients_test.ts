@@ -1,5 +1,6 @@
 /**
- * The refusal of a query builder that is given without its runner.
+ * Tests the errors for objects that the outbox cannot use as a database client
+ * (`outbox/clients.ts`). A _runner_ is the adapter through which the outbox runs SQL.
  *
  * @module
  * @level short
@@ -13,32 +14,57 @@ import { toRunner } from "../../outbox/clients.ts";
 import { mysqlStore, postgresStore, sqliteStore } from "../../outbox/mod.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("a bare query builder is refused with the name of its runner", () => {
+test("toRunner() rejects an unwrapped Drizzle database, and suggests drizzleRunner", () => {
   assert.throws(() => toRunner("postgres", drizzle.mock()), /drizzleRunner/);
+});
+
+test("toRunner() rejects an unwrapped Kysely database, and suggests kyselyRunner", () => {
   const kysely = new Kysely({ dialect: new MysqlDialect({ pool: {} as never }) });
   assert.throws(() => toRunner("mysql", kysely), /kyselyRunner/);
+});
+
+test("toRunner() rejects a Drizzle database for SQLite, and suggests its $client", () => {
   assert.throws(() => toRunner("sqlite", drizzle.mock()), /'\$client'/);
 });
 
-test("an object that only has the method names of a client is refused with a clear error", async () => {
-  const nothing = (): Promise<void> => Promise.resolve();
-  const cases = [
-    { store: postgresStore(), given: { query: nothing } },
-    { store: postgresStore(), given: { dialect: "postgres", query: nothing, execute: nothing } },
-    { store: mysqlStore(), given: { query: nothing } },
-    { store: sqliteStore(), given: { prepare: nothing } },
-    { store: sqliteStore(), given: { prepare: () => ({ all: nothing }) } },
-  ];
-  for (const { store, given } of cases) {
-    await assert.rejects(store.save("{}", "orders", {}, given), { code: "invalid_option" });
-  }
-});
+const noResult = (): Promise<void> => Promise.resolve();
 
-test("a pool of mysql2 that takes callbacks is refused before it runs a statement", async () => {
-  const promised = createPool({ host: "127.0.0.1" });
+/** Objects that have a client's method names, but not its behaviour. */
+const LOOKALIKES = [
+  {
+    what: "a PostgreSQL client whose query() resolves to nothing",
+    store: postgresStore(),
+    client: { query: noResult },
+  },
+  {
+    what: "a runner whose query() resolves to nothing",
+    store: postgresStore(),
+    client: { dialect: "postgres", query: noResult, execute: noResult },
+  },
+  { what: "a MySQL client without execute()", store: mysqlStore(), client: { query: noResult } },
+  {
+    what: "a SQLite client whose prepare() resolves to nothing",
+    store: sqliteStore(),
+    client: { prepare: noResult },
+  },
+  {
+    what: "a SQLite client whose prepare().all() resolves to nothing",
+    store: sqliteStore(),
+    client: { prepare: () => ({ all: noResult }) },
+  },
+];
+
+for (const { what, store, client } of LOOKALIKES) {
+  test(`save() rejects with invalid_option for ${what}`, async () => {
+    await assert.rejects(store.save("{}", "orders", {}, client), { code: "invalid_option" });
+  });
+}
+
+test("toRunner() rejects a callback-style mysql2 pool before it runs a statement", async () => {
+  const promisePool = createPool({ host: "127.0.0.1" });
   assert.throws(
-    () => toRunner("mysql", promised.pool),
+    () => toRunner("mysql", promisePool.pool),
     /call its promise\(\) method and pass the result/,
   );
-  await promised.end();
+  await promisePool.end();
 });

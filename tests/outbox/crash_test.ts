@@ -1,6 +1,10 @@
 /**
- * The outbox with a ledger: the relay, the database and the broker are killed, and rows are messages all the same:
- * nothing is lost, each key keeps its order, and only what was in flight is published twice.
+ * Tests `OutboxRelay` (`outbox/relay.ts`) when the relay, the database or the broker is killed, and
+ * when several relays share a table.
+ *
+ * A `Ledger` records every committed message. Each test checks against it that nothing is lost,
+ * that each key keeps its order, and that there are no more duplicates than rows in flight. A relay
+ * _claims_ (leases) rows, publishes them, and then _marks_ them as published.
  *
  * @module
  * @level long
@@ -25,7 +29,7 @@ import { tableName } from "../fixtures/databases.ts";
 import { type Kind, openBroker, openOutbox, type OutboxDatabase } from "./databases.ts";
 import { Ledger } from "./ledger.ts";
 
-const PROGRAM = fileURLToPath(new URL("programs/relay.ts", import.meta.url));
+const RELAY_PROGRAM = fileURLToPath(new URL("programs/relay.ts", import.meta.url));
 const STEPS = [
   "before publish",
   "during publish",
@@ -35,27 +39,24 @@ const STEPS = [
   "after mark",
   "after claim",
 ];
-const BATCH = 10;
+const BATCH_SIZE = 10;
 /** One batch is published while the one before is marked. */
-const IN_FLIGHT = 2 * BATCH;
+const MAX_ROWS_IN_FLIGHT = 2 * BATCH_SIZE;
 
 const noRedis = await absentRedis({ own: true });
-const databases: Readonly<Record<Kind, { ignore: boolean; url: () => string }>> =
-  await (async () => {
-    const noPostgres = await absentSql("postgres");
-    const noMariadb = await absentSql("mariadb");
-    const postgres = brokerOfFile(noPostgres || noRedis, () => startSql("postgres"));
-    const mariadb = brokerOfFile(noMariadb || noRedis, () => startSql("mariadb"));
-    return {
-      postgres: { ignore: noPostgres, url: () => postgres().url },
-      pg: { ignore: noPostgres, url: () => postgres().url },
-      mysql2: { ignore: noMariadb, url: () => mariadb().url },
-      sqlite: { ignore: false, url: () => "" },
-    };
-  })();
+const noPostgres = await absentSql("postgres");
+const noMariadb = await absentSql("mariadb");
+const postgres = brokerOfFile(noPostgres || noRedis, () => startSql("postgres"));
+const mariadb = brokerOfFile(noMariadb || noRedis, () => startSql("mariadb"));
+const databases: Readonly<Record<Kind, { ignore: boolean; url: () => string }>> = {
+  postgres: { ignore: noPostgres, url: () => postgres().url },
+  pg: { ignore: noPostgres, url: () => postgres().url },
+  mysql2: { ignore: noMariadb, url: () => mariadb().url },
+  sqlite: { ignore: false, url: () => "" },
+};
 const redis = brokerOfFile(noRedis, () => startRedis({ persistent: true }));
 
-/** Runs with an outbox on a database, and a ledger. */
+/** Runs `body` with a new outbox table and its ledger. For SQLite, `url` is replaced by a path. */
 async function withLedger(
   kind: Kind,
   url: string,
@@ -71,7 +72,7 @@ async function withLedger(
   const bq = openBroker(brokerUrl, table);
   try {
     const ledger = new Ledger(opened.db, opened.store, bq);
-    await ledger.open();
+    await ledger.createTables();
     await body({ opened, ledger, table, queue: table, url: path });
   } finally {
     await bq.close();
@@ -84,34 +85,41 @@ for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
   const { ignore, url } = databases[kind];
   for (const step of STEPS) {
     // Contract: C229.
-    test(`outbox over ${kind}: a relay is killed ${step}, and the next one finishes`, async () => {
-      await withLedger(kind, url(), redis().url, async ({ ledger, table, queue, url }) => {
-        await ledger.writeMany(60);
-        const args = ["run", "-A", PROGRAM, kind, url, redis().url, table, queue];
-        // The third time, so that there is something behind and something ahead.
-        const killed = await child("deno", [...args, step, "3"], { timeoutMs: 60_000 });
-        assert.deepEqual([killed.code, killed.stdout], [null, ""], killed.stderr);
-        await ledger.writeMany(5);
-        const whole = await child("deno", args, { timeoutMs: 60_000 });
-        assert.equal(whole.stdout, "empty\n", whole.stderr);
-        await ledger.verify(queue, IN_FLIGHT);
-      });
-    }, { ignore: ignore || noRedis, timeoutMs: 150_000 });
+    test(
+      `outbox over ${kind}: if a relay is killed ${step}, the next relay publishes the rest`,
+      async () => {
+        await withLedger(kind, url(), redis().url, async ({ ledger, table, queue, url }) => {
+          await ledger.writeMany(60);
+          const args = ["run", "-A", RELAY_PROGRAM, kind, url, redis().url, table, queue];
+          // The relay kills itself the third time that it reaches the step, with rows still left.
+          const killed = await child("deno", [...args, step, "3"], { timeoutMs: 60_000 });
+          assert.equal(killed.code, null, `the relay exited with ${killed.code}: ${killed.stderr}`);
+          assert.equal(killed.stdout, "");
+
+          // Without a step, the program runs until the outbox is empty.
+          await ledger.writeMany(5);
+          const replacement = await child("deno", args, { timeoutMs: 60_000 });
+          assert.equal(replacement.stdout, "empty\n", replacement.stderr);
+          await ledger.assertAllPublished(queue, MAX_ROWS_IN_FLIGHT);
+        });
+      },
+      { ignore: ignore || noRedis, timeoutMs: 150_000 },
+    );
   }
 }
 
-/** Relays while it is written, and a server is killed again and again. */
-async function relayThrough(
+/** Writes and relays continuously, kills a server once per 80 rows, and then checks the ledger. */
+async function assertRelaySurvivesKills(
   kind: Kind,
   url: string,
   brokerUrl: string,
   kills: number,
-  kill: () => Promise<void>,
+  killAndRestart: () => Promise<void>,
 ): Promise<void> {
   await withLedger(kind, url, brokerUrl, async ({ opened, ledger, queue }) => {
     const bq = openBroker(brokerUrl, queue);
     const relay = new OutboxRelay(bq, opened.store, {
-      batchSize: BATCH,
+      batchSize: BATCH_SIZE,
       pollIntervalMs: 50,
       timeoutMs: 2_000,
       leaseMs: 4_000,
@@ -119,48 +127,54 @@ async function relayThrough(
     });
     const stop = new AbortController();
     const run = relay.run({ signal: stop.signal });
-    let writing = true;
+    let isWriting = true;
     let written = 0;
     const writer = (async () => {
-      for (let n = 0; writing; n++) {
-        await ledger.write(n % 3 === 0 ? undefined : `k${n % 5}`).then(() => written++, () => {});
-        // The pace of the load.
+      for (let n = 0; isWriting; n++) {
+        const key = n % 3 === 0 ? undefined : `k${n % 5}`;
+        // Writes are expected to fail while the database is down.
+        await ledger.write(key).then(() => written++, () => {});
+        // Limits the write rate.
         await systemClock.sleep(2);
       }
     })();
     try {
-      for (let times = 1; times <= kills; times++) {
-        await eventually(() => assert.ok(written >= times * 80), { timeoutMs: 60_000 });
-        await kill();
+      for (let round = 1; round <= kills; round++) {
+        await eventually(
+          () => assert.ok(written >= round * 80, `only ${written} rows before kill ${round}`),
+          { timeoutMs: 60_000 },
+        );
+        await killAndRestart();
       }
-      writing = false;
+      isWriting = false;
       await writer;
       await eventually(async () => assert.equal((await opened.store.backlog()).pending, 0), {
         timeoutMs: 60_000,
       });
     } finally {
-      writing = false;
+      isWriting = false;
       stop.abort();
       await run;
       await bq.close();
     }
-    await ledger.verify(queue, kills * IN_FLIGHT);
+    await ledger.assertAllPublished(queue, kills * MAX_ROWS_IN_FLIGHT);
   });
 }
 
-for (
-  const [kind, server] of [["postgres", "postgres"], ["pg", "postgres"], [
-    "mysql2",
-    "mariadb",
-  ]] as const
-) {
+const SERVER_CLIENTS = [
+  { kind: "postgres", server: "postgres" },
+  { kind: "pg", server: "postgres" },
+  { kind: "mysql2", server: "mariadb" },
+] as const;
+
+for (const { kind, server } of SERVER_CLIENTS) {
   const ignore = databases[kind].ignore || noRedis;
   test(
-    `outbox over ${kind}: the database is killed while rows are written and relayed`,
+    `outbox over ${kind}: every committed row is published if the database is killed under load`,
     async () => {
       const database = await startSql(server, { own: true });
       try {
-        await relayThrough(kind, database.url, redis().url, 3, async () => {
+        await assertRelaySurvivesKills(kind, database.url, redis().url, 3, async () => {
           await database.kill();
           // The length of the outage.
           await systemClock.sleep(300);
@@ -174,41 +188,48 @@ for (
     { ignore, timeoutMs: 240_000, sanitize: false },
   );
 
-  test(`outbox over ${kind}: the broker is killed while rows are written and relayed`, async () => {
-    const broker = await startRedis({ own: true, persistent: true });
-    try {
-      await relayThrough(kind, databases[kind].url(), broker.url, 3, async () => {
-        await broker.kill();
-        // The length of the outage.
-        await systemClock.sleep(500);
-        await broker.restart();
-      });
-    } finally {
-      await broker.stop();
-    }
-  }, { ignore, timeoutMs: 240_000 });
+  test(
+    `outbox over ${kind}: every committed row is published if the broker is killed under load`,
+    async () => {
+      const broker = await startRedis({ own: true, persistent: true });
+      try {
+        await assertRelaySurvivesKills(kind, databases[kind].url(), broker.url, 3, async () => {
+          await broker.kill();
+          // The length of the outage.
+          await systemClock.sleep(500);
+          await broker.restart();
+        });
+      } finally {
+        await broker.stop();
+      }
+    },
+    { ignore, timeoutMs: 240_000 },
+  );
 }
 
 for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
   const { ignore, url } = databases[kind];
   test(
-    `outbox over ${kind}: three relays beside each other, whose clocks are hours apart, publish each row once`,
+    `outbox over ${kind}: three concurrent relays whose clocks are hours apart publish each row once`,
     async () => {
       await withLedger(kind, url(), redis().url, async ({ opened, ledger, table, queue, url }) => {
         await ledger.writeMany(600);
         const stop = new AbortController();
-        const relays = await Promise.all([-3_600_000, 0, 7_200_000].map(async (aheadMs) => {
-          const own = await openOutbox(kind, url, table);
+        const cleanups = await Promise.all([-3_600_000, 0, 7_200_000].map(async (aheadMs) => {
+          const connection = await openOutbox(kind, url, table);
           const bq = openBroker(redis().url, queue, () => {}, {
             ...systemClock,
             now: () => Date.now() + aheadMs,
           });
-          const relay = new OutboxRelay(bq, own.store, { batchSize: 25, pollIntervalMs: 10 });
+          const relay = new OutboxRelay(bq, connection.store, {
+            batchSize: 25,
+            pollIntervalMs: 10,
+          });
           const run = relay.run({ signal: stop.signal });
           return async () => {
             await run;
             await bq.close();
-            await own.close();
+            await connection.close();
           };
         }));
         await ledger.writeMany(200);
@@ -216,8 +237,8 @@ for (const kind of ["postgres", "mysql2", "sqlite"] as const) {
           timeoutMs: 60_000,
         });
         stop.abort();
-        for (const end of relays) await end();
-        await ledger.verify(queue, 0);
+        for (const cleanUp of cleanups) await cleanUp();
+        await ledger.assertAllPublished(queue, /* maxDuplicates */ 0);
       });
     },
     { ignore: ignore || noRedis, timeoutMs: 120_000 },

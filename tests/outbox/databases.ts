@@ -1,5 +1,6 @@
 /**
- * A database and a broker for an outbox, by name and URL, as a test and the programs that it starts both open them.
+ * Opens an outbox's database and broker from plain strings, so that a test and its child processes
+ * can open the same ones.
  *
  * @module
  */
@@ -16,7 +17,7 @@ import {
 import { redis } from "../../transports/redis/mod.ts";
 import { CLIENT_OPENERS, type OpenDatabase, openSqlite } from "../fixtures/databases.ts";
 
-/** A client of a database. */
+/** The name of a database driver. */
 export type Kind = "postgres" | "pg" | "mysql2" | "sqlite";
 
 /** An open database with an outbox in it. */
@@ -28,11 +29,15 @@ export interface OutboxDatabase extends OpenDatabase {
 /** Opens a database; `url` is a path for SQLite. */
 export async function openOutbox(kind: Kind, url: string, table: string): Promise<OutboxDatabase> {
   const opened = kind === "sqlite" ? await openSqlite(url) : CLIENT_OPENERS[kind](url);
-  const make = kind === "sqlite" ? sqliteStore : kind === "mysql2" ? mysqlStore : postgresStore;
-  return { ...opened, db: opened.executor, store: make(opened.client, { table }) };
+  const createStore = kind === "sqlite"
+    ? sqliteStore
+    : kind === "mysql2"
+    ? mysqlStore
+    : postgresStore;
+  return { ...opened, db: opened.executor, store: createStore(opened.client, { table }) };
 }
 
-/** A client of the broker. */
+/** Creates a client for database 0 of the Redis server at `url`. */
 export function openBroker(
   url: string,
   queue: string,

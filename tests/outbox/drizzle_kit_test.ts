@@ -1,5 +1,6 @@
 /**
- * Runs the real `drizzle-kit push` beside every table of the library, with the settings of the guide.
+ * Tests that the settings in `docs/guides/outbox.md` protect the library's tables from the real
+ * `drizzle-kit push`, which otherwise drops tables that are not in the application's schema.
  *
  * @module
  * @level long
@@ -35,7 +36,7 @@ async function install(): Promise<void> {
   assert.equal(code, 0, output);
 }
 
-/** Pushes a schema that has only the table `users`, with the line of the guide that sets an option. */
+/** Pushes a schema with only a `users` table. The config copies the guide's line for `option`. */
 async function push(kind: "pg" | "sqlite", url: string, option: string): Promise<void> {
   const [setting] = new RegExp(`^${option}: .*`, "m").exec(guide)!;
   const dialect = kind === "pg" ? "postgresql" : kind;
@@ -50,60 +51,76 @@ async function push(kind: "pg" | "sqlite", url: string, option: string): Promise
   );
   const args = ["node_modules/drizzle-kit/bin.cjs", "push"];
   const { stdout, stderr } = await child("node22", args, { cwd: PROJECT, timeoutMs: 120_000 });
-  // It ends with 0 also after an error.
+  // drizzle-kit exits with 0 even after an error, so check its output.
   assert.match(stdout, /Changes applied/, stdout + stderr);
 }
 
-/** Makes every table, and asserts that a push adds its own, leaves them, and lets the outbox work. */
-async function assertKept(
+/** Creates the library's tables, and asserts that a push keeps them and the outbox still works. */
+async function assertPushKeepsTables(
   db: SqlExecutor,
   options: { schema?: string },
-  listing: string,
-  pushing: () => Promise<void>,
+  listTablesSql: string,
+  runPush: () => Promise<void>,
 ): Promise<void> {
-  const tables = async () => (await db.query(listing)).map(({ name }) => name).sort();
+  const listTables = async () => (await db.query(listTablesSql)).map(({ name }) => name).sort();
   const store = STORE_FACTORIES[db.dialect](db, options);
   await store.migrate();
-  for (const make of [sqlStore, sqlRateLimitStore, sqlCompanion]) await make(db, options).migrate();
-  const ours = await tables();
-  assert.equal(ours.length, 8);
-  await pushing();
-  assert.deepEqual(await tables(), [...ours, "users"]);
+  for (const createStore of [sqlStore, sqlRateLimitStore, sqlCompanion]) {
+    await createStore(db, options).migrate();
+  }
+  const libraryTables = await listTables();
+  assert.equal(libraryTables.length, 8, `the four stores created ${libraryTables}`);
+
+  await runPush();
+  assert.deepEqual(await listTables(), [...libraryTables, "users"]);
+
   const bq = new BabelQueue(memory());
   await db.transaction((tx) => new Outbox(bq, store).publish(tx, "urn:babel:mail:welcome", {}));
   assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
   await bq.close();
 }
 
-test("drizzle-kit push keeps every table on PostgreSQL", async () => {
-  await (installing ??= install());
-  const database = await startSql("postgres", { own: true });
-  const { executor, close } = CLIENT_OPENERS.postgres(database.url);
-  try {
-    await executor.execute("CREATE SCHEMA bq");
-    const listing = "SELECT tablename AS name FROM pg_tables WHERE schemaname IN ('public', 'bq')";
-    await assertKept(
-      executor,
-      { schema: "bq" },
-      listing,
-      () => push("pg", database.url, "schemaFilter"),
-    );
-  } finally {
-    await close();
-    await database.stop();
-  }
-}, { ignore: await absentSql("postgres"), timeoutMs: TIMEOUT_MS });
+test(
+  "drizzle-kit push with the guide's filter keeps the library's tables on PostgreSQL",
+  async () => {
+    installing ??= install();
+    await installing;
+    const database = await startSql("postgres", { own: true });
+    const { executor, close } = CLIENT_OPENERS.postgres(database.url);
+    try {
+      await executor.execute("CREATE SCHEMA bq");
+      const listTablesSql =
+        "SELECT tablename AS name FROM pg_tables WHERE schemaname IN ('public', 'bq')";
+      await assertPushKeepsTables(
+        executor,
+        { schema: "bq" },
+        listTablesSql,
+        () => push("pg", database.url, "schemaFilter"),
+      );
+    } finally {
+      await close();
+      await database.stop();
+    }
+  },
+  { ignore: await absentSql("postgres"), timeoutMs: TIMEOUT_MS },
+);
 
-test("drizzle-kit push keeps every table on SQLite", async () => {
-  await (installing ??= install());
+test("drizzle-kit push with the guide's filter keeps the library's tables on SQLite", async () => {
+  installing ??= install();
+  await installing;
   const file = `${PROJECT}/${crypto.randomUUID()}.db`;
   const { executor, close } = await openSqlite(file);
   try {
-    const listing =
+    const listTablesSql =
       "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite%'";
-    await assertKept(executor, {}, listing, () => push("sqlite", `file:${file}`, "tablesFilter"));
+    await assertPushKeepsTables(
+      executor,
+      {},
+      listTablesSql,
+      () => push("sqlite", `file:${file}`, "tablesFilter"),
+    );
   } finally {
     await close();
-    for (const end of ["", "-wal", "-shm"]) rmSync(file + end, { force: true });
+    for (const suffix of ["", "-wal", "-shm"]) rmSync(file + suffix, { force: true });
   }
 }, { timeoutMs: TIMEOUT_MS });

@@ -1,5 +1,9 @@
 /**
- * An outbox without a long-lived relay: clients that close, Redis over HTTP, and the Worker of the edge guide.
+ * Tests `OutboxRelay` (`outbox/relay.ts`) as serverless code uses it: with short-lived clients,
+ * with Redis over HTTP, and in the Worker of `docs/guides/edge.md`.
+ *
+ * An _outage_ is a failure of the whole broker, and counts against no row. A _parked_ row is no
+ * longer tried. The _bridge_ serves Redis over HTTP, and lets a test replace its responses.
  *
  * @module
  * @level short
@@ -25,10 +29,9 @@ const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 for (const method of ["flush", "drain"] as const) {
   withOutbox(
-    `${method}() on a closed client releases its rows`,
+    `${method}() on a closed client rejects, and releases its rows for the next relay`,
     () => "confirmed",
-    async (fixture) => {
-      const { bq, store, write } = fixture;
+    async ({ bq, store, write }) => {
       for (const n of [1, 2, 3]) await write(n);
       await bq.close();
       await assert.rejects(new OutboxRelay(bq, store, { maxAttempts: 1 })[method](), {
@@ -41,43 +44,47 @@ for (const method of ["flush", "drain"] as const) {
   );
 }
 
-test("only drain() without a limit deletes kept rows, 10,000 at most, and a refusal only warns", () =>
+test("only drain() without maxPasses purges expired rows, up to 10,000, and a failed purge only warns", () =>
   withClient({}, async ({ bq, seen }) => {
     const db = new DatabaseSync(":memory:");
-    const store = () => sqliteStore(db, { keepPublishedMs: 3_600_000 });
-    const rows = () => db.prepare("SELECT count(*) AS n FROM babelqueue_outbox").get()!.n;
-    await store().migrate();
-    const { sql, params } = await new Outbox(bq, store()).statement(URN, {});
+    const newStore = () => sqliteStore(db, { keepPublishedMs: 3_600_000 });
+    const countRows = () => db.prepare("SELECT count(*) AS n FROM babelqueue_outbox").get()!.n;
+    await newStore().migrate();
+    const { sql, params } = await new Outbox(bq, newStore()).statement(URN, {});
     const insert = db.prepare(sql);
+    // 10,500 rows were published long ago, and one more is pending.
     for (let n = 0; n < 10_500; n++) insert.run(...params);
     db.exec(`UPDATE babelqueue_outbox SET status = 'published',
       created_at = '2020-01-01 00:00:00', published_at = '2020-01-01 00:00:00'`);
     insert.run(...params);
 
-    await new OutboxRelay(bq, store()).flush();
-    await new OutboxRelay(bq, store()).drain(10);
-    await new OutboxRelay(bq, store(), { backlogIntervalMs: 0 }).drain();
+    // The first three calls do not purge, and the database denies the purge of the fourth.
+    await new OutboxRelay(bq, newStore()).flush();
+    await new OutboxRelay(bq, newStore()).drain(10);
+    await new OutboxRelay(bq, newStore(), { backlogIntervalMs: 0 }).drain();
     db.exec(`CREATE TRIGGER no_right BEFORE DELETE ON babelqueue_outbox
       BEGIN SELECT RAISE(ABORT, 'denied'); END`);
-    await new OutboxRelay(bq, store()).drain();
-    assert.deepEqual({ rows: rows(), warnings: seen.of("outboxBlocked").length }, {
-      rows: 10_501,
-      warnings: 1,
-    });
+    await new OutboxRelay(bq, newStore()).drain();
+    assert.equal(countRows(), 10_501);
+    assert.equal(seen.of("outboxBlocked").length, 1);
+
+    // Each drain deletes up to 10,000 rows. The row that was just published has not expired.
     db.exec("DROP TRIGGER no_right");
-    for (const left of [501, 1]) {
-      await new OutboxRelay(bq, store()).drain();
-      assert.equal(rows(), left);
+    for (const remaining of [501, 1]) {
+      await new OutboxRelay(bq, newStore()).drain();
+      assert.equal(countRows(), remaining);
     }
   }));
 
-/** A relay that parks a row at its first refusal, and three rows of two queues. */
-async function outboxOver({ url, token }: Bridge) {
+/** Writes two rows for `orders` and one for `audit`. The relay parks a row at its first refusal. */
+async function setUpOutbox({ url, token }: Bridge) {
   const server = { url, credentials: { token } };
   const blocked: unknown[] = [];
   const bq = new BabelQueue(redisHttp(server), {
     queue: "orders",
-    onEvent: (event) => void (event.type === "outboxBlocked" && blocked.push(event)),
+    onEvent(event) {
+      if (event.type === "outboxBlocked") blocked.push(event);
+    },
   });
   const db = new DatabaseSync(":memory:");
   const store = sqliteStore(db);
@@ -89,27 +96,28 @@ async function outboxOver({ url, token }: Bridge) {
   return { bq, store, relay, blocked };
 }
 
-for (
-  const [status, error] of [
-    [401, "Unauthorized"],
-    [403, "Forbidden"],
-    [400, "WRONGPASS invalid or missing auth token"],
-    [400, "NOPERM this user has no permissions to run the 'rpush' command"],
-    [400, "ERR max requests limit exceeded. Limit: 500000, Usage: 500000"],
-    [400, "ERR max daily request limit exceeded. Limit: 10000, Usage: 10000"],
-    [400, "ERR DB capacity quota exceeded"],
-  ] as const
-) {
+const OUTAGE_RESPONSES = [
+  { status: 401, error: "Unauthorized" },
+  { status: 403, error: "Forbidden" },
+  { status: 400, error: "WRONGPASS invalid or missing auth token" },
+  { status: 400, error: "NOPERM this user has no permissions to run the 'rpush' command" },
+  { status: 400, error: "ERR max requests limit exceeded. Limit: 500000, Usage: 500000" },
+  { status: 400, error: "ERR max daily request limit exceeded. Limit: 10000, Usage: 10000" },
+  { status: 400, error: "ERR DB capacity quota exceeded" },
+];
+
+for (const { status, error } of OUTAGE_RESPONSES) {
   test(
     `'${error}' over HTTP is an outage, and uses no attempt`,
     () =>
       withBridge(broker().port, async (bridge) => {
-        const { bq, store, relay, blocked } = await outboxOver(bridge);
+        const { bq, store, relay, blocked } = await setUpOutbox(bridge);
+        // The outage lasts until the running relay has emitted `outboxBlocked`.
         bridge.intercept = (run) =>
           blocked.length > 0 ? run() : Response.json({ error }, { status });
         await assert.rejects(relay.flush(), /Cannot publish/);
         await assert.rejects(relay.drain(), /Cannot publish/);
-        await runRelayUntil(relay, async () => (await store.backlog()).pending === 0);
+        await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
         assert.deepEqual(await store.parked(), []);
         await bq.close();
       }),
@@ -117,18 +125,18 @@ for (
   );
 }
 
-for (
-  const [status, error] of [
-    [400, "WRONGTYPE Operation against a key holding the wrong kind of value"],
-    [400, "ERR max request size exceeded. Limit: 1048576 bytes"],
-    [403, "NOPERM this user has no permissions to access the 'audit' key"],
-  ] as const
-) {
+const REFUSAL_RESPONSES = [
+  { status: 400, error: "WRONGTYPE Operation against a key holding the wrong kind of value" },
+  { status: 400, error: "ERR max request size exceeded. Limit: 1048576 bytes" },
+  { status: 403, error: "NOPERM this user has no permissions to access the 'audit' key" },
+];
+
+for (const { status, error } of REFUSAL_RESPONSES) {
   test(
-    `'${error}' over HTTP parks the row of its queue`,
+    `'${error}' over HTTP parks only the row of the affected queue`,
     () =>
       withBridge(broker().port, async (bridge) => {
-        const { bq, store, relay } = await outboxOver(bridge);
+        const { bq, store, relay } = await setUpOutbox(bridge);
         bridge.intercept = (run, command) =>
           command.includes("audit") ? Response.json({ error }, { status }) : run();
         assert.equal((await relay.drain()).published, 2);
@@ -139,8 +147,8 @@ for (
   );
 }
 
-/** Gives the guide's Worker routes for what the platform does: the migration and the cron trigger. */
-const HOST = `import shop from "./shop.ts";
+/** Wraps the guide's Worker in routes that stand in for the migration and the cron trigger. */
+const HOST_SOURCE = `import shop from "./shop.ts";
 export { d1, Server } from "../../tests/outbox/programs/d1_server.ts";
 export default {
   async fetch(request, env, ctx) {
@@ -158,32 +166,36 @@ test(
     withBridge(broker().port, async (bridge) => {
       const folder = `${root}.out/edge-outbox`;
       mkdirSync(folder, { recursive: true });
-      writeFileSync(`${folder}/host.ts`, HOST);
+      writeFileSync(`${folder}/host.ts`, HOST_SOURCE);
       for (const { code } of readSamples("docs/guides/edge.md")) {
-        if (parseSampleFileName(code)) {
-          writeFileSync(`${folder}/${parseSampleFileName(code)}`, code);
-        }
+        const fileName = parseSampleFileName(code);
+        if (fileName) writeFileSync(`${folder}/${fileName}`, code);
       }
       const { stdout } = await child("bun", [`${folder}/migration.ts`]);
       const bindings = { URL: bridge.url, TOKEN: bridge.token, MIGRATION: stdout.trim() };
       const edge = await startWorkerd(`${folder}/host.ts`, bindings, true);
-      const ask = async (path: string) => {
+      const statusOf = async (path: string) => {
         const response = await fetch(edge.url + path);
         await response.text();
         return response.status;
       };
-      const sent = () => bridge.redis.call("LLEN", "default");
+      const queueLength = () => bridge.redis.call("LLEN", "default");
       try {
-        assert.equal(await ask("/migrate"), 200, edge.log());
-        assert.equal(await ask("/order"), 201, edge.log());
-        await eventually(async () => await sent() === 1);
+        assert.equal(await statusOf("/migrate"), 200, edge.log());
+        assert.equal(await statusOf("/order"), 201, edge.log());
+        await eventually(async () => assert.equal(await queueLength(), 1));
 
+        // While Redis is down, five more orders succeed, but the cron handler fails.
         bridge.intercept = () => new Response("no upstream", { status: 503 });
-        for (let n = 0; n < 5; n++) assert.equal(await ask("/order"), 201);
-        await eventually(async () => await ask("/cron") === 500);
+        for (let n = 0; n < 5; n++) assert.equal(await statusOf("/order"), 201);
+        await eventually(async () => assert.equal(await statusOf("/cron"), 500));
 
+        // Redis is back, so the five messages join the first.
         bridge.intercept = undefined;
-        await eventually(async () => await ask("/cron") === 200 && await sent() === 6);
+        await eventually(async () => {
+          assert.equal(await statusOf("/cron"), 200);
+          assert.equal(await queueLength(), 6);
+        });
       } finally {
         await edge.stop();
       }

@@ -1,5 +1,5 @@
 /**
- * The examples that need PostgreSQL run, on every platform.
+ * Runs `examples/postgres_outbox_*.ts` against PostgreSQL on every platform.
  *
  * @module
  * @level short
@@ -18,7 +18,7 @@ import {
 const ignore = await absentSql("postgres");
 const database = brokerOfFile(ignore, () => startSql("postgres"));
 
-const START: Readonly<Record<Platform, readonly string[]>> = {
+const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
   node22: [],
@@ -27,14 +27,19 @@ const START: Readonly<Record<Platform, readonly string[]>> = {
 
 for (const builder of ["kysely", "drizzle"]) {
   for (const platform of testedPlatforms(["deno", "bun", "node22", "node24"])) {
-    test(`examples/postgres_outbox_${builder}.ts runs on ${platform}`, async () => {
-      const file = `examples/postgres_outbox_${builder}.ts`;
-      const { code, stdout, stderr } = await child(platform, [
-        ...START[platform],
-        file,
-        database().url,
-      ]);
-      assert.deepEqual([code, stdout], [0, "published: 1\nhandled: order 1\n"], stderr);
-    }, { ignore: ignore || absentPlatforms(platform) });
+    test(
+      `examples/postgres_outbox_${builder}.ts relays and handles its order on ${platform}`,
+      async () => {
+        const file = `examples/postgres_outbox_${builder}.ts`;
+        const { code, stdout, stderr } = await child(platform, [
+          ...RUN_ARGS[platform],
+          file,
+          database().url,
+        ]);
+        assert.equal(code, 0, stderr);
+        assert.equal(stdout, "published: 1\nhandled: order 1\n");
+      },
+      { ignore: ignore || absentPlatforms(platform) },
+    );
   }
 }

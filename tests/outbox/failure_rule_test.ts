@@ -17,8 +17,8 @@ import { openSqlite } from "../fixtures/databases.ts";
 import { test } from "../fixtures/harness.ts";
 import { URN } from "./fixture.ts";
 
-const FULL = markFull(new Error("full"));
-const FOR_NOW = Object.assign(new ConnectionError("no link"), { refusesForNow: true });
+const QUEUE_FULL = markFull(new Error("full"));
+const TEMPORARY_REFUSAL = Object.assign(new ConnectionError("no link"), { refusesForNow: true });
 
 /** Writes a row for each note, and flushes a relay with `maxAttempts: 2` three times. */
 async function flushThreeTimes(notes: readonly string[], answer: (note: string) => PublishOutcome) {
@@ -43,40 +43,48 @@ async function flushThreeTimes(notes: readonly string[], answer: (note: string) 
   }
 }
 
+/**
+ * What three flushes of one row yield: rejected flushes, `outboxFailed` events, and _parked_ rows,
+ * which are no longer tried. The attempt that parks a row emits `outboxParked` instead.
+ */
 const REACTIONS = {
   "waits": { outages: 3, warnings: 0, parked: 0 },
   "keeps retrying": { outages: 0, warnings: 3, parked: 0 },
   "parks after maxAttempts": { outages: 0, warnings: 1, parked: 1 },
-  "parks at once": { outages: 0, warnings: 0, parked: 1 },
+  "parks immediately": { outages: 0, warnings: 0, parked: 1 },
 };
 
 const CASES: { what: string; error: Error; note?: string; relay: keyof typeof REACTIONS }[] = [
   { what: "a lost connection", error: new ConnectionError("lost"), relay: "waits" },
   {
     what: "a full broker that refuses all rows",
-    error: Object.assign(new Error("alarm", { cause: FULL }), { refusesAll: true }),
+    error: Object.assign(new Error("alarm", { cause: QUEUE_FULL }), { refusesAll: true }),
     relay: "waits",
   },
-  { what: "a connection error with refusesForNow", error: FOR_NOW, relay: "keeps retrying" },
+  {
+    what: "a connection error with refusesForNow",
+    error: TEMPORARY_REFUSAL,
+    relay: "keeps retrying",
+  },
   {
     what: "a cause with refusesForNow",
-    error: new Error("failed", { cause: FOR_NOW }),
+    error: new Error("failed", { cause: TEMPORARY_REFUSAL }),
     relay: "keeps retrying",
   },
   {
     what: "a connection error caused by a full queue",
-    error: new ConnectionError("no producer", { cause: FULL }),
+    error: new ConnectionError("no producer", { cause: QUEUE_FULL }),
     relay: "keeps retrying",
   },
   {
     what: "a full queue and a row under 1 MiB",
-    error: FULL,
+    error: QUEUE_FULL,
     note: "x".repeat(1_040_000),
     relay: "keeps retrying",
   },
   {
     what: "a full queue and a row over 1 MiB",
-    error: FULL,
+    error: QUEUE_FULL,
     note: "é".repeat(524_288), // Two bytes each, and the envelope adds more.
     relay: "parks after maxAttempts",
   },
@@ -88,7 +96,7 @@ const CASES: { what: string; error: Error; note?: string; relay: keyof typeof RE
   {
     what: "an unsupported delay",
     error: new BabelQueueError("unsupported", "no delays"),
-    relay: "parks at once",
+    relay: "parks immediately",
   },
 ];
 
@@ -108,10 +116,10 @@ test("OutboxRelay does not park a row that is uncertain for a temporary reason",
     const followsResend = previousNote === "first" && sendsOfFirstRow % 2 === 0;
     previousNote = note;
     if (note !== "first") {
-      return followsResend ? { status: "confirmed" } : { status: "failed", error: FULL };
+      return followsResend ? { status: "confirmed" } : { status: "failed", error: QUEUE_FULL };
     }
     sendsOfFirstRow++;
-    return { status: "uncertain", error: FOR_NOW };
+    return { status: "uncertain", error: TEMPORARY_REFUSAL };
   });
   assert.equal(parked, 0);
 });
@@ -124,5 +132,5 @@ test("a publish that times out before it is sent counts as a temporary refusal",
   });
   const [outcome] = await window.publish("orders", ["message"], AbortSignal.abort());
   assert.ok(outcome?.status === "failed", `the publish is ${outcome?.status}`);
-  assert.equal(classifyFailure(outcome.error, true), "later");
+  assert.equal(classifyFailure(outcome.error, /* isConnected */ true), "later");
 });

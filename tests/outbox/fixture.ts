@@ -25,15 +25,26 @@ import { eventually, test } from "../fixtures/harness.ts";
 import { openSqlite } from "../fixtures/databases.ts";
 
 export const URN = "urn:babel:orders:created";
+/** Polls and retries within milliseconds, and neither reports the backlog nor purges. */
 export const FAST_RELAY: OutboxRelayOptions = {
   pollIntervalMs: 5,
   backoffStepMs: 1,
   backlogIntervalMs: 0,
 };
 
+/**
+ * The broker's answer to one message.
+ *
+ * - `confirmed`: the message is queued.
+ * - `refused`: the publish fails, but a retry may succeed.
+ * - `denied`: the publish fails with a fatal `ConnectionError`, as for a missing queue.
+ * - `unsupported`: the publish can never succeed.
+ * - `uncertain`: the message is queued, but its confirmation is lost.
+ * - `down`: the publish fails, and the transport reports that it is disconnected.
+ */
 export type Answer = "confirmed" | "refused" | "denied" | "unsupported" | "uncertain" | "down";
 
-/** Memory whose answer to each publish the test chooses. */
+/** Creates a memory transport that calls `answer` to decide the outcome of each message. */
 export function scriptedTransport(answer: (message: Outgoing, queue: string) => Answer): Transport {
   const inner = memory();
   let emit: (event: { type: "connected" } | { type: "disconnected" }) => void;
@@ -49,13 +60,13 @@ export function scriptedTransport(answer: (message: Outgoing, queue: string) => 
     async publish(queue, messages, options) {
       const outcomes: PublishOutcome[] = [];
       for (const message of messages) {
-        const word = answer(message, queue);
-        if (word === "confirmed" || word === "uncertain") {
+        const reply = answer(message, queue);
+        if (reply === "confirmed" || reply === "uncertain") {
           await inner.publish(queue, [message], options);
         }
-        if (word !== "down") emit({ type: "connected" });
-        outcomes.push(outcomeOf(word));
-        if (word === "down") emit({ type: "disconnected" });
+        if (reply !== "down") emit({ type: "connected" });
+        outcomes.push(outcomeOf(reply));
+        if (reply === "down") emit({ type: "disconnected" });
       }
       return outcomes;
     },
@@ -67,8 +78,8 @@ export function scriptedTransport(answer: (message: Outgoing, queue: string) => 
   };
 }
 
-function outcomeOf(word: Answer): PublishOutcome {
-  switch (word) {
+function outcomeOf(reply: Answer): PublishOutcome {
+  switch (reply) {
     case "confirmed":
       return { status: "confirmed" };
     case "uncertain":
@@ -93,27 +104,32 @@ export interface Fixture {
   /** The database client, as a transaction for `save`. */
   readonly client: unknown;
   readonly events: BabelQueueEvent[];
+  /** Writes a row with the payload `{ n }` for the queue `orders`, and returns its message id. */
   write(n: number, key?: string): Promise<string>;
-  /** Numbers on the queue, in order. */
+  /** Returns the `n` of each message on the queue `orders`, in order. */
   published(): Promise<number[]>;
-  /** Events of a type. */
+  /** Returns the events of one type that the client has emitted so far. */
   eventsOf<Type extends BabelQueueEvent["type"]>(
     type: Type,
   ): Extract<BabelQueueEvent, { type: Type }>[];
 }
 
-/** Runs a test on SQLite and a scripted transport. */
+/**
+ * Registers the test "OutboxRelay <behaviour>", with a SQLite outbox and a scripted transport.
+ * `answer` receives the payload's `n`, and how many times it has been sent, including this time.
+ */
 export function withOutbox(
   behaviour: string,
   answer: (n: number, times: number) => Answer,
   body: (fixture: Fixture) => Promise<void>,
 ): void {
   test(`OutboxRelay ${behaviour}`, async () => {
-    const times: Map<number, number> = new Map();
+    const sendCounts: Map<number, number> = new Map();
     const transport = scriptedTransport(({ body }) => {
       const { n } = JSON.parse(text(body)).data;
-      times.set(n, (times.get(n) ?? 0) + 1);
-      return answer(n, times.get(n)!);
+      const times = (sendCounts.get(n) ?? 0) + 1;
+      sendCounts.set(n, times);
+      return answer(n, times);
     });
     const events: BabelQueueEvent[] = [];
     const bq = new BabelQueue(transport, {
@@ -131,7 +147,7 @@ export function withOutbox(
         client,
         events,
         write: (n, key) => outbox.publish(client, URN, { n }, key === undefined ? {} : { key }),
-        published: () => numbersOn(bq),
+        published: () => peekNumbers(bq),
         eventsOf: (type) => events.filter((event) => event.type === type) as never,
       });
     } finally {
@@ -141,7 +157,7 @@ export function withOutbox(
   });
 }
 
-async function numbersOn(bq: BabelQueue): Promise<number[]> {
+async function peekNumbers(bq: BabelQueue): Promise<number[]> {
   const numbers: number[] = [];
   for await (const { body } of bq.peek("orders", { max: 1_000 })) {
     numbers.push(JSON.parse(text(body)).data.n);
@@ -149,7 +165,7 @@ async function numbersOn(bq: BabelQueue): Promise<number[]> {
   return numbers;
 }
 
-/** Runs a relay until `until` holds. */
+/** Runs a relay until `until` neither throws nor returns `false`, and then stops it gracefully. */
 export async function runRelayUntil(
   relay: OutboxRelay,
   until: () => unknown,

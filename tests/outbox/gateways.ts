@@ -12,12 +12,13 @@ import { messageOf } from "../../core/thrown.ts";
 import { pgExecutor, type SqlRunner } from "../../internal/sql/mod.ts";
 import { openSqlite } from "../fixtures/databases.ts";
 
-/** A gateway that listens. */
+/** A running gateway. Closing it also closes its database connections. */
 export interface Gateway {
   readonly url: string;
   close(): Promise<void>;
 }
 
+/** Serves JSON on a free loopback port. If `answer` rejects, the response has status 400. */
 async function serve<Body>(
   answer: (body: Body) => Promise<unknown>,
   closeDatabase: () => Promise<void>,
@@ -47,7 +48,10 @@ interface NeonQuery {
   readonly params: unknown[];
 }
 
-/** Each request is one transaction. Rows travel as arrays of texts, which the client parses. */
+/**
+ * Serves a PostgreSQL database to Neon's client. Each request is one transaction. Rows are sent as
+ * arrays of strings, which the client parses.
+ */
 export function neonGateway(connectionString: string): Promise<Gateway> {
   const pool = new pg.Pool({ connectionString, types: { getTypeParser: () => String } });
   const answer = (body: NeonQuery | { queries: NeonQuery[] }): Promise<unknown> =>
@@ -86,10 +90,10 @@ type HranaRequest =
   | { type: "store_sql"; sql_id: number; sql: string }
   | { type: "close" | "close_sql" };
 
-/** The requests of one HTTP call in Hrana 2, the protocol of libSQL. */
+/** Runs the requests of one HTTP call in Hrana 2, libSQL's protocol. */
 class HranaStream {
   readonly #db: SqlRunner;
-  readonly #texts = new Map<number | undefined, string>();
+  readonly #sqlById = new Map<number | undefined, string>();
 
   constructor(db: SqlRunner) {
     this.#db = db;
@@ -98,13 +102,16 @@ class HranaStream {
   async resultOf(request: HranaRequest): Promise<unknown> {
     if (request.type === "execute") return await this.#execute(request.stmt);
     if (request.type === "batch") return await this.#batch(request.batch.steps);
-    if (request.type === "store_sql") this.#texts.set(request.sql_id, request.sql);
+    if (request.type === "store_sql") this.#sqlById.set(request.sql_id, request.sql);
     return undefined;
   }
 
   async #execute(statement: HranaStatement): Promise<unknown> {
     const values = statement.args?.map(({ value }) => value ?? null);
-    const rows = await this.#db.query(statement.sql ?? this.#texts.get(statement.sql_id)!, values);
+    const rows = await this.#db.query(
+      statement.sql ?? this.#sqlById.get(statement.sql_id)!,
+      values,
+    );
     const [count] = await this.#db.query("SELECT changes() AS affected_row_count");
     return {
       ...count,
@@ -116,10 +123,10 @@ class HranaStream {
   async #batch(steps: HranaStep[]): Promise<unknown> {
     const results: unknown[] = steps.map(() => null);
     const errors = [...results];
-    const holds = (condition: HranaCondition): boolean =>
-      condition.type === "not" ? !holds(condition.cond) : results[condition.step] !== null;
+    const isMet = (condition: HranaCondition): boolean =>
+      condition.type === "not" ? !isMet(condition.cond) : results[condition.step] !== null;
     for (const [index, { stmt, condition }] of steps.entries()) {
-      if (condition && !holds(condition)) continue;
+      if (condition && !isMet(condition)) continue;
       try {
         results[index] = await this.#execute(stmt);
       } catch (error) {
@@ -135,7 +142,7 @@ function hranaValue(value: unknown): HranaValue {
   return { type: typeof value === "number" ? "integer" : "text", value: String(value) };
 }
 
-/** Serves a new database of SQLite, whose columns may hold texts and integers. */
+/** Serves a new SQLite database to libSQL's client. It supports text and integer columns. */
 export async function libsqlGateway(): Promise<Gateway> {
   const { executor, close } = await openSqlite(":memory:");
   return serve(async ({ requests }: { requests: HranaRequest[] }) => {

@@ -11,12 +11,12 @@ import { Outbox, type SqlExecutor, type SqlOutboxStore } from "../../outbox/mod.
 
 const URN = "urn:babel:orders:created";
 
-/** A second table, written in the transactions of the outbox. */
+/** Records each message in a second table, in the same transaction as its outbox row. */
 export class Ledger {
   readonly #db: SqlExecutor<unknown>;
   readonly #store: SqlOutboxStore;
   readonly #bq: BabelQueue;
-  #next = 0;
+  #nextNumber = 0;
 
   constructor(db: SqlExecutor<unknown>, store: SqlOutboxStore, bq: BabelQueue) {
     this.#db = db;
@@ -28,17 +28,20 @@ export class Ledger {
     return `${this.#store.table}_l`;
   }
 
-  /** Makes both tables. */
-  async open(): Promise<void> {
+  /** Creates the outbox table and the ledger table. */
+  async createTables(): Promise<void> {
     await this.#store.migrate();
     await this.#db.execute(
       `CREATE TABLE ${this.#table} (n INTEGER NOT NULL, message VARCHAR(36) NOT NULL)`,
     );
   }
 
-  /** Commits one row and its entry; rejects when the database is down, and the commit may have been made all the same. */
+  /**
+   * Commits an outbox row and its ledger entry. Rejects if the database is down, in which case the
+   * commit may still have succeeded.
+   */
   async write(key: string | undefined): Promise<void> {
-    const n = this.#next++;
+    const n = this.#nextNumber++;
     const outbox = new Outbox(this.#bq, this.#store);
     await this.#db.transaction(async (tx) => {
       const options = key === undefined ? {} : { key };
@@ -47,36 +50,38 @@ export class Ledger {
     });
   }
 
-  /** Every third row has no key, the others one of three. */
+  /** Commits `count` rows. Every third row has no key, and the others have one of five keys. */
   async writeMany(count: number): Promise<void> {
     for (let n = 0; n < count; n++) await this.write(n % 3 === 0 ? undefined : `k${n % 5}`);
   }
 
   /**
-   * Compares the ledger with what is on the queue: nothing is lost, nothing came from nowhere, each key is in order,
-   * and no more was published twice than may be.
+   * Asserts that the queue has exactly the committed messages plus at most `maxDuplicates` copies,
+   * that each key is in order, and that the outbox has no pending or parked row.
    */
-  async verify(queue: string, maxDuplicates: number): Promise<void> {
+  async assertAllPublished(queue: string, maxDuplicates: number): Promise<void> {
     const rows = await this.#db.query(`SELECT n, message FROM ${this.#table}`);
-    const seen: Map<string, number> = new Map();
-    const last: Map<string, number> = new Map();
-    let all = 0;
+    const publishedIds: Set<string> = new Set();
+    const lastNumberByKey: Map<string, number> = new Map();
+    let messageCount = 0;
     for await (const { body } of this.#bq.peek(queue, { max: 1_000_000 })) {
       const { meta: { id }, data: { n, key } } = JSON.parse(text(body));
-      all++;
-      const first = !seen.has(id);
-      seen.set(id, (seen.get(id) ?? 0) + 1);
-      if (key === null || !first) continue;
-      assert.ok(n > (last.get(key) ?? -1), `row ${n} of key ${key} came after ${last.get(key)}`);
-      last.set(key, n);
+      messageCount++;
+      const isDuplicate = publishedIds.has(id);
+      publishedIds.add(id);
+      if (key === null || isDuplicate) continue;
+      const previous = lastNumberByKey.get(key) ?? -1;
+      assert.ok(n > previous, `row ${n} of key ${key} came after ${previous}`);
+      lastNumberByKey.set(key, n);
     }
-    const written = rows.map((row) => String(row["message"]));
-    assert.deepEqual([...seen.keys()].sort(), written.sort(), "lost, or from nowhere");
+    const committedIds = rows.map((row) => String(row["message"]));
+    assert.deepEqual([...publishedIds].sort(), committedIds.sort());
+    const duplicates = messageCount - committedIds.length;
     assert.ok(
-      all - written.length <= maxDuplicates,
-      `${all - written.length} extra, at most ${maxDuplicates}`,
+      duplicates <= maxDuplicates,
+      `${duplicates} duplicates, but at most ${maxDuplicates} are allowed`,
     );
     const { pending, parked } = await this.#store.backlog();
-    assert.deepEqual([pending, parked], [0, 0]);
+    assert.deepEqual({ pending, parked }, { pending: 0, parked: 0 });
   }
 }

@@ -1,5 +1,6 @@
 /**
- * TypeORM, Knex and Sequelize behind one interface, each with its recipe from the guide.
+ * Gives TypeORM, Knex and Sequelize one interface for `programs/orms.ts`. A _recipe_ is the sample
+ * in `docs/reference/outbox.md` that adapts an ORM's transaction to a `SqlRunner`.
  *
  * @module
  */
@@ -8,11 +9,11 @@ import type { SqlDialect, SqlRunner } from "@bq/core/sql";
 
 /** An ORM that is connected to a database. */
 export interface Orm {
-  /** Runs work in a transaction. `bare` has the ORM's own objects, which a user might pass by mistake. */
+  /** Runs `work` in a transaction. `bare` has unwrapped ORM objects that a user might pass. */
   transaction(work: (tx: SqlRunner, bare: object) => Promise<void>): Promise<void>;
   /** Applies the recipe to something that is not a transaction. */
   outside(): SqlRunner;
-  /** Runs work in a transaction of SQLite that has taken the write lock as the guide says. */
+  /** Runs `work` in a SQLite transaction that has taken the write lock as the manual advises. */
   locking(table: string, work: () => Promise<string>): Promise<string>;
   close(): Promise<void>;
 }
@@ -20,7 +21,7 @@ export interface Orm {
 type Recipes = Readonly<Record<string, (...args: unknown[]) => SqlRunner>>;
 type Open = (dialect: SqlDialect, url: string, recipes: Recipes) => Promise<Orm>;
 
-/** Connects an ORM, by its name. */
+/** The function that connects each ORM, by package name. */
 export const ORMS: Readonly<Record<string, Open>> = {
   async typeorm(dialect, url, { typeormRunner }) {
     const { DataSource } = await import("typeorm");

@@ -1,5 +1,10 @@
 /**
- * The guide's recipes for TypeORM, Knex and Sequelize, as the page has them, on real databases.
+ * Tests the _recipes_ in `docs/reference/outbox.md`: samples that adapt an ORM's transaction to a
+ * `SqlRunner`. Each is extracted from the page unchanged.
+ *
+ * `programs/orms.ts` runs a recipe on a real database. It writes two messages and an idempotency
+ * record in each of two transactions, commits the first, rolls back the second, and prints a
+ * report.
  *
  * @module
  * @level short
@@ -41,7 +46,7 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
     // Sequelize needs the package `sqlite3`, whose install downloads or compiles a binary.
     if (orm === "sequelize" && kind === "sqlite") continue;
     test(
-      `the recipe for ${orm} commits and rolls back on ${kind}, and a refusal names it`,
+      `the recipe for ${orm} commits and rolls back on ${kind}, and the error for an unwrapped object names it`,
       async () => {
         const recipe = readSamples("docs/reference/outbox.md")
           .find(({ code }) => code.includes(`function ${orm}Runner`))!;
@@ -63,14 +68,20 @@ for (const kind of ["postgres", "mysql", "mariadb", "sqlite"] as const) {
             seen: { committed: true, undone: false },
             rollback: "Error: undo",
           });
+
+          // The recipe throws if it is used outside a transaction.
           assert.match(outside, /^Error: Cannot .* not (in )?a transaction$/);
+          // Another process cannot write while the transaction holds the write lock.
           if (kind === "sqlite") assert.match(rival, /database is locked/);
-          assert.ok(Object.keys(refusals).length >= 6);
-          for (const [given, refusal] of Object.entries<string>(refusals)) {
+
+          // The program passes at least two unwrapped ORM objects to each of three calls.
+          const calls = Object.keys(refusals);
+          assert.ok(calls.length >= 6, `the program tried only: ${calls.join("; ")}`);
+          for (const [call, refusal] of Object.entries<string>(refusals)) {
             assert.match(
               refusal,
               new RegExp(`^BabelQueueError: Cannot .* ${orm}Runner`),
-              given + refusal,
+              `${call}: ${refusal}`,
             );
           }
         } finally {

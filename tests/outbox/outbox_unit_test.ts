@@ -1,5 +1,10 @@
 /**
- * The writer of the outbox, and stores without leases.
+ * Tests `Outbox` (`outbox/outbox.ts`), the relay on a minimal store (`outbox/contract_store.ts`),
+ * and the validation of outbox options.
+ *
+ * A _contract store_ has only the methods that the wire contract requires of every SDK. It has no
+ * leases, so the relay tracks leases, backoff and _parked_ (no longer tried) rows in memory.
+ * `InMemoryOutboxStore` is such a store, and numbers its rows `ob-1`, `ob-2` and so on.
  *
  * @module
  * @level unit
@@ -7,13 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import {
-  BabelQueue,
-  type BabelQueueError,
-  defineMessage,
-  type Envelope,
-  memory,
-} from "../../mod.ts";
+import { BabelQueue, defineMessage, type Envelope, memory } from "../../mod.ts";
 import { EnvelopeCodec } from "../../core/mod.ts";
 import type { Outgoing } from "../../transports/kit/mod.ts";
 import {
@@ -26,12 +25,11 @@ import {
 } from "../../outbox/mod.ts";
 import { resolveRelayOptions } from "../../outbox/relay_options.ts";
 import { fakeClock } from "../../features/testing/mod.ts";
-import { text } from "../fixtures/bytes.ts";
-import { bodyText } from "../fixtures/bytes.ts";
+import { bodyText, text } from "../fixtures/bytes.ts";
 import { test } from "../fixtures/harness.ts";
 import { FAST_RELAY, runRelayUntil, scriptedTransport, URN } from "./fixture.ts";
 
-test("Outbox.publish() writes what publish() would have sent", async () => {
+test("Outbox.publish() runs plugins, and writes the same message that bq.publish() sends", async () => {
   const sent: Outgoing[] = [];
   const bq = new BabelQueue(
     scriptedTransport((message) => {
@@ -40,11 +38,11 @@ test("Outbox.publish() writes what publish() would have sent", async () => {
     }),
     { queue: "orders" },
   );
-  const plugged: string[] = [];
+  const idsSeenByPlugin: string[] = [];
   bq.use({
     name: "changes",
     publish: (message, next) => {
-      plugged.push(message.messageId);
+      idsSeenByPlugin.push(message.messageId);
       return next({
         data: { ...message.data, sealed: true },
         headers: { ...message.headers, traceparent: "00-1" },
@@ -65,68 +63,98 @@ test("Outbox.publish() writes what publish() would have sent", async () => {
     await bq.publish(URN, { n: 1n }, options),
     await outbox.publish(null, URN, { n: 1n }, options),
   ];
-  assert.deepEqual(plugged, ids);
+  assert.deepEqual(idsSeenByPlugin, ids);
   assert.equal(sent.length, 1);
+
+  // The two messages may differ only in id, creation time and remaining delay.
   await new OutboxRelay(bq, store).flush();
-  const [direct, relayed] = sent.map(({ body, canonical, delayMs, ...beside }) => {
+  const [direct, relayed] = sent.map(({ body, canonical, delayMs, ...sendOptions }) => {
     const { meta, ...envelope } = EnvelopeCodec.decode(body) as unknown as Envelope;
-    const { id, created_at, ...others } = meta;
-    assert.ok(created_at > 0 && canonical !== null);
-    return { id, others, envelope, beside, later: (delayMs ?? 0) > 0 };
+    const { id, created_at, ...otherMeta } = meta;
+    assert.ok(created_at > 0, `created_at is ${created_at}`);
+    assert.notEqual(canonical, null);
+    return { id, otherMeta, envelope, sendOptions, isDelayed: (delayMs ?? 0) > 0 };
   });
   assert.deepEqual([direct?.id, relayed?.id], ids);
   assert.deepEqual({ ...relayed, id: "" }, { ...direct, id: "" });
   await bq.close();
 });
 
-test("Outbox.publish() writes nothing that publish() would refuse, and passes on the database's error", async () => {
+const AlwaysInvalid = defineMessage(URN, {
+  "~standard": {
+    version: 1,
+    vendor: "test",
+    validate: (value) => ({ issues: [{ message: `no order: ${JSON.stringify(value)}` }] }),
+  },
+});
+
+const INVALID_PUBLISHES = [
+  { what: "data that fails its schema", message: AlwaysInvalid, data: {}, code: "invalid_payload" },
+  { what: "a blank URN", message: " ", data: {}, code: "invalid_envelope" },
+  { what: "NaN in the data", message: URN, data: { a: NaN }, code: "invalid_data" },
+  {
+    what: "an empty queue name",
+    message: URN,
+    data: {},
+    options: { queue: "" },
+    code: "invalid_option",
+  },
+];
+
+for (const { what, message, data, options, code } of INVALID_PUBLISHES) {
+  test(`Outbox.publish() rejects ${what}, and writes no row`, async () => {
+    const bq = new BabelQueue(memory(), { queue: "orders" });
+    const store = new InMemoryOutboxStore();
+    await assert.rejects(new Outbox(bq, store).publish(null, message, data, options), { code });
+    assert.equal(store.pendingCount(), 0);
+    await bq.close();
+  });
+}
+
+test("Outbox.publish() rejects with a plugin's error, and writes no row", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders" });
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
-  const Order = defineMessage(URN, {
-    "~standard": {
-      version: 1,
-      vendor: "test",
-      validate: (value) => ({ issues: [{ message: `no order: ${JSON.stringify(value)}` }] }),
-    },
-  });
-  const code = (expected: string) => (error: BabelQueueError) => error.code === expected;
-  await assert.rejects(outbox.publish(null, Order, {}), code("invalid_payload"));
-  await assert.rejects(outbox.publish(null, " ", {}), code("invalid_envelope"));
-  await assert.rejects(outbox.publish(null, URN, { a: NaN }), code("invalid_data"));
-  await assert.rejects(outbox.publish(null, URN, {}, { queue: "" }), code("invalid_option"));
   bq.use({ name: "no", publish: () => Promise.reject(new Error("the plugin says no")) });
   await assert.rejects(outbox.publish(null, URN, {}), /the plugin says no/);
   assert.equal(store.pendingCount(), 0);
-  const full = new Error("the disk is full");
-  const plain = new BabelQueue(memory());
-  const broken = new Outbox(plain, { save: () => Promise.reject(full) });
-  await assert.rejects(broken.publish(null, URN, {}), (error) => error === full);
-  assert.throws(() => new Outbox(bq, {} as never), code("invalid_option"));
-  await plain.close();
+  await bq.close();
+});
+
+test("Outbox.publish() rejects with the database's own error if the save fails", async () => {
+  const diskFull = new Error("the disk is full");
+  const bq = new BabelQueue(memory());
+  const outbox = new Outbox(bq, { save: () => Promise.reject(diskFull) });
+  await assert.rejects(outbox.publish(null, URN, {}), (error) => error === diskFull);
+  await bq.close();
+});
+
+test("new Outbox() throws for a store without save()", async () => {
+  const bq = new BabelQueue(memory(), { queue: "orders" });
+  assert.throws(() => new Outbox(bq, {} as never), { code: "invalid_option" });
   await bq.close();
 });
 
 // Contract: C223, C233.
-test("Outbox.write() takes an envelope of its own; the queue is the envelope's, else 'default'", async () => {
+test("Outbox.write() saves an envelope unchanged, for its meta.queue or else for 'default'", async () => {
   const bq = new BabelQueue(memory());
   const store = new InMemoryOutboxStore();
   const outbox = new Outbox(bq, store);
-  const made = EnvelopeCodec.make(URN, { n: 1 }, { queue: "mail" });
+  const withQueue = EnvelopeCodec.make(URN, { n: 1 }, { queue: "mail" });
   const { queue: _, ...meta } = EnvelopeCodec.make(URN, {}).meta;
-  const nowhere = { ...EnvelopeCodec.make(URN, {}), meta: meta as typeof made.meta };
-  assert.equal(await outbox.write(null, made), "ob-1");
-  assert.equal(await outbox.write(null, nowhere, { key: "k" }), "ob-2");
+  const withoutQueue = { ...EnvelopeCodec.make(URN, {}), meta: meta as typeof withQueue.meta };
+  assert.equal(await outbox.write(null, withQueue), "ob-1");
+  assert.equal(await outbox.write(null, withoutQueue, { key: "k" }), "ob-2");
   const rows = await store.fetchUnpublished(9);
-  assert.deepEqual(rows.map(({ queue, key, body }) => [queue, key, body]), [
-    ["mail", undefined, EnvelopeCodec.encode(made)],
-    ["default", "k", EnvelopeCodec.encode(nowhere)],
+  assert.deepEqual(rows.map(({ queue, key, body }) => ({ queue, key, body })), [
+    { queue: "mail", key: undefined, body: EnvelopeCodec.encode(withQueue) },
+    { queue: "default", key: "k", body: EnvelopeCodec.encode(withoutQueue) },
   ]);
   await bq.close();
 });
 
 // Contract: C221, C222, C226, C228.
-test("OutboxRelay takes the contract's own store, whose rows may fail and have keys", async () => {
+test("OutboxRelay retries and then parks a contract store's refused row, which blocks only its key", async () => {
   const clock = fakeClock();
   const bq = new BabelQueue(
     scriptedTransport(({ body }) => {
@@ -143,32 +171,36 @@ test("OutboxRelay takes the contract's own store, whose rows may fail and have k
       const records = await rows.fetchUnpublished(limit);
       return records.map((record) => ({ ...record, key: record.id === "ob-4" ? "b" : "a" }));
     },
-    markPublished: (
-      ids: string[],
-    ): Promise<void> => (calls.push(`published ${ids}`), rows.markPublished(ids)),
-    markFailed: (
-      id: string,
-      error: string,
-    ): Promise<void> => (calls.push(`failed ${id}`), rows.markFailed(id, error)),
+    markPublished(ids: string[]): Promise<void> {
+      calls.push(`published ${ids}`);
+      return rows.markPublished(ids);
+    },
+    markFailed(id: string, error: string): Promise<void> {
+      calls.push(`failed ${id}`);
+      return rows.markFailed(id, error);
+    },
   };
   const outbox = new Outbox(bq, store);
   for (let n = 1; n <= 4; n++) await outbox.publish(null, URN, { n });
   const relay = new OutboxRelay(bq, store, { maxAttempts: 2, backoffStepMs: 1, backoffCapMs: 1 });
+
+  // Row 1 is refused, and blocks rows 2 and 3, which share its key.
   assert.deepEqual(await relay.flush(), { published: 1, failed: 1, attempted: 2 });
   assert.deepEqual(calls, ["published ob-4", "failed ob-1"]);
+
+  // After its backoff, row 1 fails its last attempt.
   await clock.advance(1);
   assert.deepEqual(await relay.flush(), { published: 0, failed: 1, attempted: 1 });
-  assert.deepEqual([rows.attemptsOf("ob-1"), rows.lastErrorOf("ob-1"), rows.pendingCount()], [
-    2,
-    "BabelQueueError: Cannot publish to 'orders': refused",
-    3,
-  ]);
-  // Parked here means that this relay tries it no more.
+  assert.equal(rows.attemptsOf("ob-1"), 2);
+  assert.equal(rows.lastErrorOf("ob-1"), "BabelQueueError: Cannot publish to 'orders': refused");
+  assert.equal(rows.pendingCount(), 3);
+
+  // The store still lists the parked row as pending, but this relay no longer tries it.
   assert.deepEqual(await relay.flush(), { published: 0, failed: 0, attempted: 0 });
   await bq.close();
 });
 
-test("OutboxRelay publishes a row again when the contract's store failed to mark it (C230)", async () => {
+test("OutboxRelay publishes a row again when a contract store failed to mark it (C230)", async () => {
   const clock = fakeClock();
   const bq = new BabelQueue(memory(), { clock });
   const store = new InMemoryOutboxStore();
@@ -177,27 +209,32 @@ test("OutboxRelay publishes a row again when the contract's store failed to mark
   const { markPublished } = store;
   store.markPublished = () => Promise.reject(new Error("the database is down"));
   await assert.rejects(relay.flush(), /the database is down/);
+
+  // The database recovers, and the default lease of 60 s expires.
   store.markPublished = markPublished;
   await clock.advance(60_000);
-  assert.deepEqual([(await relay.flush()).published, store.pendingCount()], [1, 0]);
+  assert.equal((await relay.flush()).published, 1);
+  assert.equal(store.pendingCount(), 0);
   await bq.close();
 });
 
-test("OutboxRelay finds the rows behind a blocked key in the contract's store (C236)", async () => {
+test("OutboxRelay finds a row that follows a blocked key's rows in a contract store (C236)", async () => {
   const bq = new BabelQueue(memory(), { onEvent() {} });
   const store = new InMemoryOutboxStore();
-  // As the store of another SDK, which knows no `firstOfKey`.
+  // Ignore the `firstOfKey` option, as another SDK's store would.
   const fetch = store.fetchUnpublished.bind(store);
   store.fetchUnpublished = (limit) => fetch(limit);
   await store.save("no JSON", "orders", { key: "a" });
   for (const key of "aaaaaaaaab") await store.save("{}", "orders", { key });
   const relay = new OutboxRelay(bq, store, { batchSize: 2 });
   assert.equal((await relay.flush()).failed, 1);
-  assert.deepEqual([(await relay.drain()).published, store.pendingCount()], [1, 10]);
+  // Only key "b" is published. The invalid row and the nine later rows of key "a" remain.
+  assert.equal((await relay.drain()).published, 1);
+  assert.equal(store.pendingCount(), 10);
   await bq.close();
 });
 
-test("OutboxRelay publishes every row that the contract's store has claimed for it (C225)", async () => {
+test("OutboxRelay publishes every row of a contract store that returns each row only once (C225)", async () => {
   const bq = new BabelQueue(memory());
   const store = new InMemoryOutboxStore();
   for (let n = 0; n < 9; n++) await store.save("{}", "orders");
@@ -211,6 +248,7 @@ test("OutboxRelay publishes every row that the contract's store has claimed for 
 test("OutboxRelay.drain() publishes the stored bytes, and stops at maxPasses (C224, C231)", async () => {
   const bq = new BabelQueue(memory());
   const store = new InMemoryOutboxStore();
+  // Reencoding this JSON would change its spaces, large integer, key order and escape.
   const body = '{ "n": 9007199254740993, "2": "\\/" }';
   for (let n = 0; n < 3; n++) await store.save(body, "orders");
   await new OutboxRelay(bq, store, { batchSize: 1 }).drain(2);
@@ -219,63 +257,75 @@ test("OutboxRelay.drain() publishes the stored bytes, and stops at maxPasses (C2
 });
 
 // Contract: C227.
-test("OutboxRelay takes 100 rows a batch by default, and backs off from 1 s to 5 min", () => {
+test("OutboxRelay defaults to batches of 100 rows, and a backoff from 1 s to 5 min", () => {
   const { batchSize, backoffStepMs, backoffCapMs } = resolveRelayOptions({});
-  assert.deepEqual([batchSize, backoffStepMs, backoffCapMs], [100, 1_000, 300_000]);
+  assert.equal(batchSize, 100);
+  assert.equal(backoffStepMs, 1_000);
+  assert.equal(backoffCapMs, 300_000);
 });
 
-test("OutboxRelay refuses options and stores that cannot work", async () => {
+const INVALID_RELAY_OPTIONS = [
+  { what: "a batchSize of zero", options: { batchSize: 0 } },
+  { what: "a leaseMs below twice timeoutMs", options: { leaseMs: 100, timeoutMs: 51 } },
+  { what: "a fractional maxAttempts", options: { maxAttempts: 1.5 } },
+  { what: "a pollIntervalMs of zero", options: { pollIntervalMs: 0 } },
+  { what: "an unknown option", options: { unknown: 1 } },
+];
+
+for (const { what, options } of INVALID_RELAY_OPTIONS) {
+  test(`new OutboxRelay() throws for ${what}`, async () => {
+    const bq = new BabelQueue(memory());
+    const store = new InMemoryOutboxStore();
+    assert.throws(() => new OutboxRelay(bq, store, options), { code: "invalid_option" });
+    await bq.close();
+  });
+}
+
+test("new OutboxRelay() throws for a store that has no method to read rows", async () => {
   const bq = new BabelQueue(memory());
-  const store = new InMemoryOutboxStore();
-  for (
-    const options of [
-      { batchSize: 0 },
-      { leaseMs: 100, timeoutMs: 51 },
-      { maxAttempts: 1.5 },
-      { pollIntervalMs: 0 },
-      { unknown: 1 },
-    ]
-  ) {
-    assert.throws(
-      () => new OutboxRelay(bq, store, options),
-      (error: BabelQueueError) => error.code === "invalid_option",
-    );
-  }
   assert.throws(
     () => new OutboxRelay(bq, {} as never),
     /no claim\(\) or fetchUnpublished\(\) method/,
   );
-  await assert.rejects(new OutboxRelay(bq, store).drain(-1), /maxPasses/);
   await bq.close();
 });
 
-// Contract: C234.
-test("outboxSchema() prints the statements of every database, and rejects invalid names", () => {
-  for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
-    const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");
-    for (
-      const column of [
-        "queue",
-        "body",
-        "status",
-        "attempts",
-        "last_error",
-        "message_key",
-        "headers",
-      ]
-    ) {
-      assert.match(statements, new RegExp(`\\b${column} `));
-    }
-    for (const wrong of ["a;b", "", "1a", "a b", "x".repeat(51), 'a"']) {
-      const refused = (error: BabelQueueError): boolean => error.code === "invalid_option";
-      assert.throws(() => outboxSchema(dialect, { table: wrong }), refused);
-      if (wrong.length < 50) assert.throws(() => outboxSchema(dialect, { schema: wrong }), refused);
-    }
-  }
+test("OutboxRelay.drain() rejects a negative maxPasses", async () => {
+  const bq = new BabelQueue(memory());
+  await assert.rejects(new OutboxRelay(bq, new InMemoryOutboxStore()).drain(-1), /maxPasses/);
+  await bq.close();
 });
 
-test("a store without a client writes, and says that it cannot read", async () => {
+const COLUMNS = ["queue", "body", "status", "attempts", "last_error", "message_key", "headers"];
+const INVALID_NAMES = ["a;b", "", "1a", "a b", 'a"'];
+
+// Contract: C234.
+for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
+  test(`outboxSchema() returns statements that define the outbox columns on ${dialect}`, () => {
+    const statements = outboxSchema(dialect, { table: "box", schema: "app" }).join(";\n");
+    for (const column of COLUMNS) assert.match(statements, new RegExp(`\\b${column} `));
+  });
+
+  test(`outboxSchema() throws for an invalid table or schema name on ${dialect}`, () => {
+    const invalidOption = { code: "invalid_option" };
+    // A table name is limited to 50 characters, because index names are derived from it.
+    for (const table of [...INVALID_NAMES, "x".repeat(51)]) {
+      assert.throws(() => outboxSchema(dialect, { table }), invalidOption, `table '${table}'`);
+    }
+    for (const schema of INVALID_NAMES) {
+      assert.throws(() => outboxSchema(dialect, { schema }), invalidOption, `schema '${schema}'`);
+    }
+  });
+}
+
+test("a store without a client can write, but claim() rejects and says why", async () => {
   await assert.rejects(postgresStore().claim(1, 1), /created without a database client/);
+});
+
+test("postgresStore() throws for an unknown option", () => {
   assert.throws(() => postgresStore(undefined, { keepMs: 1 } as never), /option 'keepMs'/);
+});
+
+test("postgresStore() throws for an object that is not a database client", () => {
   assert.throws(() => postgresStore({}), /not a postgres client/);
 });

@@ -1,5 +1,10 @@
 /**
- * The relay's reaction to each publish result and to a database outage.
+ * Tests how `OutboxRelay` handles each publish result, outages, shutdown and large rows
+ * (`outbox/relay.ts`, `outbox/batch.ts`).
+ *
+ * A relay _claims_ (leases) rows, publishes them, and _marks_ each result in the store. A _parked_
+ * row is no longer tried. The second argument of `withOutbox` chooses the broker's answer from the
+ * row's number `n` and the number of `times` that it has been sent.
  *
  * @module
  * @level short
@@ -16,7 +21,7 @@ import { eventually, test } from "../fixtures/harness.ts";
 import { FAST_RELAY, runRelayUntil, withOutbox } from "./fixture.ts";
 
 withOutbox(
-  "publishes in the order of writing, however many batches that takes",
+  "publishes rows in the order that they were written, across several batches",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 95; n++) await write(n);
@@ -28,7 +33,7 @@ withOutbox(
 );
 
 withOutbox(
-  "tries a refused row again with backoff; its key waits for it, and no other",
+  "retries a refused row with backoff, and delays only the later rows of its key",
   (n, times) => n === 1 && times < 4 ? "refused" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
@@ -41,16 +46,18 @@ withOutbox(
     );
     assert.deepEqual(await published(), [2, 4, 1, 3]);
     const failed = eventsOf("outboxFailed");
-    assert.deepEqual(failed.map(({ attempts, retryInMs }) => [attempts, retryInMs]), [[1, 1], [
-      2,
-      2,
-    ], [3, 4]]);
+    // The backoff starts at the 1 ms of `FAST_RELAY`, and doubles.
+    assert.deepEqual(failed.map(({ attempts, retryInMs }) => ({ attempts, retryInMs })), [
+      { attempts: 1, retryInMs: 1 },
+      { attempts: 2, retryInMs: 2 },
+      { attempts: 3, retryInMs: 4 },
+    ]);
     assert.equal(eventsOf("outboxParked").length, 0);
   },
 );
 
 withOutbox(
-  "parks a row after maxAttempts, with an event, and publishes it once it is unparked",
+  "parks a row after maxAttempts, emits outboxParked, and publishes it once it is unparked",
   (n, times) => n === 1 && times <= 3 ? "refused" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
@@ -58,14 +65,12 @@ withOutbox(
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 3 });
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).parked, 1));
     assert.deepEqual(await published(), []);
-    const [event, ...more] = eventsOf("outboxParked");
-    assert.deepEqual([event?.rowId, event?.attempts, event?.level, more.length], [
-      "1",
-      3,
-      "error",
-      0,
-    ]);
+    assert.deepEqual(
+      eventsOf("outboxParked").map(({ rowId, attempts, level }) => ({ rowId, attempts, level })),
+      [{ rowId: "1", attempts: 3, level: "error" }],
+    );
     assert.match((await store.parked())[0]!.lastError, /^Error: refused|refused$/);
+
     await store.unpark();
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1, 2]);
@@ -73,25 +78,30 @@ withOutbox(
 );
 
 withOutbox(
-  "parks a row at once after a permanent error",
+  "parks a row immediately after a permanent error",
   (n) => n === 1 ? "unsupported" : "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1);
     await write(2);
-    const done = await new OutboxRelay(bq, store, FAST_RELAY).drain();
-    assert.deepEqual(done, { published: 1, failed: 1, attempted: 2 });
-    assert.deepEqual([await published(), (await store.backlog()).parked], [[2], 1]);
+    const result = await new OutboxRelay(bq, store, FAST_RELAY).drain();
+    assert.deepEqual(result, { published: 1, failed: 1, attempted: 2 });
+    assert.deepEqual(await published(), [2]);
+    assert.equal((await store.backlog()).parked, 1);
   },
 );
 
 withOutbox(
-  "polls again soon after it found a row",
+  "polls again soon after it finds a row, even if pollIntervalMs is an hour",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
     let written = 1;
     await write(0);
     await runRelayUntil(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
-      if (written < 4 && (await store.backlog()).pending === 0) await write(written++);
+      // Each row is written after the previous one is published, so it needs another poll.
+      if (written < 4 && (await store.backlog()).pending === 0) {
+        await write(written);
+        written++;
+      }
       assert.equal((await published()).length, 4);
     });
   },
@@ -106,44 +116,49 @@ withOutbox(
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 1, maxAttempts: 2 });
     assert.equal((await relay.flush()).failed, 1);
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
-    assert.deepEqual([await published(), (await store.backlog()).parked], [[2], 1]);
+    assert.deepEqual(await published(), [2]);
+    assert.equal((await store.backlog()).parked, 1);
   },
 );
 
-let cut = true;
+let isBrokerDown = true;
 withOutbox(
-  "neither counts nor parks anything while the broker is down",
-  () => cut ? "down" : "confirmed",
+  "backs off, counts no attempt and parks no row while the broker is down",
+  () => isBrokerDown ? "down" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
-    cut = true;
+    isBrokerDown = true;
     for (let n = 0; n < 5; n++) await write(n, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
     await assert.rejects(relay.flush(), /the line is cut/);
     await runRelayUntil(relay, async () => {
-      if (eventsOf("outboxBlocked").length >= 3) cut = false;
+      if (eventsOf("outboxBlocked").length >= 3) isBrokerDown = false;
       assert.equal((await store.backlog()).pending, 0);
     });
     assert.deepEqual(await published(), [0, 1, 2, 3, 4]);
-    assert.deepEqual([eventsOf("outboxFailed"), eventsOf("outboxParked")], [[], []]);
-    const waits = eventsOf("outboxBlocked").map(({ backOffMs }) => backOffMs);
-    assert.ok(waits[2]! > 150, `${waits}`);
+    assert.deepEqual(eventsOf("outboxFailed"), []);
+    assert.deepEqual(eventsOf("outboxParked"), []);
+    // The backoff doubles from 100 ms, and jitter takes off up to half. The third is therefore
+    // over 200 ms, and the bound leaves a margin.
+    const backoffsMs = eventsOf("outboxBlocked").map(({ backOffMs }) => backOffMs);
+    assert.ok(backoffsMs[2]! > 150, `the backoffs were ${backoffsMs} ms`);
   },
 );
 
 withOutbox(
-  "publishes an uncertain row again, uncounted, and later ones of its key after it",
+  "republishes an uncertain row before the later rows of its key, and counts no attempt",
   (n, times) => n === 1 && times < 3 ? "uncertain" : "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     await write(1, "a");
     await write(2, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
+    // Both uncertain publishes did reach the queue.
     assert.deepEqual(await published(), [1, 1, 1, 2]);
     assert.deepEqual(
-      eventsOf("outboxFailed").map(({ uncertain, attempts }) => [uncertain, attempts]),
+      eventsOf("outboxFailed").map(({ uncertain, attempts }) => ({ uncertain, attempts })),
       [
-        [true, 0],
-        [true, 0],
+        { uncertain: true, attempts: 0 },
+        { uncertain: true, attempts: 0 },
       ],
     );
     assert.equal(eventsOf("outboxParked").length, 0);
@@ -151,22 +166,22 @@ withOutbox(
 );
 
 withOutbox(
-  "sends nothing of a claim that could end before the broker answers, and gives it back",
+  "releases a claim unsent if its lease could expire before the broker answers",
   () => "confirmed",
   async ({ bq, store, write, published }) => {
     await write(1);
-    const slow = Object.create(store, {
+    const slowStore = Object.create(store, {
       claim: {
         value: async (limit: number, leaseMs: number) => {
           const claim = await store.claim(limit, leaseMs);
-          // The fault: less of the lease is left than a publish may take.
+          // This leaves 80 ms of the 200 ms lease, but a publish may take 100 ms.
           await systemClock.sleep(120);
           return claim;
         },
       },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, slow, { ...FAST_RELAY, timeoutMs: 100, leaseMs: 200 });
+    const relay = new OutboxRelay(bq, slowStore, { ...FAST_RELAY, timeoutMs: 100, leaseMs: 200 });
     assert.deepEqual(await relay.flush(), { published: 0, failed: 0, attempted: 0 });
     assert.deepEqual(await published(), []);
     const { records } = await store.claim(1, 1_000);
@@ -175,21 +190,24 @@ withOutbox(
 );
 
 withOutbox(
-  "marks what it published as soon as the database answers, and publishes it once",
+  "retries a failed mark until the database recovers, and publishes each row once",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 5; n++) await write(n);
-    let failures = 3;
-    const shaky = Object.create(store, {
+    let remainingFailures = 3;
+    const flakyStore = Object.create(store, {
       published: {
-        value: (ids: string[]) =>
-          failures-- > 0 ? Promise.reject(new Error("the database is down")) : store.published(ids),
+        value: (ids: string[]) => {
+          if (remainingFailures === 0) return store.published(ids);
+          remainingFailures--;
+          return Promise.reject(new Error("the database is down"));
+        },
       },
       markAndClaim: { value: undefined },
       claim: { value: store.claim.bind(store) },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, shaky, { ...FAST_RELAY, batchSize: 2 });
+    const relay = new OutboxRelay(bq, flakyStore, { ...FAST_RELAY, batchSize: 2 });
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [0, 1, 2, 3, 4]);
     assert.equal(eventsOf("outboxBlocked").length, 3);
@@ -197,63 +215,84 @@ withOutbox(
 );
 
 withOutbox(
-  "continues when the database was down at a claim",
+  "keeps running and publishes every row if every other claim fails",
   () => "confirmed",
   async ({ bq, store, write, published, eventsOf }) => {
     for (let n = 0; n < 9; n++) await write(n);
     let calls = 0;
-    const shaky = Object.create(store, {
+    const flakyStore = Object.create(store, {
       claim: {
-        value: (limit: number, leaseMs: number) =>
-          ++calls % 2 === 1
-            // As a client says it of a connection that is lost.
-            ? Promise.reject(Object.assign(new Error("the database is down"), { fatal: true }))
-            : store.claim(limit, leaseMs),
+        value: (limit: number, leaseMs: number) => {
+          calls++;
+          if (calls % 2 === 1) {
+            // A database client may set `fatal` for a lost connection that later recovers.
+            const error = Object.assign(new Error("the database is down"), { fatal: true });
+            return Promise.reject(error);
+          }
+          return store.claim(limit, leaseMs);
+        },
       },
       markAndClaim: { value: undefined },
       published: { value: store.published.bind(store) },
       release: { value: store.release.bind(store) },
     });
-    const relay = new OutboxRelay(bq, shaky, { ...FAST_RELAY, batchSize: 2 });
+    const relay = new OutboxRelay(bq, flakyStore, { ...FAST_RELAY, batchSize: 2 });
     await assert.rejects(relay.flush(), /the database is down/);
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual((await published()).sort(), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
-    assert.ok(eventsOf("outboxBlocked").length > 0);
+    assert.ok(eventsOf("outboxBlocked").length > 0, "the relay emitted no outboxBlocked event");
   },
 );
 
 withOutbox(
-  "stops at once when it is idle, and marks what it has published when it is not",
+  "rejects a second run(), and stops immediately when it is idle",
   () => "confirmed",
-  async ({ bq, store, write, published }) => {
+  async ({ bq, store }) => {
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, pollIntervalMs: 60_000 });
     const stop = new AbortController();
     const run = relay.run({ signal: stop.signal });
     await assert.rejects(relay.run(), /it is already running/);
     stop.abort();
     await run;
+  },
+);
+
+withOutbox(
+  "marks its published rows and releases the rest if it is stopped while busy",
+  () => "confirmed",
+  async ({ bq, store, write, published }) => {
     for (let n = 0; n < 50; n++) await write(n);
-    const again = new AbortController();
-    const small = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 1 }).run({
-      signal: again.signal,
+    const stop = new AbortController();
+    const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, batchSize: 1 });
+    const run = relay.run({ signal: stop.signal });
+    await eventually(async () => {
+      const { length } = await published();
+      assert.ok(length > 5, `only ${length} rows are published`);
     });
-    await eventually(async () => assert.ok((await published()).length > 5));
-    again.abort();
-    await small;
-    const { length } = await published();
-    assert.equal((await store.backlog()).pending, 50 - length);
-    const rest = await store.claim(50, 1_000);
-    assert.equal(rest.records.length, 50 - length, "nothing is left claimed");
+    stop.abort();
+    await run;
+
+    const unpublishedCount = 50 - (await published()).length;
+    assert.equal((await store.backlog()).pending, unpublishedCount);
+    const { records: claimable } = await store.claim(50, 1_000);
+    assert.equal(claimable.length, unpublishedCount);
+  },
+);
+
+withOutbox(
+  "run() resolves if its signal is already aborted",
+  () => "confirmed",
+  async ({ bq, store }) => {
     await new OutboxRelay(bq, store).run({ signal: AbortSignal.abort() });
   },
 );
 
 withOutbox(
-  "ends with the error when the client is closed or the broker reports a fatal error",
+  "run() rejects if the client is closed or the broker reports a fatal error",
   () => "confirmed",
   async ({ bq, store, write }) => {
     await write(1);
-    const wrong = new BabelQueue({
+    const unauthorized = new BabelQueue({
       ...memory(),
       name: "wrong",
       capabilities: bq.transport.capabilities,
@@ -261,39 +300,45 @@ withOutbox(
       open: () => Promise.reject(new ConnectionError("wrong password", { fatal: true })),
       close: () => Promise.resolve(),
     } as unknown as Transport, { onEvent: () => {} });
-    await assert.rejects(new OutboxRelay(wrong, store, FAST_RELAY).run(), /wrong password/);
-    await wrong.close();
+    await assert.rejects(new OutboxRelay(unauthorized, store, FAST_RELAY).run(), /wrong password/);
+    await unauthorized.close();
+    // The failed relay has released its row.
     assert.equal((await store.claim(1, 1)).records.length, 1);
+
+    // A relay notices a closed client only when it has a row, so let the 1 ms lease expire.
     await bq.close();
     await eventually(async () => assert.equal((await store.claim(1, 1)).records.length, 1));
     await assert.rejects(new OutboxRelay(bq, store, FAST_RELAY).run(), /closed/);
   },
 );
 
-test("asks a store of the contract for fewer rows after large ones", async () => {
-  const [bq, store] = [new BabelQueue(memory()), new InMemoryOutboxStore()];
+test("OutboxRelay lowers the limit of fetchUnpublished() after a batch of large rows", async () => {
+  const bq = new BabelQueue(memory());
+  const store = new InMemoryOutboxStore();
   for (const length of [...Array(8).fill(2_200_000), ...Array(8).fill(1)]) {
     await store.save(JSON.stringify({ text: "x".repeat(length) }), "orders");
   }
-  const batches: number[] = [];
+  const batchSizes: number[] = [];
   const fetch = store.fetchUnpublished.bind(store);
-  const plain = {
+  const contractStore = {
     save: store.save.bind(store),
     markPublished: store.markPublished.bind(store),
     markFailed: store.markFailed.bind(store),
     fetchUnpublished: async (limit: number) => {
       const rows = await fetch(limit);
-      if (rows.length > 0) batches.push(rows.length);
+      if (rows.length > 0) batchSizes.push(rows.length);
       return rows;
     },
   };
-  await new OutboxRelay(bq, plain, { batchSize: 4 }).drain();
+  await new OutboxRelay(bq, contractStore, { batchSize: 4 }).drain();
   await bq.close();
-  assert.deepEqual(batches, [4, 2, 2, 2, 4, 2]);
+  // Two large rows reach a batch's limit of 4 MiB. Each row limit depends on the previous batch,
+  // so it drops to 2 after the first large rows, and returns to 4 after the first small rows.
+  assert.deepEqual(batchSizes, [4, 2, 2, 2, 4, 2]);
 });
 
-for (const kind of ["contract", "sqlite"]) {
-  test(`a flush and a pass of a drain take batchSize rows, however large: ${kind}`, async () => {
+for (const kind of ["in-memory", "sqlite"]) {
+  test(`flush() and each pass of drain() publish batchSize rows, even above 4 MiB (${kind} store)`, async () => {
     const database = new DatabaseSync(":memory:");
     const store = kind === "sqlite" ? sqliteStore(database) : new InMemoryOutboxStore();
     if ("migrate" in store) await store.migrate();
@@ -305,10 +350,11 @@ for (const kind of ["contract", "sqlite"]) {
     }
     database.exec("COMMIT");
     const relay = new OutboxRelay(bq, store, { batchSize: 8 });
-    const flushes = [(await relay.drain(2)).published];
-    while (flushes.at(-1) !== 0) flushes.push((await relay.flush()).published);
+    const publishedPerCall = [(await relay.drain(2)).published];
+    while (publishedPerCall.at(-1) !== 0) publishedPerCall.push((await relay.flush()).published);
     await bq.close();
     database.close();
-    assert.deepEqual(flushes, [16, 8, 8, 8, 2, 0]);
+    // Of the 42 rows, `drain(2)` publishes two batches of 8, and each `flush()` one batch.
+    assert.deepEqual(publishedPerCall, [16, 8, 8, 8, 2, 0]);
   });
 }

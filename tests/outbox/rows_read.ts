@@ -6,7 +6,7 @@
 
 import type { SqlRunner } from "../../outbox/mod.ts";
 
-/** Adds rows; `key` and `status` are SQL, and may use the number `n` of the row. */
+/** Inserts up to 10,000 rows. `key` and `status` are SQL, and may use the row's number `n`. */
 export function insertRows(
   db: SqlRunner,
   table: string,
@@ -14,9 +14,8 @@ export function insertRows(
   key: string,
   status = "'pending'",
 ): Promise<unknown> {
-  const digits = `(${
-    Array.from({ length: 10 }, (_, d) => `SELECT ${d} AS d`).join(" UNION ALL ")
-  })`;
+  const digitSelects = Array.from({ length: 10 }, (_, digit) => `SELECT ${digit} AS d`);
+  const digits = `(${digitSelects.join(" UNION ALL ")})`;
   const numbers = "SELECT a.d + 10 * b.d + 100 * c.d + 1000 * e.d AS n " +
     `FROM ${digits} a, ${digits} b, ${digits} c, ${digits} e`;
   return db.execute(
@@ -25,7 +24,7 @@ export function insertRows(
   );
 }
 
-/** Rows and index entries that this connection has read. SQLite does not count them. */
+/** Counts the rows and index entries that this connection has read. Always 0 on SQLite. */
 export async function countRowsRead(db: SqlRunner, table: string): Promise<number> {
   if (db.dialect === "sqlite") return 0;
   const rows = await db.query(

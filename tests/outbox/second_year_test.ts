@@ -1,6 +1,9 @@
 /**
- * The rows that SQL stores read beside many kept rows, or many timers of one time. SQLite counts
- * none, so its query plans are checked instead.
+ * Tests that two queries stay cheap on large tables: the outbox's `backlog()`
+ * (`outbox/sql_store.ts`), and the companion's paging of timers (`features/companion/sql/`).
+ *
+ * The bounds on rows read are budgets. SQLite does not count the rows that it reads, so its query
+ * plans are checked instead.
  *
  * @module
  * @level short
@@ -16,43 +19,46 @@ import { STORE_FACTORIES } from "./sql_fixture.ts";
 
 const ROWS = 10_000;
 
-/** An executor that can run some work on one connection, and tell its cost. */
-function metered(executor: SqlExecutor<unknown>) {
-  let measured: SqlRunner | undefined;
+/**
+ * Wraps an executor. `measure` runs the queries of `work` in one transaction, and returns the
+ * number of rows that they read and, on SQLite, their plans.
+ */
+function createMeter(executor: SqlExecutor<unknown>) {
+  let measuredTransaction: SqlRunner | undefined;
   let plans = "";
   const query = async (sql: string, values?: readonly SqlValue[]) => {
-    if (measured?.dialect === "sqlite") {
-      const steps = await measured.query(`EXPLAIN QUERY PLAN ${sql}`, values);
+    if (measuredTransaction?.dialect === "sqlite") {
+      const steps = await measuredTransaction.query(`EXPLAIN QUERY PLAN ${sql}`, values);
       plans += steps.map(({ detail }) => `${detail}\n`).join("");
     }
-    return await (measured ?? executor).query(sql, values);
+    return await (measuredTransaction ?? executor).query(sql, values);
   };
-  const costOf = async (table: string, work: () => Promise<void>) => {
+  const measure = async (table: string, work: () => Promise<void>) => {
     await executor.query(`ANALYZE ${executor.dialect === "mysql" ? "TABLE " : ""}${table}`);
     return await executor.transaction(async (tx) => {
-      measured = tx;
+      measuredTransaction = tx;
       plans = "";
       const before = await countRowsRead(tx, table);
       await work();
-      measured = undefined;
+      measuredTransaction = undefined;
       return { rows: await countRowsRead(tx, table) - before, plans };
     });
   };
-  return { executor: { ...executor, query }, costOf };
+  return { executor: { ...executor, query }, measure };
 }
 
 for (const { name, ignore, open } of await clientsOfFile()) {
-  test(`an outbox over ${name} counts its backlog without reading kept rows`, async () => {
+  test(`an outbox over ${name} counts its backlog without reading published rows`, async () => {
     const database = await open();
-    const { executor, costOf } = metered(database.executor);
+    const { executor, measure } = createMeter(database.executor);
     const table = tableName();
     const store = STORE_FACTORIES[executor.dialect](executor, { table });
-    const assertCheap = async () => {
-      const { rows, plans } = await costOf(table, async () => {
+    const assertBacklogIsCheap = async () => {
+      const { rows, plans } = await measure(table, async () => {
         const { pending, parked } = await store.backlog();
         assert.deepEqual({ pending, parked }, { pending: 2, parked: 3 });
       });
-      assert.ok(rows < 100, `${rows} rows`);
+      assert.ok(rows < 100, `the database read ${rows} rows`);
       assert.doesNotMatch(plans, new RegExp(`^SCAN ${table}$`, "m"));
     };
     try {
@@ -60,59 +66,66 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       await insertRows(executor, table, ROWS, "NULL", "'published'");
       await insertRows(executor, table, 3, "NULL", "'parked'");
       await insertRows(executor, table, 2, "NULL");
-      await assertCheap();
+      await assertBacklogIsCheap();
       if (executor.dialect === "mysql") return;
-      // The manual's statement would fail if `migrate` had built the index on this older table.
+
+      // An older table has no index of parked rows, and `migrate` must leave it that way.
+      // Otherwise this statement from `docs/reference/outbox.md` would fail.
       await executor.execute(`DROP INDEX ${table}_parked`);
       await store.migrate();
-      const how = executor.dialect === "postgres" ? "CONCURRENTLY" : "";
+      const concurrently = executor.dialect === "postgres" ? "CONCURRENTLY" : "";
       await executor.execute(
-        `CREATE INDEX ${how} ${table}_parked ON ${table} (id) WHERE status = 'parked'`,
+        `CREATE INDEX ${concurrently} ${table}_parked ON ${table} (id) WHERE status = 'parked'`,
       );
-      await assertCheap();
+      await assertBacklogIsCheap();
     } finally {
       await database.close();
     }
   }, { ignore });
 
-  test(`a companion over ${name} pages through timers of one time in both directions`, async () => {
-    const database = await open();
-    const { executor, costOf } = metered(database.executor);
-    const table = tableName();
-    const store = sqlStore(executor, table);
-    const { signal } = new AbortController();
-    try {
-      for (let from = 0; from < ROWS; from += 500) {
-        const ids = Array.from({ length: 500 }, (_, n) => `${from + n}`);
-        await store.put(
-          ids.map((id) => ({ id, version: id, queue: "q", dueAtMs: 7, data: new Uint8Array(300) })),
-          signal,
-        );
-      }
-      for (const list of [store.list, store.listBack!]) {
-        const { rows, plans } = await costOf(`${table}_timers`, async () => {
-          const all: { id: string; dueAtMs: number }[] = [];
-          for (let page = 0; page <= ROWS / 100; page++) {
-            all.push(
-              ...await list.call(
-                store,
-                "q",
-                { max: 100, maxBytes: 1e6, after: all.at(-1) },
-                signal,
-              ),
-            );
-          }
-          assert.deepEqual({ read: all.length, different: new Set(all.map(({ id }) => id)).size }, {
-            read: ROWS,
-            different: ROWS,
+  test(
+    `a companion over ${name} pages both ways through timers with the same due time, without rescanning`,
+    async () => {
+      const database = await open();
+      const { executor, measure } = createMeter(database.executor);
+      const table = tableName();
+      const store = sqlStore(executor, table);
+      const { signal } = new AbortController();
+      try {
+        for (let from = 0; from < ROWS; from += 500) {
+          const ids = Array.from({ length: 500 }, (_, n) => `${from + n}`);
+          await store.put(
+            ids.map((id) => ({
+              id,
+              version: id,
+              queue: "q",
+              dueAtMs: 7,
+              data: new Uint8Array(300),
+            })),
+            signal,
+          );
+        }
+        for (const method of ["list", "listBack"] as const) {
+          const { rows, plans } = await measure(`${table}_timers`, async () => {
+            const timers: { id: string; dueAtMs: number }[] = [];
+            for (let page = 0; page <= ROWS / 100; page++) {
+              const options = { max: 100, maxBytes: 1e6, after: timers.at(-1) };
+              timers.push(...await store[method]!("q", options, signal));
+            }
+            assert.equal(timers.length, ROWS, `${method}() returned ${timers.length} timers`);
+            const distinctIds = new Set(timers.map(({ id }) => id)).size;
+            assert.equal(distinctIds, ROWS, `${method}() returned ${distinctIds} distinct ids`);
           });
-        });
-        // MySQL also counts the rows of its temporary tables. Without a seek, each timer costs over 50.
-        assert.ok(rows < (executor.dialect === "mysql" ? 20 : 3) * ROWS, `${rows} rows`);
-        if (executor.dialect === "sqlite") assert.match(plans, /\(due_at,id\)[<>]/);
+          // MySQL also counts the rows of its temporary tables. Without an index seek, each timer
+          // costs over 50 reads.
+          const maxReadsPerTimer = executor.dialect === "mysql" ? 20 : 3;
+          assert.ok(rows < maxReadsPerTimer * ROWS, `${method}() read ${rows} rows`);
+          if (executor.dialect === "sqlite") assert.match(plans, /\(due_at,id\)[<>]/);
+        }
+      } finally {
+        await database.close();
       }
-    } finally {
-      await database.close();
-    }
-  }, { ignore });
+    },
+    { ignore },
+  );
 }

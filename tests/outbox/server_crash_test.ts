@@ -1,6 +1,10 @@
 /**
- * The database or the broker is killed at each step of a relay, or the database stops answering. The same relay
- * finishes, and the ledger holds.
+ * Tests that one `OutboxRelay` (`outbox/relay.ts`) survives a killed database or broker, and a
+ * database that stops responding.
+ *
+ * A relay has three _steps_: it claims (leases) rows, publishes them, and marks them as published.
+ * The _victim_ is the server that fails. A `Ledger` then checks that nothing is lost, that each key
+ * keeps its order, and that at most one batch is duplicated.
  *
  * @module
  * @level long
@@ -26,17 +30,17 @@ import { tableName } from "../fixtures/databases.ts";
 import { type Kind, openBroker, openOutbox, type OutboxDatabase } from "./databases.ts";
 import { Ledger } from "./ledger.ts";
 
-const BATCH = 10;
-const OPTIONS = {
-  batchSize: BATCH,
+const BATCH_SIZE = 10;
+const RELAY_OPTIONS = {
+  batchSize: BATCH_SIZE,
   pollIntervalMs: 20,
   timeoutMs: 1_500,
   databaseTimeoutMs: 1_000,
   leaseMs: 3_000,
   backlogIntervalMs: 0,
 };
-const WAIT = { timeoutMs: 60_000 };
-/** The statements of each step. On PostgreSQL one statement may be both. */
+const LONG_WAIT = { timeoutMs: 60_000 };
+/** Matches the SQL of each database step. On PostgreSQL, one statement may do both steps. */
 const STATEMENTS = { claim: /SET claimed_by/, mark: /DELETE / };
 
 type Victim = "database" | "broker";
@@ -49,13 +53,13 @@ interface Fixture {
   readonly opened: OutboxDatabase;
   readonly proxy: Proxy;
   /** The errors of `outboxBlocked`. */
-  readonly blocked: Error[];
+  readonly blockedErrors: Error[];
   /** Resolves when no row is pending. */
-  empty(): Promise<void>;
+  untilEmpty(): Promise<void>;
 }
 
 /** Fills an outbox, runs `body`, and verifies the ledger. */
-async function withRows(
+async function assertNoRowLost(
   kind: Kind,
   servers: Readonly<Record<Victim, RunningBroker>>,
   victim: Victim,
@@ -63,29 +67,30 @@ async function withRows(
 ): Promise<void> {
   const table = tableName();
   const proxy = await startProxy(servers[victim].port);
-  const url = (of: Victim): string =>
-    servers[of].url.replace(`:${servers[victim].port}`, `:${proxy.port}`);
-  const blocked: Error[] = [];
+  // Only the victim's URL has the port that is replaced by the proxy's.
+  const url = (role: Victim): string =>
+    servers[role].url.replace(`:${servers[victim].port}`, `:${proxy.port}`);
+  const blockedErrors: Error[] = [];
   const bq = openBroker(url("broker"), table, (event) => {
-    if (event.type === "outboxBlocked") blocked.push(event.error);
+    if (event.type === "outboxBlocked") blockedErrors.push(event.error);
   });
   const direct = await openOutbox(kind, servers.database.url, table);
   const opened = await openOutbox(kind, url("database"), table);
   try {
     const ledger = new Ledger(direct.db, direct.store, bq);
-    await ledger.open();
+    await ledger.createTables();
     await ledger.writeMany(80);
     await bq.connect();
-    const empty = (): Promise<void> =>
-      eventually(async () => assert.equal((await direct.store.backlog()).pending, 0), WAIT);
-    await body({ bq, opened, proxy, blocked, empty });
-    // The relay lives and remembers its confirmed rows, so only one batch is in flight.
-    await ledger.verify(table, BATCH);
+    const untilEmpty = (): Promise<void> =>
+      eventually(async () => assert.equal((await direct.store.backlog()).pending, 0), LONG_WAIT);
+    await body({ bq, opened, proxy, blockedErrors, untilEmpty });
+    // The relay survives and remembers its confirmed rows, so it can duplicate only one batch.
+    await ledger.assertAllPublished(table, BATCH_SIZE);
   } finally {
     await bq.close();
     await direct.close();
     await proxy.close();
-    // A client may wait without end for a connection that was cut.
+    // A client may wait forever for a connection that was cut.
     opened.close().catch(() => {});
   }
 }
@@ -94,31 +99,42 @@ async function withRows(
 async function whileRunning(relay: OutboxRelay, body: () => Promise<void>): Promise<void> {
   const stop = new AbortController();
   const run = relay.run({ signal: stop.signal });
-  await body().finally(() => (stop.abort(), run));
+  try {
+    await body();
+  } finally {
+    stop.abort();
+    await run;
+  }
 }
 
-/** Kills the server at the third such step, and restarts it after the relay has reported the outage. */
-async function killAt(
-  { bq, opened: { db, store: { table } }, proxy, blocked, empty }: Fixture,
+/**
+ * Runs a relay until the outbox is empty. Kills the server the third time that the relay reaches
+ * `step`, and restarts it after the relay has reported the outage.
+ */
+async function relayThroughKill(
+  { bq, opened: { db, store: { table } }, proxy, blockedErrors, untilEmpty }: Fixture,
   server: RunningBroker,
-  [victim, moment, step]: readonly [Victim, Moment, Step],
+  { victim, moment, step }: { victim: Victim; moment: Moment; step: Step },
 ): Promise<void> {
-  let left = 3;
-  let killed = false;
+  let stepsUntilKill = 3;
+  let isKilled = false;
   const kill = async (): Promise<void> => {
-    const dead = server.kill();
+    const serverExited = server.kill();
     // The sessions of PostgreSQL outlive their server for a moment.
     proxy.refuse();
-    await dead;
-    killed = true;
+    await serverExited;
+    isKilled = true;
   };
-  const around = async <T>(isStep: boolean, call: () => Promise<T>): Promise<T> => {
-    if (!isStep || --left !== 0) return await call();
-    blocked.length = 0;
+  const intercept = async <T>(isStep: boolean, call: () => Promise<T>): Promise<T> => {
+    if (!isStep) return await call();
+    stepsUntilKill--;
+    if (stepsUntilKill !== 0) return await call();
+    blockedErrors.length = 0;
     if (moment === "before") return await kill().then(call);
     if (moment === "after") return await call().finally(kill);
     // If the call goes to the victim, the victim does the work and its answer is lost.
-    const cut = (step === "publish") === (victim === "broker") ? proxy.cutAnswer() : undefined;
+    const callee: Victim = step === "publish" ? "broker" : "database";
+    const cut = callee === victim ? proxy.cutAnswer() : undefined;
     const answer = call();
     await Promise.allSettled([answer, Promise.resolve(cut).then(kill)]);
     return await answer;
@@ -126,71 +142,81 @@ async function killAt(
   const isStep = (sql: string): boolean => step !== "publish" && STATEMENTS[step].test(sql);
   const runner: SqlRunner = {
     dialect: db.dialect,
-    query: (sql, values) => around(isStep(sql), () => db.query(sql, values)),
-    execute: (sql, values) => around(isStep(sql), () => db.execute(sql, values)),
+    query: (sql, values) => intercept(isStep(sql), () => db.query(sql, values)),
+    execute: (sql, values) => intercept(isStep(sql), () => db.execute(sql, values)),
   };
   const publish = bq.transport.publish.bind(bq.transport);
-  bq.transport.publish = (...args) => around(step === "publish", () => publish(...args));
+  bq.transport.publish = (...args) => intercept(step === "publish", () => publish(...args));
   const store = (db.dialect === "mysql" ? mysqlStore : postgresStore)(runner, { table });
-  await whileRunning(new OutboxRelay(bq, store, OPTIONS), async () => {
-    await eventually(() => assert.ok(killed && blocked.length > 0), WAIT)
-      .finally(() => eventually(() => server.restart(), WAIT));
+  await whileRunning(new OutboxRelay(bq, store, RELAY_OPTIONS), async () => {
+    await eventually(() => {
+      assert.ok(isKilled, `the ${victim} has not been killed`);
+      assert.ok(blockedErrors.length > 0, "the relay emitted no outboxBlocked event");
+    }, LONG_WAIT).finally(() => eventually(() => server.restart(), LONG_WAIT));
     proxy.resume();
-    await empty();
+    await untilEmpty();
   });
 }
 
 const noRedis = await absentRedis({ own: true });
 const redis = brokerOfFile(noRedis, () => startRedis({ own: true, persistent: true }));
 
-for (const [name, kind] of [["postgres", "pg"], ["mysql", "mysql2"]] as const) {
+const DATABASES = [{ name: "postgres", kind: "pg" }, { name: "mysql", kind: "mysql2" }] as const;
+
+for (const { name, kind } of DATABASES) {
   const ignore = noRedis || await absentSql(name, { own: true });
   const database = brokerOfFile(ignore, () => startSql(name, { own: true }));
   const servers = () => ({ database: database(), broker: redis() });
   const options = { ignore, sanitize: false };
 
-  // An outage of the broker is the same on each database.
+  // A broker outage does not depend on the database, so it is tested with only one.
   const victims: Victim[] = name === "postgres" ? ["database", "broker"] : ["database"];
   for (const victim of victims) {
     for (const step of ["claim", "publish", "mark"] as const) {
       for (const moment of ["before", "during", "after"] as const) {
-        test(`outbox on ${name}: the ${victim} is killed ${moment} ${step}`, async () => {
-          await withRows(kind, servers(), victim, async (fixture) => {
-            await killAt(fixture, servers()[victim], [victim, moment, step]);
-          });
-        }, options);
+        test(
+          `outbox on ${name}: every row is published if the ${victim} is killed ${moment} ${step}`,
+          async () => {
+            await assertNoRowLost(kind, servers(), victim, async (fixture) => {
+              await relayThroughKill(fixture, servers()[victim], { victim, moment, step });
+            });
+          },
+          options,
+        );
       }
     }
   }
 
   for (const client of name === "postgres" ? [kind, "postgres"] as const : [kind]) {
     test(
-      `outbox over ${client}: a relay reports a silent database, stops, and finishes after a fail-over`,
+      `outbox over ${client}: a relay reports an unresponsive database, can be stopped, and finishes after a failover`,
       async () => {
-        await withRows(
+        await assertNoRowLost(
           client,
           servers(),
           "database",
-          async ({ bq, opened, proxy, blocked, empty }) => {
+          async ({ bq, opened, proxy, blockedErrors, untilEmpty }) => {
             const publish = bq.transport.publish.bind(bq.transport);
+            // The database stops responding at the first publish.
             bq.transport.publish = (...args) => {
               bq.transport.publish = publish;
-              blocked.length = 0;
+              blockedErrors.length = 0;
               proxy.stall();
               return publish(...args);
             };
-            const relay = new OutboxRelay(bq, opened.store, OPTIONS);
+            const relay = new OutboxRelay(bq, opened.store, RELAY_OPTIONS);
             await whileRunning(relay, () =>
               eventually(() => {
-                assert.equal(bq.transport.publish, publish);
+                assert.equal(bq.transport.publish, publish, "the relay has not published yet");
                 assert.match(
-                  String(blocked[0]),
+                  String(blockedErrors[0]),
                   /did not respond within \d+ ms \(databaseTimeoutMs\)/,
                 );
-              }, WAIT));
-            // The old connections stay silent.
+              }, LONG_WAIT));
+
+            // As after a failover, new connections work while the old ones stay unresponsive.
             proxy.resumeNew();
-            await whileRunning(relay, empty);
+            await whileRunning(relay, untilEmpty);
           },
         );
       },

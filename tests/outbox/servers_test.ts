@@ -1,5 +1,9 @@
 /**
- * The outbox with the locks, schemas and limits of PostgreSQL, MySQL and MariaDB.
+ * Tests `SqlOutboxStore` (`outbox/sql_store.ts`) with the locks, schemas, limits and client
+ * settings of real PostgreSQL, MySQL and MariaDB servers.
+ *
+ * `claim(limit, leaseMs)` leases pending rows. A failure with `retryInMs: null` _parks_ a row,
+ * which is then no longer tried.
  *
  * @module
  * @level short
@@ -22,33 +26,50 @@ const mariadb = brokerOfFile(noMariadb, () => startSql("mariadb", { own: true })
 const noPostgres = await absentSql("postgres", { own: true });
 const postgres = brokerOfFile(noPostgres, () => startSql("postgres", { own: true }));
 
-const STORES = [
-  ["PostgreSQL", postgresStore, "pg", postgres, noPostgres],
-  ["MariaDB", mysqlStore, "mysql2", mariadb, noMariadb],
-  ["MySQL", mysqlStore, "mysql2", mysql, noMysql],
+const MYSQL_SERVERS = [
+  { name: "MariaDB", createStore: mysqlStore, kind: "mysql2", server: mariadb, ignore: noMariadb },
+  { name: "MySQL", createStore: mysqlStore, kind: "mysql2", server: mysql, ignore: noMysql },
 ] as const;
 
-for (const [name, make, kind, server, ignore] of STORES) {
+const SERVERS = [
+  {
+    name: "PostgreSQL",
+    createStore: postgresStore,
+    kind: "pg",
+    server: postgres,
+    ignore: noPostgres,
+  },
+  ...MYSQL_SERVERS,
+] as const;
+
+for (const { name, createStore, kind, server, ignore } of SERVERS) {
   test(
     `outbox on ${name} works in another schema, and does not wait for an open transaction`,
     async () => {
       const { db, client, close } = await openOutbox(kind, server().url, "box");
       try {
         await db.execute("CREATE SCHEMA app");
-        const store = make(client, { schema: "app", table: "box" });
+        const store = createStore(client, { schema: "app", table: "box" });
         await store.migrate();
         await store.migrate();
         await db.transaction(async (tx) => {
+          // This row stays uncommitted. The calls below use other connections, and would hang if
+          // they waited for its lock.
           await store.save("{}", "orders", {}, tx);
           const ids: string[] = [];
           while (ids.length < 30) ids.push(await store.save("{}", "orders", {}, db));
           await store.release((await store.claim(100, 60_000)).token, ids);
           assert.deepEqual((await store.claim(100, 60_000)).records.map(({ id }) => id), ids);
-          const keeping = make(client, { schema: "app", table: "box", keepPublishedMs: 1 });
-          await keeping.published(ids);
-          await keeping.purge();
+          const retainingStore = createStore(client, {
+            schema: "app",
+            table: "box",
+            keepPublishedMs: 1,
+          });
+          await retainingStore.published(ids);
+          await retainingStore.purge();
           await store.published(ids);
         });
+        // Only the transaction's own row remains.
         assert.equal((await db.query("SELECT id FROM app.box")).length, 1);
       } finally {
         await close();
@@ -58,7 +79,7 @@ for (const [name, make, kind, server, ignore] of STORES) {
   );
 }
 
-test("postgresStore() skips a locked row", async () => {
+test("postgresStore() does not claim a row that another transaction has locked", async () => {
   const { db, store, close } = await openOutbox("pg", postgres().url, "box");
   try {
     await store.migrate();
@@ -77,7 +98,9 @@ test("mysqlStore() does not use up the server's prepared statements", async () =
   try {
     await store.migrate();
     await db.execute("SET GLOBAL max_prepared_stmt_count = 20");
+    // The store inlines this text in its SQL, so it has characters that need care.
     const error = "it's \\ ? \u{1f600}";
+    // One new prepared statement per round would exceed the limit of 20.
     for (let n = 0; n < 30; n++) {
       const id = await store.save("{}", "orders", {}, db);
       await store.release((await store.claim(1, 60_000)).token, [id]);
@@ -91,8 +114,8 @@ test("mysqlStore() does not use up the server's prepared statements", async () =
   }
 }, { ignore: noMysql });
 
-/** Takes a row with a key and a delay through every statement of a store. */
-async function roundTrip(store: SqlOutboxStore, client: unknown): Promise<void> {
+/** Asserts that a store can save, claim, park, unpark, mark and discard delayed rows with a key. */
+async function assertRowLifeCycle(store: SqlOutboxStore, client: unknown): Promise<void> {
   await store.migrate();
   await store.migrate();
   const details = { key: "k", delayMs: 3_600_000 };
@@ -100,32 +123,37 @@ async function roundTrip(store: SqlOutboxStore, client: unknown): Promise<void> 
     await store.save("{}", "q", details, client),
     await store.save("{}", "q", details, client),
   ];
-  const park = async (id: string): Promise<void> => {
+  const assertClaimableThenPark = async (id: string): Promise<void> => {
     const { token, records } = await store.claim(9, 60_000);
-    assert.deepEqual(records.map((one) => [one.id, one.key, one.delayMs! > 3e6]), [[
-      id,
-      "k",
-      true,
-    ]]);
+    assert.deepEqual(records.map(({ id, key }) => ({ id, key })), [{ id, key: "k" }]);
+    // The one-hour delay counts down from the save, so the bound leaves a margin.
+    const { delayMs } = records[0]!;
+    assert.ok(delayMs! > 3_000_000, `the remaining delay is ${delayMs} ms`);
     await store.failed(token, [{ id, error: "E: no", counted: true, retryInMs: null }]);
   };
-  await park(ids[0]!);
-  assert.deepEqual([(await store.parked())[0]?.lastError, (await store.backlog()).parked], [
-    "E: no",
-    1,
-  ]);
+  await assertClaimableThenPark(ids[0]!);
+  assert.equal((await store.parked())[0]?.lastError, "E: no");
+  assert.equal((await store.backlog()).parked, 1);
   assert.equal(await store.unpark(), 1);
+
+  // Marking the first row as published unblocks the second.
   await store.published([ids[0]!]);
-  await park(ids[1]!);
+  await assertClaimableThenPark(ids[1]!);
   assert.equal(await store.discard(ids), 1);
   await store.purge();
 }
 
 for (const transform of ["camel", "pascal"] as const) {
-  test(`postgresStore() works over a client with the transform ${transform}`, async () => {
-    const sql = postgresClient(postgres().url, { transform: postgresClient[transform] });
-    await roundTrip(postgresStore(sql, { table: transform }), sql).finally(() => sql.end());
-  }, { ignore: noPostgres });
+  test(
+    `postgresStore() works with a client that converts column names to ${transform} case`,
+    async () => {
+      const sql = postgresClient(postgres().url, { transform: postgresClient[transform] });
+      await assertRowLifeCycle(postgresStore(sql, { table: transform }), sql).finally(() =>
+        sql.end()
+      );
+    },
+    { ignore: noPostgres },
+  );
 }
 
 test("postgresStore() reads only types that Prisma can read", async () => {
@@ -135,63 +163,78 @@ test("postgresStore() reads only types that Prisma can read", async () => {
     async query(sql: string, values: unknown[]) {
       const result = await pool.query(sql, values);
       for (const { dataTypeID } of result.fields) {
-        assert.ok([INT4, INT8, TEXT, VARCHAR].includes(dataTypeID), sql);
+        assert.ok(
+          [INT4, INT8, TEXT, VARCHAR].includes(dataTypeID),
+          `a column has type ${dataTypeID} in: ${sql}`,
+        );
       }
       return result;
     },
   };
-  await roundTrip(postgresStore(client, { table: "typed" }), client).finally(() => pool.end());
+  await assertRowLifeCycle(postgresStore(client, { table: "typed" }), client).finally(() =>
+    pool.end()
+  );
 }, { ignore: noPostgres });
 
-test("postgresStore() migrates a complete table beside a lock, and without owning it", async () => {
-  const { db, store, close } = await openOutbox("pg", postgres().url, "locked");
-  await store.migrate();
-  await db.execute("CREATE ROLE guest LOGIN");
-  await db.execute("ALTER ROLE guest SET lock_timeout = 1");
-  const guest = await openOutbox("pg", postgres().url.replace("test@", "guest@"), "locked");
-  await db.transaction(async (tx) => {
-    await tx.execute("LOCK TABLE locked IN ACCESS EXCLUSIVE MODE");
-    await assert.doesNotReject(guest.store.migrate());
-  }).finally(() => Promise.all([close(), guest.close()]));
-}, { ignore: noPostgres });
+test(
+  "migrate() succeeds on an up-to-date PostgreSQL table that another role owns and has locked",
+  async () => {
+    const { db, store, close } = await openOutbox("pg", postgres().url, "locked");
+    await store.migrate();
+    await db.execute("CREATE ROLE guest LOGIN");
+    await db.execute("ALTER ROLE guest SET lock_timeout = 1");
+    const guest = await openOutbox("pg", postgres().url.replace("test@", "guest@"), "locked");
+    await db.transaction(async (tx) => {
+      await tx.execute("LOCK TABLE locked IN ACCESS EXCLUSIVE MODE");
+      await assert.doesNotReject(guest.store.migrate());
+    }).finally(() => Promise.all([close(), guest.close()]));
+  },
+  { ignore: noPostgres },
+);
 
-for (const [name, , , server, ignore] of STORES.slice(1)) {
+for (const { name, server, ignore } of MYSQL_SERVERS) {
   test(`mysqlStore() on ${name} works with rowsAsArray and sql_safe_updates`, async () => {
     const pool = createPool({ uri: server().url, rowsAsArray: true, connectionLimit: 1 });
     try {
       await pool.query("SET SESSION sql_safe_updates = 1");
-      await roundTrip(mysqlStore(pool, { table: "safe" }), pool);
-      await roundTrip(mysqlStore(pool, { table: "safe", keepPublishedMs: 1 }), pool);
+      await assertRowLifeCycle(mysqlStore(pool, { table: "safe" }), pool);
+      await assertRowLifeCycle(mysqlStore(pool, { table: "safe", keepPublishedMs: 1 }), pool);
     } finally {
       await pool.end();
     }
   }, { ignore });
 
-  test(`mysqlStore() on ${name} works with the index of 93a73a3, and without any`, async () => {
-    const { db, client, store, close } = await openOutbox("mysql2", server().url, "old");
-    try {
-      await store.migrate();
-      await db.execute(
-        "ALTER TABLE old DROP INDEX old_order, ADD INDEX old_order (queue, message_key, id)",
-      );
-      await store.migrate({ ...db, execute: (sql: string) => assert.fail(sql) });
-      await roundTrip(store, client);
-      await db.execute("ALTER TABLE old DROP INDEX old_order, DROP INDEX old_due");
-      await store.save("{}", "q", { key: "k" }, db);
-      assert.equal((await mysqlStore(client, { table: "old" }).claim(1, 1)).records.length, 1);
-    } finally {
-      await close();
-    }
-  }, { ignore });
+  test(
+    `mysqlStore() on ${name} works with the key index of release 0.2.0, and without secondary indexes`,
+    async () => {
+      const { db, client, store, close } = await openOutbox("mysql2", server().url, "old");
+      try {
+        await store.migrate();
+        await db.execute(
+          "ALTER TABLE old DROP INDEX old_order, ADD INDEX old_order (queue, message_key, id)",
+        );
+        // A migration must leave the older index as it is.
+        await store.migrate({ ...db, execute: (sql: string) => assert.fail(sql) });
+        await assertRowLifeCycle(store, client);
+
+        await db.execute("ALTER TABLE old DROP INDEX old_order, DROP INDEX old_due");
+        await store.save("{}", "q", { key: "k" }, db);
+        assert.equal((await mysqlStore(client, { table: "old" }).claim(1, 1)).records.length, 1);
+      } finally {
+        await close();
+      }
+    },
+    { ignore },
+  );
 }
 
-test("OutboxRelay refuses a client whose rows it cannot read", async () => {
+test("migrate() and OutboxRelay.run() reject a mysql2 pool that has nestTables set", async () => {
   const pool = createPool({ uri: mariadb().url, nestTables: true });
   const bq = new BabelQueue(memory(), { onEvent: () => {} });
-  const refused = { code: "invalid_option", message: /nestTables/ };
+  const expectedError = { code: "invalid_option", message: /nestTables/ };
   try {
-    await assert.rejects(mysqlStore(pool).migrate(), refused);
-    await assert.rejects(new OutboxRelay(bq, mysqlStore(pool)).run(), refused);
+    await assert.rejects(mysqlStore(pool).migrate(), expectedError);
+    await assert.rejects(new OutboxRelay(bq, mysqlStore(pool)).run(), expectedError);
   } finally {
     await Promise.all([bq.close(), pool.end()]);
   }

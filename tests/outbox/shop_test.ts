@@ -1,5 +1,9 @@
 /**
- * The shop of `examples/shop` as a process: without servers, and on PostgreSQL and Redis.
+ * Runs the application in `examples/shop` as a process, both without servers and on PostgreSQL and
+ * Redis.
+ *
+ * For each order, the shop prints a confirmation mail and sets a timer for a payment _reminder_.
+ * Paying the order cancels the reminder.
  *
  * @module
  * @level long
@@ -24,26 +28,26 @@ const ignore = await absentSql("postgres") || await absentRedis();
 const database = brokerOfFile(ignore, () => startSql("postgres"));
 const redis = brokerOfFile(ignore, () => startRedis());
 
-const PATIENT = { timeoutMs: 60_000 };
+const LONG_WAIT = { timeoutMs: 60_000 };
 const ARGS = {
-  // The words of the task, so that its permissions are tested too.
+  // Use the arguments of `deno task shop`, so that its permissions are tested too.
   deno: JSON.parse(readFileSync(`${root}deno.json`, "utf8")).tasks.shop.split(" ").slice(1),
   bun: ["examples/shop/main.ts"],
 };
 
 interface RunningShop {
-  /** Waits until it has printed a text. */
-  prints(text: string): Promise<unknown>;
+  /** Waits until the shop has printed `text`. */
+  waitForOutput(text: string): Promise<unknown>;
   /** Places an order, waits for its mail, and returns its id. */
   order(email: string): Promise<string>;
-  /** Pays an order, and returns the status of the answer. */
+  /** Pays an order, and returns the HTTP status. */
   pay(id: string): Promise<number>;
-  /** Returns the status of a probe. */
+  /** Returns the HTTP status of a health probe. */
   probe(path: string): Promise<number>;
   terminate(): void;
 }
 
-/** Runs `work` beside the shop, waits for a clean end, and returns what the shop printed. */
+/** Starts the shop, runs `work`, asserts that the shop exits cleanly, and returns its output. */
 async function withShop(
   platform: "deno" | "bun",
   variables: Readonly<Record<string, string>>,
@@ -60,28 +64,38 @@ async function withShop(
   for (const stream of [child.stdout, child.stderr]) {
     stream.setEncoding("utf8").on("data", (text) => printed += text);
   }
-  const prints = (text: string) => eventually(() => printed.includes(text), PATIENT);
-  const ask = async (server: string, path: string, init?: RequestInit) => {
+  const waitForOutput = (text: string) =>
+    eventually(
+      () => assert.ok(printed.includes(text), `the shop has not printed: ${text}`),
+      LONG_WAIT,
+    );
+  const request = async (server: string, path: string, init?: RequestInit) => {
     const urlOf = () => printed.match(`${server} on (\\S+)\n`)?.[1];
-    await eventually(() => urlOf() !== undefined, PATIENT);
+    await eventually(
+      () => assert.notEqual(urlOf(), undefined, `no URL is printed for ${server}`),
+      LONG_WAIT,
+    );
     const response = await fetch(urlOf() + path, init);
     return { status: response.status, text: await response.text() };
   };
   try {
     await work({
-      prints,
+      waitForOutput,
       async order(email) {
         const body = JSON.stringify({ item: "lamp", email, address: "1 Main St" });
-        const { id } = JSON.parse((await ask("API", "/orders", { method: "POST", body })).text);
-        await prints(`Mail to ${email}: Order ${id}: we will send your lamp to 1 Main St.`);
+        const { id } = JSON.parse((await request("API", "/orders", { method: "POST", body })).text);
+        await waitForOutput(`Mail to ${email}: Order ${id}: we will send your lamp to 1 Main St.`);
         return id;
       },
-      pay: async (id) => (await ask("API", `/orders/${id}/pay`, { method: "POST" })).status,
-      probe: async (path) => (await ask("Probes", path)).status,
+      pay: async (id) => (await request("API", `/orders/${id}/pay`, { method: "POST" })).status,
+      probe: async (path) => (await request("Probes", path)).status,
       // After `child.kill`, Deno reports the signal in place of the exit code.
       terminate: () => process.kill(child.pid!, "SIGTERM"),
     });
-    await eventually(() => child.exitCode !== null, PATIENT);
+    await eventually(
+      () => assert.notEqual(child.exitCode, null, "the shop has no exit code"),
+      LONG_WAIT,
+    );
     assert.equal(await closed, 0);
     assert.match(printed, /The shop has stopped\n$/);
     return printed;
@@ -94,16 +108,17 @@ async function withShop(
 }
 
 for (const platform of ["deno", "bun"] as const) {
-  test(`the shop reminds of an order without any server, on ${platform}`, async () => {
+  test(`the shop sends a payment reminder without a database or broker server, on ${platform}`, async () => {
     await withShop(platform, { REMIND_AFTER_SECONDS: "0.2" }, async (shop) => {
-      await shop.prints(`Order ${await shop.order("ada@example.com")}: please pay.`);
+      const orderId = await shop.order("ada@example.com");
+      await shop.waitForOutput(`Order ${orderId}: please pay.`);
       assert.equal(await shop.probe("/ready"), 200);
       shop.terminate();
     });
   });
 
   test(
-    `the shop keeps its reminders over a restart, and drains at SIGTERM, on ${platform}`,
+    `the shop keeps its reminders across a restart, and finishes a running handler after SIGTERM, on ${platform}`,
     async () => {
       const sql = postgres(database().url);
       const timers = () => sql`SELECT data FROM babelqueue_companion_timers`;
@@ -113,34 +128,39 @@ for (const platform of ["deno", "bun"] as const) {
         SHOP_KEY: "ab".repeat(32),
         REMIND_AFTER_SECONDS: "3600",
       };
-      let [ada, bob] = ["", ""];
+      let paidOrderId = "";
+      let unpaidOrderId = "";
       try {
+        // The first run leaves two reminders, whose email addresses are encrypted.
         await withShop(platform, variables, async (shop) => {
-          ada = await shop.order("ada@example.com");
-          bob = await shop.order("bob@example.com");
+          paidOrderId = await shop.order("ada@example.com");
+          unpaidOrderId = await shop.order("bob@example.com");
           shop.terminate();
         });
         const stored = (await timers()).map(({ data }) => new TextDecoder().decode(data));
         assert.equal(stored.length, 2);
         for (const text of stored) assert.match(text, /"email":"[\w+/=]{40,}"/);
 
+        // In the second run, Ada pays, and Bob's reminder becomes due.
         const printed = await withShop(platform, variables, async (shop) => {
-          assert.equal(await shop.pay(ada), 200);
-          await eventually(async () => (await timers()).length === 1, PATIENT);
-          // The lock holds the handler of the other reminder while the signal arrives.
+          assert.equal(await shop.pay(paidOrderId), 200);
+          await eventually(async () => assert.equal((await timers()).length, 1), LONG_WAIT);
+          // The lock blocks the handler of Bob's reminder, so that it is running at SIGTERM.
           await sql.begin(async (tx) => {
             await tx`LOCK TABLE shop_orders`;
             await sql`UPDATE babelqueue_companion_timers SET due_at = 0`;
-            const waiting = () =>
+            const lockWaiters = () =>
               sql`SELECT 1 FROM pg_locks WHERE NOT granted AND relation = 'shop_orders'::regclass`;
-            await eventually(async () => (await waiting()).length > 0, PATIENT);
+            await eventually(async () => {
+              assert.ok((await lockWaiters()).length > 0, "no handler is waiting for the lock");
+            }, LONG_WAIT);
             shop.terminate();
-            await eventually(async () => await shop.probe("/ready") === 503, PATIENT);
+            await eventually(async () => assert.equal(await shop.probe("/ready"), 503), LONG_WAIT);
             assert.equal(await shop.probe("/live"), 200);
           });
         });
         assert.deepEqual(printed.match(/^Mail .*/gm), [
-          `Mail to bob@example.com: Order ${bob}: please pay.`,
+          `Mail to bob@example.com: Order ${unpaidOrderId}: please pay.`,
         ]);
         assert.equal((await timers()).length, 0);
         assert.equal((await sql`SELECT id FROM babelqueue_outbox`).length, 0);

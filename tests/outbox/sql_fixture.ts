@@ -1,5 +1,6 @@
 /**
- * An outbox in a table of its own, over one database client.
+ * Sets up tests of `SqlOutboxStore`. Each test gets its own outbox table on the given database
+ * client, and an in-memory broker.
  *
  * @module
  */
@@ -18,27 +19,27 @@ import {
 import { test } from "../fixtures/harness.ts";
 import { type Client, tableName } from "../fixtures/databases.ts";
 
-/** The stores by dialect. */
+/** The function that creates an outbox store, for each SQL dialect. */
 export const STORE_FACTORIES: Record<SqlDialect, typeof postgresStore> = {
   postgres: postgresStore,
   mysql: mysqlStore,
   sqlite: sqliteStore,
 };
 
-/** The fixture of one database client. */
+/** What a test receives. The store's table exists, and is empty. */
 interface Fixture {
   readonly db: SqlExecutor;
-  /** The client itself. */
+  /** The database client that `db` wraps. */
   readonly client: unknown;
   readonly store: SqlOutboxStore;
   readonly bq: BabelQueue;
   readonly outbox: Outbox;
   readonly events: BabelQueueEvent[];
-  /** Another store on the same table. */
-  another(options?: SqlOutboxOptions): SqlOutboxStore;
+  /** Creates another store, which uses the same table unless `options` names a different one. */
+  createStore(options?: SqlOutboxOptions): SqlOutboxStore;
 }
 
-/** Returns a function that registers a test over the client. */
+/** Returns a function that registers a test with the title "outbox over CLIENT BEHAVIOUR". */
 export function testsOver(
   { name, ignore, open }: Client,
 ): (
@@ -50,9 +51,9 @@ export function testsOver(
     test(`outbox over ${name} ${behaviour}`, async () => {
       const { executor: db, client, close } = await open();
       const table = tableName();
-      const another = (more: SqlOutboxOptions = {}): SqlOutboxStore =>
-        STORE_FACTORIES[db.dialect](client, { table, ...options, ...more });
-      const store = another();
+      const createStore = (overrides: SqlOutboxOptions = {}): SqlOutboxStore =>
+        STORE_FACTORIES[db.dialect](client, { table, ...options, ...overrides });
+      const store = createStore();
       const events: BabelQueueEvent[] = [];
       const bq = new BabelQueue(memory(), {
         queue: "orders",
@@ -60,7 +61,7 @@ export function testsOver(
       });
       try {
         await store.migrate();
-        await body({ db, client, store, bq, outbox: new Outbox(bq, store), events, another });
+        await body({ db, client, store, bq, outbox: new Outbox(bq, store), events, createStore });
         await db.execute(`DROP TABLE ${table}`);
       } finally {
         await bq.close();

@@ -1,5 +1,9 @@
 /**
- * A publish inside a synchronous transaction of SQLite, as `database.transaction(fn)` runs it.
+ * Tests `outbox.publish()` in a synchronous SQLite transaction (`outbox/reservation.ts`).
+ *
+ * Such a transaction, like `database.transaction(fn)`, finishes before an asynchronous schema or
+ * plugin does. So the outbox _reserves_ a row immediately, and fills it in later. Until then the
+ * row is _parked_: relays skip it, and it blocks later rows with its key.
  *
  * @module
  * @level quick
@@ -11,7 +15,7 @@ import { defineMessage } from "../../mod.ts";
 import { Outbox, OutboxRelay, sqliteRunner } from "../../outbox/mod.ts";
 import { type Fixture, URN, withOutbox } from "./fixture.ts";
 
-/** Its schema answers only after a synchronous transaction has ended. */
+/** A definition with an asynchronous schema, which rejects a negative `n`. */
 const Order = defineMessage<{ n: number }, { n: number }>(URN, {
   "~standard": {
     version: 1,
@@ -25,7 +29,7 @@ const Order = defineMessage<{ n: number }, { n: number }>(URN, {
   },
 });
 
-function transaction<T>({ client }: Fixture, end: "COMMIT" | "ROLLBACK", work: () => T): T {
+function inSyncTransaction<T>({ client }: Fixture, end: "COMMIT" | "ROLLBACK", work: () => T): T {
   const database = client as { exec(sql: string): void };
   database.exec("BEGIN");
   const result = work();
@@ -33,7 +37,9 @@ function transaction<T>({ client }: Fixture, end: "COMMIT" | "ROLLBACK", work: (
   return result;
 }
 
-for (const [kind, message] of [["a URN", URN], ["a definition", Order]] as const) {
+const MESSAGES = [{ kind: "a URN", message: URN }, { kind: "a definition", message: Order }];
+
+for (const { kind, message } of MESSAGES) {
   for (const through of ["database", "runner"]) {
     withOutbox(
       `publishes ${kind} only if the synchronous transaction of a ${through} commits`,
@@ -44,78 +50,92 @@ for (const [kind, message] of [["a URN", URN], ["a definition", Order]] as const
         const tx = through === "runner" ? sqliteRunner(client as never) : client;
         await Promise.all(
           [1, 2, 3, 4].map((n) =>
-            transaction(
+            inSyncTransaction(
               fixture,
-              n % 2 ? "ROLLBACK" : "COMMIT",
+              n % 2 === 1 ? "ROLLBACK" : "COMMIT",
               () => outbox.publish(tx, message, { n }, { key: "k" }),
             )
           ),
         );
         await new OutboxRelay(bq, store).drain();
+
         assert.deepEqual(await published(), [2, 4]);
         assert.deepEqual(await store.backlog(), { pending: 0, parked: 0, oldestMs: 0 });
-        const warned = fixture.eventsOf("warning").map(({ code }) => code);
-        assert.deepEqual(warned, message === Order && tx === client ? ["outboxLateWrite"] : []);
+        // Only the asynchronous schema delays the write until after the commit, and only the
+        // database itself can report that its transaction is over.
+        const expectsWarning = message === Order && tx === client;
+        const warnings = fixture.eventsOf("warning").map(({ code }) => code);
+        assert.deepEqual(warnings, expectsWarning ? ["outboxLateWrite"] : []);
       },
     );
   }
 }
 
 withOutbox(
-  "leaves no row of a message that its schema refuses",
+  "has no row to publish if a schema rejects the message after the commit",
   () => "confirmed",
   async (fixture) => {
     const { bq, store, client } = fixture;
     const write = () => new Outbox(bq, store).publish(client, Order, { n: -1 });
-    await assert.rejects(transaction(fixture, "COMMIT", write), { code: "invalid_payload" });
+    await assert.rejects(inSyncTransaction(fixture, "COMMIT", write), { code: "invalid_payload" });
     assert.deepEqual(await store.backlog(), { pending: 0, parked: 0, oldestMs: 0 });
   },
 );
 
 withOutbox(
-  "shows a committed row whose message never came as parked",
+  "publishes a reserved row once a slow plugin finishes, and the row is parked until then",
   () => "confirmed",
   async (fixture) => {
     const { bq, store, client } = fixture;
-    const gate = Promise.withResolvers<void>();
-    bq.use({ name: "slow", publish: (_, next) => gate.promise.then(() => next()) });
-    const written = transaction(
+    const pluginGate = Promise.withResolvers<void>();
+    bq.use({ name: "slow", publish: (_, next) => pluginGate.promise.then(() => next()) });
+    const written = inSyncTransaction(
       fixture,
       "COMMIT",
       () => new Outbox(bq, store).publish(client, URN, { n: 1 }),
     );
+    // An operator would see this error if the process crashed now.
     assert.match((await store.parked())[0]!.lastError, /the process ended after the transaction/);
-    gate.resolve();
+
+    pluginGate.resolve();
     await written;
     assert.equal((await new OutboxRelay(bq, store).drain()).published, 1);
   },
 );
 
 withOutbox(
-  "lets no row overtake an earlier one of its key that waits for a plugin",
+  "holds back later rows with the key of a reserved row, but not rows with other keys",
   () => "confirmed",
   async (fixture) => {
     const { bq, store, client, published } = fixture;
-    const gate = Promise.withResolvers<void>();
-    let calls = 0;
+    const pluginGate = Promise.withResolvers<void>();
+    let publishCount = 0;
     bq.use({
       name: "slow",
-      publish: (_, next) => calls++ === 0 ? gate.promise.then(() => next()) : next(),
+      publish: (_, next) => {
+        publishCount++;
+        return publishCount === 1 ? pluginGate.promise.then(() => next()) : next();
+      },
     });
     const write = (n: number, key: string) =>
-      transaction(
+      inSyncTransaction(
         fixture,
         "COMMIT",
         () => new Outbox(bq, store).publish(client, URN, { n }, { key }),
       );
     const relay = new OutboxRelay(bq, store);
-    const first = write(1, "k");
-    await write(2, "k");
-    await write(3, "other");
+    const reserved = 1;
+    const sameKey = 2;
+    const otherKey = 3;
+
+    const slowWrite = write(reserved, "k");
+    await write(sameKey, "k");
+    await write(otherKey, "other");
     await relay.drain();
-    gate.resolve();
-    await first;
+    pluginGate.resolve();
+    await slowWrite;
     await relay.drain();
-    assert.deepEqual(await published(), [3, 1, 2]);
+
+    assert.deepEqual(await published(), [otherKey, reserved, sameKey]);
   },
 );

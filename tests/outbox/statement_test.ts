@@ -1,5 +1,6 @@
 /**
- * What `outbox.statement` applies to a message, and what it refuses.
+ * Tests `outbox.statement()` (`outbox/outbox.ts`), which returns a message's INSERT for the caller
+ * to run. The stores here have no database client, because none is needed.
  *
  * @module
  * @level short
@@ -15,7 +16,7 @@ import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:users:created";
 
-test("a statement is validated, encrypted and traced, without a database", async () => {
+test("statement() applies the message's schema, the encryption plugin and 'traceId'", async () => {
   const bq = new BabelQueue(memory(), { deadLetter: true });
   const schemas = mapProvider({
     [URN]: { properties: { email: { "x-gdpr-sensitive": "contact" } } },
@@ -27,30 +28,44 @@ test("a statement is validated, encrypted and traced, without a database", async
 
   const traceId = crypto.randomUUID();
   const { id, params } = await outbox.statement(created, { email: "ada@example.com" }, { traceId });
+  // The second parameter is the row's body.
   const envelope = JSON.parse(String(params[1]));
-  assert.deepEqual([envelope.meta.id, envelope.trace_id], [id, traceId]);
+  assert.equal(envelope.meta.id, id);
+  assert.equal(envelope.trace_id, traceId);
   assert.doesNotMatch(envelope.data.email, /ada@/);
   await bq.close();
 });
 
-test("each statement for PostgreSQL wakes the relays, unless 'notify' is off", async () => {
-  const bq = new BabelQueue(memory());
-  for (const notify of [true, false]) {
+for (const notify of [true, false]) {
+  test(`with 'notify: ${notify}', ${notify ? "every" : "no"} PostgreSQL statement calls pg_notify`, async () => {
+    const bq = new BabelQueue(memory());
     const outbox = new Outbox(bq, postgresStore(undefined, { notify }));
-    const made = [await outbox.statement(URN, {}), await outbox.statement(URN, {})];
-    assert.deepEqual(made.map(({ sql }) => sql.includes("pg_notify")), [notify, notify]);
-  }
-  await bq.close();
-});
+    // The second statement shows that notifications are not throttled, as they are in publish().
+    const statements = [await outbox.statement(URN, {}), await outbox.statement(URN, {})];
+    assert.deepEqual(statements.map(({ sql }) => sql.includes("pg_notify")), [notify, notify]);
+    await bq.close();
+  });
+}
 
-test("a statement is refused for a store without SQL, and for what a row cannot hold", async () => {
+test("statement() rejects if the store is not a SQL store", async () => {
   const bq = new BabelQueue(memory());
   await assert.rejects(
     new Outbox(bq, new InMemoryOutboxStore()).statement(URN, {}),
     /does not generate SQL/,
   );
-  const outbox = new Outbox(bq, sqliteStore());
-  await assert.rejects(outbox.statement(URN, {}, { key: "k".repeat(256) }), /255/);
-  await assert.rejects(outbox.statement(URN, {}, { cancelable: true }), /cancelable/);
   await bq.close();
 });
+
+const UNSTORABLE_OPTIONS = [
+  { what: "a key of more than 255 characters", options: { key: "k".repeat(256) }, error: /255/ },
+  { what: "a cancelable message", options: { cancelable: true }, error: /cancelable/ },
+];
+
+for (const { what, options, error } of UNSTORABLE_OPTIONS) {
+  test(`statement() rejects ${what}`, async () => {
+    const bq = new BabelQueue(memory());
+    const outbox = new Outbox(bq, sqliteStore());
+    await assert.rejects(outbox.statement(URN, {}, options), error);
+    await bq.close();
+  });
+}

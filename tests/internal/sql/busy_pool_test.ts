@@ -1,7 +1,12 @@
 /**
- * A seeded trial of every SQL client. The library and the application share a saturated pool, while the schema
- * changes and the server ends connections. The seed fixes the work and the faults, but not their timing.
- * `BQ_SQL_SEED` chooses another.
+ * A randomized test of the executors (`internal/sql/`) on every SQL client. The library and the
+ * application share a saturated pool, while the schema changes and the server closes connections.
+ *
+ * A _trial_ consists of rounds. Each round starts many _steps_ concurrently, injects _faults_, and
+ * checks the table. An "own" step is the application's, and bypasses the executor. A "cut" makes
+ * the server close one connection.
+ *
+ * The seed determines the steps and faults, but not their timing. Set `BQ_SQL_SEED` to change it.
  *
  * @module
  * @level short
@@ -15,9 +20,9 @@ import { IS_BUN } from "../../fixtures/bun_clients.ts";
 import { environment, eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import {
   bunPool,
-  onMysql,
-  onPostgres,
-  onSqlite,
+  openWatchedMysql,
+  openWatchedPostgres,
+  openWatchedSqlite,
   pgPool,
   POOL_SIZE,
   postgres3Pool,
@@ -35,10 +40,10 @@ const FAULTS = ["migration before", "migration during", "cut"] as const;
 type Step = typeof STEPS[number];
 
 interface Round {
-  /** They all start at once. */
+  /** The steps, which all start concurrently. */
   readonly steps: readonly Step[];
   readonly faults: readonly typeof FAULTS[number][];
-  /** The faults during the round follow the end of this step. */
+  /** "cut" and "migration during" happen when the step with this index has finished. */
   readonly faultAfter: number;
   readonly connectionToCut: number;
 }
@@ -60,13 +65,13 @@ const ROUND: fc.Arbitrary<Round> = fc.record({
   connectionToCut: fc.nat(POOL_SIZE - 1),
 });
 
-/** Writes numbers, and remembers what it was told of each. A transaction writes both `n` and `-n`. */
+/** Inserts numbers, and records which writes resolved. A transaction inserts both `n` and `-n`. */
 class Trial {
   readonly #pool: WatchedPool;
   readonly #hasParameters: boolean;
   readonly #writes: Write[] = [];
   #lastNumber = 0;
-  #columns = 0;
+  #addedColumns = 0;
 
   constructor(pool: WatchedPool, hasParameters: boolean) {
     this.#pool = pool;
@@ -78,13 +83,13 @@ class Trial {
     await this.#pool.observer.execute("CREATE TABLE orders (n int)");
     for (const round of fc.sample(ROUND, { seed: SEED, numRuns: ROUNDS, unbiased: true })) {
       await this.#connectAll();
-      await this.#play(round);
+      await this.#runRound(round);
       // A later cut could hide an open transaction, so each round is checked.
-      await this.#check();
+      await this.#assertConsistent();
     }
   }
 
-  /** Waits until transactions can have all connections at once, which also shows that none has leaked. */
+  /** Waits until transactions hold all connections together, which also shows that none leaked. */
   async #connectAll(): Promise<void> {
     await eventually(async () => {
       const allTaken = Promise.withResolvers<void>();
@@ -93,7 +98,8 @@ class Trial {
       const results = await Promise.allSettled(
         Array.from({ length: size }, () =>
           this.#pool.executor.transaction(() => {
-            if (++taken === size) allTaken.resolve();
+            taken++;
+            if (taken === size) allTaken.resolve();
             return allTaken.promise;
           }).finally(allTaken.resolve)),
       );
@@ -101,11 +107,11 @@ class Trial {
     });
   }
 
-  async #play({ steps, faults, faultAfter, connectionToCut }: Round): Promise<void> {
+  async #runRound({ steps, faults, faultAfter, connectionToCut }: Round): Promise<void> {
     if (faults.includes("migration before")) await this.#migrate();
     const running = steps.map(async (step) => {
       const n = ++this.#lastNumber;
-      const resolved = await this.#start(step, n).then(() => true, () => false);
+      const resolved = await this.#startStep(step, n).then(() => true, () => false);
       const mayFail = step === "roll back" || faults.includes("cut");
       if (step !== "own read") this.#writes.push({ n, step, resolved, mayFail });
     });
@@ -115,14 +121,14 @@ class Trial {
     await Promise.all(running);
   }
 
-  #start(step: Step, n: number): PromiseLike<unknown> {
-    const { executor, own } = this.#pool;
+  #startStep(step: Step, n: number): PromiseLike<unknown> {
+    const { executor, runAsApplication } = this.#pool;
     const insert = "INSERT INTO orders VALUES (?)";
     switch (step) {
       case "own read":
-        return own(...this.#statement("SELECT * FROM users WHERE id = ?", 1));
+        return runAsApplication(...this.#statement("SELECT * FROM users WHERE id = ?", 1));
       case "own write":
-        return own(...this.#statement(insert, n));
+        return runAsApplication(...this.#statement(insert, n));
       case "write":
         return executor.execute(...this.#statement(insert, n));
       default:
@@ -139,30 +145,36 @@ class Trial {
   }
 
   async #migrate(): Promise<void> {
-    await this.#pool.observer.execute(`ALTER TABLE users ADD c${this.#columns++} int`);
+    await this.#pool.observer.execute(`ALTER TABLE users ADD c${this.#addedColumns++} int`);
   }
 
-  async #check(): Promise<void> {
+  async #assertConsistent(): Promise<void> {
     const rows = await this.#pool.observer.query("SELECT n FROM orders");
     const stored = new Set(rows.map(({ n }) => n));
     const writes = this.#writes;
     assert.deepEqual({
       lost: writes.filter(({ n, resolved }) => resolved && !stored.has(n)),
-      refused: writes.filter(({ resolved, mayFail }) => !resolved && !mayFail),
-      halved: writes.filter(({ n, step }) => step === "commit" && stored.has(n) !== stored.has(-n)),
-      notUndone: writes.filter(({ n, step }) =>
+      failedWithoutCause: writes.filter(({ resolved, mayFail }) => !resolved && !mayFail),
+      partlyCommitted: writes.filter(({ n, step }) =>
+        step === "commit" && stored.has(n) !== stored.has(-n)
+      ),
+      notRolledBack: writes.filter(({ n, step }) =>
         step === "roll back" && (stored.has(n) || stored.has(-n))
       ),
       duplicates: rows.length - stored.size,
-    }, { lost: [], refused: [], halved: [], notUndone: [], duplicates: 0 });
-    // The server may still list a session that it is ending.
+    }, { lost: [], failedWithoutCause: [], partlyCommitted: [], notRolledBack: [], duplicates: 0 });
+    // The server may still list a session that it is closing.
     await eventually(async () =>
-      assert.equal(await this.#pool.openTransactions(), 0, "a connection stays in a transaction")
+      assert.equal(
+        await this.#pool.countOpenTransactions(),
+        0,
+        "a connection stays in a transaction",
+      )
     );
   }
 }
 
-function trial(
+function testBusyPool(
   name: string,
   open: () => Promise<WatchedPool>,
   { ignore = false, hasParameters = true } = {},
@@ -177,7 +189,8 @@ function trial(
   );
 }
 
-const [noPostgres, noMariadb] = [await absentSql("postgres"), await absentSql("mariadb")];
+const noPostgres = await absentSql("postgres");
+const noMariadb = await absentSql("mariadb");
 const postgresServer = brokerOfFile(noPostgres, () => startSql("postgres"));
 const mariadbServer = brokerOfFile(noMariadb, () => startSql("mariadb"));
 
@@ -189,18 +202,18 @@ const POSTGRES_POOLS: Record<string, (url: string) => SmallPool> = {
 };
 
 for (const [name, open] of Object.entries(POSTGRES_POOLS)) {
-  trial(name, () => onPostgres(postgresServer().url, open), { ignore: noPostgres });
+  testBusyPool(name, () => openWatchedPostgres(postgresServer().url, open), { ignore: noPostgres });
 }
 
-// After a migration, this client stalls by itself on pipelined statements with parameters (docs/brokers/hosted.md).
-// So only its transactions have parameters here.
+// After a migration, `postgres` 3 stalls on pipelined statements with parameters, even without this
+// library (docs/brokers/hosted.md). So only its transactions use parameters here.
 for (const options of [{}, { max_pipeline: 2 }]) {
-  trial(
+  testBusyPool(
     `postgres 3 with ${JSON.stringify(options)}`,
-    () => onPostgres(postgresServer().url, (url) => postgres3Pool(url, options)),
+    () => openWatchedPostgres(postgresServer().url, (url) => postgres3Pool(url, options)),
     { ignore: noPostgres, hasParameters: false },
   );
 }
 
-trial("mysql2", () => onMysql(mariadbServer().url), { ignore: noMariadb });
-trial(IS_BUN ? "bun:sqlite" : "node:sqlite", onSqlite);
+testBusyPool("mysql2", () => openWatchedMysql(mariadbServer().url), { ignore: noMariadb });
+testBusyPool(IS_BUN ? "bun:sqlite" : "node:sqlite", openWatchedSqlite);

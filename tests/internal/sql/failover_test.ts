@@ -1,6 +1,8 @@
 /**
- * Pools after a failover. Here the open sessions become read-only and new ones can write, which is all that a client
- * sees of one.
+ * Tests connection pools after a database failover (`internal/sql/failover.ts`).
+ *
+ * The tests simulate a failover as a client sees it: open connections become read-only, and new
+ * connections can write. To recover, the executor _renews_ the pool by closing its connections.
  *
  * @module
  * @level short
@@ -22,19 +24,21 @@ import { URN, withClient } from "../../fixtures/client.ts";
 import { CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
-const [noPostgres, noMariadb] = [await absentSql("postgres"), await absentSql("mariadb")];
+const noPostgres = await absentSql("postgres");
+const noMariadb = await absentSql("mariadb");
 const postgres = brokerOfFile(noPostgres, () => startSql("postgres"));
 const mariadb = brokerOfFile(noMariadb, () => startSql("mariadb"));
 
-/** The default of each client. */
+/** The default pool size of every client here. */
 const POOL_SIZE = 10;
 
-async function onEachConnection(db: SqlExecutor, sql: string): Promise<void> {
+async function runOnEachConnection(db: SqlExecutor, sql: string): Promise<void> {
   const allTaken = Promise.withResolvers<void>();
   let taken = 0;
   await Promise.all(Array.from({ length: POOL_SIZE }, () =>
     db.transaction(async (tx) => {
-      if (++taken === POOL_SIZE) allTaken.resolve();
+      taken++;
+      if (taken === POOL_SIZE) allTaken.resolve();
       await allTaken.promise;
       await tx.execute(sql);
     })));
@@ -42,13 +46,13 @@ async function onEachConnection(db: SqlExecutor, sql: string): Promise<void> {
 
 function failOver(db: SqlExecutor): Promise<void> {
   const scope = db.dialect === "mysql" ? "SESSION" : "SESSION CHARACTERISTICS AS";
-  return onEachConnection(db, `SET ${scope} TRANSACTION READ ONLY`);
+  return runOnEachConnection(db, `SET ${scope} TRANSACTION READ ONLY`);
 }
 
 for (const name of ["pg", "postgres", "mysql2"] as const) {
   const isMysql = name === "mysql2";
   for (const writer of ["transaction", "relay"]) {
-    test(`${name}: one refused write of a ${writer} renews the whole pool`, async () => {
+    test(`${name}: one read-only error in a ${writer} renews the whole pool`, async () => {
       const { executor, client, close } = CLIENT_OPENERS[name](
         (isMysql ? mariadb : postgres)().url,
       );
@@ -62,7 +66,9 @@ for (const name of ["pg", "postgres", "mysql2"] as const) {
           ? store.published(["1"])
           : executor.transaction((tx) => tx.execute(write));
         await assert.rejects(refused, isReadOnly);
-        await onEachConnection(executor, write);
+
+        // This rejects if any connection is still read-only.
+        await runOnEachConnection(executor, write);
       } finally {
         await close();
       }
@@ -70,28 +76,34 @@ for (const name of ["pg", "postgres", "mysql2"] as const) {
   }
 }
 
-test("the renewal of postgres 4 fails no query or transaction of the application", async () => {
-  const { executor, close } = CLIENT_OPENERS.postgres(postgres().url);
-  try {
-    await failOver(executor);
-    const numbers = Array.from({ length: 300 }, (_, n) => n);
-    await executor.transaction(async (tx) => {
-      const refused = assert.rejects(
-        executor.execute(`CREATE TABLE ${tableName()} ()`),
-        isReadOnly,
-      );
-      const reads = numbers.map((n) => executor.query("SELECT ?::int AS n, pg_sleep(0.002)", [n]));
-      await refused;
-      assert.deepEqual((await Promise.all(reads)).map(([row]) => row?.["n"]), numbers);
-      assert.equal((await tx.query("SELECT 1")).length, 1);
-    });
-  } finally {
-    await close();
-  }
-}, { ignore: noPostgres, lingers: true });
+test(
+  "renewing a postgres 4 pool does not fail the queries and the transaction in progress",
+  async () => {
+    const { executor, close } = CLIENT_OPENERS.postgres(postgres().url);
+    try {
+      await failOver(executor);
+      const numbers = Array.from({ length: 300 }, (_, n) => n);
+      await executor.transaction(async (tx) => {
+        const refused = assert.rejects(
+          executor.execute(`CREATE TABLE ${tableName()} ()`),
+          isReadOnly,
+        );
+        const reads = numbers.map((n) =>
+          executor.query("SELECT ?::int AS n, pg_sleep(0.002)", [n])
+        );
+        await refused;
+        assert.deepEqual((await Promise.all(reads)).map(([row]) => row?.["n"]), numbers);
+        assert.equal((await tx.query("SELECT 1")).length, 1);
+      });
+    } finally {
+      await close();
+    }
+  },
+  { ignore: noPostgres, lingers: true },
+);
 
 test(
-  "with postgres 3, the executor and the companion each name the cause and the cure once",
+  "with postgres 3, the executor and the companion each warn once of a failover, and advise a restart",
   async () => {
     const sql = postgres3(postgres().url, { max_lifetime: null });
     const executor = postgresExecutor(sql);
@@ -99,16 +111,19 @@ test(
     const warnings: string[] = [];
     const bq = new BabelQueue(memory(), {
       companion: sqlCompanion(executor, { table: tableName() }),
-      onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+      onEvent: (event) => {
+        if (event.type === "warning") warnings.push(event.message);
+      },
     });
-    const remind = () => bq.publish(URN, {}, { delayMs: 86_400_000, cancelable: true });
+    const storeTimer = () => bq.publish(URN, {}, { delayMs: 86_400_000, cancelable: true });
     console.warn = (text) => warnings.push(text);
     try {
-      await remind();
+      await storeTimer();
       await failOver(executor);
-      await assert.rejects(remind(), /read-only/);
-      await assert.rejects(remind(), /read-only/);
-      assert.equal(warnings.filter((text) => /failover.*restart/.test(text)).length, 2);
+      await assert.rejects(storeTimer(), /read-only/);
+      await assert.rejects(storeTimer(), /read-only/);
+      const failoverWarnings = warnings.filter((text) => /failover.*restart/.test(text));
+      assert.equal(failoverWarnings.length, 2, `the warnings were ${JSON.stringify(warnings)}`);
     } finally {
       console.warn = warn;
       await bq.close();
@@ -118,16 +133,30 @@ test(
   { ignore: noPostgres, lingers: true },
 );
 
-test("while a server stays read-only, a pool is renewed once a second", () => {
-  const [pool, startMs] = [{}, performance.now()];
+test("while a server stays read-only, a pool is renewed at most once a second", () => {
+  const pool = {};
+  const startMs = performance.now();
   let renewals = 0;
-  const renew = (): number => (renewals++, POOL_SIZE);
-  assert.equal(renewAndShouldClose(pool, { code: "40001" }, renew), false);
-  const drops = Array.from({ length: 100 }).filter(() =>
-    renewAndShouldClose(pool, { code: "25006" }, renew)
+  const renew = (): number => {
+    renewals++;
+    return POOL_SIZE; // The number of busy connections, which the renewal leaves open.
+  };
+  const serializationFailure = "40001";
+  const readOnlyTransaction = "25006";
+  assert.equal(renewAndShouldClose(pool, { code: serializationFailure }, renew), false);
+
+  const closedCount = Array.from(
+    { length: 100 },
+    () => renewAndShouldClose(pool, { code: readOnlyTransaction }, renew),
+  ).filter(Boolean).length;
+
+  const elapsedMs = performance.now() - startMs;
+  assert.ok(renewals <= 1 + elapsedMs / 1_000, `${renewals} renewals in ${elapsedMs} ms`);
+  // Each renewal allows its busy connections to be closed later, and no others.
+  assert.ok(
+    closedCount >= POOL_SIZE && closedCount <= renewals * POOL_SIZE,
+    `${closedCount} connections were closed after ${renewals} renewals`,
   );
-  assert.ok(renewals <= 1 + (performance.now() - startMs) / 1_000);
-  assert.ok(drops.length >= POOL_SIZE && drops.length <= renewals * POOL_SIZE);
 });
 
 test(
@@ -141,7 +170,8 @@ test(
         await tx.execute("SET TRANSACTION READ ONLY");
         return await tx.query(sql, values);
       });
-    const [clock, stop] = [fakeClock(), new AbortController()];
+    const clock = fakeClock();
+    const stop = new AbortController();
     const bq = new BabelQueue(memory(), { clock, onEvent() {} });
     const events = bq.events();
     const relay = new OutboxRelay(bq, postgresStore({ ...executor, query }, { table }));
@@ -150,8 +180,10 @@ test(
       let refusals = 0;
       for await (const event of events) {
         if (event.type !== "outboxBlocked") continue;
-        assert.ok(isReadOnly(event.error) && event.backOffMs <= 2_000);
-        if (++refusals === 8) break;
+        refusals++;
+        assert.ok(isReadOnly(event.error), `refusal ${refusals} is ${event.error}`);
+        assert.ok(event.backOffMs <= 2_000, `backoff ${refusals} is ${event.backOffMs} ms`);
+        if (refusals === 8) break;
         await clock.advance(2_000);
       }
     } finally {
@@ -164,7 +196,7 @@ test(
   { ignore: noPostgres, lingers: true },
 );
 
-test("a rate limit backs off to two seconds while its server answers only reads", async () => {
+test("a rate limit's backoff doubles up to two seconds while its server is read-only", async () => {
   const { executor, close } = CLIENT_OPENERS.pg(postgres().url);
   try {
     const table = tableName();

@@ -1,5 +1,6 @@
 /**
- * Tests that each SQL store recommends `migrate()` if its table is missing, on every client.
+ * Tests that each SQL store recommends `migrate()` if its table is missing, on every client
+ * (`internal/sql/missing_table.ts`).
  *
  * @module
  * @level short
@@ -31,7 +32,7 @@ async function errorOf(call: unknown): Promise<DriverError> {
   assert.fail("the call succeeded");
 }
 
-function identityOf({ constructor, code, errno }: DriverError): object {
+function classAndCodeOf({ constructor, code, errno }: DriverError): object {
   return { constructor, code, errno };
 }
 
@@ -47,39 +48,42 @@ for (const { name, ignore, open } of await clientsOfFile()) {
         const plainError = await errorOf(executor.query(`SELECT 1 FROM ${table}`));
         assert.doesNotMatch(plainError.message, /migrate/);
         const assertAdvice = (error: DriverError, call: string): void => {
-          assert.deepEqual(identityOf(error), identityOf(plainError));
+          assert.deepEqual(classAndCodeOf(error), classAndCodeOf(plainError));
           assert.ok(error.message.endsWith(`call ${call} to create the missing table`), error);
           // An uncaught error is printed from its stack, if that includes the message.
           if (plainError.stack?.includes(plainError.message)) {
             assert.ok(error.stack!.includes(error.message), error.stack);
           }
           // Wrappers and loggers append to a stack.
-          assert.ok(Reflect.set(error, "stack", `${error.stack}\n    at the caller`));
+          assert.ok(
+            Reflect.set(error, "stack", `${error.stack}\n    at the caller`),
+            "the error's stack is read-only",
+          );
         };
 
-        const rows = OUTBOX_STORES[executor.dialect](client, { table });
-        const ids = sqlStore(executor, { table });
-        const limits = sqlRateLimitStore(executor, { table });
-        const writeOnlyRows = OUTBOX_STORES[executor.dialect](undefined, { table });
+        const outboxStore = OUTBOX_STORES[executor.dialect](client, { table });
+        const idempotencyStore = sqlStore(executor, { table });
+        const rateLimitStore = sqlRateLimitStore(executor, { table });
+        const writeOnlyStore = OUTBOX_STORES[executor.dialect](undefined, { table });
         const callsByAdvice = {
           "migrate() on the outbox store": [
-            () => executor.transaction((tx) => new Outbox(bq, rows).publish(tx, URN, {})),
-            () => rows.claim(1, 1_000),
-            () => rows.backlog(),
-            () => rows.discard(["1"]),
+            () => executor.transaction((tx) => new Outbox(bq, outboxStore).publish(tx, URN, {})),
+            () => outboxStore.claim(1, 1_000),
+            () => outboxStore.backlog(),
+            () => outboxStore.discard(["1"]),
           ],
           "migrate(client) on the outbox store": [
-            () => new Outbox(bq, writeOnlyRows).publish(client, URN, {}),
+            () => new Outbox(bq, writeOnlyStore).publish(client, URN, {}),
           ],
           "migrate() on the idempotency store": [
-            () => ids.claim("id", "token", 1_000),
-            () => ids.seen("id"),
-            () => ids.remember("id"),
-            () => executor.transaction((tx) => ids.complete(tx, "id", "token", 0)),
+            () => idempotencyStore.claim("id", "token", 1_000),
+            () => idempotencyStore.seen("id"),
+            () => idempotencyStore.remember("id"),
+            () => executor.transaction((tx) => idempotencyStore.complete(tx, "id", "token", 0)),
           ],
           "migrate() on the rate limit store": [
-            () => limits.pause("partner", 1_000),
-            () => limits.purge(),
+            () => rateLimitStore.pause("partner", 1_000),
+            () => rateLimitStore.purge(),
           ],
         };
         for (const [advice, calls] of Object.entries(callsByAdvice)) {
@@ -92,12 +96,12 @@ for (const { name, ignore, open } of await clientsOfFile()) {
         assert.match(timerError.message, /call migrate\(\) on the companion/);
         assert.equal(timerError.code, "publish_failed");
         assertAdvice(timerError.cause as DriverError, "migrate() on the companion");
-        assert.ok(isSetupError(timerError.cause));
+        assert.ok(isSetupError(timerError.cause), `not a setup error: ${timerError.cause}`);
 
         if (executor.dialect === "sqlite") return;
         for await (const { transaction } of queryBuilders(name.split(" ")[0]!, client)) {
           const error = await errorOf(
-            transaction((tx) => new Outbox(bq, rows).publish(tx, URN, {})),
+            transaction((tx) => new Outbox(bq, outboxStore).publish(tx, URN, {})),
           );
           assert.match(error.message.split("\n")[0]!, /call migrate\(\) on the outbox store/);
         }

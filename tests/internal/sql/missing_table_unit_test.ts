@@ -1,5 +1,5 @@
 /**
- * Tests which errors get the advice to call `migrate()`.
+ * Tests which errors get the advice to call `migrate()` (`internal/sql/missing_table.ts`).
  *
  * @module
  * @level unit

@@ -1,5 +1,9 @@
 /**
- * Each client that the manual recommends behind PgBouncer, and the transactions of `postgres` 3 on a busy pool.
+ * Tests the recommended PostgreSQL clients behind PgBouncer (`internal/sql/postgres_pooler.ts`),
+ * and the library's replacement for `begin` in `postgres` 3 (`internal/sql/postgres3_begin.ts`).
+ *
+ * A connection's _pipeline_ holds the queries that await a response. If it is full, the original
+ * `begin` can leave a transaction open on a pooled connection, and later writes there are lost.
  *
  * @module
  * @level short
@@ -24,7 +28,7 @@ const ignore = await absentSql("postgres", { own: true });
 const database = brokerOfFile(ignore, () => startSql("postgres", { own: true }));
 const NUMBERS = Array.from({ length: 200 }, (_, n) => n);
 
-/** Gives work a table, and returns the numbers that another session finds in it afterwards. */
+/** Runs `work` on a new table, and returns the numbers that another session then finds in it. */
 async function committedBy(work: (table: string) => Promise<unknown>): Promise<unknown[]> {
   const { executor, close } = CLIENT_OPENERS.pg(database().url);
   const table = tableName();
@@ -37,18 +41,19 @@ async function committedBy(work: (table: string) => Promise<unknown>): Promise<u
   }
 }
 
-function opened(sql: postgres.Sql): OpenDatabase {
+function toOpenDatabase(sql: postgres.Sql): OpenDatabase {
   return { executor: postgresExecutor(sql), client: sql, close: () => sql.end() };
 }
 
 const PIPELINE_OF_ONE = { prepare: false, max_pipeline: 1, max_lifetime: null };
 
-/** The rows of the table in docs/brokers/hosted.md. */
+/** The clients and settings that docs/brokers/hosted.md recommends behind a pooler. */
 const RECOMMENDED: Record<string, (url: string) => OpenDatabase> = {
   pg: CLIENT_OPENERS.pg,
-  "postgres 4": (url) => opened(postgres(url, PIPELINE_OF_ONE)),
+  "postgres 4": (url) => toOpenDatabase(postgres(url, PIPELINE_OF_ONE)),
   ...IS_BUN && {
-    "Bun.SQL": (url: string) => opened(new (Object(globalThis).Bun.SQL)(url, { prepare: false })),
+    "Bun.SQL": (url: string) =>
+      toOpenDatabase(new (Object(globalThis).Bun.SQL)(url, { prepare: false })),
   },
 };
 
@@ -73,6 +78,7 @@ for (const [name, open] of Object.entries(RECOMMENDED)) {
         await bq.publish(URN, {}, { delayMs: 86_400_000, cancelable: true });
       });
       try {
+        // Odd numbers are written in a transaction. Even numbers are not, and also store a timer.
         for (const n of NUMBERS) await bq.publish(n % 2 ? URN : `${URN}-plain`, { n });
         assert.equal((await bq.consume({ waitMs: 0 })).handled, NUMBERS.length);
         assert.equal((await bq.size()).timers, NUMBERS.length / 2);
@@ -94,7 +100,7 @@ for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
       const rows = await committedBy((table) =>
         Promise.all(NUMBERS.map(async (n) => {
           const insert = `INSERT INTO ${table} VALUES (${n})`;
-          // Uneven gaps bring a BEGIN to every place of a pipeline.
+          // Uneven gaps put a BEGIN at every position in a pipeline.
           if (n % 7 === 3 || n % 5 === 0) await executor.transaction((tx) => tx.execute(insert));
           else await sql.unsafe(insert).execute();
         }))
@@ -106,17 +112,19 @@ for (const options of [{ max: 1 }, { max: 3, fetch_types: false }]) {
 }
 
 test(
-  "postgres 3 begins a transaction behind a read that it repeats after a migration",
+  "postgres 3 loses no write if a transaction begins while a read is retried after a migration",
   async () => {
     const sql = postgres3(database().url, { max: 1, max_lifetime: null });
     const rows = await committedBy(async (table) => {
       const read = () => sql`SELECT * FROM ${sql(table)} WHERE n = ${1}`.execute();
       await read();
+      // This invalidates the prepared read, so the client has to retry the next one.
       await sql`ALTER TABLE ${sql(table)} ADD note text`;
       await Promise.all([
         read(),
         postgresExecutor(sql).transaction((tx) => tx.execute(`INSERT INTO ${table} VALUES (1)`)),
       ]);
+      // This write would be lost if the only connection were still in a transaction.
       await sql`INSERT INTO ${sql(table)} VALUES (2)`;
     }).finally(() => sql.end());
     assert.deepEqual(rows, [1, 2]);
@@ -124,30 +132,38 @@ test(
   { ignore, lingers: true },
 );
 
-test("a transaction of postgres 3 offers all that the client's own does", async () => {
-  const sql = postgres3(database().url, { max_lifetime: null });
-  const file = new URL("insert_row.sql", import.meta.url);
-  const rows = await committedBy(async (table) => {
-    const members = await sql.begin((tx) => Object.keys(tx).sort());
-    await sql`CREATE VIEW file_rows AS SELECT n FROM ${sql(table)}`;
-    await postgresExecutor(sql).transaction(async ({ client: tx }) => {
-      assert.deepEqual(Object.keys(tx).sort(), members);
-      await tx.savepoint((inner) => [inner`INSERT INTO ${tx(table)} ${tx({ n: 1 })}`]);
-      const undone = tx.savepoint("named", async (inner) => {
-        await inner.file(file, [2]);
-        await inner`SELECT 1 / 0`.catch(() => {});
+test(
+  "on postgres 3, tx.client has the driver's members, and savepoints, files and cursors work",
+  async () => {
+    const sql = postgres3(database().url, { max_lifetime: null });
+    const file = new URL("insert_row.sql", import.meta.url);
+    const rows = await committedBy(async (table) => {
+      const driverMembers = await sql.begin((tx) => Object.keys(tx).sort());
+      // insert_row.sql writes to `file_rows`.
+      await sql`CREATE VIEW file_rows AS SELECT n FROM ${sql(table)}`;
+      await postgresExecutor(sql).transaction(async ({ client: tx }) => {
+        assert.deepEqual(Object.keys(tx).sort(), driverMembers);
+        await tx.savepoint((inner) => [inner`INSERT INTO ${tx(table)} ${tx({ n: 1 })}`]);
+
+        // A division by zero (SQLSTATE 22012) rolls back its savepoint, even if it is caught.
+        const rolledBack = tx.savepoint("named", async (inner) => {
+          await inner.file(file, [2]);
+          await inner`SELECT 1 / 0`.catch(() => {});
+        });
+        await assert.rejects(rolledBack, { code: "22012" });
+
+        await tx.file(file, [3]);
+        const cursorRows: unknown[] = [];
+        for await (const [row] of tx`SELECT n FROM ${tx(table)} ${tx`ORDER BY n`}`.cursor()) {
+          cursorRows.push(row?.["n"]);
+        }
+        assert.deepEqual(cursorRows, [1, 3]);
       });
-      await assert.rejects(undone, { code: "22012" });
-      await tx.file(file, [3]);
-      const seen: unknown[] = [];
-      for await (const [row] of tx`SELECT n FROM ${tx(table)} ${tx`ORDER BY n`}`.cursor()) {
-        seen.push(row?.["n"]);
-      }
-      assert.deepEqual(seen, [1, 3]);
-    });
-  }).finally(() => sql.end());
-  assert.deepEqual(rows, [1, 3]);
-}, { ignore, lingers: true });
+    }).finally(() => sql.end());
+    assert.deepEqual(rows, [1, 3]);
+  },
+  { ignore, lingers: true },
+);
 
 test("'max_pipeline: 1' gets one warning on postgres 3, and none on postgres 4", () => {
   const { warn } = console;

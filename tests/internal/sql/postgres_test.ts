@@ -1,6 +1,10 @@
 /**
- * The SQL store on PostgreSQL in trouble, and with clients as people configure them: lost connections, isolation
- * levels, transforms, roles and PgBouncer.
+ * Tests the PostgreSQL executors (`internal/sql/postgres.ts`) through the SQL idempotency store and
+ * `withTransaction()`: lost connections, aborts, isolation levels, column transforms, roles and
+ * PgBouncer.
+ *
+ * The _effects_ are the numbers that a test's transactions have committed to a second table. A
+ * separate client reads them.
  *
  * @module
  * @level short
@@ -31,8 +35,8 @@ import { CLIENT_OPENERS, type OpenDatabase, tableName } from "../../fixtures/dat
 const ignore = await absentSql("postgres", { own: true });
 const database = brokerOfFile(ignore, () => startSql("postgres", { own: true }));
 
-function openWith(make: unknown, url: string, options: object = {}): OpenDatabase {
-  const sql = (make as typeof postgres)(url, {
+function openWith(createClient: unknown, url: string, options: object = {}): OpenDatabase {
+  const sql = (createClient as typeof postgres)(url, {
     onnotice: () => {},
     max_lifetime: null,
     ...options,
@@ -55,19 +59,20 @@ async function setUp({ executor, close }: OpenDatabase) {
   await executor.execute(`CREATE TABLE ${table}_effects (n int)`);
   const seen = recorder();
   const bq = new BabelQueue(memory(), { deadLetter: true, maxAttempts: 1, onEvent: seen });
-  const column = async (sql: string) => (await admin.executor.query(sql)).map(({ n }) => n);
+  /** Runs a query on the separate client, and returns column `n` of each row. */
+  const queryAsAdmin = async (sql: string) => (await admin.executor.query(sql)).map(({ n }) => n);
   return {
     bq,
     seen,
     store,
     table,
-    column,
-    insert: (n: number) => `INSERT INTO ${table}_effects VALUES (${n})`,
-    effects: () => column(`SELECT n FROM ${table}_effects ORDER BY n`),
-    /** Ends the connection of a transaction, and waits until the client knows. */
-    async cut(tx: SqlTransaction) {
+    queryAsAdmin,
+    insertSql: (n: number) => `INSERT INTO ${table}_effects VALUES (${n})`,
+    effects: () => queryAsAdmin(`SELECT n FROM ${table}_effects ORDER BY n`),
+    /** Makes the server close a transaction's connection, and waits until the client notices. */
+    async killConnection(tx: SqlTransaction) {
       const [row] = await tx.query("SELECT pg_backend_pid() AS pid");
-      await column(`SELECT pg_terminate_backend(${row?.["pid"]})`);
+      await queryAsAdmin(`SELECT pg_terminate_backend(${row?.["pid"]})`);
       await eventually(() => tx.lost === true);
     },
     async close() {
@@ -79,7 +84,7 @@ async function setUp({ executor, close }: OpenDatabase) {
 
 type Setup = Awaited<ReturnType<typeof setUp>>;
 
-function on(
+function testWithStore(
   name: string,
   open: (url: string) => OpenDatabase,
   body: (setup: Setup) => Promise<void>,
@@ -90,154 +95,185 @@ function on(
   }, { ignore, lingers: true });
 }
 
-/** Runs a statement on the client's own transaction. */
-async function direct({ client }: { client: unknown }, sql: string): Promise<void> {
+/** Runs a statement on the driver's own transaction (`tx.client`), bypassing the executor. */
+async function runOnDriver({ client }: { client: unknown }, sql: string): Promise<void> {
   const { unsafe, query } = client as Record<string, ((sql: string) => unknown) | undefined>;
   await (unsafe ?? query)!.call(client, sql);
 }
 
 for (const [name, open] of Object.entries(CLIENTS)) {
-  on(
-    `${name}: after a lost connection no statement runs, and no attempt is used`,
+  testWithStore(
+    `${name}: a transaction that loses its connection rejects later statements, and uses no attempt`,
     open,
     async (setup) => {
-      const { bq, store, insert, cut, effects, seen } = setup;
-      const late: string[] = [];
+      const { bq, store, insertSql, killConnection, effects, seen } = setup;
+      const lateOutcomes: string[] = [];
       let runs = 0;
       bq.handle(
         URN,
         withTransaction(store, async (_, __, tx) => {
-          await tx.execute(insert(++runs));
+          runs++;
+          await tx.execute(insertSql(runs));
           if (runs > 1) return;
-          await cut(tx);
-          // The pool connects again.
+          await killConnection(tx);
+          // Make the pool reconnect, so that a late statement could reach a new connection.
           await Promise.all(Array.from({ length: 10 }, () => store.seen("other")));
-          const results = await Promise.allSettled([tx.execute(insert(8)), direct(tx, insert(9))]);
-          late.push(...results.map(({ status }) => status));
+          const results = await Promise.allSettled([
+            tx.execute(insertSql(8)),
+            runOnDriver(tx, insertSql(9)),
+          ]);
+          lateOutcomes.push(...results.map(({ status }) => status));
         }),
       );
       await bq.publish(URN, {});
       assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
-      assert.deepEqual([late, await effects()], [["rejected", "rejected"], [2]]);
-      assert.deepEqual([seen.of("dependencyFailed").length, seen.of("deferred").length], [1, 0]);
+      assert.deepEqual(lateOutcomes, ["rejected", "rejected"]);
+      // Only the second run commits. With `maxAttempts: 1`, it shows that no attempt was used.
+      assert.deepEqual(await effects(), [2]);
+      assert.equal(seen.of("dependencyFailed").length, 1);
+      assert.equal(seen.of("deferred").length, 0);
     },
   );
 
-  on(
-    `${name}: a message that always loses its connection fails in the end`,
+  testWithStore(
+    `${name}: a message that always loses its connection is eventually dead-lettered`,
     open,
     async (setup) => {
-      const { bq, store, insert, effects, seen } = setup;
+      const { bq, store, insertSql, effects, seen } = setup;
       bq.handle(
         URN,
         withTransaction(store, async (_, __, tx) => {
           await tx.execute("SELECT pg_terminate_backend(pg_backend_pid())").catch(() => {});
-          await direct(tx, insert(1));
+          await runOnDriver(tx, insertSql(1));
         }),
       );
       await bq.publish(URN, {});
       assert.equal((await bq.consume({ waitMs: 0 })).deadLettered, 1);
-      assert.deepEqual([seen.of("dependencyFailed").length, await effects()], [3, []]);
+      // Three lost connections per delivery count as outages. The fourth uses the only attempt.
+      assert.equal(seen.of("dependencyFailed").length, 3);
+      assert.deepEqual(await effects(), []);
     },
   );
 
-  on(`${name}: an abort cancels the statement that runs`, open, async (setup) => {
-    const { store, insert, column, effects, table } = setup;
-    const stop = new AbortController();
-    const sleep = `SELECT pg_sleep(600) AS ${table}`;
-    const sleeping = async () =>
-      (await column(
-        `SELECT 1 FROM pg_stat_activity WHERE query = '${sleep}' AND xact_start IS NOT NULL`,
-      ))
-        .length;
-    const running = store.executor.transaction(async (tx) => {
-      await tx.execute(insert(1));
-      await direct(tx, sleep);
-    }, { signal: stop.signal });
-    await eventually(async () => await sleeping() === 1);
-    stop.abort(new Error("too late"));
-    await assert.rejects(running, /too late/);
-    await eventually(async () => await sleeping() === 0);
-    assert.deepEqual(await effects(), []);
-  });
+  testWithStore(
+    `${name}: an abort cancels the running statement on the server, and rolls back`,
+    open,
+    async (setup) => {
+      const { store, insertSql, queryAsAdmin, effects, table } = setup;
+      const stop = new AbortController();
+      const sleepSql = `SELECT pg_sleep(600) AS ${table}`;
+      const countSleeping = async () =>
+        (await queryAsAdmin(
+          `SELECT 1 FROM pg_stat_activity WHERE query = '${sleepSql}' AND xact_start IS NOT NULL`,
+        ))
+          .length;
+      const running = store.executor.transaction(async (tx) => {
+        await tx.execute(insertSql(1));
+        await runOnDriver(tx, sleepSql);
+      }, { signal: stop.signal });
+      await eventually(async () => await countSleeping() === 1);
+      stop.abort(new Error("too late"));
+      await assert.rejects(running, /too late/);
+      await eventually(async () => await countSleeping() === 0);
+      assert.deepEqual(await effects(), []);
+    },
+  );
 
-  on(`${name}: the retry does not wait for a statement that timed out`, open, async (setup) => {
-    const { store, insert, effects, table } = setup;
-    const bq = new BabelQueue(memory(), {
-      maxAttempts: 10,
-      onEvent: () => {},
-    });
-    await store.executor.execute(`ALTER TABLE ${table}_effects ADD UNIQUE (n)`);
-    let slept = false;
-    bq.handle(
-      URN,
-      withTransaction(store, async (_, __, tx) => {
-        await tx.execute(insert(1));
-        if (slept) return;
-        slept = true;
-        await Promise.all([
-          tx.query("SELECT pg_sleep(?)", [600]),
-          direct(tx, "SELECT pg_sleep(600)"),
-        ]);
-      }),
-      { timeoutMs: 500 },
-    );
-    await bq.publish(URN, {});
-    const running = bq.run();
-    await eventually(async () => (await effects()).length === 1).finally(() => bq.close());
-    await running;
-    assert.equal(slept, true);
-  });
-
-  for (const level of ["REPEATABLE READ", "SERIALIZABLE"]) {
-    on(`${name}: under ${level} a handler that outlasts its lease commits`, open, async (setup) => {
-      const { bq, store, insert, column, effects, table } = setup;
+  testWithStore(
+    `${name}: the retry does not wait for a statement that timed out`,
+    open,
+    async (setup) => {
+      const { store, insertSql, effects, table } = setup;
+      const bq = new BabelQueue(memory(), {
+        maxAttempts: 10,
+        onEvent: () => {},
+      });
+      // With this constraint, the retry's INSERT blocks while the first transaction is open.
+      await store.executor.execute(`ALTER TABLE ${table}_effects ADD UNIQUE (n)`);
+      let hasSlept = false;
       bq.handle(
         URN,
         withTransaction(store, async (_, __, tx) => {
-          await tx.execute(`SET TRANSACTION ISOLATION LEVEL ${level}`);
-          await tx.execute(insert(1));
-          const extended =
-            `SELECT 1 FROM ${table} HAVING max(expires_at) > min(expires_at) + interval '300 ms'`;
-          await eventually(async () => (await column(extended)).length > 0);
-        }, { leaseMs: 300 }),
+          await tx.execute(insertSql(1));
+          if (hasSlept) return;
+          hasSlept = true;
+          await Promise.all([
+            tx.query("SELECT pg_sleep(?)", [600]),
+            runOnDriver(tx, "SELECT pg_sleep(600)"),
+          ]);
+        }),
+        { timeoutMs: 500 },
       );
-      const id = await bq.publish(URN, {});
-      assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
-      assert.deepEqual(await effects(), [1]);
-      assert.deepEqual(await column(`SELECT message_id AS n FROM ${table}`), [id]);
-    });
+      await bq.publish(URN, {});
+      const running = bq.run();
+      await eventually(async () => (await effects()).length === 1).finally(() => bq.close());
+      await running;
+      assert.equal(hasSlept, true);
+    },
+  );
+
+  for (const level of ["REPEATABLE READ", "SERIALIZABLE"]) {
+    testWithStore(
+      `${name}: under ${level} a handler that outlasts its lease commits`,
+      open,
+      async (setup) => {
+        const { bq, store, insertSql, queryAsAdmin, effects, table } = setup;
+        bq.handle(
+          URN,
+          withTransaction(store, async (_, __, tx) => {
+            await tx.execute(`SET TRANSACTION ISOLATION LEVEL ${level}`);
+            await tx.execute(insertSql(1));
+            // Lease extensions go to a separate row. Wait until it is a whole lease ahead of the
+            // claim.
+            const extended =
+              `SELECT 1 FROM ${table} HAVING max(expires_at) > min(expires_at) + interval '300 ms'`;
+            await eventually(async () => (await queryAsAdmin(extended)).length > 0);
+          }, { leaseMs: 300 }),
+        );
+        const id = await bq.publish(URN, {});
+        assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
+        assert.deepEqual(await effects(), [1]);
+        // The row with the extensions is gone.
+        assert.deepEqual(await queryAsAdmin(`SELECT message_id AS n FROM ${table}`), [id]);
+      },
+    );
   }
 }
 
-for (const [name, make] of [["postgres", postgres], ["postgres 3", postgres3]] as const) {
-  const single = (url: string) => openWith(make, url, { max: 1 });
-  on(
-    `${name}: work that ends late does not touch the next transaction of its connection`,
-    single,
+for (const [name, createClient] of Object.entries({ postgres, "postgres 3": postgres3 })) {
+  const openPoolOfOne = (url: string) => openWith(createClient, url, { max: 1 });
+  testWithStore(
+    `${name}: a savepoint that outlives its transaction does not affect the next transaction`,
+    openPoolOfOne,
     async (setup) => {
-      const { store, insert, cut, effects } = setup;
+      const { store, insertSql, killConnection, effects } = setup;
       const executor = store.executor as SqlExecutor<postgres.TransactionSql>;
-      for (const [n, how] of ["lost", "aborted"].entries()) {
-        const [ended, next, stop] = [latch(), latch(), new AbortController()];
-        let inner: Promise<unknown> | undefined;
+      for (const [n, interruption] of ["lost", "aborted"].entries()) {
+        const firstInterrupted = latch();
+        const secondBegun = latch();
+        const stop = new AbortController();
+        let staleSavepoint: Promise<unknown> | undefined;
         const first = assert.rejects(executor.transaction(async (tx) => {
-          await (inner = tx.client.savepoint(async () => {
-            if (how === "lost") await cut(tx);
+          staleSavepoint = tx.client.savepoint(async () => {
+            if (interruption === "lost") await killConnection(tx);
             else stop.abort();
-            ended.open();
-            await next.opened;
+            firstInterrupted.open();
+            await secondBegun.opened;
             throw new Error("late");
-          }));
+          });
+          await staleSavepoint;
         }, { signal: stop.signal }));
-        await ended.opened;
+        await firstInterrupted.opened;
+
+        // The stale savepoint fails between the two writes of the second transaction.
         await executor.transaction(async (tx) => {
-          await tx.execute(insert(2 * n));
-          next.open();
-          await Promise.all([first, assert.rejects(inner!)]);
-          await tx.client.savepoint((sql) => [sql.unsafe(insert(2 * n + 1))]);
+          await tx.execute(insertSql(2 * n));
+          secondBegun.open();
+          await Promise.all([first, assert.rejects(staleSavepoint!)]);
+          await tx.client.savepoint((sql) => [sql.unsafe(insertSql(2 * n + 1))]);
         });
       }
+      // 0 and 1 follow the lost connection, and 2 and 3 follow the abort.
       assert.deepEqual(await effects(), [0, 1, 2, 3]);
     },
   );
@@ -245,20 +281,27 @@ for (const [name, make] of [["postgres", postgres], ["postgres 3", postgres3]] a
 
 for (const name of ["camel", "pascal", "kebab"] as const) {
   const open = (url: string) => openWith(postgres, url, { transform: postgres[name] });
-  on(`the store reads its rows through the transform postgres.${name}`, open, async ({ store }) => {
-    await store.migrate();
-    await store.remember("done");
-    await store.claim("claimed", "a", 60_000);
-    assert.deepEqual(await store.claim("done", "b", 1), { kind: "done" });
-    const other = await store.claim("claimed", "b", 1);
-    assert.ok(other.kind === "inProgress" && other.forMs > 0);
-    await store.remember("over", 1);
-    await eventually(async () => await store.purge() === 1);
-  });
+  testWithStore(
+    `the store reads its rows through the transform postgres.${name}`,
+    open,
+    async ({ store }) => {
+      await store.migrate();
+      await store.remember("done");
+      await store.claim("claimed", "a", 60_000);
+      assert.deepEqual(await store.claim("done", "b", 1), { kind: "done" });
+      const other = await store.claim("claimed", "b", 1);
+      assert.ok(
+        other.kind === "inProgress" && other.forMs > 0,
+        `the second claim is ${JSON.stringify(other)}`,
+      );
+      await store.remember("over", 1);
+      await eventually(async () => await store.purge() === 1);
+    },
+  );
 }
 
-on(
-  "migrate() with nothing to do waits for no lock and needs no ownership",
+testWithStore(
+  "migrate() on an up-to-date table succeeds while the table is locked, and without owning it",
   CLIENT_OPENERS.pg,
   async (setup) => {
     const { store: { executor }, table } = setup;
@@ -272,9 +315,10 @@ on(
 );
 
 test(
-  "pg: an error of a connection that the pool has just lent does not end the process",
+  "pg: an error event on a connection that the pool has just handed out does not throw",
   async () => {
     const pool: pg.Pool = new pg.Pool({ connectionString: database().url, max: 2 });
+    // One connection is older than the executor, and one is newer. Both need an error listener.
     const older = await pool.connect();
     const executor = pgExecutor(pool);
     const newer = await pool.connect();
@@ -292,7 +336,7 @@ test(
   { ignore, lingers: true },
 );
 
-test("Bun.sql for another database is refused", async () => {
+test("postgresExecutor() refuses a Bun.sql client for SQLite", async () => {
   const sql = bunSql("sqlite://:memory:");
   assert.throws(() => postgresExecutor(sql), {
     code: "invalid_option",

@@ -1,6 +1,7 @@
 /**
- * Checks that conflicts are recognized in each form in which Prisma reports them. Prisma is not a
- * dependency, so these errors have only the relevant fields of the real ones.
+ * Tests that `isConflict` (`internal/sql/conflicts.ts`) recognizes a serialization failure or a
+ * deadlock in each form in which Prisma reports it. Prisma is not a dependency, so these errors
+ * have only the relevant fields of the real ones.
  *
  * @module
  * @level unit

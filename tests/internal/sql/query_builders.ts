@@ -1,34 +1,35 @@
 /**
- * Drizzle and Kysely over each database client that they support.
+ * Opens Drizzle and Kysely on a test's database client, and wraps them in the runners from
+ * `internal/sql/query_builders.ts`.
  *
  * @module
  */
 
 import { sql as drizzleSql } from "drizzle-orm";
-import { drizzle as overMysql } from "drizzle-orm/mysql2";
-import { drizzle as overPg } from "drizzle-orm/node-postgres";
-import { drizzle as overPostgres } from "drizzle-orm/postgres-js";
+import { drizzle as drizzleForMysql } from "drizzle-orm/mysql2";
+import { drizzle as drizzleForPg } from "drizzle-orm/node-postgres";
+import { drizzle as drizzleForPostgres } from "drizzle-orm/postgres-js";
 import { Kysely, MysqlDialect, PostgresDialect, sql as kyselySql } from "kysely";
 import { drizzleRunner, kyselyRunner, type SqlRunner } from "../../../internal/sql/mod.ts";
 
 /** Only Bun can load this module. */
-const OVER_BUN: string = "drizzle-orm/bun-sql";
+const BUN_DRIZZLE_MODULE: string = "drizzle-orm/bun-sql";
 
-/** A query builder as runners. */
+/** A query builder, with one runner outside transactions and another for each transaction. */
 export interface QueryBuilder {
   readonly runner: SqlRunner;
   transaction(work: (tx: SqlRunner) => Promise<unknown>): Promise<unknown>;
 }
 
-/** Yields the builders over a client of `postgres`, `Bun.sql`, `pg` or `mysql2`. */
+/** Yields Drizzle for `postgres` and `Bun.sql`, and Drizzle and Kysely for `pg` and `mysql2`. */
 export async function* queryBuilders(name: string, client: unknown): AsyncGenerator<QueryBuilder> {
   const dialect = name === "mysql2" ? "mysql" : "postgres";
   const open = {
-    postgres: overPostgres,
-    "Bun.sql": name === "Bun.sql" && (await import(OVER_BUN)).drizzle,
-    pg: overPg,
-    mysql2: overMysql,
-  }[name] as typeof overPostgres;
+    postgres: drizzleForPostgres,
+    "Bun.sql": name === "Bun.sql" && (await import(BUN_DRIZZLE_MODULE)).drizzle,
+    pg: drizzleForPg,
+    mysql2: drizzleForMysql,
+  }[name] as typeof drizzleForPostgres;
   const drizzle = open({ client: client as never });
   yield {
     runner: drizzleRunner(drizzle, drizzleSql, dialect),

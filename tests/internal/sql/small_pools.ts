@@ -1,5 +1,6 @@
 /**
- * A small pool of each SQL client on a database of its own, and a second client that watches and disturbs it.
+ * Opens a small pool of each SQL client for `busy_pool_test.ts`. Each pool gets its own database,
+ * and a second client through which the test inspects that database and injects faults.
  *
  * @module
  */
@@ -20,25 +21,25 @@ import { CLIENT_OPENERS, openSqlite, tableName } from "../../fixtures/databases.
 export const POOL_SIZE = 3;
 /** The bit of MySQL's server status for an open transaction. */
 const STATUS_IN_TRANSACTION = 1;
-/** Makes `unsafe` of `postgres` prepare as a tagged template does, also without parameters. */
+/** Makes `sql.unsafe()` prepare its statement like a tagged template, even without parameters. */
 const AS_TEMPLATE = { prepare: true, simple: false };
 
 /** A pool that the library shares with an application. */
 export interface SmallPool {
   readonly executor: SqlExecutor;
   /** Runs a statement as the application does: on the client itself, and prepared. */
-  own(sql: string, values: number[]): PromiseLike<unknown>;
+  runAsApplication(sql: string, values: number[]): PromiseLike<unknown>;
   close(): Promise<void>;
 }
 
-/** A pool, with a view of it from outside. */
+/** A pool that the test can inspect and disrupt. */
 export interface WatchedPool extends SmallPool {
   /** Another client of the same database. */
   readonly observer: SqlExecutor;
-  /** Lets the server end one connection of the pool. SQLite has none to end. */
+  /** Makes the server close one of the pool's connections. Absent for SQLite. */
   cut?(index: number): Promise<void>;
   /** Counts the connections of the pool that are inside a transaction. */
-  openTransactions(): Promise<number>;
+  countOpenTransactions(): Promise<number>;
 }
 
 /** Opens a pool of `postgres` 4. */
@@ -48,18 +49,19 @@ export function postgres4Pool(url: string): SmallPool {
 
 /** Opens a pool of `postgres` 3. */
 export function postgres3Pool(url: string, options: object): SmallPool {
-  // If a connection closes with a query still unsent, this client sends nothing more on it until it has 1,024
-  // bytes, not even the next login (docs/brokers/hosted.md). A login of that size keeps this stall out of the trial.
+  // If a connection closes with a query still unsent, this client sends nothing more on it, not
+  // even the next login, until 1,024 bytes are buffered (docs/brokers/hosted.md). Padding the login
+  // to that size avoids the stall.
   const connection = { "trial.padding": "x".repeat(1_024) };
   return postgresPool(postgres3, url, { connection, ...options });
 }
 
-function postgresPool(make: unknown, url: string, options: object = {}): SmallPool {
+function postgresPool(createClient: unknown, url: string, options: object = {}): SmallPool {
   const settings = { max: POOL_SIZE, max_lifetime: null, backoff: () => 0, ...options };
-  const sql = (make as typeof postgres)(url, settings);
+  const sql = (createClient as typeof postgres)(url, settings);
   return {
     executor: postgresExecutor(sql),
-    own: (text, values) => sql.unsafe(numberPlaceholders(text), values, AS_TEMPLATE),
+    runAsApplication: (text, values) => sql.unsafe(numberPlaceholders(text), values, AS_TEMPLATE),
     close: () => sql.end({ timeout: 0 }),
   };
 }
@@ -69,7 +71,7 @@ export function bunPool(url: string): SmallPool {
   const sql = bunSql(url, { max: POOL_SIZE });
   return {
     executor: postgresExecutor(sql),
-    own: (text, values) => sql.unsafe(numberPlaceholders(text), values as never[]),
+    runAsApplication: (text, values) => sql.unsafe(numberPlaceholders(text), values as never[]),
     close: () => sql.close({ timeout: 0 }),
   };
 }
@@ -79,13 +81,14 @@ export function pgPool(url: string): SmallPool {
   const pool: pg.Pool = new pg.Pool({ connectionString: url, max: POOL_SIZE });
   return {
     executor: pgExecutor(pool),
-    own: (text, values) => pool.query({ name: text, text: numberPlaceholders(text), values }),
+    runAsApplication: (text, values) =>
+      pool.query({ name: text, text: numberPlaceholders(text), values }),
     close: () => pool.end(),
   };
 }
 
 /** Opens a pool on a new database of a PostgreSQL server. */
-export async function onPostgres(
+export async function openWatchedPostgres(
   serverUrl: string,
   open: (url: string) => SmallPool,
 ): Promise<WatchedPool> {
@@ -104,7 +107,7 @@ export async function onPostgres(
       const chosen = `${sessions} ORDER BY pid OFFSET ${index} LIMIT 1`;
       await server.executor.query(`SELECT pg_terminate_backend(pid) FROM (${chosen}) AS chosen`);
     },
-    async openTransactions() {
+    async countOpenTransactions() {
       const rows = await server.executor.query(`${sessions} AND state LIKE 'idle in transaction%'`);
       return rows.length;
     },
@@ -116,7 +119,7 @@ export async function onPostgres(
 }
 
 /** Opens a pool of `mysql2` on a new database of a server. */
-export async function onMysql(serverUrl: string): Promise<WatchedPool> {
+export async function openWatchedMysql(serverUrl: string): Promise<WatchedPool> {
   const name = tableName();
   const server = CLIENT_OPENERS.mysql2(serverUrl);
   await server.executor.execute(`CREATE DATABASE ${name}`).finally(server.close);
@@ -127,15 +130,15 @@ export async function onMysql(serverUrl: string): Promise<WatchedPool> {
   pool.on("connection", ({ threadId }) => threads.push(threadId));
   return {
     executor: mysqlExecutor(pool),
-    own: (text, values) => pool.execute(text, values),
+    runAsApplication: (text, values) => pool.execute(text, values),
     observer: observer.executor,
     async cut(index) {
       for (const thread of threads.splice(index, 1)) {
         await observer.executor.execute(`KILL ${thread}`);
       }
     },
-    async openTransactions() {
-      // The pool gives each of these statements another connection.
+    async countOpenTransactions() {
+      // The pool gives each of these concurrent statements a different connection.
       const answers = await Promise.all(
         Array.from({ length: POOL_SIZE }, () => pool.query<mysql.ResultSetHeader>("DO 0")),
       );
@@ -149,7 +152,7 @@ export async function onMysql(serverUrl: string): Promise<WatchedPool> {
 }
 
 /** Opens this platform's SQLite on a new file. */
-export async function onSqlite(): Promise<WatchedPool> {
+export async function openWatchedSqlite(): Promise<WatchedPool> {
   await mkdir(".out", { recursive: true });
   const folder = await mkdtemp(join(".out", "sqlite-"));
   const path = join(folder, "shop.db");
@@ -160,9 +163,9 @@ export async function onSqlite(): Promise<WatchedPool> {
   return {
     executor,
     // There is one connection, so a statement on the client itself would join an open transaction.
-    own: (text, values) => executor.query(text, values),
+    runAsApplication: (text, values) => executor.query(text, values),
     observer: observer.executor,
-    openTransactions: () => Promise.resolve(inTransaction(client as never) ? 1 : 0),
+    countOpenTransactions: () => Promise.resolve(inTransaction(client as never) ? 1 : 0),
     async close() {
       await Promise.all([close(), observer.close()]);
       await rm(folder, { recursive: true });

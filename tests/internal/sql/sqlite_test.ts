@@ -1,5 +1,9 @@
 /**
- * Two connections of one process to one SQLite file: the wait for the lock leaves the event loop free.
+ * Tests the SQLite executor (`internal/sql/sqlite.ts` and `sqlite_busy.ts`) with two connections
+ * from one process to the same file.
+ *
+ * A connection must wait for a lock without blocking the event loop, because the connection that
+ * holds the lock could otherwise not finish.
  *
  * @module
  * @level short
@@ -13,79 +17,88 @@ import { type SqlExecutor, sqlStore } from "../../../features/idempotency/mod.ts
 import { test } from "../../fixtures/harness.ts";
 import { openSqlite } from "../../fixtures/databases.ts";
 
-function on(name: string, body: (a: SqlExecutor, b: SqlExecutor) => Promise<void>): void {
+function testOnSharedFile(
+  name: string,
+  body: (first: SqlExecutor, second: SqlExecutor) => Promise<void>,
+): void {
   test(name, async () => {
     mkdirSync(".out", { recursive: true });
     const folder = mkdtempSync(join(".out", "sqlite-"));
-    const [a, b] = [await openSqlite(join(folder, "db")), await openSqlite(join(folder, "db"))];
+    const first = await openSqlite(join(folder, "db"));
+    const second = await openSqlite(join(folder, "db"));
     try {
-      await a.executor.execute("CREATE TABLE t (n INTEGER UNIQUE)");
-      await body(a.executor, b.executor);
+      await first.executor.execute("CREATE TABLE t (n INTEGER UNIQUE)");
+      await body(first.executor, second.executor);
     } finally {
-      await Promise.all([a.close(), b.close()]);
+      await Promise.all([first.close(), second.close()]);
       rmSync(folder, { recursive: true });
     }
   });
 }
 
-const turn = () => new Promise((resolve) => setTimeout(resolve, 0));
-const numbers = async (db: SqlExecutor) =>
+const yieldToEventLoop = () => new Promise((resolve) => setTimeout(resolve, 0));
+const readNumbers = async (db: SqlExecutor) =>
   (await db.query("SELECT n FROM t ORDER BY n")).map(({ n }) => n);
 
 for (const mode of ["DELETE", "WAL"]) {
-  on(
-    `SQLite, ${mode}: a write waits for a transaction of the same process, which goes on`,
-    async (a, b) => {
-      await a.query(`PRAGMA journal_mode = ${mode}`);
+  testOnSharedFile(
+    `SQLite, ${mode}: a write waits for another connection's transaction, without blocking it`,
+    async (first, second) => {
+      await first.query(`PRAGMA journal_mode = ${mode}`);
       let waiting: Promise<unknown> | undefined;
-      await a.transaction(async (tx) => {
+      await first.transaction(async (tx) => {
         await tx.execute("INSERT INTO t VALUES (1)");
         waiting = Promise.all([
-          b.execute("INSERT INTO t VALUES (2)"),
-          b.transaction((other) => other.execute("INSERT INTO t VALUES (3)")),
+          second.execute("INSERT INTO t VALUES (2)"),
+          second.transaction((other) => other.execute("INSERT INTO t VALUES (3)")),
         ]);
-        await turn();
+        await yieldToEventLoop();
       });
       await waiting;
-      assert.deepEqual(await numbers(a), [1, 2, 3]);
-      assert.equal((await b.query("PRAGMA busy_timeout"))[0]?.["timeout"], 10_000);
+      assert.deepEqual(await readNumbers(first), [1, 2, 3]);
+      // The executor sets `busy_timeout` to 0 for each try, and must restore the fixture's value.
+      assert.equal((await second.query("PRAGMA busy_timeout"))[0]?.["timeout"], 10_000);
     },
   );
 }
 
-on("SQLite: a commit waits for a reader of the same process", async (a, b) => {
-  await b.execute("BEGIN");
-  await numbers(b);
-  const writing = a.transaction((tx) => tx.execute("INSERT INTO t VALUES (1)"));
-  await turn();
-  await b.execute("COMMIT");
-  await writing;
-  assert.deepEqual(await numbers(b), [1]);
-});
+testOnSharedFile(
+  "SQLite: a commit waits for a reader in the same process",
+  async (first, second) => {
+    await second.execute("BEGIN");
+    await readNumbers(second);
+    const writing = first.transaction((tx) => tx.execute("INSERT INTO t VALUES (1)"));
+    await yieldToEventLoop();
+    await second.execute("COMMIT");
+    await writing;
+    assert.deepEqual(await readNumbers(second), [1]);
+  },
+);
 
-on(
-  "SQLite: the wait ends with busy_timeout, and a migrate() with nothing to do has none",
-  async (a, b) => {
-    await sqlStore(a).migrate();
-    await b.query("PRAGMA busy_timeout = 20");
-    assert.equal((await b.query("PRAGMA busy_timeout"))[0]?.["timeout"], 20);
-    await a.transaction(async () => {
-      await assert.rejects(b.execute("INSERT INTO t VALUES (1)"), /database is locked/);
-      await sqlStore(b).migrate();
+testOnSharedFile(
+  "SQLite: on a locked file, a write fails after busy_timeout, but a repeated migrate() succeeds",
+  async (first, second) => {
+    await sqlStore(first).migrate();
+    await second.query("PRAGMA busy_timeout = 20");
+    assert.equal((await second.query("PRAGMA busy_timeout"))[0]?.["timeout"], 20);
+    await first.transaction(async () => {
+      await assert.rejects(second.execute("INSERT INTO t VALUES (1)"), /database is locked/);
+      await sqlStore(second).migrate();
     });
   },
 );
 
-on(
+testOnSharedFile(
   "SQLite: a transaction that the database has rolled back refuses further statements",
-  async (a) => {
+  async (first) => {
     await assert.rejects(
-      a.transaction(async (tx) => {
+      first.transaction(async (tx) => {
+        // The duplicate makes SQLite roll back, so the next INSERT would be committed on its own.
         await tx.execute("INSERT OR ROLLBACK INTO t VALUES (1), (1)").catch(() => {});
         await tx.execute("INSERT INTO t VALUES (2)");
       }),
       /UNIQUE/,
     );
-    assert.deepEqual(await numbers(a), []);
+    assert.deepEqual(await readNumbers(first), []);
   },
 );

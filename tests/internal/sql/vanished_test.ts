@@ -1,5 +1,9 @@
 /**
- * A client that vanishes inside one of our transactions keeps no locks on the server.
+ * Tests that the server frees a vanished worker's locks, through the executors' `idleTimeoutMs`
+ * (`internal/sql/`) and `features/idempotency/bounded_transaction.ts`.
+ *
+ * A worker _vanishes_ when it stops sending but leaves its connection open, which is all that the
+ * server sees of a lost machine.
  *
  * @module
  * @level short
@@ -16,20 +20,21 @@ import { eventually, test } from "../../fixtures/harness.ts";
 
 const servers = (await clientsOfFile()).filter(({ url, ignore }) => url && !ignore);
 
-/** An executor whose transactions fall silent before their commit, which is all that the server sees of a lost machine. */
-function vanishing(db: SqlExecutor) {
-  const [silent, over] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+/** Wraps an executor so that its transactions go silent before the commit, until `comeBack()`. */
+function vanishBeforeCommit(db: SqlExecutor) {
+  const silent = Promise.withResolvers<void>();
+  const cameBack = Promise.withResolvers<void>();
   const transaction: SqlExecutor["transaction"] = (work, options) =>
     db.transaction(async (tx) => {
       const result = await work(tx);
       silent.resolve();
-      return await over.promise.then(() => result);
+      return await cameBack.promise.then(() => result);
     }, options);
-  return { db: { ...db, transaction }, silent: silent.promise, comeBack: over.resolve };
+  return { db: { ...db, transaction }, silent: silent.promise, comeBack: cameBack.resolve };
 }
 
-/** The clients run side by side, because each waits for its server's timeout. */
-function onEachServer(title: string, work: (db: SqlExecutor) => Promise<void>) {
+/** Tests all clients concurrently, because each has to wait for its server's timeout. */
+function testOnEachServer(title: string, work: (db: SqlExecutor) => Promise<void>) {
   test(title, async () => {
     await Promise.all(servers.map(async ({ name, open }) => {
       const { executor, close } = await open();
@@ -39,49 +44,63 @@ function onEachServer(title: string, work: (db: SqlExecutor) => Promise<void>) {
   }, { ignore: servers.length === 0, sanitize: false });
 }
 
-onEachServer("another worker gets the timers that a vanished one had locked", async (db) => {
-  const [table, gone] = [tableName(), vanishing(db)];
-  const store = sqlStore(db, table);
-  await store.put([timer("a")], NEVER_ABORTED);
-  const lost = assert.rejects(sqlStore(gone.db, table).claim(claimOf(), NEVER_ABORTED));
-  await gone.silent;
-  await eventually(async () => (await store.claim(claimOf(), NEVER_ABORTED)).timers.length === 1);
-  gone.comeBack();
-  await lost;
-});
+testOnEachServer(
+  "another worker can claim the timers that a vanished worker had locked",
+  async (db) => {
+    const table = tableName();
+    const vanished = vanishBeforeCommit(db);
+    const store = sqlStore(db, table);
+    await store.put([timer("a")], NEVER_ABORTED);
+    const lateCommitRejected = assert.rejects(
+      sqlStore(vanished.db, table).claim(claimOf(), NEVER_ABORTED),
+    );
+    await vanished.silent;
+    await eventually(async () => (await store.claim(claimOf(), NEVER_ABORTED)).timers.length === 1);
+    vanished.comeBack();
+    await lateCommitRejected;
+  },
+);
 
-onEachServer(
+testOnEachServer(
   "a handler's transaction outlasts its lease only while its worker lives",
   async (db) => {
-    const [table, gone] = [tableName(), vanishing(db)];
+    const table = tableName();
+    const vanished = vanishBeforeCommit(db);
     await db.execute(`CREATE TABLE ${table} (id INT PRIMARY KEY)`);
     const insert = `INSERT INTO ${table} VALUES (?)`;
-    const living = boundedTransaction(db, 10_000, NEVER_ABORTED, async (tx) => {
+
+    // The lease is 10 s, the shortest idle timeout. Heartbeats keep this transaction open for 12 s.
+    const liveTransaction = boundedTransaction(db, 10_000, NEVER_ABORTED, async (tx) => {
       await tx.execute(insert, [1]);
       await systemClock.sleep(12_000);
     });
-    const lost = assert.rejects(
+    const lateCommitRejected = assert.rejects(
       boundedTransaction(
-        gone.db,
+        vanished.db,
         10_000,
         NEVER_ABORTED,
         async (tx) => void await tx.execute(insert, [2]),
       ),
     );
-    await gone.silent;
+    await vanished.silent;
+
+    // This blocks on the primary key until the server rolls back the vanished worker's INSERT.
     await db.execute(insert, [2]);
-    gone.comeBack();
-    await Promise.all([living, lost]);
+    vanished.comeBack();
+    await Promise.all([liveTransaction, lateCommitRejected]);
     assert.equal((await db.query(`SELECT id FROM ${table}`)).length, 2);
   },
 );
 
-onEachServer("the limit of a transaction does not stay on its connection", async (db) => {
-  const show = db.dialect === "mysql"
-    ? "SELECT @@wait_timeout AS seconds"
-    : "SHOW idle_in_transaction_session_timeout";
-  const before = await db.query(show);
-  const inside = await db.transaction((tx) => tx.query(show), { idleTimeoutMs: 77_000 });
-  assert.match(JSON.stringify(inside), /77/);
-  assert.deepEqual(await db.query(show), before);
-});
+testOnEachServer(
+  "'idleTimeoutMs' applies inside its transaction, and is reset afterwards",
+  async (db) => {
+    const showTimeout = db.dialect === "mysql"
+      ? "SELECT @@wait_timeout AS seconds"
+      : "SHOW idle_in_transaction_session_timeout";
+    const before = await db.query(showTimeout);
+    const inside = await db.transaction((tx) => tx.query(showTimeout), { idleTimeoutMs: 77_000 });
+    assert.match(JSON.stringify(inside), /77/);
+    assert.deepEqual(await db.query(showTimeout), before);
+  },
+);

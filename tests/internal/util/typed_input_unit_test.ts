@@ -1,5 +1,9 @@
 /**
- * Tests the readers of typed values: names, URLs, keys and text files.
+ * Tests the parsers for names, URLs, keys and files that a person has typed (`typed_text.ts`,
+ * `key_text.ts` and `text_file.ts` in `internal/util/`).
+ *
+ * A _slip_ is a stray character, such as a quote or a trailing line break, that a `.env` file, a
+ * mounted secret or an editor has left in a value.
  *
  * @module
  * @level unit
@@ -21,58 +25,82 @@ const refuse = (why: string): never => {
 
 const blank = fc.constantFrom("", " ", "\t", "\r", "\n", "\r\n", "\ufeff", "\u00a0", "\u200b");
 const quotes = fc.constantFrom(["", ""], ['"', '"'], ["'", "'"], ["“", "”"]);
-/** Puts around a value what a `.env` file or a secret mount does. */
-const spoiler = fc.tuple(blank, quotes, blank, blank).map(
+/** Generates functions that surround a value with slips. Some of them add nothing. */
+const slipAdder = fc.tuple(blank, quotes, blank, blank).map(
   ([before, [open, close], inside, after]) => (text: string) =>
     `${before}${open}${text}${inside}${close}${after}`,
 );
 
-test("a name is accepted as it is, or refused with its slip", () => {
+test("plainName() accepts a clean name, and refuses a name with a slip", () => {
   const name = fc.stringMatching(/^[a-zä密{][\w .:'"/-]{0,12}[\w:}é]$/);
   fc.assert(
-    fc.property(name, spoiler, (clean, spoil) => {
+    fc.property(name, slipAdder, (clean, addSlips) => {
       plainName("queue", clean);
-      if (spoil(clean) === clean) return;
-      assert.throws(() => plainName("queue", spoil(clean)), {
+      if (addSlips(clean) === clean) return;
+      assert.throws(() => plainName("queue", addSlips(clean)), {
         code: "invalid_option",
         message: /^[^\p{Cc}\ufeff]*(a space|a quote|a line break|byte order mark|invisible char)/u,
       });
     }),
     SEEDED,
   );
+});
+
+test("namePart() accepts an empty string", () => {
   namePart("prefix", "");
+});
+
+test("plainName() escapes and describes the slip in its error", () => {
   assert.throws(() => plainName("queue", "orders\r"), {
     message: "Cannot set option 'queue' to 'orders\\r': it must be a name without stray " +
       "characters, but it ends with a line break (\\r)",
   });
-  assert.deepEqual(["a\r\n", "a\rb", "\ufeffa", "a\0b", "a b"].map(slipOf), [
-    "ends with a line break (\\r)",
-    "has a line break (\\r)",
-    "begins with a byte order mark (\\ufeff)",
-    "has an invisible character (\\u0000)",
-    undefined,
-  ]);
 });
 
-test("a URL reads the same with what a .env file puts around it", () => {
-  const read = (url: string) => readBrokerUrl(url, { form: "bq://host", schemes: ["bq"] });
+const SLIP_DESCRIPTIONS = [
+  { what: "a trailing CRLF", text: "a\r\n", slip: "ends with a line break (\\r)" },
+  { what: "an inner CR", text: "a\rb", slip: "has a line break (\\r)" },
+  { what: "a byte order mark", text: "\ufeffa", slip: "begins with a byte order mark (\\ufeff)" },
+  { what: "an inner NUL", text: "a\0b", slip: "has an invisible character (\\u0000)" },
+  { what: "an inner space", text: "a b", slip: undefined },
+];
+
+for (const { what, text, slip } of SLIP_DESCRIPTIONS) {
+  test(`slipOf() ${slip === undefined ? "allows" : "describes"} ${what}`, () => {
+    assert.equal(slipOf(text), slip);
+  });
+}
+
+const readUrl = (url: string) => readBrokerUrl(url, { form: "bq://host", schemes: ["bq"] });
+
+test("readBrokerUrl() ignores whitespace and a pair of quotes around a URL", () => {
   const url = fc.tuple(
     fc.constantFrom("", "u:p@", "u:%22p%0A@", "u:a b@"),
     fc.constantFrom("h", "h:7", "[::1]:7"),
     fc.constantFrom("", "/", "/0", "/a b", "/0?prefix=shop:", "?a=%20"),
   ).map((parts) => `bq://${parts.join("")}`);
   fc.assert(
-    fc.property(url, spoiler, (clean, spoil) => assert.deepEqual(read(spoil(clean)), read(clean))),
+    fc.property(
+      url,
+      slipAdder,
+      (clean, addSlips) => assert.deepEqual(readUrl(addSlips(clean)), readUrl(clean)),
+    ),
     SEEDED,
   );
-  assert.equal(read("bq://u:secret\n@h").password, "secret");
-  assert.equal(read("bq://u:secret%0A@h").password, "secret\n");
-  assert.throws(() => read('"bq://u:secret@h'), {
+});
+
+test("readBrokerUrl() drops a line break from a password, unless it is percent-encoded", () => {
+  assert.equal(readUrl("bq://u:secret\n@h").password, "secret");
+  assert.equal(readUrl("bq://u:secret%0A@h").password, "secret\n");
+});
+
+test("readBrokerUrl() refuses an unmatched quote, without showing the URL", () => {
+  assert.throws(() => readUrl('"bq://u:secret@h'), {
     message: "Cannot use option 'url': it begins with a quote",
   });
 });
 
-test("a key has the same bytes in every spelling", () => {
+test("readKey() returns the same bytes for base64, base64url and hex, with or without slips", () => {
   const spellings = (key: Buffer): string[] => [
     key.toString("base64"),
     key.toString("base64").replaceAll("=", ""),
@@ -85,10 +113,10 @@ test("a key has the same bytes in every spelling", () => {
   fc.assert(
     fc.property(
       fc.uint8Array({ minLength: 1, maxLength: 99, size: "max" }),
-      spoiler,
-      (key, spoil) => {
+      slipAdder,
+      (key, addSlips) => {
         for (const text of spellings(Buffer.from(key))) {
-          assert.deepEqual(readKey(spoil(text), refuse), key);
+          assert.deepEqual(readKey(addSlips(text), refuse), key);
         }
       },
     ),
@@ -96,38 +124,47 @@ test("a key has the same bytes in every spelling", () => {
   );
 });
 
-test("a text that is no key is refused with the cause, and is not shown", () => {
-  const causes = {
-    " \n": "it is empty",
-    '"QUJD': "it begins with a quote",
-    "QUJD QUJD": "it is not base64: character 5 is a space",
-    "QU+D-UJD": "it is not base64: character 5 is invalid",
-    "QUJDQ": "it is not base64: a character is missing, or there is one too many",
-    "hex:abc": "it is not hex: expected two digits (0-9, a-f) per byte",
-  };
-  for (const [text, message] of Object.entries(causes)) {
-    assert.throws(() => readKey(text, refuse), { message });
+const INVALID_KEYS = [
+  { text: " \n", cause: "it is empty" },
+  { text: '"QUJD', cause: "it begins with a quote" },
+  { text: "QUJD QUJD", cause: "it is not base64: character 5 is a space" },
+  { text: "QU+D-UJD", cause: "it is not base64: character 5 is invalid" },
+  { text: "QUJDQ", cause: "it is not base64: a character is missing, or there is one too many" },
+  { text: "hex:abc", cause: "it is not hex: expected two digits (0-9, a-f) per byte" },
+];
+
+for (const { text, cause } of INVALID_KEYS) {
+  test(`readKey() refuses ${JSON.stringify(text)} with the cause, without showing the text`, () => {
+    assert.throws(() => readKey(text, refuse), { message: cause });
+  });
+}
+
+const SWITCHES = [
+  { words: ["1", "TRUE", "yes", "On"], expected: true },
+  { words: ["0", "False", "no", "OFF"], expected: false },
+  { words: ["", "2", "nope"], expected: undefined },
+];
+
+for (const { words, expected } of SWITCHES) {
+  for (const word of words) {
+    test(`readSwitch() returns ${expected} for '${word}'`, () => {
+      assert.equal(readSwitch(word), expected);
+    });
   }
-});
+}
 
-test("a switch is one of eight words", () => {
-  assert.deepEqual(["1", "TRUE", "yes", "On"].map(readSwitch), [true, true, true, true]);
-  assert.deepEqual(["0", "False", "no", "OFF"].map(readSwitch), [false, false, false, false]);
-  assert.deepEqual(["", "2", "nope"].map(readSwitch), [undefined, undefined, undefined]);
-});
-
-test("a JSON file has the same value however an editor saves it", () => {
+test("readJsonFile() reads UTF-8 and UTF-16, with any line ending and an optional BOM", () => {
   const encodings = [
     (text: string) => Buffer.from(text),
     (text: string) => Buffer.from(text, "utf16le"),
     (text: string) => Buffer.from(text, "utf16le").swap16(),
   ];
-  const saved = fc.tuple(fc.constantFrom("", "\ufeff"), fc.constantFrom("\n", "\r\n", "\r"));
+  const fileStyle = fc.tuple(fc.constantFrom("", "\ufeff"), fc.constantFrom("\n", "\r\n", "\r"));
   fc.assert(
-    fc.property(fc.jsonValue({ stringUnit: "grapheme" }), saved, (value, [mark, lineEnd]) => {
+    fc.property(fc.jsonValue({ stringUnit: "grapheme" }), fileStyle, (value, [bom, lineEnd]) => {
       const text = JSON.stringify(value, null, 2);
       for (const encode of encodings) {
-        const bytes = encode(mark + text.replaceAll("\n", lineEnd));
+        const bytes = encode(bom + text.replaceAll("\n", lineEnd));
         assert.deepEqual(readJsonFile(bytes, refuse), JSON.parse(text));
       }
     }),
@@ -135,32 +172,43 @@ test("a JSON file has the same value however an editor saves it", () => {
   );
 });
 
-test("a file in another encoding is refused", () => {
+test("readTextFile() refuses Latin-1, with the position of the first invalid byte", () => {
   assert.throws(() => readTextFile(Buffer.from('{\r\n"größe"', "latin1"), refuse), {
     message: "it is not UTF-8 at line 2, column 4; save it as UTF-8",
   });
+});
+
+test("readTextFile() refuses UTF-32", () => {
   const utf32 = new Uint8Array([0xff, 0xfe, 0, 0, 0x31, 0, 0, 0]);
   assert.throws(() => readTextFile(utf32, refuse), /neither UTF-8 nor UTF-16/);
 });
 
-test("a syntax error in a JSON file has its line and column", () => {
-  const causes = {
-    '{\r\n  "a": [1, 2,]\r\n}': "a trailing comma at line 2, column 13",
-    '{\n  "a": 1,\n}': "a trailing comma at line 2, column 9",
-    '{\n  // why\n  "a": 1}': "a comment at line 2, column 3",
-    "{'a': 1}": "a single quote at line 1, column 2",
-    "{a: 1}": "a name in double quotes is missing at line 1, column 2",
-    '{"a": 1\n "b": 2}': "a comma is missing at line 2, column 2",
-    '{"a": "C:\\dir"}': "an unterminated string or invalid escape at line 1, column 7",
-    '{"a": [': "unexpected end of input at line 1, column 8",
-    "{} {}": "unexpected text after the value at line 1, column 4",
-    " \n": "it is empty",
-  };
-  for (const [text, cause] of Object.entries(causes)) {
+const INVALID_JSON = [
+  { text: '{\r\n  "a": [1, 2,]\r\n}', cause: "a trailing comma at line 2, column 13" },
+  { text: '{\n  "a": 1,\n}', cause: "a trailing comma at line 2, column 9" },
+  { text: '{\n  // why\n  "a": 1}', cause: "a comment at line 2, column 3" },
+  { text: "{'a': 1}", cause: "a single quote at line 1, column 2" },
+  { text: "{a: 1}", cause: "a name in double quotes is missing at line 1, column 2" },
+  { text: '{"a": 1\n "b": 2}', cause: "a comma is missing at line 2, column 2" },
+  {
+    text: '{"a": "C:\\dir"}',
+    cause: "an unterminated string or invalid escape at line 1, column 7",
+  },
+  { text: '{"a": [', cause: "unexpected end of input at line 1, column 8" },
+  { text: "{} {}", cause: "unexpected text after the value at line 1, column 4" },
+  { text: " \n", cause: "it is empty" },
+];
+
+for (const { text, cause } of INVALID_JSON) {
+  test(`readJsonFile() refuses invalid JSON with the cause "${cause}"`, () => {
     assert.throws(() => readJsonFile(text, refuse), { message: `it is not JSON: ${cause}` });
-  }
+  });
+}
+
+test("readJsonFile() reports the line of a trailing comma after any JSON value", () => {
   fc.assert(
     fc.property(fc.array(fc.jsonValue(), { minLength: 1 }), (list) => {
+      // Drop the line with the closing bracket, so that a comma can go before it.
       const lines = JSON.stringify(list, null, 1).split("\n").slice(0, -1);
       assert.throws(() => readJsonFile(`${lines.join("\r\n")},\r\n]`, refuse), {
         message: new RegExp(`a trailing comma at line ${lines.length},`),

@@ -1,5 +1,6 @@
 /**
- * A Worker that checks an outbox over workerd's own client of D1, at each POST.
+ * A Cloudflare Worker for `batch_clients_test.ts`. On each POST, it runs the outbox's batch
+ * scenario on workerd's real D1 client: once on the binding, and once on a session.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * The server behind workerd's own client of D1. It runs the client's requests in the SQLite of a Durable Object.
+ * A stand-in for the D1 service, so that tests can use workerd's real D1 client. It runs the
+ * client's statements in a Durable Object's SQLite database.
  *
  * @module
  */

@@ -1,6 +1,9 @@
 /**
- * Runs the guide's recipe for one ORM on one database, and prints what happened as JSON.
- * Arguments: the ORM, the dialect, the URL or file, and the module with the recipes.
+ * A child process for `orms_test.ts`. It uses the outbox and the idempotency store in one ORM's
+ * transactions, and prints the results as JSON. A _recipe_ is the code in `docs/guides/outbox.md`
+ * that wraps the ORM's transaction in a `SqlRunner`.
+ *
+ * Arguments: the ORM, the dialect, the database's URL or path, and the module with the recipes.
  *
  * @module
  */
@@ -17,10 +20,13 @@ import { ORMS } from "../orms.ts";
 const URN = "urn:babel:orders:created";
 const [name, dialect, url, recipes] = process.argv.slice(2) as [string, SqlDialect, string, string];
 
-/** Two copies of SQLite in one process do not see each other's locks, so the stores use the ORM's driver. */
+/**
+ * Opens the file with the ORM's driver, because two copies of SQLite in one process do not see each
+ * other's locks.
+ */
 async function openBetterSqlite(): Promise<OpenDatabase> {
-  const untyped: string = "better-sqlite3";
-  const client = new (await import(untyped)).default(url);
+  const specifier: string = "better-sqlite3";
+  const client = new (await import(specifier)).default(url);
   return { client, executor: sqliteExecutor(client), close: () => Promise.resolve(client.close()) };
 }
 
@@ -29,16 +35,16 @@ const { executor, client, close } = dialect === "sqlite"
   : CLIENT_OPENERS[dialect === "mysql" ? "mysql2" : "pg"](url);
 if (dialect === "sqlite") await executor.query("PRAGMA journal_mode = WAL");
 const table = tableName();
-const make = { postgres: postgresStore, mysql: mysqlStore, sqlite: sqliteStore }[dialect];
-const store = make(client, { table });
-const marks = sqlStore(executor, { table: `${table}_marks` });
+const createStore = { postgres: postgresStore, mysql: mysqlStore, sqlite: sqliteStore }[dialect];
+const store = createStore(client, { table });
+const idempotencyStore = sqlStore(executor, { table: `${table}_marks` });
 await store.migrate();
-await marks.migrate();
+await idempotencyStore.migrate();
 const bq = new BabelQueue(memory(), { onEvent() {} });
 const outbox = new Outbox(bq, store);
 const orm = await ORMS[name]!(dialect, url, await import(recipes));
 
-/** Its schema is asynchronous, so on SQLite the row is reserved first. */
+/** A definition with an asynchronous schema, for which the outbox reserves a row on SQLite. */
 const Order = defineMessage<object, object>(URN, {
   "~standard": {
     version: 1,
@@ -47,13 +53,16 @@ const Order = defineMessage<object, object>(URN, {
   },
 });
 
-async function write(tx: SqlRunner, id: string): Promise<void> {
+async function publishAndComplete(tx: SqlRunner, id: string): Promise<void> {
   await outbox.publish(tx, URN, { id, text: 'it\'s $1? :a \\ "é😀"' }, { key: "k" });
   await outbox.publish(tx, Order, { id }, { key: "k" });
-  if (!await marks.complete(tx, id, "token", 60_000)) throw new Error("not marked");
-  if (await marks.complete(tx, "unclaimed", "token", 0)) throw new Error("marked without a claim");
+  const completedClaimed = await idempotencyStore.complete(tx, id, "token", 60_000);
+  if (!completedClaimed) throw new Error("not marked");
+  const completedUnclaimed = await idempotencyStore.complete(tx, "unclaimed", "token", 0);
+  if (completedUnclaimed) throw new Error("marked without a claim");
 }
 
+/** Returns the error of `work` as text, or "none" if it succeeds. */
 async function failureOf(work: () => Promise<unknown>): Promise<string> {
   try {
     await work();
@@ -63,43 +72,50 @@ async function failureOf(work: () => Promise<unknown>): Promise<string> {
   }
 }
 
-for (const id of ["committed", "undone"]) await marks.claim(id, "token", 60_000);
-await orm.transaction((tx) => write(tx, "committed"));
+// Write in a transaction that commits, in one that rolls back, and outside any transaction.
+for (const id of ["committed", "undone"]) await idempotencyStore.claim(id, "token", 60_000);
+await orm.transaction((tx) => publishAndComplete(tx, "committed"));
 const rollback = await failureOf(() =>
   orm.transaction(async (tx) => {
-    await write(tx, "undone");
+    await publishAndComplete(tx, "undone");
     throw new Error("undo");
   })
 );
 const outside = await failureOf(() => outbox.publish(orm.outside(), URN, { id: "outside" }));
 
-/** Asks for the write lock in another process, and returns its errors. */
-function writeElsewhere(): Promise<string> {
+/** Tries to take SQLite's write lock in another process, and returns that process's stderr. */
+function tryLockInChildProcess(): Promise<string> {
   const code = `new (require("node:sqlite").DatabaseSync)(process.argv[1]).exec("BEGIN IMMEDIATE")`;
   return Promise.resolve(String(spawnSync(process.execPath, ["-e", code, url]).stderr));
 }
-const rival = dialect === "sqlite" ? await orm.locking(table, writeElsewhere) : undefined;
+const rival = dialect === "sqlite" ? await orm.locking(table, tryLockInChildProcess) : undefined;
 
 await new OutboxRelay(bq, store).drain();
 const published: unknown[] = [];
 bq.handle(URN, (data) => void published.push(data));
 await bq.consume({ waitMs: 0 });
 
+// Pass the ORM's own objects without the recipe's wrapper. Every call should be refused.
 const refusals: Record<string, string> = {};
 await failureOf(() =>
   orm.transaction(async (_, bare) => {
-    for (const [what, given] of Object.entries(bare)) {
-      refusals[`publish, ${what}`] = await failureOf(() => outbox.publish(given, URN, {}));
-      refusals[`store, ${what}`] = await failureOf(() => make(given, { table }).migrate());
+    for (const [what, unwrapped] of Object.entries(bare)) {
+      refusals[`publish, ${what}`] = await failureOf(() => outbox.publish(unwrapped, URN, {}));
+      refusals[`store, ${what}`] = await failureOf(() =>
+        createStore(unwrapped, { table }).migrate()
+      );
       refusals[`complete, ${what}`] = await failureOf(() =>
-        marks.complete(given as SqlRunner, "undone", "token", 0)
+        idempotencyStore.complete(unwrapped as SqlRunner, "undone", "token", 0)
       );
     }
     throw new Error("undo");
   })
 );
 
-const seen = { committed: await marks.seen("committed"), undone: await marks.seen("undone") };
+const seen = {
+  committed: await idempotencyStore.seen("committed"),
+  undone: await idempotencyStore.seen("undone"),
+};
 console.log(JSON.stringify({ published, seen, rollback, outside, rival, refusals }));
 await orm.close();
 await executor.execute(`DROP TABLE ${table}`);

@@ -1,6 +1,9 @@
 /**
- * A relay that kills itself at a step: `relay.ts KIND DATABASE BROKER TABLE QUEUE STEP TIMES`. Without a step it ends
- * when the outbox is empty.
+ * A relay process for `crash_test.ts`: `relay.ts KIND DATABASE BROKER TABLE QUEUE STEP TIMES`.
+ *
+ * It kills itself when it has reached STEP that many TIMES. A step is "before", "during" or
+ * "after", followed by "claim", "publish" or "mark". Without a step, the relay exits when no row is
+ * pending.
  *
  * @module
  */
@@ -14,33 +17,35 @@ const [kind = "", database = "", broker = "", table = "", queue = "", step = "",
   process.argv.slice(2);
 const opened = await openOutbox(kind as Kind, database, table);
 const bq = openBroker(broker, queue);
-let left = Number(times);
+let visitsUntilCrash = Number(times);
 
-/** Ends the process here, on the spot, when it is this step's turn. */
-function at(here: string): void {
-  if (here === step && --left === 0) process.kill(process.pid, "SIGKILL");
+/** Counts a visit to a step, and kills the process if this is the chosen visit. */
+function crashIfDue(currentStep: string): void {
+  if (currentStep !== step) return;
+  visitsUntilCrash--;
+  if (visitsUntilCrash === 0) process.kill(process.pid, "SIGKILL");
 }
 
-/** Runs work that is under way when the process ends. */
-async function during<T>(here: string, work: () => Promise<T>): Promise<T> {
-  at(`before ${here}`);
+/** Runs an operation, with a possible crash before, during and after it. */
+async function withCrashPoints<T>(operation: string, work: () => Promise<T>): Promise<T> {
+  crashIfDue(`before ${operation}`);
   const running = work();
-  // The statement or the command has left by then, or is about to: which of the two is left to chance.
-  if (here !== "publish") await systemClock.sleep(0);
-  at(`during ${here}`);
+  // At the "during" step, the request may or may not have been sent. That is left to chance.
+  if (operation !== "publish") await systemClock.sleep(0);
+  crashIfDue(`during ${operation}`);
   const result = await running;
-  at(`after ${here}`);
+  crashIfDue(`after ${operation}`);
   return result;
 }
 
 const { store } = opened;
-const crashing: LeasingOutboxStore = {
+const crashingStore: LeasingOutboxStore = {
   table: store.table,
   save: store.save.bind(store),
-  claim: (...args) => during("claim", () => store.claim(...args)),
+  claim: (...args) => withCrashPoints("claim", () => store.claim(...args)),
   markAndClaim: (...args) =>
-    during("mark", () => during("claim", () => store.markAndClaim(...args))),
-  published: (...args) => during("mark", () => store.published(...args)),
+    withCrashPoints("mark", () => withCrashPoints("claim", () => store.markAndClaim(...args))),
+  published: (...args) => withCrashPoints("mark", () => store.published(...args)),
   failed: store.failed.bind(store),
   release: store.release.bind(store),
   backlog: store.backlog.bind(store),
@@ -48,12 +53,13 @@ const crashing: LeasingOutboxStore = {
 };
 const { transport } = bq;
 const publish = transport.publish.bind(transport);
-transport.publish = (...args) => during("publish", () => publish(...args));
+transport.publish = (...args) => withCrashPoints("publish", () => publish(...args));
 
-const relay = new OutboxRelay(bq, crashing, {
+const relay = new OutboxRelay(bq, crashingStore, {
   batchSize: 10,
   pollIntervalMs: 20,
-  // Only the claims of a relay that dies have to end during a test. A timeout would add duplicates.
+  // Only a relay that will crash needs a lease that expires during the test. On other relays, the
+  // short timeout would add duplicates.
   ...(step === "" ? {} : { timeoutMs: 1_500, leaseMs: 3_000 }),
   backlogIntervalMs: 0,
 });

@@ -62,9 +62,13 @@ for (const { what, store, client } of LOOKALIKES) {
 
 test("toRunner() rejects a callback-style mysql2 pool before it runs a statement", async () => {
   const promisePool = createPool({ host: "127.0.0.1" });
+  const statements: string[] = [];
+  const record = (sql: string): void => void statements.push(sql);
+  Object.assign(promisePool.pool, { query: record, execute: record });
   assert.throws(
     () => toRunner("mysql", promisePool.pool),
     /call its promise\(\) method and pass the result/,
   );
   await promisePool.end();
+  assert.deepEqual(statements, []);
 });

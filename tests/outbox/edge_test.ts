@@ -93,7 +93,7 @@ async function setUpOutbox({ url, token }: Bridge) {
     await new Outbox(bq, store).publish(db, URN, {}, options);
   }
   const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
-  return { bq, store, relay, blocked };
+  return { bq, db, store, relay, blocked };
 }
 
 const OUTAGE_RESPONSES = [
@@ -111,12 +111,15 @@ for (const { status, error } of OUTAGE_RESPONSES) {
     `'${error}' over HTTP is an outage, and uses no attempt`,
     () =>
       withBridge(broker().port, async (bridge) => {
-        const { bq, store, relay, blocked } = await setUpOutbox(bridge);
+        const { bq, db, store, relay, blocked } = await setUpOutbox(bridge);
         // The outage lasts until the running relay has emitted `outboxBlocked`.
         bridge.intercept = (run) =>
           blocked.length > 0 ? run() : Response.json({ error }, { status });
         await assert.rejects(relay.flush(), /Cannot publish/);
         await assert.rejects(relay.drain(), /Cannot publish/);
+        const rows = db.prepare("SELECT attempts FROM babelqueue_outbox").all();
+        assert.deepEqual(rows.map(({ attempts }) => attempts), [0, 0, 0]);
+
         await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
         assert.deepEqual(await store.parked(), []);
         await bq.close();

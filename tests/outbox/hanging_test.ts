@@ -104,6 +104,7 @@ withOutbox(
     const relay = new OutboxRelay(bq, store, LONG_TIMEOUTS);
     await runRelayUntil(relay, async () => assert.equal((await store.backlog()).pending, 0));
     assert.deepEqual(await published(), [1]);
+    assert.equal((await bq.size("slow")).ready, 1);
     assert.deepEqual(eventsOf("outboxBlocked").map(({ error }) => error.message), ["it is down"]);
   },
 );

@@ -319,7 +319,18 @@ for (const dialect of ["postgres", "mysql", "sqlite"] as const) {
 }
 
 test("a store without a client can write, but claim() rejects and says why", async () => {
-  await assert.rejects(postgresStore().claim(1, 1), /created without a database client/);
+  const store = postgresStore();
+  const statements: string[] = [];
+  const transaction = {
+    unsafe(sql: string) {
+      statements.push(sql);
+      return Promise.resolve([{ id: "1" }]);
+    },
+  };
+  await store.save("{}", "orders", {}, transaction);
+  assert.match(statements.join(), /INSERT INTO babelqueue_outbox/);
+
+  await assert.rejects(store.claim(1, 1), /created without a database client/);
 });
 
 test("postgresStore() throws for an unknown option", () => {

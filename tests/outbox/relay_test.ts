@@ -13,7 +13,7 @@
 
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
-import { systemClock } from "../../core/clock.ts";
+import { nextEventLoopTurn, systemClock } from "../../core/clock.ts";
 import { BabelQueue, ConnectionError, memory } from "../../mod.ts";
 import type { Transport } from "@bq/core/transport";
 import { InMemoryOutboxStore, Outbox, OutboxRelay, sqliteStore } from "../../outbox/mod.ts";
@@ -125,11 +125,14 @@ let isBrokerDown = true;
 withOutbox(
   "backs off, counts no attempt and parks no row while the broker is down",
   () => isBrokerDown ? "down" : "confirmed",
-  async ({ bq, store, write, published, eventsOf }) => {
+  async ({ bq, store, client, write, published, eventsOf }) => {
     isBrokerDown = true;
     for (let n = 0; n < 5; n++) await write(n, "a");
     const relay = new OutboxRelay(bq, store, { ...FAST_RELAY, maxAttempts: 1 });
     await assert.rejects(relay.flush(), /the line is cut/);
+    const rows = (client as DatabaseSync).prepare(`SELECT attempts FROM ${store.table}`).all();
+    assert.deepEqual(rows.map(({ attempts }) => attempts), [0, 0, 0, 0, 0]);
+
     await runRelayUntil(relay, async () => {
       if (eventsOf("outboxBlocked").length >= 3) isBrokerDown = false;
       assert.equal((await store.backlog()).pending, 0);
@@ -252,8 +255,16 @@ withOutbox(
     const stop = new AbortController();
     const run = relay.run({ signal: stop.signal });
     await assert.rejects(relay.run(), /it is already running/);
+
+    // The relay becomes healthy at its first claim, finds no row, and goes to sleep.
+    await eventually(() => assert.deepEqual(relay.health().reasons, []));
+    await nextEventLoopTurn();
+    const abortedAtMs = systemClock.elapsed();
     stop.abort();
     await run;
+    // The bound is a margin for a busy machine, and is well below the 60 s sleep.
+    const stopMs = systemClock.elapsed() - abortedAtMs;
+    assert.ok(stopMs < 10_000, `the relay took ${stopMs} ms to stop`);
   },
 );
 
@@ -280,10 +291,12 @@ withOutbox(
 );
 
 withOutbox(
-  "run() resolves if its signal is already aborted",
+  "run() resolves without publishing if its signal is already aborted",
   () => "confirmed",
-  async ({ bq, store }) => {
+  async ({ bq, store, write, published }) => {
+    await write(1);
     await new OutboxRelay(bq, store).run({ signal: AbortSignal.abort() });
+    assert.deepEqual(await published(), []);
   },
 );
 

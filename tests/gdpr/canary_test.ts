@@ -1,8 +1,11 @@
 /**
- * A marked value is readable only where `docs/operations/personal-data.md` says so.
+ * Tests that with the `gdpr` plugin (`gdpr/`), personal data is readable only where
+ * `docs/operations/personal-data.md` says that it is.
  *
- * A service on real Redis and PostgreSQL uses each feature, and fails in each way. The test then
- * searches all that it has stored or shown. A new feature joins `canary/features.ts`.
+ * A _marked_ value is in a field that its schema marks with `x-gdpr-sensitive`. A service on real
+ * Redis and PostgreSQL sends recognizable marked values (_canaries_) through each feature and each
+ * kind of failure. The test then searches everything that the service has stored or displayed.
+ * When you add a feature, add a step for it to `canary/features.ts`.
  *
  * @module
  * @level short
@@ -16,24 +19,25 @@ import { absentRedis, absentSql, startRedis, startSql } from "../fixtures/broker
 import { test } from "../fixtures/harness.ts";
 import { failDeliveries, failPublishes } from "./canary/failures.ts";
 import { useFeatures } from "./canary/features.ts";
-import { commandsOf, pagesOf, probesOf, spansOf } from "./canary/searches.ts";
+import { collectCommandOutput, crawlInspector, dumpSpans, fetchProbes } from "./canary/searches.ts";
 import { dump, type Service, user, Welcome, withService } from "./canary/service.ts";
-import { markedIn, type Readable, readableIn } from "./canary/values.ts";
+import { findMarkedValues, findReadableKinds, type Readable } from "./canary/values.ts";
 import { startWiretap, type Wiretap } from "./canary/wiretap.ts";
 
 // The commands and pages read every queue, so the servers cannot be shared.
-const OWN = { own: true };
-const ignore = await absentRedis(OWN) || await absentSql("postgres", OWN);
+const DEDICATED = { own: true };
+const ignore = await absentRedis(DEDICATED) || await absentSql("postgres", DEDICATED);
 
 const SETUPS = [
   { companion: "Redis", hasLogger: false },
   { companion: "PostgreSQL", hasLogger: true },
 ] as const;
-const OF_A_MESSAGE: readonly Readable[] = ["id", "header", "unmarked", "undeclared"];
+/** The readable values to expect wherever whole messages are stored or displayed. */
+const MESSAGE_PARTS: readonly Readable[] = ["id", "header", "unmarked", "undeclared"];
 
 for (const setup of SETUPS) {
   test(`no marked value leaks, with the companion in ${setup.companion}`, async () => {
-    await withStores(async (redis, postgres) => {
+    await withWiretappedStores(async (redis, postgres) => {
       const urls = { redisUrl: redis.url, postgresUrl: postgres.url };
       await withService({ ...setup, ...urls }, async (service) => {
         await failPublishes(service);
@@ -41,37 +45,55 @@ for (const setup of SETUPS) {
         await useFeatures(service);
 
         const companion = setup.companion === "Redis" ? redis : postgres;
-        search("commands", await commandsOf(service), [...OF_A_MESSAGE, "progress"]);
-        search("pages", await pagesOf(service), [...OF_A_MESSAGE, "progress"]);
-        search("Redis", redis.recorded(), OF_A_MESSAGE);
-        search("PostgreSQL", postgres.recorded(), [...OF_A_MESSAGE, "key"]);
-        search("companion", companion.recorded(), ["result", "progress"]);
-        search("logs", service.logs.join("\n"), ["id", "unmarked"]);
-        search("events", dump(service.events), ["id", "unmarked"]);
-        search("rejections", dump(service.rejections), ["unmarked"]);
-        search("spans", spansOf(service), ["id", "unmarked"]);
-        search("metrics", dump(await service.measured()), ["urn"]);
-        search("probes", await probesOf(service), ["urn"]);
+        assertNoLeak("commands", await collectCommandOutput(service), [
+          ...MESSAGE_PARTS,
+          "progress",
+        ]);
+        assertNoLeak("pages", await crawlInspector(service), [...MESSAGE_PARTS, "progress"]);
+        assertNoLeak("Redis", redis.recorded(), MESSAGE_PARTS);
+        assertNoLeak("PostgreSQL", postgres.recorded(), [...MESSAGE_PARTS, "key"]);
+        assertNoLeak("companion", companion.recorded(), ["result", "progress"]);
+        assertNoLeak("logs", service.logs.join("\n"), ["id", "unmarked"]);
+        assertNoLeak("events", dump(service.events), ["id", "unmarked"]);
+        assertNoLeak("rejections", dump(service.rejections), ["unmarked"]);
+        assertNoLeak("spans", dumpSpans(service), ["id", "unmarked"]);
+        assertNoLeak("metrics", dump(await service.measured()), ["urn"]);
+        assertNoLeak("probes", await fetchProbes(service), ["urn"]);
         assert.match(service.logs.join(), /deadLettered/);
-        assert.match(spansOf(service), /publish urn:babel:users:created.*settle users/s);
+        assert.match(dumpSpans(service), /publish urn:babel:users:created.*settle users/s);
 
-        await checkExceptions(service, redis);
+        await assertFindsDocumentedPlaintext(service, redis);
       });
     });
   }, { ignore, lingers: true });
 }
 
-/** Asserts that a place has no marked value. Its readable values prove that the search sees it. */
-function search(place: string, text: string, readable: readonly Readable[]): void {
+/**
+ * Asserts that `text` contains no marked value. It must contain the `readable` values, so that an
+ * empty or incomplete recording cannot pass.
+ */
+function assertNoLeak(place: string, text: string, readable: readonly Readable[]): void {
   assert.deepEqual(
-    { place, leaks: markedIn(text).slice(0, 5), readable: readableIn(text, readable) },
+    {
+      place,
+      leaks: findMarkedValues(text).slice(0, 5),
+      readable: findReadableKinds(text, readable),
+    },
     { place, leaks: [], readable },
   );
 }
 
 /** Checks that the search finds marked values where the manual says that they are readable. */
-async function checkExceptions({ bq, command }: Service, redis: Wiretap): Promise<void> {
-  assert.notDeepEqual(markedIn(await command("peek users --reveal --json")), []);
+async function assertFindsDocumentedPlaintext(
+  { bq, command }: Service,
+  redis: Wiretap,
+): Promise<void> {
+  const revealed = await command("peek users --reveal --json");
+  assert.notDeepEqual(
+    findMarkedValues(revealed),
+    [],
+    `--reveal showed no marked value: ${revealed}`,
+  );
 
   const meta = { id: "raw", queue: "users", lang: "php", schema_version: 1, created_at: 1 };
   const data = user("raw");
@@ -82,22 +104,23 @@ async function checkExceptions({ bq, command }: Service, redis: Wiretap): Promis
     meta,
     attempts: 0,
   });
-  const unencrypted = {
+  const unencryptedSenders = {
     publishOnce: () => publishOnce(redisTransport(redis.url), Welcome.urn, data),
     publishRaw: () => bq.publishRaw("users", new TextEncoder().encode(body)),
     import: () => command("import - --queue users --yes", { stdin: body }),
   };
-  for (const [name, send] of Object.entries(unencrypted)) {
-    const before = markedIn(redis.recorded()).length;
+  for (const [name, send] of Object.entries(unencryptedSenders)) {
+    const before = findMarkedValues(redis.recorded()).length;
     await send();
-    assert.ok(markedIn(redis.recorded()).length > before, `the search misses ${name}`);
+    const after = findMarkedValues(redis.recorded()).length;
+    assert.ok(after > before, `found ${before} marked values before ${name}, and ${after} after`);
   }
 }
 
-async function withStores(
+async function withWiretappedStores(
   work: (redis: Wiretap, postgres: Wiretap) => Promise<void>,
 ): Promise<void> {
-  const servers = await Promise.all([startRedis(OWN), startSql("postgres", OWN)]);
+  const servers = await Promise.all([startRedis(DEDICATED), startSql("postgres", DEDICATED)]);
   const redis = await startWiretap(servers[0].url);
   const postgres = await startWiretap(servers[1].url);
   try {

@@ -1,5 +1,6 @@
 /**
- * The copy of a payload in which the plugin replaces members.
+ * Tests `deepCopy` (`gdpr/copy.ts`), with which the `gdpr` plugin copies a payload before it
+ * encrypts or decrypts fields in place.
  *
  * @module
  * @level unit
@@ -10,18 +11,22 @@ import assert from "node:assert/strict";
 import { deepCopy } from "../../gdpr/copy.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("a copy shares nothing with its payload, and keeps a member called __proto__", () => {
+test("deepCopy() shares no object with the original, and keeps a field named __proto__", () => {
   const json = '{"lines":[{"sku":"a"},null],"__proto__":{"name":"Ada"}}';
   const data = JSON.parse(json);
   const copy = deepCopy(data);
-  data.lines[0].sku = data["__proto__"].name = "changed";
+  data["__proto__"].name = "changed";
+  data.lines[0].sku = "changed";
   assert.equal(JSON.stringify(copy), json);
   assert.equal(Object.getPrototypeOf(copy), Object.prototype);
 });
 
-test("a copy keeps dates, long integers and cycles", () => {
+test("deepCopy() preserves dates and bigints", () => {
   const data = { at: new Date(0), id: 2n ** 60n };
   assert.deepEqual(deepCopy(data), data);
+});
+
+test("deepCopy() of a cyclic object returns a new object that refers to itself", () => {
   const cycle: { left?: object; right?: object } = {};
   cycle.left = cycle.right = cycle;
   const copy = deepCopy(cycle);

@@ -1,6 +1,9 @@
 /**
- * Tests the constructs of the real zod and valibot with `gdpr`, `schema` and the export of contracts, and the
- * warnings of marks that encrypt nothing.
+ * Tests real zod and valibot schemas with `gdpr()`, `schema()` and the JSON Schema export
+ * (`features/schema/library_export.ts`), and the warnings of `gdpr/unused_marks.ts`.
+ *
+ * A _mark_ is the keyword `x-gdpr-sensitive`. A schema is _harmless_ if it sets that keyword to
+ * false. A definition is _unlisted_ if it is missing from the plugin's `schemas`.
  *
  * @module
  * @level short
@@ -23,21 +26,25 @@ import { visibleCipher as cipher } from "./visible_cipher.ts";
 
 const URN = "urn:babel:users:created";
 const MARK = { "x-gdpr-sensitive": true };
-const NO_MARK = { "x-gdpr-sensitive": false };
+const HARMLESS = { "x-gdpr-sensitive": false };
 const TIME = "2027-01-01T00:00:00.000Z";
-const ROLL_OUT =
+/** Matches a warning about a mark that encrypts nothing, by its link to the rollout steps. */
+const UNUSED_MARK_WARNING =
   /'urn:babel:users:created'.*gdpr\.md#turn-encryption-on-while-messages-are-queued$/;
 
 const zMarked = z.string().meta(MARK);
 const vMarked = v.pipe(v.string(), v.metadata(MARK));
-const yes = (): boolean => true;
+const acceptAll = (): boolean => true;
 const toSet = (list: string[]): Set<string> => new Set(list);
-const zod = (field: z.ZodType): StandardSchema => z.object({ email: zMarked, field });
-const valibot = (field: v.GenericSchema): StandardSchema =>
+const zodPayload = (field: z.ZodType): StandardSchema => z.object({ email: zMarked, field });
+const valibotPayload = (field: v.GenericSchema): StandardSchema =>
   toStandardJsonSchema(v.object({ email: vMarked, field }));
 
-/** Publishes twice, and checks that the handler gets the schema's output. */
-async function roundTrip(
+/**
+ * Publishes `data` twice, so that a repeated warning would show, and asserts that the handler gets
+ * the schema's output. Returns the top-level fields that contained ciphertext, and the warnings.
+ */
+async function assertRoundTrip(
   shape: StandardSchema,
   data: object,
 ): Promise<{ encrypted: string[]; warnings: string[] }> {
@@ -47,7 +54,9 @@ async function roundTrip(
   let encrypted: string[] = [];
   const bq = new BabelQueue(memory(), { deadLetter: true });
   bq.use(schema([definition], { onWarning: () => {} }));
-  bq.use(gdpr({ schemas: [definition], cipher, onWarning: (one) => void warnings.push(one) }));
+  bq.use(
+    gdpr({ schemas: [definition], cipher, onWarning: (warning) => void warnings.push(warning) }),
+  );
   bq.handle(definition, (value, { envelope }) => {
     handled.push(value);
     encrypted = Object.keys(envelope.data).filter((name) =>
@@ -68,200 +77,367 @@ const tree: v.GenericSchema = v.object({
   parent: v.optional(v.lazy(() => tree)),
 });
 
-/** A schema, a value of its `field`, and the path of that field's mark. */
-const ACCEPTED: Record<string, readonly [StandardSchema, unknown, string?]> = {
-  "z.coerce.date": [zod(z.coerce.date()), new Date(TIME)],
-  "a marked date": [zod(z.coerce.date().meta(MARK)), new Date(TIME), "field"],
-  "drizzle-zod's timestamp with a default": [zod(z.date().optional()), undefined],
-  "drizzle-zod's nullable timestamp": [zod(z.date().nullable().optional()), null],
-  "a date with a default": [zod(z.coerce.date().default(() => new Date())), TIME],
-  "z.preprocess to a date": [zod(z.preprocess((at: string) => new Date(at), z.date())), TIME],
-  "z.coerce.bigint": [zod(z.coerce.bigint()), "7"],
-  "z.undefined in a union": [zod(z.union([z.string(), z.undefined()])), "a"],
-  "zod's trim, refine and brand": [zod(zMarked.trim().refine(yes).brand("Id")), " a", "field"],
-  "a marked z.custom": [zod(z.custom(yes).meta(MARK)), "a", "field"],
-  "a harmless z.custom": [zod(z.custom(yes).meta(NO_MARK).optional()), "a"],
-  "a harmless nullable z.custom": [zod(z.custom(yes).nullable().meta(NO_MARK)), "a"],
-  "an array that becomes a set": [zod(z.array(zMarked).transform(toSet)), ["a"], "field[]"],
-  "a set that is marked as a whole": [
-    zod(z.preprocess(toSet, z.set(z.string())).meta(MARK)),
-    ["a"],
-    "field",
-  ],
-  "v.trim": [valibot(v.pipe(v.string(), v.trim(), v.toLowerCase())), " A"],
-  "v.check": [valibot(v.pipe(vMarked, v.check<string>(yes))), "a", "field"],
-  "v.brand": [valibot(v.pipe(v.string(), v.brand("Id"), v.metadata(MARK))), "a", "field"],
-  "v.readonly": [valibot(v.pipe(v.array(vMarked), v.readonly())), ["a"], "field[]"],
-  "v.regex with flags": [valibot(v.pipe(v.string(), v.regex(/a/i))), "A"],
-  "v.date": [valibot(v.optional(v.date(), new Date(TIME))), undefined],
-  "v.bigint": [valibot(v.optional(v.bigint(), 7n)), undefined],
-  "v.record with listed keys": [valibot(v.record(v.picklist(["a"]), v.number())), { a: 1 }],
-  "v.lazy": [valibot(tree), { name: "a", parent: { name: " b" } }],
-  "v.nullish": [valibot(v.nullish(v.pipe(vMarked, v.trim()))), "a", "field"],
-  "a marked v.custom": [valibot(v.pipe(v.custom(yes), v.metadata(MARK))), "a", "field"],
-  "a harmless v.custom": [valibot(v.pipe(v.custom(yes), v.metadata(NO_MARK))), "a"],
-  "a mark after v.toDate": [
-    valibot(v.pipe(v.string(), v.toDate(), v.metadata(MARK))),
-    TIME,
-    "field",
-  ],
-  "a mark in the middle of a pipe": [
-    valibot(v.pipe(v.string(), v.trim(), vMarked, v.string())),
-    "a",
-    "field",
-  ],
-};
+/** `field` is the value to publish. `markPath` is the path of that field's mark, if it has one. */
+const ACCEPTED: readonly {
+  what: string;
+  shape: StandardSchema;
+  field: unknown;
+  markPath?: string;
+}[] = [
+  { what: "z.coerce.date", shape: zodPayload(z.coerce.date()), field: new Date(TIME) },
+  {
+    what: "a marked date",
+    shape: zodPayload(z.coerce.date().meta(MARK)),
+    field: new Date(TIME),
+    markPath: "field",
+  },
+  {
+    what: "drizzle-zod's timestamp with a default",
+    shape: zodPayload(z.date().optional()),
+    field: undefined,
+  },
+  {
+    what: "drizzle-zod's nullable timestamp",
+    shape: zodPayload(z.date().nullable().optional()),
+    field: null,
+  },
+  {
+    what: "a date with a default",
+    shape: zodPayload(z.coerce.date().default(() => new Date())),
+    field: TIME,
+  },
+  {
+    what: "z.preprocess to a date",
+    shape: zodPayload(z.preprocess((at: string) => new Date(at), z.date())),
+    field: TIME,
+  },
+  { what: "z.coerce.bigint", shape: zodPayload(z.coerce.bigint()), field: "7" },
+  {
+    what: "z.undefined in a union",
+    shape: zodPayload(z.union([z.string(), z.undefined()])),
+    field: "a",
+  },
+  {
+    what: "zod's trim, refine and brand",
+    shape: zodPayload(zMarked.trim().refine(acceptAll).brand("Id")),
+    field: " a",
+    markPath: "field",
+  },
+  {
+    what: "a marked z.custom",
+    shape: zodPayload(z.custom(acceptAll).meta(MARK)),
+    field: "a",
+    markPath: "field",
+  },
+  {
+    what: "a harmless z.custom",
+    shape: zodPayload(z.custom(acceptAll).meta(HARMLESS).optional()),
+    field: "a",
+  },
+  {
+    what: "a harmless nullable z.custom",
+    shape: zodPayload(z.custom(acceptAll).nullable().meta(HARMLESS)),
+    field: "a",
+  },
+  {
+    what: "an array that becomes a set",
+    shape: zodPayload(z.array(zMarked).transform(toSet)),
+    field: ["a"],
+    markPath: "field[]",
+  },
+  {
+    what: "a set that is marked as a whole",
+    shape: zodPayload(z.preprocess(toSet, z.set(z.string())).meta(MARK)),
+    field: ["a"],
+    markPath: "field",
+  },
+  {
+    what: "v.trim",
+    shape: valibotPayload(v.pipe(v.string(), v.trim(), v.toLowerCase())),
+    field: " A",
+  },
+  {
+    what: "v.check",
+    shape: valibotPayload(v.pipe(vMarked, v.check<string>(acceptAll))),
+    field: "a",
+    markPath: "field",
+  },
+  {
+    what: "v.brand",
+    shape: valibotPayload(v.pipe(v.string(), v.brand("Id"), v.metadata(MARK))),
+    field: "a",
+    markPath: "field",
+  },
+  {
+    what: "v.readonly",
+    shape: valibotPayload(v.pipe(v.array(vMarked), v.readonly())),
+    field: ["a"],
+    markPath: "field[]",
+  },
+  {
+    what: "v.regex with flags",
+    shape: valibotPayload(v.pipe(v.string(), v.regex(/a/i))),
+    field: "A",
+  },
+  { what: "v.date", shape: valibotPayload(v.optional(v.date(), new Date(TIME))), field: undefined },
+  { what: "v.bigint", shape: valibotPayload(v.optional(v.bigint(), 7n)), field: undefined },
+  {
+    what: "v.record with listed keys",
+    shape: valibotPayload(v.record(v.picklist(["a"]), v.number())),
+    field: { a: 1 },
+  },
+  { what: "v.lazy", shape: valibotPayload(tree), field: { name: "a", parent: { name: " b" } } },
+  {
+    what: "v.nullish",
+    shape: valibotPayload(v.nullish(v.pipe(vMarked, v.trim()))),
+    field: "a",
+    markPath: "field",
+  },
+  {
+    what: "a marked v.custom",
+    shape: valibotPayload(v.pipe(v.custom(acceptAll), v.metadata(MARK))),
+    field: "a",
+    markPath: "field",
+  },
+  {
+    what: "a harmless v.custom",
+    shape: valibotPayload(v.pipe(v.custom(acceptAll), v.metadata(HARMLESS))),
+    field: "a",
+  },
+  {
+    what: "a mark after v.toDate",
+    shape: valibotPayload(v.pipe(v.string(), v.toDate(), v.metadata(MARK))),
+    field: TIME,
+    markPath: "field",
+  },
+  {
+    what: "a mark in the middle of a pipe",
+    shape: valibotPayload(v.pipe(v.string(), v.trim(), vMarked, v.string())),
+    field: "a",
+    markPath: "field",
+  },
+];
 
-for (const [name, [shape, field, mark]] of Object.entries(ACCEPTED)) {
-  test(`gdpr, schema and the export take ${name}`, async () => {
+for (const { what, shape, field, markPath } of ACCEPTED) {
+  test(`gdpr(), schema() and jsonSchemaOf() accept ${what}, and lose no mark`, async () => {
     const data = { email: "ada", ...(field !== undefined && { field }) };
-    const { encrypted, warnings } = await roundTrip(shape, data);
+    const { encrypted, warnings } = await assertRoundTrip(shape, data);
     const exported = jsonSchemaOf(defineMessage(URN, shape));
-    assert.deepEqual({
-      encrypted,
-      marks: sensitivePaths(exported).map(({ path }) => path),
-      losses: warnings.filter((one) => ROLL_OUT.test(one)),
-    }, {
-      encrypted: mark ? ["email", "field"] : ["email"],
-      marks: mark ? ["email", mark] : ["email"],
-      losses: [],
-    });
+    const exportedMarks = sensitivePaths(exported).map(({ path }) => path);
+    assert.deepEqual(encrypted, markPath ? ["email", "field"] : ["email"]);
+    assert.deepEqual(exportedMarks, markPath ? ["email", markPath] : ["email"]);
+    assert.deepEqual(warnings.filter((warning) => UNUSED_MARK_WARNING.test(warning)), []);
     assert.doesNotMatch(JSON.stringify(exported), /x-bq|"default"|"pattern"/);
   });
 }
 
-const REFUSED: Record<string, readonly [StandardSchema, RegExp]> = {
-  "z.custom": [
-    zod(z.array(z.custom(yes).nullable())),
-    /'field\[\]' .* true to encrypt it, false if/,
-  ],
-  "z.custom beside a harmless one": [
-    zod(z.custom(yes).meta(NO_MARK).or(z.custom(yes))),
-    /'field' .* true to encrypt it, false if/,
-  ],
-  "z.custom in a harmless object": [
-    zod(z.object({ a: z.custom(yes) }).meta(NO_MARK)),
-    /'field.a' .* true to encrypt it, false if/,
-  ],
-  "z.set": [zod(z.preprocess(toSet, z.set(zMarked)).meta(NO_MARK)), /'field' .* an array/],
-  "z.map": [zod(z.map(z.string(), zMarked).optional().describe("a")), /'field' .* an array/],
-  "a set of zod 4.2": [
-    oldZod.object({ field: oldZod.set(oldZod.string()).describe("a").optional().describe("b") }),
-    /'field' .* an array/,
-  ],
-  "zod 3": [zod3.object({}), /use zod 4.3 or later/],
-  "v.custom": [valibot(v.optional(v.custom(yes))), /'field' .* true to encrypt it, false if/],
-  "v.set": [valibot(v.set(vMarked)), /'field' .* an array/],
-  "v.required": [
-    valibot(v.required(v.object({ a: v.optional(vMarked) }))),
-    /'field.a' .* without v.required/,
-  ],
-  "an unwrapped valibot schema": [v.object({}), /toStandardJsonSchema/],
-};
+const UNSUPPORTED: readonly { what: string; shape: StandardSchema; message: RegExp }[] = [
+  {
+    what: "z.custom",
+    shape: zodPayload(z.array(z.custom(acceptAll).nullable())),
+    message: /'field\[\]' .* true to encrypt it, false if/,
+  },
+  {
+    what: "z.custom in a union with a harmless z.custom",
+    shape: zodPayload(z.custom(acceptAll).meta(HARMLESS).or(z.custom(acceptAll))),
+    message: /'field' .* true to encrypt it, false if/,
+  },
+  {
+    what: "z.custom in a harmless object",
+    shape: zodPayload(z.object({ a: z.custom(acceptAll) }).meta(HARMLESS)),
+    message: /'field.a' .* true to encrypt it, false if/,
+  },
+  {
+    what: "z.set",
+    shape: zodPayload(z.preprocess(toSet, z.set(zMarked)).meta(HARMLESS)),
+    message: /'field' .* an array/,
+  },
+  {
+    what: "z.map",
+    shape: zodPayload(z.map(z.string(), zMarked).optional().describe("a")),
+    message: /'field' .* an array/,
+  },
+  {
+    what: "a set of zod 4.2",
+    shape: oldZod.object({
+      field: oldZod.set(oldZod.string()).describe("a").optional().describe("b"),
+    }),
+    message: /'field' .* an array/,
+  },
+  { what: "zod 3", shape: zod3.object({}), message: /use zod 4.3 or later/ },
+  {
+    what: "v.custom",
+    shape: valibotPayload(v.optional(v.custom(acceptAll))),
+    message: /'field' .* true to encrypt it, false if/,
+  },
+  { what: "v.set", shape: valibotPayload(v.set(vMarked)), message: /'field' .* an array/ },
+  {
+    what: "v.required",
+    shape: valibotPayload(v.required(v.object({ a: v.optional(vMarked) }))),
+    message: /'field.a' .* without v.required/,
+  },
+  { what: "an unwrapped valibot schema", shape: v.object({}), message: /toStandardJsonSchema/ },
+];
 
-for (const [name, [shape, message]] of Object.entries(REFUSED)) {
-  test(`the refusal of ${name} names the cure`, () => {
+for (const { what, shape, message } of UNSUPPORTED) {
+  test(`gdpr() throws for ${what}, and suggests a fix`, () => {
     const schemas = [defineMessage(URN, shape)];
     assert.throws(() => gdpr({ schemas, cipher }), { code: "unsupported", message });
   });
 }
 
-test("the refusal of a z.date() at a publish names z.coerce.date()", async () => {
+test("publish() rejects a z.date() field, and suggests z.coerce.date()", async () => {
   const bq = new BabelQueue(memory());
   const published = bq.publish(defineMessage(URN, z.object({ at: z.date() })), { at: new Date(0) });
   await assert.rejects(published, { message: /at: .*z\.coerce\.date\(\)/ });
   await bq.close();
 });
 
-test("the refusal of a mark that only a transformed value has names its field", async () => {
-  const parsed = v.pipe(v.string(), v.parseJson(), v.object({ a: vMarked }));
-  const data = { email: "ada", field: '{"a":"b"}' };
-  const renamed = z.object({ email: z.string() }).transform(({ email }) => ({
-    field: { a: email },
-  }))
-    .pipe(z.object({ field: z.object({ a: zMarked }) }));
-  for (const shape of [valibot(parsed), renamed]) {
+const unmarked = v.object({ a: v.string() });
+const DATA_WITH_JSON = { email: "ada", field: '{"a":"b"}' };
+const MARKED_AFTER_TRANSFORM = [
+  {
+    what: "v.parseJson()",
+    shape: valibotPayload(v.pipe(v.string(), v.parseJson(), v.object({ a: vMarked }))),
+  },
+  {
+    what: "a zod transform at the root",
+    shape: z.object({ email: z.string() })
+      .transform(({ email }) => ({ field: { a: email } }))
+      .pipe(z.object({ field: z.object({ a: zMarked }) })),
+  },
+];
+
+for (const { what, shape } of MARKED_AFTER_TRANSFORM) {
+  test(`publish() rejects a mark on a field that exists only after ${what}, and names the field`, async () => {
     const schemas = [defineMessage<unknown, unknown>(URN, shape)];
     const bq = new BabelQueue(memory()).use(gdpr({ schemas, cipher, onWarning: () => {} }));
     await assert.rejects(
-      bq.publish(URN, data),
+      bq.publish(URN, DATA_WITH_JSON),
       /the mark on 'field.a' comes after a transform .* move the mark before the transform/,
     );
     await bq.close();
-  }
-  const cured = valibot(v.pipe(vMarked, v.parseJson(), unmarked));
-  assert.deepEqual(await roundTrip(cured, data), { encrypted: ["email", "field"], warnings: [] });
+  });
+}
+
+test("a mark before v.parseJson() encrypts its field without a warning", async () => {
+  const shape = valibotPayload(v.pipe(vMarked, v.parseJson(), unmarked));
+  assert.deepEqual(await assertRoundTrip(shape, DATA_WITH_JSON), {
+    encrypted: ["email", "field"],
+    warnings: [],
+  });
 });
 
-test("a marked union at the root is told a cure that works", async () => {
+test("for a mark in a root union, jsonSchemaOf() throws and gdpr() warns, suggesting a single object", async () => {
   const union = z.union([z.object({ a: zMarked }), z.object({ b: z.int() })]);
-  const cure = /make the schema's root a single object/;
-  assert.throws(() => jsonSchemaOf(defineMessage(URN, union)), cure);
-  assert.match((await roundTrip(union, { a: "a" })).warnings.join(), cure);
-  const cured = z.object({ a: zMarked, b: z.int() }).partial().transform(({ a, b }) => ({
+  const advice = /make the schema's root a single object/;
+  assert.throws(() => jsonSchemaOf(defineMessage(URN, union)), advice);
+  assert.match((await assertRoundTrip(union, { a: "a" })).warnings.join(), advice);
+});
+
+test("a single object with optional fields, in place of a root union, keeps its mark without a warning", async () => {
+  const fixed = z.object({ a: zMarked, b: z.int() }).partial().transform(({ a, b }) => ({
     c: a ?? b,
   }));
-  assert.deepEqual(await roundTrip(cured, { a: "a" }), { encrypted: ["a"], warnings: [] });
-  assert.equal(sensitivePaths(jsonSchemaOf(defineMessage(URN, cured))).length, 1);
+  assert.deepEqual(await assertRoundTrip(fixed, { a: "a" }), { encrypted: ["a"], warnings: [] });
+  assert.equal(sensitivePaths(jsonSchemaOf(defineMessage(URN, fixed))).length, 1);
 });
 
-/** Makes a schema of a field alone, and one with a date beside it, which 0.10 refused. */
-function pairOf(
+/** Creates one schema with only `field`, and one that also has a date. */
+function aloneAndWithDate(
   field: v.GenericSchema,
   convert: (shape: v.GenericSchema) => StandardSchema = toStandardJsonSchema,
-): StandardSchema[] {
-  return [v.object({ field }), v.object({ field, at: v.optional(v.date()) })].map(convert);
+): { alone: StandardSchema; withDate: StandardSchema } {
+  return {
+    alone: convert(v.object({ field })),
+    withDate: convert(v.object({ field, at: v.optional(v.date()) })),
+  };
 }
 
-const unmarked = v.object({ a: v.string() });
 const pipedSet = z.object({ field: z.array(z.string()).transform(toSet).pipe(z.set(zMarked)) });
-const DROPPED: Record<string, readonly [StandardSchema[], unknown]> = {
-  "with valibot's converter 1.7": [pairOf(vMarked, oldConverter), "a"],
-  "in the middle of a pipe": [pairOf(v.pipe(v.string(), vMarked, v.string())), "a"],
-  "between two objects": [pairOf(v.pipe(unmarked, v.object({ a: vMarked }), unmarked)), { a: "a" }],
-  "in a v.set that ends a pipe": [
-    pairOf(v.pipe(v.array(v.string()), v.transform(toSet), v.set(vMarked))),
-    ["a"],
-  ],
-  "in a z.set that ends a pipe": [[pipedSet, pipedSet.extend({ at: z.date().optional() })], ["a"]],
-};
 
-for (const [name, [[alone, withDate], field]] of Object.entries(DROPPED)) {
-  test(`a mark ${name} warns if 0.10 published its field unencrypted, and otherwise encrypts`, async () => {
-    const { encrypted, warnings } = await roundTrip(alone!, { field });
-    assert.deepEqual({ encrypted, warnings: warnings.length }, { encrypted: [], warnings: 1 });
+// Release 0.10 lost these marks and published their fields unencrypted. The plugin only warns,
+// because running workers would mistake ciphertext for the value. But 0.10 rejected a schema that
+// also has a date, so there the plugin can encrypt.
+const DROPPED_MARKS = [
+  {
+    what: "with valibot's converter 1.7",
+    shapes: aloneAndWithDate(vMarked, oldConverter),
+    field: "a",
+  },
+  {
+    what: "in the middle of a pipe",
+    shapes: aloneAndWithDate(v.pipe(v.string(), vMarked, v.string())),
+    field: "a",
+  },
+  {
+    what: "between two objects",
+    shapes: aloneAndWithDate(v.pipe(unmarked, v.object({ a: vMarked }), unmarked)),
+    field: { a: "a" },
+  },
+  {
+    what: "in a v.set that ends a pipe",
+    shapes: aloneAndWithDate(v.pipe(v.array(v.string()), v.transform(toSet), v.set(vMarked))),
+    field: ["a"],
+  },
+  {
+    what: "in a z.set that ends a pipe",
+    shapes: { alone: pipedSet, withDate: pipedSet.extend({ at: z.date().optional() }) },
+    field: ["a"],
+  },
+];
+
+for (const { what, shapes, field } of DROPPED_MARKS) {
+  test(`a mark ${what} warns once and encrypts nothing, in a schema that 0.10 accepted`, async () => {
+    const { encrypted, warnings } = await assertRoundTrip(shapes.alone, { field });
+    assert.deepEqual(encrypted, []);
+    assert.equal(warnings.length, 1);
     assert.match(warnings[0]!, /the encryption mark on 'field/);
-    assert.match(warnings[0]!, ROLL_OUT);
-    assert.deepEqual(await roundTrip(withDate!, { field }), { encrypted: ["field"], warnings: [] });
+    assert.match(warnings[0]!, UNUSED_MARK_WARNING);
+  });
+
+  test(`a mark ${what} encrypts its field, in a schema that 0.10 rejected`, async () => {
+    assert.deepEqual(await assertRoundTrip(shapes.withDate, { field }), {
+      encrypted: ["field"],
+      warnings: [],
+    });
   });
 }
 
-test("zod 4.2 causes one warning, and the marks that it keeps encrypt", async () => {
+test("with zod 4.2, gdpr() warns once, and encrypts the field whose mark zod keeps", async () => {
   const kept = oldZod.string().meta(MARK);
-  const { encrypted, warnings } = await roundTrip(oldZod.object({ kept, lost: kept.max(9) }), {
-    kept: "a",
-    lost: "b",
-  });
-  assert.deepEqual({ encrypted, warnings: warnings.length }, { encrypted: ["kept"], warnings: 1 });
+  // zod 4.2 drops a mark that is followed by a check such as `.max()`.
+  const shape = oldZod.object({ kept, lost: kept.max(9) });
+  const { encrypted, warnings } = await assertRoundTrip(shape, { kept: "a", lost: "b" });
+  assert.deepEqual(encrypted, ["kept"]);
+  assert.equal(warnings.length, 1);
   assert.match(warnings[0]!, /Update to zod 4.3/);
-  assert.match(warnings[0]!, ROLL_OUT);
+  assert.match(warnings[0]!, UNUSED_MARK_WARNING);
 });
 
-/** A schema that the plugin lacks, and its number of warnings. */
-const UNLISTED: Record<string, readonly [StandardSchema, number]> = {
-  "a mark": [zod(z.string()), 1],
-  "a mark beside a refused type": [zod(z.custom(yes)), 1],
-  "a mark that its converter drops": [oldConverter(v.object({ email: vMarked })), 1],
-  "a mark and no converter": [v.object({ email: vMarked }), 1],
-  "no mark": [z.object({ email: z.custom(yes) }), 0],
-  "no JSON Schema": [zod3.object({}), 0],
-};
+const UNLISTED: readonly { what: string; shape: StandardSchema; warningCount: number }[] = [
+  { what: "a mark", shape: zodPayload(z.string()), warningCount: 1 },
+  {
+    what: "a mark and an unsupported type",
+    shape: zodPayload(z.custom(acceptAll)),
+    warningCount: 1,
+  },
+  {
+    what: "a mark that its converter drops",
+    shape: oldConverter(v.object({ email: vMarked })),
+    warningCount: 1,
+  },
+  { what: "a mark and no converter", shape: v.object({ email: vMarked }), warningCount: 1 },
+  { what: "no mark", shape: z.object({ email: z.custom(acceptAll) }), warningCount: 0 },
+  { what: "no JSON Schema", shape: zod3.object({}), warningCount: 0 },
+];
 
-for (const [name, [shape, expected]] of Object.entries(UNLISTED)) {
-  test(`an unlisted definition with ${name} is published as it is, even if onWarning throws`, async () => {
+for (const { what, shape, warningCount } of UNLISTED) {
+  const outcome = warningCount === 0 ? "no warning" : "one warning, even if onWarning throws";
+  test(`an unlisted definition with ${what} is published unencrypted, with ${outcome}`, async () => {
     let warnings = 0;
     const onWarning = (warning: string): never => {
-      if (ROLL_OUT.test(warning)) warnings++;
+      if (UNUSED_MARK_WARNING.test(warning)) warnings++;
       throw new Error(warning);
     };
     const bq = new BabelQueue(memory()).use(gdpr({ schemas: [], cipher, onWarning }));
@@ -269,16 +445,18 @@ for (const [name, [shape, expected]] of Object.entries(UNLISTED)) {
     await bq.publishMany([item, item]);
     const sent = await Array.fromAsync(bq.peek(), ({ body }) => JSON.parse(text(body)).data);
     await bq.close();
-    assert.deepEqual({ warnings, sent }, { warnings: expected, sent: [item.data, item.data] });
+    assert.equal(warnings, warningCount);
+    assert.deepEqual(sent, [item.data, item.data]);
   });
 }
 
-test("each way to publish reports an unlisted definition, except on a client with several gdpr()", async () => {
-  const warned: string[] = [];
+test("every publish path warns of an unlisted definition, unless the client has several gdpr() plugins", async () => {
+  // Each path publishes its own URN, which is the first quoted text in the warning.
+  const warnedUrns: string[] = [];
   const plugin = gdpr({
     schemas: [],
     cipher,
-    onWarning: (one) => void warned.push(one.split("'")[1]!),
+    onWarning: (warning) => void warnedUrns.push(warning.split("'")[1]!),
   });
   const shape = z.object({ email: zMarked });
   const data = { email: "ada" };
@@ -298,18 +476,25 @@ test("each way to publish reports an unlisted definition, except on a client wit
   // The outbox, jobs and schedules store their messages through this call.
   await bq.internals.publishInto(() => Promise.resolve(), defineMessage("stored", shape), data);
   await Promise.all([bq.close(), edge.close(), several.close()]);
-  assert.deepEqual(warned, ["publish", "handler", "edge", "stored"]);
+  assert.deepEqual(warnedUrns, ["publish", "handler", "edge", "stored"]);
 });
 
-test("the refusals of z.bigint() and v.date() name cures that work", async () => {
+test("publish() rejects a z.bigint() field, and accepts the suggested z.coerce.bigint()", async () => {
+  const bq = new BabelQueue(memory());
+  const publish = (shape: StandardSchema) => bq.publish(defineMessage(URN, shape), { field: 7n });
+  await assert.rejects(publish(z.object({ field: z.bigint() })), /z\.coerce\.bigint\(\)/);
+  await publish(z.object({ field: z.coerce.bigint() }));
+  await bq.close();
+});
+
+test("publish() rejects a v.date() field, and accepts the suggested v.toDate(), also with gdpr()", async () => {
   const bq = new BabelQueue(memory());
   const publish = (shape: StandardSchema, field: unknown) =>
     bq.publish(defineMessage(URN, shape), { field });
-  await assert.rejects(publish(z.object({ field: z.bigint() }), 7n), /z\.coerce\.bigint\(\)/);
-  await publish(z.object({ field: z.coerce.bigint() }), 7n);
   await assert.rejects(publish(v.object({ field: v.date() }), new Date(0)), /v\.toDate\(\)/);
-  const cured = v.object({ field: v.pipe(v.string(), v.toDate()) });
-  bq.use(gdpr({ schemas: [defineMessage(URN, toStandardJsonSchema(cured))], cipher }));
-  await publish(cured, TIME);
+
+  const fixed = v.object({ field: v.pipe(v.string(), v.toDate()) });
+  bq.use(gdpr({ schemas: [defineMessage(URN, toStandardJsonSchema(fixed))], cipher }));
+  await publish(fixed, TIME);
   await bq.close();
 });

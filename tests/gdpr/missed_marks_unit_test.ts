@@ -1,5 +1,8 @@
 /**
- * The warnings about ciphertext that reaches a handler, and about data that escapes its mark.
+ * Tests the warnings about marks that have no effect (`gdpr/unused_marks.ts`, `gdpr/shapes.ts`).
+ *
+ * A _mark_ is the schema keyword `x-gdpr-sensitive`. It has no effect if its definition is
+ * _unlisted_ (missing from the plugin's `schemas`), or if the data has another type than declared.
  *
  * @module
  * @level unit
@@ -19,7 +22,7 @@ const MARKED = { type: "string", "x-gdpr-sensitive": true };
 const PERSON = { type: "object", properties: { name: MARKED } };
 const User = defineMessage(URN, standardSchema<object>(PERSON));
 
-/** A plugin whose `onWarning` throws, which must fail no message. */
+/** Creates a plugin whose `onWarning` records and then throws, which must not fail a message. */
 function strictGdpr(schemas: Record<string, Record<string, unknown>>, warnings: string[]) {
   return gdpr({
     schemas: mapProvider(schemas),
@@ -32,56 +35,99 @@ function strictGdpr(schemas: Record<string, Record<string, unknown>>, warnings: 
   });
 }
 
-const WORKERS = [
-  { kind: "message", field: "name", warnings: 1 },
-  { kind: "batch", field: "name", warnings: 1 },
-  { kind: "job", field: "name", warnings: 1 },
-  { kind: "message", field: "checksum", warnings: 0 },
-  { kind: "message with a second gdpr", field: "name", warnings: 0 },
+const DELIVERIES = [
+  { handler: "message", field: "name", warningCount: 1 },
+  { handler: "batch", field: "name", warningCount: 1 },
+  { handler: "job", field: "name", warningCount: 1 },
+  // `User` does not mark this field.
+  { handler: "message", field: "checksum", warningCount: 0 },
+  { handler: "message", field: "name", hasSecondPlugin: true, warningCount: 0 },
 ];
 
-for (const { kind, field, warnings: expected } of WORKERS) {
-  test(`an unlisted ${kind} with ciphertext as its ${field} gives ${expected} warnings`, () =>
+for (const { handler, field, hasSecondPlugin, warningCount } of DELIVERIES) {
+  const outcome = warningCount === 0 ? "does not warn" : "warns once";
+  const listing = hasSecondPlugin ? "listed by a second gdpr()" : "unlisted";
+  test(`gdpr() ${outcome} about ciphertext in '${field}' if a ${handler} handler's definition is ${listing}`, () =>
     withClient({ companion: true }, async ({ bq, clock }) => {
       const data = { name: "Ada", [field]: await cipher.encrypt(bytes('"Ada"').slice()) };
       for (let count = 0; count < 2; count++) await bq.publish(URN, data);
       const warnings: string[] = [];
       bq.use(strictGdpr({}, warnings));
-      if (kind.includes("second")) bq.use(gdpr({ schemas: [User], cipher }));
-      if (kind === "batch") bq.handleBatch(User, () => {}, { maxSize: 2 });
-      else if (kind === "job") new Jobs(bq).handle(User, () => {});
+      if (hasSecondPlugin) bq.use(gdpr({ schemas: [User], cipher }));
+      if (handler === "batch") bq.handleBatch(User, () => {}, { maxSize: 2 });
+      else if (handler === "job") new Jobs(bq).handle(User, () => {});
       else bq.handle(User, () => {});
       const { handled } = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-      assert.deepEqual({ handled, warnings: warnings.length }, { handled: 2, warnings: expected });
+      assert.equal(handled, 2);
+      assert.equal(warnings.length, warningCount);
       for (const text of warnings) assert.match(text, /orders:created.*'name'.*'schemas'/);
     }));
 }
 
 const LIST = { type: "array", items: MARKED };
-const having = (to: object) => ({ properties: { to } });
+const schemaWithTo = (to: object) => ({ properties: { to } });
 const SHAPES = [
-  ["a text for a list", having(LIST), "ada", 1],
-  ["a text for a nullable list", having({ anyOf: [LIST, { type: "null" }] }), "ada", 1],
-  ["an object for a list", having({ type: "array", items: PERSON }), { name: "ada" }, 1],
-  ["JSON text for an object", having(PERSON), '{"name":"ada"}', 1],
-  ["an empty text for an object", having(PERSON), "", 0],
-  ["an object without its marked field", having(PERSON), { id: 7 }, 0],
-  ["an alternative", having({ anyOf: [PERSON, { type: "integer" }] }), 7, 0],
-  ["an outer alternative", { anyOf: [having(PERSON), having({ type: "string" })] }, "ada", 0],
+  { what: "a string instead of a list", schema: schemaWithTo(LIST), to: "ada", warningCount: 1 },
+  {
+    what: "a string instead of a nullable list",
+    schema: schemaWithTo({ anyOf: [LIST, { type: "null" }] }),
+    to: "ada",
+    warningCount: 1,
+  },
+  {
+    what: "an object instead of a list",
+    schema: schemaWithTo({ type: "array", items: PERSON }),
+    to: { name: "ada" },
+    warningCount: 1,
+  },
+  {
+    what: "JSON text instead of an object",
+    schema: schemaWithTo(PERSON),
+    to: '{"name":"ada"}',
+    warningCount: 1,
+  },
+  {
+    what: "an empty string instead of an object",
+    schema: schemaWithTo(PERSON),
+    to: "",
+    warningCount: 0,
+  },
+  {
+    what: "an object without its marked field",
+    schema: schemaWithTo(PERSON),
+    to: { id: 7 },
+    warningCount: 0,
+  },
+  {
+    what: "a type that its own anyOf allows",
+    schema: schemaWithTo({ anyOf: [PERSON, { type: "integer" }] }),
+    to: 7,
+    warningCount: 0,
+  },
+  {
+    what: "a type that the root's anyOf allows",
+    schema: { anyOf: [schemaWithTo(PERSON), schemaWithTo({ type: "string" })] },
+    to: "ada",
+    warningCount: 0,
+  },
 ] as const;
 
-for (const [title, schema, to, expected] of SHAPES) {
-  test(`publishing ${title} gives ${expected} warnings`, () =>
+for (const { what, schema, to, warningCount } of SHAPES) {
+  const outcome = warningCount === 0 ? "does not warn" : "warns once";
+  test(`gdpr() ${outcome} if a published field contains ${what}`, () =>
     withClient({}, async ({ bq }) => {
       const warnings: string[] = [];
       bq.use(strictGdpr({ [URN]: schema }, warnings));
       for (let count = 0; count < 2; count++) await bq.publish(URN, { to });
-      assert.equal(warnings.length, expected);
-      for (const text of warnings) assert.ok(text.includes("'to'") && !text.includes("ada"), text);
+      assert.equal(warnings.length, warningCount);
+      for (const warning of warnings) {
+        assert.ok(warning.includes("'to'"), `the warning does not name the field: ${warning}`);
+        assert.ok(!warning.includes("ada"), `the warning quotes the value: ${warning}`);
+      }
     }));
 }
 
-test("mask refuses a definition with advice that works", async () => {
+test("mask() rejects a definition, and accepts the schema that its error recommends", async () => {
   assert.throws(() => mask({}, User as never), /definitionProvider\(.*\)\.schemaFor\(/);
   const schema = await definitionProvider([User]).schemaFor(User.urn);
   assert.deepEqual(mask({ name: "ada" }, schema!), { name: "a***" });

@@ -1,5 +1,8 @@
 /**
- * The two orders of a ciphertext: ours with the tag at its end, and PHP's with the tag after the nonce.
+ * Tests the two ciphertext layouts that `gdpr/cipher.ts` decrypts.
+ *
+ * _Our layout_ is the nonce (12 bytes), the encrypted bytes, and the authentication tag (16 bytes).
+ * In _PHP's layout_, the tag comes directly after the nonce.
  *
  * @module
  * @level unit
@@ -9,50 +12,62 @@ import { AesGcmCipher, keyRing } from "@bq/core/gdpr";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 
-const keyOf = (byte: number) => new Uint8Array(32).fill(byte);
-const keys = { new: keyOf(1), old: keyOf(2), oldest: keyOf(3) };
+const keyFilledWith = (byte: number) => new Uint8Array(32).fill(byte);
+const keys = { new: keyFilledWith(1), old: keyFilledWith(2), oldest: keyFilledWith(3) };
 const ring = keyRing({ current: "new", keys });
 
-function inPhpOrder(ours: string): string {
+function toPhpLayout(ours: string): string {
   const raw = atob(ours);
-  return btoa(raw.slice(0, 12) + raw.slice(-16) + raw.slice(12, -16));
+  const nonce = raw.slice(0, 12);
+  const encrypted = raw.slice(12, -16);
+  const tag = raw.slice(-16);
+  return btoa(nonce + tag + encrypted);
 }
 
-test("a cipher and each key of a ring read PHP's order, at any length", async () => {
-  for (const key of Object.values(keys)) {
-    for (const length of [0, 1, 15, 16, 17, 1_000]) {
+for (const [keyName, key] of Object.entries(keys)) {
+  for (const length of [0, 1, 15, 16, 17, 1_000]) {
+    test(`AesGcmCipher and keyRing() decrypt ${length} bytes in PHP's layout, with the ${keyName} key`, async () => {
       const cipher = new AesGcmCipher(key);
-      const plain = Uint8Array.from({ length }, (_, at) => at);
-      const value = inPhpOrder(await cipher.encrypt(plain));
-      assert.deepEqual(await cipher.decrypt(value), plain);
-      assert.deepEqual(await ring.decrypt(value), plain);
-    }
+      const plaintext = Uint8Array.from({ length }, (_, index) => index);
+      const ciphertext = toPhpLayout(await cipher.encrypt(plaintext));
+      assert.deepEqual(await cipher.decrypt(ciphertext), plaintext);
+      assert.deepEqual(await ring.decrypt(ciphertext), plaintext);
+    });
+  }
+}
+
+test("decrypt() rejects a ciphertext in PHP's layout if the key is wrong or any byte has changed", async () => {
+  const ciphertext = toPhpLayout(await ring.encrypt(new Uint8Array(20)));
+  await assert.rejects(new AesGcmCipher(keyFilledWith(9)).decrypt(ciphertext), {
+    name: "DecryptError",
+  });
+  const raw = [...atob(ciphertext)];
+  for (const [index, byte] of raw.entries()) {
+    const changed = btoa(raw.with(index, String.fromCharCode(byte.charCodeAt(0) ^ 1)).join(""));
+    await assert.rejects(
+      async () => await ring.decrypt(changed),
+      { name: "DecryptError" },
+      `expected a DecryptError after changing byte ${index}`,
+    );
   }
 });
 
-test("in PHP's order a wrong key and each changed byte fail", async () => {
-  const value = inPhpOrder(await ring.encrypt(new Uint8Array(20)));
-  await assert.rejects(new AesGcmCipher(keyOf(9)).decrypt(value), { name: "DecryptError" });
-  const raw = [...atob(value)];
-  for (const [at, byte] of raw.entries()) {
-    const changed = btoa(raw.with(at, String.fromCharCode(byte.charCodeAt(0) ^ 1)).join(""));
-    await assert.rejects(async () => await ring.decrypt(changed), { name: "DecryptError" });
-  }
-});
-
-test("a value in our order takes one decryption for each key up to its own", async () => {
+test("a key ring tries each key only once until one fits, for a ciphertext in our layout", async () => {
   const decrypt = crypto.subtle.decrypt.bind(crypto.subtle);
-  const counts: number[] = [];
+  const callsByKey: Record<string, number> = {};
   let calls = 0;
-  crypto.subtle.decrypt = (...given) => (calls++, decrypt(...given));
+  crypto.subtle.decrypt = (...args) => {
+    calls++;
+    return decrypt(...args);
+  };
   try {
-    for (const key of Object.values(keys)) {
+    for (const [keyName, key] of Object.entries(keys)) {
       calls = 0;
       await ring.decrypt(await new AesGcmCipher(key).encrypt(new Uint8Array(20)));
-      counts.push(calls);
+      callsByKey[keyName] = calls;
     }
   } finally {
     Reflect.deleteProperty(crypto.subtle, "decrypt");
   }
-  assert.deepEqual(counts, [1, 2, 3]);
+  assert.deepEqual(callsByKey, { new: 1, old: 2, oldest: 3 });
 });

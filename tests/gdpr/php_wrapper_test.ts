@@ -1,5 +1,9 @@
 /**
- * The manual's wrapper for PHP's cipher, on real PHP with a stand-in for the SDK's class.
+ * Tests the PHP code under "Encryption in PHP" in `docs/reference/other-languages.md` against
+ * `AesGcmCipher` (`gdpr/cipher.ts`). It runs on real PHP, with a stand-in for the SDK's cipher.
+ *
+ * PHP's cipher puts the authentication tag before the encrypted bytes, and `AesGcmCipher` puts it
+ * last. The manual's _wrapper_ around PHP's cipher reads both layouts, and writes the tag last.
  *
  * @module
  * @level short
@@ -26,17 +30,17 @@ const SCALARS: readonly unknown[] = [
   '\0\n"\\/\u2028',
 ];
 const CONTAINERS: readonly unknown[] = [[], {}, [1, [null]], { address: { lines: ["a", "b"] } }];
-/** JSON of each type, every length around those of nonce and tag, and a long text. */
+/** JSON of each type, every length from 0 to beyond a nonce and tag (28 bytes), and a long text. */
 const TEXTS: readonly string[] = [
   ...[...SCALARS, ...CONTAINERS].map((value) => JSON.stringify(value)),
   ...Array.from({ length: 50 }, (_, length) => "x".repeat(length)),
   "long ".repeat(20_000),
 ];
 
-const keyOf = (size: number, fill = 7): string => Buffer.alloc(size, fill).toString("base64");
+const base64Key = (size: number, fill = 7): string => Buffer.alloc(size, fill).toString("base64");
 
 /** Returns PHP's result for each value: null where it throws `CipherException`. */
-function php(
+function runPhpCipher(
   op: "encrypt" | "decrypt",
   key: string,
   values: readonly (string | null)[],
@@ -46,48 +50,63 @@ function php(
 }
 
 for (const size of [16, 24, 32]) {
-  const key = keyOf(size);
+  const key = base64Key(size);
 
-  test(`PHP reads our values only with the wrapper, with a key of ${size} bytes`, async () => {
-    const cipher = new AesGcmCipher(key);
-    const ours = await Promise.all(TEXTS.map((text) => cipher.encrypt(Buffer.from(text))));
-    assert.deepEqual(php("decrypt", key, ours), TEXTS);
-    // Without encrypted bytes, both orders are the same.
-    const refused = TEXTS.map((text) => text === "" ? "" : null);
-    assert.deepEqual(php("decrypt", key, ours, { wrapped: false }), refused);
-  }, { ignore });
+  test(
+    `PHP decrypts AesGcmCipher's output only with the wrapper, with a ${size}-byte key`,
+    async () => {
+      const cipher = new AesGcmCipher(key);
+      const ciphertexts = await Promise.all(TEXTS.map((text) => cipher.encrypt(Buffer.from(text))));
+      assert.deepEqual(runPhpCipher("decrypt", key, ciphertexts), TEXTS);
+      // An empty text has no encrypted bytes, so its two layouts are identical.
+      const expectedWithoutWrapper = TEXTS.map((text) => text === "" ? "" : null);
+      assert.deepEqual(
+        runPhpCipher("decrypt", key, ciphertexts, { wrapped: false }),
+        expectedWithoutWrapper,
+      );
+    },
+    { ignore },
+  );
 
   for (const wrapped of [true, false]) {
-    const writer = wrapped ? "the wrapper" : "PHP alone";
-    test(`we and the wrapper read what ${writer} writes, with a key of ${size} bytes`, async () => {
-      const cipher = new AesGcmCipher(key);
-      const theirs = php("encrypt", key, TEXTS, { wrapped });
-      const clear = await Promise.all(theirs.map((value) => cipher.decrypt(value!)));
-      assert.deepEqual(clear.map((bytes) => new TextDecoder().decode(bytes)), TEXTS);
-      assert.deepEqual(php("decrypt", key, theirs), TEXTS);
-    }, { ignore });
+    const writer = wrapped ? "the wrapper" : "unwrapped PHP";
+    test(
+      `AesGcmCipher and the wrapper decrypt what ${writer} encrypts, with a ${size}-byte key`,
+      async () => {
+        const cipher = new AesGcmCipher(key);
+        const ciphertexts = runPhpCipher("encrypt", key, TEXTS, { wrapped });
+        const decrypted = await Promise.all(ciphertexts.map((value) => cipher.decrypt(value!)));
+        assert.deepEqual(decrypted.map((bytes) => new TextDecoder().decode(bytes)), TEXTS);
+        assert.deepEqual(runPhpCipher("decrypt", key, ciphertexts), TEXTS);
+      },
+      { ignore },
+    );
   }
 }
 
-test("the wrapper writes the tag last, for readers that know only that order", async () => {
-  const raw = Buffer.from(keyOf(32), "base64");
+test("the wrapper writes the tag last, so plain WebCrypto can decrypt its output", async () => {
+  const raw = Buffer.from(base64Key(32), "base64");
   const key = await crypto.subtle.importKey("raw", raw, "AES-GCM", false, ["decrypt"]);
-  for (const [index, value] of php("encrypt", keyOf(32), TEXTS).entries()) {
+  for (const [index, value] of runPhpCipher("encrypt", base64Key(32), TEXTS).entries()) {
     const bytes = Buffer.from(value!, "base64");
     const iv = bytes.subarray(0, 12);
-    const clear = await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, bytes.subarray(12));
-    assert.equal(new TextDecoder().decode(clear), TEXTS[index]);
+    const decrypted = await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, bytes.subarray(12));
+    assert.equal(new TextDecoder().decode(decrypted), TEXTS[index]);
   }
 }, { ignore });
 
-test("the wrapper refuses a wrong key, a changed byte, a cut value and clear text", async () => {
-  const value = await new AesGcmCipher(keyOf(32)).encrypt(Buffer.from('"ada@example.com"'));
-  assert.deepEqual(php("decrypt", keyOf(32, 8), [value]), [null]);
+test(
+  "the wrapper rejects a wrong key, a modified or truncated ciphertext, and plaintext",
+  async () => {
+    const value = await new AesGcmCipher(base64Key(32)).encrypt(Buffer.from('"ada@example.com"'));
+    assert.deepEqual(runPhpCipher("decrypt", base64Key(32, 8), [value]), [null]);
 
-  const bytes = Buffer.from(value, "base64");
-  const damaged = [...bytes]
-    .flatMap((byte, index) => [bytes.with(index, byte ^ 1), bytes.subarray(0, index)])
-    .map((one) => Buffer.from(one).toString("base64"));
-  const values = [...damaged, `${value}!`, "ada@example.com"];
-  assert.deepEqual(php("decrypt", keyOf(32), values), values.map(() => null));
-}, { ignore });
+    const bytes = Buffer.from(value, "base64");
+    const damaged = [...bytes]
+      .flatMap((byte, index) => [bytes.with(index, byte ^ 1), bytes.subarray(0, index)])
+      .map((variant) => Buffer.from(variant).toString("base64"));
+    const values = [...damaged, `${value}!`, "ada@example.com"];
+    assert.deepEqual(runPhpCipher("decrypt", base64Key(32), values), values.map(() => null));
+  },
+  { ignore },
+);

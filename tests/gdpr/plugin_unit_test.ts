@@ -1,5 +1,9 @@
 /**
- * The plugin of `@bq/core/gdpr`: clear text inside, ciphertext everywhere else. Contract: C264, C266–C270.
+ * Tests the `gdpr` plugin (`gdpr/plugin.ts`): handlers and validators see plaintext, while queues
+ * hold only ciphertext.
+ *
+ * A field is _marked_ if its schema has `x-gdpr-sensitive`. _Clear_ means unencrypted. `CANARY` is
+ * a personal value that the tests search for. Contract: C264, C266–C270.
  *
  * @module
  * @level unit
@@ -34,18 +38,32 @@ const schemas = mapProvider({
 });
 const cipher = new AesGcmCipher(new Uint8Array(32).fill(7));
 
-async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]> {
-  const found: string[] = [];
-  for await (const { body } of bq.peek(queue)) found.push(text(body));
-  return found;
+async function peekBodies(bq: BabelQueue, queue: string): Promise<string[]> {
+  const bodies: string[] = [];
+  for await (const { body } of bq.peek(queue)) bodies.push(text(body));
+  return bodies;
 }
 
-/** A message of a program that does not encrypt. */
-function bodyOf(data: object, urn = URN): Uint8Array {
+function assertNoCanary(output: string): void {
+  assert.ok(!output.includes(CANARY), `the plaintext leaked: ${output}`);
+}
+
+/** Returns the body of a message whose `email` is `CANARY`, encrypted by another client. */
+async function bodyEncryptedWith(key: Uint8Array): Promise<Uint8Array> {
+  const writer = new BabelQueue(memory(), { queue: "users" });
+  writer.use(gdpr({ schemas, cipher: new AesGcmCipher(key) }));
+  await writer.publish(URN, { email: CANARY });
+  const [body] = await peekBodies(writer, "users");
+  await writer.close();
+  return bytes(body!);
+}
+
+/** Encodes a message without encrypting anything. */
+function rawBody(data: object, urn = URN): Uint8Array {
   return bytes(EnvelopeCodec.encode(EnvelopeCodec.make(urn, data)));
 }
 
-/** A client whose events are kept. */
+/** Runs `work` with a client that records its events, and dead-letters after two attempts. */
 async function withClient(
   plugins: readonly Plugin[],
   work: (bq: BabelQueue, events: BabelQueueEvent[]) => Promise<void>,
@@ -65,15 +83,27 @@ async function withClient(
   }
 }
 
-test("clear text is on no queue, and the handler and the schema see nothing else", async () => {
+test("marked fields are encrypted on the queue and in ctx.envelope, but decrypted for the handler", async () => {
   await withClient([schema(schemas), gdpr({ schemas, cipher })], async (bq) => {
     const seen: unknown[] = [];
-    bq.handle(URN, (data, ctx) => void seen.push(data, typeof ctx.envelope.data["age"]));
+    bq.handle(URN, (data, ctx) => {
+      seen.push({ data, ageTypeInEnvelope: typeof ctx.envelope.data["age"] });
+    });
     await bq.publish(URN, { email: CANARY, age: 36, id: 7 });
-    const [body] = await bodiesOn(bq, "users");
-    assert.ok(!body!.includes(CANARY) && body!.includes('"id":7'));
+    const [body] = await peekBodies(bq, "users");
+    assertNoCanary(body!);
+    assert.ok(body!.includes('"id":7'), `the unmarked field is not readable: ${body}`);
+
     await bq.consume({ waitMs: 0 });
-    assert.deepEqual(seen, [{ email: CANARY, age: 36, id: 7 }, "string"]);
+    assert.deepEqual(seen, [{
+      data: { email: CANARY, age: 36, id: 7 },
+      ageTypeInEnvelope: "string",
+    }]);
+  });
+});
+
+test("schema() rejects a publish whose marked field is missing or has the wrong type", async () => {
+  await withClient([schema(schemas), gdpr({ schemas, cipher })], async (bq) => {
     await assert.rejects(bq.publish(URN, { age: 36 }), { violation: "email: missing_required" });
     await assert.rejects(bq.publish(URN, { email: "a", age: "x" }), {
       violation: "age: not_an_integer",
@@ -81,14 +111,17 @@ test("clear text is on no queue, and the handler and the schema see nothing else
   });
 });
 
-test("a definition's schema sees clear text, too", async () => {
+test("a definition's validator sees plaintext, both on publish and on delivery", async () => {
   await withClient([gdpr({ schemas, cipher })], async (bq) => {
     const seen: unknown[] = [];
     const definition = defineMessage(URN, {
       "~standard": {
         version: 1,
         vendor: "test",
-        validate: (value) => (seen.push((value as { email: string }).email), { value }),
+        validate: (value) => {
+          seen.push((value as { email: string }).email);
+          return { value };
+        },
       },
     });
     bq.handle(definition, () => {});
@@ -98,70 +131,59 @@ test("a definition's schema sees clear text, too", async () => {
   });
 });
 
-test("a retry and a dead letter carry the ciphertext that came, byte for byte", async () => {
+test("a message keeps its original ciphertext through a retry and into its dead letter", async () => {
   await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
     bq.handle(URN, () => {
       throw new Error("failed");
     });
     await bq.publish(URN, { email: CANARY, age: 36 });
-    const [first] = await bodiesOn(bq, "users");
+    const [published] = await peekBodies(bq, "users");
     await bq.consume({ waitMs: 0 });
     await bq.consume({ waitMs: 0 });
-    const [record] = await bodiesOn(bq, "users.dlq");
-    const data = (body: string): string => /"data":(\{[^}]*\})/.exec(body)![1]!;
-    assert.equal(data(record!), data(first!));
-    assert.equal(JSON.parse(record!).dead_letter.reason, "failed");
-    assert.ok(!JSON.stringify([events, record]).includes(CANARY));
+    const [deadLetter] = await peekBodies(bq, "users.dlq");
+    const rawData = (body: string): string => /"data":(\{[^}]*\})/.exec(body)![1]!;
+    assert.equal(rawData(deadLetter!), rawData(published!));
+    assert.equal(JSON.parse(deadLetter!).dead_letter.reason, "failed");
+    assertNoCanary(JSON.stringify({ events, deadLetter }));
   });
 });
 
-test("a message that cannot be decrypted takes the failure route; nothing of it is clear", async () => {
-  const other = new AesGcmCipher(new Uint8Array(32).fill(8));
-  const transport = memory();
-  const events: BabelQueueEvent[] = [];
-  const writer = new BabelQueue(transport, { queue: "users" });
-  writer.use(gdpr({ schemas, cipher: other }));
-  await writer.publish(URN, { email: CANARY });
-  const [body] = await bodiesOn(writer, "users");
-  await writer.close();
-  await withClient([gdpr({ schemas, cipher })], async (bq, seen) => {
+test("a message encrypted with an unknown key is dead-lettered without being handled or leaked", async () => {
+  const body = await bodyEncryptedWith(new Uint8Array(32).fill(8));
+  await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
     let handled = 0;
     bq.handle(URN, () => void handled++);
-    await bq.publishRaw("users", bytes(body!));
+    await bq.publishRaw("users", body);
     await bq.consume({ waitMs: 0 });
     await bq.consume({ waitMs: 0 });
-    const [record] = await bodiesOn(bq, "users.dlq");
-    const { dead_letter } = JSON.parse(record!);
+    const [deadLetter] = await peekBodies(bq, "users.dlq");
+    const { dead_letter } = JSON.parse(deadLetter!);
     assert.equal(handled, 0);
     assert.equal(dead_letter.exception, "DecryptError");
     assert.match(dead_letter.error, /^Cannot decrypt 'email': /);
-    assert.ok(!JSON.stringify([record, seen, events]).includes(CANARY));
+    assertNoCanary(JSON.stringify({ events, deadLetter }));
   });
 });
 
-test("keys rotate under messages that wait", async () => {
-  const [old, next] = [new Uint8Array(32).fill(1), new Uint8Array(32).fill(2)];
-  const transport = memory();
-  const writer = new BabelQueue(transport, { queue: "users" });
-  writer.use(gdpr({ schemas, cipher: new AesGcmCipher(old) }));
-  await writer.publish(URN, { email: CANARY });
-  const [body] = await bodiesOn(writer, "users");
-  await writer.close();
+test("after a key rotation, a worker with a key ring decrypts both old and new messages", async () => {
+  const old = new Uint8Array(32).fill(1);
+  const next = new Uint8Array(32).fill(2);
+  const oldBody = await bodyEncryptedWith(old);
   const ring = keyRing({ current: "next", keys: { old, next } });
   await withClient([gdpr({ schemas, cipher: ring })], async (bq) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data) => void seen.push(data["email"]));
-    await bq.publishRaw("users", bytes(body!));
+    await bq.publishRaw("users", oldBody);
     await bq.publish(URN, { email: "new" });
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [CANARY, "new"]);
   });
 });
 
-test("each mark that other SDKs treat otherwise is warned of once", async () => {
+test("gdpr() applies the marks that other SDKs handle differently, and warns once about each", async () => {
   const warnings: string[] = [];
   const mark = { "x-gdpr-sensitive": true };
-  const odd = mapProvider({
+  const unportableSchemas = mapProvider({
     [URN]: {
       properties: {
         plain: mark,
@@ -174,7 +196,11 @@ test("each mark that other SDKs treat otherwise is warned of once", async () => 
       },
     },
   });
-  const plugin = gdpr({ schemas: odd, cipher, onWarning: (text) => void warnings.push(text) });
+  const plugin = gdpr({
+    schemas: unportableSchemas,
+    cipher,
+    onWarning: (text) => void warnings.push(text),
+  });
   await withClient([plugin], async (bq) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data) => void seen.push(data));
@@ -186,62 +212,75 @@ test("each mark that other SDKs treat otherwise is warned of once", async () => 
       list: [{ line: CANARY }],
     };
     await bq.publish(URN, data);
-    assert.ok(!(await bodiesOn(bq, "users"))[0]!.includes(CANARY));
+    assertNoCanary((await peekBodies(bq, "users"))[0]!);
     await bq.publish(URN, data);
     await bq.consume({ waitMs: 0 });
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [data, data]);
   });
+
   const unsupportedPath =
     " as sensitive. This library encrypts the field, but other SDKs leave it unencrypted, " +
     "because they support neither nested lists nor field names that contain '.' or '[]'. " +
     "For a nested list, mark the outer list. " +
     "For such a name, rename the field, or mark an outer field that contains it";
-  assert.deepEqual(warnings.map((text) => /marks '([^']*)'(.*)/.exec(text)?.slice(1, 3)), [
-    ["matrix[][]", unsupportedPath],
-    ["a.b.c", unsupportedPath],
-    ["d[]", unsupportedPath],
-    [
-      "outer.inner",
-      " as sensitive inside another sensitive field, and other SDKs cannot decrypt such nested " +
-      "fields. Remove one of the two marks",
-    ],
-    [
-      "maybe",
-      " as sensitive, but the mark is nested under 'anyOf', where other SDKs do not look for " +
-      "marks. Those SDKs will neither encrypt nor decrypt 'maybe'. To make the mark visible to " +
-      "them, move the mark up to the outer field that contains 'anyOf'",
-    ],
+  const parsedWarnings = warnings.map((warning) => {
+    const [, path, explanation] = /marks '([^']*)'(.*)/.exec(warning) ?? [];
+    return { path, explanation };
+  });
+  assert.deepEqual(parsedWarnings, [
+    { path: "matrix[][]", explanation: unsupportedPath },
+    { path: "a.b.c", explanation: unsupportedPath },
+    { path: "d[]", explanation: unsupportedPath },
+    {
+      path: "outer.inner",
+      explanation:
+        " as sensitive inside another sensitive field, and other SDKs cannot decrypt such nested " +
+        "fields. Remove one of the two marks",
+    },
+    {
+      path: "maybe",
+      explanation:
+        " as sensitive, but the mark is nested under 'anyOf', where other SDKs do not look for " +
+        "marks. Those SDKs will neither encrypt nor decrypt 'maybe'. To make the mark visible to " +
+        "them, move the mark up to the outer field that contains 'anyOf'",
+    },
   ]);
 });
 
-test("ids, meta and unmarked members stay as they are, and a program without the key carries the message", async () => {
+test("ids, meta and unmarked fields stay readable, so a client without the key can forward the message", async () => {
   await withClient([gdpr({ schemas, cipher })], async (bq) => {
     const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
     const id = await bq.publish(URN, { email: CANARY, id: 7, deep: { n: [1.5, null] } }, {
       traceId,
       meta: { tenant: "x" },
     });
-    const [body] = await bodiesOn(bq, "users");
+    const [body] = await peekBodies(bq, "users");
     const { job, trace_id, meta, data, attempts } = JSON.parse(body!);
-    assert.deepEqual([job, trace_id, meta.id, meta.tenant, attempts], [URN, traceId, id, "x", 0]);
+    assert.equal(job, URN);
+    assert.equal(trace_id, traceId);
+    assert.equal(meta.id, id);
+    assert.equal(meta.tenant, "x");
+    assert.equal(attempts, 0);
     assert.equal(meta.schema_version, 1);
     assert.deepEqual({ ...data, email: "" }, { email: "", id: 7, deep: { n: [1.5, null] } });
-    const carrier = new BabelQueue(memory(), { queue: "users", deadLetter: true });
-    const passed: unknown[] = [];
-    carrier.handle(URN, async ({ email, ...rest }, ctx) => {
+
+    // A client without the plugin gets the ciphertext as an ordinary string.
+    const forwarder = new BabelQueue(memory(), { queue: "users", deadLetter: true });
+    const unmarkedFields: unknown[] = [];
+    forwarder.handle(URN, async ({ email, ...rest }, ctx) => {
       assert.equal(email, data.email);
-      passed.push(rest);
+      unmarkedFields.push(rest);
       await ctx.publish("urn:babel:users:passed-on", { email }, { queue: "next" });
     });
-    await carrier.publishRaw("users", bytes(body!));
-    await carrier.consume({ waitMs: 0 });
-    await carrier.close();
-    assert.deepEqual(passed, [{ id: 7, deep: { n: [1.5, null] } }]);
+    await forwarder.publishRaw("users", bytes(body!));
+    await forwarder.consume({ waitMs: 0 });
+    await forwarder.close();
+    assert.deepEqual(unmarkedFields, [{ id: 7, deep: { n: [1.5, null] } }]);
   });
 });
 
-test("a URN without a schema passes as it is, and a marked root refuses the publish", async () => {
+test("a marked root rejects publishes but not deliveries, and does not affect a URN without a schema", async () => {
   const warnings: string[] = [];
   const marked = mapProvider({ "urn:root": { "x-gdpr-sensitive": true } });
   const plugin = gdpr({ schemas: marked, cipher, onWarning: (text) => void warnings.push(text) });
@@ -253,8 +292,9 @@ test("a URN without a schema passes as it is, and a marked root refuses the publ
       code: "invalid_option",
       message: /root/,
     });
-    // No SDK encrypts a root, so what is queued is clear.
-    for (const _ of [1, 2]) await bq.publishRaw("users", bodyOf({ a: 1 }, "urn:root"));
+
+    // No SDK encrypts a root, so queued messages are clear. Two messages show that it warns once.
+    for (const _ of [1, 2]) await bq.publishRaw("users", rawBody({ a: 1 }, "urn:root"));
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [{ a: 1 }, { a: 1 }, { a: 1 }]);
     assert.equal(warnings.length, 1);
@@ -262,65 +302,89 @@ test("a URN without a schema passes as it is, and a marked root refuses the publ
   });
 });
 
-test("encrypted integers beyond 2^53 arrive as clear ones do: exact with 'bigint', else with a warning", async () => {
-  for (const bigint of [true, false]) {
+const LARGE_INTEGERS = [
+  { bigint: true, outcome: "arrives exactly", age: 9007199254740993n, warnings: [] },
+  {
+    bigint: false,
+    outcome: "is rounded, with one warning",
+    age: 9007199254740992,
+    warnings: ["inexactIntegers"],
+  },
+];
+
+for (const { bigint, outcome, age, warnings } of LARGE_INTEGERS) {
+  test(`with 'bigint: ${bigint}', an encrypted 2^53 + 1 ${outcome}`, async () => {
     await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
       const seen: unknown[] = [];
       bq.handle(URN, (data) => void seen.push(data["age"]), { bigint });
       for (const _ of [1, 2]) await bq.publish(URN, { email: "a", age: 9007199254740993n });
       await bq.consume({ waitMs: 0 });
-      const age = bigint ? 9007199254740993n : 9007199254740992;
       assert.deepEqual(seen, [age, age]);
       const codes = events.flatMap((event) => event.type === "warning" ? [event.code] : []);
-      assert.deepEqual(codes, bigint ? [] : ["inexactIntegers"]);
+      assert.deepEqual(codes, warnings);
     });
-  }
-});
-
-/** What the handler gets of queued payloads, the events of clear values, and the errors. */
-async function received(plugin: Plugin, payloads: readonly object[]) {
-  const found = { seen: [] as unknown[], clear: [] as unknown[], errors: new Set<string>() };
-  await withClient([plugin], async (bq, events) => {
-    bq.handle(URN, (data) => void found.seen.push(data));
-    for (const data of payloads) await bq.publishRaw("users", bodyOf(data));
-    await bq.consume({ waitMs: 0 });
-    for (const event of events) {
-      if (event.type === "clearAccepted") found.clear.push([event.level, event.count, event.path]);
-      if (event.type === "failed") found.errors.add((event.error as Error).message);
-    }
   });
-  return found;
 }
 
-const sealed = (value: unknown, key = cipher) =>
+/**
+ * Queues the payloads as they are, and consumes them with `plugin`. Returns the handler's data, the
+ * `clearAccepted` events, and the distinct error messages.
+ */
+async function deliverRaw(plugin: Plugin, payloads: readonly object[]) {
+  const handled: unknown[] = [];
+  const clearAccepted: unknown[] = [];
+  const errors = new Set<string>();
+  await withClient([plugin], async (bq, events) => {
+    bq.handle(URN, (data) => void handled.push(data));
+    for (const data of payloads) await bq.publishRaw("users", rawBody(data));
+    await bq.consume({ waitMs: 0 });
+    for (const event of events) {
+      if (event.type === "clearAccepted") {
+        clearAccepted.push({ level: event.level, count: event.count, path: event.path });
+      }
+      if (event.type === "failed") errors.add((event.error as Error).message);
+    }
+  });
+  return { handled, clearAccepted, errors: [...errors] };
+}
+
+const encryptJson = (value: unknown, key = cipher) =>
   key.encrypt(new TextEncoder().encode(JSON.stringify(value)));
 
-test("'acceptClear' lets queued clear values through and counts them, and no ciphertext of another key", async () => {
-  const clear = [{ email: CANARY, age: 36 }, { email: "0123456789abcdef".repeat(4) }];
-  const foreign = await sealed("x", new AesGcmCipher(new Uint8Array(16)));
-  const payloads = [...clear, { email: await sealed("new") }, { email: foreign }];
-  const found = await received(gdpr({ schemas, cipher, acceptClear: true }), payloads);
-  assert.deepEqual(found.seen, [...clear, { email: "new" }]);
-  assert.deepEqual(found.clear, [["warn", 2, "email"], ["info", 1, "email"]]);
-  assert.match(
-    [...found.errors].join(),
-    /^Cannot decrypt 'email': it was written with another key/,
-  );
+const CLEAR_USER = { email: CANARY, age: 36 };
 
+test("'acceptClear: true' accepts and reports clear values, but rejects another key's ciphertext", async () => {
+  // Hex is also valid base64, but must not be mistaken for ciphertext.
+  const clear = [CLEAR_USER, { email: "0123456789abcdef".repeat(4) }];
+  const foreign = await encryptJson("x", new AesGcmCipher(new Uint8Array(16)));
+  const payloads = [...clear, { email: await encryptJson("new") }, { email: foreign }];
+  const result = await deliverRaw(gdpr({ schemas, cipher, acceptClear: true }), payloads);
+  assert.deepEqual(result.handled, [...clear, { email: "new" }]);
+  // `count` is the number of clear marked fields in a message. Only a URN's first event warns.
+  assert.deepEqual(result.clearAccepted, [
+    { level: "warn", count: 2, path: "email" },
+    { level: "info", count: 1, path: "email" },
+  ]);
+  assert.match(result.errors.join(), /^Cannot decrypt 'email': it was written with another key/);
+});
+
+test("an 'acceptClear' function accepts a token that looks like ciphertext, and ordinary clear values", async () => {
   const token = { email: "Token".repeat(8) };
   const acceptClear = (text: string) => text.startsWith("Token");
-  const asked = await received(gdpr({ schemas, cipher, acceptClear }), [token, clear[0]!]);
-  assert.deepEqual(asked.seen.length, 2);
+  const { handled } = await deliverRaw(gdpr({ schemas, cipher, acceptClear }), [token, CLEAR_USER]);
+  assert.equal(handled.length, 2);
+});
 
-  const strict = await received(gdpr({ schemas, cipher }), [clear[0]!]);
-  assert.deepEqual(strict.seen, []);
+test("by default, a clear value fails its delivery with an error that suggests 'acceptClear'", async () => {
+  const { handled, errors } = await deliverRaw(gdpr({ schemas, cipher }), [CLEAR_USER]);
+  assert.deepEqual(handled, []);
   assert.match(
-    [...strict.errors].join(),
+    errors.join(),
     /it is no base64; if it was sent in clear, set the option 'acceptClear'/,
   );
 });
 
-test("what was queued under a mark that other SDKs and 93a73a3 do not follow opens by default", async () => {
+test("a clear value whose mark is under $ref or allOf is accepted, unless 'acceptClear' is false", async () => {
   const mark = { "x-gdpr-sensitive": true };
   const options = {
     cipher,
@@ -335,33 +399,46 @@ test("what was queued under a mark that other SDKs and 93a73a3 do not follow ope
       },
     }),
   };
-  const queued = [{ email: CANARY, user: { phone: await sealed("+49") } }];
-  const found = await received(gdpr(options), queued);
-  assert.deepEqual(found.seen, [{ email: CANARY, user: { phone: "+49" } }]);
-  assert.deepEqual(found.clear, [["warn", 2, "email"]]);
-  assert.deepEqual((await received(gdpr({ ...options, acceptClear: false }), queued)).seen, []);
+  // Other SDKs, and release 0.2.0 of this library, find only the mark on `phone`. They leave the
+  // two fields `email` and `user` clear.
+  const queued = [{ email: CANARY, user: { phone: await encryptJson("+49") } }];
+  const byDefault = await deliverRaw(gdpr(options), queued);
+  assert.deepEqual(byDefault.handled, [{ email: CANARY, user: { phone: "+49" } }]);
+  assert.deepEqual(byDefault.clearAccepted, [{ level: "warn", count: 2, path: "email" }]);
+
+  const strict = await deliverRaw(gdpr({ ...options, acceptClear: false }), queued);
+  assert.deepEqual(strict.handled, []);
 });
 
-test("'encrypt: false' publishes in clear and still decrypts", async () => {
+test("with 'encrypt: false', gdpr() publishes plaintext but still decrypts", async () => {
   await withClient([gdpr({ schemas, cipher, encrypt: false, acceptClear: true })], async (bq) => {
     const seen: unknown[] = [];
     bq.handle(URN, (data) => void seen.push(data["email"]));
     await bq.publish(URN, { email: CANARY });
-    assert.ok((await bodiesOn(bq, "users"))[0]!.includes(CANARY));
-    await bq.publishRaw("users", bodyOf({ email: await sealed("new") }));
+    const [body] = await peekBodies(bq, "users");
+    assert.ok(body!.includes(CANARY), `the body has no plaintext: ${body}`);
+    await bq.publishRaw("users", rawBody({ email: await encryptJson("new") }));
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(seen, [CANARY, "new"]);
   });
 });
 
-for (const more of [{ acceptclear: true }, { acceptClear: "sometimes" }, { encrypt: 7 }]) {
-  test(`gdpr() refuses the option ${JSON.stringify(more)}`, () => {
-    assert.throws(() => gdpr({ schemas, cipher, ...more } as never), { code: "invalid_option" });
+for (const option of [{ acceptclear: true }, { acceptClear: "sometimes" }, { encrypt: 7 }]) {
+  test(`gdpr() throws for the invalid option ${JSON.stringify(option)}`, () => {
+    assert.throws(() => gdpr({ schemas, cipher, ...option } as never), { code: "invalid_option" });
   });
 }
 
-for (const options of [undefined, {}, { schemas }, { cipher }, { schemas: {}, cipher }]) {
-  test(`gdpr() refuses ${JSON.stringify(options)}`, () => {
+const INCOMPLETE_OPTIONS = [
+  { what: "the options are missing", options: undefined },
+  { what: "the options are empty", options: {} },
+  { what: "'cipher' is missing", options: { schemas } },
+  { what: "'schemas' is missing", options: { cipher } },
+  { what: "'schemas' is not a provider", options: { schemas: {}, cipher } },
+];
+
+for (const { what, options } of INCOMPLETE_OPTIONS) {
+  test(`gdpr() throws if ${what}`, () => {
     assert.throws(() => gdpr(options as never), { code: "invalid_option" });
   });
 }

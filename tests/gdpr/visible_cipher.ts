@@ -1,5 +1,5 @@
 /**
- * A cipher that hides nothing.
+ * A fake cipher whose output is readable, for tests that check which fields are encrypted.
  *
  * @module
  */

@@ -1,5 +1,7 @@
 /**
- * Calls of the cipher that end together.
+ * Tests `Waves` (`gdpr/waves.ts`), which makes cipher calls that start together settle together.
+ *
+ * A _wave_ is such a group of calls. It accepts new calls until one of its calls finishes.
  *
  * @module
  * @level unit
@@ -10,21 +12,25 @@ import assert from "node:assert/strict";
 import { Waves } from "../../gdpr/waves.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("a wave ends with its last call, in order, and a later call does not wait for it", async () => {
+test("a wave settles its calls in order once all have finished, independently of later calls", async () => {
   const waves = new Waves();
   const slow = Promise.withResolvers<string>();
-  const ended: string[] = [];
-  const calls = [slow.promise, Promise.resolve("quick")];
-  const joined = calls.map(async (call) => ended.push(await waves.join(call)));
-  await calls[1];
-  ended.push(await waves.join(Promise.resolve("later")));
+  const settled: string[] = [];
+  const quick = Promise.resolve("quick");
+  const joined = [slow.promise, quick].map(async (call) => settled.push(await waves.join(call)));
+  await quick;
+
+  // The first wave is now closed, so a later call does not wait for the slow call.
+  settled.push(await waves.join(Promise.resolve("later")));
+
+  // Nor does the first wave wait for a later call that never finishes.
   void waves.join(new Promise(() => {}));
   slow.resolve("slow");
   await Promise.all(joined);
-  assert.deepEqual(ended, ["later", "slow", "quick"]);
+  assert.deepEqual(settled, ["later", "slow", "quick"]);
 });
 
-test("a call of a wave fails alone", async () => {
+test("a call that rejects does not fail the other call in its wave", async () => {
   const waves = new Waves();
   const reason = new Error("another key");
   assert.deepEqual(

@@ -1,5 +1,6 @@
 /**
- * The ways in which a delivery or a publish of the canary's service fails.
+ * Makes deliveries and publishes fail in many ways, so that `canary_test.ts` can search the errors
+ * for _marked_ values: the contents of fields that have `x-gdpr-sensitive`.
  *
  * @module
  */
@@ -21,7 +22,7 @@ import {
   user,
   Validated,
 } from "./service.ts";
-import { MARKED, markedIn, READABLE } from "./values.ts";
+import { findMarkedValues, MARKED, READABLE } from "./values.ts";
 
 /** The value that the handler throws, by scenario. */
 const THROWN: Readonly<Record<string, (data: User) => unknown>> = {
@@ -38,23 +39,23 @@ const THROWN: Readonly<Record<string, (data: User) => unknown>> = {
 
 /** Fails one message in each way, and checks that each became a dead letter for its own reason. */
 export async function failDeliveries({ bq }: Service): Promise<void> {
-  addFailingCode(bq);
-  const expected: Record<string, RegExp> = {
+  addFailingMiddlewareAndValidator(bq);
+  const expectedReasons: Record<string, RegExp> = {
     "outer-middleware": /cannot mail/,
     "inner-middleware": /refused/,
     "invalid-payload": /InvalidPayloadError/,
   };
   for (const scenario of Object.keys(THROWN)) {
-    expected[scenario] = /cannot (mail|send|post|get|find)/;
+    expectedReasons[scenario] = /cannot (mail|send|post|get|find)/;
   }
   bq.handle(Created, (data, ctx) => {
     // A service may log the envelope, which must keep its ciphertext.
-    assert.deepEqual(markedIn(dump(ctx.envelope)), []);
+    assert.deepEqual(findMarkedValues(dump(ctx.envelope)), []);
     assert.equal(data.email, MARKED.email);
     if (data.scenario in THROWN) throw THROWN[data.scenario]!(data);
   });
 
-  for (const scenario of Object.keys(expected)) {
+  for (const scenario of Object.keys(expectedReasons)) {
     const messageId = `${READABLE.id}-${scenario}`;
     await bq.publish(Created, user(scenario), {
       messageId,
@@ -62,24 +63,24 @@ export async function failDeliveries({ bq }: Service): Promise<void> {
     });
   }
   await bq.publish(Validated, user("validator"));
-  expected["validator"] = /Invalid email/;
+  expectedReasons["validator"] = /Invalid email/;
   await bq.publish(Unhandled, user("no-handler"));
-  expected["no-handler"] = /unknown_urn|UnknownUrn/;
+  expectedReasons["no-handler"] = /unknown_urn|UnknownUrn/;
   await bq.publishRaw("users", await encryptedWithOtherKey(user("other-key")));
-  expected["other-key"] = /DecryptError/;
+  expectedReasons["other-key"] = /DecryptError/;
 
   await eventually(async () => {
     await bq.consume({ waitMs: 0 });
-    const letters = await Array.fromAsync(bq.peek("users.dlq", { max: 100 }));
-    const envelopes = letters.map(({ body }) => JSON.parse(text(body)));
-    for (const [scenario, reason] of Object.entries(expected)) {
+    const deadLetters = await Array.fromAsync(bq.peek("users.dlq", { max: 100 }));
+    const envelopes = deadLetters.map(({ body }) => JSON.parse(text(body)));
+    for (const [scenario, reason] of Object.entries(expectedReasons)) {
       const envelope = envelopes.find(({ data }) => data.scenario === scenario);
       assert.match(dump({ scenario, failure: envelope?.dead_letter }), reason);
     }
   });
 }
 
-function addFailingCode(bq: BabelQueue): void {
+function addFailingMiddlewareAndValidator(bq: BabelQueue): void {
   // A tracer inside `gdpr` sees an error before `gdpr` does.
   bq.use(otel({ detail: "all" }));
   bq.use((ctx, next) => {
@@ -90,8 +91,8 @@ function addFailingCode(bq: BabelQueue): void {
   const validate = (data: unknown) => ({
     issues: [{ message: `Invalid email: Received "${(data as User).email}"` }],
   });
-  const quoting = { "~standard": { version: 1, vendor: "test", validate } } as const;
-  bq.handle(defineMessage(Validated.urn, quoting), () => {});
+  const schemaThatQuotesEmail = { "~standard": { version: 1, vendor: "test", validate } } as const;
+  bq.handle(defineMessage(Validated.urn, schemaThatQuotesEmail), () => {});
 }
 
 async function encryptedWithOtherKey(data: User): Promise<Uint8Array> {
@@ -103,24 +104,32 @@ async function encryptedWithOtherKey(data: User): Promise<Uint8Array> {
   return message!.body;
 }
 
-/** Makes publishes that a schema or a plugin refuses, and records their errors. */
+/** Publishes messages that a schema or a plugin rejects, and records the errors. */
 export async function failPublishes({ bq, rejections }: Service): Promise<void> {
-  const refused = async (publish: Promise<unknown>, reason = /InvalidPayloadError/) => {
-    const error = await publish.then(() => assert.fail("published"), (error) => error);
+  const assertRejectsAndRecord = async (
+    publish: Promise<unknown>,
+    reason = /InvalidPayloadError/,
+  ) => {
+    const error = await publish.then(
+      () => assert.fail(`the publish should have rejected with ${reason}`),
+      (error) => error,
+    );
     assert.match(dump(error), reason);
     rejections.push(error);
   };
   const { email } = MARKED;
-  await refused(bq.publish(Created, { ...user("too-long"), email: `${email} is too long` }));
-  for (const fault of [{ notes: [{ text: [email] }] }, { age: email }, { notes: email }]) {
-    const data = { ...user("wrong-type"), ...fault };
-    await refused(bq.publish(Created, data as never));
-    await refused(bq.publish(Created.urn, data));
-    await refused(bq.publishMany([{ message: Created.urn, data }]));
+  await assertRejectsAndRecord(
+    bq.publish(Created, { ...user("too-long"), email: `${email} is too long` }),
+  );
+  for (const wrongType of [{ notes: [{ text: [email] }] }, { age: email }, { notes: email }]) {
+    const data = { ...user("wrong-type"), ...wrongType };
+    await assertRejectsAndRecord(bq.publish(Created, data as never));
+    await assertRejectsAndRecord(bq.publish(Created.urn, data));
+    await assertRejectsAndRecord(bq.publishMany([{ message: Created.urn, data }]));
   }
   bq.use({
     name: "quota",
     publish: ({ queue }, next) => queue === "full" ? Promise.reject(new Error("no quota")) : next(),
   });
-  await refused(bq.publish(Created, user("quota"), { queue: "full" }), /no quota/);
+  await assertRejectsAndRecord(bq.publish(Created, user("quota"), { queue: "full" }), /no quota/);
 }

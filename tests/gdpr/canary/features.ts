@@ -1,5 +1,6 @@
 /**
- * Sends personal data through each feature. Every step checks that its feature has really run.
+ * Sends personal data through each feature, for `canary_test.ts`. Every step checks that its
+ * feature has really run. A payload's `scenario` names its step, and tells the handler what to do.
  *
  * @module
  */
@@ -57,19 +58,19 @@ class Features {
     this.#service = service;
     service.bq.handle(Welcome, async (data) => {
       await this.#backlogMoved.promise;
-      this.#record(data);
+      this.#assertDecryptedAndRecord(data);
       const error = FIRST_ERROR[data.scenario];
-      if (error && this.#count(data.scenario) === 1) throw error(data);
+      if (error && this.#countRuns(data.scenario) === 1) throw error(data);
     });
     service.bq.handleBatch(Indexed, (items) => {
-      for (const { data } of items) this.#record(data);
+      for (const { data } of items) this.#assertDecryptedAndRecord(data);
       // The error of one item quotes the other item too.
       const error = new Error(`cannot index ${items.map(({ data }) => data.name)}`);
       if (items[0]!.data.scenario === "whole-batch") throw error;
       for (const item of items) item.fail(error);
     }, { maxSize: 2, maxWaitMs: 10_000, maxAttempts: 1 });
     service.jobs.handle(Report, async (data, ctx) => {
-      this.#record(data);
+      this.#assertDecryptedAndRecord(data);
       await ctx.progress(READABLE.progress);
       if (data.scenario === "good-part") return READABLE.result;
       throw new Error(errorAbout(data).message, { cause: errorAbout(data) });
@@ -85,13 +86,16 @@ class Features {
       await bq.publishMany(backlog);
       await eventually(async () => {
         const { ready, inFlight } = await observer.size("users");
-        assert.ok(ready! + inFlight! < backlog.length, "a backlog in the companion");
+        assert.ok(
+          ready! + inFlight! < backlog.length,
+          `no message has moved to the companion: ${ready} are ready, and ${inFlight} in flight`,
+        );
       });
     } finally {
       this.#backlogMoved.resolve();
       await observer.close();
     }
-    await this.#ran("fair", backlog.length);
+    await this.#waitForRuns("fair", backlog.length);
   }
 
   async outboxAndIdempotency(): Promise<void> {
@@ -104,11 +108,11 @@ class Features {
       outbox.publish(tx, Welcome, user("outbox"), options)
     );
     await new OutboxRelay(bq, store).drain();
-    await this.#ran("outbox", 1);
+    await this.#waitForRuns("outbox", 1);
 
     await bq.publish(Welcome, user("outbox"), options);
     await eventually(() => logs.some((line) => line.includes("skipped a duplicate")));
-    assert.equal(this.#count("outbox"), 1);
+    assert.equal(this.#countRuns("outbox"), 1);
   }
 
   /** Leaves one timer and the schedule's next tick behind, for the commands and pages to show. */
@@ -120,14 +124,14 @@ class Features {
     await command("timers now users --where data.scenario:timer --yes");
     await bq.schedule("daily", { everyMs: DAY_MS }, Welcome, user("tick"));
     await command("schedules run daily --yes");
-    await this.#ran("timer", 1);
-    await this.#ran("tick", 1);
+    await this.#waitForRuns("timer", 1);
+    await this.#waitForRuns("tick", 1);
   }
 
   async retries(): Promise<void> {
     for (const scenario of Object.keys(FIRST_ERROR)) {
       await this.#service.bq.publish(Welcome, user(scenario));
-      await this.#ran(scenario, 2);
+      await this.#waitForRuns(scenario, 2);
     }
   }
 
@@ -136,13 +140,14 @@ class Features {
     for (const scenario of ["whole-batch", "batch-item"]) {
       const users = [user(scenario), { ...user(scenario), name: OTHER_NAME }];
       await bq.publishMany(users.map((data) => ({ message: Indexed, data })));
-      await this.#deadLettered(scenario, 2);
+      await this.#waitForDeadLetters(scenario, 2);
     }
+    // Each scenario's two messages have run once, so running them again makes four runs.
     await command("dlq redrive users.dlq --where data.scenario:batch-item --yes");
-    await this.#ran("batch-item", 4);
+    await this.#waitForRuns("batch-item", 4);
     // An edit decrypts the message, and must encrypt it again.
     await command("dlq edit users.dlq --where data.scenario:whole-batch --set age=8 --yes");
-    await this.#ran("whole-batch", 4);
+    await this.#waitForRuns("whole-batch", 4);
   }
 
   /** Leaves the failed job `report` behind, and erases another. */
@@ -152,14 +157,15 @@ class Features {
     for (const id of ["report", "erased"]) {
       await jobs.publish(Report, user(id), { messageId: id, after });
     }
-    await this.#deadLettered("report", 1);
-    await this.#deadLettered("bad-part", 2);
+    await this.#waitForDeadLetters("report", 1);
+    await this.#waitForDeadLetters("bad-part", 2);
+    // The job has used both of its attempts, and the retry gives it two more.
     await command("jobs retry report --yes");
-    await this.#ran("report", 4);
+    await this.#waitForRuns("report", 4);
     rejections.push(await jobs.result("report").catch((error) => error));
-    await this.#deadLettered("report", 1);
+    await this.#waitForDeadLetters("report", 1);
 
-    await this.#deadLettered("erased", 1);
+    await this.#waitForDeadLetters("erased", 1);
     const records = async (): Promise<string> =>
       JSON.stringify([await jobs.status("erased"), await jobs.parts("erased")]);
     assert.match(await records(), /readable-result/);
@@ -168,24 +174,28 @@ class Features {
     assert.doesNotMatch(await records(), /readable-/);
   }
 
-  #record({ scenario, email }: User): void {
+  #assertDecryptedAndRecord({ scenario, email }: User): void {
     assert.equal(email, MARKED.email);
     this.#runs.push(scenario);
   }
 
-  #count(scenario: string): number {
+  #countRuns(scenario: string): number {
     return this.#runs.filter((run) => run === scenario).length;
   }
 
-  #ran(scenario: string, times: number): Promise<void> {
-    return eventually(() => assert.ok(this.#count(scenario) >= times, `runs of '${scenario}'`));
+  #waitForRuns(scenario: string, times: number): Promise<void> {
+    return eventually(() => {
+      const runs = this.#countRuns(scenario);
+      assert.ok(runs >= times, `'${scenario}' ran ${runs} times, expected at least ${times}`);
+    });
   }
 
-  #deadLettered(scenario: string, count: number): Promise<void> {
+  #waitForDeadLetters(scenario: string, count: number): Promise<void> {
     const list = `dlq ls users.dlq --where data.scenario:${scenario} --json`;
     return eventually(async () => {
       const output = await this.#service.command(list);
-      assert.equal(output.match(/^\{/gm)?.length, count, `dead letters of '${scenario}'`);
+      const listed = output.match(/^\{/gm)?.length;
+      assert.equal(listed, count, `'${scenario}' has ${listed ?? 0} dead letters, not ${count}`);
     });
   }
 }

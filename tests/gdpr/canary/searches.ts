@@ -1,5 +1,6 @@
 /**
- * Collects the text of each place where a person without the key can look.
+ * Collects the output that someone without the encryption key can read, so that `canary_test.ts`
+ * can search it for personal data.
  *
  * @module
  */
@@ -9,8 +10,8 @@ import assert from "node:assert/strict";
 import { dump, type Service, user, Welcome } from "./service.ts";
 import { READABLE } from "./values.ts";
 
-/** Returns all that the service's spans hold. */
-export function spansOf({ spans }: Service): string {
+/** Returns the contents of the service's spans as text. */
+export function dumpSpans({ spans }: Service): string {
   return spans()
     .map(({ name, attributes, events, status, links }) =>
       dump({ name, attributes, events, status, links })
@@ -18,18 +19,18 @@ export function spansOf({ spans }: Service): string {
     .join("\n");
 }
 
-/** Returns the metrics for Prometheus, and the answers of the health probes. */
-export async function probesOf({ probes }: Service): Promise<string> {
-  const answers: string[] = [];
+/** Returns the metrics for Prometheus, and the responses of the health probes. */
+export async function fetchProbes({ probes }: Service): Promise<string> {
+  const responses: string[] = [];
   for (const path of ["/metrics", "/live", "/ready"]) {
     const response = await probes(new Request(`http://localhost${path}`));
-    answers.push(await response.text());
+    responses.push(await response.text());
   }
-  return answers.join("\n");
+  return responses.join("\n");
 }
 
-/** Runs the commands that read, and returns their output with that of all earlier commands. */
-export async function commandsOf({ command, terminal }: Service): Promise<string> {
+/** Publishes a message, runs the read-only commands, and returns all command output so far. */
+export async function collectCommandOutput({ command, terminal }: Service): Promise<string> {
   const traceId = crypto.randomUUID();
   const stdin = JSON.stringify(user("waiting"));
   await command(`publish ${Welcome.urn} - --trace-id ${traceId}`, { stdin });
@@ -57,7 +58,7 @@ export async function commandsOf({ command, terminal }: Service): Promise<string
 }
 
 /** Follows the links of the inspector, and returns all pages and downloads. */
-export async function pagesOf({ bq }: Service): Promise<string> {
+export async function crawlInspector({ bq }: Service): Promise<string> {
   const handler = inspector(bq, { authorize: () => true, write: true });
   const links = new Set(["/", "/metrics", "/jobs?id=report"]);
   const opened = new Set<string>();
@@ -86,6 +87,7 @@ export async function pagesOf({ bq }: Service): Promise<string> {
     "/workers",
     "/metrics",
   ];
-  assert.deepEqual(required.filter((path) => !opened.has(path)), [], "pages that did not open");
+  const unopened = required.filter((path) => !opened.has(path));
+  assert.deepEqual(unopened, [], `these pages did not open: ${unopened.join(", ")}`);
   return pages.join("\n");
 }

@@ -1,5 +1,6 @@
 /**
- * The service of the canary test: its messages, its plugins, and the records of all its output.
+ * Sets up the service that `canary_test.ts` runs, and records all of its output. A _marked_ value
+ * is in a field that has `x-gdpr-sensitive`, and so must not appear in that output.
  *
  * @module
  */
@@ -54,7 +55,7 @@ export function user(scenario: string): User {
   return { scenario, age: 7, plan: READABLE.unmarked, ...MARKED, extra: READABLE.undeclared };
 }
 
-/** Returns an error that quotes marked values beside an unmarked one, which must stay readable. */
+/** Returns an error that quotes marked values and an unmarked one, which must stay readable. */
 export function errorAbout({ plan, name, email }: User): Error {
   return new Error(`${plan}: cannot mail ${name} at ${email}`);
 }
@@ -65,7 +66,7 @@ export function dump(value: unknown): string {
   return inspect(value, { depth: 20, showHidden: true, ...unlimited });
 }
 
-/** The choices of one run of the service. */
+/** The configuration for one run of the service. */
 export interface Setup {
   readonly redisUrl: string;
   readonly postgresUrl: string;
@@ -82,7 +83,7 @@ export interface Service extends Traced {
   readonly probes: (request: Request) => Promise<Response>;
   readonly logs: readonly string[];
   readonly events: readonly BabelQueueEvent[];
-  /** The errors that its own code has caught: in a middleware, from a publish, or from a job. */
+  /** The errors that the service has caught: in a middleware, from a publish, or from a job. */
   readonly rejections: unknown[];
   /** The output of all commands so far. */
   readonly terminal: readonly string[];
@@ -126,7 +127,7 @@ export async function withService(
     transport: redis(setup.redisUrl),
     ...(setup.hasLogger && { onEvent: logEvents(console, { level: "debug" }) }),
   };
-  // `traced` has added `otel()` as the first plugin.
+  // `withTracedClient` has added `otel()` as the first plugin.
   const serve = async (tracing: Traced): Promise<void> => {
     const { bq } = tracing;
     const probes = monitor(bq);
@@ -158,7 +159,7 @@ async function addPlugins(bq: BabelQueue, pool: pg.Pool, rejections: unknown[]):
   const handledIds = sqlStore(pgExecutor(pool));
   await handledIds.migrate();
   bq.use(idempotent(handledIds, { onDuplicate: () => console.info("skipped a duplicate") }));
-  // This stands for a transaction around the handler, whose failed commit quotes a row.
+  // This simulates a transaction around the handler, whose failed commit quotes a row.
   bq.use(async (ctx, next) => {
     await next().catch((error) => {
       rejections.push(error);

@@ -1,5 +1,6 @@
 /**
- * The values that the canary test plants, and the search for them in a text.
+ * The values that `canary_test.ts` publishes, and the functions that search a text for them.
+ * _Marked_ values are in fields that have `x-gdpr-sensitive`. _Readable_ values are not encrypted.
  *
  * @module
  */
@@ -9,7 +10,8 @@ import { Buffer } from "node:buffer";
 /** The values of the marked fields. */
 export const MARKED: { email: string; name: string; notes: { text: string }[] } = {
   email: "zqcanary@zqmailer.eu",
-  // Form encoding leaves no eight characters of this name in a row, so it needs a rule of its own.
+  // Redaction matches any eight consecutive characters of a value. Form encoding leaves no such run
+  // in this name, so the name is only redacted if the plugin also searches for its encoded form.
   name: "Zqmaria Zqsmith",
   notes: [{ text: 'zqnotes "zqquoted"' }],
 };
@@ -33,20 +35,20 @@ export const READABLE = {
 /** A kind of readable data. */
 export type Readable = keyof typeof READABLE;
 
-/** Returns each quote of a marked value, with the text around it. */
-export function markedIn(text: string): string[] {
+/** Returns each occurrence of a marked value, with the text around it. */
+export function findMarkedValues(text: string): string[] {
   const plain = withDecoded(text);
   const matches = plain.matchAll(MARKED_WORD);
   return Array.from(matches, ({ index }) => plain.slice(Math.max(0, index - 120), index + 40));
 }
 
-/** Returns those of `kinds` whose value is in the text. */
-export function readableIn(text: string, kinds: readonly Readable[]): Readable[] {
+/** Returns the `kinds` whose value is in the text. */
+export function findReadableKinds(text: string, kinds: readonly Readable[]): Readable[] {
   const plain = withDecoded(text);
   return kinds.filter((kind) => plain.includes(READABLE[kind]));
 }
 
-/** Stores and exports may write bytes as base64 or hex, which protects nothing. */
+/** Appends the decoded form of any base64 or hex, which stores and exports may use for bytes. */
 function withDecoded(text: string): string {
   const decode = (pattern: RegExp, encoding: "base64" | "hex"): string[] =>
     Array.from(text.matchAll(pattern), ([run]) => Buffer.from(run, encoding).toString());

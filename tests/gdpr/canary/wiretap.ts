@@ -13,6 +13,7 @@ import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 export interface Wiretap {
   /** The server's URL, with the port of the proxy. */
   readonly url: string;
+  /** Returns everything that clients have sent so far. Replies are not recorded. */
   recorded(): string;
   close(): Promise<void>;
 }

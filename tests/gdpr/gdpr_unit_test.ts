@@ -201,6 +201,13 @@ test("a ciphertext is the base64 of a new 12-byte nonce, the encrypted bytes and
   const text = await cipher.encrypt(new Uint8Array(5));
   assert.equal(atob(text).length, 12 + 5 + 16);
   assert.notEqual(text, await cipher.encrypt(new Uint8Array(5)));
+
+  // `cipher.decrypt` also accepts PHP's layout, but WebCrypto requires the tag to come last.
+  const raw = Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  const key = await crypto.subtle.importKey("raw", KEY, "AES-GCM", false, ["decrypt"]);
+  const algorithm = { name: "AES-GCM", iv: raw.slice(0, 12) };
+  const plaintext = await crypto.subtle.decrypt(algorithm, key, raw.slice(12));
+  assert.deepEqual(new Uint8Array(plaintext), new Uint8Array(5));
 });
 
 // Deno's `node:crypto` has no AES-192.

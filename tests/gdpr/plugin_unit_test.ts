@@ -133,7 +133,9 @@ test("a definition's validator sees plaintext, both on publish and on delivery",
 
 test("a message keeps its original ciphertext through a retry and into its dead letter", async () => {
   await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
-    bq.handle(URN, () => {
+    const dataPerAttempt: string[] = [];
+    bq.handle(URN, (_data, ctx) => {
+      dataPerAttempt.push(JSON.stringify(ctx.envelope.data));
       throw new Error("failed");
     });
     await bq.publish(URN, { email: CANARY, age: 36 });
@@ -142,6 +144,7 @@ test("a message keeps its original ciphertext through a retry and into its dead 
     await bq.consume({ waitMs: 0 });
     const [deadLetter] = await peekBodies(bq, "users.dlq");
     const rawData = (body: string): string => /"data":(\{[^}]*\})/.exec(body)![1]!;
+    assert.deepEqual(dataPerAttempt, [rawData(published!), rawData(published!)]);
     assert.equal(rawData(deadLetter!), rawData(published!));
     assert.equal(JSON.parse(deadLetter!).dead_letter.reason, "failed");
     assertNoCanary(JSON.stringify({ events, deadLetter }));
@@ -275,8 +278,10 @@ test("ids, meta and unmarked fields stay readable, so a client without the key c
     });
     await forwarder.publishRaw("users", bytes(body!));
     await forwarder.consume({ waitMs: 0 });
+    const forwarded = await peekBodies(forwarder, "next");
     await forwarder.close();
     assert.deepEqual(unmarkedFields, [{ id: 7, deep: { n: [1.5, null] } }]);
+    assert.deepEqual(forwarded.map((json) => JSON.parse(json).data), [{ email: data.email }]);
   });
 });
 
@@ -373,6 +378,7 @@ test("an 'acceptClear' function accepts a token that looks like ciphertext, and 
   const acceptClear = (text: string) => text.startsWith("Token");
   const { handled } = await deliverRaw(gdpr({ schemas, cipher, acceptClear }), [token, CLEAR_USER]);
   assert.equal(handled.length, 2);
+  assert.deepEqual(new Set(handled), new Set([token, CLEAR_USER]));
 });
 
 test("by default, a clear value fails its delivery with an error that suggests 'acceptClear'", async () => {

@@ -222,6 +222,10 @@ test("protect() and unprotect() treat an own property named __proto__ as an ordi
   await protect(data, schema, visibleCipher);
   assert.equal(JSON.stringify(data), '{"__proto__":"<\\"x\\">"}');
   assert.equal(Object.getPrototypeOf(data), Object.prototype);
+
+  await unprotect(data, schema, visibleCipher);
+  assert.equal(JSON.stringify(data), '{"__proto__":"x"}');
+  assert.equal(Object.getPrototypeOf(data), Object.prototype);
 });
 
 const NON_JSON_VALUES = [

@@ -3,8 +3,8 @@
  * `monitor()` reports the relay's health.
  *
  * A _stop_ (`signal`) lets the current batch finish, and checks every second that the broker is
- * still connected. A _forced stop_ (`forceSignal`) waits for at most two seconds. The extra 100 ms
- * in the waits below is a margin.
+ * still connected. A _forced stop_ (`forceSignal`) waits for at most two seconds. The tests leave
+ * a margin of 100 ms around these times.
  *
  * @module
  * @level short
@@ -74,7 +74,9 @@ test("a relay stops after a second while the broker cannot be reached", () =>
   withRelay({ open: () => Promise.reject(new ConnectionError("refused")) }, async (fixture) => {
     const hasStopped = await fixture.start();
     fixture.stop.abort();
-    await fixture.clock.advance(1_100);
+    await fixture.clock.advance(900);
+    assert.ok(!hasStopped(), "the relay stopped before a second had passed");
+    await fixture.clock.advance(200);
     assert.ok(hasStopped(), "the relay is still running");
     await assertPublishesLater(fixture);
   }));
@@ -121,7 +123,9 @@ for (const call of ["fetchUnpublished", "markPublished"] as const) {
       assert.ok(!hasStopped(), "the relay stopped without waiting for its batch");
 
       force.abort();
-      await clock.advance(2_100);
+      await clock.advance(1_900);
+      assert.ok(!hasStopped(), "the relay stopped before two seconds had passed");
+      await clock.advance(200);
       assert.ok(hasStopped(), "the relay is still running");
     }));
 }

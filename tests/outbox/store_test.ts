@@ -276,13 +276,18 @@ for (const database of await clientsOfFile()) {
 
   testOutbox(
     "keeps a published row for 'keepPublishedMs', and then purges it",
-    async ({ db, outbox, client, store }) => {
+    async ({ db, outbox, client, store, createStore }) => {
       await outbox.publish(client, URN, { n: 1 });
       const { records } = await store.claim(10, LEASE_MS);
       await store.published(records.map(({ id }) => id));
       const statuses = async (): Promise<unknown[]> =>
         (await db.query(`SELECT status FROM ${store.table}`)).map((row) => row["status"]);
       assert.deepEqual(await statuses(), ["published"]);
+
+      // An early purge keeps the row. It uses a minute, because 300 ms may already have passed.
+      await createStore({ keepPublishedMs: 60_000 }).purge();
+      assert.deepEqual(await statuses(), ["published"]);
+
       await eventually(async () => {
         await store.purge();
         assert.deepEqual(await statuses(), []);
@@ -392,18 +397,29 @@ for (const database of await clientsOfFile()) {
     async ({ outbox, client }) => {
       const long = "x".repeat(256);
       const cases = [
-        { what: "a long key", options: { key: long } },
-        { what: "a long queue name", options: { queue: long } },
+        { what: "a long key", options: { key: long }, error: /key has 256 characters/ },
+        {
+          what: "a long queue name",
+          options: { queue: long },
+          error: /queue name has 256 characters/,
+        },
         // A binary key is stored as base64, in which 200 bytes take 268 characters.
-        { what: "a long binary key", options: { key: new Uint8Array(200) } },
+        {
+          what: "a long binary key",
+          options: { key: new Uint8Array(200) },
+          error: /key has 268 characters/,
+        },
       ];
-      for (const { what, options } of cases) {
+      for (const { what, options, error } of cases) {
         await assert.rejects(
           outbox.publish(client, URN, {}, options),
-          /256 characters|268 characters/,
+          error,
           `${what} must be rejected with its length`,
         );
       }
+
+      const longestAllowed = "x".repeat(255);
+      await outbox.publish(client, URN, {}, { key: longestAllowed, queue: longestAllowed });
     },
   );
 
@@ -490,6 +506,29 @@ for (const database of await clientsOfFile()) {
   if (name.endsWith("sqlite")) continue;
 
   testOutbox(
+    "allows concurrent calls of migrate() from separate pools, as the idempotency store does",
+    async ({ db }) => {
+      const table = tableName();
+      const idempotencyTable = tableName();
+      // Each pool stands for a process.
+      const pools = await Promise.all(Array.from({ length: 4 }, () => database.open()));
+      try {
+        // Open the connections first, so that the statements overlap.
+        await Promise.all(pools.map(({ executor }) => executor.query("SELECT 1")));
+        await Promise.all(
+          pools.map(({ client }) => STORE_FACTORIES[db.dialect](client, { table }).migrate()),
+        );
+        await Promise.all(
+          pools.map(({ executor }) => sqlStore(executor, { table: idempotencyTable }).migrate()),
+        );
+      } finally {
+        await Promise.all(pools.map((pool) => pool.close()));
+      }
+      for (const created of [table, idempotencyTable]) await db.execute(`DROP TABLE ${created}`);
+    },
+  );
+
+  testOutbox(
     "writes, rolls back and relays through Drizzle and Kysely",
     async ({ db, client, bq, store, outbox }) => {
       for await (const builder of queryBuilders(db.dialect === "mysql" ? "mysql2" : name, client)) {
@@ -513,28 +552,38 @@ for (const database of await clientsOfFile()) {
 
   if (name !== "postgres" && name !== "pg") continue;
 
-  testOutbox(
-    "wakes the relay on a commit, long before its next poll",
-    async ({ outbox, db, store, bq }) => {
-      // Write only after the relay has started to listen and has then finished a claim, so that
-      // only a notification can make it find the row.
-      const idle = Promise.withResolvers<void>();
-      const listen = store.listen!;
-      const claim = store.claim.bind(store);
-      const watchClaimsAfter = (wake: () => void) => (): void => {
-        store.claim = (...args) => claim(...args).finally(idle.resolve);
-        wake();
-      };
-      Object.assign(store, {
-        listen: (wake: () => void, signal: AbortSignal) => listen(watchClaimsAfter(wake), signal),
-      });
-      const written = idle.promise.then(() => db.transaction((tx) => outbox.publish(tx, URN, {})));
-      await runRelayUntil(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
-        await written;
-        assert.equal((await bq.size()).ready, 1);
-      });
-    },
-  );
+  for (const method of ["publish", "statement"]) {
+    testOutbox(
+      `wakes the relay when a row from ${method}() commits, long before its next poll`,
+      async ({ outbox, db, store, bq }) => {
+        // Write only after the relay has started to listen and has then finished a claim, so that
+        // only a notification can make it find the row.
+        const idle = Promise.withResolvers<void>();
+        const listen = store.listen!;
+        const claim = store.claim.bind(store);
+        const watchClaimsAfter = (wake: () => void) => (): void => {
+          store.claim = (...args) => claim(...args).finally(idle.resolve);
+          wake();
+        };
+        Object.assign(store, {
+          listen: (wake: () => void, signal: AbortSignal) => listen(watchClaimsAfter(wake), signal),
+        });
+        const written = idle.promise.then(() =>
+          db.transaction(async (tx) => {
+            if (method === "publish") await outbox.publish(tx, URN, {});
+            else {
+              const { sql, params } = await outbox.statement(URN, {});
+              await tx.query(sql, params);
+            }
+          })
+        );
+        await runRelayUntil(new OutboxRelay(bq, store, { pollIntervalMs: 3_600_000 }), async () => {
+          await written;
+          assert.equal((await bq.size()).ready, 1);
+        });
+      },
+    );
+  }
 
   if (name !== "pg") continue;
 

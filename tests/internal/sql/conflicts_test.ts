@@ -19,6 +19,7 @@ import { drizzleRunner, type SqlExecutor } from "@bq/core/sql";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { absentSql, brokerOfFile, startSql } from "../../fixtures/brokers/mod.ts";
+import { bodyText } from "../../fixtures/bytes.ts";
 import { CLIENT_OPENERS, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
@@ -111,6 +112,9 @@ for (const level of ["repeatable read", "serializable"]) {
       );
       await Promise.all(relays);
       assert.equal((await bq.size()).ready, 3 * MESSAGES);
+      const messages = await Array.fromAsync(bq.peek("default", { max: 3 * MESSAGES }));
+      const distinctIds = new Set(messages.map((message) => JSON.parse(bodyText(message)).meta.id));
+      assert.equal(distinctIds.size, 3 * MESSAGES);
     },
   );
 

@@ -72,7 +72,7 @@ for (const client of await clientsOfFile()) {
     },
   );
 
-  testExecutor("binds every kind of value, including a number for LIMIT", async (db, table) => {
+  testExecutor("binds numbers, bigints, strings, booleans and a LIMIT", async (db, table) => {
     for (const id of [1, 2n]) {
       await db.execute(`INSERT INTO ${table} VALUES (?, ?, NULL)`, [id, "n"]);
     }
@@ -90,6 +90,11 @@ for (const client of await clientsOfFile()) {
     // A string that looks like SQL is stored unchanged.
     await db.execute(`UPDATE ${table} SET note = ? WHERE id = ?`, ["\\' OR 1=1 -- ", 1]);
     assert.deepEqual(await readNotes(db, table), ["\\' OR 1=1 -- ", "n"]);
+
+    for (const isFirstRow of [true, false]) {
+      const matches = await db.query(`SELECT id FROM ${table} WHERE (id = 1) = ?`, [isFirstRow]);
+      assert.deepEqual(matches.map(({ id }) => Number(id)), [isFirstRow ? 1 : 2]);
+    }
   });
 
   testExecutor(

@@ -124,6 +124,10 @@ test(
       await assert.rejects(storeTimer(), /read-only/);
       const failoverWarnings = warnings.filter((text) => /failover.*restart/.test(text));
       assert.equal(failoverWarnings.length, 2, `the warnings were ${JSON.stringify(warnings)}`);
+      const sources = failoverWarnings.map((text) =>
+        text.includes("until the companion responds") ? "companion" : "executor"
+      );
+      assert.deepEqual(sources.sort(), ["companion", "executor"]);
     } finally {
       console.warn = warn;
       await bq.close();

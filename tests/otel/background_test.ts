@@ -1,5 +1,9 @@
 /**
- * Tests that ticks, and the loops that outlive a call, are not in the trace of that call.
+ * Tests that background work does not join the trace of the call that starts it (`outsideTrace` in
+ * `internal/util/trace_context.ts`).
+ *
+ * Background work includes connections, the loops of a worker or an outbox relay, and _ticks_: the
+ * messages that a schedule publishes.
  *
  * @module
  * @level short
@@ -19,8 +23,11 @@ function inSpan<T>(run: () => T): T {
   return trace.getTracer("test").startActiveSpan("request", run);
 }
 
-/** Notes for each call of a method whether a span is active, as the instrumentation of a driver sees it. */
-function watch<T extends object>(owner: T, method: keyof T): boolean[] {
+/**
+ * Records, for each call of a method, whether a span is active. This is what a driver's
+ * instrumentation would see.
+ */
+function recordIsInSpan<T extends object>(owner: T, method: keyof T): boolean[] {
   const inTrace: boolean[] = [];
   const inner = owner[method] as (...args: unknown[]) => unknown;
   Reflect.set(owner, method, (...args: unknown[]) => {
@@ -30,46 +37,54 @@ function watch<T extends object>(owner: T, method: keyof T): boolean[] {
   return inTrace;
 }
 
-test("with three instances, each tick is one send and has its own trace", async () => {
+test("when three instances share a schedule, each tick is sent once, in its own trace", async () => {
   await withTracedClient(async ({ spans, measured }) => {
-    const [clock, store] = [fakeClock(), new MemoryStore()];
+    const clock = fakeClock();
+    const store = new MemoryStore();
     const fleet = [1, 2, 3].map(() =>
       new BabelQueue(memory({ store }), { clock, companion: true, deadLetter: true })
     );
-    const handled: string[] = [];
+    const handledTraceIds: string[] = [];
     try {
       await Promise.all(fleet.map((bq) => {
         bq.use(otel());
-        bq.handle(URN, () => void handled.push(trace.getActiveSpan()!.spanContext().traceId));
+        bq.handle(
+          URN,
+          () => void handledTraceIds.push(trace.getActiveSpan()!.spanContext().traceId),
+        );
         void bq.run();
         return inSpan(() => bq.schedule("sync", { everyMs: 10_000 }, URN, {}));
       }));
+      // Ticks fall on multiples of 10 s. Stop 1 s after the fifth.
       await clock.advance(51_000 - clock.now() % 10_000);
-      await eventually(() => handled.length >= 5);
+      await eventually(() => handledTraceIds.length >= 5);
     } finally {
       await Promise.all(fleet.map((bq) => bq.close()));
     }
     const sends = spans().filter(({ kind }) => kind === SpanKind.PRODUCER);
-    const traces = sends.map((span) => span.spanContext().traceId);
-    // The sixth tick is stored, and waits.
+    const traceIds = sends.map((span) => span.spanContext().traceId);
+    // Five ticks have run. The sixth has been published too, but is not due yet.
     assert.deepEqual({
       spans: sends.length,
-      traces: new Set(traces).size,
-      children: sends.filter((span) => span.parentSpanContext).length,
-      sent: (await measured()).get("messaging.client.sent.messages")?.map(({ value }) => value),
-      handled,
-    }, { spans: 6, traces: 6, children: 0, sent: [6], handled: traces.slice(0, 5) });
+      traces: new Set(traceIds).size,
+      spansWithParent: sends.filter((span) => span.parentSpanContext).length,
+    }, { spans: 6, traces: 6, spansWithParent: 0 });
+    const sentPoints = (await measured()).get("messaging.client.sent.messages");
+    assert.deepEqual(sentPoints?.map(({ value }) => value), [6]);
+    assert.deepEqual(handledTraceIds, traceIds.slice(0, 5));
   });
 });
 
-test("run() in a span receives, releases timers and reports outside it", async () => {
-  const [clock, transport] = [fakeClock(), memory()];
+test("run() called in a span receives, releases timers and reports its status outside that span", async () => {
+  const clock = fakeClock();
+  const transport = memory();
   await withTracedClient(
     async ({ bq }) => {
       bq.handle(URN, () => {});
       await bq.publish(URN, {}, { delayMs: 5_000, cancelable: true });
-      const [subscribes, releases] = [watch(transport, "subscribe"), watch(transport, "publish")];
-      const waits = watch(clock, "sleep");
+      const subscribes = recordIsInSpan(transport, "subscribe");
+      const releases = recordIsInSpan(transport, "publish");
+      const waits = recordIsInSpan(clock, "sleep");
       void inSpan(() => bq.run());
       await eventually(() => subscribes.length > 0);
       await clock.advance(30_000);
@@ -84,18 +99,21 @@ test("run() in a span receives, releases timers and reports outside it", async (
 });
 
 test("consume() stays in its span, but the loops that it shares with other workers do not", async () => {
-  const [clock, transport] = [fakeClock(), memory()];
+  const clock = fakeClock();
+  const transport = memory();
   await withTracedClient(
     async ({ bq }) => {
       bq.handle(URN, () => {});
-      const subscribes = watch(transport, "subscribe");
+      const subscribes = recordIsInSpan(transport, "subscribe");
       const consumed = inSpan(() => bq.consume({ queue: "other", waitMs: 1_000 }));
       await eventually(() => subscribes.length > 0);
       void bq.run();
       await clock.advance(5_000);
       await consumed;
-      const waits = watch(clock, "sleep");
+      const waits = recordIsInSpan(clock, "sleep");
       await clock.advance(30_000);
+
+      // The first subscription belongs to `consume()`, and the second to `run()`.
       assert.deepEqual({ subscribes, waits: [...new Set(waits)] }, {
         subscribes: [true, false],
         waits: [false],
@@ -108,7 +126,8 @@ test("consume() stays in its span, but the loops that it shares with other worke
 
 test("the connection is not in the trace of the publish that opens it", async () => {
   const transport = memory();
-  const [opens, sends] = [watch(transport, "open"), watch(transport, "publish")];
+  const opens = recordIsInSpan(transport, "open");
+  const sends = recordIsInSpan(transport, "publish");
   await withTracedClient(
     async ({ bq }) => {
       await inSpan(() => bq.publish(URN, {}));
@@ -119,11 +138,12 @@ test("the connection is not in the trace of the publish that opens it", async ()
   );
 });
 
-test("a relay that starts in a span runs outside it", async () => {
+test("an outbox relay that is started in a span runs outside that span", async () => {
   const clock = fakeClock();
   await withTracedClient(
     async ({ bq }) => {
-      const [waits, stop] = [watch(clock, "sleep"), new AbortController()];
+      const waits = recordIsInSpan(clock, "sleep");
+      const stop = new AbortController();
       const running = inSpan(() =>
         new OutboxRelay(bq, new InMemoryOutboxStore()).run({ signal: stop.signal })
       );
@@ -138,9 +158,12 @@ test("a relay that starts in a span runs outside it", async () => {
   );
 });
 
-test("a loop keeps the other values of its context, such as the one that suppresses tracing", async () => {
+// One such value is the flag that suppresses tracing.
+test("run() drops its caller's span, but keeps the other context values", async () => {
   await withTracedClient(async () => {
-    const [bq, key] = [new BabelQueue(memory(), { deadLetter: true }), createContextKey("mine")];
+    // This client has no `otel()` plugin, which would give the handler a new context.
+    const bq = new BabelQueue(memory(), { deadLetter: true });
+    const key = createContextKey("mine");
     const seen = Promise.withResolvers<unknown>();
     bq.handle(
       URN,

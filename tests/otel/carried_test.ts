@@ -1,5 +1,6 @@
 /**
- * Baggage and tracestate through a retry and a dead letter, on memory.
+ * Tests that `otel/plugin.ts` propagates a trace through a retry and a dead letter on the memory
+ * transport. The scenario is in `carried.ts`, which the brokers' tests share.
  *
  * @module
  * @level short

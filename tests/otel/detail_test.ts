@@ -1,5 +1,9 @@
 /**
- * Spans of `otel({ detail: "all" })`, and every metric of the plugin.
+ * Tests the receive and settle spans that `otel({ detail: "all" })` adds (`otel/subscription.ts`),
+ * and the plugin's metrics (`otel/metrics.ts`).
+ *
+ * To _settle_ a delivery is to report its outcome to the broker, such as an acknowledgement. The
+ * _lag_ is a message's age at its first delivery.
  *
  * @module
  * @level short
@@ -17,27 +21,27 @@ import { test } from "../fixtures/harness.ts";
 import { URN, withTracedClient } from "./traced.ts";
 import { fakeClock } from "@bq/core/testing";
 
-/** A body of somebody who does not trace. */
-const UNTRACED =
+/** An envelope from a producer that does not trace. It has no `created_at`. */
+const UNTRACED_BODY =
   `{"job":"${URN}","trace_id":"t-1","data":{},"meta":{"schema_version":1,"id":"m-1"},"attempts":0}`;
 
-test("detail 'all': a receive is linked to the publishes, a settle is the child of its handler", async () => {
+test("detail 'all': a receive span links to the publish spans, and a settle span is a child of its process span", async () => {
   await withTracedClient(
-    async ({ bq, spans, span }) => {
+    async ({ bq, spansNamed, span }) => {
       bq.handle(URN, (data) => {
         if (data["fail"] === true) throw new Error("no");
       });
       await bq.publish(URN, { fail: false });
       await bq.publish(URN, { fail: true });
       await bq.consume({ waitMs: 0 });
-      const sent = spans().filter(({ name }) => name === `publish ${URN}`);
-      const handled = spans().filter(({ name }) => name === `process ${URN}`);
-      const settled = spans().filter(({ name }) => name === "settle orders");
+      const sent = spansNamed(`publish ${URN}`);
+      const handled = spansNamed(`process ${URN}`);
+      const settled = spansNamed("settle orders");
       const received = span("receive orders");
       assert.equal(received.kind, SpanKind.CLIENT);
       assert.deepEqual(
         received.links.map(({ context }) => context.spanId),
-        sent.map((one) => one.spanContext().spanId),
+        sent.map((publish) => publish.spanContext().spanId),
       );
       assert.deepEqual({ ...received.attributes }, {
         "messaging.system": "babelqueue",
@@ -48,17 +52,17 @@ test("detail 'all': a receive is linked to the publishes, a settle is the child 
         "messaging.batch.message_count": 2,
       });
       assert.equal(settled.length, 2);
-      for (const one of settled) {
+      for (const settle of settled) {
         const parent = handled.find((span) =>
-          span.spanContext().spanId === one.parentSpanContext?.spanId
+          span.spanContext().spanId === settle.parentSpanContext?.spanId
         );
-        assert.ok(parent);
-        assert.equal(one.kind, SpanKind.CLIENT);
-        assert.equal(one.spanContext().traceId, parent.spanContext().traceId);
+        assert.ok(parent, `the parent ${settle.parentSpanContext?.spanId} is not a process span`);
+        assert.equal(settle.kind, SpanKind.CLIENT);
+        assert.equal(settle.spanContext().traceId, parent.spanContext().traceId);
         const settlement = parent.status.code === SpanStatusCode.ERROR ? "deadLetter" : "ack";
-        assert.equal(one.attributes["messaging.babelqueue.settlement"], settlement);
-        assert.equal(one.attributes["messaging.operation.type"], "settle");
-        assert.equal(one.attributes["messaging.babelqueue.settle_result"], "settled");
+        assert.equal(settle.attributes["messaging.babelqueue.settlement"], settlement);
+        assert.equal(settle.attributes["messaging.operation.type"], "settle");
+        assert.equal(settle.attributes["messaging.babelqueue.settle_result"], "settled");
       }
     },
     { detail: "all" },
@@ -66,16 +70,17 @@ test("detail 'all': a receive is linked to the publishes, a settle is the child 
   );
 });
 
-test("detail 'all': the settle of a message without a handler is a child of its publish", async () => {
+test("detail 'all': the settle span of a message without a handler is a child of its publish span", async () => {
   await withTracedClient(
-    async ({ bq, spans, span }) => {
+    async ({ bq, spans, spansNamed, span }) => {
       bq.handle("urn:other", () => {});
       await bq.publish(URN, {});
       await bq.publishRaw("orders", bytes("no json"));
       await bq.consume({ waitMs: 0 });
       const sent = span(`publish ${URN}`).spanContext();
-      const settled = spans().filter(({ name }) => name === "settle orders");
-      assert.deepEqual(settled.map((one) => one.parentSpanContext?.spanId), [
+      const settled = spansNamed("settle orders");
+      // The raw message carries no trace, so its settle span has no parent.
+      assert.deepEqual(settled.map((settle) => settle.parentSpanContext?.spanId), [
         sent.spanId,
         undefined,
       ]);
@@ -86,10 +91,14 @@ test("detail 'all': the settle of a message without a handler is a child of its 
   );
 });
 
-test("detail 'all': an empty receive has no span; failures are on the spans and stay the worker's", async () => {
-  let failures = 1;
+/**
+ * Creates a memory transport whose first receive rejects. No settlement succeeds: it rejects if the
+ * body's length is even, and reports "expired" if the length is odd.
+ */
+function createFlakyTransport(): Transport {
+  let hasReceiveFailed = false;
   const inner = memory();
-  const flaky: Transport = Object.create(inner, {
+  return Object.create(inner, {
     subscribe: {
       value: async (...args: Parameters<Transport["subscribe"]>) => {
         const subscription = await inner.subscribe(...args);
@@ -102,10 +111,11 @@ test("detail 'all': an empty receive has no span; failures are on the spans and 
                 ? Promise.reject(new Error("settle is broken"))
                 : Promise.resolve("expired" as const)
             ),
-          receive: (max: number, waitMs: number) =>
-            failures-- > 0
-              ? Promise.reject(new Error("receive is broken"))
-              : subscription.receive(max, waitMs),
+          receive: (max: number, waitMs: number) => {
+            if (hasReceiveFailed) return subscription.receive(max, waitMs);
+            hasReceiveFailed = true;
+            return Promise.reject(new Error("receive is broken"));
+          },
         };
       },
     },
@@ -116,45 +126,56 @@ test("detail 'all': an empty receive has no span; failures are on the spans and 
     capabilities: { value: inner.capabilities },
     name: { value: inner.name },
   });
-  await withTracedClient(async ({ spans }) => {
-    const seen: string[] = [];
-    const bq = new BabelQueue(flaky, {
+}
+
+test("detail 'all': receive and settle failures appear on spans and as events, and an empty receive has no span", async () => {
+  await withTracedClient(async ({ spansNamed }) => {
+    const eventTypes: string[] = [];
+    const bq = new BabelQueue(createFlakyTransport(), {
       queue: "orders",
       deadLetter: true,
       concurrency: 2,
-      onEvent: ({ type }) => void seen.push(type),
+      onEvent: ({ type }) => void eventTypes.push(type),
     });
     bq.use(otel({ detail: "all" }));
     bq.handle(URN, () => {});
-    const body = UNTRACED.length % 2 === 0 ? UNTRACED : `${UNTRACED} `;
-    await bq.publishRaw("orders", bytes(body));
-    await bq.publishRaw("orders", bytes(`${body} `));
+    const evenLengthBody = UNTRACED_BODY.length % 2 === 0 ? UNTRACED_BODY : `${UNTRACED_BODY} `;
+    await bq.publishRaw("orders", bytes(evenLengthBody));
+    await bq.publishRaw("orders", bytes(`${evenLengthBody} `));
     await bq.consume({ waitMs: 0 });
     await bq.close();
-    const named = (name: string) => spans().filter((span) => span.name === name);
-    const states = [...named("receive orders"), ...named("settle orders")].map((
-      span,
-    ): unknown[] => [
-      span.status.message,
-      span.attributes["messaging.batch.message_count"] ??
-        span.attributes["messaging.babelqueue.settle_result"],
-    ]);
+
+    const receives = spansNamed("receive orders").map(({ status, attributes }) => ({
+      error: status.message,
+      messages: attributes["messaging.batch.message_count"],
+    }));
     assert.deepEqual(
-      states.sort(),
-      [
-        [undefined, 2],
-        [undefined, "expired"],
-        ["receive is broken", 0],
-        ["settle is broken", undefined],
-      ].sort(),
+      new Set(receives),
+      new Set([
+        { error: "receive is broken", messages: 0 },
+        { error: undefined, messages: 2 },
+      ]),
+    );
+    const settles = spansNamed("settle orders").map(({ status, attributes }) => ({
+      error: status.message,
+      messages: attributes["messaging.batch.message_count"],
+      result: attributes["messaging.babelqueue.settle_result"],
+    }));
+    assert.deepEqual(
+      new Set(settles),
+      new Set([
+        { error: "settle is broken", messages: undefined, result: undefined },
+        { error: undefined, messages: undefined, result: "expired" },
+      ]),
     );
     for (const type of ["receiveFailed", "settleFailed", "expired"] as const) {
-      assert.equal(seen.filter((one) => one === type).length, 1, seen.join());
+      const count = eventTypes.filter((emitted) => emitted === type).length;
+      assert.equal(count, 1, `'${type}' occurs ${count} times in ${eventTypes.join()}`);
     }
   });
 });
 
-test("without detail 'all' receives and settles have no spans", async () => {
+test("by default, receives and settlements have no spans", async () => {
   await withTracedClient(async ({ bq, spans }) => {
     bq.handle(URN, () => {});
     await bq.publish(URN, {});
@@ -163,34 +184,41 @@ test("without detail 'all' receives and settles have no spans", async () => {
   });
 });
 
-test("otel() refuses another detail", () => {
+test("otel() throws for an unknown detail, and lists the valid values", () => {
   assert.throws(() => otel({ detail: "some" as "all" }), {
     code: "invalid_option",
     message: /'detail' to 'some'.*'messages', 'all'/,
   });
 });
 
-/** The one point of an instrument that has these attributes, as a number or a count. */
-function pointOf(
-  all: ReadonlyMap<string, readonly { value: unknown; attributes: Attributes }[]>,
+/**
+ * Asserts that a metric has exactly one data point with the expected attributes. Returns the
+ * point's value, or its number of samples for a histogram.
+ */
+function countOf(
+  byMetric: ReadonlyMap<string, readonly { value: unknown; attributes: Attributes }[]>,
   name: string,
   expected: Attributes = {},
 ): number {
-  const points = (all.get(name) ?? []).filter(({ attributes }) =>
+  const points = (byMetric.get(name) ?? []).filter(({ attributes }) =>
     Object.entries(expected).every(([key, value]) => attributes[key] === value)
   );
-  assert.equal(points.length, 1, `points of ${name}: ${JSON.stringify(all.get(name))}`);
+  assert.equal(points.length, 1, `points of ${name}: ${JSON.stringify(byMetric.get(name))}`);
   const { value } = points[0]!;
   return typeof value === "number" ? value : (value as { count: number }).count;
 }
 
-test("each way that a delivery ends is counted, with its URN, its queue and its reason", async () => {
+test("the metrics count each outcome of a delivery by URN, queue and reason", async () => {
   await withTracedClient(
     async ({ bq, measured }) => {
-      const babel = { "messaging.destination.name": URN, "messaging.babelqueue.queue": "orders" };
-      let inside: number | undefined;
+      const labels = { "messaging.destination.name": URN, "messaging.babelqueue.queue": "orders" };
+      let inFlightDuringHandler: number | undefined;
       bq.handle(URN, async (data) => {
-        inside ??= pointOf(await measured(), "messaging.babelqueue.in_flight", babel);
+        inFlightDuringHandler ??= countOf(
+          await measured(),
+          "messaging.babelqueue.in_flight",
+          labels,
+        );
         if (data["fail"] === true) throw new RangeError("no");
       });
       await bq.publish(URN, {});
@@ -199,27 +227,30 @@ test("each way that a delivery ends is counted, with its URN, its queue and its 
       await bq.consume({ waitMs: 0 });
       await bq.publish("urn:unknown", {});
       await bq.consume({ waitMs: 0 });
-      const all = await measured();
-      assert.equal(inside, 1);
-      assert.equal(pointOf(all, "messaging.babelqueue.in_flight", babel), 0);
-      assert.equal(pointOf(all, "messaging.client.sent.messages", babel), 2);
-      assert.equal(pointOf(all, "messaging.client.consumed.messages", babel), 3);
-      assert.equal(pointOf(all, "messaging.babelqueue.lag", babel), 2);
-      assert.equal(pointOf(all, "messaging.babelqueue.retried", babel), 1);
-      const failed = { ...babel, "messaging.babelqueue.reason": "failed" };
-      assert.equal(pointOf(all, "messaging.babelqueue.dead_lettered", failed), 1);
+
+      // One message succeeded and one failed twice, which makes 3 deliveries to the handler.
+      const byMetric = await measured();
+      assert.equal(inFlightDuringHandler, 1);
+      assert.equal(countOf(byMetric, "messaging.babelqueue.in_flight", labels), 0);
+      assert.equal(countOf(byMetric, "messaging.client.sent.messages", labels), 2);
+      assert.equal(countOf(byMetric, "messaging.client.consumed.messages", labels), 3);
+      assert.equal(countOf(byMetric, "messaging.babelqueue.lag", labels), 2);
+      assert.equal(countOf(byMetric, "messaging.babelqueue.retried", labels), 1);
+      const failed = { ...labels, "messaging.babelqueue.reason": "failed" };
+      assert.equal(countOf(byMetric, "messaging.babelqueue.dead_lettered", failed), 1);
+      // A URN without a handler is labelled `_OTHER`.
       const unknown = { "messaging.destination.name": "_OTHER" };
       const dropped = { ...unknown, "messaging.babelqueue.reason": "unknown_urn" };
-      assert.equal(pointOf(all, "messaging.babelqueue.dropped", dropped), 1);
-      const wrong = { ...babel, "error.type": "RangeError" };
-      assert.equal(pointOf(all, "messaging.process.duration", wrong), 2);
+      assert.equal(countOf(byMetric, "messaging.babelqueue.dropped", dropped), 1);
+      const withError = { ...labels, "error.type": "RangeError" };
+      assert.equal(countOf(byMetric, "messaging.process.duration", withError), 2);
     },
     {},
     { maxAttempts: 2, concurrency: 1, onUnknownUrn: "delete" },
   );
 });
 
-test("a lease that ends before its handler is counted", async () => {
+test("a lease that expires while its handler runs is counted in lease_lost", async () => {
   await withTracedClient(async ({ measured }) => {
     const clock = fakeClock();
     const bq = new BabelQueue(memory({ leaseMs: 50 }), {
@@ -228,6 +259,7 @@ test("a lease that ends before its handler is counted", async () => {
       onEvent: () => {},
     });
     bq.use(otel());
+    // This wrapper omits lease extension, so the 50 ms lease expires during the handler.
     bq.use({
       name: "no extension",
       subscription: (inner) => ({
@@ -241,11 +273,11 @@ test("a lease that ends before its handler is counted", async () => {
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0, maxMessages: 1 });
     await bq.close();
-    assert.equal(pointOf(await measured(), "messaging.babelqueue.lease_lost"), 1);
+    assert.equal(countOf(await measured(), "messaging.babelqueue.lease_lost"), 1);
   });
 });
 
-test("the age of a message is measured at its first delivery alone, in seconds since created_at", async () => {
+test("the lag is recorded only at a message's first delivery, in seconds since created_at", async () => {
   await withTracedClient(
     async ({ bq, measured }) => {
       bq.handle(URN, () => {
@@ -258,90 +290,101 @@ test("the age of a message is measured at its first delivery alone, in seconds s
           `{"job":"${URN}","trace_id":"t","data":{},"meta":{"schema_version":1,"created_at":${createdAtMs}},"attempts":0}`,
         ),
       );
-      await bq.publishRaw("orders", bytes(UNTRACED));
+      await bq.publishRaw("orders", bytes(UNTRACED_BODY));
       for (let n = 0; n < 3; n++) await bq.consume({ waitMs: 0 });
-      const all = await measured();
-      assert.equal(pointOf(all, "messaging.client.consumed.messages"), 6);
-      const [point] = all.get("messaging.babelqueue.lag")!;
+      const byMetric = await measured();
+      // Two messages have 3 attempts each, but only one message has a `created_at`.
+      assert.equal(countOf(byMetric, "messaging.client.consumed.messages"), 6);
+      const [point] = byMetric.get("messaging.babelqueue.lag")!;
       const { count, sum } = point!.value as { count: number; sum: number };
       assert.equal(count, 1);
-      assert.ok(sum >= 5 && sum < 60, `${sum} s`);
+      // The message was 5 s old when it was published. The upper bound is only a margin.
+      assert.ok(sum >= 5 && sum < 60, `the lag is ${sum} s`);
     },
     {},
     { maxAttempts: 3 },
   );
 });
 
-test("a deferred delivery is counted and is not a failure; its age is measured when it is handled", async () => {
+test("a deferral is counted but is not an error, and the lag is recorded when the message is handled", async () => {
   await withTracedClient(
-    async ({ bq, spans, measured }) => {
+    async ({ bq, spansNamed, measured }) => {
       let calls = 0;
       bq.handle(URN, () => {
-        if (++calls === 1) throw new DeferError(0);
+        calls++;
+        if (calls === 1) throw new DeferError(0);
       });
       await bq.publish(URN, {});
       await bq.consume({ waitMs: 0, maxMessages: 1 });
-      const before = await measured();
-      assert.equal(before.get("messaging.babelqueue.lag")?.length ?? 0, 0);
+      const afterDeferral = await measured();
+      assert.equal(afterDeferral.get("messaging.babelqueue.lag")?.length ?? 0, 0);
+
+      // The message is delivered again, and succeeds.
       for (let n = 0; n < 5 && calls < 2; n++) await bq.consume({ waitMs: 1_500, maxMessages: 1 });
-      const all = await measured();
-      assert.equal(pointOf(all, "messaging.babelqueue.deferred"), 1);
-      assert.equal(pointOf(all, "messaging.babelqueue.lag"), 1);
-      assert.equal(pointOf(all, "messaging.process.duration"), 2);
-      const states = spans().filter(({ name }) => name === `process ${URN}`).map((span) => [
-        span.status.code,
-        span.events.length,
-        span.attributes["messaging.babelqueue.deferred"],
+      const byMetric = await measured();
+      assert.equal(countOf(byMetric, "messaging.babelqueue.deferred"), 1);
+      assert.equal(countOf(byMetric, "messaging.babelqueue.lag"), 1);
+      assert.equal(countOf(byMetric, "messaging.process.duration"), 2);
+      const states = spansNamed(`process ${URN}`).map((span) => ({
+        status: span.status.code,
+        events: span.events.length,
+        deferred: span.attributes["messaging.babelqueue.deferred"],
+      }));
+      assert.deepEqual(states, [
+        { status: SpanStatusCode.UNSET, events: 0, deferred: true },
+        { status: SpanStatusCode.UNSET, events: 0, deferred: undefined },
       ]);
-      assert.deepEqual(states, [[0, 0, true], [0, 0, undefined]]);
     },
     {},
     { onEvent: () => {} },
   );
 });
 
-test("histograms advise boundaries, and a view of the SDK makes them exponential", async () => {
-  const work = async (bq: BabelQueue): Promise<void> => {
-    bq.handle(URN, () => {});
-    await bq.publish(URN, {});
-    await bq.consume({ waitMs: 0 });
-  };
-  await withTracedClient(async ({ bq, metrics }) => {
-    await work(bq);
-    for (const name of ["messaging.process.duration", "messaging.babelqueue.lag"]) {
+async function publishAndHandle(bq: BabelQueue): Promise<void> {
+  bq.handle(URN, () => {});
+  await bq.publish(URN, {});
+  await bq.consume({ waitMs: 0 });
+}
+
+for (const name of ["messaging.process.duration", "messaging.babelqueue.lag"]) {
+  test(`the histogram ${name} has default buckets from 5 ms to one day`, async () => {
+    await withTracedClient(async ({ bq, metrics }) => {
+      await publishAndHandle(bq);
       const { dataPointType, dataPoints } = (await metrics()).get(name)!;
       assert.equal(dataPointType, DataPointType.HISTOGRAM);
       const { buckets } = dataPoints[0]!.value as { buckets: { boundaries: number[] } };
       assert.equal(buckets.boundaries[0], 0.005);
       assert.equal(buckets.boundaries.at(-1), 86_400);
-    }
+    });
   });
-  await withTracedClient(
-    async ({ bq, metrics }) => {
-      await work(bq);
-      for (const name of ["messaging.process.duration", "messaging.babelqueue.lag"]) {
+
+  test(`an SDK view on the unit 's' makes ${name} exponential, but leaves a counter alone`, async () => {
+    await withTracedClient(
+      async ({ bq, metrics }) => {
+        await publishAndHandle(bq);
         const { dataPointType, dataPoints } = (await metrics()).get(name)!;
         assert.equal(dataPointType, DataPointType.EXPONENTIAL_HISTOGRAM);
         assert.equal((dataPoints[0]!.value as { count: number }).count, 1);
-      }
-      assert.equal(
-        (await metrics()).get("messaging.client.sent.messages")!.dataPointType,
-        DataPointType.SUM,
-      );
-    },
-    {},
-    {},
-    [{
-      meterName: "@bq/core",
-      instrumentUnit: "s",
-      aggregation: { type: AggregationType.EXPONENTIAL_HISTOGRAM },
-    }],
-  );
-});
+        assert.equal(
+          (await metrics()).get("messaging.client.sent.messages")!.dataPointType,
+          DataPointType.SUM,
+        );
+      },
+      {},
+      {},
+      [{
+        meterName: "@bq/core",
+        instrumentUnit: "s",
+        aggregation: { type: AggregationType.EXPONENTIAL_HISTOGRAM },
+      }],
+    );
+  });
+}
 
 test("detail 'all': the worker sees the current receive limits of the subscription", () => {
   const inner = { maxConcurrentReceives: 1, receiveBatchSize: 10 };
   const outer = otel({ detail: "all" }).subscription!(inner as never, "orders");
   inner.maxConcurrentReceives = 4;
-  assert.deepEqual([outer.maxConcurrentReceives, outer.receiveBatchSize], [4, 10]);
+  assert.equal(outer.maxConcurrentReceives, 4);
+  assert.equal(outer.receiveBatchSize, 10);
 });

@@ -1,6 +1,10 @@
 /**
- * Pins the calls over real clients, which OpenTelemetry's instrumentations must not raise. Those patch a package when
- * Node loads it, so each count comes from a process of its own.
+ * Tests that OpenTelemetry's instrumentation of a database client does not defeat the batching in
+ * `features/companion/` and `features/idempotency/`.
+ *
+ * A _burst_ is 640 concurrent operations. A _call_ is one use of the SQL pool, or one Redis
+ * command. An instrumentation patches its package when Node loads it, so each count needs its own
+ * process.
  *
  * @module
  * @level short
@@ -13,7 +17,12 @@ import { test } from "../fixtures/harness.ts";
 
 const PROGRAM = "tests/otel/programs/instrumented_client.ts";
 
-/** The calls are those of 640 operations at once: uses of the pool, or commands of Redis. */
+/**
+ * `calls` is the expected count for a burst of each operation. An idempotency store batches 64
+ * writes, so a burst has 10 batches. With mysql2, a batch of `claim()` takes three statements, and
+ * a batch of `remember()` takes two. `publish` stores cancelable timers, and pins the current
+ * count.
+ */
 const CLIENTS = {
   pg: {
     ignore: await absentSql("postgres", { own: true }),
@@ -37,13 +46,16 @@ for (const [name, { ignore, start, calls }] of Object.entries(CLIENTS)) {
     `${name}: a burst makes a fixed number of calls, with or without its instrumentation`,
     async () => {
       const server = await start();
-      const run = async (mode: string): Promise<unknown> => {
+      const countCalls = async (mode: string): Promise<unknown> => {
         const { code, stdout, stderr } = await child("node22", [PROGRAM, name, server.url, mode]);
         assert.equal(code, 0, stderr);
         return JSON.parse(stdout);
       };
       try {
-        assert.deepEqual({ plain: await run("plain"), instrumented: await run("instrumented") }, {
+        assert.deepEqual({
+          plain: await countCalls("plain"),
+          instrumented: await countCalls("instrumented"),
+        }, {
           plain: { calls, isTraced: false },
           instrumented: { calls, isTraced: true },
         });

@@ -1,5 +1,5 @@
 /**
- * The options of the plugin.
+ * Tests how `otel()` treats an unknown option (`otel/plugin.ts`).
  *
  * @module
  * @level short
@@ -10,7 +10,7 @@ import { otel } from "@bq/core/otel";
 import { withClient } from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("otel() warns of an option that it does not have", () =>
+test("otel() warns about an unknown option, and lists the valid options", () =>
   withClient({}, ({ bq, seen }) => {
     bq.use(otel({ contrct: "1.9", relation: "link" } as never));
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["optionIgnored"]);

@@ -1,5 +1,10 @@
 /**
- * Spans and metrics of the plugin of `@bq/core/otel`, with the real API and SDK. Contract: C238–C240, C245, C249–C251.
+ * Tests the spans and metrics of the `otel()` plugin (`otel/plugin.ts`) with OpenTelemetry's real
+ * API and SDK.
+ *
+ * A _publish span_ surrounds a publish, and a _process span_ surrounds a handler. The `traceparent`
+ * header names the publish span. Without that header, the ids of the process span's parent are
+ * derived from the envelope's `trace_id`. Contract: C238–C240, C245, C249–C251.
  *
  * @module
  * @level quick
@@ -23,23 +28,25 @@ import { BabelQueue, memory } from "@bq/core";
 import { bytes, text } from "../fixtures/bytes.ts";
 import { otel, uuidOf } from "../../otel/mod.ts";
 import { test } from "../fixtures/harness.ts";
-import { BAGGAGE, URN, withTracedClient } from "./traced.ts";
+import { BAGGAGE, type Traced, URN, withTracedClient } from "./traced.ts";
 
-test("a publish and its handler are one trace, and what they are is on the spans", async () => {
+test("a process span is a child of its publish span, and both have the message's attributes", async () => {
   await withTracedClient(async ({ bq, span }) => {
-    let active: string | undefined;
-    bq.handle(URN, () => void (active = trace.getActiveSpan()?.spanContext().spanId));
+    let activeSpanId: string | undefined;
+    bq.handle(URN, () => void (activeSpanId = trace.getActiveSpan()?.spanContext().spanId));
     const id = await bq.publish(URN, { order_id: 1042 });
     let body: Record<string, unknown> = {};
-    for await (const one of bq.peek()) body = JSON.parse(text(one.body));
+    for await (const message of bq.peek()) body = JSON.parse(text(message.body));
     await bq.consume({ waitMs: 0 });
-    const [sent, handled] = [span(`publish ${URN}`), span(`process ${URN}`)];
+
+    const sent = span(`publish ${URN}`);
+    const handled = span(`process ${URN}`);
     assert.equal(sent.kind, SpanKind.PRODUCER);
     assert.equal(handled.kind, SpanKind.CONSUMER);
     assert.equal(handled.spanContext().traceId, sent.spanContext().traceId);
     assert.equal(handled.parentSpanContext?.spanId, sent.spanContext().spanId);
     assert.equal(handled.parentSpanContext?.isRemote, true);
-    assert.equal(active, handled.spanContext().spanId);
+    assert.equal(activeSpanId, handled.spanContext().spanId);
     assert.equal(body["trace_id"], uuidOf(sent.spanContext().traceId));
     assert.deepEqual({ ...sent.attributes }, {
       "messaging.system": "babelqueue",
@@ -64,12 +71,16 @@ test("a publish and its handler are one trace, and what they are is on the spans
   });
 });
 
-test("a retry is in the same trace, and baggage and tracestate survive it and a dead letter", async () => {
+test("a retry stays in the same trace, and baggage and tracestate survive a retry and a dead letter", async () => {
   await withTracedClient(
     async ({ bq, spans }) => {
       const seen: unknown[] = [];
       bq.handle(URN, (_, ctx) => {
-        seen.push([ctx.attempt, context.active().getValue(BAGGAGE), ctx.headers["tracestate"]]);
+        seen.push({
+          attempt: ctx.attempt,
+          baggage: context.active().getValue(BAGGAGE),
+          tracestate: ctx.headers["tracestate"],
+        });
         throw new Error("not yet");
       });
       await context.with(
@@ -78,19 +89,22 @@ test("a retry is in the same trace, and baggage and tracestate survive it and a 
       );
       await bq.consume({ waitMs: 0 });
       await bq.consume({ waitMs: 0 });
-      assert.deepEqual(seen, [[1, "tenant=7", "vendor=1"], [2, "tenant=7", "vendor=1"]]);
+      assert.deepEqual(seen, [
+        { attempt: 1, baggage: "tenant=7", tracestate: "vendor=1" },
+        { attempt: 2, baggage: "tenant=7", tracestate: "vendor=1" },
+      ]);
       const handled = spans().filter((span) => span.name === `process ${URN}`);
       assert.equal(handled.length, 2);
       assert.equal(new Set(spans().map((span) => span.spanContext().traceId)).size, 1);
       for (const span of handled) {
-        assert.equal(span.status.code, 2);
+        assert.equal(span.status.code, SpanStatusCode.ERROR);
         assert.equal(span.status.message, "not yet");
         assert.equal(span.events[0]?.name, "exception");
       }
-      assert.deepEqual(handled.map((span) => span.attributes["messaging.babelqueue.attempts"]), [
-        0,
-        1,
-      ]);
+      const earlierAttempts = handled.map((span) =>
+        span.attributes["messaging.babelqueue.attempts"]
+      );
+      assert.deepEqual(earlierAttempts, [0, 1]);
       for await (const { headers } of bq.peek("orders.dlq")) {
         assert.equal(headers["baggage"], "tenant=7");
         assert.match(headers["traceparent"] ?? "", /^00-/);
@@ -101,11 +115,11 @@ test("a retry is in the same trace, and baggage and tracestate survive it and a 
   );
 });
 
-test("ctx.publish is a child of the handler's span and keeps a trace id that is not a UUID", async () => {
+test("ctx.publish() starts a child of the process span, and keeps a trace_id that is not a UUID", async () => {
   await withTracedClient(async ({ bq, span }) => {
-    const next = "urn:babel:mail:send";
+    const mailUrn = "urn:babel:mail:send";
     bq.handle(URN, async (_, ctx) => {
-      await ctx.publish(next, {}, { queue: "mail" });
+      await ctx.publish(mailUrn, {}, { queue: "mail" });
     });
     await bq.publishRaw(
       "orders",
@@ -114,8 +128,11 @@ test("ctx.publish is a child of the handler's span and keeps a trace id that is 
       ),
     );
     await bq.consume({ waitMs: 0 });
-    const [handled, sent] = [span(`process ${URN}`), span(`publish ${next}`)];
+
+    const handled = span(`process ${URN}`);
+    const sent = span(`publish ${mailUrn}`);
     assert.equal(sent.parentSpanContext?.spanId, handled.spanContext().spanId);
+    // These ids are the hashes of "order-42" that `traceIdOf` and `spanIdOf` return.
     assert.equal(handled.spanContext().traceId, "3bf8b157c4238eefe5ae4a66eca81c6b");
     assert.equal(handled.parentSpanContext?.spanId, "b6e264bb68d2452d");
     for await (const { body } of bq.peek("mail")) {
@@ -124,38 +141,50 @@ test("ctx.publish is a child of the handler's span and keeps a trace id that is 
   });
 });
 
-test("a message without a trace id begins a trace; the relation 'link' begins one and links", async () => {
-  for (const relation of ["parent", "link"] as const) {
-    await withTracedClient(async ({ bq, spans }) => {
-      bq.handle(URN, () => {});
-      await bq.publishRaw(
-        "orders",
-        bytes(
-          `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`,
-        ),
-      );
-      await bq.publish(URN, {});
-      await bq.consume({ waitMs: 0 });
-      const [sent, first, second] = spans();
-      assert.equal(first!.parentSpanContext, undefined);
-      assert.equal(first!.links.length, 0);
-      const { traceId, spanId } = sent!.spanContext();
-      if (relation === "parent") {
-        assert.equal(second!.links.length, 0);
-        return assert.equal(second!.parentSpanContext?.spanId, spanId);
-      }
-      assert.equal(second!.parentSpanContext, undefined);
-      assert.notEqual(second!.spanContext().traceId, traceId);
-      assert.deepEqual(
-        second!.links.map((link) => [link.context.traceId, link.context.spanId]),
-        [[traceId, spanId]],
-      );
+/** Handles a raw message without a `trace_id`, then a traced message, and returns their spans. */
+async function handleUntracedAndTraced({ bq, spans }: Traced) {
+  bq.handle(URN, () => {});
+  const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`;
+  await bq.publishRaw("orders", bytes(body));
+  await bq.publish(URN, {});
+  await bq.consume({ waitMs: 0 });
+  const [sent, untraced, traced] = spans();
+  return { sent: sent!, untraced: untraced!, traced: traced! };
+}
+
+for (const relation of ["parent", "link"] as const) {
+  test(`relation '${relation}': a message without a trace_id starts a trace with no links`, async () => {
+    await withTracedClient(async (fixture) => {
+      const { untraced } = await handleUntracedAndTraced(fixture);
+      assert.equal(untraced.parentSpanContext, undefined);
+      assert.equal(untraced.links.length, 0);
     }, { relation });
-  }
+  });
+}
+
+test("relation 'parent': a process span is a child of the publish span, and has no links", async () => {
+  await withTracedClient(async (fixture) => {
+    const { sent, traced } = await handleUntracedAndTraced(fixture);
+    assert.equal(traced.links.length, 0);
+    assert.equal(traced.parentSpanContext?.spanId, sent.spanContext().spanId);
+  }, { relation: "parent" });
 });
 
-test("the span around consume() is not a parent of what it handles", async () => {
-  await withTracedClient(async ({ bq, spans, span }) => {
+test("relation 'link': a process span starts a trace, and links to the publish span", async () => {
+  await withTracedClient(async (fixture) => {
+    const { sent, traced } = await handleUntracedAndTraced(fixture);
+    const { traceId, spanId } = sent.spanContext();
+    assert.equal(traced.parentSpanContext, undefined);
+    assert.notEqual(traced.spanContext().traceId, traceId);
+    assert.deepEqual(
+      traced.links.map(({ context }) => ({ traceId: context.traceId, spanId: context.spanId })),
+      [{ traceId, spanId }],
+    );
+  }, { relation: "link" });
+});
+
+test("a span that is active around consume() does not become the parent of a process span", async () => {
+  await withTracedClient(async ({ bq, spansNamed, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1},"attempts":0}`;
     await bq.publishRaw("orders", bytes(body));
@@ -165,17 +194,21 @@ test("the span around consume() is not a parent of what it handles", async () =>
       loop.end();
     });
     const loop = span("loop").spanContext();
-    const handled = spans().filter(({ name }) => name === `process ${URN}`);
+    const handled = spansNamed(`process ${URN}`);
     assert.equal(handled.length, 2);
-    for (const one of handled) {
-      assert.notEqual(one.spanContext().traceId, loop.traceId);
-      assert.notEqual(one.parentSpanContext?.spanId, loop.spanId);
+    for (const processSpan of handled) {
+      assert.notEqual(processSpan.spanContext().traceId, loop.traceId);
+      assert.notEqual(processSpan.parentSpanContext?.spanId, loop.spanId);
     }
-    assert.equal(handled.filter((one) => one.parentSpanContext === undefined).length, 1);
+    // Only the raw message has no publish span as its parent.
+    assert.equal(
+      handled.filter((processSpan) => processSpan.parentSpanContext === undefined).length,
+      1,
+    );
   });
 });
 
-test("a malformed traceparent is not an error: the trace is that of the trace id", async () => {
+test("a malformed traceparent is ignored, and the trace is derived from the trace_id", async () => {
   await withTracedClient(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
@@ -189,11 +222,12 @@ test("a malformed traceparent is not an error: the trace is that of the trace id
     await bq.consume({ waitMs: 0 });
     const handled = span(`process ${URN}`);
     assert.equal(handled.spanContext().traceId, "7b3f9c2ae41d4f889b2a1c0d5e6f7a8b");
+    // This is the hash that `spanIdOf(traceId)` returns.
     assert.equal(handled.parentSpanContext?.spanId, "980c512d6f4a8fba");
   });
 });
 
-test("missing members of a message are empty on its span, and its attempts are 0", async () => {
+test("missing envelope fields become empty span attributes, and missing attempts become 0", async () => {
   await withTracedClient(async ({ bq, span }) => {
     bq.handle(URN, () => {});
     const body = `{"job":"${URN}","data":{},"meta":{"schema_version":1}}`;
@@ -208,7 +242,7 @@ test("missing members of a message are empty on its span, and its attempts are 0
   });
 });
 
-test("the trace of the publish wins over a trace id that the caller gives", async () => {
+test("publish() replaces the caller's traceId with the publish span's trace id", async () => {
   await withTracedClient(async ({ bq, span }) => {
     await bq.publish(URN, {}, { traceId: "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b" });
     const { traceId } = span(`publish ${URN}`).spanContext();
@@ -220,7 +254,7 @@ test("the trace of the publish wins over a trace id that the caller gives", asyn
 });
 
 for (const thrown of ["a text", undefined, null, { code: 5 }]) {
-  test(`a handler that throws ${JSON.stringify(thrown)} is an error on an ended span`, async () => {
+  test(`a handler that throws ${JSON.stringify(thrown)} ends its span with an error`, async () => {
     await withTracedClient(
       async ({ bq, span }) => {
         bq.handle(URN, () => {
@@ -230,7 +264,7 @@ for (const thrown of ["a text", undefined, null, { code: 5 }]) {
         await bq.consume({ waitMs: 0 });
         const handled = span(`process ${URN}`);
         assert.equal(handled.ended, true);
-        assert.equal(handled.status.code, 2);
+        assert.equal(handled.status.code, SpanStatusCode.ERROR);
         assert.equal(handled.events[0]?.name, "exception");
       },
       {},
@@ -239,12 +273,13 @@ for (const thrown of ["a text", undefined, null, { code: 5 }]) {
   });
 }
 
-test("a publish that fails is an error on its span", async () => {
+test("the span of a failed publish has the error and no message id", async () => {
   await withTracedClient(async ({ bq, span }) => {
     bq.use({ name: "failing", publish: () => Promise.reject(new TypeError("no vault")) });
     await assert.rejects(bq.publish(URN, {}), /no vault/);
     const sent = span(`publish ${URN}`);
-    assert.deepEqual([sent.status.code, sent.status.message], [2, "no vault"]);
+    assert.equal(sent.status.code, SpanStatusCode.ERROR);
+    assert.equal(sent.status.message, "no vault");
     assert.equal(sent.attributes["messaging.message.id"], undefined);
   });
 });
@@ -252,22 +287,29 @@ test("a publish that fails is an error on its span", async () => {
 test("metrics count sent, handled, retried and dead-lettered messages", async () => {
   await withTracedClient(
     async ({ bq, measured }) => {
-      let fail = false;
+      let shouldFail = false;
       bq.handle(URN, () => {
-        if (fail) throw new RangeError("no");
+        if (shouldFail) throw new RangeError("no");
       });
+      // The first message succeeds.
       await bq.publish(URN, {});
       await bq.consume({ waitMs: 0 });
-      fail = true;
+
+      // The second message fails on both attempts, and is dead-lettered.
+      shouldFail = true;
       await bq.publish(URN, {});
       await bq.consume({ waitMs: 0 });
       await bq.consume({ waitMs: 0 });
+
+      // The third publish fails, but still counts as sent.
       bq.use({ name: "failing", publish: () => Promise.reject(new TypeError("no")) });
       await assert.rejects(bq.publish(URN, {}));
-      const all = await measured();
-      const sum = (name: string, attribute?: string): unknown =>
-        (all.get(name) ?? []).filter(({ attributes }) =>
-          attribute === undefined || attributes["error.type"] === attribute
+
+      const points = await measured();
+      /** Adds up a counter's values, or a histogram's numbers of samples. */
+      const sum = (name: string, errorType?: string): unknown =>
+        (points.get(name) ?? []).filter(({ attributes }) =>
+          errorType === undefined || attributes["error.type"] === errorType
         ).reduce(
           (total, { value }) =>
             total + (typeof value === "number" ? value : (value as { count: number }).count),
@@ -281,8 +323,9 @@ test("metrics count sent, handled, retried and dead-lettered messages", async ()
       assert.equal(sum("messaging.babelqueue.retried"), 1);
       assert.equal(sum("messaging.babelqueue.dead_lettered"), 1);
       assert.equal(sum("messaging.babelqueue.in_flight"), 0);
+      // The lag is recorded only for first attempts.
       assert.equal(sum("messaging.babelqueue.lag"), 2);
-      const [sent] = all.get("messaging.client.sent.messages")!;
+      const [sent] = points.get("messaging.client.sent.messages")!;
       assert.equal(sent!.attributes["messaging.babelqueue.queue"], "orders");
     },
     {},
@@ -290,26 +333,26 @@ test("metrics count sent, handled, retried and dead-lettered messages", async ()
   );
 });
 
-test("publishMany() has a span for each message, and each carries its own", async () => {
-  await withTracedClient(async ({ bq, spans }) => {
+test("publishMany() gives each message its own publish span, which is the parent of its process span", async () => {
+  await withTracedClient(async ({ bq, spansNamed }) => {
     bq.handle(URN, () => {});
     const ids = await bq.publishMany([1, 2, 3].map((n) => ({ message: URN, data: { n } })));
     await bq.consume({ waitMs: 0 });
-    const sent = spans().filter(({ name }) => name === `publish ${URN}`);
+    const sent = spansNamed(`publish ${URN}`);
     assert.deepEqual(
       sent.map((span) => span.attributes["messaging.message.id"]).sort(),
       ids.sort(),
     );
-    for (const handled of spans().filter(({ name }) => name === `process ${URN}`)) {
-      const own = sent.find((span) =>
+    for (const handled of spansNamed(`process ${URN}`)) {
+      const publishSpan = sent.find((span) =>
         span.attributes["messaging.message.id"] === handled.attributes["messaging.message.id"]
       );
-      assert.equal(handled.parentSpanContext?.spanId, own?.spanContext().spanId);
+      assert.equal(handled.parentSpanContext?.spanId, publishSpan?.spanContext().spanId);
     }
   });
 });
 
-test("a tracer and a meter may be given, and nothing has to be registered", async () => {
+test("otel({ tracer, meter }) records spans and metrics without a registered provider", async () => {
   const spans = new InMemorySpanExporter();
   const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] });
   const points = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE);
@@ -328,38 +371,38 @@ test("a tracer and a meter may be given, and nothing has to be registered", asyn
   assert.equal(handled?.parentSpanContext?.spanId, sent?.spanContext().spanId);
   assert.equal(handled?.instrumentationScope.name, "mine");
   await reader.forceFlush();
-  const names = points.getMetrics().at(-1)?.scopeMetrics[0]?.metrics.map((one) =>
-    one.descriptor.name
+  const names = points.getMetrics().at(-1)?.scopeMetrics[0]?.metrics.map((metric) =>
+    metric.descriptor.name
   );
-  assert.ok(names?.includes("messaging.process.duration"), names?.join());
+  assert.ok(names?.includes("messaging.process.duration"), `the metrics are ${names?.join()}`);
   await meters.shutdown();
   // The exporter confirms each span from a timer, and a shutdown does not wait for that.
   await provider.forceFlush();
   await provider.shutdown();
 });
 
-test("without a provider nothing is added to a message", async () => {
+test("without a provider, otel() adds no headers and keeps the caller's traceId", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
   bq.use(otel());
   let seen: unknown;
-  bq.handle(URN, (_, ctx) => void (seen = [{ ...ctx.headers }, ctx.traceId]));
+  bq.handle(URN, (_, ctx) => void (seen = { headers: { ...ctx.headers }, traceId: ctx.traceId }));
   await bq.publish(URN, {}, { traceId: "mine" });
   await bq.consume({ waitMs: 0 });
   await bq.close();
-  assert.deepEqual(seen, [{}, "mine"]);
+  assert.deepEqual(seen, { headers: {}, traceId: "mine" });
 });
 
-test("an observer does not silence the console, and what it throws stops nothing", async () => {
+test("a plugin whose event() throws keeps receiving events, and does not silence console warnings", async () => {
   const printed: unknown[] = [];
   const warn = console.warn;
   console.warn = (...parts) => void printed.push(parts);
   try {
     const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true, maxAttempts: 1 });
-    let heard = 0;
+    let eventCount = 0;
     bq.use({
       name: "observer",
       event() {
-        heard++;
+        eventCount++;
         throw new Error("broken");
       },
     });
@@ -369,46 +412,48 @@ test("an observer does not silence the console, and what it throws stops nothing
     await bq.publish(URN, {});
     await bq.consume({ waitMs: 0 });
     await bq.close();
-    assert.ok(heard >= 2);
-    assert.ok(printed.length >= 1);
+    assert.ok(eventCount >= 2, `the plugin received ${eventCount} events`);
+    assert.ok(printed.length >= 1, `console.warn() was called ${printed.length} times`);
   } finally {
     console.warn = warn;
   }
 });
 
-test("otel() refuses another relation", () => {
+test("otel() throws for an unknown relation", () => {
   assert.throws(() => otel({ relation: "child" as "parent" }), { code: "invalid_option" });
 });
 
-test("each item of a batch has a span in its own trace, and only a failed one has an error", async () => {
-  await withTracedClient(async ({ bq, spans }) => {
+test("handleBatch() gives each item a span in its own trace, and only a failed item's span has an error", async () => {
+  await withTracedClient(async ({ bq, spansNamed }) => {
     bq.handleBatch(URN, ([first]) => first!.fail(new Error("no")), { maxAttempts: 1 });
     for (const n of [0, 1]) await bq.publish(URN, { n });
     await bq.consume({ waitMs: 0 });
-    const of = (verb: string) => spans().filter(({ name }) => name === `${verb} ${URN}`);
-    const failed = of("publish").map((sent) =>
-      of("process").filter((one) => one.spanContext().traceId === sent.spanContext().traceId)
+    const hasErrorByTrace = spansNamed(`publish ${URN}`).map((sent) =>
+      spansNamed(`process ${URN}`).filter((processSpan) =>
+        processSpan.spanContext().traceId === sent.spanContext().traceId
+      )
         .map(({ status }) => status.code === SpanStatusCode.ERROR)
     );
-    assert.deepEqual(failed, [[true], [false]]);
+    assert.deepEqual(hasErrorByTrace, [[true], [false]]);
   });
 });
 
-test("what an item of a batch publishes continues its own trace, and the handler is in none", async () => {
-  await withTracedClient(async ({ bq, spans }) => {
-    let active: unknown = "no call";
+test("a batch item's ctx.publish() continues that item's trace, and the batch handler has no active span", async () => {
+  await withTracedClient(async ({ bq, spansNamed }) => {
+    let activeSpan: unknown = "no call";
     bq.handleBatch(URN, async (items) => {
-      active = trace.getActiveSpan();
+      activeSpan = trace.getActiveSpan();
       for (const { ctx } of items) await ctx.publish("urn:babel:mail:send", {}, { queue: "mail" });
     });
     for (const n of [0, 1]) await bq.publish(URN, { n });
     await bq.consume({ waitMs: 0 });
-    const of = (wanted: string) => spans().filter(({ name }) => name === wanted);
-    assert.equal(active, undefined);
+    assert.equal(activeSpan, undefined);
     assert.deepEqual(
-      of("publish urn:babel:mail:send").map(({ parentSpanContext }) => parentSpanContext?.spanId)
+      spansNamed("publish urn:babel:mail:send").map(({ parentSpanContext }) =>
+        parentSpanContext?.spanId
+      )
         .sort(),
-      of(`process ${URN}`).map((span) => span.spanContext().spanId).sort(),
+      spansNamed(`process ${URN}`).map((span) => span.spanContext().spanId).sort(),
     );
   });
 });

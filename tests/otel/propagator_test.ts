@@ -1,27 +1,36 @@
 /**
- * Tests the context that a propagator gets at a publish.
+ * Tests which context a publish passes to the user's _propagator_, the object that writes a context
+ * into headers (`inject` in `internal/util/trace_context.ts`).
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
-import { type Context, context, propagation, trace } from "@opentelemetry/api";
+import { type Context, context, type ContextManager, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { test } from "../fixtures/harness.ts";
 import { URN, withTracedClient } from "./traced.ts";
 
-/** Asserts that a propagator which serves only some contexts writes the span of the publish. */
-function assertCarried(setUp: () => void, serves: (given: Context) => boolean): Promise<void> {
+/**
+ * Publishes a message, and asserts that a propagator has written the publish span's id to a header.
+ * The propagator writes only if `acceptsContext` returns true.
+ */
+function assertPropagatesSpan(
+  { manager, acceptsContext }: {
+    manager?: ContextManager;
+    acceptsContext: (given: Context) => boolean;
+  },
+): Promise<void> {
   return withTracedClient(async ({ bq, spans }) => {
     context.disable();
     propagation.disable();
-    setUp();
+    if (manager) context.setGlobalContextManager(manager);
     propagation.setGlobalPropagator({
       fields: () => ["span"],
       extract: (given) => given,
       inject(given, headers, setter) {
-        if (serves(given)) setter.set(headers, "span", trace.getSpanContext(given)!.spanId);
+        if (acceptsContext(given)) setter.set(headers, "span", trace.getSpanContext(given)!.spanId);
       },
     });
     await bq.publish(URN, {});
@@ -30,15 +39,12 @@ function assertCarried(setUp: () => void, serves: (given: Context) => boolean): 
   });
 }
 
-test("a propagator gets the active context, also from a manager that copies it, as Sentry's does", () => {
+test("a propagator gets the active context even if the context manager activates a copy, as Sentry's does", () => {
   const manager = new AsyncLocalStorageContextManager().enable();
   const activate = manager.with.bind(manager);
   manager.with = (given, ...call) => activate(given.setValue(Symbol(), true), ...call);
-  return assertCarried(
-    () => context.setGlobalContextManager(manager),
-    (given) => given === context.active(),
-  );
+  return assertPropagatesSpan({ manager, acceptsContext: (given) => given === context.active() });
 });
 
-test("a propagator gets the span of the publish without a context manager", () =>
-  assertCarried(() => {}, () => true));
+test("a propagator gets the publish span even if no context manager is registered", () =>
+  assertPropagatesSpan({ acceptsContext: () => true }));

@@ -1,5 +1,9 @@
 /**
- * Runs the guide's sample for Sentry with Sentry's own SDK, which reports to a server on loopback.
+ * Tests the Sentry sample in `docs/guides/plugins.md` with Sentry's own SDK, which reports to a
+ * server on loopback.
+ *
+ * `programs/sentry.ts` fails 20 messages concurrently. In the mode `traced`, Sentry also sets up
+ * OpenTelemetry. In the mode `plain`, it only reports errors.
  *
  * @module
  * @level long
@@ -42,19 +46,20 @@ async function install(): Promise<void> {
 for (const platform of ["node22", "bun"] as const) {
   for (const mode of ["plain", "traced"]) {
     test(`${platform}, ${mode}: Sentry gets each error with its own message's user`, async () => {
-      await (installing ??= install());
+      installing ??= install();
+      await installing;
       const args = [PROGRAM, pathToFileURL(`${PROJECT}/sample.mjs`).href, mode];
       const { code, stdout, stderr } = await child(platform, args, { timeoutMs: 120_000 });
       assert.equal(code, 0, stderr);
       assert.doesNotMatch(stderr, /SentryPropagator/);
-      const traced = mode === "traced" ? 20 : 0;
+      const tracedErrors = mode === "traced" ? 20 : 0;
       assert.deepEqual(JSON.parse(stdout), {
         errors: 20,
         deadLetters: 20,
         withOwnUser: 20,
         withOwnBreadcrumbs: 20,
-        inTraceOfPublish: traced,
-        withSentryHeaders: traced,
+        inTraceOfPublish: tracedErrors,
+        withSentryHeaders: tracedErrors,
       });
     }, { timeoutMs: TIMEOUT_MS });
   }

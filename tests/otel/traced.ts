@@ -1,5 +1,6 @@
 /**
- * A client with the SDK of OpenTelemetry registered for the time of a test.
+ * Provides a client with the `otel()` plugin, and registers OpenTelemetry's SDK globally for the
+ * duration of a test. Spans and metrics are exported to memory.
  *
  * @module
  */
@@ -35,18 +36,22 @@ import { otel, type OtelOptions } from "../../otel/mod.ts";
 
 /** The URN of these tests. */
 export const URN = "urn:babel:orders:created";
-/** The context key of the text in the header `baggage`. */
+/** The context key under which the test propagator keeps the `baggage` header's value. */
 export const BAGGAGE: symbol = createContextKey("test baggage");
 
-/** Carries one text in the header `baggage`, as a propagator of the SDK does. */
-const baggage = {
-  inject(at: Context, carrier: unknown, setter: { set(c: unknown, n: string, v: string): void }) {
-    const value = at.getValue(BAGGAGE);
+/** Copies a string between the context and the `baggage` header, like the SDK's propagator. */
+const baggagePropagator = {
+  inject(ctx: Context, carrier: unknown, setter: { set(c: unknown, n: string, v: string): void }) {
+    const value = ctx.getValue(BAGGAGE);
     if (typeof value === "string") setter.set(carrier, "baggage", value);
   },
-  extract(at: Context, carrier: unknown, getter: { get(c: unknown, n: string): unknown }): Context {
+  extract(
+    ctx: Context,
+    carrier: unknown,
+    getter: { get(c: unknown, n: string): unknown },
+  ): Context {
     const value = getter.get(carrier, "baggage");
-    return value === undefined ? at : at.setValue(BAGGAGE, value);
+    return value === undefined ? ctx : ctx.setValue(BAGGAGE, value);
   },
   fields: () => ["baggage"],
 };
@@ -56,10 +61,13 @@ export interface Traced {
   readonly bq: BabelQueue;
   /** Ended spans, in the order they ended. */
   spans(): readonly ReadableSpan[];
+  /** Ended spans with this name, in the order they ended. */
+  spansNamed(name: string): readonly ReadableSpan[];
+  /** Asserts that exactly one ended span has this name, and returns it. */
   span(name: string): ReadableSpan;
   /** All metrics as the exporter got them, by name. */
   metrics(): Promise<ReadonlyMap<string, MetricData>>;
-  /** Sums and counts of all metrics, by name. */
+  /** The data points of all metrics, by metric name. */
   measured(): Promise<ReadonlyMap<string, readonly Point[]>>;
 }
 
@@ -68,7 +76,14 @@ interface Point {
   readonly attributes: Attributes;
 }
 
-/** A client with a provider registered for the time of the test. */
+/**
+ * Calls `work` with a traced client, then closes the client and unregisters the SDK. By default,
+ * the client uses the queue `orders` in memory, with dead-lettering on.
+ *
+ * @param options The options of `otel()`.
+ * @param client The client's options and transport.
+ * @param views The meter provider's views.
+ */
 export async function withTracedClient(
   work: (scenario: Traced) => Promise<void>,
   options: OtelOptions = {},
@@ -77,9 +92,9 @@ export async function withTracedClient(
 ): Promise<void> {
   const exporter = new InMemorySpanExporter();
   const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
-  const points = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE);
+  const metricExporter = new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE);
   const reader = new PeriodicExportingMetricReader({
-    exporter: points,
+    exporter: metricExporter,
     exportIntervalMillis: 2 ** 30,
   });
   const meters = new MeterProvider({ readers: [reader], views });
@@ -87,29 +102,32 @@ export async function withTracedClient(
   trace.setGlobalTracerProvider(provider);
   metrics.setGlobalMeterProvider(meters);
   context.setGlobalContextManager(manager);
-  propagation.setGlobalPropagator(baggage);
+  propagation.setGlobalPropagator(baggagePropagator);
   const { transport = memory(), ...rest } = client;
   const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true, ...rest });
   bq.use(otel(options));
-  const collected = async (): Promise<Map<string, MetricData>> => {
+  const collectMetrics = async (): Promise<Map<string, MetricData>> => {
     await reader.forceFlush();
-    const last = points.getMetrics().at(-1)?.scopeMetrics ?? [];
+    const last = metricExporter.getMetrics().at(-1)?.scopeMetrics ?? [];
     return new Map(
       last.flatMap(({ metrics }) => metrics).map((metric) => [metric.descriptor.name, metric]),
     );
   };
+  const spansNamed = (name: string) =>
+    exporter.getFinishedSpans().filter((span) => span.name === name);
   try {
     await work({
       bq,
       spans: () => exporter.getFinishedSpans(),
+      spansNamed,
       span(name) {
-        const found = exporter.getFinishedSpans().filter((span) => span.name === name);
-        assert.equal(found.length, 1, `spans called '${name}'`);
+        const found = spansNamed(name);
+        assert.equal(found.length, 1, `expected one span named '${name}', found ${found.length}`);
         return found[0]!;
       },
-      metrics: collected,
+      metrics: collectMetrics,
       async measured() {
-        return new Map([...await collected()].map(([name, { dataPoints }]) => [
+        return new Map([...await collectMetrics()].map(([name, { dataPoints }]) => [
           name,
           dataPoints.map(({ value, attributes }) => ({ value, attributes })),
         ]));

@@ -1,5 +1,6 @@
 /**
- * Starts the example of orders as `deno task edge` does, and follows an order from workerd to Bun.
+ * Tests the orders example that `deno task edge` starts (`tools/edge_example.ts`). An HTTP API on
+ * workerd accepts an order as a job, and a worker on Bun runs the job.
  *
  * @module
  * @level short
@@ -17,21 +18,22 @@ import { absentWorkerd } from "../fixtures/workerd_program.ts";
 
 const ignore = absentWorkerd() || await absentRedis();
 
-async function placeOrders(url: string): Promise<void> {
-  const ask = async (path: string, body?: string) => {
+async function assertServesOrders(url: string): Promise<void> {
+  const request = async (path: string, body?: string) => {
     const response = await fetch(url + path, body ? { method: "POST", body } : {});
     return { code: response.status, ...await response.json() };
   };
   assert.match(await (await fetch(url)).text(), /<progress/);
-  assert.equal((await ask(`/orders/${crypto.randomUUID()}`)).code, 404);
+  assert.equal((await request(`/orders/${crypto.randomUUID()}`)).code, 404);
   for (const body of ["{", "null", '{"quantity":0}']) {
-    assert.equal((await ask("/orders", body)).code, 400);
+    const { code } = await request("/orders", body);
+    assert.equal(code, 400, `the invalid order ${body} got status ${code}`);
   }
 
-  const { code, id } = await ask("/orders", '{"quantity":2}');
+  const { code, id } = await request("/orders", '{"quantity":2}');
   assert.equal(code, 202);
   await eventually(async () => {
-    const { state, progress, result } = await ask(`/orders/${id}`);
+    const { state, progress, result } = await request(`/orders/${id}`);
     assert.deepEqual(
       { state, progress, result },
       { state: "done", progress: { percent: 100 }, result: "2 packed" },
@@ -40,7 +42,7 @@ async function placeOrders(url: string): Promise<void> {
 }
 
 test(
-  "the example of orders starts with one command, runs a job, and stops at a signal",
+  "the orders example starts with one command, runs a job, and shuts down on SIGTERM",
   async () => {
     const command: string = JSON.parse(readFileSync(`${root}deno.json`, "utf8")).tasks.edge;
     const { PATH, HOME, XDG_CACHE_HOME } = process.env;
@@ -49,21 +51,21 @@ test(
       env: { PATH, HOME, XDG_CACHE_HOME, BQ_TEST_INSTALL: "0" },
     });
     const closed = once(example, "close");
-    let printed = "";
+    let output = "";
     for (const stream of [example.stdout, example.stderr]) {
-      stream.setEncoding("utf8").on("data", (text) => printed += text);
+      stream.setEncoding("utf8").on("data", (text) => output += text);
     }
-    const address = (): string | undefined => /Open (\S+) /.exec(printed)?.[1];
+    const printedUrl = (): string | undefined => /Open (\S+) /.exec(output)?.[1];
     try {
-      await eventually(() => !!address() || example.exitCode !== null, { timeoutMs: 60_000 });
-      await placeOrders(address() ?? assert.fail(printed));
+      await eventually(() => !!printedUrl() || example.exitCode !== null, { timeoutMs: 60_000 });
+      await assertServesOrders(printedUrl() ?? assert.fail(output));
     } finally {
       // After `example.kill()`, Deno reports the signal instead of the exit code.
       if (example.exitCode === null) process.kill(example.pid!, "SIGTERM");
       await closed;
     }
-    assert.equal(example.exitCode, 0, printed);
-    await assert.rejects(fetch(address()!));
+    assert.equal(example.exitCode, 0, output);
+    await assert.rejects(fetch(printedUrl()!));
   },
   { ignore, timeoutMs: 120_000 },
 );

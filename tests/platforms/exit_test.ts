@@ -1,5 +1,6 @@
 /**
- * Tests that a process exits by itself after its client has closed.
+ * Tests that `@bq/core` leaves no timer or handle that keeps a process alive after its client has
+ * closed. Each program in the table prints "done" at its end, and never calls `process.exit()`.
  *
  * @module
  * @level short
@@ -10,21 +11,21 @@ import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
-const PROGRAMS: readonly [what: string, program: string][] = [
-  ["imports every entry point", "import.ts"],
-  ["only publishes", "publish.ts"],
-  ["handles, retries and dead-letters with consume()", "consume.ts"],
-  ["works with run() until it is stopped", "run.ts"],
+const PROGRAMS = [
+  { what: "imports every entry point", program: "import.ts" },
+  { what: "only publishes", program: "publish.ts" },
+  { what: "handles, retries and dead-letters with consume()", program: "consume.ts" },
+  { what: "works with run() until it is stopped", program: "run.ts" },
 ];
 
 for (const platform of PLATFORMS) {
   const ignore = isPlatformMissing(platform);
-  for (const [what, program] of PROGRAMS) {
+  for (const { what, program } of PROGRAMS) {
     test(`a process on ${platform} that ${what} exits by itself`, async () => {
-      const ended = await runProgram(platform, program);
-      assert.equal(ended.timedOut, false, `still running: ${ended.stdout}${ended.stderr}`);
-      assert.equal(ended.code, 0, ended.stdout + ended.stderr);
-      assert.equal(ended.stdout.trim(), "done");
+      const result = await runProgram(platform, program);
+      assert.equal(result.timedOut, false, `still running: ${result.stdout}${result.stderr}`);
+      assert.equal(result.code, 0, result.stdout + result.stderr);
+      assert.equal(result.stdout.trim(), "done");
     }, { ignore, timeoutMs: 90_000 });
   }
 }

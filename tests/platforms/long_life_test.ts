@@ -1,5 +1,8 @@
 /**
- * Tests that a long-lived client does not grow with the number of calls.
+ * Tests that a long-lived client (`runtime/`) does not grow with the number of calls.
+ *
+ * `programs/long_life.ts` repeats each _verb_, a client operation such as `publish` or `peek`, and
+ * reports the memory and abort listeners that remain.
  *
  * @module
  * @level long
@@ -13,26 +16,30 @@ import type { Left } from "./programs/verbs.ts";
 import { isPlatformMissing, PLATFORMS, runProgram } from "./start.ts";
 
 /**
- * A listener that is never taken back costs 200 to 1,500 bytes a call; what the engine keeps by itself,
- * its tables after 100,000 entries included, was below 60.
+ * A listener that is never removed costs 200 to 1,500 bytes per call. The engine's own growth,
+ * including its tables after 100,000 entries, was measured at less than 60.
  */
-const ALLOWED_BYTES_A_CALL = 100;
+const ALLOWED_BYTES_PER_CALL = 100;
 
 for (const platform of PLATFORMS) {
   for (const state of ["connected", "unconnected"]) {
     test(
-      `100,000 calls of each verb leave nothing behind, ${state}, on ${platform}`,
+      `100,000 calls of each verb leak no memory or listeners while ${state}, on ${platform}`,
       async () => {
-        const ended = await runProgram(platform, "long_life.ts", {
+        const result = await runProgram(platform, "long_life.ts", {
           args: [state],
           timeoutMs: BLOCKED_TIMEOUT_MS,
         });
-        assert.equal(ended.code, 0, ended.stdout + ended.stderr);
-        const all = JSON.parse(ended.stdout) as Left[];
-        assert.ok(all.length >= 4);
-        for (const { verb, calls, bytes, listeners } of all) {
-          assert.ok(bytes / calls < ALLOWED_BYTES_A_CALL, `${verb} holds ${bytes} bytes more`);
-          assert.equal(listeners, 0, `${verb} listens to the signal of the caller`);
+        assert.equal(result.code, 0, result.stdout + result.stderr);
+        const measurements = JSON.parse(result.stdout) as Left[];
+        // The unconnected run has the fewest verbs, 4.
+        assert.ok(measurements.length >= 4, `only ${measurements.length} verbs were measured`);
+        for (const { verb, calls, bytes, listeners } of measurements) {
+          assert.ok(
+            bytes / calls < ALLOWED_BYTES_PER_CALL,
+            `${verb} retained ${bytes} bytes in ${calls} calls`,
+          );
+          assert.equal(listeners, 0, `${verb} left ${listeners} listeners on the caller's signal`);
         }
       },
       { ignore: isPlatformMissing(platform), timeoutMs: BLOCKED_TIMEOUT_MS },

@@ -1,5 +1,6 @@
 /**
- * Tests that the packages resolve by name and share one core.
+ * Tests that the workspace's packages (`deno.json`) resolve by name and share one copy of
+ * `@bq/core`.
  *
  * @module
  * @level quick
@@ -8,18 +9,18 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import * as named from "@bq/core";
+import * as coreByName from "@bq/core";
 import * as processByName from "@bq/core/process";
 import * as testingByName from "@bq/core/testing";
-import * as direct from "../../mod.ts";
-import * as processDirect from "../../features/process/mod.ts";
-import * as testingDirect from "../../features/testing/mod.ts";
+import * as coreByPath from "../../mod.ts";
+import * as processByPath from "../../features/process/mod.ts";
+import * as testingByPath from "../../features/testing/mod.ts";
 import { test } from "../fixtures/harness.ts";
 
-test("the package's own name resolves to its source, so that classes are the same classes", () => {
-  assert.equal(named.BabelQueue, direct.BabelQueue);
-  assert.equal(processByName.shutdownSignal, processDirect.shutdownSignal);
-  assert.deepEqual(Object.keys(testingByName), Object.keys(testingDirect));
+test("importing @bq/core by name and by path gives the same exports", () => {
+  assert.equal(coreByName.BabelQueue, coreByPath.BabelQueue);
+  assert.equal(processByName.shutdownSignal, processByPath.shutdownSignal);
+  assert.deepEqual(Object.keys(testingByName), Object.keys(testingByPath));
 });
 
 const { workspace }: { workspace: string[] } = JSON.parse(
@@ -27,19 +28,27 @@ const { workspace }: { workspace: string[] } = JSON.parse(
 );
 
 for (const broker of workspace.flatMap((path) => /transports\/(.+)/.exec(path)?.[1] ?? [])) {
-  test(`@bq/${broker} resolves by its name, and stands on the same core`, async () => {
-    const factory = broker === "azure-service-bus" ? "serviceBus" : broker;
-    const { [factory]: transport }: Record<string, (options: unknown) => unknown> = await import(
-      `@bq/${broker}`
+  test(`@bq/${broker} resolves by name, and throws the BabelQueueError class of @bq/core`, async () => {
+    const factoryName = broker === "azure-service-bus" ? "serviceBus" : broker;
+    const { [factoryName]: createTransport }: Record<string, (options: unknown) => unknown> =
+      await import(
+        `@bq/${broker}`
+      );
+    // A number is not a valid argument for any transport.
+    assert.throws(
+      () => createTransport?.(5),
+      (error) => error instanceof coreByName.BabelQueueError,
     );
-    assert.throws(() => transport?.(5), (error) => error instanceof named.BabelQueueError);
   });
 }
 
 for (const broker of readdirSync(new URL("../../transports/", import.meta.url))) {
   if (broker === "kit") continue;
-  test(`the policy of ${broker} loads by itself`, async () => {
+  test(`transports/${broker}/policy.ts loads by itself, and exports a function`, async () => {
     const policy: object = await import(`../../transports/${broker}/policy.ts`);
-    assert.ok(Object.values(policy).some((value) => typeof value === "function"));
+    assert.ok(
+      Object.values(policy).some((value) => typeof value === "function"),
+      `the exports are [${Object.keys(policy).join()}]`,
+    );
   });
 }

@@ -1,5 +1,5 @@
 /**
- * Starts a program of `programs/` on each platform.
+ * Runs a program from `programs/` as a child process on Deno, Bun or Node.
  *
  * @module
  */
@@ -13,36 +13,39 @@ import {
   requireOrSkip,
 } from "../fixtures/harness.ts";
 
-const ALL: readonly Platform[] = ["deno", "bun", "node22", "node24"];
+const ALL_PLATFORMS: readonly Platform[] = ["deno", "bun", "node22", "node24"];
 
-/** The platforms, in the order they are tested: Deno's runner tests all, another one its own. */
+/**
+ * The platforms to test, in order. A run on Deno tests all of them, and a run on any other platform
+ * tests only that platform.
+ */
 export const PLATFORMS: readonly Platform[] = process.versions["deno"] !== undefined
-  ? ALL
-  : ALL.filter((platform) => platformPath(platform) === process.execPath);
+  ? ALL_PLATFORMS
+  : ALL_PLATFORMS.filter((platform) => platformPath(platform) === process.execPath);
 
-const START: Readonly<Record<Platform, readonly string[]>> = {
+const RUNTIME_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt", "--allow-read", "--v8-flags=--expose-gc"],
   bun: ["run"],
   node22: ["--disable-warning=ExperimentalWarning", "--expose-gc"],
   node24: ["--expose-gc"],
 };
 
-/** The options of a program. */
+/** Options for {@linkcode runProgram}. */
 export interface StartOptions {
-  /** Its arguments. */
+  /** The program's command-line arguments. */
   readonly args?: readonly string[];
-  /** It is killed after this time, in milliseconds. */
+  /** The program is killed after this time. The default is one minute. */
   readonly timeoutMs?: number;
 }
 
-/** Runs a program to its end. It has a minute, or the time given, and then did not exit by itself. */
+/** Runs a program until it exits, or kills it at the timeout and reports `timedOut`. */
 export function runProgram(
   platform: Platform,
   program: string,
   { args = [], timeoutMs = 60_000 }: StartOptions = {},
 ): Promise<ChildResult> {
   const path = `tests/platforms/programs/${program}`;
-  return child(platform, [...START[platform], path, ...args], { timeoutMs });
+  return child(platform, [...RUNTIME_ARGS[platform], path, ...args], { timeoutMs });
 }
 
 /** Checks whether tests on a platform have to be skipped because it is not installed. */

@@ -1,5 +1,9 @@
 /**
- * Runs the bundled core and the transport suite inside workerd.
+ * Tests the bundled `@bq/core` inside workerd, the runtime of Cloudflare Workers. The checks are in
+ * `programs/workerd*.ts`, which throw on a failure.
+ *
+ * workerd cancels a request's timeouts when the request finishes, so state that requests share must
+ * not depend on them.
  *
  * @module
  * @level quick
@@ -25,8 +29,8 @@ const main :Workerd.Worker = (
 
 const ignore = absentWorkerd();
 
-/** Bundles a program, runs it with `workerd test` and returns the bundle. */
-async function run(name: string): Promise<string> {
+/** Bundles a program, asserts that it passes `workerd test`, and returns the bundle. */
+async function assertPassesInWorkerd(name: string): Promise<string> {
   const out = `${root}.out/${name}`;
   mkdirSync(out, { recursive: true });
   const program = `tests/platforms/programs/${name}.ts`;
@@ -34,27 +38,36 @@ async function run(name: string): Promise<string> {
   assert.equal(bundled.code, 0, bundled.stderr);
   writeFileSync(`${out}/config.capnp`, CONFIG);
   const args = ["test", `${out}/config.capnp`];
-  const ended = spawnSync(workerd ?? "", args, { encoding: "utf8", env: {}, timeout: 120_000 });
-  assert.equal(ended.status, 0, ended.stdout + ended.stderr);
+  const result = spawnSync(workerd ?? "", args, { encoding: "utf8", env: {}, timeout: 120_000 });
+  assert.equal(result.status, 0, result.stdout + result.stderr);
   return readFileSync(`${out}/worker.js`, "utf8");
 }
 
-test("the bundled core publishes and handles inside workerd", async () => {
-  assert.doesNotMatch(await run("workerd"), /from "node:|require\(/);
-}, { ignore });
+test(
+  "the bundled core publishes and handles messages inside workerd, and imports no Node module",
+  async () => {
+    const bundle = await assertPassesInWorkerd("workerd");
+    assert.doesNotMatch(bundle, /from "node:|require\(/);
+  },
+  { ignore },
+);
 
 test(
-  "claims are extended and publishes time out on workerd after another request has ended",
+  "on workerd, idempotency claims are still extended and publishes still time out after another request finishes",
   async () => {
-    await run("workerd_requests");
+    await assertPassesInWorkerd("workerd_requests");
   },
   { ignore },
 );
 
 test("the transport suite passes for memory inside workerd", async () => {
-  await run("workerd_suite");
+  await assertPassesInWorkerd("workerd_suite");
 }, { ignore });
 
-test("a timer is stored on workerd after another request has ended during its write", async () => {
-  await run("workerd_timers");
-}, { ignore });
+test(
+  "on workerd, a delayed message is stored even if an earlier request finished during its own write",
+  async () => {
+    await assertPassesInWorkerd("workerd_timers");
+  },
+  { ignore },
+);

@@ -1,6 +1,9 @@
 /**
- * Prints the calls that bursts make over a client, and whether its instrumentation has recorded a span. The arguments
- * are the client's package, the URL of its server, and `plain` or `instrumented`.
+ * Runs bursts of concurrent operations through a database client, for
+ * `instrumented_clients_test.ts`. Prints how many calls each burst made, and whether the client's
+ * instrumentation recorded a span.
+ *
+ * The arguments are the client's package name, the server's URL, and `plain` or `instrumented`.
  *
  * @module
  */
@@ -17,61 +20,68 @@ import type { Link } from "../../../features/companion/link.ts";
 
 interface Stores {
   readonly companion: Companion;
-  readonly marks: ClaimingStore;
+  readonly idempotency: ClaimingStore;
   close(): Promise<unknown>;
 }
 
 const URN = "urn:babel:mails:remind";
-const BURST = 640;
+const BURST_SIZE = 640;
 const [name, url, mode] = process.argv.slice(2) as [keyof typeof CLIENTS, string, string];
-// An instrumentation patches what is required after it.
+// An instrumentation patches only the packages that are required after it has been created.
 const require = createRequire(import.meta.url);
-let [calls, spans] = [0, 0];
+let calls = 0;
+let spans = 0;
 
-async function onSql(executor: SqlExecutor<unknown>, close: Stores["close"]): Promise<Stores> {
-  const marks = sqlStore(executor);
-  await marks.migrate();
-  return { companion: sqlCompanion(executor), marks, close };
+async function createSqlStores(
+  executor: SqlExecutor<unknown>,
+  close: Stores["close"],
+): Promise<Stores> {
+  const idempotency = sqlStore(executor);
+  await idempotency.migrate();
+  return { companion: sqlCompanion(executor), idempotency, close };
 }
 
-/** Counts the calls of a method. It changes the prototype, because a method of the instance makes a wrapped client. */
-function count(
+/**
+ * Counts the calls of a method. It patches the prototype, because the library treats a client with
+ * a method on the instance as a wrapped client.
+ */
+function countCallsOf(
   prototype: Record<string, (...args: unknown[]) => unknown>,
   name: string,
-  counts: (first: unknown) => boolean = () => true,
+  shouldCount: (first: unknown) => boolean = () => true,
 ): void {
   const method = prototype[name]!;
   prototype[name] = function (...args: unknown[]): unknown {
-    if (counts(args[0])) calls++;
+    if (shouldCount(args[0])) calls++;
     return method.apply(this, args);
   };
 }
 
-// A pool has one connection, so that its calls keep their order. Over several, the write of cancelable timers can
-// overtake their read, which costs a further call.
+// Each pool has one connection, so that its calls stay in order. With several connections, the
+// write of cancelable timers can overtake their read, which costs an extra call.
 const CLIENTS = {
   pg(): Promise<Stores> {
     const pool = new (require("pg").Pool)({ connectionString: url, max: 1 });
     pool.on("release", () => calls++);
-    return onSql(pgExecutor(pool), () => pool.end());
+    return createSqlStores(pgExecutor(pool), () => pool.end());
   },
   mysql2(): Promise<Stores> {
     const pool = require("mysql2/promise").createPool({ uri: url, connectionLimit: 1 });
-    // It has no event for a connection that goes straight to a waiting call.
-    count(Object.getPrototypeOf(pool.pool), "getConnection");
-    return onSql(mysqlExecutor(pool), () => pool.end());
+    // mysql2 emits no event for a connection that goes straight to a waiting call.
+    countCallsOf(Object.getPrototypeOf(pool.pool), "getConnection");
+    return createSqlStores(mysqlExecutor(pool), () => pool.end());
   },
   ioredis(): Stores {
     const Redis = require("ioredis");
-    // The check of the server's role runs on a timer.
-    count(
+    // Ignore INFO, because the check of the server's role sends it on a timer.
+    countCallsOf(
       Redis.prototype,
       "sendCommand",
       (command) => Object(command).name.toLowerCase() !== "info",
     );
     const client = new Redis(url);
     const close = () => client.quit();
-    return { companion: redisCompanion(client), marks: redisStore(client), close };
+    return { companion: redisCompanion(client), idempotency: redisStore(client), close };
   },
 };
 
@@ -85,28 +95,30 @@ if (mode === "instrumented") {
     .setTracerProvider(new BasicTracerProvider({ spanProcessors: [counter] }));
 }
 
-const { companion, marks, close } = await CLIENTS[name]();
+const { companion, idempotency, close } = await CLIENTS[name]();
 const bq = new BabelQueue(memory(), { companion, onEvent() {} });
 
-async function callsOfRound(round: string): Promise<Record<string, number>> {
-  const callsOf = async (operation: (id: string) => unknown): Promise<number> => {
+async function measureRound(round: string): Promise<Record<string, number>> {
+  const measureBurst = async (operation: (id: string) => unknown): Promise<number> => {
     calls = 0;
-    await Promise.all(Array.from({ length: BURST }, (_, n) => operation(`${mode}-${round}-${n}`)));
+    await Promise.all(
+      Array.from({ length: BURST_SIZE }, (_, n) => operation(`${mode}-${round}-${n}`)),
+    );
     return calls;
   };
   const later = { delayMs: 86_400_000, cancelable: true };
   return {
-    publish: await callsOf((messageId) => bq.publish(URN, {}, { ...later, messageId })),
-    claim: await callsOf((id) => marks.claim(id, "token", 60_000)),
-    remember: await callsOf((id) => marks.remember(id)),
+    publish: await measureBurst((messageId) => bq.publish(URN, {}, { ...later, messageId })),
+    claim: await measureBurst((id) => idempotency.claim(id, "token", 60_000)),
+    remember: await measureBurst((id) => idempotency.remember(id)),
   };
 }
 
-// The first round makes the tables, loads the scripts and lets the instrumentation meet the pool.
-await callsOfRound("first");
-// The first timer starts a check of the store, whose calls run beside the others.
+// Warm up: create the tables, load the scripts and let the instrumentation see the pool.
+await measureRound("first");
+// The first timer starts a check of the store. Wait for it, so that its calls are not counted.
 await (await bq.internals.companion as Link).environment.checking;
-const found = await callsOfRound("second");
+const callsPerBurst = await measureRound("second");
 await bq.close();
 await close();
-console.log(JSON.stringify({ calls: found, isTraced: spans > 0 }));
+console.log(JSON.stringify({ calls: callsPerBurst, isTraced: spans > 0 }));

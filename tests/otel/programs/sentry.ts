@@ -1,6 +1,9 @@
 /**
- * Fails 20 messages at once, each after one deferral, and prints what Sentry's SDK has reported.
- * The arguments are the module with the SDK and the sample, and `plain` or `traced`.
+ * Defers each of 20 messages once, fails them all concurrently, and prints a summary of what
+ * Sentry's SDK has reported. `sentry_test.ts` runs this program.
+ *
+ * The arguments are the URL of a module that exports the SDK and the guide's sample, and `plain` or
+ * `traced`.
  *
  * @module
  */
@@ -48,23 +51,27 @@ const bq = new BabelQueue(memory(), {
   deadLetter: true,
   maxAttempts: 1,
   onEvent({ type }) {
-    if (type === "deadLettered" && ++deadLetters === MESSAGES) finished.abort();
+    if (type !== "deadLettered") return;
+    deadLetters++;
+    if (deadLetters === MESSAGES) finished.abort();
   },
 });
 bq.use(otel());
 addSample(bq);
 
-const headersOf = new Map<string, Readonly<Record<string, string>>>();
+const headersById = new Map<string, Readonly<Record<string, string>>>();
 const allStarted = Promise.withResolvers<void>();
 let started = 0;
 bq.handle(URN, async (_, { messageId, headers }) => {
-  if (!headersOf.has(messageId)) {
-    headersOf.set(messageId, headers);
+  if (!headersById.has(messageId)) {
+    headersById.set(messageId, headers);
     throw new DeferError(1);
   }
   Sentry.setUser({ id: messageId });
   Sentry.addBreadcrumb({ category: "order", message: messageId });
-  if (++started === MESSAGES) allStarted.resolve();
+  // Wait until every handler has set its user, so that a shared Sentry scope would mix them up.
+  started++;
+  if (started === MESSAGES) allStarted.resolve();
   await allStarted.promise;
   throw new Error(`Cannot ship ${messageId}`);
 });
@@ -75,22 +82,22 @@ await Sentry.close();
 server.close();
 server.closeAllConnections();
 
-const count = (holds: (report: Report, id: string) => unknown): number =>
-  reports.filter((report) => holds(report, report.tags.messageId)).length;
+const countReports = (matches: (report: Report, id: string) => unknown): number =>
+  reports.filter((report) => matches(report, report.tags.messageId)).length;
 
 console.log(JSON.stringify({
   errors: reports.length,
   deadLetters,
-  withOwnUser: count(({ user }, id) => user?.id === id),
-  withOwnBreadcrumbs: count(({ breadcrumbs }, id) => {
-    const ofOrders = breadcrumbs.filter(({ category }) => category === "order");
-    return ofOrders.length === 1 && ofOrders[0]!.message === id;
+  withOwnUser: countReports(({ user }, id) => user?.id === id),
+  withOwnBreadcrumbs: countReports(({ breadcrumbs }, id) => {
+    const orderBreadcrumbs = breadcrumbs.filter(({ category }) => category === "order");
+    return orderBreadcrumbs.length === 1 && orderBreadcrumbs[0]!.message === id;
   }),
-  inTraceOfPublish: count(({ contexts }, id) =>
-    headersOf.get(id)!["traceparent"]?.includes(contexts.trace.trace_id)
+  inTraceOfPublish: countReports(({ contexts }, id) =>
+    headersById.get(id)!["traceparent"]?.includes(contexts.trace.trace_id)
   ),
-  withSentryHeaders: count((_, id) => {
-    const { traceparent = "", baggage, "sentry-trace": sentryTrace } = headersOf.get(id)!;
+  withSentryHeaders: countReports((_, id) => {
+    const { traceparent = "", baggage, "sentry-trace": sentryTrace } = headersById.get(id)!;
     const [, traceId, spanId] = traceparent.split("-");
     return sentryTrace === `${traceId}-${spanId}-1` && baggage?.includes(traceId!);
   }),

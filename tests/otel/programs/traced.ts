@@ -1,5 +1,6 @@
 /**
- * Publishes and handles one message with the plugin; the caller supplies the provider.
+ * Publishes and handles two messages with the `otel()` plugin. The second message is retried once.
+ * The program registers no provider, because `deno_test.ts` enables Deno's own.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * Publishes, handles with `consume`, retries, dead-letters, closes, and has to exit by itself.
+ * Publishes two messages, and retries one and dead-letters the other with `consume()`.
+ * `exit_test.ts` expects the process to exit by itself after `close()`.
  *
  * @module
  */

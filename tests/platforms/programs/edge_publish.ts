@@ -13,7 +13,7 @@ import { bytes } from "../../fixtures/bytes.ts";
 /** The body of a request. */
 export interface EdgeOrder {
   readonly transport: "sqs";
-  /** Of the transport. */
+  /** The transport's options. */
   readonly options: object;
   readonly queue: string;
   readonly timeoutMs?: number;
@@ -25,10 +25,12 @@ export interface EdgeOrder {
   }[];
 }
 
-/** Returns the error of a publish, or null if it is confirmed. */
+/** The error of a publish, or `null` if the broker confirmed it. */
 export type EdgeResult = { readonly code: string; readonly message: string } | null;
 
-const MAKE: { readonly [K in EdgeOrder["transport"]]: (options: never) => Transport } = {
+const TRANSPORT_FACTORIES: {
+  readonly [K in EdgeOrder["transport"]]: (options: never) => Transport;
+} = {
   sqs: sqsFetch,
 };
 
@@ -37,7 +39,7 @@ const program: { fetch(request: Request): Promise<Response> } = {
     if (request.method !== "POST") return new Response("ready");
     const { transport, options, queue, timeoutMs = 30_000, messages }: EdgeOrder = await request
       .json();
-    const bq = new BabelQueue(MAKE[transport](options as never), { onEvent() {} });
+    const bq = new BabelQueue(TRANSPORT_FACTORIES[transport](options as never), { onEvent() {} });
     const results = await Promise.all(
       messages.map(async ({ body, ...rest }): Promise<EdgeResult> => {
         try {

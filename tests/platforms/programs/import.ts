@@ -1,5 +1,6 @@
 /**
- * Only imports, which must start nothing: no timer, no handle, no listener.
+ * Only imports the library, which must not start a timer, open a handle or add a signal listener.
+ * `exit_test.ts` runs this program.
  *
  * @module
  */

@@ -1,7 +1,7 @@
 /**
- * Lives through many clients and messages and prints, as JSON, what is left after a warm-up and at the
- * end: bytes retained, open handles, and on Bun, which does not list its handles, objects that go
- * with them.
+ * Uses and closes many clients, for `leak_test.ts`. Prints the process's footprint as JSON, after a
+ * warm-up and at the end: retained bytes and open handles. Bun does not list its handles, so the
+ * objects that belong to pending work are counted there.
  *
  * @module
  */
@@ -11,50 +11,52 @@ import { BabelQueue, memory } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 
 const PADDING = "x".repeat(8_000);
-const MESSAGES = 25;
+const MESSAGES_PER_CLIENT = 25;
 
 interface Footprint {
-  /** The heap and what it holds outside, for instance the bytes of bodies. */
+  /** Heap and external memory, which includes message bodies. */
   readonly bytes: number;
   readonly handles: readonly string[];
   readonly objects: Readonly<Record<string, number>>;
 }
 
 /** The kinds of objects that Bun keeps for pending work. */
-const WAITING = ["Timeout", "Immediate", "Promise", "AbortSignal", "AbortController"];
+const PENDING_WORK_TYPES = ["Timeout", "Immediate", "Promise", "AbortSignal", "AbortController"];
 
 interface Jsc {
   heapStats(): { readonly objectTypeCounts: Readonly<Record<string, number>> };
 }
 
-for (let round = 0; round < 40; round++) await live();
-const before = await footprint();
-for (let round = 0; round < 200; round++) await live();
-console.log(JSON.stringify({ before, after: await footprint() }));
+for (let round = 0; round < 40; round++) await useAndCloseClient();
+const before = await measureFootprint();
+for (let round = 0; round < 200; round++) await useAndCloseClient();
+console.log(JSON.stringify({ before, after: await measureFootprint() }));
 
-/** One client's life: publish, handle, fail, retry, dead-letter, close. */
-async function live(): Promise<void> {
+/** Creates a client, handles its messages with every fifth delivery failing, and closes it. */
+async function useAndCloseClient(): Promise<void> {
   const bq = new BabelQueue(memory(), {
     queue: "orders",
     maxAttempts: 2,
     deadLetter: true,
     onEvent() {},
   });
-  let turn = 0;
+  let deliveries = 0;
   bq.handle("urn:babel:orders:created", () => {
-    if (turn++ % 5 === 0) throw new Error("now and then");
+    const shouldFail = deliveries % 5 === 0;
+    deliveries++;
+    if (shouldFail) throw new Error("now and then");
   });
-  for (let i = 0; i < MESSAGES; i++) {
+  for (let i = 0; i < MESSAGES_PER_CLIENT; i++) {
     await bq.publish("urn:babel:orders:created", { i, padding: PADDING });
   }
   await bq.consume({ waitMs: 0 });
   await bq.close();
 }
 
-async function footprint(): Promise<Footprint> {
+async function measureFootprint(): Promise<Footprint> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   for (let i = 0; i < 5; i++) {
-    // The interval between collections: finalizers run in it.
+    // Let finalizers run between collections.
     await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();
@@ -71,5 +73,5 @@ async function countObjects(): Promise<Record<string, number>> {
   const name = "bun:jsc";
   const { heapStats } = await import(name) as Jsc;
   const { objectTypeCounts } = heapStats();
-  return Object.fromEntries(WAITING.map((type) => [type, objectTypeCounts[type] ?? 0]));
+  return Object.fromEntries(PENDING_WORK_TYPES.map((type) => [type, objectTypeCounts[type] ?? 0]));
 }

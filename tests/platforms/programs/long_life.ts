@@ -1,6 +1,7 @@
 /**
- * One client that lives long: 100,000 calls of each verb, with a connection or, without `connected` as its
- * argument, before there is one. Prints, as JSON, what each verb left behind.
+ * Calls each _verb_ (client operation) 100,000 times on a long-lived client, and prints what each
+ * verb leaked as JSON, for `long_life_test.ts`. Unless the argument is `connected`, the calls start
+ * while the client has no connection.
  *
  * @module
  */
@@ -22,14 +23,14 @@ import {
 const CALLS = 100_000;
 
 exitWhenStalled();
-const left = process.argv[2] === "connected"
-  ? await connected()
-  : [await unconnected(), ...await refused()];
-console.log(JSON.stringify(left));
+const leaks = process.argv[2] === "connected"
+  ? await measureConnected()
+  : [await measureWhileConnecting(), ...await measureWhileRefused()];
+console.log(JSON.stringify(leaks));
 
-/** Every verb on memory, whose messages are handled meanwhile. */
-async function connected(): Promise<Left[]> {
-  const long = new AbortController().signal;
+/** Measures every verb on the memory transport, while a worker handles the messages. */
+async function measureConnected(): Promise<Left[]> {
+  const longLivedSignal = new AbortController().signal;
   const bq = new BabelQueue(memory(), {
     queue: "work",
     concurrency: 100,
@@ -37,8 +38,8 @@ async function connected(): Promise<Left[]> {
     onUnknownUrn: "delete",
     onEvent() {},
   });
-  handleVerbs(bq, "work", long);
-  const running = bq.run({ signal: long });
+  handleVerbs(bq, "work", longLivedSignal);
+  const running = bq.run({ signal: longLivedSignal });
   const verbs: Verb[] = [
     ...verbsOf(bq, "work"),
     { name: "size", run: () => bq.size("work") },
@@ -59,35 +60,35 @@ async function connected(): Promise<Left[]> {
       run: (signal) => bq.publish(URN, {}, { delayMs: 1, timeoutMs: 5_000, signal }),
     },
   ];
-  const left = await measure(verbs, CALLS, () => waitUntilEmpty(bq, "work"));
+  const leaks = await measure(verbs, CALLS, () => waitUntilEmpty(bq, "work"));
   await bq.stop();
   await running;
   await bq.close();
-  return left;
+  return leaks;
 }
 
-/** Makes a memory transport whose `open` the caller controls. */
-function opening(open: () => Promise<void>): Transport {
+/** Creates a memory transport that awaits `open` before it connects. */
+function memoryWithOpenHook(open: () => Promise<void>): Transport {
   const transport = memory();
-  const really = transport.open.bind(transport);
+  const originalOpen = transport.open.bind(transport);
   transport.open = async (context) => {
     await open();
-    await really(context);
+    await originalOpen(context);
   };
   return transport;
 }
 
-/** Publishes that begin while the first connection is being made and then succeed. */
-async function unconnected(): Promise<Left> {
+/** Measures publishes that start while the client is first connecting, and then succeed. */
+async function measureWhileConnecting(): Promise<Left> {
   const { promise: opened, resolve: open } = Promise.withResolvers<void>();
-  const bq = new BabelQueue(opening(() => opened), {
+  const bq = new BabelQueue(memoryWithOpenHook(() => opened), {
     queue: "work",
     concurrency: 100,
     deadLetter: true,
   });
   bq.handle(URN, () => {});
-  const long = new AbortController().signal;
-  const running = bq.run({ signal: long });
+  const longLivedSignal = new AbortController().signal;
+  const running = bq.run({ signal: longLivedSignal });
   const before = await retainedBytes();
   const publishes = Array.from({ length: CALLS }, () => bq.publish(URN, {}));
   open();
@@ -102,31 +103,33 @@ async function unconnected(): Promise<Left> {
 }
 
 /** Measures calls that are aborted while there is no connection. */
-async function refused(): Promise<Left[]> {
-  const bq = new BabelQueue(opening(() => Promise.reject(new Error("refused"))), { onEvent() {} });
-  const gone = (): void => {};
+async function measureWhileRefused(): Promise<Left[]> {
+  const bq = new BabelQueue(memoryWithOpenHook(() => Promise.reject(new Error("refused"))), {
+    onEvent() {},
+  });
+  const ignore = (): void => {};
   const verbs: Verb[] = [
     {
       name: "publish without a connection",
-      run: (signal) => bq.publish(URN, {}, { timeoutMs: 5, signal }).then(gone, gone),
+      run: (signal) => bq.publish(URN, {}, { timeoutMs: 5, signal }).then(ignore, ignore),
     },
     {
       name: "publishMany without a connection",
       run: (signal) =>
-        bq.publishMany([{ message: URN, data: {} }], { timeoutMs: 5, signal }).then(gone, gone),
+        bq.publishMany([{ message: URN, data: {} }], { timeoutMs: 5, signal }).then(ignore, ignore),
     },
     {
       name: "connect that is aborted",
       run: async (signal) => {
-        const early = new AbortController();
-        const connecting = bq.connect({ signal: early.signal }).then(gone, gone);
-        const beside = bq.publish(URN, {}, { timeoutMs: 5, signal }).then(gone, gone);
-        early.abort();
-        await Promise.all([connecting, beside]);
+        const connectAbort = new AbortController();
+        const connecting = bq.connect({ signal: connectAbort.signal }).then(ignore, ignore);
+        const publishing = bq.publish(URN, {}, { timeoutMs: 5, signal }).then(ignore, ignore);
+        connectAbort.abort();
+        await Promise.all([connecting, publishing]);
       },
     },
   ];
-  const left = await measure(verbs, CALLS);
+  const leaks = await measure(verbs, CALLS);
   await bq.close();
-  return left;
+  return leaks;
 }

@@ -1,5 +1,5 @@
 /**
- * Ends a long program that has stopped making progress. A busy machine can take many times as long
+ * Fails a long program that has stopped making progress. A busy machine can take many times as long
  * as an idle one, so the total time cannot tell a slow program from a stalled one.
  *
  * @module
@@ -10,7 +10,7 @@ import { setInterval } from "node:timers";
 import type { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 
-/** The test's own limit, for a program that blocks its event loop and so cannot end itself. */
+/** The test's timeout, for a program that blocks its event loop and so cannot detect a stall. */
 export const BLOCKED_TIMEOUT_MS = 3_000_000;
 
 const MAX_IDLE_SECONDS = 120;
@@ -20,15 +20,16 @@ let idleSeconds = 0;
 
 /** From now on, the program fails unless it keeps calling {@linkcode recordProgress} until it exits. */
 export function exitWhenStalled(): void {
-  // It counts ticks, so that a pause of the whole machine is not taken for a stall.
+  // Count ticks, so that a pause of the whole machine is not taken for a stall.
   setInterval(() => {
-    if (++idleSeconds < MAX_IDLE_SECONDS) return;
+    idleSeconds++;
+    if (idleSeconds < MAX_IDLE_SECONDS) return;
     console.error(`Cannot finish: no progress for ${MAX_IDLE_SECONDS} s after ${lastStep}`);
     process.exit(1);
   }, 1_000).unref();
 }
 
-/** Records that a step has ended. */
+/** Records that a step has finished. */
 export function recordProgress(step: string): void {
   lastStep = step;
   idleSeconds = 0;

@@ -1,5 +1,5 @@
 /**
- * Only publishes and closes, and has to exit by itself.
+ * Publishes one message. `exit_test.ts` expects the process to exit by itself after `close()`.
  *
  * @module
  */

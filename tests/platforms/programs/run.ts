@@ -1,5 +1,6 @@
 /**
- * Works until stopped with `run`, closes, and has to exit by itself.
+ * Handles three messages with `run()`, and then stops the worker. `exit_test.ts` expects the
+ * process to exit by itself after `close()`.
  *
  * @module
  */
@@ -15,9 +16,9 @@ bq.handle("urn:babel:orders:created", (order) => {
   if (seen.length === 3) stop.abort();
 });
 
-const worked = bq.run({ queues: ["orders"], concurrency: 2, signal: stop.signal });
+const running = bq.run({ queues: ["orders"], concurrency: 2, signal: stop.signal });
 for (const order_id of [1, 2, 3]) await bq.publish("urn:babel:orders:created", { order_id });
-await worked;
+await running;
 await bq.close();
 
 assert.equal(seen.length, 3);

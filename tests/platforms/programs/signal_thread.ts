@@ -1,5 +1,5 @@
 /**
- * A thread that asks for `shutdownSignal()` and tells its parent what came of it.
+ * A worker thread that calls `shutdownSignal()`, and posts "listens" or the error to its parent.
  *
  * @module
  */

@@ -1,6 +1,7 @@
 /**
- * A program that sends signals to itself and says what `shutdownSignal()` made of them. It needs a
- * process of its own, since test runners end at a SIGINT.
+ * Sends signals to its own process and prints the state of `shutdownSignal()`, for
+ * `shutdown_signal_test.ts`. The first argument selects the scenario. It needs its own process,
+ * because test runners exit on SIGINT.
  *
  * @module
  */
@@ -13,46 +14,55 @@ import { systemClock } from "@bq/core/codec";
 
 const pause = (): Promise<void> => systemClock.sleep(5);
 
-async function until(check: () => boolean): Promise<void> {
+async function waitUntil(check: () => boolean): Promise<void> {
   while (!check()) await pause();
 }
 
-/** Sends a signal that is no echo of an earlier one. */
-async function kill(name: string): Promise<void> {
+/**
+ * Signals this process. It waits between signals, because `shutdownSignal()` ignores a signal
+ * within 500 ms of the previous one as a duplicate.
+ */
+async function signalSelf(name: string): Promise<void> {
   if (hasSent) await systemClock.sleep(700);
   hasSent = true;
   process.kill(process.pid, name);
 }
 let hasSent = false;
 
-function say({ stop, force }: ShutdownSignals): void {
+function printState({ stop, force }: ShutdownSignals): void {
   console.log(`stop=${stop.aborted} force=${force.aborted}`);
 }
 
-/** Sends the first two signals and says what became of each, then the third, which ends the process. */
+/**
+ * Sends each signal and prints the state. The first aborts `stop`, the second aborts `force`, and a
+ * third terminates the process.
+ */
 async function send(names: readonly string[]): Promise<void> {
   const signals = shutdownSignal();
-  say(signals);
-  for (const [at, name] of names.entries()) {
-    await kill(name);
-    await until(() => at === 0 ? signals.stop.aborted : at === 1 && signals.force.aborted);
-    say(signals);
+  printState(signals);
+  for (const [index, name] of names.entries()) {
+    await signalSelf(name);
+    await waitUntil(() =>
+      index === 0 ? signals.stop.aborted : index === 1 && signals.force.aborted
+    );
+    printState(signals);
   }
 }
 
-/** Hears nothing once it is disposed of, and the other listener hears all the same. */
+/** A disposed listener misses the signal, while another listener still receives it. */
 async function dispose(): Promise<void> {
-  const [one, two] = [shutdownSignal(), shutdownSignal()];
-  one.dispose();
-  one.dispose();
-  await kill("SIGTERM");
-  await until(() => two.stop.aborted);
-  say(one);
-  say(two);
-  two.dispose();
+  const disposed = shutdownSignal();
+  const listening = shutdownSignal();
+  disposed.dispose();
+  disposed.dispose();
+  await signalSelf("SIGTERM");
+  await waitUntil(() => listening.stop.aborted);
+  printState(disposed);
+  printState(listening);
+  listening.dispose();
 }
 
-/** The first signal lets a worker finish what it can, the second gives back the rest. */
+/** The first signal lets running handlers finish. The second requeues the unfinished message. */
 async function work(): Promise<void> {
   const { stop, force, dispose } = shutdownSignal();
   const seen = recorder();
@@ -66,13 +76,13 @@ async function work(): Promise<void> {
   });
   for (const hangs of [true, false, false]) await bq.publish("urn:babel:a", { hangs });
   const running = bq.run({ signal: stop, forceSignal: force });
-  await until(() => started === 2);
-  await kill("SIGTERM");
-  await until(() => stop.aborted);
+  await waitUntil(() => started === 2);
+  await signalSelf("SIGTERM");
+  await waitUntil(() => stop.aborted);
   resolve();
   await seen.waitFor("handled");
   console.log(`in flight: ${bq.health().queues[0]?.inFlight}`);
-  await kill("SIGINT");
+  await signalSelf("SIGINT");
   await running;
   const { ready, inFlight } = await transport.size("default");
   console.log(`ready: ${ready}, in flight: ${inFlight}, returned: ${seen.of("returned").length}`);
@@ -80,24 +90,24 @@ async function work(): Promise<void> {
   dispose();
 }
 
-/** One Ctrl-C, as a runner repeats it. */
+/** Simulates one Ctrl-C that a task runner forwards as a second signal. */
 async function echo(): Promise<void> {
   const signals = shutdownSignal();
   const bq = new BabelQueue(memory(), { deadLetter: true });
-  // The time stands still, so that no delay of this process makes the echo late.
+  // Freeze the time, so that the second signal counts as a duplicate even on a slow machine.
   const nowMs = performance.now();
   performance.now = () => nowMs;
-  let heard = 0;
-  process.on("SIGTERM", () => heard++);
+  let sigtermCount = 0;
+  process.on("SIGTERM", () => sigtermCount++);
   signals.stop.addEventListener("abort", () => process.kill(process.pid, "SIGTERM"));
   bq.handle("urn:babel:a", async () => {
-    await kill("SIGINT");
-    await until(() => heard > 0);
+    await signalSelf("SIGINT");
+    await waitUntil(() => sigtermCount > 0);
     await pause();
   });
   await bq.publish("urn:babel:a", {});
   await bq.run({ signal: signals.stop, forceSignal: signals.force });
-  say(signals);
+  printState(signals);
   process.exit(0);
 }
 

@@ -1,5 +1,6 @@
 /**
- * The module of each thread in `threads.ts`. The first argument says how it behaves.
+ * The module that each thread of `threads.ts` runs. One of its two messages is dead-lettered, and
+ * the other stays in flight until shutdown. The first argument selects the scenario.
  *
  * @module
  */
@@ -28,8 +29,10 @@ bq.handle("urn:babel:waits", async (_, { signal }) => {
       throw new Error("a stray error");
     });
   }
-  const until = scenario === "forced" ? signal : stop;
-  if (!until.aborted) await new Promise((end) => until.addEventListener("abort", end));
+  const finishSignal = scenario === "forced" ? signal : stop;
+  if (!finishSignal.aborted) {
+    await new Promise((resolve) => finishSignal.addEventListener("abort", resolve));
+  }
   if (scenario === "hangs") await new Promise(() => setInterval(() => {}, 1_000));
 });
 await bq.publishMany(

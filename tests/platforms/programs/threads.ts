@@ -1,5 +1,6 @@
 /**
- * Runs `thread_worker.ts` on two threads, and prints what it has seen as JSON. The first argument is the scenario.
+ * Runs `thread_worker.ts` on two threads with `runThreads()`, and prints their health and events as
+ * JSON, for `threads_test.ts`. The first argument selects the scenario.
  *
  * @module
  */
@@ -19,36 +20,37 @@ const threads = runThreads(new URL("./thread_worker.ts", import.meta.url), {
   onEvent: (event, from) => void events.push({ ...event, from }),
 });
 const probes = monitor(threads);
-const seen: Record<string, unknown> = { okAtFirst: threads.health().ok };
-const ended = threads.catch(({ message }) => void (seen.error = message));
+const report: Record<string, unknown> = { okAtFirst: threads.health().ok };
+const finished = threads.catch(({ message }) => void (report.error = message));
 
-async function until(check: () => unknown): Promise<void> {
+async function waitWhileAliveUntil(check: () => unknown): Promise<void> {
   while (!check() && threads.health().alive) await systemClock.sleep(5);
 }
 
-const count = (type: string, thread: number): number =>
+const countEvents = (type: string, thread: number): number =>
   events.filter((event) => event.type === type && event.from === thread).length;
 
-if (scenario === "dies") await until(() => count("started", 1) >= 2 && count("started", 2) >= 2);
-else if (scenario !== "early") {
-  await until(() =>
+if (scenario === "dies") {
+  await waitWhileAliveUntil(() => countEvents("started", 1) >= 2 && countEvents("started", 2) >= 2);
+} else if (scenario !== "early") {
+  await waitWhileAliveUntil(() =>
     threads.health().ok && threads.health().queues[0]?.inFlight === 2 &&
-    count("deadLettered", 1) + count("deadLettered", 2) === 2
+    countEvents("deadLettered", 1) + countEvents("deadLettered", 2) === 2
   );
 }
 if (scenario === "works") {
   let text = "";
-  // A scrape does not wait long for the counts.
+  // A scrape waits only briefly for the threads' counts, so repeat it until they appear.
   while (!text.includes('state="deadLettered"')) {
     await systemClock.sleep(5);
     text = await (await probes(new Request("http://127.0.0.1/metrics"))).text();
   }
-  seen.metrics = text.split("\n");
+  report.metrics = text.split("\n");
   process.kill(process.pid, "SIGTERM");
 } else if (scenario === "forced") force.abort();
 else if (scenario !== "fatal") threads.stop().catch(() => {});
-await ended;
-const told = events.map((
+await finished;
+const eventSummaries = events.map((
   event,
 ) => [
   event.from,
@@ -56,4 +58,4 @@ const told = events.map((
   ...("error" in event ? [Object(event.error).message, Object(event.error).code] : []),
   ...(event.type === "threadDied" ? [event.backOffMs] : []),
 ]);
-console.log(JSON.stringify({ ...seen, state: threads.health().state, events: told }));
+console.log(JSON.stringify({ ...report, state: threads.health().state, events: eventSummaries }));

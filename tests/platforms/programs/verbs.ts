@@ -1,6 +1,7 @@
 /**
- * Calls each verb of one long-lived client very often and says what each leaves behind: bytes
- * retained, and listeners on a signal that lives as long as the client.
+ * Measures leaks in a long-lived client. It calls each _verb_ (a client operation, such as
+ * `publish`) many times, and reports the retained bytes and the listeners left on a signal that all
+ * the calls share.
  *
  * @module
  */
@@ -14,29 +15,29 @@ import { recordProgress } from "./progress.ts";
 
 export const URN = "urn:babel:orders:created";
 
-/** Calls before the first measurement: what they leave is the platform's compiled code and its caches. */
-const WARM_UP = 10_000;
+/** Calls before the first measurement, so that compiled code and caches do not count as leaks. */
+const WARM_UP_CALLS = 10_000;
 
 /** The memory and listeners that one verb leaked. */
 export interface Left {
   readonly verb: string;
   readonly calls: number;
-  /** Growth of the heap and of what it holds outside. */
+  /** Growth of heap and external memory. */
   readonly bytes: number;
   /** Listeners on the caller's own signal. */
   readonly listeners: number;
 }
 
-/** A verb of a client. */
+/** A client operation to measure. */
 export interface Verb {
   readonly name: string;
-  /** One call. */
+  /** Performs the operation once. */
   readonly run: (signal: AbortSignal) => Promise<unknown>;
-  /** Calls at a time. */
+  /** The number of concurrent calls. The default is 500. */
   readonly atATime?: number;
 }
 
-/** Calls a verb so often, `atATime` at a time. */
+/** Calls a verb `calls` times, in concurrent groups of `atATime`. */
 async function repeat(verb: Verb, calls: number, signal: AbortSignal): Promise<void> {
   const { atATime = 500, run } = verb;
   for (let done = 0; done < calls; done += atATime) {
@@ -46,39 +47,39 @@ async function repeat(verb: Verb, calls: number, signal: AbortSignal): Promise<v
 }
 
 /**
- * Measures verbs one after the other: some calls to warm up, then all of them.
+ * Measures verbs one after the other, each after its own warm-up.
  *
  * @param verbs The verbs.
- * @param calls How often each is called.
- * @param settled Resolves when nothing of the calls is under way any more.
+ * @param calls The number of measured calls of each verb.
+ * @param settled Resolves when all the work that the calls started has finished.
  * @param warmUp Calls before the first measurement.
  */
 export async function measure(
   verbs: readonly Verb[],
   calls: number,
   settled: () => Promise<unknown> = () => Promise.resolve(),
-  warmUp: number = WARM_UP,
+  warmUp: number = WARM_UP_CALLS,
 ): Promise<Left[]> {
-  const left: Left[] = [];
+  const leaks: Left[] = [];
   for (const verb of verbs) {
-    const long = new CountedAbort();
-    await repeat(verb, warmUp, long.signal);
+    const sharedAbort = new CountedAbort();
+    await repeat(verb, warmUp, sharedAbort.signal);
     await settled();
     const before = await retainedBytes();
-    await repeat(verb, calls, long.signal);
+    await repeat(verb, calls, sharedAbort.signal);
     await settled();
     const bytes = await retainedBytes() - before;
-    left.push({ verb: verb.name, calls, bytes, listeners: long.listeners });
+    leaks.push({ verb: verb.name, calls, bytes, listeners: sharedAbort.listeners });
   }
-  return left;
+  return leaks;
 }
 
-/** The heap, and what it holds outside, after a collection. */
+/** Returns the lowest total of heap and external memory over several garbage collections. */
 export async function retainedBytes(): Promise<number> {
   const { Bun, gc } = globalThis as { Bun?: { gc(sync: boolean): void }; gc?: () => void };
   let least = Infinity;
   for (let i = 0; i < 6; i++) {
-    // The interval between collections: finalizers run in it.
+    // Let finalizers run between collections.
     await systemClock.sleep(20);
     if (Bun) Bun.gc(true);
     else gc?.();
@@ -88,7 +89,7 @@ export async function retainedBytes(): Promise<number> {
   return least;
 }
 
-/** The verbs of a client whose queue `work` is worked on by a handler that does as the message says. */
+/** Returns the verbs that publish to `queue`. {@linkcode handleVerbs} handles their messages. */
 export function verbsOf(bq: BabelQueue, queue: string): Verb[] {
   const body = bytes("no message");
   return [
@@ -109,12 +110,12 @@ export function verbsOf(bq: BabelQueue, queue: string): Verb[] {
   ];
 }
 
-/** Handles what `verbsOf` publishes. */
-export function handleVerbs(bq: BabelQueue, queue: string, long: AbortSignal): void {
+/** Registers a handler that fails once or publishes again, as each message's data requests. */
+export function handleVerbs(bq: BabelQueue, queue: string, longLivedSignal: AbortSignal): void {
   bq.handle(URN, async (data, ctx) => {
     // A retry or a publish replaces its message, so the size of the queue does not show this step.
     if (ctx.attempt === 1) recordProgress("a first attempt");
     if (data["fails"] && ctx.attempt === 1) throw new Error("once");
-    if (data["publishes"]) await ctx.publish(URN, {}, { queue, signal: long });
+    if (data["publishes"]) await ctx.publish(URN, {}, { queue, signal: longLivedSignal });
   });
 }

@@ -1,5 +1,6 @@
 /**
- * The body of a web `Worker` or of a Node worker thread: works on a queue and reports.
+ * Runs inside a web `Worker` or a Node worker thread. It publishes and handles one message, and
+ * posts the handled data to `start_worker.ts`.
  *
  * @module
  */

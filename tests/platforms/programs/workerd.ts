@@ -1,5 +1,6 @@
 /**
- * A module worker for `workerd test`: the core publishes, handles and dead-letters at the edge.
+ * A module worker for `workerd test`. It checks that the core publishes, retries and dead-letters
+ * messages without the globals of Deno, Bun or Node.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * A Worker that makes the posted call on a new client. All requests share one companion over HTTP.
+ * A workerd program that calls the posted method on a new client or its `Jobs`, and responds with
+ * the result. All requests share one Redis companion store over HTTP.
  *
  * @module
  */
@@ -10,7 +11,10 @@ import { redisHttp, redisHttpCompanion } from "../../../transports/redis/http/mo
 
 let companion: ReturnType<typeof redisHttpCompanion> | undefined;
 
-async function answer(request: Request, env: { url: string; token: string }): Promise<Response> {
+async function handleRequest(
+  request: Request,
+  env: { url: string; token: string },
+): Promise<Response> {
   if (request.method !== "POST") return new Response();
   const { on, method, args } = await request.json();
   const server = { url: env.url, credentials: { token: env.token } };
@@ -21,5 +25,5 @@ async function answer(request: Request, env: { url: string; token: string }): Pr
   return Response.json(await result.finally(() => bq.close()) ?? null);
 }
 
-const worker: { fetch: typeof answer } = { fetch: answer };
+const worker: { fetch: typeof handleRequest } = { fetch: handleRequest };
 export default worker;

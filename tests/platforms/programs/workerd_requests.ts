@@ -1,6 +1,6 @@
 /**
- * A module worker for `workerd test`: requests overlap, and share what the module has made. The first one ends early,
- * and its timers with it.
+ * A module worker for `workerd test`. Its requests share a plugin, a cipher and a client. workerd
+ * cancels a request's timeouts when the request finishes, which must not affect other requests.
  *
  * @module
  */
@@ -13,14 +13,14 @@ import { receiveMessages } from "@bq/core/webhook";
 import { createBatcher } from "../../../features/idempotency/batches.ts";
 
 const URN = "urn:babel:orders:created";
-/** A failing run ends after this time. */
+/** The test fails if a step is not reached within this time. */
 const GIVE_UP_MS = 10_000;
 
-const reached: Set<string> = new Set();
+const reachedSteps: Set<string> = new Set();
 
 /** Polls, because workerd cancels a request that only waits for the promise of another. */
-async function until(step: string): Promise<void> {
-  for (let waitedMs = 0; !reached.has(step); waitedMs += 5) {
+async function waitForStep(step: string): Promise<void> {
+  for (let waitedMs = 0; !reachedSteps.has(step); waitedMs += 5) {
     if (waitedMs >= GIVE_UP_MS) throw new Error(`never reached: ${step}`);
     await systemClock.sleep(5);
   }
@@ -28,20 +28,21 @@ async function until(step: string): Promise<void> {
 
 class WatchedStore extends InMemoryStore {
   override extend(id: string, token: string, leaseMs: number): boolean {
-    if (reached.has("first claim ended")) reached.add(`${id} extended`);
+    if (reachedSteps.has("first claim ended")) reachedSteps.add(`${id} extended`);
     return super.extend(id, token, leaseMs);
   }
 }
 
 const plugin = idempotent(new WatchedStore(), { leaseMs: 1_500 });
 const cipher = new AesGcmCipher(new Uint8Array(32));
-const shared = new BabelQueue(memory(), { onEvent() {} });
-shared.use({
+const sharedClient = new BabelQueue(memory(), { onEvent() {} });
+// A publish with the header `silent` is never confirmed.
+sharedClient.use({
   name: "silent",
   publish: ({ headers }, next) => headers["silent"] ? new Promise(() => {}) : next(),
 });
 
-/** Handles one message with a client of the request and the plugin of the module. */
+/** Handles one message with a new client and the shared idempotency plugin. */
 async function handle(messageId: string, work: () => Promise<void>): Promise<void> {
   const bq = new BabelQueue(memory(), { onEvent() {} }).use(plugin);
   bq.handle(URN, async () => {
@@ -56,13 +57,24 @@ async function handle(messageId: string, work: () => Promise<void>): Promise<voi
 }
 
 const REQUESTS: Readonly<Record<string, () => Promise<unknown>>> = {
-  "/short": () => handle("short", () => (reached.add("short began"), until("long began"))),
-  "/long": () => handle("long", () => (reached.add("long began"), until("long extended"))),
-  "/publish": () => shared.publish(URN, {}, { timeoutMs: 500 }),
+  "/short": () =>
+    handle("short", () => {
+      reachedSteps.add("short began");
+      return waitForStep("long began");
+    }),
+  "/long": () =>
+    handle("long", () => {
+      reachedSteps.add("long began");
+      return waitForStep("long extended");
+    }),
+  "/publish": () => sharedClient.publish(URN, {}, { timeoutMs: 500 }),
   async "/silent"() {
-    const publishing = shared.publish(URN, {}, { headers: { silent: "yes" }, timeoutMs: 600 });
-    publishing.catch(() => reached.add("publish timed out"));
-    await until("publish timed out");
+    const publishing = sharedClient.publish(URN, {}, {
+      headers: { silent: "yes" },
+      timeoutMs: 600,
+    });
+    publishing.catch(() => reachedSteps.add("publish timed out"));
+    await waitForStep("publish timed out");
   },
 };
 
@@ -81,13 +93,16 @@ export default {
     const call = async (path: string): Promise<string> =>
       await (await self.fetch(`http://localhost${path}`)).text();
 
+    // The long request's claim must still be extended after the short request has finished.
     const short = call("/short");
-    await until("short began");
-    await Promise.all([short.then(() => reached.add("first claim ended")), call("/long")]);
+    await waitForStep("short began");
+    await Promise.all([short.then(() => reachedSteps.add("first claim ended")), call("/long")]);
 
+    // A publish must still time out after the request of an earlier publish has finished.
     await call("/publish");
     await call("/silent");
 
+    // On workerd, concurrent idempotency writes must not be batched into one call.
     const add = createBatcher(() => true, () => Promise.reject(new Error("writes shared a call")));
     await Promise.all(["a", "b"].map((key) => add({ key, token: null, ms: null })));
   },

@@ -1,6 +1,7 @@
 /**
- * A module worker for `workerd test`: requests share a client with a companion, and the first one ends while its
- * timer is still being stored.
+ * A module worker for `workerd test`. Two requests share a client with a companion store. The first
+ * request finishes while its _timer_ (a stored delayed message) is still being written. The second
+ * must still be able to store and cancel its own timer.
  *
  * @module
  */
@@ -13,18 +14,18 @@ const URN = "urn:babel:orders:remind";
 
 class SlowStore extends MemoryCompanionStore {
   /** Called when a write has begun. */
-  began: () => void = () => {};
+  onWriteStart: () => void = () => {};
 
   override async put(timers: readonly StoredTimer[]): Promise<void> {
-    this.began();
+    this.onWriteStart();
     await systemClock.sleep(200);
     await super.put(timers);
   }
 }
 
 const store = new SlowStore();
-/** It is made in a request, because it draws random numbers. */
-let shared: BabelQueue | undefined;
+/** Created inside a request, because the client generates random numbers. */
+let sharedClient: BabelQueue | undefined;
 
 interface Environment {
   readonly self: { fetch(url: string): Promise<Response> };
@@ -32,13 +33,13 @@ interface Environment {
 
 export default {
   async fetch(request: Request): Promise<Response> {
-    shared ??= new BabelQueue(memory(), { companion: defineCompanion(store), onEvent() {} });
+    sharedClient ??= new BabelQueue(memory(), { companion: defineCompanion(store), onEvent() {} });
     const messageId = new URL(request.url).pathname.slice(1);
-    const began = new Promise<void>((resolve) => store.began = resolve);
+    const writeStarted = new Promise<void>((resolve) => store.onWriteStart = resolve);
     const options = { messageId, delayMs: 60_000, cancelable: true, timeoutMs: 10_000 };
-    const publishing = shared.publish(URN, {}, options);
-    if (messageId === "abandoned") return await began.then(() => new Response("left"));
-    return new Response(`${await shared.cancel(await publishing)}`);
+    const publishing = sharedClient.publish(URN, {}, options);
+    if (messageId === "abandoned") return await writeStarted.then(() => new Response("left"));
+    return new Response(`${await sharedClient.cancel(await publishing)}`);
   },
 
   async test(_controller: unknown, { self }: Environment): Promise<void> {

@@ -13,6 +13,7 @@
 import assert from "node:assert/strict";
 import { context, createContextKey, SpanKind, trace } from "@opentelemetry/api";
 import { BabelQueue, memory, MemoryStore } from "@bq/core";
+import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
 import { fakeClock } from "@bq/core/testing";
 import { otel } from "../../otel/mod.ts";
 import { InMemoryOutboxStore, OutboxRelay } from "../../outbox/mod.ts";
@@ -76,12 +77,27 @@ test("when three instances share a schedule, each tick is sent once, in its own 
 });
 
 test("run() called in a span receives, releases timers and reports its status outside that span", async () => {
+  const store = new MemoryCompanionStore();
   const clock = fakeClock();
   const transport = memory();
   await withTracedClient(
     async ({ bq }) => {
       bq.handle(URN, () => {});
       await bq.publish(URN, {}, { delayMs: 5_000, cancelable: true });
+      const receives: boolean[] = [];
+      bq.use({
+        name: "record receives",
+        subscription: (inner) => ({
+          maxConcurrentReceives: inner.maxConcurrentReceives,
+          receive(max, waitMs) {
+            receives.push(trace.getActiveSpan() !== undefined);
+            return inner.receive(max, waitMs);
+          },
+          settle: (batch) => inner.settle(batch),
+          close: (options) => inner.close(options),
+        }),
+      });
+      const reports = recordIsInSpan(store, "report");
       const subscribes = recordIsInSpan(transport, "subscribe");
       const releases = recordIsInSpan(transport, "publish");
       const waits = recordIsInSpan(clock, "sleep");
@@ -92,9 +108,13 @@ test("run() called in a span receives, releases timers and reports its status ou
         { subscribes, releases, waits: [...new Set(waits)] },
         { subscribes: [false], releases: [false], waits: [false] },
       );
+      assert.deepEqual(
+        { receives: [...new Set(receives)], reports: [...new Set(reports)] },
+        { receives: [false], reports: [false] },
+      );
     },
     {},
-    { clock, transport, companion: true },
+    { clock, transport, companion: defineCompanion(store) },
   );
 });
 

@@ -91,6 +91,7 @@ test("an invalid tracestate or baggage reaches neither the handler's context nor
     }]);
     const next = await Array.fromAsync(bq.peek("next"));
     assert.deepEqual(next.map(({ headers }) => headers["tracestate"]), ["a=1", undefined]);
+    assert.deepEqual(next.map(({ headers }) => headers["baggage"]), [undefined, undefined]);
   });
 });
 

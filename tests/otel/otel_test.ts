@@ -105,10 +105,12 @@ test("a retry stays in the same trace, and baggage and tracestate survive a retr
         span.attributes["messaging.babelqueue.attempts"]
       );
       assert.deepEqual(earlierAttempts, [0, 1]);
-      for await (const { headers } of bq.peek("orders.dlq")) {
-        assert.equal(headers["baggage"], "tenant=7");
-        assert.match(headers["traceparent"] ?? "", /^00-/);
-      }
+      const deadLetters = await Array.fromAsync(bq.peek("orders.dlq"));
+      assert.equal(deadLetters.length, 1);
+      const { headers } = deadLetters[0]!;
+      assert.equal(headers["baggage"], "tenant=7");
+      assert.equal(headers["tracestate"], "vendor=1");
+      assert.match(headers["traceparent"] ?? "", /^00-/);
     },
     {},
     { maxAttempts: 2 },
@@ -135,9 +137,8 @@ test("ctx.publish() starts a child of the process span, and keeps a trace_id tha
     // These ids are the hashes of "order-42" that `traceIdOf` and `spanIdOf` return.
     assert.equal(handled.spanContext().traceId, "3bf8b157c4238eefe5ae4a66eca81c6b");
     assert.equal(handled.parentSpanContext?.spanId, "b6e264bb68d2452d");
-    for await (const { body } of bq.peek("mail")) {
-      assert.equal(JSON.parse(text(body)).trace_id, "order-42");
-    }
+    const mails = await Array.fromAsync(bq.peek("mail"));
+    assert.deepEqual(mails.map(({ body }) => JSON.parse(text(body)).trace_id), ["order-42"]);
   });
 });
 
@@ -246,9 +247,8 @@ test("publish() replaces the caller's traceId with the publish span's trace id",
   await withTracedClient(async ({ bq, span }) => {
     await bq.publish(URN, {}, { traceId: "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b" });
     const { traceId } = span(`publish ${URN}`).spanContext();
-    for await (const { body } of bq.peek()) {
-      assert.equal(JSON.parse(text(body)).trace_id, uuidOf(traceId));
-    }
+    const queued = await Array.fromAsync(bq.peek());
+    assert.deepEqual(queued.map(({ body }) => JSON.parse(text(body)).trace_id), [uuidOf(traceId)]);
     assert.notEqual(traceId, "7b3f9c2ae41d4f889b2a1c0d5e6f7a8b");
   });
 });
@@ -343,7 +343,9 @@ test("publishMany() gives each message its own publish span, which is the parent
       sent.map((span) => span.attributes["messaging.message.id"]).sort(),
       ids.sort(),
     );
-    for (const handled of spansNamed(`process ${URN}`)) {
+    const processSpans = spansNamed(`process ${URN}`);
+    assert.equal(processSpans.length, 3);
+    for (const handled of processSpans) {
       const publishSpan = sent.find((span) =>
         span.attributes["messaging.message.id"] === handled.attributes["messaging.message.id"]
       );
@@ -448,6 +450,7 @@ test("a batch item's ctx.publish() continues that item's trace, and the batch ha
     for (const n of [0, 1]) await bq.publish(URN, { n });
     await bq.consume({ waitMs: 0 });
     assert.equal(activeSpan, undefined);
+    assert.equal(spansNamed(`process ${URN}`).length, 2);
     assert.deepEqual(
       spansNamed("publish urn:babel:mail:send").map(({ parentSpanContext }) =>
         parentSpanContext?.spanId

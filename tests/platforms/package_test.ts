@@ -23,6 +23,18 @@ test("importing @bq/core by name and by path gives the same exports", () => {
   assert.deepEqual(Object.keys(testingByName), Object.keys(testingByPath));
 });
 
+// These tests come before those that import a broker's package, which also loads its policy.
+for (const broker of readdirSync(new URL("../../transports/", import.meta.url))) {
+  if (broker === "kit") continue;
+  test(`transports/${broker}/policy.ts loads by itself, and exports a function`, async () => {
+    const policy: object = await import(`../../transports/${broker}/policy.ts`);
+    assert.ok(
+      Object.values(policy).some((value) => typeof value === "function"),
+      `the exports are [${Object.keys(policy).join()}]`,
+    );
+  });
+}
+
 const { workspace }: { workspace: string[] } = JSON.parse(
   readFileSync(new URL("../../deno.json", import.meta.url), "utf8"),
 );
@@ -38,17 +50,6 @@ for (const broker of workspace.flatMap((path) => /transports\/(.+)/.exec(path)?.
     assert.throws(
       () => createTransport?.(5),
       (error) => error instanceof coreByName.BabelQueueError,
-    );
-  });
-}
-
-for (const broker of readdirSync(new URL("../../transports/", import.meta.url))) {
-  if (broker === "kit") continue;
-  test(`transports/${broker}/policy.ts loads by itself, and exports a function`, async () => {
-    const policy: object = await import(`../../transports/${broker}/policy.ts`);
-    assert.ok(
-      Object.values(policy).some((value) => typeof value === "function"),
-      `the exports are [${Object.keys(policy).join()}]`,
     );
   });
 }

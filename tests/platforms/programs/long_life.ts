@@ -9,6 +9,7 @@
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
+import { CountedAbort } from "../../fixtures/counted_abort.ts";
 import { exitWhenStalled, waitUntilEmpty } from "./progress.ts";
 import {
   handleVerbs,
@@ -91,15 +92,19 @@ async function measureWhileConnecting(): Promise<Left> {
   const running = bq.run({ signal: longLivedSignal });
   const before = await retainedBytes();
   const publishes = Array.from({ length: CALLS }, () => bq.publish(URN, {}));
+  // A few more publishes share a signal, to detect leaked listeners.
+  const sharedAbort = new CountedAbort();
+  for (let n = 0; n < 5; n++) publishes.push(bq.publish(URN, {}, { signal: sharedAbort.signal }));
   open();
   await Promise.all(publishes);
   publishes.length = 0;
   await waitUntilEmpty(bq, "work");
   const bytes = await retainedBytes() - before;
+  const { listeners } = sharedAbort;
   await bq.stop();
   await running;
   await bq.close();
-  return { verb: "publish before it is connected", calls: CALLS, bytes, listeners: 0 };
+  return { verb: "publish before it is connected", calls: CALLS, bytes, listeners };
 }
 
 /** Measures calls that are aborted while there is no connection. */

@@ -1,8 +1,14 @@
 /**
- * Handlers as people write them, at an abort: the work is done, or a warning names the message.
+ * Tests the warning `abortIgnored` (`features/idempotency/warnings.ts` and
+ * `features/jobs/job_worker.ts`). When a handler's signal aborts, either its work is done
+ * eventually, or a warning names the message.
  *
- * Three habits stay silent by design, and have no row: an error that is swallowed without an abort,
- * late progress followed by a throw, and a batch's changed data inside a middleware of the user.
+ * A _habit_ is a common way to write a handler. Each habit sends three mails per message, and the
+ * signal aborts while the second mail is being sent.
+ *
+ * Three habits cause no warning by design, and are not tested: swallowing an error without an
+ * abort, reporting progress late and then throwing, and changing a batch's data inside a user's
+ * middleware.
  *
  * @module
  * @level unit
@@ -20,84 +26,82 @@ type Mailing = { mails: Mail[] };
 
 interface Work extends Mailing {
   readonly signal: AbortSignal;
-  /** Rejects at the abort of a signal, if it gets one. */
+  /** Sends a mail. Rejects if `signal` is given and aborts. */
   send(mail: Mail, signal?: AbortSignal): Promise<void>;
-  /** In a job, moves the checkpoint on by some mails. */
-  advance(count: number): void;
+  /** In a job, reports that `count` more mails are done. */
+  reportProgress(count: number): void;
 }
 
 interface Habit {
   readonly name: string;
-  /** True when it returns after the abort. */
-  readonly returns?: true;
-  /** True when it reports progress after the abort. */
-  readonly advancesLate?: true;
+  readonly returnsAfterAbort?: true;
+  readonly reportsProgressAfterAbort?: true;
   run(work: Work): Promise<void>;
 }
 
 const HABITS: readonly Habit[] = [{
   name: "throws",
-  async run({ mails, signal, send, advance }) {
+  async run({ mails, signal, send, reportProgress }) {
     for (const mail of mails) {
       await send(mail, signal).catch(() => {});
       signal.throwIfAborted();
-      advance(1);
+      reportProgress(1);
     }
   },
 }, {
   name: "returns",
-  returns: true,
-  async run({ mails, signal, send, advance }) {
+  returnsAfterAbort: true,
+  async run({ mails, signal, send, reportProgress }) {
     for (const mail of mails) {
       await send(mail);
       if (signal.aborted) return;
-      advance(1);
+      reportProgress(1);
     }
   },
 }, {
   name: "breaks out of its loop",
-  returns: true,
-  advancesLate: true,
-  async run({ mails, signal, send, advance }) {
+  returnsAfterAbort: true,
+  reportsProgressAfterAbort: true,
+  async run({ mails, signal, send, reportProgress }) {
     for (const mail of mails) {
       if (signal.aborted) break;
       await send(mail);
     }
-    advance(mails.length);
+    reportProgress(mails.length);
   },
 }, {
-  name: "goes on to the end",
-  returns: true,
-  advancesLate: true,
-  async run({ mails, send, advance }) {
+  name: "ignores the signal",
+  returnsAfterAbort: true,
+  reportsProgressAfterAbort: true,
+  async run({ mails, send, reportProgress }) {
     for (const mail of mails) {
       await send(mail);
-      advance(1);
+      reportProgress(1);
     }
   },
 }, {
   name: "catches each error",
-  returns: true,
-  advancesLate: true,
-  async run({ mails, signal, send, advance }) {
+  returnsAfterAbort: true,
+  reportsProgressAfterAbort: true,
+  async run({ mails, signal, send, reportProgress }) {
     for (const mail of mails) {
       await send(mail, signal).catch(() => {});
-      advance(1);
+      reportProgress(1);
     }
   },
 }, {
   name: "uses Promise.all",
-  async run({ mails, signal, send, advance }) {
+  async run({ mails, signal, send, reportProgress }) {
     await Promise.all(mails.map((mail) => send(mail, signal)));
-    advance(mails.length);
+    reportProgress(mails.length);
   },
 }, {
   name: "uses Promise.allSettled",
-  returns: true,
-  advancesLate: true,
-  async run({ mails, signal, send, advance }) {
+  returnsAfterAbort: true,
+  reportsProgressAfterAbort: true,
+  async run({ mails, signal, send, reportProgress }) {
     await Promise.allSettled(mails.map((mail) => send(mail, signal)));
-    advance(mails.length);
+    reportProgress(mails.length);
   },
 }, {
   name: "changes its data",
@@ -110,15 +114,21 @@ const HABITS: readonly Habit[] = [{
   },
 }];
 
-const CELLS = (["message", "batch", "job"] as const).flatMap((kind) =>
+const SCENARIOS = (["message", "batch", "job"] as const).flatMap((kind) =>
   (["timeout", "forced stop"] as const).flatMap((abort) =>
     [false, true].map((isIdempotent) => ({ kind, abort, isIdempotent }))
   )
 );
-type Cell = typeof CELLS[number];
+type Scenario = typeof SCENARIOS[number];
 
-function register({ bq, jobs }: Client, { kind }: Cell, { run }: Habit, send: Work["send"]): void {
-  const runAll = (mails: Mail[], signal: AbortSignal) => run({ mails, signal, send, advance() {} });
+function registerHandler(
+  { bq, jobs }: Client,
+  { kind }: Scenario,
+  { run }: Habit,
+  send: Work["send"],
+): void {
+  const runAll = (mails: Mail[], signal: AbortSignal) =>
+    run({ mails, signal, send, reportProgress() {} });
   if (kind === "message") {
     bq.handle<Mailing>(JOB, ({ mails }, { signal }) => runAll(mails, signal));
   } else if (kind === "batch") {
@@ -128,8 +138,11 @@ function register({ bq, jobs }: Client, { kind }: Cell, { run }: Habit, send: Wo
   } else {
     jobs.handle<Mailing>(JOB, ({ mails }, { signal, progress, lastProgress }) => {
       let position = Number(lastProgress ?? 0);
-      const advance = (count: number): void => progress(position += count);
-      return run({ mails: mails.slice(position), signal, send, advance });
+      const reportProgress = (count: number): void => {
+        position += count;
+        progress(position);
+      };
+      return run({ mails: mails.slice(position), signal, send, reportProgress });
     });
   }
 }
@@ -137,7 +150,7 @@ function register({ bq, jobs }: Client, { kind }: Cell, { run }: Habit, send: Wo
 const mailsOf = (id: string): Mail[] =>
   ["first", "slow", "last"].map((name) => ({ to: `${name} of ${id}` }));
 
-function check(habit: Habit, cell: Cell): Promise<void> {
+function assertNoSilentLoss(habit: Habit, scenario: Scenario): Promise<void> {
   const options = { handlerTimeoutMs: TIMEOUT_MS, retry: { baseMs: 2_000 } };
   return withJobs(options, async ({ client, clock }) => {
     const sent = new Set<string>();
@@ -154,29 +167,40 @@ function check(habit: Habit, cell: Cell): Promise<void> {
     };
     const worker = client();
     const { bq, jobs, seen } = worker;
-    if (cell.isIdempotent) bq.use(idempotent(new InMemoryStore({ clock }), { clock }));
-    register(worker, cell, habit, send);
-    const ids = cell.kind === "batch" ? ["a", "b", "c"] : ["a"];
+    if (scenario.isIdempotent) bq.use(idempotent(new InMemoryStore({ clock }), { clock }));
+    registerHandler(worker, scenario, habit, send);
+    const ids = scenario.kind === "batch" ? ["a", "b", "c"] : ["a"];
     for (const messageId of ids) {
-      const publisher = cell.kind === "job" ? jobs : bq;
+      const publisher = scenario.kind === "job" ? jobs : bq;
       await publisher.publish(JOB, { mails: mailsOf(messageId) }, { messageId });
     }
 
+    // The slow mail hangs until the forced stop or the timeout has aborted the signal.
     const force = new AbortController();
     const running = bq.run({ forceSignal: force.signal });
     await clock.advance(TIMEOUT_MS / 2);
-    if (cell.abort === "forced stop") force.abort();
+    if (scenario.abort === "forced stop") force.abort();
     await clock.advance(TIMEOUT_MS / 2 + 1);
+
+    // Mail can be sent again. A stopped worker restarts, so that the message can run again.
     recovery.resolve();
     if (force.signal.aborted) void running.then(() => bq.run());
     await clock.advance(10_000);
 
+    // Skipped work counts as done if a job reports progress for it, or if `idempotent()` records
+    // the message as handled.
     const warnings = seen.of("warning").filter(({ code }) => code === "abortIgnored");
-    const mayLose = cell.kind === "job" ? habit.advancesLate : habit.returns && cell.isIdempotent;
+    const mayLoseWork = scenario.kind === "job"
+      ? habit.reportsProgressAfterAbort
+      : habit.returnsAfterAbort && scenario.isIdempotent;
     for (const id of ids) {
-      const own = warnings.filter(({ message }) => message.includes(`'${id}'`));
-      assert.equal(own.length, mayLose ? 1 : 0, `warnings of '${id}'`);
-      if (mayLose) assert.match(own[0]!.message, /throwIfAborted/);
+      const warningsForId = warnings.filter(({ message }) => message.includes(`'${id}'`));
+      assert.equal(
+        warningsForId.length,
+        mayLoseWork ? 1 : 0,
+        `${warningsForId.length} warnings name '${id}'`,
+      );
+      if (mayLoseWork) assert.match(warningsForId[0]!.message, /throwIfAborted/);
       else assert.deepEqual(mailsOf(id).filter(({ to }) => !sent.has(to)), []);
     }
     assert.equal(seen.of("handled").length, ids.length);
@@ -184,9 +208,9 @@ function check(habit: Habit, cell: Cell): Promise<void> {
 }
 
 for (const habit of HABITS) {
-  for (const cell of CELLS) {
-    const subject = `${cell.isIdempotent ? "an idempotent" : "a"} ${cell.kind} handler`;
-    test(`${subject} that ${habit.name} hides no lost work at a ${cell.abort}`, () =>
-      check(habit, cell));
+  for (const scenario of SCENARIOS) {
+    const subject = `${scenario.isIdempotent ? "an idempotent" : "a"} ${scenario.kind} handler`;
+    test(`after a ${scenario.abort}, ${subject} that ${habit.name} loses no work without a warning`, () =>
+      assertNoSilentLoss(habit, scenario));
   }
 }

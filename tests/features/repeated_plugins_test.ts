@@ -1,5 +1,9 @@
 /**
- * Adds each plugin twice. The second one also comes from another copy of the library, as in Next.js.
+ * Tests the warning `pluginRepeated` (`runtime/api/repeated_plugins.ts`), which a client emits once
+ * when a plugin that was added twice harms a message.
+ *
+ * Most tests run twice: with both plugins from one copy of the library, and with the second plugin
+ * from another copy, as can happen in Next.js.
  *
  * @module
  * @level short
@@ -21,10 +25,10 @@ import { URN, withTracedClient } from "../otel/traced.ts";
 
 const USER = { email: "ada@example.com", iban: "XX00 1234" };
 const IDS = ["first", "second", "third"];
-const HEALTHY = { right: IDS.length, warned: [] };
+const UNHARMED = { intact: IDS.length, warned: [] };
 const original = { gdpr, idempotent, otel, replayGuard, schema };
 
-/** Loads the plugins from a copy of the source, which shares no class and no module with this one. */
+/** Loads the plugins from a copy of the source, which shares no class or module with this one. */
 async function loadCopy(): Promise<typeof original> {
   const root = new URL("../../", import.meta.url);
   const copy = new URL(`.out/copy-${crypto.randomUUID()}/`, root);
@@ -43,7 +47,7 @@ async function loadCopy(): Promise<typeof original> {
 }
 
 /** Returns the plugin that each warning names. */
-function warnedIn(events: readonly BabelQueueEvent[]): string[] {
+function pluginsWarnedAbout(events: readonly BabelQueueEvent[]): string[] {
   return events.flatMap((event) => {
     if (event.type !== "warning" || event.code !== "pluginRepeated") return [];
     assert.match(event.message, /Add the plugin only once/);
@@ -51,21 +55,25 @@ function warnedIn(events: readonly BabelQueueEvent[]): string[] {
   });
 }
 
-/** Sends three messages from a publisher to a worker, and waits for an outcome of each. */
-async function trial(
+/**
+ * Sends three messages from a publisher to a worker, and waits for the outcome of each. Returns how
+ * many reached the handler with their original data, and which plugins either client warned about.
+ */
+async function sendThrough(
   inPublisher: readonly Plugin[],
   inWorker: readonly Plugin[],
-): Promise<{ right: number; warned: string[] }> {
+): Promise<{ intact: number; warned: string[] }> {
   const events: BabelQueueEvent[] = [];
   const clientWith = (plugins: readonly Plugin[]): BabelQueue => {
     const bq = new BabelQueue(memory(), { maxAttempts: 1, onEvent: (event) => events.push(event) });
     for (const plugin of plugins) bq.use(plugin);
     return bq;
   };
-  const [publisher, worker] = [clientWith(inPublisher), clientWith(inWorker)];
-  let right = 0;
+  const publisher = clientWith(inPublisher);
+  const worker = clientWith(inWorker);
+  let intact = 0;
   worker.handle(URN, ({ email, iban }) => {
-    if (email === USER.email && iban === USER.iban) right++;
+    if (email === USER.email && iban === USER.iban) intact++;
   });
   const hasOutcome = (id: string): boolean =>
     events.some((event) =>
@@ -80,9 +88,10 @@ async function trial(
   } finally {
     await Promise.all([publisher.close(), worker.close(), running]);
   }
-  return { right, warned: warnedIn(events) };
+  return { intact, warned: pluginsWarnedAbout(events) };
 }
 
+/** Returns options that encrypt `field`. Each `key` number stands for a different key. */
 function protecting(field: string, key = 1): GdprOptions {
   return {
     schemas: mapProvider({ [URN]: { properties: { [field]: { "x-gdpr-sensitive": true } } } }),
@@ -90,46 +99,61 @@ function protecting(field: string, key = 1): GdprOptions {
   };
 }
 
-for (
-  const [from, second] of Object.entries({ "one copy": original, "two copies": await loadCopy() })
-) {
-  test(`${from}: a repeated gdpr() warns once, in a publisher and in a worker`, async () => {
-    const one = gdpr(protecting("email"));
-    const again = (): Plugin => second.gdpr(protecting("email"));
-    for (const repeated of [[one, one], [one, again()], [again(), again(), one]]) {
-      assert.deepEqual(await trial(repeated, [one]), { right: 0, warned: ["gdpr"] });
-      assert.deepEqual(await trial([one], repeated), { right: 0, warned: ["gdpr"] });
-    }
-  });
+const LIBRARIES = [
+  { label: "one library copy", second: original },
+  { label: "two library copies", second: await loadCopy() },
+];
 
-  test(`${from}: gdpr() does not warn of two fields, two layers, or one that only decrypts`, async () => {
-    const one = gdpr(protecting("email"));
+for (const { label, second } of LIBRARIES) {
+  const createDuplicate = (): Plugin => second.gdpr(protecting("email"));
+  const repetitions = [
+    { what: "the same gdpr() instance twice", repeat: (email: Plugin) => [email, email] },
+    { what: "two identical gdpr() plugins", repeat: (email: Plugin) => [email, createDuplicate()] },
+    {
+      what: "three identical gdpr() plugins",
+      repeat: (email: Plugin) => [createDuplicate(), createDuplicate(), email],
+    },
+  ];
+  for (const { what, repeat } of repetitions) {
+    test(`${label}: a publisher or worker with ${what} warns once`, async () => {
+      const email = gdpr(protecting("email"));
+      const repeated = repeat(email);
+      assert.deepEqual(await sendThrough(repeated, [email]), { intact: 0, warned: ["gdpr"] });
+      assert.deepEqual(await sendThrough([email], repeated), { intact: 0, warned: ["gdpr"] });
+    });
+  }
+
+  test(`${label}: a second gdpr() causes no warning if it has another field or key, or only decrypts`, async () => {
+    const email = gdpr(protecting("email"));
     const iban = second.gdpr(protecting("iban"));
-    const layer = second.gdpr(protecting("email", 2));
-    const reader = second.gdpr({ ...protecting("email"), encrypt: false, acceptClear: true });
-    assert.deepEqual(await trial([one, iban], [one, iban]), HEALTHY);
-    assert.deepEqual(await trial([one, layer], [layer, one]), HEALTHY);
-    assert.deepEqual(await trial([one, reader], [one, reader]), HEALTHY);
-    assert.deepEqual(await trial([reader, one], [one]), HEALTHY);
+    const otherKey = second.gdpr(protecting("email", 2));
+    const decryptOnly = second.gdpr({ ...protecting("email"), encrypt: false, acceptClear: true });
+    assert.deepEqual(await sendThrough([email, iban], [email, iban]), UNHARMED);
+    assert.deepEqual(await sendThrough([email, otherKey], [otherKey, email]), UNHARMED);
+    assert.deepEqual(await sendThrough([email, decryptOnly], [email, decryptOnly]), UNHARMED);
+    assert.deepEqual(await sendThrough([decryptOnly, email], [email]), UNHARMED);
   });
 
-  test(`${from}: gdpr() does not blame a pair for a wrong key`, async () => {
-    const one = gdpr(protecting("email"));
-    const result = await trial([one, gdpr(protecting("iban", 2))], [
-      one,
-      second.gdpr(protecting("iban")),
-    ]);
-    assert.deepEqual(result, { right: 0, warned: [] });
+  test(`${label}: a second gdpr() with the wrong key is not reported as a repeated plugin`, async () => {
+    const email = gdpr(protecting("email"));
+    const inPublisher = [email, gdpr(protecting("iban", 2))];
+    const inWorker = [email, second.gdpr(protecting("iban"))];
+    const result = await sendThrough(inPublisher, inWorker);
+    assert.deepEqual(result, { intact: 0, warned: [] });
   });
 
-  test(`${from}: idempotent() warns once of one store, also behind two objects`, async () => {
+  test(`${label}: two idempotent() plugins on one table warn once, even through two store objects`, async () => {
     const { executor, close } = await openSqlite(":memory:");
     try {
       const store = sqlStore(executor, { table: "marks" });
       await store.migrate();
-      for (const again of [store, sqlStore(executor, { table: "marks" })]) {
-        const result = await trial([], [idempotent(store), second.idempotent(again)]);
-        assert.deepEqual(result, { right: 0, warned: ["idempotent"] });
+      const secondStores = {
+        "same object": store,
+        "another object": sqlStore(executor, { table: "marks" }),
+      };
+      for (const [which, secondStore] of Object.entries(secondStores)) {
+        const result = await sendThrough([], [idempotent(store), second.idempotent(secondStore)]);
+        assert.deepEqual({ which, ...result }, { which, intact: 0, warned: ["idempotent"] });
       }
       assert.deepEqual(await executor.query("SELECT * FROM marks"), []);
     } finally {
@@ -137,68 +161,79 @@ for (
     }
   });
 
-  test(`${from}: idempotent() does not warn of two stores while another worker has a claim`, async () => {
-    const former = new InMemoryStore();
-    await former.claim("first", "another worker", 600_000);
-    const result = await trial([], [idempotent(new InMemoryStore()), second.idempotent(former)]);
-    assert.deepEqual(result, { right: 2, warned: [] });
+  test(`${label}: idempotent() plugins on two stores do not warn if another worker has claimed a message`, async () => {
+    const storeWithClaim = new InMemoryStore();
+    await storeWithClaim.claim("first", "another worker", 600_000);
+    const result = await sendThrough([], [
+      idempotent(new InMemoryStore()),
+      second.idempotent(storeWithClaim),
+    ]);
+    assert.deepEqual(result, { intact: 2, warned: [] });
   });
 
-  test(`${from}: otel() warns once when it records twice, in a publisher and in a worker`, async () => {
+  test(`${label}: otel() warns once when it records twice, in a publisher and in a worker`, async () => {
     const pair = [otel(), second.otel()];
-    assert.deepEqual(await trial(pair, pair), HEALTHY, "without a provider");
+    assert.deepEqual(await sendThrough(pair, pair), UNHARMED, "without a provider");
     await withTracedClient(async ({ spans }) => {
-      assert.deepEqual(await trial(pair, []), { right: 3, warned: ["otel"] });
-      assert.deepEqual(await trial([], pair), { right: 3, warned: ["otel"] });
-      assert.equal(spans().length, 12);
+      assert.deepEqual(await sendThrough(pair, []), { intact: 3, warned: ["otel"] });
+      assert.deepEqual(await sendThrough([], pair), { intact: 3, warned: ["otel"] });
+      // In each of the two runs, both plugins record a span for each of the three messages.
+      assert.equal(spans().length, 2 * 2 * 3);
     });
   });
 
-  test(`${from}: otel() does not warn of two tracers or two contracts`, async () => {
-    const apart = [otel, second.otel].map((make) =>
-      make({ tracer: new BasicTracerProvider().getTracer("app") })
+  test(`${label}: two otel() plugins with different tracers do not warn`, async () => {
+    const plugins = [otel, second.otel].map((createPlugin) =>
+      createPlugin({ tracer: new BasicTracerProvider().getTracer("app") })
     );
-    assert.deepEqual(await trial(apart, apart), HEALTHY);
+    assert.deepEqual(await sendThrough(plugins, plugins), UNHARMED);
+  });
+
+  test(`${label}: two otel() plugins with different contracts do not warn`, async () => {
     const contracts = [otel(), second.otel({ contract: "1.9" })];
     await withTracedClient(async () =>
-      assert.deepEqual(await trial(contracts, contracts), HEALTHY)
+      assert.deepEqual(await sendThrough(contracts, contracts), UNHARMED)
     );
   });
 
-  test(`${from}: a repeated schema() or replayGuard() does no harm`, async () => {
+  test(`${label}: a repeated schema() or replayGuard() leaves messages intact, and does not warn`, async () => {
     const plugins = [original, second].flatMap((library) => [
       library.schema(mapProvider({ [URN]: { type: "object", required: ["email"] } })),
       library.replayGuard({ keys: { k1: new Uint8Array(32) } }),
     ]);
-    assert.deepEqual(await trial(plugins, plugins), HEALTHY);
+    assert.deepEqual(await sendThrough(plugins, plugins), UNHARMED);
   });
 }
 
-test("a plugin that is switched off makes no pair", async () => {
-  const off = { ...otel(), active: () => false };
-  for (const pair of [[off, otel()], [otel(), off]]) {
-    await withTracedClient(async () => assert.deepEqual(await trial(pair, pair), HEALTHY));
-  }
-});
+for (const position of ["first", "second"]) {
+  test(`two otel() plugins do not warn if the ${position} is inactive`, async () => {
+    const inactive = { ...otel(), active: () => false };
+    const pair = position === "first" ? [inactive, otel()] : [otel(), inactive];
+    await withTracedClient(async () => assert.deepEqual(await sendThrough(pair, pair), UNHARMED));
+  });
+}
 
-test("BabelPublisher warns of a repeated plugin too", async () => {
+test("BabelPublisher warns once about a repeated gdpr()", async () => {
   const events: BabelQueueEvent[] = [];
   const publisher = new BabelPublisher(memory(), { onEvent: (event) => events.push(event) });
   publisher.use(gdpr(protecting("email"))).use(gdpr(protecting("email")));
   for (const messageId of IDS) await publisher.publish(URN, USER, { messageId });
   await publisher.close();
-  assert.deepEqual(warnedIn(events), ["gdpr"]);
+  assert.deepEqual(pluginsWarnedAbout(events), ["gdpr"]);
 });
 
-test("a publisher decrypts only to compare two layers on one field, and then once", async () => {
+test("to detect a repeated gdpr(), a publisher decrypts once, and only if two plugins encrypt the same field", async () => {
   const decryptionsAfter = async (earlier: readonly Plugin[]): Promise<number> => {
     const { schemas, cipher: real } = protecting("email", 2);
     let calls = 0;
     const cipher: Cipher = {
       encrypt: (bytes) => real.encrypt(bytes),
-      decrypt: (text) => (calls++, real.decrypt(text)),
+      decrypt: (text) => {
+        calls++;
+        return real.decrypt(text);
+      },
     };
-    await trial([...earlier, gdpr({ schemas, cipher })], []);
+    await sendThrough([...earlier, gdpr({ schemas, cipher })], []);
     return calls;
   };
   assert.deepEqual({
@@ -208,21 +243,27 @@ test("a publisher decrypts only to compare two layers on one field, and then onc
   }, { alone: 0, otherField: 0, sameField: 1 });
 });
 
-test("withTransaction() uses the claim of its store, whichever of two plugins has it", async () => {
+test("withTransaction() finds its store's claim in either of two idempotent() plugins", async () => {
   const { executor, close } = await openSqlite(":memory:");
   try {
     const store = sqlStore(executor);
     await store.migrate();
-    for (const stores of [[new InMemoryStore(), store], [store, new InMemoryStore()]]) {
+    const orders = {
+      "SQL store second": [new InMemoryStore(), store],
+      "SQL store first": [store, new InMemoryStore()],
+    };
+    for (const [order, stores] of Object.entries(orders)) {
       const outcome = Promise.withResolvers<string>();
       const bq = new BabelQueue(memory(), {
-        onEvent: (event) => "messageId" in event && outcome.resolve(event.type),
+        onEvent(event) {
+          if ("messageId" in event) outcome.resolve(event.type);
+        },
       });
       for (const each of stores) bq.use(idempotent(each));
       bq.handle(URN, withTransaction(store, () => {}));
       await bq.publish(URN, USER);
       await Promise.all([bq.run(), outcome.promise.then(() => bq.close())]);
-      assert.equal(await outcome.promise, "handled");
+      assert.deepEqual({ order, outcome: await outcome.promise }, { order, outcome: "handled" });
     }
   } finally {
     await close();

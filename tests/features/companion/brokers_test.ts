@@ -1,6 +1,9 @@
 /**
- * Timers on the real brokers: what a copy keeps, and whom it reaches. `BabelPublisher` meets each broker here
- * too, which saves seven more starts.
+ * Tests timers (`features/companion/timers/`) on real brokers. A _timer_ is a delayed message or
+ * retry that waits in the companion's store until a worker publishes it to the broker. A _group_ is
+ * a Kafka consumer group or a Pulsar subscription.
+ *
+ * Each test also publishes with `BabelPublisher`, which saves starting the seven brokers again.
  *
  * @module
  * @level long
@@ -25,15 +28,15 @@ import type { SetUpName } from "../../promises/trial.ts";
 import { absentPeer, controlOf, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 
 const URN = "urn:babel:orders:remind";
-const LIGHT_URN = "urn:babel:orders:created";
-const PATIENT = { timeoutMs: 90_000 };
+const PUBLISHER_URN = "urn:babel:orders:created";
+const LONG_WAIT = { timeoutMs: 90_000 };
 
 interface Case {
   readonly setUp: SetUpName;
   readonly ignore: boolean;
   start(): Promise<brokers.RunningBroker>;
-  /** Makes the transport of one of several groups. */
-  ofGroup?(place: Place, group: string): Transport;
+  /** Creates the transport for a group. Absent if the broker is tested without groups. */
+  transportForGroup?(place: Place, group: string): Transport;
 }
 
 const CASES: readonly Case[] = [
@@ -50,27 +53,30 @@ const CASES: readonly Case[] = [
     setUp: "kafka partition",
     ignore: await brokers.absentKafka(),
     start: brokers.startKafka,
-    ofGroup: ({ url, queue }, group) => kafka(url, { groupId: `${queue}-${group}` }),
+    transportForGroup: ({ url, queue }, group) => kafka(url, { groupId: `${queue}-${group}` }),
   },
   {
     setUp: "pulsar key",
     ignore: await brokers.absentPulsar(),
     start: brokers.startPulsar,
-    ofGroup: ({ url }, subscription) => pulsar(url, { subscription, subscriptionType: "Failover" }),
+    transportForGroup: ({ url }, subscription) =>
+      pulsar(url, { subscription, subscriptionType: "Failover" }),
   },
 ];
 
-for (const { setUp, ignore, start, ofGroup } of CASES) {
+for (const { setUp, ignore, start, transportForGroup } of CASES) {
   test(
-    `${setUp}: timers keep headers, key and attempts, and a retry stays in its group`,
+    `${setUp}: a timer keeps a message's headers, key and attempt count, and a retry reaches only its own group`,
     async () => {
       const broker = await start();
       const trial = { setUp, feature: "plain", event: "pauses", handlers: 1 } as const;
       const place = { trial, url: broker.url, queue: `timers-${crypto.randomUUID()}` };
       const { queue } = place;
-      const [companion, seen, clients] = [memoryCompanion(), recorder(), [] as BabelQueue[]];
-      const clientOf = async (group: string): Promise<BabelQueue> => {
-        const transport = ofGroup?.(place, group) ?? await transportOf(place);
+      const companion = memoryCompanion();
+      const seen = recorder();
+      const clients: BabelQueue[] = [];
+      const createClient = async (group: string): Promise<BabelQueue> => {
+        const transport = transportForGroup?.(place, group) ?? await transportOf(place);
         clients.push(
           new BabelQueue(transport, {
             queue,
@@ -87,26 +93,35 @@ for (const { setUp, ignore, start, ofGroup } of CASES) {
         if (setUp === "service-bus plain") {
           await controlOf(place.url)("configure", queue, { duplicateDetection: true });
         }
-        const bq = await clientOf("a");
-        const runs: { attempt: number; atMs: number; kept: unknown }[] = [];
+        const bq = await createClient("a");
+        const runs: { attempt: number; atMs: number; tenant: unknown; key: unknown }[] = [];
         bq.handle(URN, (_, { attempt, headers, key }) => {
-          const kept = [headers["x-tenant"], key instanceof Uint8Array ? text(key) : key];
-          const count = runs.push({ attempt, atMs: Date.now(), kept });
-          // The third run asks for no delay, where a broker would count from the start again.
-          throw [new RetryAfterError(300), new DeferError(300)][count - 1] ?? new Error("no");
+          runs.push({
+            attempt,
+            atMs: Date.now(),
+            tenant: headers["x-tenant"],
+            key: key instanceof Uint8Array ? text(key) : key,
+          });
+          if (runs.length === 1) throw new RetryAfterError(300);
+          if (runs.length === 2) throw new DeferError(300);
+          // Later runs request no delay. The broker's own count would start again from here.
+          throw new Error("no");
         });
-        const others: number[] = [];
-        if (ofGroup) (await clientOf("b")).handle(URN, ({ n }) => void others.push(Number(n)));
-        const fromLight: unknown[] = [];
+        const handledByGroupB: number[] = [];
+        if (transportForGroup) {
+          (await createClient("b")).handle(URN, ({ n }) => void handledByGroupB.push(Number(n)));
+        }
+        const fromPublisher: unknown[] = [];
         for (const client of clients) {
-          void client.handle(LIGHT_URN, ({ n }) => void fromLight.push(n)).run();
+          void client.handle(PUBLISHER_URN, ({ n }) => void fromPublisher.push(n)).run();
         }
         await eventually(
-          () => clients.every((one) => one.health().queues[0]?.lastPollAtMs),
-          PATIENT,
+          () => clients.every((client) => client.health().queues[0]?.lastPollAtMs),
+          LONG_WAIT,
         );
         const key = bq.transport.capabilities.keys ? "k" : undefined;
-        // The retries of a cancelable message always take a timer.
+
+        // A message fails until it is dead-lettered. If cancelable, all its retries use a timer.
         for (const [round, cancelable] of [true, false].entries()) {
           const sentAtMs = Date.now();
           runs.length = 0;
@@ -116,22 +131,38 @@ for (const { setUp, ignore, start, ofGroup } of CASES) {
             headers: { "x-tenant": "7" },
             ...(key && { key }),
           });
-          await eventually(() => seen.of("deadLettered").length > round, PATIENT);
-          assert.deepEqual(runs.map(({ attempt }) => attempt), [1, 2, 2, 3, 4]);
-          assert.deepEqual(runs.map(({ kept }) => kept), runs.map(() => ["7", key]));
-          for (const at of [0, 1, 2]) {
-            assert.ok(runs[at]!.atMs >= (runs[at - 1]?.atMs ?? sentAtMs) + 299);
+          await eventually(() => seen.of("deadLettered").length > round, LONG_WAIT);
+          // Attempt 2 runs twice, because a deferral uses no attempt.
+          assert.deepEqual({ cancelable, attempts: runs.map(({ attempt }) => attempt) }, {
+            cancelable,
+            attempts: [1, 2, 2, 3, 4],
+          });
+          assert.deepEqual(
+            runs.map((run) => ({ cancelable, tenant: run.tenant, key: run.key })),
+            runs.map(() => ({ cancelable, tenant: "7", key })),
+          );
+          // Each of the first three runs is delayed by 300 ms. The bound allows a margin of 1 ms.
+          for (const index of [0, 1, 2]) {
+            const waitedMs = runs[index]!.atMs - (runs[index - 1]?.atMs ?? sentAtMs);
+            assert.ok(
+              waitedMs >= 299,
+              `runs[${index}] waited ${waitedMs} ms (cancelable: ${cancelable})`,
+            );
           }
         }
-        const light = new BabelPublisher(await transportOf(place), { queue });
-        await light.publish(LIGHT_URN, { n: 3 }, { ...(key && { key }) })
-          .finally(() => light.close());
-        await eventually(() => assert.deepEqual(fromLight, clients.map(() => 3)), PATIENT);
-        if (ofGroup === undefined) return;
+
+        // A message from `BabelPublisher` reaches every group.
+        const publisher = new BabelPublisher(await transportOf(place), { queue });
+        await publisher.publish(PUBLISHER_URN, { n: 3 }, { ...(key && { key }) })
+          .finally(() => publisher.close());
+        await eventually(() => assert.deepEqual(fromPublisher, clients.map(() => 3)), LONG_WAIT);
+
+        // Up to a final message, group "b" gets the two originals, and no retry of group "a".
+        if (transportForGroup === undefined) return;
         await bq.stop();
         await bq.publish(URN, { n: 2 }, { key: "k" });
-        await eventually(() => others.includes(2), PATIENT);
-        assert.deepEqual(others, [1, 1, 2]);
+        await eventually(() => handledByGroupB.includes(2), LONG_WAIT);
+        assert.deepEqual(handledByGroupB, [1, 1, 2]);
       } finally {
         await Promise.all(clients.map((client) => client.close()));
         await broker.stop();

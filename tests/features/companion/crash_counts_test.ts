@@ -1,5 +1,10 @@
 /**
- * The companion's counts of crashes: shared ones make a suspect, and only those alone raise its count.
+ * Tests how the companion counts a message's crashes
+ * (`features/companion/workers/crash_counts.ts`).
+ *
+ * A crash is _shared_ if any message in the worker may have caused it. Two shared crashes make a
+ * message a _suspect_, which a worker runs alone. `crashes` is 1 for a suspect, plus the number of
+ * its crashes while it ran alone.
  *
  * @module
  * @level short
@@ -15,17 +20,20 @@ import { withCompanion } from "../../../features/companion/subscription.ts";
 import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** A worker that has received the message. One that never settles has crashed. */
-interface Holder {
+/** A worker that has received the message. It counts as crashed unless it calls `settle`. */
+interface ReceivingWorker {
   readonly crashes: number;
   runsAlone(): Promise<void>;
   settle(settlement: Settlement): Promise<unknown>;
 }
 
-/** Returns a function that redelivers one message to a new worker. `onSettle` runs when the broker gets a settle. */
-function fleet(
+/**
+ * Returns a function that redelivers the same message to a new worker on each call. `onSettle` runs
+ * when the broker receives that worker's settlement.
+ */
+function setUp(
   store: MemoryCompanionStore = new MemoryCompanionStore(),
-): (onSettle?: () => Promise<unknown>) => Promise<Holder> {
+): (onSettle?: () => Promise<unknown>) => Promise<ReceivingWorker> {
   const { signal } = new AbortController();
   const host = { clock: systemClock, closing: signal, emit: () => {} };
   return async (onSettle = () => Promise.resolve()) => {
@@ -56,42 +64,55 @@ function fleet(
   };
 }
 
-test("two shared crashes make a suspect, and only a crash alone raises its count", async () => {
-  const next = fleet();
-  for (const count of [0, 0, 1, 1, 1]) assert.equal((await next()).crashes, count);
+test("two shared crashes make a message a suspect, and then only crashes while it runs alone count", async () => {
+  const redeliver = setUp();
+  const counts: number[] = [];
+  for (let n = 0; n < 5; n++) counts.push((await redeliver()).crashes);
+  assert.deepEqual(counts, [0, 0, 1, 1, 1]);
+
+  // Two workers crash while the message runs alone.
   for (const count of [2, 3]) {
-    await (await next()).runsAlone();
-    assert.equal((await next()).crashes, count);
+    await (await redeliver()).runsAlone();
+    assert.equal((await redeliver()).crashes, count);
   }
-  await (await next()).settle({ kind: "ack" });
-  assert.equal((await next()).crashes, 0);
+
+  // An acknowledgement resets the count.
+  await (await redeliver()).settle({ kind: "ack" });
+  assert.equal((await redeliver()).crashes, 0);
 });
 
-test("requeues neither make a suspect nor clear one", async () => {
-  const next = fleet();
-  for (const count of [0, 0, 1]) {
-    for (let n = 0; n < 5; n++) await (await next()).settle({ kind: "return" });
-    assert.equal((await next()).crashes, count);
+test("requeues between crashes neither raise nor reset the crash count", async () => {
+  const redeliver = setUp();
+  const counts: number[] = [];
+  for (let crash = 0; crash < 3; crash++) {
+    for (let n = 0; n < 5; n++) await (await redeliver()).settle({ kind: "return" });
+    counts.push((await redeliver()).crashes);
   }
+  assert.deepEqual(counts, [0, 0, 1]);
 });
 
-test("requeues make no suspect while the store changes its counters without an answer", async () => {
+test("requeues do not make a message a suspect if the store applies each change but its reply is lost", async () => {
   const store = new MemoryCompanionStore();
   const change = store.change.bind(store);
   store.change = (changes) => change(changes).then(() => Promise.reject(new Error("too late")));
-  const next = fleet(store);
-  for (let n = 0; n < 3; n++) await (await next()).settle({ kind: "return" });
+  const redeliver = setUp(store);
+  for (let n = 0; n < 3; n++) await (await redeliver()).settle({ kind: "return" });
   store.change = change;
-  assert.equal((await next()).crashes, 0);
+  assert.equal((await redeliver()).crashes, 0);
 });
 
-test("a run alone that ends in a requeue is no crash for a worker that gets the message at once", async () => {
-  const next = fleet();
-  await next();
-  await next();
-  let successor: Holder | undefined;
-  const holder = await next(async () => successor = await next());
-  await holder.runsAlone();
-  await holder.settle({ kind: "return" });
+test("requeuing a suspect that ran alone adds no crash, even if another worker receives it immediately", async () => {
+  const redeliver = setUp();
+  // Two shared crashes make the message a suspect.
+  await redeliver();
+  await redeliver();
+
+  // The successor receives the message before the broker has confirmed the requeue.
+  let successor: ReceivingWorker | undefined;
+  const worker = await redeliver(async () => {
+    successor = await redeliver();
+  });
+  await worker.runsAlone();
+  await worker.settle({ kind: "return" });
   assert.equal(successor?.crashes, 1);
 });

@@ -1,5 +1,10 @@
 /**
- * The line of a fair queue, when several workers use it at once.
+ * Tests concurrent use of a fair queue's _line_, its backlog in the companion's store
+ * (`features/companion/fair/line.ts` and `totals.ts`).
+ *
+ * A worker _claims_ entries for the length of a lease. Once the lease has expired, any worker may
+ * _recover_ them, which puts them back in the line. An unclaimed entry's `dueAtMs` is not a time
+ * but its _round_: its position in the round-robin order of keys.
  *
  * @module
  * @level unit
@@ -15,7 +20,8 @@ import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts"
 import { test } from "../../fixtures/harness.ts";
 
 function setUp(): { clock: FakeClock; store: MemoryCompanionStore; lineOfWorker(): Line } {
-  const [clock, store] = [fakeClock(), new MemoryCompanionStore()];
+  const clock = fakeClock();
+  const store = new MemoryCompanionStore();
   const host = {
     clock,
     closing: new AbortController().signal,
@@ -30,70 +36,68 @@ function setUp(): { clock: FakeClock; store: MemoryCompanionStore; lineOfWorker(
   return { clock, store, lineOfWorker: () => new Line(parts, "work") };
 }
 
+function entryIn(line: Line, id: string, dueAtMs: number): StoredTimer {
+  return { id, version: id, queue: line.name, dueAtMs, data: Uint8Array.of(1) };
+}
+
 test("a slow worker does not recover an entry that another has recovered and claimed", async () => {
   const { clock, store, lineOfWorker } = setUp();
-  const [dead, slow, quick] = [lineOfWorker(), lineOfWorker(), lineOfWorker()];
-  await store.put([{
-    id: "a",
-    version: "a",
-    queue: dead.name,
-    dueAtMs: 5,
-    data: Uint8Array.of(1),
-  }]);
+  const dead = lineOfWorker();
+  const slow = lineOfWorker();
+  const quick = lineOfWorker();
+  await store.put([entryIn(dead, "a", 5)]);
   await dead.claim(1);
   await clock.advance(LEASE_MS);
 
-  const [listed, answer] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-  store.list = async (...given) => {
+  // The slow worker lists the expired entry, but gets the reply after the quick worker's claim.
+  const listed = Promise.withResolvers<void>();
+  const reply = Promise.withResolvers<void>();
+  store.list = async (...args) => {
     Reflect.deleteProperty(store, "list");
-    const entries = await store.list(...given);
+    const entries = await store.list(...args);
     listed.resolve();
-    await answer.promise;
+    await reply.promise;
     return entries;
   };
   const recovering = slow.recover();
   await listed.promise;
   await quick.recover();
-  const first = await quick.claim(1);
-  answer.resolve();
+  const claimedByQuick = await quick.claim(1);
+  reply.resolve();
   await recovering;
-  const second = await slow.claim(1);
+  const claimedBySlow = await slow.claim(1);
 
-  assert.deepEqual({ first: first.length, second: second.length }, { first: 1, second: 0 });
+  assert.equal(claimedByQuick.length, 1);
+  assert.equal(claimedBySlow.length, 0);
 });
 
-test("a new key does not wait for all the entries of an ended claim", async () => {
+test("after 100 entries are recovered, a new key waits for only the first of them", async () => {
   const { store, lineOfWorker } = setUp();
   const line = lineOfWorker();
-  const entryOf = (id: string, dueAtMs: number): StoredTimer => (
-    { id, version: id, queue: line.name, dueAtMs, data: Uint8Array.of(1) }
-  );
-  await store.put(Array.from({ length: 100 }, (_, at) => entryOf(`big ${at}`, 1e13 + 1 + at)));
+  // A claimed entry's `dueAtMs` is 1e13 plus its lease's expiry, so these leases expired long ago.
+  await store.put(Array.from({ length: 100 }, (_, n) => entryIn(line, `big ${n}`, 1e13 + 1 + n)));
   await line.recover();
 
   await line.hasRoom();
-  await store.put([entryOf("small", line.rounds.reserveRound("small"))]);
+  await store.put([entryIn(line, "small", line.rounds.reserveRound("small"))]);
 
   assert.deepEqual((await line.claim(2)).map(({ id }) => id), ["big 0", "small"]);
 });
 
-test("an entry is recovered only when its lease has ended", async () => {
+test("recover() puts a claimed entry back only once its lease has expired", async () => {
   const { clock, store, lineOfWorker } = setUp();
-  const [owner, other] = [lineOfWorker(), lineOfWorker()];
-  await store.put([{
-    id: "a",
-    version: "a",
-    queue: owner.name,
-    dueAtMs: 5,
-    data: Uint8Array.of(1),
-  }]);
+  const owner = lineOfWorker();
+  const other = lineOfWorker();
+  await store.put([entryIn(owner, "a", 5)]);
   await owner.claim(1);
 
-  for (const [ms, claimed] of [[LEASE_MS - 1, 0], [1, 1]] as const) {
-    await clock.advance(ms);
-    await other.recover();
-    assert.equal((await other.claim(1)).length, claimed);
-  }
+  await clock.advance(LEASE_MS - 1);
+  await other.recover();
+  assert.equal((await other.claim(1)).length, 0);
+
+  await clock.advance(1);
+  await other.recover();
+  assert.equal((await other.claim(1)).length, 1);
 });
 
 for (
@@ -102,7 +106,7 @@ for (
     { outcome: "lost its reply", error: new PublishUncertainError("no reply"), isApplied: true },
   ]
 ) {
-  test(`the totals count each entry once after an exchange that ${outcome}`, async () => {
+  test(`the store's counters count each entry once after a totals.exchange() that ${outcome}`, async () => {
     const { store, lineOfWorker } = setUp();
     const { totals, name } = lineOfWorker();
     const entry = { id: "a", version: "a", queue: name, dueAtMs: 5, data: new Uint8Array(10) };
@@ -120,6 +124,7 @@ for (
     store.change = async (changes) => stored = await change(changes);
     await totals.exchange();
 
+    // Four entries of 10 bytes were added, the last during the failed call. One was released.
     const [messages, bytes, released] = stored;
     assert.deepEqual({ messages, bytes, released }, { messages: 3, bytes: 30, released: 1 });
   });

@@ -1,5 +1,9 @@
 /**
- * A fair queue with a tenant that its partner refuses, and with messages that the broker takes back during a move.
+ * Tests a fair queue (`features/companion/fair/`) when a tenant is rate-limited, the broker takes a
+ * message back, or a worker dies.
+ *
+ * A fair worker _moves_ a backlog from the broker into the _line_, a list in the companion's store
+ * in which tenants take turns.
  *
  * @module
  * @level unit
@@ -18,46 +22,53 @@ import { BROKERS, SECOND, start, URN, warningsOf, withFixture } from "./fixture.
 
 const key: KeyOf = ({ data }) => data["tenant"];
 const FAIR = { max: 5, key, fair: true };
-const refusal = () => new RateLimitError(60 * SECOND, { keyOnly: true });
+const tenantRateLimitError = () => new RateLimitError(60 * SECOND, { keyOnly: true });
 const messagesOf = (tenant: string, length: number) =>
   Array.from({ length }, () => ({ message: URN, data: { tenant } }));
 
 const OPTIONS = {
-  "alone": { concurrency: FAIR },
-  "with a cap": { concurrency: { ...FAIR, perKey: 2 } },
-  "with a limit of the queue": { concurrency: FAIR, rateLimit: { max: 500, perMs: SECOND } },
+  "only fair": { concurrency: FAIR },
+  "fair and perKey": { concurrency: { ...FAIR, perKey: 2 } },
+  "fair and rateLimit": { concurrency: FAIR, rateLimit: { max: 500, perMs: SECOND } },
 };
 
 for (const broker of ["redis", "sqs"] as const) {
   for (const [name, options] of Object.entries(OPTIONS)) {
-    test(`${broker}, fair ${name}: keyOnly pauses one tenant, and uses no attempt`, () =>
+    test(`${broker}: with ${name}, a keyOnly RateLimitError pauses one tenant, and uses no attempt`, () =>
       withFixture(BROKERS[broker], async ({ client, clock }) => {
         const { bq, seen } = client(options);
-        const runs: string[] = [];
+        const runs: { tenant: unknown; attempt: number }[] = [];
         bq.handle(URN, ({ tenant }, { attempt }) => {
-          if (clock.elapsed() < SECOND) throw refusal();
-          runs.push(`${tenant} ${attempt}`);
+          if (clock.elapsed() < SECOND) throw tenantRateLimitError();
+          runs.push({ tenant, attempt });
         });
         await bq.publishMany(messagesOf("spent", 150));
         await start(bq, clock);
         await clock.advance(SECOND);
+
+        // During the pause of 60 s, only the other tenant runs.
         await bq.publishMany(messagesOf("other", 3));
         await clock.advance(58 * SECOND);
-        assert.deepEqual(runs.splice(0), Array(3).fill("other 1"));
+        assert.deepEqual(runs, Array(3).fill({ tenant: "other", attempt: 1 }));
+
+        // The pause expires.
+        runs.length = 0;
         await clock.advance(10 * SECOND);
-        assert.deepEqual(runs, Array(150).fill("spent 1"));
-        assert.deepEqual([seen.of("paused"), warningsOf(seen)], [[], []]);
+        assert.deepEqual(runs, Array(150).fill({ tenant: "spent", attempt: 1 }));
+        assert.deepEqual(seen.of("paused"), []);
+        assert.deepEqual(warningsOf(seen), []);
       }));
   }
 }
 
-test("without fair, keyOnly does not use the key of a cap", () =>
+test("without fair, a keyOnly RateLimitError ignores concurrency.key, pauses the queue and warns", () =>
   withFixture(BROKERS.redis, async ({ client, clock }) => {
     const { bq, seen } = client({ concurrency: { max: 5, key, perKey: 2 } });
-    bq.handle(URN, () => Promise.reject(refusal()));
+    bq.handle(URN, () => Promise.reject(tenantRateLimitError()));
     await bq.publishMany(messagesOf("spent", 1));
     await start(bq, clock);
-    assert.deepEqual([seen.of("paused").length, warningsOf(seen)], [1, ["keyMissing"]]);
+    assert.equal(seen.of("paused").length, 1);
+    assert.deepEqual(warningsOf(seen), ["keyMissing"]);
   }));
 
 test("a message that the broker takes back during its move leaves no entry in the line", () =>
@@ -66,7 +77,9 @@ test("a message that the broker takes back during its move leaves no entry in th
     const line = new Line(link, "default");
     const source = { settle: () => [] } as unknown as MoverSetup["source"];
     const held = new HeldBuffer(source, fixture.clock, line.rounds);
-    const deliveries = [1, 2].map((n): Delivery => (
+    const takenBack = 1;
+    const kept = 2;
+    const deliveries = [takenBack, kept].map((n): Delivery => (
       { queue: "default", body: Uint8Array.of(n), headers: {}, counting: {} }
     ));
     const state = {
@@ -77,7 +90,10 @@ test("a message that the broker takes back during its move leaves no entry in th
       isLost: false,
     };
     held.add(deliveries.map((delivery) => ({ delivery, ...state })));
-    fixture.fault = (method) => void (method === "put" && held.lost(deliveries[0]!));
+    fixture.fault = (method) => {
+      if (method === "put") held.lost(deliveries[0]!);
+      return undefined;
+    };
     const demand = { keyRoom: () => undefined } as unknown as MoverSetup["demand"];
     const { signal: receiving } = new AbortController();
     const mover = new Mover(link, {
@@ -94,10 +110,11 @@ test("a message that the broker takes back during its move leaves no entry in th
     mover.move();
     await mover.idle();
 
-    assert.deepEqual((await line.claim(2)).map(({ data }) => data.at(-1)), [2]);
+    // An entry's data ends with the message's body, which here is one byte.
+    assert.deepEqual((await line.claim(2)).map(({ data }) => data.at(-1)), [kept]);
   }));
 
-test("a short consume() runs the entries that a dead worker had claimed", () =>
+test("consume() with waitMs: 0 handles an entry that a dead worker had claimed", () =>
   withFixture(BROKERS.redis, async ({ client, clock }) => {
     const { bq: dead } = client();
     await dead.publish(URN, { tenant: "a" }, { queue: "samples" });
@@ -106,6 +123,7 @@ test("a short consume() runs the entries that a dead worker had claimed", () =>
     const line = new Line(await linkOf(dead), "default");
     await line.add([{ delivery, key: "a", hasHadTurn: false }]);
     await line.claim(1);
+    // Wait well past the claim's lease of 15 s.
     await clock.advance(120 * SECOND);
     const { bq } = client({ concurrency: FAIR });
     const tenants: unknown[] = [];

@@ -1,5 +1,12 @@
 /**
- * Fair queues: keys take turns, nothing is lost or repeated, and the option is refused where it cannot work.
+ * Tests `concurrency.fair` (`features/companion/fair/`): tenants take turns, no message is lost or
+ * repeated, and the option is rejected where it cannot work.
+ *
+ * A fair worker _moves_ a backlog from the broker into the _line_, a list in the companion's store
+ * that is ordered in _rounds_ of one message per tenant. Workers _claim_ entries at the line's
+ * head, and _release_ them to the broker.
+ *
+ * By default, a worker has ten slots and a job takes 1 s, so a worker starts ten jobs per second.
  *
  * @module
  * @level unit
@@ -22,19 +29,22 @@ const LINE = "line memory:default";
 const key: KeyOf = ({ data }) => data["tenant"];
 const FAIR = { max: 10, key, fair: true };
 
+/** Replaces a store method. `call` runs the real method with the original arguments. */
 type Fault = (call: () => Promise<unknown>, ...args: never[]) => Promise<unknown>;
 
+/** Clients that share an in-memory broker, a companion store and a fake clock. */
 class Fleet {
   clock = fakeClock();
   broker = new MemoryStore();
   store = new MemoryCompanionStore();
   calls: string[] = [];
+  /** Faults by the store method's name. The fault `all` applies to every other method. */
   faults: Record<string, Fault> = {};
   starts: { tenant: string; id: string; atMs: number }[] = [];
   warnings: { code: string; message: string }[] = [];
   clients: BabelQueue[] = [];
   jobMs = (_tenant: string) => 1_000;
-  web = this.client();
+  publisher = this.client();
 
   client(options: object = {}) {
     const store = new Proxy(this.store, {
@@ -50,7 +60,9 @@ class Fleet {
       companion: defineCompanion(store),
       deadLetter: true,
       clock: this.clock,
-      onEvent: (event) => void (event.type === "warning" && this.warnings.push(event)),
+      onEvent: (event) => {
+        if (event.type === "warning") this.warnings.push(event);
+      },
       ...options,
     });
     this.clients.push(bq);
@@ -69,34 +81,37 @@ class Fleet {
 
   publish(tenant: string | null, length: number, more: object = {}) {
     const messages = Array.from({ length }, () => ({ message: URN, data: { tenant, ...more } }));
-    return this.web.publishMany(messages);
+    return this.publisher.publishMany(messages);
   }
 
-  async during<T>(work: Promise<T>, ms = 2_000) {
+  /** Advances the clock by `ms`, and returns the result of `work`. */
+  async advanceDuring<T>(work: Promise<T>, ms = 2_000) {
     return (await Promise.all([work, this.clock.advance(ms)]))[0];
   }
 
-  /** Publishes one message of a new tenant, and returns its wait. */
-  async waitOfNewcomer(tenant = "small") {
+  /** Publishes one message of a new tenant, and advances the clock by 5 s. */
+  async assertNewTenantStartsWithinASecond(tenant = "small") {
     const sinceMs = this.clock.now();
     await this.publish(tenant, 1);
     await this.clock.advance(5_000);
-    return (this.of(tenant)[0]?.atMs ?? Infinity) - sinceMs;
+    const waitedMs = (this.startsOf(tenant)[0]?.atMs ?? Infinity) - sinceMs;
+    assert.ok(waitedMs <= 1_000, `the tenant '${tenant}' waited ${waitedMs} ms`);
   }
 
-  of(tenant: string) {
-    return this.starts.filter((one) => one.tenant === tenant);
+  startsOf(tenant: string) {
+    return this.starts.filter((start) => start.tenant === tenant);
   }
 
-  async inLine() {
+  async lineSize() {
     return (await this.store.count(LINE)).count;
   }
 
+  /** Counts handler starts and distinct messages. They are equal unless a message ran twice. */
   get runs() {
     return { starts: this.starts.length, messages: new Set(this.starts.map(({ id }) => id)).size };
   }
 
-  get codes() {
+  get warningCodes() {
     return this.warnings.map(({ code }) => code);
   }
 }
@@ -108,25 +123,28 @@ function fleetTest(name: string, body: (fleet: Fleet) => Promise<void>) {
       await body(fleet);
     } finally {
       fleet.faults = {};
-      await fleet.during(Promise.all(fleet.clients.map((one) => one.close())), 60_000);
+      await fleet.advanceDuring(Promise.all(fleet.clients.map((client) => client.close())), 60_000);
     }
   });
 }
 
 const refuse = () => Promise.reject(new Error("connection refused"));
 
-fleetTest("a small tenant passes a backlog, and the big one keeps every slot", async (fleet) => {
+fleetTest("a new tenant overtakes a backlog, which still uses every spare slot", async (fleet) => {
   await fleet.publish("big", 600);
   fleet.worker();
-  assert.ok(await fleet.waitOfNewcomer("behind") <= 1_000);
-  assert.ok(await fleet.waitOfNewcomer("later") <= 1_000);
-  assert.equal((await fleet.web.size()).ready, 602 - fleet.starts.length);
+  await fleet.assertNewTenantStartsWithinASecond("behind");
+  await fleet.assertNewTenantStartsWithinASecond("later");
+  assert.equal((await fleet.publisher.size()).ready, 602 - fleet.starts.length);
+
+  // 10 s have passed. Starting 602 jobs within 61 s needs all ten slots.
   await fleet.clock.advance(51_000);
   assert.deepEqual(fleet.runs, { starts: 602, messages: 602 });
-  assert.deepEqual({ line: await fleet.inLine(), codes: fleet.codes }, { line: 0, codes: [] });
+  assert.equal(await fleet.lineSize(), 0);
+  assert.deepEqual(fleet.warningCodes, []);
 });
 
-fleetTest("backlogs share the starts, also one without a key", async (fleet) => {
+fleetTest("three backlogs get equal turns, even if one has no key", async (fleet) => {
   await fleet.publish("first", 500);
   await fleet.publish(null, 500);
   fleet.worker();
@@ -135,22 +153,26 @@ fleetTest("backlogs share the starts, also one without a key", async (fleet) => 
   await fleet.clock.advance(2_000);
   fleet.starts = [];
   await fleet.clock.advance(30_000);
-  const counts = [...Map.groupBy(fleet.starts, ({ tenant }) => tenant).values()];
-  assert.deepEqual(counts.map(({ length }) => Math.round(length / 10)), [10, 10, 10]);
+  // Each tenant gets 100 of the 300 starts, to the nearest ten.
+  const startsByTenant = [...Map.groupBy(fleet.starts, ({ tenant }) => tenant).values()];
+  assert.deepEqual(startsByTenant.map(({ length }) => Math.round(length / 10)), [10, 10, 10]);
 });
 
-fleetTest("a steady tenant at the worker's pace does not starve a backlog", async (fleet) => {
-  await fleet.publish("big", 500);
-  fleet.worker();
-  for (let step = 0; step < 400; step++) {
-    await fleet.clock.advance(100);
-    await fleet.publish("steady", 1);
-  }
-  const share = fleet.of("big").length / fleet.starts.length;
-  assert.ok(share >= 0.2, `a share of ${share}`);
-});
+fleetTest(
+  "a tenant that publishes at the worker's pace does not starve a backlog",
+  async (fleet) => {
+    await fleet.publish("big", 500);
+    fleet.worker();
+    for (let step = 0; step < 400; step++) {
+      await fleet.clock.advance(100);
+      await fleet.publish("steady", 1);
+    }
+    const share = fleet.startsOf("big").length / fleet.starts.length;
+    assert.ok(share >= 0.2, `the backlog's share of the starts is ${share}`);
+  },
+);
 
-fleetTest("without a backlog nothing is moved", async (fleet) => {
+fleetTest("without a backlog, no message is moved to the store", async (fleet) => {
   fleet.worker();
   for (let step = 0; step < 100; step++) {
     await fleet.publish(`tenant-${step % 3}`, 1);
@@ -159,100 +181,131 @@ fleetTest("without a backlog nothing is moved", async (fleet) => {
   assert.deepEqual(fleet.calls.filter((name) => /put|swap|change|count|list/.test(name)), []);
 });
 
-fleetTest("a worker without the option looks once a minute, and empties a line", async (fleet) => {
-  const looks: unknown[] = [];
-  fleet.faults["claim"] = (
-    call,
-    { queues }: { queues: string[] },
-  ) => (queues.includes(LINE) && looks.push(queues), call());
+fleetTest("a worker without fair polls for a line once a minute, and drains it", async (fleet) => {
+  const polls: unknown[] = [];
+  fleet.faults["claim"] = (call, { queues }: { queues: string[] }) => {
+    if (queues.includes(LINE)) polls.push(queues);
+    return call();
+  };
   const idle = fleet.client();
   void idle.run({ queues: ["default", "other"], concurrency: 10 });
   await fleet.clock.advance(150_000);
-  assert.deepEqual(looks, Array(3).fill([LINE, "line memory:other"]));
+  // The worker polls both lines in one call, at 0 s, 60 s and 120 s.
+  assert.deepEqual(polls, Array(3).fill([LINE, "line memory:other"]));
+
+  // A fair worker moves a backlog into the line, and closes.
   idle.pause();
   await fleet.publish("big", 300);
   const fair = fleet.worker();
   await fleet.clock.advance(2_500);
-  await fleet.during(fair.close());
-  assert.ok(await fleet.inLine() > 250);
+  await fleet.advanceDuring(fair.close());
+  const lineSize = await fleet.lineSize();
+  assert.ok(lineSize > 250, `the line has ${lineSize} entries`);
+
   idle.resume();
   await fleet.clock.advance(60_000);
   assert.deepEqual(fleet.runs, { starts: 300, messages: 300 });
 });
 
-for (const concurrency of [FAIR, { ...FAIR, perKey: 5 }, 10]) {
+const CONSUMERS = [
+  { what: "with fair", concurrency: FAIR },
+  { what: "with fair and perKey", concurrency: { ...FAIR, perKey: 5 } },
+  { what: "without fair", concurrency: 10 },
+];
+
+for (const { what, concurrency } of CONSUMERS) {
   fleetTest(
-    `consume does not end before the line: ${JSON.stringify(concurrency)}`,
+    `consume() ${what} drains the line before it returns`,
     async (fleet) => {
       await fleet.publish("big", 300);
       const fair = fleet.worker();
       await fleet.clock.advance(1_500);
-      await fleet.during(fair.close());
-      const left = 300 - fleet.starts.length;
+      await fleet.advanceDuring(fair.close());
+      const remaining = 300 - fleet.starts.length;
       const consumed = fleet.client().consume({ concurrency, waitMs: 0 });
-      assert.equal((await fleet.during(consumed, 90_000)).handled, left);
+      assert.equal((await fleet.advanceDuring(consumed, 90_000)).handled, remaining);
     },
   );
 }
 
-fleetTest("a mixed fleet with pauses and deploys runs each message once", async (fleet) => {
-  fleet.jobMs = () => 200;
-  await fleet.publish("big", 2_000);
-  let moved = 0;
-  fleet.faults["put"] = (call, timers: unknown[]) => (moved += timers.length, call());
-  fleet.worker(10);
-  for (const liveMs of [150, 700, 3_000]) {
-    const bq = fleet.worker();
-    await fleet.clock.advance(liveMs);
-    bq.pause();
-    await fleet.clock.advance(300);
-    bq.resume();
-    await fleet.clock.advance(liveMs);
-    await fleet.during(bq.close());
-  }
-  await fleet.clock.advance(90_000);
-  assert.deepEqual(fleet.runs, { starts: 2_000, messages: 2_000 });
-  assert.ok(moved > 1_500 && moved < 2_200, `${moved} moves`);
-});
+fleetTest(
+  "workers with and without fair run each message once, despite pauses and restarts",
+  async (fleet) => {
+    fleet.jobMs = () => 200;
+    await fleet.publish("big", 2_000);
+    let moved = 0;
+    fleet.faults["put"] = (call, timers: unknown[]) => {
+      moved += timers.length;
+      return call();
+    };
+    fleet.worker(10);
+    for (const liveMs of [150, 700, 3_000]) {
+      const bq = fleet.worker();
+      await fleet.clock.advance(liveMs);
+      bq.pause();
+      await fleet.clock.advance(300);
+      bq.resume();
+      await fleet.clock.advance(liveMs);
+      await fleet.advanceDuring(bq.close());
+    }
+    await fleet.clock.advance(90_000);
+    assert.deepEqual(fleet.runs, { starts: 2_000, messages: 2_000 });
+    // The bounds are margins around one move per message.
+    assert.ok(moved > 1_500 && moved < 2_200, `${moved} moves`);
+  },
+);
 
 const OUTAGES: Record<string, Record<string, Fault>> = {
   down: { all: refuse },
   full: { put: () => Promise.reject(markFull(new Error("out of memory"))) },
 };
 for (const [name, faults] of Object.entries(OUTAGES)) {
-  fleetTest(`while the store is ${name}, messages run, with one warning`, async (fleet) => {
-    await fleet.publish("big", 400);
-    fleet.faults = faults;
-    fleet.worker();
-    await fleet.clock.advance(41_000);
-    assert.deepEqual(fleet.runs, { starts: 400, messages: 400 });
-    assert.deepEqual(fleet.codes, ["companionDown"]);
-  });
+  fleetTest(
+    `while the store is ${name}, every message runs, and the worker warns once`,
+    async (fleet) => {
+      await fleet.publish("big", 400);
+      fleet.faults = faults;
+      fleet.worker();
+      await fleet.clock.advance(41_000);
+      assert.deepEqual(fleet.runs, { starts: 400, messages: 400 });
+      assert.deepEqual(fleet.warningCodes, ["companionDown"]);
+    },
+  );
 }
 
-for (const isMade of [true, false]) {
-  fleetTest(`a move without an answer repeats nothing: made ${isMade}`, async (fleet) => {
-    await fleet.publish("big", 400);
-    fleet.faults["put"] = async (call) => {
-      if (isMade) await call();
-      fleet.faults = { all: refuse };
-      throw new PublishUncertainError("the connection was lost");
-    };
-    fleet.worker();
-    fleet.worker();
-    await fleet.clock.advance(100_000);
-    fleet.faults = {};
-    await fleet.clock.advance(60_000);
-    assert.deepEqual(fleet.runs, { starts: 400, messages: 400 });
-  });
+for (const isApplied of [true, false]) {
+  fleetTest(
+    `an unconfirmed move that the store ${
+      isApplied ? "applied" : "did not apply"
+    } neither loses nor repeats a message`,
+    async (fleet) => {
+      await fleet.publish("big", 400);
+      fleet.faults["put"] = async (call) => {
+        if (isApplied) await call();
+        fleet.faults = { all: refuse };
+        throw new PublishUncertainError("the connection was lost");
+      };
+      fleet.worker();
+      fleet.worker();
+      await fleet.clock.advance(100_000);
+      fleet.faults = {};
+      await fleet.clock.advance(60_000);
+      assert.deepEqual(fleet.runs, { starts: 400, messages: 400 });
+    },
+  );
 }
 
-fleetTest("entries whose removal meets a long outage are not released again", async (fleet) => {
+fleetTest("entries are not released again if a long outage delays their removal", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker();
   fleet.worker();
   await fleet.clock.advance(3_500);
-  fleet.faults["remove"] = () => (fleet.faults = { all: refuse }, refuse());
+
+  // The store goes down at the next removal, for longer than a claim's lease of 15 s.
+  fleet.faults["remove"] = () => {
+    fleet.faults = { all: refuse };
+    return refuse();
+  };
   await fleet.clock.advance(40_000);
   fleet.faults = {};
   await fleet.clock.advance(40_000);
@@ -263,82 +316,101 @@ fleetTest("an idle fair worker finds a line during a long poll", async (fleet) =
   const idle = fleet.client({ pollTimeoutMs: 20_000 });
   void idle.run({ concurrency: FAIR });
   await fleet.clock.advance(2_000);
-  await fleet.web.publish(URN, { tenant: "big" }, { delayMs: 3_600_000, cancelable: true });
+
+  // Turn a delayed message into an entry in the line's first round, which is 1e9.
+  await fleet.publisher.publish(URN, { tenant: "big" }, { delayMs: 3_600_000, cancelable: true });
   const [timer] = await fleet.store.list("memory:default", { max: 1 });
   await fleet.store.put([{ ...timer!, queue: LINE, dueAtMs: 1e9 }]);
+  // A fair worker polls an empty line once a second.
   await fleet.clock.advance(1_500);
   assert.equal(fleet.starts.length, 1);
 });
 
-fleetTest("the claim of a dead worker comes back at the front", async (fleet) => {
+fleetTest("entries that a dead worker had claimed return to the line's head", async (fleet) => {
   await fleet.publish("big", 1_000);
   fleet.worker();
   await fleet.clock.advance(1_500);
+
+  // Claim five entries as a worker would, by setting `dueAtMs` to 1e13 plus the lease's expiry.
   const untilMs = 1e13 + fleet.clock.now() + 15_000;
   const claim = { queues: [LINE], nowMs: 1e13 - 1, untilMs, max: 5, maxBytes: 1e6 };
   const { timers } = await fleet.store.claim(claim);
   await fleet.clock.advance(25_000);
+
+  // The five entries have left the store, although most of the backlog is still waiting.
   assert.deepEqual(await fleet.store.find(timers.map(({ id }) => id)), Array(5).fill(undefined));
-  assert.ok(await fleet.inLine() > 500);
+  const lineSize = await fleet.lineSize();
+  assert.ok(lineSize > 500, `the line has ${lineSize} entries`);
 });
 
-fleetTest("an unreadable entry is parked as a timer, and holds up no other", async (fleet) => {
-  const data = new TextEncoder().encode("no timer");
-  await fleet.store.put([{ id: "bad", version: "bad", queue: LINE, dueAtMs: 1e9, data }]);
-  await fleet.publish("big", 100);
-  fleet.worker();
-  await fleet.clock.advance(15_000);
-  assert.deepEqual(fleet.runs, { starts: 100, messages: 100 });
-  assert.deepEqual(fleet.codes, ["timerFailed"]);
-  assert.equal((await fleet.web.size()).timers, 1);
-});
+fleetTest(
+  "an unreadable entry is set aside as a timer, and blocks no other entry",
+  async (fleet) => {
+    const data = new TextEncoder().encode("no timer");
+    await fleet.store.put([{ id: "bad", version: "bad", queue: LINE, dueAtMs: 1e9, data }]);
+    await fleet.publish("big", 100);
+    fleet.worker();
+    await fleet.clock.advance(15_000);
+    assert.deepEqual(fleet.runs, { starts: 100, messages: 100 });
+    assert.deepEqual(fleet.warningCodes, ["timerFailed"]);
+    assert.equal((await fleet.publisher.size()).timers, 1);
+  },
+);
 
-fleetTest("beyond its bound in bytes, a line takes no more, and warns once", async (fleet) => {
+fleetTest("a line stops growing at 128 MiB, and the worker warns once", async (fleet) => {
   const page = "x".repeat(1_000_000);
   for (let part = 0; part < 16; part++) await fleet.publish("big", 10, { page });
   fleet.worker({ ...FAIR, max: 2 });
   await fleet.clock.advance(1_900);
-  const inLine = await fleet.inLine();
-  assert.ok(inLine >= 128 && inLine <= 140, `${inLine} in the line`);
+  // 128 MiB is about 134 of these messages, and a worker may exceed the limit by one batch.
+  const lineSize = await fleet.lineSize();
+  assert.ok(lineSize >= 128 && lineSize <= 140, `the line has ${lineSize} entries`);
+
   await fleet.clock.advance(85_000);
   assert.deepEqual(fleet.runs, { starts: 160, messages: 160 });
-  assert.deepEqual(fleet.codes, ["fairQueueFull"]);
+  assert.deepEqual(fleet.warningCodes, ["fairQueueFull"]);
 });
 
-fleetTest("beyond its bound in number, a line takes no more, and warns once", async (fleet) => {
+fleetTest("a line stops growing at 200,000 messages, and the worker warns once", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker();
   await fleet.clock.advance(1_500);
-  // As if other workers had moved so many.
+
+  // Raise the line's counter, as if other workers had filled the line.
   await fleet.store.change([{ key: `line ${hashOf(LINE)} messages`, by: 200_000 }]);
-  const before = await fleet.inLine();
+  const before = await fleet.lineSize();
   await fleet.publish("late", 300);
   await fleet.clock.advance(5_000);
-  assert.ok(await fleet.inLine() < before);
+  const after = await fleet.lineSize();
+  assert.ok(after < before, `the line went from ${before} to ${after} entries`);
+
   await fleet.clock.advance(70_000);
-  assert.deepEqual({ ...fleet.runs, codes: fleet.codes }, {
-    starts: 600,
-    messages: 600,
-    codes: ["fairQueueFull"],
-  });
+  assert.deepEqual(fleet.runs, { starts: 600, messages: 600 });
+  assert.deepEqual(fleet.warningCodes, ["fairQueueFull"]);
 });
 
 fleetTest("with perKey, a capped backlog leaves the idle slots to other keys", async (fleet) => {
   fleet.jobMs = (tenant) => tenant === "big" ? 50_000 : 1_000;
   await fleet.publish("big", 1_000);
   fleet.worker({ ...FAIR, perKey: 2 });
-  assert.ok(await fleet.waitOfNewcomer() <= 1_000);
+  await fleet.assertNewTenantStartsWithinASecond();
   await fleet.publish("quick", 200);
   await fleet.clock.advance(110_000);
-  assert.deepEqual(
-    { quick: fleet.of("quick").length, big: fleet.of("big").length, codes: fleet.codes },
-    { quick: 200, big: 6, codes: [] },
-  );
+  assert.equal(fleet.startsOf("quick").length, 200);
+  // The big tenant starts two jobs at each of 0 s, 50 s and 100 s.
+  assert.equal(fleet.startsOf("big").length, 6);
+  assert.deepEqual(fleet.warningCodes, []);
 });
 
-for (const [bigMs, lateMs] of [[1_000, 1_000], [250, 1_000], [1_000, 250]] as const) {
+const JOB_DURATIONS = [
+  { bigMs: 1_000, lateMs: 1_000 },
+  { bigMs: 250, lateMs: 1_000 },
+  { bigMs: 1_000, lateMs: 250 },
+];
+
+for (const { bigMs, lateMs } of JOB_DURATIONS) {
   fleetTest(
-    `with perKey, two backlogs run at their caps: ${bigMs} and ${lateMs} ms`,
+    `with perKey, backlogs of ${bigMs} ms jobs and ${lateMs} ms jobs both run at their caps`,
     async (fleet) => {
       fleet.jobMs = (tenant) => tenant === "big" ? bigMs : lateMs;
       await fleet.publish("big", 1_000);
@@ -347,8 +419,10 @@ for (const [bigMs, lateMs] of [[1_000, 1_000], [250, 1_000], [1_000, 250]] as co
       await fleet.publish("late", 120);
       fleet.starts = [];
       await fleet.clock.advance(60 * lateMs);
-      assert.equal(fleet.of("late").length >= 118, true, `${fleet.of("late").length} starts`);
-      assert.equal(fleet.of("big").length, 120 * lateMs / bigMs);
+      // Two slots can start 120 of the late tenant's jobs in this time. The margin is two jobs.
+      const lateStarts = fleet.startsOf("late").length;
+      assert.ok(lateStarts >= 118, `the late tenant started ${lateStarts} jobs`);
+      assert.equal(fleet.startsOf("big").length, 120 * lateMs / bigMs);
     },
   );
 }
@@ -356,9 +430,9 @@ for (const [bigMs, lateMs] of [[1_000, 1_000], [250, 1_000], [1_000, 250]] as co
 fleetTest("a newer version replaces a message in the line without a warning", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker();
-  for (const tenant of ["old", "new"]) {
+  for (const note of ["old", "new"]) {
     await fleet.clock.advance(1_000);
-    await fleet.web.publish(URN, { tenant: "big", note: tenant }, {
+    await fleet.publisher.publish(URN, { tenant: "big", note }, {
       messageId: "page-7",
       cancelable: true,
     });
@@ -366,44 +440,49 @@ fleetTest("a newer version replaces a message in the line without a warning", as
     await fleet.publish("big", 50);
   }
   await fleet.clock.advance(45_000);
-  assert.deepEqual({ ...fleet.runs, codes: fleet.codes }, {
-    starts: 401,
-    messages: 401,
-    codes: [],
-  });
+  // There are 300 + 2 × 50 ordinary messages, and one version of "page-7".
+  assert.deepEqual(fleet.runs, { starts: 401, messages: 401 });
+  assert.deepEqual(fleet.warningCodes, []);
 });
 
 fleetTest("with perKey, two workers do not pass messages back and forth", async (fleet) => {
   fleet.jobMs = (tenant) => tenant === "big" ? 1_000 : 250;
   let moves = 0;
-  fleet.faults["put"] = (call) => ++moves > 1_000 ? refuse() : call();
+  fleet.faults["put"] = (call) => {
+    moves++;
+    // Break an endless exchange, so that the test fails instead of hanging.
+    return moves > 1_000 ? refuse() : call();
+  };
   await fleet.publish("big", 600);
   fleet.worker({ ...FAIR, max: 20, perKey: 2 });
   fleet.worker({ ...FAIR, max: 20, perKey: 2 });
   await fleet.clock.advance(10_000);
   await fleet.publish("quick", 800);
   await fleet.clock.advance(55_000);
-  assert.ok(moves <= 300, `${moves} moves`);
-  assert.equal(fleet.of("quick").length, 800);
+  assert.ok(moves <= 300, `${moves} moves exceed the budget`);
+  assert.equal(fleet.startsOf("quick").length, 800);
 });
 
 fleetTest("with perKey, a lone tenant runs at its cap", async (fleet) => {
   await fleet.publish("big", 300);
   fleet.worker({ ...FAIR, perKey: 3 });
   await fleet.clock.advance(49_500);
-  assert.equal(fleet.starts.length, 150);
+  // Three jobs start each second, from 0 s to 49 s.
+  assert.equal(fleet.starts.length, 3 * 50);
   await fleet.clock.advance(51_000);
   assert.deepEqual(fleet.runs, { starts: 300, messages: 300 });
 });
 
-fleetTest("a message that was counted beside its body is not moved", async (fleet) => {
+fleetTest("a message whose attempts only the broker has counted is not moved", async (fleet) => {
   const transport = memory({ store: fleet.broker });
   const { subscribe } = transport;
   transport.subscribe = async (queue, options) => {
     const source = await subscribe(queue, options);
     const receive = source.receive.bind(source);
     source.receive = async (max, waitMs) =>
-      (await receive(max, waitMs)).map((one) => Object.assign(one, { counting: { floor: 1 } }));
+      (await receive(max, waitMs)).map((delivery) =>
+        Object.assign(delivery, { counting: { floor: 1 } })
+      );
     return source;
   };
   const companion = defineCompanion(fleet.store);
@@ -412,68 +491,120 @@ fleetTest("a message that was counted beside its body is not moved", async (flee
   await fleet.publish("big", 100);
   void bq.run({ concurrency: FAIR });
   await fleet.clock.advance(3_500);
-  assert.equal(await fleet.inLine(), 0);
+  assert.equal(await fleet.lineSize(), 0);
   await fleet.clock.advance(7_000);
-  assert.deepEqual(await fleet.web.size(), { ready: 0, delayed: 0, inFlight: 0, timers: 0 });
+  assert.deepEqual(await fleet.publisher.size(), { ready: 0, delayed: 0, inFlight: 0, timers: 0 });
 });
 
-fleetTest("cancel reaches a message in the line", async (fleet) => {
+fleetTest("cancel() removes a message that waits in the line", async (fleet) => {
   await fleet.publish("big", 50);
   fleet.worker();
   await fleet.clock.advance(300);
-  await fleet.web.publish(URN, { tenant: "big" }, { messageId: "page-7", cancelable: true });
+  await fleet.publisher.publish(URN, { tenant: "big" }, { messageId: "page-7", cancelable: true });
   await fleet.clock.advance(10);
   await fleet.publish("big", 100);
   await fleet.clock.advance(1_500);
-  assert.equal(await fleet.web.cancel("page-7"), true);
+  assert.equal(await fleet.publisher.cancel("page-7"), true);
   await fleet.clock.advance(20_000);
   assert.deepEqual(fleet.runs, { starts: 150, messages: 150 });
 });
 
-for (const [perKey, cure] of [[2, /'concurrency.fair'/], [1, /lookAhead/]] as const) {
-  fleetTest(`without fair, idle slots behind a key warn once: perKey ${perKey}`, async (fleet) => {
-    await fleet.publish("big", 90);
-    fleet.worker({ max: 10, perKey, key });
-    await fleet.clock.advance(15_000);
-    assert.deepEqual(fleet.codes, []);
-    await fleet.publish("big", 500);
-    await fleet.clock.advance(60_000);
-    assert.deepEqual(fleet.codes, ["keyBacklog"]);
-    assert.match(fleet.warnings[0]!.message, cure);
+// `fair` cannot be combined with `perKey: 1`, so that warning needs different advice.
+const BACKLOG_WARNINGS = [
+  { perKey: 2, advice: /'concurrency.fair'/ },
+  { perKey: 1, advice: /lookAhead/ },
+];
+
+for (const { perKey, advice } of BACKLOG_WARNINGS) {
+  fleetTest(
+    `with perKey ${perKey} and without fair, a worker warns once if a backlog keeps slots idle`,
+    async (fleet) => {
+      // This backlog fits in the worker's look-ahead, so it would not block other keys.
+      await fleet.publish("big", 90);
+      fleet.worker({ max: 10, perKey, key });
+      await fleet.clock.advance(15_000);
+      assert.deepEqual(fleet.warningCodes, []);
+
+      // The backlog now exceeds the look-ahead.
+      await fleet.publish("big", 500);
+      await fleet.clock.advance(60_000);
+      assert.deepEqual(fleet.warningCodes, ["keyBacklog"]);
+      assert.match(fleet.warnings[0]!.message, advice);
+    },
+  );
+}
+
+const createClient = (options: object) => new BabelQueue(memory(), { onEvent() {}, ...options });
+const clientWithCompanion = (concurrency: object) => createClient({ companion: true, concurrency });
+const invalidOption = (message: RegExp) => ({ code: "invalid_option", message });
+
+test("the constructor, run() and consume() reject fair without a companion", async () => {
+  assert.throws(
+    () => createClient({ concurrency: FAIR }),
+    invalidOption(/set the option 'companion'/),
+  );
+  await assert.rejects(createClient({}).run({ concurrency: FAIR }), invalidOption(/'companion'/));
+  await assert.rejects(
+    createClient({}).consume({ concurrency: FAIR }),
+    invalidOption(/'companion'/),
+  );
+});
+
+const INVALID_CONCURRENCY = [
+  {
+    what: "fair with perKey: 1",
+    concurrency: { ...FAIR, perKey: 1 },
+    error: /runs each key's messages in order/,
+  },
+  {
+    what: "fair without a key function, if the broker has no keys",
+    concurrency: { fair: true },
+    error: /does not support message keys/,
+  },
+  {
+    what: "a value of fair that is not a boolean",
+    concurrency: { ...FAIR, fair: "yes" },
+    error: /concurrency.fair/,
+  },
+  {
+    what: "a key function without fair or perKey",
+    concurrency: { max: 10, key },
+    error: /concurrency.perKey/,
+  },
+];
+
+for (const { what, concurrency, error } of INVALID_CONCURRENCY) {
+  test(`the constructor rejects ${what}`, () => {
+    assert.throws(() => clientWithCompanion(concurrency), invalidOption(error));
   });
 }
 
-test("fair is refused where it cannot work, with the reason", async () => {
-  const client = (options: object) => new BabelQueue(memory(), { onEvent() {}, ...options });
-  const refusal = (message: RegExp) => ({ code: "invalid_option", message });
-  assert.throws(() => client({ concurrency: FAIR }), refusal(/set the option 'companion'/));
-  await assert.rejects(client({}).run({ concurrency: FAIR }), refusal(/'companion'/));
-  await assert.rejects(client({}).consume({ concurrency: FAIR }), refusal(/'companion'/));
-  const withStore = (concurrency: object) => client({ companion: true, concurrency });
-  assert.throws(
-    () => withStore({ ...FAIR, perKey: 1 }),
-    refusal(/runs each key's messages in order/),
+test("receiveMessages() rejects a client with fair", async () => {
+  await assert.rejects(
+    receiveMessages(clientWithCompanion(FAIR), []),
+    invalidOption(/webhook or Lambda/),
   );
-  assert.throws(() => withStore({ fair: true }), refusal(/does not support message keys/));
-  assert.throws(() => withStore({ ...FAIR, fair: "yes" }), refusal(/concurrency.fair/));
-  assert.throws(() => withStore({ max: 10, key }), refusal(/concurrency.perKey/));
-  await assert.rejects(receiveMessages(withStore(FAIR), []), refusal(/webhook or Lambda/));
-  await withStore({ ...FAIR, fair: false }).close();
 });
 
-test("rounds count from the head, and a stream of new keys lets a round end", () => {
+test("the constructor accepts a key function with fair: false", async () => {
+  await clientWithCompanion({ ...FAIR, fair: false }).close();
+});
+
+test("reserveRound() gives a key consecutive rounds from the head, and limits the new keys in the head round", () => {
   const rounds = new Rounds();
+  const reserveFor = (tenants: string[]) => tenants.map((tenant) => rounds.reserveRound(tenant));
   rounds.observe(100);
-  assert.deepEqual(["a", "a", "b", "a"].map((one) => rounds.reserveRound(one)), [
-    100,
-    101,
-    100,
-    102,
-  ]);
+  assert.deepEqual(reserveFor(["a", "a", "b", "a"]), [100, 101, 100, 102]);
+
+  // The head advances to round 102, in which only "a" has a message.
   rounds.observe(102);
-  assert.deepEqual(["a", "b"].map((one) => rounds.reserveRound(one)), [103, 102]);
-  const stream = Array.from({ length: 30 }, (_, n) => rounds.reserveRound(`new-${n}`));
-  assert.equal(stream.at(-1), 103);
+  assert.deepEqual(reserveFor(["a", "b"]), [103, 102]);
+
+  // At most 20 keys may join the head round, so that it can finish.
+  const newKeyRounds = Array.from({ length: 30 }, (_, n) => rounds.reserveRound(`new-${n}`));
+  assert.equal(newKeyRounds.at(-1), 103);
+
+  // Once the line is empty, "a" starts at the head again.
   rounds.observe(undefined);
   assert.equal(rounds.reserveRound("a"), rounds.head);
 });

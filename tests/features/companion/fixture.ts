@@ -1,5 +1,7 @@
 /**
- * Clients on memory that imitate each broker, with a companion whose store a test can break, on a fake clock.
+ * Sets up tests of the _companion_ (`features/companion/`), a store alongside the broker. The
+ * clients of a fixture share a fake clock, in-memory queues that imitate a real broker, and a
+ * companion store that the test can make fail.
  *
  * @module
  */
@@ -31,7 +33,7 @@ type Broker =
   | "sqs"
   | "service bus";
 
-/** None of them is opened. */
+/** The transports that `withFixture` can imitate. None of them ever connects. */
 export const BROKERS: Readonly<Record<Broker, () => Transport>> = {
   "redis": () => redis("redis://127.0.0.1:1"),
   "redis zset": () => redis("redis://127.0.0.1:1", { layout: "zset" }),
@@ -49,31 +51,35 @@ export const BROKERS: Readonly<Record<Broker, () => Transport>> = {
 
 export interface Fixture {
   readonly clock: FakeClock;
+  /** The companion's store. Direct calls bypass `calls` and `fault`. */
   readonly store: CompanionStore;
-  /** The names of the store's methods, as they were called. */
+  /** The names of the store methods that the clients have called, in order. */
   readonly calls: string[];
-  /** Takes the place of each call of the store that it answers. */
+  /** Runs before each store call. If it returns a promise, that promise replaces the call. */
   fault: ((method: string) => Promise<never> | undefined) | undefined;
+  /** Creates a client, whose events `seen` records. `wrapTransport` may replace its transport. */
   client(
     options?: BabelQueueOptions,
-    change?: (transport: Transport) => Transport,
+    wrapTransport?: (transport: Transport) => Transport,
   ): { bq: BabelQueue; seen: Recorder };
 }
 
-/** Runs a test, and closes its clients. */
+/** Runs `work` with a fixture that imitates the transport `like`, and then closes all clients. */
 export async function withFixture(
   like: () => Transport,
   work: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
-  const [clock, queues, clients] = [fakeClock(), new MemoryStore(), [] as BabelQueue[]];
+  const clock = fakeClock();
+  const queues = new MemoryStore();
+  const clients: BabelQueue[] = [];
   const store = new MemoryCompanionStore();
-  const watched = new Proxy(store, {
+  const interceptedStore = new Proxy(store, {
     get(target, name: keyof MemoryCompanionStore): unknown {
       const member = target[name];
       if (typeof member !== "function") return member;
-      return (...given: unknown[]) => {
+      return (...args: unknown[]) => {
         fixture.calls.push(name);
-        return fixture.fault?.(name) ?? Reflect.apply(member, target, given);
+        return fixture.fault?.(name) ?? Reflect.apply(member, target, args);
       };
     },
   });
@@ -82,10 +88,10 @@ export async function withFixture(
     store,
     calls: [],
     fault: undefined,
-    client(options, change = (transport) => transport) {
+    client(options, wrapTransport = (transport) => transport) {
       const seen = recorder();
-      const transport = change(memory({ store: queues, like: like() }));
-      const companion = defineCompanion(watched);
+      const transport = wrapTransport(memory({ store: queues, like: like() }));
+      const companion = defineCompanion(interceptedStore);
       const bq = new BabelQueue(transport, {
         clock,
         companion,

@@ -1,5 +1,10 @@
 /**
- * What idle workers, scrapes and statuses ask of a store that counts its timers one by one.
+ * Tests the load that metrics scrapes, `statuses()` and idle workers put on the companion's store
+ * (`features/companion/timers/timer_counts.ts` and `features/companion/fair/lines.ts`).
+ *
+ * The store holds _timers_ (delayed messages) and _lines_ (the backlogs of fair queues). A SQL
+ * store reads each row that it counts, so a _cheap_ count of 100 or more timers is cached. The
+ * cache lasts 10 ms for each timer in it, up to two minutes.
  *
  * @module
  * @level short
@@ -22,9 +27,9 @@ import { test } from "../../fixtures/harness.ts";
 import { HOUR, SECOND, URN, warningsOf } from "./fixture.ts";
 import { timer } from "./store_suite.ts";
 
-const QUEUES = Array.from({ length: 50 }, (_, at) => `q${at}`);
+const QUEUES = Array.from({ length: 50 }, (_, index) => `q${index}`);
 
-/** It stops a count at its maximum, as SQL does, and notes its work. */
+/** A store that records its load. Like a SQL store, it stops counting at `max`. */
 class CountingStore extends MemoryCompanionStore {
   countCalls = 0;
   countedRows = 0;
@@ -38,7 +43,9 @@ class CountingStore extends MemoryCompanionStore {
   ): Promise<TimerCount[]> {
     this.countCalls++;
     const counts = (await Promise.all(queues.map((queue) => this.count(queue))))
-      .map((one): TimerCount => one.count < max ? one : { ...one, count: max, isLowerBound: true });
+      .map((exact): TimerCount =>
+        exact.count < max ? exact : { ...exact, count: max, isLowerBound: true }
+      );
     for (const { count } of counts) this.countedRows += count;
     return counts;
   }
@@ -65,7 +72,9 @@ interface Fleet {
 
 function fleetTest(name: string, work: (fleet: Fleet) => Promise<void>): void {
   test(name, async () => {
-    const [store, clock, seen] = [new CountingStore(), fakeClock(), recorder()];
+    const store = new CountingStore();
+    const clock = fakeClock();
+    const seen = recorder();
     const companion = defineCompanion(store);
     const bq = new BabelQueue(memory(), { companion, clock, deadLetter: true, onEvent: seen });
     try {
@@ -76,73 +85,90 @@ function fleetTest(name: string, work: (fleet: Fleet) => Promise<void>): void {
   });
 }
 
-async function remind(bq: BabelQueue, queue: string, count: number): Promise<void> {
+async function publishTimers(bq: BabelQueue, queue: string, count: number): Promise<void> {
   const reminder = { message: URN, data: {}, queue, delayMs: HOUR, cancelable: true };
   await bq.publishMany(Array(count).fill(reminder));
 }
 
-fleetTest("a cheap count of many timers is used again, and says so", async (fleet) => {
-  const { bq, store, clock, seen } = fleet;
-  const metrics = monitor(bq, { queues: ["q0", "q1"] });
-  const scraped = async (): Promise<number[]> => {
-    const text = await (await metrics(new Request("http://localhost/metrics"))).text();
-    return Array.from(text.matchAll(/state="delayed"\} (\d+)/g), ([, count]) => Number(count))
-      .sort((a, b) => b - a);
-  };
-  await remind(bq, "q0", 3_000);
-  assert.deepEqual(await scraped(), [3_000, 0]);
-  await remind(bq, "q0", 5);
-  await remind(bq, "q1", 99);
-  await clock.advance(15 * SECOND);
-  store.countedRows = 0;
-  assert.deepEqual(await scraped(), [3_000, 99]);
-  const [many, few] = await statuses(bq, { queues: ["q0", "q1"], cheap: true });
-  assert.ok(store.countedRows < 500, `${store.countedRows} rows`);
-  assert.match(many!.limitation!, /can be up to two minutes old/);
-  assert.equal(few!.limitation, undefined);
-  await clock.advance(15 * SECOND);
-  assert.deepEqual(await scraped(), [3_005, 99]);
-  assert.deepEqual(warningsOf(seen), []);
-});
+fleetTest(
+  "a cheap count of 3,000 timers is cached for 30 s, and statuses() notes its age",
+  async (fleet) => {
+    const { bq, store, clock, seen } = fleet;
+    const metrics = monitor(bq, { queues: ["q0", "q1"] });
+    const scrapeDelayedCounts = async (): Promise<number[]> => {
+      const text = await (await metrics(new Request("http://localhost/metrics"))).text();
+      return Array.from(text.matchAll(/state="delayed"\} (\d+)/g), ([, count]) => Number(count))
+        .sort((a, b) => b - a);
+    };
+    await publishTimers(bq, "q0", 3_000);
+    assert.deepEqual(await scrapeDelayedCounts(), [3_000, 0]);
 
-fleetTest("no count is used for more than two minutes", async ({ bq, clock }) => {
-  const counted = async (): Promise<unknown> => (await bq.size("q0", { cheap: true })).timers;
+    // After 15 s, the count of q0 is still cached. The count of q1 is below 100, so it is fresh.
+    await publishTimers(bq, "q0", 5);
+    await publishTimers(bq, "q1", 99);
+    await clock.advance(15 * SECOND);
+    store.countedRows = 0;
+    assert.deepEqual(await scrapeDelayedCounts(), [3_000, 99]);
+    const [many, few] = await statuses(bq, { queues: ["q0", "q1"], cheap: true });
+    assert.ok(store.countedRows < 500, `${store.countedRows} rows were counted`);
+    assert.match(many!.limitation!, /can be up to two minutes old/);
+    assert.equal(few!.limitation, undefined);
+
+    // The cached count expires after 3,000 × 10 ms.
+    await clock.advance(15 * SECOND);
+    assert.deepEqual(await scrapeDelayedCounts(), [3_005, 99]);
+    assert.deepEqual(warningsOf(seen), []);
+  },
+);
+
+fleetTest("a cached count expires after at most two minutes", async ({ bq, clock }) => {
+  const cheapCount = async (): Promise<unknown> => (await bq.size("q0", { cheap: true })).timers;
+  // Without that limit, the counts of 14,000 timers would be cached for 140 s.
   for (const queue of ["q0", "q1"]) {
-    await remind(bq, queue, 7_000);
+    await publishTimers(bq, queue, 7_000);
     await bq.size(queue, { cheap: true });
   }
-  await remind(bq, "q0", 1);
+  await publishTimers(bq, "q0", 1);
   await clock.advance(119 * SECOND);
-  assert.equal(await counted(), 7_000);
+  assert.equal(await cheapCount(), 7_000);
   await clock.advance(SECOND);
-  assert.equal(await counted(), 7_001);
+  assert.equal(await cheapCount(), 7_001);
 });
 
-fleetTest("an exact count, a count after a drop and a small one are fresh", async (fleet) => {
-  const { bq, store } = fleet;
-  const counted = async (): Promise<unknown> => (await bq.size("q0", { cheap: true })).timers;
-  await remind(bq, "q0", 500);
-  await counted();
-  await remind(bq, "q0", 1);
-  assert.equal((await (await companionAdmin(bq)).countTimers("q0")).count, 501);
-  assert.equal((await bq.size("q0")).timers, 501);
-  await counted();
-  await dropTimers(await linkOf(bq), await store.list("memory:q0", { max: 200 }));
-  assert.equal(await counted(), 301);
-  await store.remove(await store.list("memory:q0", { max: 300 }));
-  assert.equal(await counted(), 1);
-});
+fleetTest(
+  "a count bypasses the cache if it is exact, follows dropTimers(), or is small",
+  async (fleet) => {
+    const { bq, store } = fleet;
+    const cheapCount = async (): Promise<unknown> => (await bq.size("q0", { cheap: true })).timers;
+    // Exact counts ignore the cached count of 500.
+    await publishTimers(bq, "q0", 500);
+    await cheapCount();
+    await publishTimers(bq, "q0", 1);
+    assert.equal((await (await companionAdmin(bq)).countTimers("q0")).count, 501);
+    assert.equal((await bq.size("q0")).timers, 501);
 
-fleetTest("a long line is counted in full and anew each time", async ({ bq, store }) => {
+    // Dropping timers through the client clears the cache.
+    await cheapCount();
+    await dropTimers(await linkOf(bq), await store.list("memory:q0", { max: 200 }));
+    assert.equal(await cheapCount(), 501 - 200);
+
+    // The client is unaware of this removal, but fewer than 100 timers remain.
+    await store.remove(await store.list("memory:q0", { max: 300 }));
+    assert.equal(await cheapCount(), 1);
+  },
+);
+
+fleetTest("a cheap count of a long line is exact and not cached", async ({ bq, store }) => {
   for (const length of [150, 160]) {
     await store.put(Array.from({ length }, (_, n) => timer(`${n}`, { queue: "line memory:q0" })));
     assert.equal((await bq.size("q0", { cheap: true })).ready, length);
   }
 });
 
-fleetTest("a scrape and the statuses of 50 queues share their calls", async ({ bq, store }) => {
-  for (const queue of QUEUES) await remind(bq, queue, 2);
+fleetTest("a scrape and statuses() batch their counts of 50 queues", async ({ bq, store }) => {
+  for (const queue of QUEUES) await publishTimers(bq, queue, 2);
   await monitor(bq, { queues: QUEUES })(new Request("http://localhost/metrics"));
+  // Both bounds are budgets, well below one call per queue.
   assert.ok(store.countCalls <= 5, `${store.countCalls} calls for a scrape`);
   store.countCalls = 0;
   const rows = await statuses(bq, { cheap: true, queues: QUEUES });
@@ -150,21 +176,25 @@ fleetTest("a scrape and the statuses of 50 queues share their calls", async ({ b
   assert.ok(store.countCalls <= 20, `${store.countCalls} calls for the statuses`);
 });
 
-fleetTest("statuses and workers read the reports once", async ({ bq, store, clock }) => {
-  void bq.run({ queues: QUEUES });
-  await clock.advance(0);
-  for (const queues of [["q0"], undefined]) {
-    store.reportReads = 0;
-    const [first] = await statuses(bq, { queues, cheap: true });
-    assert.match(first!.status.reason, /^1 worker/);
-    assert.equal(store.reportReads, 1);
-    await workers(bq, { queues });
-    assert.equal(store.reportReads, 2);
-  }
-});
+fleetTest(
+  "statuses() and workers() each read the workers' reports once",
+  async ({ bq, store, clock }) => {
+    void bq.run({ queues: QUEUES });
+    await clock.advance(0);
+    for (const queues of [["q0"], undefined]) {
+      store.reportReads = 0;
+      const [first] = await statuses(bq, { queues, cheap: true });
+      const { reason } = first!.status;
+      assert.match(reason, /^1 worker/, `the reason for ${queues ?? "all queues"} is: ${reason}`);
+      assert.deepEqual({ queues, reads: store.reportReads }, { queues, reads: 1 });
+      await workers(bq, { queues });
+      assert.deepEqual({ queues, reads: store.reportReads }, { queues, reads: 2 });
+    }
+  },
+);
 
 fleetTest(
-  "50 fair queues look once a second, and claim only a line with entries",
+  "a worker polls 50 idle fair queues with one call per second, and claims only from a line with entries",
   async (fleet) => {
     const { bq, store, clock } = fleet;
     bq.handle(URN, () => {});
@@ -173,6 +203,8 @@ fleetTest(
     store.countCalls = 0;
     await clock.advance(3 * SECOND);
     assert.equal(store.countCalls, 3);
+
+    // In a line, `dueAtMs` is a position, and an empty line starts at 1e9.
     await store.put([timer("a", { queue: "line memory:q7", dueAtMs: 1e9 })]);
     await clock.advance(SECOND);
     assert.deepEqual([...store.claimedLines], ["line memory:q7"]);

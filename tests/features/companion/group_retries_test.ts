@@ -1,5 +1,9 @@
 /**
- * The retry of a cancelable message replaces only an earlier one of its own queue and group.
+ * Tests when the retry of a cancelable message replaces a retry with the same message id that waits
+ * in the companion's store (`features/companion/timers/version_writes.ts`).
+ *
+ * Each publish of the id creates a newer _version_. A retry replaces only a retry of its own queue
+ * and consumer group, and never a newer version.
  *
  * @module
  * @level short
@@ -11,16 +15,16 @@ import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, URN, withFixture } from "./fixture.ts";
 
 const FIRST = { queue: "orders", group: "billing", version: 2 };
-const CASES = {
-  "of another group waits beside it": { second: { ...FIRST, group: "mail" }, replaces: false },
-  "of another queue waits beside it": { second: { ...FIRST, queue: "audit" }, replaces: false },
-  "of an older version does not replace it": { second: { ...FIRST, version: 1 }, replaces: false },
-  "of the same version replaces it": { second: FIRST, replaces: true },
-  "of a newer version replaces it": { second: { ...FIRST, version: 3 }, replaces: true },
-};
+const CASES = [
+  { what: "for another group", second: { ...FIRST, group: "mail" }, replaces: false },
+  { what: "for another queue", second: { ...FIRST, queue: "audit" }, replaces: false },
+  { what: "of an older version", second: { ...FIRST, version: 1 }, replaces: false },
+  { what: "of the same version", second: FIRST, replaces: true },
+  { what: "of a newer version", second: { ...FIRST, version: 3 }, replaces: true },
+];
 
-for (const [what, { second, replaces }] of Object.entries(CASES)) {
-  test(`while a retry waits, one ${what}`, () =>
+for (const { what, second, replaces } of CASES) {
+  test(`a retry ${what} ${replaces ? "replaces" : "is stored alongside"} the waiting retry`, () =>
     withFixture(BROKERS.kafka, async ({ clock, client }) => {
       const { bq } = client();
       const bodies = new Map<number, Uint8Array>();
@@ -28,7 +32,8 @@ for (const [what, { second, replaces }] of Object.entries(CASES)) {
         await bq.publish(URN, { version }, { messageId: "a", delayMs: HOUR, cancelable: true });
         for await (const { body } of bq.peek()) bodies.set(version, body);
       }
-      // The versions reach the workers as raw messages, so that no release outdates one.
+
+      // Deliver the versions as raw messages, because releasing a timer outdates older versions.
       await (await planDropTimers(bq, "default")).apply();
       for (const { queue, group, version } of [FIRST, second]) {
         const { bq: worker } = client({ queue, retry: { baseMs: HOUR } }, (transport) => ({
@@ -40,6 +45,7 @@ for (const [what, { second, replaces }] of Object.entries(CASES)) {
         await worker.consume({ waitMs: 0 });
         await clock.advance(1);
       }
+
       const waiting = [];
       for (const queue of ["orders", "audit"]) {
         for await (const line of exportTimers(bq, queue)) {

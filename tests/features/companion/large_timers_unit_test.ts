@@ -1,5 +1,6 @@
 /**
- * Tests that large timers are read in small pages.
+ * Tests that large _timers_ (delayed messages in the companion's store) are read in small pages
+ * (`features/companion/timers/waiting_timers.ts`).
  *
  * @module
  * @level unit
@@ -11,13 +12,13 @@ import assert from "node:assert/strict";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("a peek reads every large timer, a few at a time", async () => {
+test("peek() returns all five timers of 2.2 MB, and reads two at a time", async () => {
   const store = new MemoryCompanionStore();
   const list = store.list.bind(store);
-  const pages: number[] = [];
+  const pageSizes: number[] = [];
   store.list = async (queue, range) => {
     const page = await list(queue, range);
-    if (queue === "memory:default") pages.push(page.length);
+    if (queue === "memory:default") pageSizes.push(page.length);
     return page;
   };
   const bq = new BabelQueue(memory(), { companion: defineCompanion(store) });
@@ -27,5 +28,8 @@ test("a peek reads every large timer, a few at a time", async () => {
   }
   const peeked = await Array.fromAsync(bq.peek("default", { max: 100 }));
   await bq.close();
-  assert.deepEqual({ peeked: peeked.length, pages }, { peeked: 5, pages: [2, 2, 1] });
+
+  assert.equal(peeked.length, 5);
+  // A page takes no more timers once it has reached 4 MiB.
+  assert.deepEqual(pageSizes, [2, 2, 1]);
 });

@@ -1,5 +1,11 @@
 /**
- * What happens when the store or the broker fails around a timer.
+ * Tests timers while the companion's store or the broker fails (`features/companion/timers/`).
+ *
+ * A _timer_ is a delayed message in the store. When it is due, a worker _releases_ it: the worker
+ * claims the timer, publishes its message, and removes the timer. A timer that can never be
+ * published is _parked_ until an operator deals with it.
+ *
+ * Most tests imitate Redis with its default layout, which needs a timer for every delayed publish.
  *
  * @module
  * @level short
@@ -21,7 +27,7 @@ import { BROKERS, HOUR, SECOND, start, URN, warningsOf, withFixture } from "./fi
 const refused = (): Promise<never> => Promise.reject(new Error("ECONNREFUSED"));
 const silent = (): Promise<never> => new Promise(() => {});
 
-test("a publish that needs the store fails with the cause, and the others go on", () =>
+test("while the store is down, only the calls that need it fail, and the client reports the outage", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     const { bq, seen } = fixture.client();
     fixture.fault = refused;
@@ -30,42 +36,48 @@ test("a publish that needs the store fails with the cause, and the others go on"
       code: "publish_failed",
       message: "Cannot store a timer in the companion (memory): ECONNREFUSED",
     });
-    const many = await bq.publishMany(
+    const batchError = await bq.publishMany(
       [0, HOUR].map((delayMs) => ({ message: URN, data: {}, delayMs })),
     ).catch((error) => error);
-    assert.ok(many instanceof PublishManyError);
-    assert.deepEqual(many.results.map(({ status }) => status), ["confirmed", "failed"]);
+    assert.ok(batchError instanceof PublishManyError, `publishMany() gave ${batchError}`);
+    assert.deepEqual(batchError.results.map(({ status }) => status), ["confirmed", "failed"]);
     await assert.rejects(bq.cancel("a"), { code: "connection" });
+
+    // The worker handles the undelayed message and stays healthy, but reports the outage.
     await fixture.clock.advance(5 * SECOND);
     assert.equal(seen.of("handled").length, 1);
     assert.deepEqual(warningsOf(seen), ["companionDown"]);
     assert.equal((await bq.size()).timers, null);
-    assert.ok(bq.health().ok);
+    assert.ok(bq.health().ok, `health() is ${JSON.stringify(bq.health())}`);
     assert.match(bq.health().companion!.error!.message, /ECONNREFUSED/);
     const metrics = await monitor(bq, { queues: [] })(new Request("http://127.0.0.1/metrics"));
     assert.match(await metrics.text(), /^bq_companion_up 0$/m);
+
+    // The store recovers.
     fixture.fault = undefined;
     await fixture.clock.advance(SECOND);
     assert.deepEqual(bq.health().companion, { error: null });
   }));
 
-test("a timer that the store has not confirmed is uncertain", () =>
+test("a delayed publish() rejects with publish_uncertain if the store never replies", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     fixture.fault = silent;
     const published = assert.rejects(fixture.client().bq.publish(URN, {}, { delayMs: HOUR }), {
       code: "publish_uncertain",
     });
+    // A store call is aborted after 5 s, and then has 1 s more to reject.
     await fixture.clock.advance(6 * SECOND);
     await published;
   }));
 
-for (const [how, fault] of Object.entries({ refused, silent })) {
-  test(`a retry whose timer is ${how} takes the broker's own way, and its original is never lost`, () =>
+for (const [how, fault] of Object.entries({ "refuses": refused, "never confirms": silent })) {
+  test(`if the store ${how} a retry's timer, the worker keeps the original and retries it with a shorter delay`, () =>
     withFixture(BROKERS.redis, async (fixture) => {
       const { bq, seen } = fixture.client();
       const attempts: number[] = [];
       bq.handle(URN, (_, { attempt }) => {
-        if (attempts.push(attempt) === 1) throw new RetryAfterError(HOUR);
+        attempts.push(attempt);
+        if (attempts.length === 1) throw new RetryAfterError(HOUR);
       });
       await start(bq, fixture.clock);
       fixture.fault = (method) => method === "put" ? fault() : undefined;
@@ -84,6 +96,7 @@ test("a timer that the store could not remove is not released twice", () =>
     await bq.publish(URN, {}, { delayMs: SECOND });
     fixture.fault = (method) => method === "remove" ? refused() : undefined;
     await start(bq.handle(URN, () => {}), fixture.clock);
+    // Removals fail for longer than the claim's lease of 15 s.
     await fixture.clock.advance(20 * SECOND);
     fixture.fault = undefined;
     await fixture.clock.advance(20 * SECOND);
@@ -91,22 +104,23 @@ test("a timer that the store could not remove is not released twice", () =>
     assert.equal((await bq.size()).timers, 0);
   }));
 
-test("a timer that the broker refuses stays, and holds up no other", () =>
+test("a refused or unreadable timer stays in the store, and blocks no other timer", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     let isRefused = true;
-    const picky = (transport: Transport): Transport => ({
+    const refuseLargeMessages = (transport: Transport): Transport => ({
       ...transport,
       async publish(queue, messages, options) {
-        const taken = messages.filter(({ headers }) => !(isRefused && headers?.["x-large"]));
-        const outcomes = (await transport.publish(queue, taken, options)).values();
-        return messages.map((one) =>
-          taken.includes(one)
+        const accepted = messages.filter(({ headers }) => !(isRefused && headers?.["x-large"]));
+        const outcomes = (await transport.publish(queue, accepted, options)).values();
+        return messages.map((message) =>
+          accepted.includes(message)
             ? outcomes.next().value!
             : { status: "failed", error: new Error("too large") }
         );
       },
     });
-    const { bq, seen } = client({}, picky);
+    const { bq, seen } = client({}, refuseLargeMessages);
+    // The first timer has an unknown format, the second is refused, and the third is valid.
     const data = new TextEncoder().encode('{"v":2}\n');
     await store.put(
       [{ id: "x", version: "x", queue: "memory:default", dueAtMs: 0, data }],
@@ -118,27 +132,30 @@ test("a timer that the broker refuses stays, and holds up no other", () =>
     await clock.advance(4 * SECOND);
     assert.equal(seen.of("handled").length, 1);
     assert.deepEqual(warningsOf(seen), ["timerFailed", "timerFailed"]);
+
+    // Once the broker accepts the second timer, only the unreadable timer remains.
     isRefused = false;
     await clock.advance(4 * SECOND);
     assert.equal(seen.of("handled").length, 2);
     assert.equal((await bq.size()).timers, 1);
   }));
 
-test("a stop waits for the release under way, so that nothing comes twice", () =>
+test("close() waits for a release in progress, so that the timer is not released twice", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const slow = (transport: Transport): Transport => ({
       ...transport,
-      publish: (...given) => clock.sleep(3 * SECOND).then(() => transport.publish(...given)),
+      publish: (...args) => clock.sleep(3 * SECOND).then(() => transport.publish(...args)),
     });
     const { bq } = client({}, slow);
     await bq.publish(URN, {}, { delayMs: SECOND });
     await start(bq.handle(URN, () => {}), clock);
+    // The release lasts from 1 s to 4 s, and the client starts to close at 2 s.
     await clock.advance(2 * SECOND);
     await Promise.all([bq.close(), clock.advance(3 * SECOND)]);
     assert.deepEqual(await client().bq.size(), { ready: 1, delayed: 0, inFlight: 0, timers: 0 });
   }));
 
-test("due timers that the broker refuses are a stall, and can no longer be cancelled", () =>
+test("a due timer that the broker keeps refusing causes a stalled event, and cannot be cancelled", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq, seen } = client({}, (transport) => ({ ...transport, publish: refused }));
     const id = await bq.publish(URN, {}, { cancelable: true });
@@ -149,22 +166,24 @@ test("due timers that the broker refuses are a stall, and can no longer be cance
     assert.equal(await bq.cancel(id), false);
   }));
 
-test("a timer that was stored without an answer is withdrawn, since its original goes on", () =>
+test("a retry runs only once if its timer was stored but never confirmed", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     const { bq } = fixture.client();
     const attempts: number[] = [];
     bq.handle(URN, (_, { attempt }) => {
-      if (attempts.push(attempt) === 1) throw new RetryAfterError(20 * SECOND);
+      attempts.push(attempt);
+      if (attempts.length === 1) throw new RetryAfterError(20 * SECOND);
     });
     const put = fixture.store.put.bind(fixture.store);
-    fixture.store.put = (...given) => put(...given).then(silent);
+    fixture.store.put = (...args) => put(...args).then(silent);
     await bq.publish(URN, {});
     await start(bq, fixture.clock);
     await fixture.clock.advance(60 * SECOND);
+    // The worker retries the original instead, so it must withdraw the timer.
     assert.deepEqual(attempts, [1, 2]);
   }));
 
-test("Kafka without tiers still counts the attempts while the store is down", () =>
+test("on Kafka without retry topics, attempts are still counted while the store is down", () =>
   withFixture(BROKERS.kafka, async (fixture) => {
     const { bq, seen } = fixture.client({ retry: { baseMs: 5 * SECOND } });
     await start(bq.handle(URN, () => Promise.reject(new Error("no"))), fixture.clock);
@@ -175,7 +194,7 @@ test("Kafka without tiers still counts the attempts while the store is down", ()
     assert.deepEqual(seen.of("deadLettered").map(({ attempt }) => attempt), [3]);
   }));
 
-test("a store that refuses only new timers is one warning, and stays in health()", () =>
+test("a store that refuses only new timers causes one warning, and health() keeps its error", () =>
   withFixture(BROKERS.redis, async (fixture) => {
     const { bq, seen } = fixture.client();
     await start(bq.handle(URN, () => {}), fixture.clock);
@@ -185,10 +204,10 @@ test("a store that refuses only new timers is one warning, and stays in health()
       await fixture.clock.advance(5 * SECOND);
     }
     assert.deepEqual(warningsOf(seen), ["companionDown"]);
-    assert.ok(bq.health().companion!.error);
+    assert.ok(bq.health().companion!.error, `health() is ${JSON.stringify(bq.health())}`);
   }));
 
-test("a release that outlasts the close does not open the store again", () =>
+test("a release that fails after close() makes no further store call", () =>
   withFixture(BROKERS.redis, async ({ clock, client, calls }) => {
     const slow = (transport: Transport): Transport => ({
       ...transport,
@@ -203,7 +222,10 @@ test("a release that outlasts the close does not open the store again", () =>
     assert.deepEqual(calls, []);
   }));
 
-/** Makes a broker that gives a whole batch the outcome that `refusal` returns for it. */
+/**
+ * Returns a transport wrapper that gives a whole batch the outcome that `refusal` returns. If
+ * `refusal` returns false, the batch is published normally.
+ */
 function refusing(
   refusal: (messages: readonly Outgoing[]) => PublishOutcome | false,
 ): (transport: Transport) => Transport {
@@ -219,67 +241,88 @@ function refusing(
 }
 
 const error = new Error("no");
-const hasBad = (messages: readonly Outgoing[]): boolean =>
+const hasBadMessage = (messages: readonly Outgoing[]): boolean =>
   messages.some(({ headers }) => headers?.["x-bad"]);
-const BAD = { "x-bad": "1" };
-const OUTAGES: Record<string, [count: number, refusal: () => PublishOutcome]> = {
-  "is unreachable": [700, () => {
-    throw error;
-  }],
-  "confirms nothing": [700, () => ({ status: "uncertain", error })],
-  "refuses everything": [200, () => ({ status: "failed", error })],
-};
+const BAD_HEADERS = { "x-bad": "1" };
+const OUTAGES: readonly { how: string; timerCount: number; refusal(): PublishOutcome }[] = [
+  {
+    how: "is unreachable",
+    timerCount: 700,
+    refusal() {
+      throw error;
+    },
+  },
+  { how: "confirms nothing", timerCount: 700, refusal: () => ({ status: "uncertain", error }) },
+  { how: "refuses everything", timerCount: 200, refusal: () => ({ status: "failed", error }) },
+];
 
-for (const [how, [count, refusal]] of Object.entries(OUTAGES)) {
+for (const { how, timerCount, refusal } of OUTAGES) {
   test(`while the broker ${how}, timers keep their order and show as overdue`, () =>
     withFixture(BROKERS.redis, async ({ clock, client }) => {
       const { bq } = client({}, refusing(() => clock.elapsed() < 40 * SECOND && refusal()));
       const serve = monitor(bq);
-      const overdue = async () =>
-        /^bq_timer_overdue_seconds{queue="default"} (.+)/m.exec(
-          await (await serve(new Request("http://127.0.0.1/metrics"))).text(),
-        )?.[1];
-      const delays = Array.from({ length: count }, (_, n) => SECOND + 60 * n);
+      const scrapeOverdueSeconds = async () => {
+        const response = await serve(new Request("http://127.0.0.1/metrics"));
+        return /^bq_timer_overdue_seconds{queue="default"} (.+)/m.exec(await response.text())?.[1];
+      };
+      const delays = Array.from({ length: timerCount }, (_, n) => SECOND + 60 * n);
       await bq.publishMany(
         delays.toReversed().map((delayMs) => ({ message: URN, data: { delayMs }, delayMs })),
       );
       const handled: unknown[] = [];
       await start(bq.handle(URN, ({ delayMs }) => void handled.push(delayMs)), clock);
       await clock.advance(31 * SECOND);
-      assert.equal(await overdue(), "30");
+      // The first timer was due at 1 s.
+      assert.equal(await scrapeOverdueSeconds(), "30");
+
+      // The broker recovers at 40 s.
       await clock.advance(15 * SECOND);
       assert.deepEqual(handled, delays);
-      assert.equal(await overdue(), "0");
+      assert.equal(await scrapeOverdueSeconds(), "0");
     }));
 }
 
-for (const count of [1, 600]) {
-  test(`${count} timers for which the broker refuses whole batches hold up no other`, () =>
+const BAD_TIMERS = [
+  { what: "one bad timer", count: 1, withinMs: SECOND },
+  { what: "600 bad timers", count: 600, withinMs: 20 * SECOND },
+];
+
+for (const { what, count, withinMs } of BAD_TIMERS) {
+  test(`if the broker refuses whole batches because of ${what}, the other timers are still released`, () =>
     withFixture(BROKERS.redis, async ({ clock, client }) => {
       const { bq, seen } = client(
         {},
-        refusing((all) => hasBad(all) && { status: "failed", error }),
+        refusing((batch) => hasBadMessage(batch) && { status: "failed", error }),
       );
       await bq.publishMany(
         Array.from(
           { length: count + 3 },
-          (_, n) => ({ message: URN, data: {}, delayMs: SECOND, headers: n < count ? BAD : {} }),
+          (_, n) => ({
+            message: URN,
+            data: {},
+            delayMs: SECOND,
+            headers: n < count ? BAD_HEADERS : {},
+          }),
         ),
       );
       await start(bq.handle(URN, () => {}), clock);
-      await clock.advance(count === 1 ? SECOND : 20 * SECOND);
+      await clock.advance(withinMs);
       assert.equal(seen.of("handled").length, 3);
       assert.equal((await bq.size()).timers, count);
     }));
 }
 
-test("a timer that is too large is parked alone, shown, and can be cancelled", () =>
+test("a timer that is too large is parked without the rest of its batch, and can be listed and cancelled", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq, seen } = client(
       {},
-      refusing((all) => hasBad(all) && tooLargeOutcome("publish", "2 MB")),
+      refusing((batch) => hasBadMessage(batch) && tooLargeOutcome("publish", "2 MB")),
     );
-    const id = await bq.publish(URN, {}, { delayMs: SECOND, cancelable: true, headers: BAD });
+    const id = await bq.publish(URN, {}, {
+      delayMs: SECOND,
+      cancelable: true,
+      headers: BAD_HEADERS,
+    });
     await bq.publish(URN, {}, { delayMs: SECOND });
     await start(bq.handle(URN, () => {}), clock);
     await clock.advance(100 * SECOND);
@@ -290,28 +333,33 @@ test("a timer that is too large is parked alone, shown, and can be cancelled", (
     assert.equal(await bq.cancel(id), true);
   }));
 
-test("a delayed message or a tick that is too large for SQS is refused at once", () =>
+test("a delayed or scheduled message that is too large for SQS is rejected immediately", () =>
   withFixture(BROKERS.sqs, async ({ client }) => {
     const { bq } = client(
       {},
       (transport) => ({ ...transport, forCompanion: BROKERS.sqs().forCompanion! }),
     );
+    // The data alone is just below the limit of 1 MiB, but the whole message exceeds it.
     const large = { html: "x".repeat(1_048_300) };
     const refusal = { code: "publish_failed", message: /limit 1048576/ };
     await assert.rejects(bq.publish(URN, large, { delayMs: HOUR }), refusal);
     await assert.rejects(bq.schedule("report", { everyMs: HOUR }, URN, large), refusal);
-    const many = await bq.publishMany(
+    const batchError = await bq.publishMany(
       [large, {}].map((data) => ({ message: URN, data, delayMs: HOUR })),
     ).catch((error) => error);
-    assert.ok(many instanceof PublishManyError);
-    assert.deepEqual(many.results.map(({ status }) => status), ["failed", "confirmed"]);
+    assert.ok(batchError instanceof PublishManyError, `publishMany() gave ${batchError}`);
+    assert.deepEqual(batchError.results.map(({ status }) => status), ["failed", "confirmed"]);
   }));
 
-test("at most 50 timers are released and not removed while the store is slow, and 500 otherwise", async () => {
-  for (const { waitMs, most } of [{ waitMs: SECOND, most: 50 }, { waitMs: 1, most: 500 }]) {
-    await withFixture(BROKERS.redis, async ({ clock, client, store }) => {
+// A batch grows from 50 to 500 timers, but a store call of 250 ms or more resets its size.
+const REMOVAL_TIMES = [{ waitMs: SECOND, maxBatchSize: 50 }, { waitMs: 1, maxBatchSize: 500 }];
+
+for (const { waitMs, maxBatchSize } of REMOVAL_TIMES) {
+  test(`if a removal takes ${waitMs} ms, at most ${maxBatchSize} timers are published but not yet removed`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client, store }) => {
       const { bq } = client();
-      const [remove, sizes] = [store.remove.bind(store), [] as number[]];
+      const remove = store.remove.bind(store);
+      const sizes: number[] = [];
       store.remove = (timers, signal) => {
         sizes.push(timers.length);
         return clock.sleep(waitMs).then(() => remove(timers, signal));
@@ -321,7 +369,6 @@ test("at most 50 timers are released and not removed while the store is slow, an
       );
       await start(bq.handle(URN, () => {}), clock);
       await clock.advance(30 * SECOND);
-      assert.equal(Math.max(...sizes), most);
-    });
-  }
-});
+      assert.equal(Math.max(...sizes), maxBatchSize);
+    }));
+}

@@ -1,5 +1,7 @@
 /**
- * The async context that tells a handler's own publish is switched on only while such a handler runs.
+ * Tests the `AsyncLocalStorage` that tracks which version of a cancelable message a handler is
+ * running (`features/companion/timers/running_versions.ts`). On Node 22 it slows down every
+ * promise, so it must be enabled only while such a handler runs.
  *
  * @module
  * @level short
@@ -14,11 +16,11 @@ import {
 } from "../../../features/companion/timers/running_versions.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("the context is disabled after the last handler, and works again for the next", async () => {
+test("the storage is disabled when the last handler finishes, and works again for the next handler", async () => {
   const { disable } = AsyncLocalStorage.prototype;
-  let disabled = 0;
+  let disableCalls = 0;
   AsyncLocalStorage.prototype.disable = function (): void {
-    disabled++;
+    disableCalls++;
     disable.call(this);
   };
   const handle = (id: string, until: Promise<void>): Promise<unknown> =>
@@ -26,14 +28,14 @@ test("the context is disabled after the last handler, and works again for the ne
   try {
     for (const round of [0, 1]) {
       const gate = Promise.withResolvers<void>();
-      const long = handle("a", gate.promise);
+      const lastHandler = handle("a", gate.promise);
       await assert.rejects(handle("b", Promise.reject(new Error("busy"))));
-      assert.equal(disabled, round);
+      // Handler "a" is still running, so this round has not disabled the storage yet.
+      assert.equal(disableCalls, round);
+
       gate.resolve();
-      assert.deepEqual(
-        { version: await long, disabled },
-        { version: "1-a", disabled: round + 1 },
-      );
+      assert.deepEqual({ round, version: await lastHandler }, { round, version: "1-a" });
+      assert.equal(disableCalls, round + 1);
     }
   } finally {
     AsyncLocalStorage.prototype.disable = disable;

@@ -1,5 +1,9 @@
 /**
- * Schedules whose store fails at a bad moment, and calls for one name that meet, on the fake clock.
+ * Tests schedules (`features/companion/schedules/`) when the companion's store fails, and when
+ * calls for the same schedule race.
+ *
+ * A _tick_ is a message that a schedule publishes. The store holds each schedule's next tick, and a
+ * _record_ with its rule. Times are seconds since the start of the test, which is a full hour.
  *
  * @module
  * @level short
@@ -19,10 +23,11 @@ import { test } from "../../fixtures/harness.ts";
 import { BROKERS, type Fixture, HOUR, SECOND, start, URN, withFixture } from "./fixture.ts";
 
 const down = () => Promise.reject(new Error("down"));
-const silent = () => new Promise<never>(() => {});
-const every = (seconds: number) => ({ everyMs: seconds * SECOND });
+const unresponsive = () => new Promise<never>(() => {});
+const everySeconds = (seconds: number) => ({ everyMs: seconds * SECOND });
 
-async function rulesOf(bq: BabelQueue) {
+/** Returns the rules of the stored schedules that have not ended. */
+async function storedRules(bq: BabelQueue) {
   const { calls, names } = await bq.internals.companion as Link;
   return (await readRecords(calls, names)).flatMap(({ record }) =>
     record.ended ? [] : [record.rule]
@@ -31,7 +36,7 @@ async function rulesOf(bq: BabelQueue) {
 
 function outageTest(
   title: string,
-  work: (fixture: Fixture, until: (second: number) => Promise<void>) => Promise<void>,
+  work: (fixture: Fixture, advanceToSecond: (second: number) => Promise<void>) => Promise<void>,
 ) {
   test(title, () =>
     withFixture(BROKERS.redis, async (fixture) => {
@@ -47,130 +52,158 @@ for (
     {
       later: "schedule",
       rules: ["every 200 s"],
-      call: (bq: BabelQueue) => bq.schedule("sync", every(200), URN, {}),
+      call: (bq: BabelQueue) => bq.schedule("sync", everySeconds(200), URN, {}),
     },
     { later: "unschedule", rules: [], call: (bq: BabelQueue) => bq.unschedule("sync") },
   ]
 ) {
-  outageTest(`a wait for the store does not undo a later ${later}()`, async (fixture, until) => {
-    const { bq } = fixture.client();
-    fixture.fault = down;
-    const waiting = bq.schedule("sync", every(100), URN, {});
-    await until(0.5);
-    fixture.fault = undefined;
-    await Promise.all([waiting, call(bq), until(5)]);
-    assert.deepEqual(await rulesOf(bq), rules);
-  });
+  outageTest(
+    `a schedule() that waits for the store does not undo a later ${later}()`,
+    async (fixture, advanceToSecond) => {
+      const { bq } = fixture.client();
+      fixture.fault = down;
+      const waiting = bq.schedule("sync", everySeconds(100), URN, {});
+      await advanceToSecond(0.5);
+      fixture.fault = undefined;
+      await Promise.all([waiting, call(bq), advanceToSecond(5)]);
+      assert.deepEqual(await storedRules(bq), rules);
+    },
+  );
 }
 
-outageTest("of two declarations at once, the second holds", async ({ client }) => {
+outageTest("of two concurrent schedule() calls, the second wins", async ({ client }) => {
   const { bq } = client();
-  await Promise.all([100, 200].map((seconds) => bq.schedule("sync", every(seconds), URN, {})));
-  assert.deepEqual(await rulesOf(bq), ["every 200 s"]);
-});
-
-outageTest("a new rule with the same next tick is stored at once", async ({ client }, until) => {
-  const { bq } = client();
-  await until(150);
-  for (const seconds of [100, 200]) await bq.schedule("sync", every(seconds), URN, {});
-  assert.deepEqual(await rulesOf(bq), ["every 200 s"]);
-  assert.equal((await bq.size()).timers, 1);
+  await Promise.all(
+    [100, 200].map((seconds) => bq.schedule("sync", everySeconds(seconds), URN, {})),
+  );
+  assert.deepEqual(await storedRules(bq), ["every 200 s"]);
 });
 
 outageTest(
-  "unschedule() ends a schedule whose record is lost",
-  async ({ client, store }, until) => {
+  "a new rule is stored immediately, even if its next tick is the same",
+  async ({ client }, advanceToSecond) => {
     const { bq } = client();
-    const swap = store.swap!.bind(store);
-    store.swap = (swaps) => Promise.resolve(swaps.map(() => true));
-    await bq.schedule("sync", every(100), URN, {});
-    store.swap = swap;
-    await bq.unschedule("sync");
-    await until(150);
-    assert.deepEqual(await rulesOf(bq), []);
+    // At 150 s, the next tick of both rules is at 200 s.
+    await advanceToSecond(150);
+    for (const seconds of [100, 200]) await bq.schedule("sync", everySeconds(seconds), URN, {});
+    assert.deepEqual(await storedRules(bq), ["every 200 s"]);
+    assert.equal((await bq.size()).timers, 1);
   },
 );
 
-for (const [state, fault] of Object.entries({ down, silent })) {
-  outageTest(`a store that is ${state} as a run ends costs no tick`, async (fixture, until) => {
-    const { bq, seen } = fixture.client({ handlerTimeoutMs: SECOND });
-    await bq.schedule("sync", every(20), URN, {}, { overlap: "skip" });
-    let runs = 0;
-    bq.handle(URN, () => {
-      if (runs++ === 0) fixture.fault = fault;
-    });
-    await start(bq, fixture.clock);
-    await until(22);
-    fixture.fault = undefined;
-    await until(45);
-    assert.deepEqual(
-      { runs, failed: seen.of("failed").length, skipped: seen.of("tickSkipped").length },
-      { runs: 2, failed: 0, skipped: 0 },
-    );
-  });
+outageTest(
+  "unschedule() stops a schedule whose record the store has lost",
+  async ({ client, store }, advanceToSecond) => {
+    const { bq } = client();
+    const swap = store.swap!.bind(store);
+    // The store confirms the write, but stores nothing.
+    store.swap = (swaps) => Promise.resolve(swaps.map(() => true));
+    await bq.schedule("sync", everySeconds(100), URN, {});
+    store.swap = swap;
+    await bq.unschedule("sync");
+    await advanceToSecond(150);
+    assert.deepEqual(await storedRules(bq), []);
+  },
+);
+
+for (const [state, fault] of Object.entries({ down, unresponsive })) {
+  outageTest(
+    `if the store is ${state} when a run finishes, no tick fails or is skipped`,
+    async (fixture, advanceToSecond) => {
+      const { bq, seen } = fixture.client({ handlerTimeoutMs: SECOND });
+      await bq.schedule("sync", everySeconds(20), URN, {}, { overlap: "skip" });
+      let runs = 0;
+      bq.handle(URN, () => {
+        runs++;
+        if (runs === 1) fixture.fault = fault;
+      });
+      await start(bq, fixture.clock);
+      await advanceToSecond(22);
+      fixture.fault = undefined;
+      await advanceToSecond(45);
+      // The ticks are due at 20 s and 40 s.
+      assert.equal(runs, 2);
+      assert.equal(seen.of("failed").length, 0);
+      assert.equal(seen.of("tickSkipped").length, 0);
+    },
+  );
 }
 
-outageTest("a store that is silent before a run uses no attempt", async (fixture, until) => {
-  const { bq, seen } = fixture.client({ handlerTimeoutMs: SECOND });
-  await bq.schedule("sync", every(100), URN, {}, { overlap: "skip" });
-  bq.handle(URN, () => {});
-  await start(bq, fixture.clock);
-  fixture.fault = (method) => method === "swap" ? silent() : undefined;
-  await until(110);
-  fixture.fault = undefined;
-  await until(190);
-  assert.deepEqual(seen.of("handled").map(({ attempt }) => attempt), [1]);
-});
+outageTest(
+  "a tick uses no attempt while the store hangs before its run",
+  async (fixture, advanceToSecond) => {
+    const { bq, seen } = fixture.client({ handlerTimeoutMs: SECOND });
+    await bq.schedule("sync", everySeconds(100), URN, {}, { overlap: "skip" });
+    bq.handle(URN, () => {});
+    await start(bq, fixture.clock);
+    fixture.fault = (method) => method === "swap" ? unresponsive() : undefined;
+    await advanceToSecond(110);
+    fixture.fault = undefined;
+    await advanceToSecond(190);
+    assert.deepEqual(seen.of("handled").map(({ attempt }) => attempt), [1]);
+  },
+);
 
-test("schedule() does not wait for tables that are missing", async () => {
+test("schedule() rejects immediately if the store's tables are missing", async () => {
   const companion = sqlCompanion(sqliteExecutor(new DatabaseSync(":memory:")), { migrate: false });
   const bq = new BabelQueue(memory(), { companion, clock: fakeClock(), onEvent() {} });
-  await assert.rejects(bq.schedule("sync", every(100), URN, {}), /no such table/);
+  await assert.rejects(bq.schedule("sync", everySeconds(100), URN, {}), /no such table/);
   await bq.close();
 });
 
-for (
-  const [code, waitedMs] of Object.entries({
-    "42P01": 0,
-    "42501": 0,
-    "28P01": 0,
-    "ER_NO_SUCH_TABLE": 0,
-    "57P03": 30 * SECOND,
-    "ECONNREFUSED": 30 * SECOND,
-  })
-) {
-  outageTest(`schedule() waits ${waitedMs} ms after the error ${code}`, async (fixture, until) => {
-    const [{ bq }, { clock }] = [fixture.client(), fixture];
-    const sinceMs = clock.now();
-    fixture.fault = () => Promise.reject(Object.assign(new Error("refused"), { code }));
-    const endedAtMs = bq.schedule("sync", every(100), URN, {}).catch(() => clock.now());
-    await until(40);
-    assert.equal(await endedAtMs, sinceMs + waitedMs);
-  });
+// `schedule()` keeps trying for 30 s, unless the error shows that waiting cannot help.
+const STORE_ERRORS = [
+  { code: "42P01", meaning: "missing PostgreSQL table", waitedMs: 0 },
+  { code: "42501", meaning: "missing privilege", waitedMs: 0 },
+  { code: "28P01", meaning: "wrong password", waitedMs: 0 },
+  { code: "ER_NO_SUCH_TABLE", meaning: "missing MySQL table", waitedMs: 0 },
+  { code: "57P03", meaning: "server not ready", waitedMs: 30 * SECOND },
+  { code: "ECONNREFUSED", meaning: "server down", waitedMs: 30 * SECOND },
+];
+
+for (const { code, meaning, waitedMs } of STORE_ERRORS) {
+  outageTest(
+    `schedule() rejects after ${waitedMs} ms if the store fails with ${code} (${meaning})`,
+    async (fixture, advanceToSecond) => {
+      const { bq } = fixture.client();
+      const { clock } = fixture;
+      const sinceMs = clock.now();
+      fixture.fault = () => Promise.reject(Object.assign(new Error("refused"), { code }));
+      const rejectedAtMs = bq.schedule("sync", everySeconds(100), URN, {}).catch(() => clock.now());
+      await advanceToSecond(40);
+      assert.equal(await rejectedAtMs, sinceMs + waitedMs);
+    },
+  );
 }
 
-outageTest("every tick has its time in meta.bq_due_at", async ({ client, clock }, until) => {
-  const [{ bq }, zeroMs, seconds] = [client(), clock.now(), [] as number[]];
-  bq.handle(URN, (_, { envelope }) => {
-    seconds.push((Number(envelope.meta["bq_due_at"]) - zeroMs) / SECOND);
-  });
-  await until(90);
-  await bq.schedule("sync", every(100), URN, {});
-  await start(bq, clock);
-  await until(250);
-  await (await planRunSchedule(bq, "sync")).apply();
-  await until(260);
-  assert.deepEqual(seconds, [100, 200, 250]);
-});
+outageTest(
+  "scheduled and manual ticks carry their due time in meta.bq_due_at",
+  async ({ client, clock }, advanceToSecond) => {
+    const { bq } = client();
+    const zeroMs = clock.now();
+    const dueSeconds: number[] = [];
+    bq.handle(URN, (_, { envelope }) => {
+      dueSeconds.push((Number(envelope.meta["bq_due_at"]) - zeroMs) / SECOND);
+    });
+    await advanceToSecond(90);
+    await bq.schedule("sync", everySeconds(100), URN, {});
+    await start(bq, clock);
+    await advanceToSecond(250);
+    await (await planRunSchedule(bq, "sync")).apply();
+    await advanceToSecond(260);
+    assert.deepEqual(dueSeconds, [100, 200, 250]);
+  },
+);
 
 outageTest("unschedule() succeeds even if the cleanup of old schedules fails", async (fixture) => {
   const { bq } = fixture.client();
-  await bq.schedule("sync", every(100), URN, {});
+  await bq.schedule("sync", everySeconds(100), URN, {});
   // The cleanup starts after the next tick has been removed.
   fixture.calls.length = 0;
   fixture.fault = (method) =>
     method === "list" && fixture.calls.includes("remove") ? down() : undefined;
   const wasScheduled = await bq.unschedule("sync");
   fixture.fault = undefined;
-  assert.deepEqual({ wasScheduled, rules: await rulesOf(bq) }, { wasScheduled: true, rules: [] });
+  assert.equal(wasScheduled, true);
+  assert.deepEqual(await storedRules(bq), []);
 });

@@ -1,5 +1,9 @@
 /**
- * Recurring schedules, on the fake clock.
+ * Tests `schedule()` and `unschedule()` (`features/companion/schedules/`).
+ *
+ * Each _instance_ of a service _declares_ a schedule by calling `schedule()`. A _tick_ is a message
+ * that the schedule publishes. The instances keep the next tick in the companion's store as a
+ * _timer_ (a delayed message), and a worker runs it when it is due.
  *
  * @module
  * @level short
@@ -31,11 +35,13 @@ import {
 } from "./fixture.ts";
 
 interface Instances extends Fixture {
-  /** The second at which each tick ran, and its data. */
+  /** The second at which each tick ran, followed by its `release` if any, as in "30new". */
   readonly ran: string[];
-  worker(): Promise<BabelQueue>;
-  declare(seconds: number, release?: string): Promise<BabelQueue>;
-  until(second: number): Promise<void>;
+  startWorker(): Promise<BabelQueue>;
+  /** Starts an instance that declares the schedule "report", with `release` in its data. */
+  declareEvery(seconds: number, release?: string): Promise<BabelQueue>;
+  /** Advances the clock to this many seconds after the test's start, which is a full hour. */
+  advanceToSecond(second: number): Promise<void>;
 }
 
 function scheduleTest(title: string, work: (instances: Instances) => Promise<void>) {
@@ -43,10 +49,11 @@ function scheduleTest(title: string, work: (instances: Instances) => Promise<voi
     withFixture(BROKERS.redis, async (fixture) => {
       const { clock, client } = fixture;
       await clock.advance(HOUR - clock.now() % HOUR);
-      const [zeroMs, ran] = [clock.now(), [] as string[]];
+      const zeroMs = clock.now();
+      const ran: string[] = [];
       await work(Object.assign(fixture, {
         ran,
-        async worker() {
+        async startWorker() {
           const { bq } = client();
           bq.handle(URN, ({ release }) => {
             ran.push(`${Math.floor((clock.now() - zeroMs) / SECOND)}${release}`);
@@ -54,146 +61,168 @@ function scheduleTest(title: string, work: (instances: Instances) => Promise<voi
           await start(bq, clock);
           return bq;
         },
-        async declare(seconds: number, release = "") {
+        async declareEvery(seconds: number, release = "") {
           const { bq } = client();
           await bq.schedule("report", { everyMs: seconds * SECOND }, URN, { release });
           return bq;
         },
-        until: (second: number) => clock.advance(zeroMs + second * SECOND - clock.now()),
+        advanceToSecond: (second: number) => clock.advance(zeroMs + second * SECOND - clock.now()),
       }));
     }));
 }
 
-scheduleTest("five instances publish each tick once", async ({ declare, worker, until, ran }) => {
-  await Promise.all([worker(), worker(), ...Array.from({ length: 5 }, () => declare(10))]);
-  await until(45);
-  assert.deepEqual(ran, ["10", "20", "30", "40"]);
-});
+scheduleTest(
+  "each tick runs once if five instances declare the schedule",
+  async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+    await Promise.all([
+      startWorker(),
+      startWorker(),
+      ...Array.from({ length: 5 }, () => declareEvery(10)),
+    ]);
+    await advanceToSecond(45);
+    assert.deepEqual(ran, ["10", "20", "30", "40"]);
+  },
+);
 
 for (const first of ["worker", "declaration"]) {
   scheduleTest(
-    `after a downtime the missed ticks run once, when the ${first} starts first`,
-    async ({ declare, worker, until, ran }) => {
-      await (await declare(10)).close();
-      await until(55);
-      if (first === "worker") await worker();
-      await Promise.all([declare(10), declare(10)]);
-      if (first !== "worker") await worker();
-      await until(75);
+    `after downtime, one run replaces all missed ticks if the ${first} starts first`,
+    async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+      await (await declareEvery(10)).close();
+      await advanceToSecond(55);
+      if (first === "worker") await startWorker();
+      await Promise.all([declareEvery(10), declareEvery(10)]);
+      if (first !== "worker") await startWorker();
+      await advanceToSecond(75);
       assert.deepEqual(ran, ["55", "60", "70"]);
     },
   );
 }
 
 scheduleTest(
-  "when only the declaring instances were down, the stored tick runs on time and the missed ones once",
-  async ({ declare, worker, until, ran }) => {
-    await worker();
-    await (await declare(10)).close();
-    await until(55);
-    await declare(10);
-    await until(65);
+  "if only the declaring instance is down, the stored tick runs on time, and one run replaces the missed ticks",
+  async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+    await startWorker();
+    await (await declareEvery(10)).close();
+    await advanceToSecond(55);
+    await declareEvery(10);
+    await advanceToSecond(65);
     assert.deepEqual(ran, ["10", "55", "60"]);
   },
 );
 
-for (
-  const [before, after, runs] of [
-    [10, 30, ["10old", "30new", "60new", "90new"]],
-    [60, 20, ["20new", "40new", "60new", "80new"]],
-    [30, 30, ["30new", "60new", "90new"]],
-  ] as const
-) {
+// The new release declares its interval at 15 s, while the old instances keep running.
+const ROLLING_DEPLOYS = [
+  { oldSeconds: 10, newSeconds: 30, expected: ["10old", "30new", "60new", "90new"] },
+  { oldSeconds: 60, newSeconds: 20, expected: ["20new", "40new", "60new", "80new"] },
+  { oldSeconds: 30, newSeconds: 30, expected: ["30new", "60new", "90new"] },
+];
+
+for (const { oldSeconds, newSeconds, expected } of ROLLING_DEPLOYS) {
   scheduleTest(
-    `in a rolling deploy from ${before} s to ${after} s, the later declaration holds`,
-    async ({ declare, worker, until, ran }) => {
-      await Promise.all([worker(), declare(before, "old"), declare(before, "old")]);
-      await until(15);
-      await declare(after, "new");
-      await until(95);
-      assert.deepEqual(ran, runs);
+    `in a rolling deploy from every ${oldSeconds} s to every ${newSeconds} s, the later declaration wins`,
+    async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+      await Promise.all([
+        startWorker(),
+        declareEvery(oldSeconds, "old"),
+        declareEvery(oldSeconds, "old"),
+      ]);
+      await advanceToSecond(15);
+      await declareEvery(newSeconds, "new");
+      await advanceToSecond(95);
+      assert.deepEqual(ran, expected);
     },
   );
 }
 
 scheduleTest(
-  "an old rule that shares some ticks with the new one adds none of its own",
-  async ({ declare, worker, until, ran }) => {
-    await Promise.all([worker(), declare(10)]);
-    await until(25);
-    await declare(30);
-    await until(95);
+  "a replaced rule adds no ticks, even if some of its ticks coincide with the new rule's",
+  async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+    await Promise.all([startWorker(), declareEvery(10)]);
+    await advanceToSecond(25);
+    await declareEvery(30);
+    await advanceToSecond(95);
     assert.deepEqual(ran, ["10", "20", "30", "60", "90"]);
   },
 );
 
 scheduleTest(
-  "after a rollback, the instances that are left take the schedule back",
-  async ({ declare, worker, until, ran }) => {
-    await Promise.all([worker(), declare(40, "old")]);
-    await (await declare(3_600, "new")).close();
-    await until(125);
+  "after a rollback, the remaining instance restores its own declaration",
+  async ({ declareEvery, startWorker, advanceToSecond, ran }) => {
+    await Promise.all([startWorker(), declareEvery(40, "old")]);
+    await (await declareEvery(3_600, "new")).close();
+    await advanceToSecond(125);
+    // The old instance takes over after 60 s without a heartbeat, so no tick runs at 40 s.
     assert.deepEqual(ran, ["80old", "120old"]);
   },
 );
 
 scheduleTest(
-  "unschedule ends it in every instance, until one declares it again",
-  async ({ declare, worker, until, ran, clock }) => {
-    const [bq] = await Promise.all([worker(), declare(10), declare(10)]);
+  "unschedule() stops a schedule in every instance, until it is declared again",
+  async ({ declareEvery, startWorker, advanceToSecond, ran, clock }) => {
+    const [bq] = await Promise.all([startWorker(), declareEvery(10), declareEvery(10)]);
     const admin = await companionAdmin(bq);
-    await until(15);
+    await advanceToSecond(15);
     assert.deepEqual(await admin.schedules(), [
       { name: "report", queue: "default", urn: URN, nextAtMs: clock.now() + 5 * SECOND },
     ]);
     assert.deepEqual(await admin.queues(), ["default"]);
+
+    // Only the call that stops a schedule returns true.
     assert.equal(await bq.unschedule("report"), true);
     assert.equal(await bq.unschedule("report"), false);
     assert.equal(await bq.unschedule("unknown"), false);
-    await until(55);
+    await advanceToSecond(55);
     assert.deepEqual(await admin.schedules(), []);
-    await declare(10);
-    await until(65);
+
+    // A new instance declares the schedule again.
+    await declareEvery(10);
+    await advanceToSecond(65);
     assert.deepEqual(ran, ["10", "60"]);
   },
 );
 
 scheduleTest(
-  "a schedule goes on after its store has failed and lost its data",
+  "a schedule resumes after the store has failed and lost its data",
   async (instances) => {
-    const { client, worker, until, ran, store } = instances;
+    const { client, startWorker, advanceToSecond, ran, store } = instances;
     const { bq, seen } = client();
     await Promise.all([
-      worker(),
+      startWorker(),
       bq.schedule("report", { everyMs: 10 * SECOND }, URN, { release: "" }),
     ]);
+
+    // The store is down for 25 s, and comes back empty.
     instances.fault = () => Promise.reject(new Error("down"));
-    await until(25);
+    await advanceToSecond(25);
     const { signal } = new AbortController();
     for (const queue of await store.queues(signal)) {
       await store.remove(await store.list(queue, { max: 9 }, signal), signal);
     }
     instances.fault = undefined;
-    await until(45);
-    assert.deepEqual({ ran, warnings: warningsOf(seen) }, {
-      ran: ["30", "40"],
-      warnings: ["companionDown", "timerFailed"],
-    });
+    await advanceToSecond(45);
+    assert.deepEqual(ran, ["30", "40"]);
+    assert.deepEqual(warningsOf(seen), ["companionDown", "timerFailed"]);
   },
 );
 
-scheduleTest("a rule without a further tick removes the one that waits", async ({ declare }) => {
-  const bq = await declare(10);
-  await bq.schedule("report", { nextRun: () => null }, URN, {});
-  assert.equal((await bq.size()).timers, 0);
-});
+scheduleTest(
+  "declaring a rule that has no next tick removes the stored tick",
+  async ({ declareEvery }) => {
+    const bq = await declareEvery(10);
+    await bq.schedule("report", { nextRun: () => null }, URN, {});
+    assert.equal((await bq.size()).timers, 0);
+  },
+);
 
-for (
-  const [change, from, ticks] of [
-    ["forward", "2027-03-27", ["03-27T01:30", "03-28T01:00", "03-29T00:30"]],
-    ["back", "2027-10-30", ["10-30T00:30", "10-31T00:30", "11-01T01:30"]],
-  ] as const
-) {
+// The ticks are in UTC. In Berlin, 02:30 is 01:30 UTC in winter and 00:30 UTC in summer. That local
+// time does not exist on 28 March 2027, and occurs twice on 31 October.
+const CLOCK_CHANGES = [
+  { change: "forward", from: "2027-03-27", ticks: ["03-27T01:30", "03-28T01:00", "03-29T00:30"] },
+  { change: "back", from: "2027-10-30", ticks: ["10-30T00:30", "10-31T00:30", "11-01T01:30"] },
+];
+
+for (const { change, from, ticks } of CLOCK_CHANGES) {
   test(`a nightly tick in the hour in which the clocks go ${change} is published once`, async () => {
     const clock = fakeClock();
     await clock.advance(Date.parse(from) - clock.now());
@@ -211,63 +240,90 @@ for (
 
 test("an instance that starts in the repeated hour does not run that night's tick again", () => {
   const next = compileRule(new Cron("30 2 * * *", { timezone: "Europe/Berlin" }));
+  // 01:10 UTC is that night's second 02:10 in Berlin. The tick was due at the first 02:30.
   assert.equal(next(Date.parse("2027-10-31T01:10Z")), Date.parse("2027-11-01T01:30Z"));
 });
 
-test("the id of a tick is a UUID that follows from its name and time", () => {
+test("tickId() returns a UUIDv7 that starts with the tick's time, and differs between schedules", () => {
   assert.match(tickId("report-1", 0x0123456789ab), /^01234567-89ab-7\w{3}-8\w{3}-\w{12}$/);
   const names = Array.from({ length: 1_000 }, (_, n) => `report-${n}`);
   assert.equal(new Set(names.map((name) => tickId(name, 0))).size, names.length);
 });
 
-test("schedule() names what is wrong, and stores nothing", async () => {
-  const bq = new BabelQueue(memory(), { companion: memoryCompanion() });
-  const every = { everyMs: HOUR };
-  for (
-    const [given, cause] of [
-      [["", every, URN, {}], /name/],
-      [["a", "0 3 * * *", URN, {}], /croner/],
-      [["a", { everyMs: 0 }, URN, {}], /rule\.everyMs/],
-      [["a", { ...every, timezone: "UTC" }, URN, {}], /timezone/],
-      [["a", { nextRun: () => new Date(0) }, URN, {}], /a Date after/],
-      [["a", { nextRun: (after: Date) => after }, URN, {}], /a Date after/],
-      [["a", every, URN, []], /data/],
-      [["a", every, URN, {}, { delayMs: 1 }], /delayMs/],
-    ] as const
-  ) await assert.rejects(Reflect.apply(bq.schedule, bq, given), cause);
-  assert.deepEqual(await (await companionAdmin(bq)).schedules(), []);
+const HOURLY = { everyMs: HOUR };
 
-  const bare = new BabelQueue(memory());
-  await assert.rejects(bare.schedule("a", every, URN, {}), /option 'companion'/);
+/** Each row overrides one argument of a valid call. */
+const INVALID_CALLS: readonly {
+  what: string;
+  name?: string;
+  rule?: unknown;
+  data?: unknown;
+  options?: unknown;
+  error: RegExp;
+}[] = [
+  { what: "an empty name", name: "", error: /name/ },
+  { what: "a cron pattern as a string", rule: "0 3 * * *", error: /croner/ },
+  { what: "an interval of zero", rule: { everyMs: 0 }, error: /rule\.everyMs/ },
+  { what: "an interval with a timezone", rule: { ...HOURLY, timezone: "UTC" }, error: /timezone/ },
+  {
+    what: "a nextRun() that returns a past date",
+    rule: { nextRun: () => new Date(0) },
+    error: /a Date after/,
+  },
+  {
+    what: "a nextRun() that returns its argument",
+    rule: { nextRun: (after: Date) => after },
+    error: /a Date after/,
+  },
+  { what: "an array as data", data: [], error: /data/ },
+  { what: "the option delayMs", options: { delayMs: 1 }, error: /delayMs/ },
+];
+
+for (const { what, name = "a", rule = HOURLY, data = {}, options, error } of INVALID_CALLS) {
+  test(`schedule() rejects ${what}, and stores no schedule`, async () => {
+    const bq = new BabelQueue(memory(), { companion: memoryCompanion() });
+    await assert.rejects(Reflect.apply(bq.schedule, bq, [name, rule, URN, data, options]), error);
+    assert.deepEqual(await (await companionAdmin(bq)).schedules(), []);
+    await bq.close();
+  });
+}
+
+test("schedule() rejects if the client has no companion", async () => {
+  const bq = new BabelQueue(memory());
+  await assert.rejects(bq.schedule("a", HOURLY, URN, {}), /option 'companion'/);
+  await bq.close();
+});
+
+test("schedule() rejects if the store has no swap() method", async () => {
   const store = Object.assign(new MemoryCompanionStore(), { swap: undefined });
-  const older = new BabelQueue(memory(), { companion: defineCompanion(store) });
-  await assert.rejects(older.schedule("a", every, URN, {}), /no swap\(\) method/);
-  await Promise.all([bq.close(), bare.close(), older.close()]);
+  const bq = new BabelQueue(memory(), { companion: defineCompanion(store) });
+  await assert.rejects(bq.schedule("a", HOURLY, URN, {}), /no swap\(\) method/);
+  await bq.close();
 });
 
 scheduleTest(
-  "a tick is as old as its time, and names its schedule to its own handler only",
-  async ({ client, clock, declare, until }) => {
-    const [{ bq }, seen] = [client(), [] as unknown[]];
+  "a tick has ctx.schedule and its due time as created_at, but a message that copies its meta has no ctx.schedule",
+  async ({ client, clock, declareEvery, advanceToSecond }) => {
+    const { bq } = client();
+    const handled: unknown[] = [];
     bq.handle(URN, async (_, { schedule, envelope: { meta }, publish }) => {
-      seen.push({ schedule, createdAtMs: meta.created_at });
-      const own = Object.entries(meta).filter(([name]) => name.startsWith("bq_"));
-      if (schedule) await publish(URN, {}, { meta: Object.fromEntries(own) });
+      handled.push({ schedule, createdAtMs: meta.created_at });
+      const libraryMeta = Object.entries(meta).filter(([name]) => name.startsWith("bq_"));
+      if (schedule) await publish(URN, {}, { meta: Object.fromEntries(libraryMeta) });
     });
-    await Promise.all([start(bq, clock), declare(10)]);
-    await until(10);
+    await Promise.all([start(bq, clock), declareEvery(10)]);
+    await advanceToSecond(10);
     const atMs = clock.now();
-    assert.deepEqual(seen, [{ schedule: { name: "report", atMs }, createdAtMs: atMs }, {
-      schedule: undefined,
-      createdAtMs: atMs,
-    }]);
+    const tick = { schedule: { name: "report", atMs }, createdAtMs: atMs };
+    const copy = { schedule: undefined, createdAtMs: atMs };
+    assert.deepEqual(handled, [tick, copy]);
   },
 );
 
 scheduleTest(
-  "1,000 schedules share their calls, write nothing while idle, and warn once of an outage",
+  "1,000 schedules batch their store calls, write nothing while idle, and warn once about an outage",
   async (instances) => {
-    const { client, calls, until } = instances;
+    const { client, calls, advanceToSecond } = instances;
     const { bq, seen } = client();
     await Promise.all(
       Array.from(
@@ -275,68 +331,81 @@ scheduleTest(
         (_, n) => bq.schedule(`${n}`, { everyMs: 100 * SECOND }, URN, {}),
       ),
     );
-    await until(1);
+    await advanceToSecond(1);
     calls.length = 0;
-    await until(99);
+    await advanceToSecond(99);
     assert.deepEqual([...new Set(calls)], ["find"]);
-    await until(100);
+
+    // Each schedule stores its second tick, within a total budget of 40 calls. No worker is
+    // running, so the first ticks stay in the store too.
+    await advanceToSecond(100);
     assert.ok(calls.length <= 40, `${calls.length} calls`);
     assert.equal((await bq.size()).timers, 2_000);
+
+    // The store goes down.
     instances.fault = () => Promise.reject(new Error("down"));
-    await until(130);
+    await advanceToSecond(130);
     assert.deepEqual(warningsOf(seen), ["companionDown", "timerFailed"]);
   },
 );
 
 scheduleTest(
-  "two weeks of a daily schedule take under 1,000 calls",
-  async ({ declare, calls, until }) => {
-    const bq = await declare(86_400);
-    await until(14 * 86_400);
+  "a daily schedule makes fewer than 1,000 store calls in two weeks",
+  async ({ declareEvery, calls, advanceToSecond }) => {
+    const bq = await declareEvery(86_400);
+    await advanceToSecond(14 * 86_400);
     assert.ok(calls.length < 1_000, `${calls.length} calls`);
+    // No worker is running, so the store has 14 due ticks and the next tick.
     assert.equal((await bq.size()).timers, 15);
   },
 );
 
-scheduleTest("schedule() waits 30 s for its store", async (instances) => {
-  const { declare, until } = instances;
+scheduleTest("schedule() waits up to 30 s for a store that is down", async (instances) => {
+  const { declareEvery, advanceToSecond } = instances;
   instances.fault = () => Promise.reject(new Error("starting"));
-  await Promise.all([assert.rejects(declare(100), /starting/), until(30)]);
-  const declaring = declare(100);
-  await until(55);
+  await Promise.all([assert.rejects(declareEvery(100), /starting/), advanceToSecond(30)]);
+
+  // A second call succeeds, because the store recovers after 25 s of its wait.
+  const declaring = declareEvery(100);
+  await advanceToSecond(55);
   instances.fault = undefined;
-  await until(56);
+  await advanceToSecond(56);
   assert.equal((await (await declaring).size()).timers, 1);
 });
 
 scheduleTest(
-  "a disagreement is a warning after a deploy's time, or at once for another service",
-  async ({ client, declare, until, worker, ran }) => {
-    const [old, foreign, every] = [client(), client({ queue: "billing" }), {
-      everyMs: 30 * SECOND,
-    }];
-    await old.bq.schedule("report", every, URN, { release: "old" });
-    await declare(3_600, "new");
-    await until(600);
+  "differing declarations cause scheduleConflict after 15 minutes, or immediately if they come from another service",
+  async ({ client, declareEvery, advanceToSecond, startWorker, ran }) => {
+    const old = client();
+    const otherService = client({ queue: "billing" });
+    const rule = { everyMs: 30 * SECOND };
+    await old.bq.schedule("report", rule, URN, { release: "old" });
+    await declareEvery(3_600, "new");
+
+    // For the first 900 s, the difference may be a deploy in progress.
+    await advanceToSecond(600);
     assert.deepEqual(warningsOf(old.seen), []);
-    await until(1_000);
-    await worker();
-    await foreign.bq.schedule("report", every, "urn:babel:billing:clean", {});
-    assert.deepEqual({ old: warningsOf(old.seen), foreign: warningsOf(foreign.seen), ran }, {
-      old: ["scheduleConflict"],
-      foreign: ["scheduleConflict"],
-      ran: [],
-    });
+
+    // After that period, another service uses the same name with a different queue and URN.
+    await advanceToSecond(1_000);
+    await startWorker();
+    await otherService.bq.schedule("report", rule, "urn:babel:billing:clean", {});
+    assert.deepEqual(warningsOf(old.seen), ["scheduleConflict"]);
+    assert.deepEqual(warningsOf(otherService.seen), ["scheduleConflict"]);
+    assert.deepEqual(ran, []);
   },
 );
 
-scheduleTest("maxRuns and paused of a Cron are warnings", async ({ client }) => {
-  const { bq, seen } = client();
-  for (const options of [{}, { maxRuns: 2 }, { paused: true }]) {
-    await bq.schedule("report", new Cron("0 3 * * *", options), URN, {});
-  }
-  assert.deepEqual(seen.of("warning").map(({ message }) => message.split(" has no effect")[0]), [
-    "the Cron option 'maxRuns'",
-    "the Cron option 'paused'",
-  ]);
-});
+scheduleTest(
+  "schedule() warns that the Cron options maxRuns and paused have no effect",
+  async ({ client }) => {
+    const { bq, seen } = client();
+    for (const options of [{}, { maxRuns: 2 }, { paused: true }]) {
+      await bq.schedule("report", new Cron("0 3 * * *", options), URN, {});
+    }
+    assert.deepEqual(seen.of("warning").map(({ message }) => message.split(" has no effect")[0]), [
+      "the Cron option 'maxRuns'",
+      "the Cron option 'paused'",
+    ]);
+  },
+);

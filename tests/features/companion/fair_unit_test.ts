@@ -40,7 +40,7 @@ class Fleet {
   calls: string[] = [];
   /** Faults by the store method's name. The fault `all` applies to every other method. */
   faults: Record<string, Fault> = {};
-  starts: { tenant: string; id: string; atMs: number }[] = [];
+  starts: { tenant: string; id: string; atMs: number; note: unknown }[] = [];
   warnings: { code: string; message: string }[] = [];
   clients: BabelQueue[] = [];
   jobMs = (_tenant: string) => 1_000;
@@ -68,7 +68,7 @@ class Fleet {
     this.clients.push(bq);
     return bq.handle(URN, async (data, { messageId }) => {
       const tenant = String(data["tenant"]);
-      this.starts.push({ tenant, id: messageId, atMs: this.clock.now() });
+      this.starts.push({ tenant, id: messageId, atMs: this.clock.now(), note: data["note"] });
       await this.clock.sleep(this.jobMs(tenant));
     });
   }
@@ -104,6 +104,14 @@ class Fleet {
 
   async lineSize() {
     return (await this.store.count(LINE)).count;
+  }
+
+  async assertIsInLine(messageId: string) {
+    const entries = await this.store.list(LINE, { max: 500 });
+    assert.ok(
+      entries.some(({ data }) => new TextDecoder().decode(data).includes(`"${messageId}"`)),
+      `'${messageId}' is not among the line's ${entries.length} entries`,
+    );
   }
 
   /** Counts handler starts and distinct messages. They are equal unless a message ran twice. */
@@ -179,6 +187,7 @@ fleetTest("without a backlog, no message is moved to the store", async (fleet) =
     await fleet.clock.advance(110);
   }
   assert.deepEqual(fleet.calls.filter((name) => /put|swap|change|count|list/.test(name)), []);
+  assert.deepEqual(fleet.runs, { starts: 100, messages: 100 });
 });
 
 fleetTest("a worker without fair polls for a line once a minute, and drains it", async (fleet) => {
@@ -288,6 +297,7 @@ for (const isApplied of [true, false]) {
       fleet.worker();
       fleet.worker();
       await fleet.clock.advance(100_000);
+      assert.equal(fleet.faults["all"], refuse, "no worker tried to move a message");
       fleet.faults = {};
       await fleet.clock.advance(60_000);
       assert.deepEqual(fleet.runs, { starts: 400, messages: 400 });
@@ -307,6 +317,7 @@ fleetTest("entries are not released again if a long outage delays their removal"
     return refuse();
   };
   await fleet.clock.advance(40_000);
+  assert.equal(fleet.faults["all"], refuse, "no worker tried to remove an entry");
   fleet.faults = {};
   await fleet.clock.advance(40_000);
   assert.deepEqual(fleet.runs, { starts: 300, messages: 300 });
@@ -432,6 +443,7 @@ fleetTest("a newer version replaces a message in the line without a warning", as
   fleet.worker();
   for (const note of ["old", "new"]) {
     await fleet.clock.advance(1_000);
+    if (note === "new") await fleet.assertIsInLine("page-7");
     await fleet.publisher.publish(URN, { tenant: "big", note }, {
       messageId: "page-7",
       cancelable: true,
@@ -442,6 +454,7 @@ fleetTest("a newer version replaces a message in the line without a warning", as
   await fleet.clock.advance(45_000);
   // There are 300 + 2 × 50 ordinary messages, and one version of "page-7".
   assert.deepEqual(fleet.runs, { starts: 401, messages: 401 });
+  assert.equal(fleet.starts.find(({ id }) => id === "page-7")?.note, "new");
   assert.deepEqual(fleet.warningCodes, []);
 });
 
@@ -504,6 +517,7 @@ fleetTest("cancel() removes a message that waits in the line", async (fleet) => 
   await fleet.clock.advance(10);
   await fleet.publish("big", 100);
   await fleet.clock.advance(1_500);
+  await fleet.assertIsInLine("page-7");
   assert.equal(await fleet.publisher.cancel("page-7"), true);
   await fleet.clock.advance(20_000);
   assert.deepEqual(fleet.runs, { starts: 150, messages: 150 });

@@ -153,6 +153,12 @@ test("close() waits for a release in progress, so that the timer is not released
     await clock.advance(2 * SECOND);
     await Promise.all([bq.close(), clock.advance(3 * SECOND)]);
     assert.deepEqual(await client().bq.size(), { ready: 1, delayed: 0, inFlight: 0, timers: 0 });
+
+    // Another worker runs until the claim's lease of 15 s would have expired.
+    const successor = client();
+    await start(successor.bq.handle(URN, () => {}), clock);
+    await clock.advance(20 * SECOND);
+    assert.equal(successor.seen.of("handled").length, 1);
   }));
 
 test("a due timer that the broker keeps refusing causes a stalled event, and cannot be cancelled", () =>
@@ -181,6 +187,7 @@ test("a retry runs only once if its timer was stored but never confirmed", () =>
     await fixture.clock.advance(60 * SECOND);
     // The worker retries the original instead, so it must withdraw the timer.
     assert.deepEqual(attempts, [1, 2]);
+    assert.equal((await bq.size()).timers, 0);
   }));
 
 test("on Kafka without retry topics, attempts are still counted while the store is down", () =>

@@ -152,7 +152,7 @@ overlapTest(
 );
 
 overlapTest(
-  "a tick that two workers abandoned waits in the third without a requeue, so that it keeps its crash count",
+  "a tick that two workers abandoned waits in the third without a requeue",
   async ({ startWorker, advanceToSecond, runs }, { client }) => {
     // Two workers in turn start tick 10, and close while it hangs.
     for (const second of [11, 49]) {
@@ -167,6 +167,7 @@ overlapTest(
       level !== "info" || ["returned", "released", "retried"].includes(type)
     );
     assert.deepEqual(runs.ticks, [10, 10, 10]);
+    // A deferral would publish a copy of the tick, which has no crash count.
     assert.deepEqual(problemsAndRequeues, []);
   },
 );

@@ -244,8 +244,9 @@ test("an instance that starts in the repeated hour does not run that night's tic
   assert.equal(next(Date.parse("2027-10-31T01:10Z")), Date.parse("2027-11-01T01:30Z"));
 });
 
-test("tickId() returns a UUIDv7 that starts with the tick's time, and differs between schedules", () => {
+test("tickId() returns a repeatable UUIDv7 that starts with the tick's time, and differs between schedules", () => {
   assert.match(tickId("report-1", 0x0123456789ab), /^01234567-89ab-7\w{3}-8\w{3}-\w{12}$/);
+  assert.equal(tickId("report-1", 5), tickId("report-1", 5));
   const names = Array.from({ length: 1_000 }, (_, n) => `report-${n}`);
   assert.equal(new Set(names.map((name) => tickId(name, 0))).size, names.length);
 });
@@ -383,10 +384,14 @@ scheduleTest(
     await declareEvery(3_600, "new");
 
     // For the first 900 s, the difference may be a deploy in progress.
-    await advanceToSecond(600);
+    await advanceToSecond(899);
     assert.deepEqual(warningsOf(old.seen), []);
 
-    // After that period, another service uses the same name with a different queue and URN.
+    // The old instance checks every 20 s, so it first saw the difference at 20 s.
+    await advanceToSecond(20 + 900);
+    assert.deepEqual(warningsOf(old.seen), ["scheduleConflict"]);
+
+    // Another service uses the same name with a different queue and URN.
     await advanceToSecond(1_000);
     await startWorker();
     await otherService.bq.schedule("report", rule, "urn:babel:billing:clean", {});

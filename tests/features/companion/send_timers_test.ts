@@ -1,5 +1,9 @@
 /**
- * Timers that an operator sends early leave the store only when the broker has confirmed them.
+ * Tests `planSendTimers` (`features/operations/changing/timer_writers.ts`), with which an operator
+ * sends timers early.
+ *
+ * A _timer_ is a delayed message in the companion's store. It may leave the store only after the
+ * broker has confirmed the publish. Each publish of a cancelable message's id is a new _version_.
  *
  * @module
  * @level short
@@ -13,12 +17,12 @@ import { bodyText } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, SECOND, start, URN, withFixture } from "./fixture.ts";
 
-const sendAll = async (bq: BabelQueue) => await (await planSendTimers(bq, "default")).apply();
-const waiting = (bq: BabelQueue) => Array.fromAsync(searchTimers(bq, "default"), ({ id }) => id);
+const sendAllTimers = async (bq: BabelQueue) => await (await planSendTimers(bq, "default")).apply();
+const waitingIds = (bq: BabelQueue) => Array.fromAsync(searchTimers(bq, "default"), ({ id }) => id);
 const remind = (bq: BabelQueue, id: string, delayMs = HOUR) =>
   bq.publish(URN, { id }, { messageId: id, delayMs, cancelable: true });
 
-/** Gives each message the outcome that its id names. */
+/** Wraps a transport so that each publish has the status that the message's `data.id` names. */
 function withOutcomes(transport: Transport): Transport {
   return {
     ...transport,
@@ -31,42 +35,44 @@ function withOutcomes(transport: Transport): Transport {
   };
 }
 
-test("of a partly confirmed batch, a refused timer keeps its time, and workers send an uncertain one", () =>
+test("after a partly confirmed send, a refused timer keeps waiting, and a worker sends an uncertain one", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const [{ bq }, ran] = [client(), [] as unknown[]];
+    const { bq } = client();
+    const handledIds: unknown[] = [];
     for (const id of ["failed", "confirmed", "uncertain"]) await remind(bq, id);
-    const { done } = await sendAll(client({}, withOutcomes).bq);
-    assert.deepEqual({ done, waiting: (await waiting(bq)).sort() }, {
-      done: 1,
-      waiting: ["failed", "uncertain"],
-    });
-    await start(bq.handle(URN, ({ id }) => void ran.push(id)), clock);
+
+    const { done } = await sendAllTimers(client({}, withOutcomes).bq);
+    assert.equal(done, 1);
+    assert.deepEqual((await waitingIds(bq)).sort(), ["failed", "uncertain"]);
+
+    // The operator's lease on the uncertain timer expires after 30 s.
+    await start(bq.handle(URN, ({ id }) => void handledIds.push(id)), clock);
     await clock.advance(40 * SECOND);
-    assert.deepEqual({ ran, cancelled: await bq.cancel("failed") }, {
-      ran: ["confirmed", "uncertain"],
-      cancelled: true,
-    });
+    assert.equal(await bq.cancel("failed"), true);
+    assert.deepEqual(handledIds, ["confirmed", "uncertain"]);
   }));
 
-test("a version that is sent early outdates the retry of the one that still runs", () =>
+test("if a newer version is sent early, the running version is not retried when it fails", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq, seen } = client({ retry: { baseMs: HOUR } });
     let runs = 0;
     bq.handle(URN, async () => {
-      if (++runs > 1) return;
+      runs++;
+      if (runs > 1) return;
       await clock.sleep(5 * SECOND);
       throw new Error("busy");
     });
     await remind(bq, "a", 0);
     await start(bq, clock);
     await clock.advance(SECOND);
+
+    // The first version is still running, and fails at 5 s.
     const { bq: operator } = client();
     await remind(operator, "a");
-    await sendAll(operator);
+    await sendAllTimers(operator);
     await clock.advance(10 * SECOND);
-    assert.deepEqual({ runs, failures: seen.of("failed").length, waiting: await waiting(bq) }, {
-      runs: 2,
-      failures: 1,
-      waiting: [],
-    });
+
+    assert.equal(runs, 2);
+    assert.equal(seen.of("failed").length, 1);
+    assert.deepEqual(await waitingIds(bq), []);
   }));

@@ -1,5 +1,6 @@
 /**
- * The store suite over HTTP, on a bridge to a real Redis.
+ * Runs the shared companion store tests on `HttpCompanionStore` (`transports/redis/http/store.ts`).
+ * The _bridge_ is a local HTTP server that forwards commands to a real Redis.
  *
  * @module
  * @level short
@@ -10,18 +11,19 @@ import { HttpCompanionStore } from "../../../transports/redis/http/store.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withBridge } from "../../transports/redis/http_bridge.ts";
-import { NEVER_ABORTED, type StorePlace, testStore, timer } from "./store_suite.ts";
+import { NEVER_ABORTED, type StoreBackend, testStore, timer } from "./store_suite.ts";
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 testStore("Redis over HTTP", () => {
-  const opened = Promise.withResolvers<StorePlace>();
+  const opened = Promise.withResolvers<StoreBackend>();
   const closed = Promise.withResolvers<void>();
   const keyPrefix = crypto.randomUUID();
+  // The bridge runs until its callback's promise resolves, which happens in `close()`.
   const serving: Promise<void> = withBridge(broker().port, ({ url, token }) => {
     opened.resolve({
-      make: () => new HttpCompanionStore({ url, credentials: { token } }, keyPrefix),
+      newStore: () => new HttpCompanionStore({ url, credentials: { token } }, keyPrefix),
       close(): Promise<void> {
         closed.resolve();
         return serving;
@@ -34,7 +36,7 @@ testStore("Redis over HTTP", () => {
 }, { ignore });
 
 test(
-  "companion over HTTP: bytes that are not UTF-8, and the text OK, come back unchanged",
+  "companion over HTTP: list() returns bytes that are not UTF-8, and the id 'OK', unchanged",
   () =>
     withBridge(broker().port, async ({ url, token }) => {
       const store = new HttpCompanionStore({ url, credentials: { token } }, crypto.randomUUID());

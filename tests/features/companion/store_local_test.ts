@@ -1,5 +1,7 @@
 /**
- * The stores of a companion that need no server: memory and SQLite.
+ * Tests the companion stores that need no server: `MemoryCompanionStore`
+ * (`features/companion/store/memory_store.ts`) and `SqlCompanionStore` (`features/companion/sql/`)
+ * on SQLite. Also tests the options of `sqlCompanion`.
  *
  * @module
  * @level quick
@@ -17,69 +19,101 @@ import { sqliteRunner } from "@bq/core/sql";
 import assert from "node:assert/strict";
 import process from "node:process";
 import { SqlCompanionStore } from "../../../features/companion/sql/sql_store.ts";
-import { openSqlite } from "../../fixtures/databases.ts";
+import { type OpenDatabase, openSqlite } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { testSqlStore } from "./store_sql_suite.ts";
 import { NEVER_ABORTED, testStore, timer } from "./store_suite.ts";
 
 testStore("memory", () => {
   const store = new MemoryCompanionStore();
-  return { make: () => store };
+  return { newStore: () => store };
 });
 
 testSqlStore("SQLite", () => openSqlite(":memory:"));
 
-test("a companion stays out of a transaction that the user has begun on its connection", async () => {
+test("put() waits for the user's transaction on the same connection, and survives its rollback", async () => {
   const { executor, client, close } = await openSqlite(":memory:");
-  const user = sqliteRunner(client as Parameters<typeof sqliteRunner>[0]);
-  let tries = 0;
+  const userConnection = sqliteRunner(client as Parameters<typeof sqliteRunner>[0]);
+  let transactionAttempts = 0;
   const transaction: typeof executor.transaction = (work, options) => {
-    tries++;
+    transactionAttempts++;
     return executor.transaction(work, options);
   };
   const name = { table: "c", schema: undefined };
   const store = new SqlCompanionStore({ ...executor, transaction }, name, true);
-  // The first write also makes the tables.
+  // The first write also creates the tables.
   for (const id of ["a", "b"]) {
-    await user.execute("BEGIN");
-    tries = 0;
+    await userConnection.execute("BEGIN");
+    transactionAttempts = 0;
     const put = store.put([timer(id)], NEVER_ABORTED);
-    await eventually(() => tries > 1);
-    await user.execute("ROLLBACK");
+    await eventually(() => transactionAttempts > 1);
+    await userConnection.execute("ROLLBACK");
     await put;
   }
   assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
   await close();
 });
 
-test("without 'migrate' a companion makes no table, and its error names the missing one", async () => {
+test("with `migrate: false`, a publish names the missing table, and succeeds after migrate()", async () => {
   const { executor, close } = await openSqlite(":memory:");
   const companion = sqlCompanion(executor, { migrate: false });
   const bq = new BabelQueue(memory(), { companion, onEvent: () => {} });
   const remind = (): Promise<string> =>
     bq.publish("urn:babel:test:remind", {}, { delayMs: 60_000, cancelable: true });
   await assert.rejects(remind(), /SQLite.*no such table: babelqueue_companion_timers/);
+
   await companion.migrate();
   assert.equal(await bq.cancel(await remind()), true);
   await bq.close();
   await close();
 });
 
-test("sqlCompanion refuses what is no executor, and wrong options", async () => {
-  const { executor, client, close } = await openSqlite(":memory:");
-  const wrong: [() => unknown, RegExp][] = [
-    [() => sqlCompanion(client as never), /needs an executor/],
-    [() => sqlCompanion(sqliteRunner(client as never) as never), /needs an executor/],
-    [() => sqlCompanion(executor, { table: "a b" }), /table 'a b'/],
-    [() => sqlCompanion(executor, { table: "t".repeat(51) }), /at most 50/],
-    [() => sqlCompanion(executor, { migrate: "no" as never }), /migrate/],
-    [() => sqlCompanion(executor, { tables: "t" } as never), /tables/],
-    [() => sqlCompanionDdl("oracle" as never), /dialect/],
-  ];
-  for (const [make, message] of wrong) assert.throws(make, { code: "invalid_option", message });
-  await close();
-});
+const INVALID_CALLS: { what: string; call(database: OpenDatabase): unknown; message: RegExp }[] = [
+  {
+    what: "sqlCompanion() with a raw client",
+    call: ({ client }) => sqlCompanion(client as never),
+    message: /needs an executor/,
+  },
+  {
+    what: "sqlCompanion() with a runner instead of an executor",
+    call: ({ client }) => sqlCompanion(sqliteRunner(client as never) as never),
+    message: /needs an executor/,
+  },
+  {
+    what: "sqlCompanion() with a space in the table name",
+    call: ({ executor }) => sqlCompanion(executor, { table: "a b" }),
+    message: /table 'a b'/,
+  },
+  {
+    what: "sqlCompanion() with a table name of 51 characters",
+    call: ({ executor }) => sqlCompanion(executor, { table: "t".repeat(51) }),
+    message: /at most 50/,
+  },
+  {
+    what: "sqlCompanion() with a string for `migrate`",
+    call: ({ executor }) => sqlCompanion(executor, { migrate: "no" as never }),
+    message: /migrate/,
+  },
+  {
+    what: "sqlCompanion() with an unknown option",
+    call: ({ executor }) => sqlCompanion(executor, { tables: "t" } as never),
+    message: /tables/,
+  },
+  {
+    what: "sqlCompanionDdl() with an unknown dialect",
+    call: () => sqlCompanionDdl("oracle" as never),
+    message: /dialect/,
+  },
+];
 
-test("the name of a process ends with its id", () => {
+for (const { what, call, message } of INVALID_CALLS) {
+  test(`${what} throws invalid_option`, async () => {
+    const database = await openSqlite(":memory:");
+    assert.throws(() => call(database), { code: "invalid_option", message });
+    await database.close();
+  });
+}
+
+test("processName() ends with the process id", () => {
   assert.match(processName()!, new RegExp(`^(pid |.+:)${process.pid}$`));
 });

@@ -1,5 +1,9 @@
 /**
- * The store of a companion on Redis: its options, its keys, and a server that fails.
+ * Tests the companion store on a real Redis (`transports/redis/companion/`): the shared store
+ * tests, its options, its keys, and server failures.
+ *
+ * A _timer_ is a delayed message in the store. The client kind `own` means that the store opens its
+ * own connection.
  *
  * @module
  * @level quick
@@ -25,7 +29,7 @@ import { claimOf, NEVER_ABORTED, NOW, testStore, timer } from "./store_suite.ts"
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
 
 const URN = "urn:babel:test:remind";
-const DAY = { delayMs: 86_400_000, cancelable: true };
+const DUE_IN_A_DAY = { delayMs: 86_400_000, cancelable: true };
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
@@ -34,28 +38,28 @@ for (const client of ["own", "node-redis"] as const) {
   testStore(`Redis, ${client}`, () => {
     const { given, close } = clientOf({ broker: broker(), client, layout: "zset" });
     const keyPrefix = crypto.randomUUID();
-    return { make: () => createStore({ ...given, keyPrefix }).store, close };
+    return { newStore: () => createStore({ ...given, keyPrefix }).store, close };
   }, { ignore });
 }
 
-/** Registers a test that gets an empty server, and a list of things to close. */
+/** Registers a test on an empty server. Afterwards, closes `toClose` in reverse order. */
 function redisTest(
   name: string,
-  work: (server: RespClient, closing: { close(): unknown }[]) => Promise<void>,
+  work: (server: RespClient, toClose: { close(): unknown }[]) => Promise<void>,
 ): void {
   test(`Redis companion: ${name}`, async () => {
     const server = await RespClient.connect(broker().port);
-    const closing: { close(): unknown }[] = [server];
+    const toClose: { close(): unknown }[] = [server];
     try {
       await server.text("FLUSHALL");
-      await work(server, closing);
+      await work(server, toClose);
     } finally {
-      for (const one of closing.toReversed()) await one.close();
+      for (const resource of toClose.toReversed()) await resource.close();
     }
   }, { ignore });
 }
 
-function clientOn(transport: Transport, companion: BabelQueueOptions["companion"]): BabelQueue {
+function createClient(transport: Transport, companion: BabelQueueOptions["companion"]): BabelQueue {
   return new BabelQueue(transport, { companion: companion!, deadLetter: true, onEvent: () => {} });
 }
 
@@ -65,67 +69,82 @@ async function keysOf(server: RespClient): Promise<string[]> {
 }
 
 for (const kind of ["ioredis", "iovalkey", "node-redis", "@db/redis", "raw"] as const) {
-  redisTest(`a client of the user stays open, ${kind}`, async (_, closing) => {
-    const made = clientOf({ broker: broker(), client: kind, layout: "zset" });
-    closing.push(made);
-    const client = made.given.client!;
-    const first = clientOn(redis({ client }), true);
-    const id = await first.publish(URN, {}, DAY).finally(() => first.close());
-    const second = clientOn(redis({ client }), redisCompanion(client, { name: "mailer" }));
-    closing.push(second);
+  redisTest(`close() leaves the user's ${kind} client open`, async (_, toClose) => {
+    const userClient = clientOf({ broker: broker(), client: kind, layout: "zset" });
+    toClose.push(userClient);
+    const client = userClient.given.client!;
+    const first = createClient(redis({ client }), true);
+    const id = await first.publish(URN, {}, DUE_IN_A_DAY).finally(() => first.close());
+
+    const second = createClient(redis({ client }), redisCompanion(client, { name: "mailer" }));
+    toClose.push(second);
     assert.equal(await second.cancel(id), true);
   });
 }
 
 for (const query of ["", "/3?laravel=1", "?layout=zset&prefix=shop:", "?keyPrefix=app:"]) {
   redisTest(
-    `the URL of a transport has the timers of 'companion: true': ${query}`,
-    async (_, closing) => {
+    `redisCompanion(url) shares the timers of 'companion: true', with the URL suffix '${query}'`,
+    async (_, toClose) => {
       const url = broker().url + query;
-      const [own, other] = [clientOn(redis(url), true), clientOn(redis(url), redisCompanion(url))];
-      closing.push(own, other);
-      assert.equal(await other.cancel(await own.publish(URN, {}, DAY)), true);
+      const builtIn = createClient(redis(url), true);
+      const explicit = createClient(redis(url), redisCompanion(url));
+      toClose.push(builtIn, explicit);
+      const id = await builtIn.publish(URN, {}, DUE_IN_A_DAY);
+      assert.equal(await explicit.cancel(id), true);
     },
   );
 }
 
-redisTest("both layouts share their timers, and another prefix has its own", async (_, closing) => {
-  const clients = ["", "?laravel=1", "?laravel=1&prefix=shop:"]
-    .map((query) => clientOn(redis(broker().url + query), true));
-  closing.push(...clients);
-  await clients[0]!.publish(URN, {}, DAY);
-  const sizes = await Promise.all(clients.map((bq) => bq.size()));
-  assert.deepEqual(sizes.map(({ timers }) => timers), [1, 1, 0]);
-});
+redisTest(
+  "timers are shared between layouts, but not between queue prefixes",
+  async (_, toClose) => {
+    const clientWith = (query: string) => createClient(redis(broker().url + query), true);
+    const publisher = clientWith("");
+    const otherLayout = clientWith("?laravel=1");
+    const otherPrefix = clientWith("?laravel=1&prefix=shop:");
+    toClose.push(publisher, otherLayout, otherPrefix);
 
-redisTest("the key prefix is the hash tag, unless it has one", async (server, closing) => {
-  const { url } = broker();
-  for (
-    const companion of [`${url}?key_prefix=a`, { url, keyPrefix: "b:{c}" }].map((one) =>
-      redisCompanion(one)
-    )
-  ) {
-    const bq = clientOn(memory(), companion);
-    closing.push(bq);
-    await (await companionAdmin(bq)).pause("orders");
-  }
-  assert.deepEqual(await keysOf(server), ["b:{c}:pauses", "{a}:pauses"]);
-});
+    await publisher.publish(URN, {}, DUE_IN_A_DAY);
 
-redisTest("timers and pauses never expire, and all else does", async (server, closing) => {
+    assert.equal((await publisher.size()).timers, 1);
+    assert.equal((await otherLayout.size()).timers, 1);
+    assert.equal((await otherPrefix.size()).timers, 0);
+  },
+);
+
+redisTest(
+  "`keyPrefix` becomes the keys' hash tag, unless it already contains a hash tag",
+  async (server, toClose) => {
+    const { url } = broker();
+    const withoutTag = redisCompanion(`${url}?key_prefix=a`);
+    const withTag = redisCompanion({ url, keyPrefix: "b:{c}" });
+    for (const companion of [withoutTag, withTag]) {
+      const bq = createClient(memory(), companion);
+      toClose.push(bq);
+      await (await companionAdmin(bq)).pause("orders");
+    }
+    assert.deepEqual(await keysOf(server), ["b:{c}:pauses", "{a}:pauses"]);
+  },
+);
+
+redisTest("every key expires, except the keys of timers and pauses", async (server, toClose) => {
   const { store } = createStore(broker().url, { keyPrefix: "p" });
-  closing.push(store);
+  toClose.push(store);
   await store.put([timer("a")], NEVER_ABORTED);
   await store.claim(claimOf(), NEVER_ABORTED);
   await store.setPause("q", "", NEVER_ABORTED);
   await store.change([{ key: "k", by: 1 }], NOW, NEVER_ABORTED);
   const counts = [{ queue: "q", minuteMs: NOW, handled: 1, failed: 0 }];
   await store.report({ id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts }, NEVER_ABORTED);
-  const lasting = [];
+
+  const keysWithoutExpiry = [];
   for (const key of await keysOf(server)) {
-    if (await server.text("PTTL", key) === "-1") lasting.push(key.slice("{p}:".length));
+    if (await server.text("PTTL", key) === "-1") keysWithoutExpiry.push(key.slice("{p}:".length));
   }
-  assert.deepEqual(lasting, ["claimed", "due:q", "pauses", "queues", "timers"]);
+  assert.deepEqual(keysWithoutExpiry, ["claimed", "due:q", "pauses", "queues", "timers"]);
+
+  // Removing the last timer deletes all the timer keys.
   await store.remove([timer("a")], NEVER_ABORTED);
   assert.deepEqual(
     (await keysOf(server)).map((key) => key.slice("{p}:".length)),
@@ -133,43 +152,48 @@ redisTest("timers and pauses never expire, and all else does", async (server, cl
   );
 });
 
-for (const when of ["before its first call", "later"]) {
+for (
+  const { when, connectsFirst } of [
+    { when: "before the first call", connectsFirst: false },
+    { when: "after a successful call", connectsFirst: true },
+  ]
+) {
   redisTest(
-    `a call during an outage names the cause, and is never sent: ${when}`,
-    async (_, closing) => {
+    `in an outage that starts ${when}, an aborted call names the cause and is never sent`,
+    async (_, toClose) => {
       const proxy = await startProxy(broker().port);
       const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-      closing.push(proxy, store);
-      if (when === "later") await store.count("q", NEVER_ABORTED);
+      toClose.push(proxy, store);
+      if (connectsFirst) await store.count("q", NEVER_ABORTED);
       proxy.refuse();
-      // A call before the loss is noticed would be sent.
+      // Wait until the store notices the outage, because it would still send an earlier call.
       await eventually(() =>
         assert.rejects(
           store.count("q", AbortSignal.timeout(50)),
           /Cannot (reach|connect to) Redis: ./,
         )
       );
-      const over = new AbortController();
-      const [late, patient] = [
-        store.put([timer("late")], over.signal),
-        store.put([timer("a")], NEVER_ABORTED),
-      ];
-      over.abort();
-      await assert.rejects(late, {
+
+      const controller = new AbortController();
+      const abortedPut = store.put([timer("late")], controller.signal);
+      const waitingPut = store.put([timer("a")], NEVER_ABORTED);
+      controller.abort();
+      await assert.rejects(abortedPut, {
         code: "connection",
         message: /Cannot (reach|connect to) Redis/,
       });
+
       proxy.resume();
-      await patient;
+      await waitingPut;
       assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("a")]);
     },
   );
 }
 
-redisTest("a write whose answer is lost is uncertain", async (_, closing) => {
+redisTest("put() rejects with publish_uncertain if its reply is lost", async (_, toClose) => {
   const proxy = await startProxy(broker().port);
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-  closing.push(proxy, store);
+  toClose.push(proxy, store);
   await store.put([timer("a")], NEVER_ABORTED);
   const cut = proxy.cutAnswer({
     request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
@@ -178,13 +202,14 @@ redisTest("a write whose answer is lost is uncertain", async (_, closing) => {
     code: "publish_uncertain",
   });
   await cut;
+  // The server did store the second timer.
   assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
 });
 
-redisTest("a change of a counter is uncertain if its reply is lost", async (_, closing) => {
+redisTest("change() rejects with publish_uncertain if its reply is lost", async (_, toClose) => {
   const proxy = await startProxy(broker().port);
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-  closing.push(proxy, store);
+  toClose.push(proxy, store);
   await store.change([{ key: "answered", by: 1 }], NOW, NEVER_ABORTED);
   const cut = proxy.cutAnswer({
     request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
@@ -195,24 +220,27 @@ redisTest("a change of a counter is uncertain if its reply is lost", async (_, c
   await cut;
 });
 
-redisTest("a close ends the calls that wait for the server", async (_, closing) => {
+redisTest("close() rejects a call that is waiting for the server", async (_, toClose) => {
   const proxy = await startProxy(broker().port);
-  closing.push(proxy);
+  toClose.push(proxy);
   proxy.refuse();
   const { store } = createStore(`redis://127.0.0.1:${proxy.port}`);
-  const ended = assert.rejects(store.put([timer("a")], NEVER_ABORTED), /the companion is closed/);
+  const putRejected = assert.rejects(
+    store.put([timer("a")], NEVER_ABORTED),
+    /the companion is closed/,
+  );
   await store.close();
-  await ended;
+  await putRejected;
 });
 
-redisTest("the rights that the documentation names are enough", async (server, closing) => {
-  const rights = "+@read +@write +@scripting +echo ~{bq:companion}:*".split(" ");
-  await server.text("ACL", "SETUSER", "narrow", "on", ">secret", ...rights);
+redisTest("the store works with only the documented ACL permissions", async (server, toClose) => {
+  const permissions = "+@read +@write +@scripting +echo ~{bq:companion}:*".split(" ");
+  await server.text("ACL", "SETUSER", "narrow", "on", ">secret", ...permissions);
   const { store } = createStore(broker().url, {
     credentials: { username: "narrow", password: "secret" },
     clientOptions: { enableReadyCheck: false },
   });
-  closing.push(store);
+  toClose.push(store);
   await store.put([timer("a")], NEVER_ABORTED);
   await store.remove((await store.claim(claimOf(), NEVER_ABORTED)).timers, NEVER_ABORTED);
   const counts = [{ queue: "q", minuteMs: NOW, handled: 1, failed: 0 }];
@@ -220,33 +248,46 @@ redisTest("the rights that the documentation names are enough", async (server, c
   assert.deepEqual(await store.queues(NEVER_ABORTED), []);
 });
 
-redisTest("a wrong login fails without a wait", async (_, closing) => {
-  const { store } = createStore(broker().url, { credentials: { username: "none", password: "x" } });
-  closing.push(store);
-  await assert.rejects(store.put([timer("a")], NEVER_ABORTED), {
-    code: "connection",
-    message: /WRONGPASS/,
-  });
-});
+redisTest(
+  "put() rejects on wrong credentials, instead of waiting for a connection",
+  async (_, toClose) => {
+    const { store } = createStore(broker().url, {
+      credentials: { username: "none", password: "x" },
+    });
+    toClose.push(store);
+    await assert.rejects(store.put([timer("a")], NEVER_ABORTED), {
+      code: "connection",
+      message: /WRONGPASS/,
+    });
+  },
+);
 
 redisTest(
-  "a full server refuses a timer, and still lets the others leave",
-  async (server, closing) => {
+  "a full server refuses new timers, but stored timers can still be claimed and removed",
+  async (server, toClose) => {
     const { store } = createStore(broker().url);
-    closing.push(store, { close: () => server.text("CONFIG", "SET", "maxmemory", "0") });
+    toClose.push(store, { close: () => server.text("CONFIG", "SET", "maxmemory", "0") });
     await store.put([timer("a")], NEVER_ABORTED);
+
     await server.text("CONFIG", "SET", "maxmemory", "1");
     await assert.rejects(store.put([timer("b")], NEVER_ABORTED), {
       code: "connection",
       message: /OOM/,
     });
+
+    // Pauses and worker reports still work.
     await store.setPause("q", "", NEVER_ABORTED);
     const report = { id: "w", row: "{}", nowMs: NOW, untilMs: NOW + 1, counts: [] };
     assert.deepEqual(await store.report(report, NEVER_ABORTED), ["q"]);
-    await store.put([timer("b")], NEVER_ABORTED, true);
+
+    // A new timer is accepted only with `evenIfFull`.
+    const evenIfFull = true;
+    await store.put([timer("b")], NEVER_ABORTED, evenIfFull);
     const swap = { expected: null, timers: [timer("c")] };
     await assert.rejects(store.swap([swap], NEVER_ABORTED), { message: /OOM/ });
-    assert.deepEqual(await store.swap([swap], NEVER_ABORTED, true), [true]);
+    assert.deepEqual(await store.swap([swap], NEVER_ABORTED, evenIfFull), [true]);
+
+    // Counters still work, and the stored timers can be drained.
     assert.deepEqual(await store.change([{ key: "crashes", by: 1 }], NOW, NEVER_ABORTED), [1]);
     await store.postpone([timer("a")], 0, NEVER_ABORTED);
     const { timers } = await store.claim(claimOf(), NEVER_ABORTED);
@@ -256,62 +297,95 @@ redisTest(
   },
 );
 
-redisTest("it warns of a server that may evict timers", async (server, closing) => {
-  const policy = (name: string): Promise<string> =>
-    server.text("CONFIG", "SET", "maxmemory-policy", name);
-  const events: BabelQueueEvent[] = [];
-  const companion = redisCompanion(broker().url);
-  const bq = new BabelQueue(memory(), { companion, onEvent: (event) => void events.push(event) });
-  closing.push(bq, { close: () => policy("noeviction") });
-  await policy("allkeys-lru");
-  await bq.publish(URN, {}, DAY);
-  await eventually(() =>
-    events.some((event) =>
-      event.type === "warning" && event.code === "eviction" &&
-      /companion.*timers/.test(event.message)
-    )
-  );
-});
+redisTest(
+  "the client warns if the server's maxmemory-policy may evict timers",
+  async (server, toClose) => {
+    const setEvictionPolicy = (name: string): Promise<string> =>
+      server.text("CONFIG", "SET", "maxmemory-policy", name);
+    const events: BabelQueueEvent[] = [];
+    const companion = redisCompanion(broker().url);
+    const bq = new BabelQueue(memory(), { companion, onEvent: (event) => void events.push(event) });
+    toClose.push(bq, { close: () => setEvictionPolicy("noeviction") });
+    await setEvictionPolicy("allkeys-lru");
+    await bq.publish(URN, {}, DUE_IN_A_DAY);
+    await eventually(() =>
+      events.some((event) =>
+        event.type === "warning" && event.code === "eviction" &&
+        /companion.*timers/.test(event.message)
+      )
+    );
+  },
+);
 
-test("redisCompanion refuses wrong options, and those that only a transport has", () => {
-  const url = "redis://127.0.0.1:1";
-  const wrong: [Parameters<typeof redisCompanion>, RegExp][] = [
-    [["http://127.0.0.1:1"], /url/],
-    [[url, { keyPrefix: "" }], /keyPrefix/],
-    [[url, { keyPrefix: "a{}" }], /hash tag/],
-    [[url, { name: 7 as never }], /name/],
-    [[url, { layout: "zset" } as never], /layout/],
-    [[`${url}?unknown=1`], /unknown key/],
-    [[{ sendCommand: () => {} } as never], /version 5/],
-    [[{ call: () => Promise.resolve(null) }, { minReplicas: 1 }], /'client' and 'minReplicas'/],
-  ];
-  for (const [given, message] of wrong) {
-    assert.throws(() => redisCompanion(...given), { code: "invalid_option", message });
-  }
-});
+const UNUSED_URL = "redis://127.0.0.1:1";
+const INVALID_ARGUMENTS: {
+  what: string;
+  args: Parameters<typeof redisCompanion>;
+  message: RegExp;
+}[] = [
+  { what: "an HTTP URL", args: ["http://127.0.0.1:1"], message: /url/ },
+  { what: "an empty `keyPrefix`", args: [UNUSED_URL, { keyPrefix: "" }], message: /keyPrefix/ },
+  { what: "an empty hash tag", args: [UNUSED_URL, { keyPrefix: "a{}" }], message: /hash tag/ },
+  { what: "a number for `name`", args: [UNUSED_URL, { name: 7 as never }], message: /name/ },
+  {
+    what: "the transport option `layout`",
+    args: [UNUSED_URL, { layout: "zset" } as never],
+    message: /layout/,
+  },
+  { what: "an unknown URL parameter", args: [`${UNUSED_URL}?unknown=1`], message: /unknown key/ },
+  {
+    what: "a node-redis client older than version 5",
+    args: [{ sendCommand: () => {} } as never],
+    message: /version 5/,
+  },
+  {
+    what: "`minReplicas` with the user's client",
+    args: [{ call: () => Promise.resolve(null) }, { minReplicas: 1 }],
+    message: /'client' and 'minReplicas'/,
+  },
+];
 
-redisTest("a scrape is three calls, whatever the number of timers", async (server, closing) => {
-  let calls = 0;
-  const call = (args: readonly (string | Uint8Array)[]): Promise<never> => {
-    // The checks of the environment run beside it.
-    if (args.some((one) => String(one).includes("scraped"))) calls++;
-    return server.call(...args) as Promise<never>;
-  };
-  const bq = clientOn(memory({ like: redis(broker().url) }), redisCompanion({ client: { call } }));
-  closing.push(bq);
-  await assertScrapeCost(bq, "scraped", { count: () => calls, requests: 3, delayMs: DAY.delayMs });
-});
+for (const { what, args, message } of INVALID_ARGUMENTS) {
+  test(`redisCompanion() throws invalid_option for ${what}`, () => {
+    assert.throws(() => redisCompanion(...args), { code: "invalid_option", message });
+  });
+}
 
-redisTest("a resent swap reports success, and writes nothing again", async (_, closing) => {
-  const made = clientOf({ broker: broker(), client: "ioredis", layout: "zset" });
-  closing.push(made);
-  const { store } = createStore(made.given);
-  closing.push({ close: () => store.close?.() });
-  const swap = { expected: null, timers: [timer("job"), timer("message")] };
-  await store.swap!([swap], NEVER_ABORTED);
-  await store.remove([timer("message")], NEVER_ABORTED);
+redisTest(
+  "a metrics scrape takes three calls, regardless of the number of timers",
+  async (server, toClose) => {
+    let calls = 0;
+    const call = (args: readonly (string | Uint8Array)[]): Promise<never> => {
+      // Count only the calls for this queue, because the environment checks run concurrently.
+      if (args.some((arg) => String(arg).includes("scraped"))) calls++;
+      return server.call(...args) as Promise<never>;
+    };
+    const bq = createClient(
+      memory({ like: redis(broker().url) }),
+      redisCompanion({ client: { call } }),
+    );
+    toClose.push(bq);
+    await assertScrapeCost(bq, "scraped", {
+      count: () => calls,
+      requests: 3,
+      delayMs: DUE_IN_A_DAY.delayMs,
+    });
+  },
+);
 
-  assert.deepEqual(await store.swap!([swap], NEVER_ABORTED), [true]);
+redisTest(
+  "a resent swap() reports success, and does not write its timers again",
+  async (_, toClose) => {
+    const userClient = clientOf({ broker: broker(), client: "ioredis", layout: "zset" });
+    toClose.push(userClient);
+    const { store } = createStore(userClient.given);
+    toClose.push({ close: () => store.close?.() });
+    const swap = { expected: null, timers: [timer("job"), timer("message")] };
+    await store.swap!([swap], NEVER_ABORTED);
+    await store.remove([timer("message")], NEVER_ABORTED);
 
-  assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("job")]);
-});
+    assert.deepEqual(await store.swap!([swap], NEVER_ABORTED), [true]);
+
+    assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [timer("job")]);
+  },
+);

@@ -1,5 +1,8 @@
 /**
- * The stores of a companion on a Redis Cluster, behind a Sentinel, and on PostgreSQL, MySQL and MariaDB.
+ * Tests the Redis companion store (`transports/redis/companion/`) on a cluster and behind Sentinel,
+ * and the SQL store (`features/companion/sql/`) on PostgreSQL, MySQL and MariaDB.
+ *
+ * A _timer_ is a delayed message in the store, and a _claim_ leases the timers that are due.
  *
  * @module
  * @level long
@@ -31,94 +34,109 @@ for (const client of ["own", "node-redis"] as const) {
   testStore(`Redis Cluster, ${client}`, () => {
     const { given, close } = clientOf({ broker: cluster(), client, cluster: true, layout: "zset" });
     const keyPrefix = crypto.randomUUID();
-    return { make: () => createStore({ ...given, keyPrefix }).store, close };
+    return { newStore: () => createStore({ ...given, keyPrefix }).store, close };
   }, { ignore });
 }
 
-test("a companion finds its master by a Sentinel, and waits for the replica", async () => {
-  const { port, name, stop } = await startRedisSentinel();
-  const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
-  const { store } = createStore({ clientOptions, minReplicas: 1 });
-  try {
-    await eventually(() => store.put([timer("a")], NEVER_ABORTED));
-    assert.equal((await store.count("q", NEVER_ABORTED)).count, 1);
-  } finally {
-    await store.close();
-    await stop();
-  }
-}, { ignore });
+test(
+  "with Sentinel and `minReplicas`, put() finds the master and waits for the replica",
+  async () => {
+    const { port, name, stop } = await startRedisSentinel();
+    const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
+    const { store } = createStore({ clientOptions, minReplicas: 1 });
+    try {
+      await eventually(() => store.put([timer("a")], NEVER_ABORTED));
+      assert.equal((await store.count("q", NEVER_ABORTED)).count, 1);
+    } finally {
+      await store.close();
+      await stop();
+    }
+  },
+  { ignore },
+);
 
-test("behind PgBouncer in transaction mode, 30 stores share the timers of 50 queues", async () => {
-  const database = await startSql("postgres");
-  const pooler = await startPgbouncer(database);
-  const [clients, table] = [
-    Array.from({ length: 30 }, () => CLIENT_OPENERS.pg(pooler.url)),
-    tableName(),
-  ];
-  try {
-    const stores = clients.map(({ executor }) => sqlStore(executor, table));
-    const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
-    await stores[0]!.put(queues.map((queue) => timer(queue, { queue })), NEVER_ABORTED);
-    const claimed = await Promise.all(stores.map(async (store) => {
-      const counts = await store.countEach(queues, NEVER_ABORTED, 100);
-      assert.deepEqual(counts.map(({ count }) => count), Array(50).fill(1));
-      return (await store.claim(claimOf({ queues }), NEVER_ABORTED)).timers.map(({ id }) => id);
-    }));
-    assert.deepEqual(claimed.flat().sort(), queues.toSorted());
-  } finally {
-    await Promise.all(clients.map(({ close }) => close()));
-    await pooler.stop();
-    await database.stop();
-  }
-}, { ignore: await absentSql("postgres") || await absentPgbouncer() });
+test(
+  "behind PgBouncer in transaction mode, 30 stores count the timers of 50 queues, and claim each once",
+  async () => {
+    const database = await startSql("postgres");
+    const pooler = await startPgbouncer(database);
+    const clients = Array.from({ length: 30 }, () => CLIENT_OPENERS.pg(pooler.url));
+    const table = tableName();
+    try {
+      const stores = clients.map(({ executor }) => sqlStore(executor, table));
+      const queues = Array.from({ length: 50 }, (_, index) => `q${index}`);
+      await stores[0]!.put(queues.map((queue) => timer(queue, { queue })), NEVER_ABORTED);
+
+      const claimed = await Promise.all(stores.map(async (store) => {
+        const counts = await store.countEach(queues, NEVER_ABORTED, 100);
+        assert.deepEqual(counts.map(({ count }) => count), Array(50).fill(1));
+        return (await store.claim(claimOf({ queues }), NEVER_ABORTED)).timers.map(({ id }) => id);
+      }));
+      assert.deepEqual(claimed.flat().sort(), queues.toSorted());
+    } finally {
+      await Promise.all(clients.map(({ close }) => close()));
+      await pooler.stop();
+      await database.stop();
+    }
+  },
+  { ignore: await absentSql("postgres") || await absentPgbouncer() },
+);
 
 for (const { name, ignore, url, open } of await clientsOfFile()) {
   if (url === undefined) continue;
   testSqlStore(name, open, { ignore });
 
-  test(`companion store, ${name}: a claim goes past the timers of one that hangs`, async () => {
-    const [{ executor, close }, table] = [await open(), tableName()];
-    const [locked, freed] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-    const transaction: typeof executor.transaction = (work) =>
-      executor.transaction(async (tx) => {
-        const result = await work(tx);
-        locked.resolve();
-        return await freed.promise.then(() => result);
-      });
-    try {
-      const store = sqlStore(executor, table);
-      await store.put([..."abcde"].map((id) => timer(id)), NEVER_ABORTED);
-      const claim = claimOf({ max: 2 });
-      const hanging = sqlStore({ ...executor, transaction }, table).claim(claim, NEVER_ABORTED);
-      await locked.promise;
-      assert.deepEqual((await store.claim(claim, NEVER_ABORTED)).timers.map(({ id }) => id), [
-        "c",
-        "d",
-      ]);
-      freed.resolve();
-      assert.deepEqual((await hanging).timers.map(({ id }) => id), ["a", "b"]);
-    } finally {
-      freed.resolve();
-      await close();
-    }
-  }, { ignore });
+  test(
+    `companion store, ${name}: claim() skips the timers that a hanging claim has locked`,
+    async () => {
+      const { executor, close } = await open();
+      const table = tableName();
+      const locked = Promise.withResolvers<void>();
+      const mayCommit = Promise.withResolvers<void>();
+      const transaction: typeof executor.transaction = (work) =>
+        executor.transaction(async (tx) => {
+          const result = await work(tx);
+          locked.resolve();
+          return await mayCommit.promise.then(() => result);
+        });
+      try {
+        const store = sqlStore(executor, table);
+        await store.put([..."abcde"].map((id) => timer(id)), NEVER_ABORTED);
+        const claim = claimOf({ max: 2 });
+        const hanging = sqlStore({ ...executor, transaction }, table).claim(claim, NEVER_ABORTED);
+        await locked.promise;
+
+        const { timers } = await store.claim(claim, NEVER_ABORTED);
+        assert.deepEqual(timers.map(({ id }) => id), ["c", "d"]);
+
+        mayCommit.resolve();
+        assert.deepEqual((await hanging).timers.map(({ id }) => id), ["a", "b"]);
+      } finally {
+        mayCommit.resolve();
+        await close();
+      }
+    },
+    { ignore },
+  );
 
   test(
-    `companion store, ${name}: an outage fails a write, and a lost commit is uncertain`,
+    `companion store, ${name}: put() fails in an outage, and is uncertain if the reply to its commit is lost`,
     async () => {
-      const direct = new URL(url());
-      const proxy = await startProxy(Number(direct.port));
-      direct.port = `${proxy.port}`;
-      const { executor, close } = CLIENT_OPENERS[name.split(" ")[0] as keyof typeof CLIENT_OPENERS](
-        direct.href,
-      );
+      const proxiedUrl = new URL(url());
+      const proxy = await startProxy(Number(proxiedUrl.port));
+      proxiedUrl.port = `${proxy.port}`;
+      const clientName = name.split(" ")[0] as keyof typeof CLIENT_OPENERS;
+      const { executor, close } = CLIENT_OPENERS[clientName](proxiedUrl.href);
       const store = sqlStore(executor, tableName());
       try {
+        // The database is unreachable, so "a" is certainly not stored.
         proxy.refuse();
         await assert.rejects(
           store.put([timer("a")], AbortSignal.timeout(500)),
           (error: { code?: unknown }) => error.code !== "publish_uncertain",
         );
+
+        // The database is back, but the reply to the commit is lost, so "b" may be stored.
         proxy.resume();
         await eventually(() => store.count("q", NEVER_ABORTED));
         const cut = proxy.cutAnswer({
@@ -128,7 +146,8 @@ for (const { name, ignore, url, open } of await clientsOfFile()) {
         await cut;
         await eventually(async () => {
           const { count } = await store.count("q", NEVER_ABORTED);
-          assert.ok(count <= 1 && !await store.cancel("a", NEVER_ABORTED));
+          assert.ok(count <= 1, `the store has ${count} timers`);
+          assert.equal(await store.cancel("a", NEVER_ABORTED), false);
         });
       } finally {
         await close();

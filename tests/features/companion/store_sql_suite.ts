@@ -1,5 +1,9 @@
 /**
- * What the store of a companion does on every database.
+ * The tests that `SqlCompanionStore` (`features/companion/sql/`) must pass on every database, in
+ * addition to those in `store_suite.ts`.
+ *
+ * A _timer_ is a delayed message in the store, and a _claim_ leases the timers that are due. Each
+ * test gets a unique `table`, which is the prefix of the store's table names.
  *
  * @module
  */
@@ -16,20 +20,21 @@ import { claimOf, NEVER_ABORTED, NOW, testStore, timer } from "./store_suite.ts"
 import { assertScrapeCost } from "../../fixtures/scrapes.ts";
 import { BROKERS, HOUR, SECOND, URN } from "./fixture.ts";
 
-/** Returns a store on the tables of a name. */
+/** Creates a store whose table names start with `table`. */
 export function sqlStore(db: SqlExecutor, table: string, migrates = true): SqlCompanionStore {
   return new SqlCompanionStore(db, { table, schema: undefined }, migrates);
 }
 
-/** Registers the tests of every store, and those of SQL, for one client. */
+/** Registers the shared store tests and the SQL tests for one database client. */
 export function testSqlStore(
   title: string,
   open: () => Promise<OpenDatabase>,
   options: TestOptions = {},
 ): void {
   testStore(title, async () => {
-    const [{ executor, close }, table] = [await open(), tableName()];
-    return { make: () => sqlStore(executor, table), close };
+    const { executor, close } = await open();
+    const table = tableName();
+    return { newStore: () => sqlStore(executor, table), close };
   }, options);
   for (const [name, run] of Object.entries(CASES)) {
     test(`companion store, ${title}: ${name}`, async () => {
@@ -44,35 +49,42 @@ export function testSqlStore(
 }
 
 const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise<void>>> = {
-  async "stores that start at once make the tables together"(db, table) {
+  async "six stores that create the tables concurrently all store their timer"(db, table) {
     await Promise.all(
       [..."abcdef"].map((id) => sqlStore(db, table).put([timer(id)], NEVER_ABORTED)),
     );
     assert.equal((await sqlStore(db, table).count("q", NEVER_ABORTED)).count, 6);
   },
 
-  async "lists of 1 to 64 ids are found with seven statements"(db, table) {
+  async "find() uses only seven distinct statements for lists of 1 to 64 ids"(db, table) {
     const ids = Array.from({ length: 64 }, (_, n) => `id${n}`);
     await sqlStore(db, table).put(ids.map((id) => timer(id)), NEVER_ABORTED);
-    const texts = new Set<string>();
-    const query: SqlExecutor["query"] = (sql, values) => (texts.add(sql), db.query(sql, values));
+    const distinctStatements = new Set<string>();
+    const query: SqlExecutor["query"] = (sql, values) => {
+      distinctStatements.add(sql);
+      return db.query(sql, values);
+    };
     const store = sqlStore({ ...db, query }, table, false);
-    for (const some of ids.map((_, at) => ids.slice(at))) {
-      assert.deepEqual((await store.find(some, NEVER_ABORTED)).map((found) => found?.id), some);
+    for (const wantedIds of ids.map((_, index) => ids.slice(index))) {
+      assert.deepEqual(
+        (await store.find(wantedIds, NEVER_ABORTED)).map((found) => found?.id),
+        wantedIds,
+      );
     }
-    assert.equal(texts.size, 7);
+    // Each list is padded to a power of two: 1, 2, 4, 8, 16, 32 or 64.
+    assert.equal(distinctStatements.size, 7);
   },
 
-  async "a scrape is three queries and one for all schedules, whatever the number of timers"(
+  async "a metrics scrape takes three queries plus one for all schedules, regardless of the number of timers"(
     db,
     table,
   ) {
     let queries = 0;
-    const counted = <On extends Pick<SqlExecutor, "query">>(on: On): On => ({
-      ...on,
-      query(...given: Parameters<SqlExecutor["query"]>) {
-        if (given[0].includes(`${table}_timers`)) queries++;
-        return on.query(...given);
+    const counted = <Runner extends Pick<SqlExecutor, "query">>(runner: Runner): Runner => ({
+      ...runner,
+      query(...args: Parameters<SqlExecutor["query"]>) {
+        if (args[0].includes(`${table}_timers`)) queries++;
+        return runner.query(...args);
       },
     });
     const transaction: SqlExecutor["transaction"] = (work, options) =>
@@ -84,72 +96,86 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     );
   },
 
-  async "an idle claim of 50 queues is one statement, which has one part on PostgreSQL"(db, table) {
+  async "claim() on 50 queues with nothing due runs one statement, which names the table once on PostgreSQL"(
+    db,
+    table,
+  ) {
     await sqlStore(db, table).put([timer("a", { queue: "q49", dueAtMs: NOW + 1 })], NEVER_ABORTED);
     const statements: string[] = [];
     const query: SqlExecutor["query"] = (sql, values) => {
       statements.push(sql);
       return db.query(sql, values);
     };
-    const queues = Array.from({ length: 50 }, (_, at) => `q${at}`);
+    const queues = Array.from({ length: 50 }, (_, index) => `q${index}`);
     assert.deepEqual(
       await sqlStore({ ...db, query }, table, false).claim(claimOf({ queues }), NEVER_ABORTED),
       { timers: [], nextDueAtMs: NOW + 1 },
     );
     assert.equal(statements.length, 1);
-    if (db.dialect === "postgres") assert.equal(statements[0]!.split(table).length - 1, 1);
+    if (db.dialect === "postgres") {
+      const tableMentions = statements[0]!.split(table).length - 1;
+      assert.equal(tableMentions, 1);
+    }
   },
 
-  async "a worker of 50 queues sees a timer within a quarter of a second, and is then on time"(
+  async "a worker on 50 queues notices new timers within 250 ms, and runs the later ones on time"(
     db,
     table,
   ) {
     const clock = fakeClock();
     const store = sqlStore(db, table);
-    // The clock moves only while no call of the store is under way.
-    const underWay = new Set<Promise<unknown>>();
+    // The clock moves only while no store call is pending, so queries take no fake time.
+    const pendingCalls = new Set<Promise<unknown>>();
     const watched = new Proxy(store, {
       get(target, name: keyof SqlCompanionStore): unknown {
         const member = target[name];
         if (typeof member !== "function") return member;
-        return (...given: unknown[]) => {
-          const call: Promise<unknown> = Reflect.apply(member, target, given);
-          underWay.add(call);
-          return call.finally(() => underWay.delete(call));
+        return (...args: unknown[]) => {
+          const call: Promise<unknown> = Reflect.apply(member, target, args);
+          pendingCalls.add(call);
+          return call.finally(() => pendingCalls.delete(call));
         };
       },
     });
     const advance = async (ms: number): Promise<void> => {
       await clock.advance(ms);
-      while (underWay.size > 0) await Promise.allSettled(underWay).then(() => clock.advance(0));
+      while (pendingCalls.size > 0) {
+        await Promise.allSettled(pendingCalls).then(() => clock.advance(0));
+      }
     };
     const options = { companion: defineCompanion(watched), clock, deadLetter: true, onEvent() {} };
-    const [worker, publisher] = [0, 1].map(() => new BabelQueue(memory(), options));
-    const times: Record<string, number> = {};
-    worker!.handle(URN, ({ queue }) => void (times[String(queue)] = clock.elapsed()));
+    const worker = new BabelQueue(memory(), options);
+    const publisher = new BabelQueue(memory(), options);
+    const handledAtMs: Record<string, number> = {};
+    worker.handle(URN, ({ queue }) => void (handledAtMs[String(queue)] = clock.elapsed()));
     try {
       await store.count("q", NEVER_ABORTED);
-      void worker!.run({ queues: Array.from({ length: 50 }, (_, at) => `q${at}`) });
+      void worker.run({ queues: Array.from({ length: 50 }, (_, index) => `q${index}`) });
       await advance(0);
       for (const [queue, delayMs] of Object.entries({ q0: 100, q31: 650, q49: 1_200 })) {
-        await publisher!.publish(URN, { queue }, { queue, delayMs, cancelable: true });
+        await publisher.publish(URN, { queue }, { queue, delayMs, cancelable: true });
       }
       while (clock.elapsed() < 2 * SECOND) await advance(50);
-      assert.deepEqual(times, { q0: 250, q31: 650, q49: 1_200 });
+
+      // The worker polls every 250 ms, so only the timer that is due before then is late.
+      assert.deepEqual(handledAtMs, { q0: 250, q31: 650, q49: 1_200 });
     } finally {
-      await Promise.all([worker!.close(), publisher!.close()]);
+      await Promise.all([worker.close(), publisher.close()]);
     }
   },
 
-  async "the statements for a migration tool make the tables, with the longest name"(db, short) {
-    const table = short.padEnd(50, "X");
+  async "sqlCompanionDdl() creates working tables with the longest allowed name"(db, shortName) {
+    const table = shortName.padEnd(50, "X");
     for (const sql of sqlCompanionDdl(db.dialect, { table })) await db.execute(sql);
     const store = sqlStore(db, table, false);
     await store.put([timer("a")], NEVER_ABORTED);
     assert.deepEqual(await store.change([{ key: "a", by: 1 }], NOW, NEVER_ABORTED), [1]);
   },
 
-  async "reports delete the rows, minutes and counters that have expired, and no timer"(db, table) {
+  async "report() deletes expired worker rows, minute counts and counters, but no timers"(
+    db,
+    table,
+  ) {
     const store = sqlStore(db, table);
     const report = (id: string, nowMs: number): Promise<unknown> => {
       const counts = [{ queue: "q", minuteMs: nowMs, handled: 1, failed: 0 }];
@@ -158,36 +184,43 @@ const CASES: Readonly<Record<string, (db: SqlExecutor, table: string) => Promise
     await store.put([timer("a")], NEVER_ABORTED);
     await report("dead", NOW);
     await store.change(
-      Array.from({ length: 600 }, (_, at) => ({ key: `${at}`, by: 1 })),
+      Array.from({ length: 600 }, (_, index) => ({ key: `${index}`, by: 1 })),
       NOW,
       NEVER_ABORTED,
     );
+
+    // One report deletes at most 500 rows per table, so the 600 counters take two reports.
     await report("live", NOW + 2 * KEPT_MS);
     await report("live", NOW + 2 * KEPT_MS);
-    const left = [];
-    for (const part of ["timers", "workers", "minutes", "counters"]) {
-      left.push((await db.query(`SELECT id FROM ${table}_${part}`)).length);
+
+    const rowCounts: Record<string, number> = {};
+    for (const suffix of ["timers", "workers", "minutes", "counters"]) {
+      rowCounts[suffix] = (await db.query(`SELECT id FROM ${table}_${suffix}`)).length;
     }
-    assert.deepEqual(left, [1, 1, 1, 0]);
+    // The remaining worker row and minute count belong to "live".
+    assert.deepEqual(rowCounts, { timers: 1, workers: 1, minutes: 1, counters: 0 });
   },
 
-  async "a write whose signal aborts before its commit is never made"(db, table) {
+  async "put() stores nothing if its signal aborts before the commit"(db, table) {
     await sqlStore(db, table).put([timer("a")], NEVER_ABORTED);
-    const [waiting, turn] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
-    let late: Promise<unknown> | undefined;
+    const requested = Promise.withResolvers<void>();
+    const mayBegin = Promise.withResolvers<void>();
+    let delayedTransaction: Promise<unknown> | undefined;
     const transaction: SqlExecutor["transaction"] = (work, options) => {
-      waiting.resolve();
-      const result = turn.promise.then(() => db.transaction(work, options));
-      late = result;
+      requested.resolve();
+      const result = mayBegin.promise.then(() => db.transaction(work, options));
+      delayedTransaction = result;
       return result;
     };
-    const over = new AbortController();
-    const put = sqlStore({ ...db, transaction }, table, false).put([timer("b")], over.signal);
-    await waiting.promise;
-    over.abort();
+    const controller = new AbortController();
+    const put = sqlStore({ ...db, transaction }, table, false).put([timer("b")], controller.signal);
+    await requested.promise;
+    controller.abort();
     await assert.rejects(put, { code: "connection", message: /is still open|did not respond/ });
-    turn.resolve();
-    await assert.rejects(late!);
+
+    // The transaction begins only after `put()` has rejected.
+    mayBegin.resolve();
+    await assert.rejects(delayedTransaction!);
     assert.equal((await sqlStore(db, table).count("q", NEVER_ABORTED)).count, 1);
   },
 };

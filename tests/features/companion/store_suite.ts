@@ -1,5 +1,10 @@
 /**
- * What every store of a companion does.
+ * The tests that every `CompanionStore` (`features/companion/store/store.ts`) must pass.
+ *
+ * A _timer_ is a delayed message in the store. Timers are ordered by due time, then by id. A
+ * _claim_ leases the due timers, by moving their due time to the end of the lease. A _swap_ is a
+ * write that applies only if one timer has the expected version. A worker's _row_ is its serialized
+ * status.
  *
  * @module
  */
@@ -17,11 +22,11 @@ import type { Link } from "../../../features/companion/link.ts";
 import { hasParkedTimers } from "../../../features/companion/timers/waiting_timers.ts";
 import { eventually, test, type TestOptions } from "../../fixtures/harness.ts";
 
-/** An empty place for a companion. */
-export interface StorePlace {
-  /** Makes a further store on the same data. */
-  make(): CompanionStore;
-  /** Ends what the test has opened beside the stores. */
+/** The storage behind one test's stores, such as a key prefix or tables. It starts empty. */
+export interface StoreBackend {
+  /** Creates another store on the same data. */
+  newStore(): CompanionStore;
+  /** Closes whatever was opened besides the stores. */
   close?(): unknown;
 }
 
@@ -31,48 +36,62 @@ export const NEVER_ABORTED: AbortSignal = new AbortController().signal;
 export const NOW = 1_800_000_000_000;
 
 /** Returns a timer of the queue `q` that is due at {@linkcode NOW}. */
-export function timer(id: string, more: Partial<StoredTimer> = {}): StoredTimer {
-  return { id, version: "v1", queue: "q", dueAtMs: NOW, data: Uint8Array.of(1, 2), ...more };
+export function timer(id: string, overrides: Partial<StoredTimer> = {}): StoredTimer {
+  return { id, version: "v1", queue: "q", dueAtMs: NOW, data: Uint8Array.of(1, 2), ...overrides };
 }
 
 /** Returns a claim of the queue `q` at {@linkcode NOW}, with a lease of a second. */
-export function claimOf(more: Partial<TimerClaim> = {}): TimerClaim {
-  return { queues: ["q"], nowMs: NOW, untilMs: NOW + 1_000, max: 500, maxBytes: 2 ** 30, ...more };
+export function claimOf(overrides: Partial<TimerClaim> = {}): TimerClaim {
+  return {
+    queues: ["q"],
+    nowMs: NOW,
+    untilMs: NOW + 1_000,
+    max: 500,
+    maxBytes: 2 ** 30,
+    ...overrides,
+  };
 }
 
 function idsOf(timers: readonly StoredTimer[]): string[] {
   return timers.map(({ id }) => id);
 }
 
-async function claimed(store: CompanionStore, more: Partial<TimerClaim> = {}): Promise<string[]> {
-  return idsOf((await store.claim(claimOf(more), NEVER_ABORTED)).timers);
+async function claimIds(
+  store: CompanionStore,
+  overrides: Partial<TimerClaim> = {},
+): Promise<string[]> {
+  return idsOf((await store.claim(claimOf(overrides), NEVER_ABORTED)).timers);
 }
 
 /** Registers the tests for one kind of store. */
 export function testStore(
   title: string,
-  open: () => StorePlace | Promise<StorePlace>,
+  open: () => StoreBackend | Promise<StoreBackend>,
   options: TestOptions = {},
 ): void {
   for (const [name, run] of Object.entries(CASES)) {
     test(`companion store, ${title}: ${name}`, async () => {
-      const place = await open();
+      const backend = await open();
       const stores: CompanionStore[] = [];
-      const make = (): CompanionStore => stores[stores.push(place.make()) - 1]!;
+      const newStore = (): CompanionStore => {
+        const store = backend.newStore();
+        stores.push(store);
+        return store;
+      };
       try {
-        await run(make(), make);
+        await run(newStore(), newStore);
       } finally {
         for (const store of stores) await store.close?.();
-        await place.close?.();
+        await backend.close?.();
       }
     }, options);
   }
 }
 
-type Case = (store: CompanionStore, another: () => CompanionStore) => Promise<void>;
+type Case = (store: CompanionStore, newStore: () => CompanionStore) => Promise<void>;
 
 const CASES: Readonly<Record<string, Case>> = {
-  async "an empty store has nothing"(store) {
+  async "an empty store returns empty results"(store) {
     assert.deepEqual(await store.claim(claimOf(), NEVER_ABORTED), { timers: [] });
     assert.deepEqual(await store.count("q", NEVER_ABORTED), { count: 0 });
     assert.deepEqual(await store.list("q", { max: 10 }, NEVER_ABORTED), []);
@@ -84,20 +103,22 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.equal(await store.cancel("a", NEVER_ABORTED), false);
   },
 
-  async "a list ends with the timer that reaches its bytes, and always has one"(store) {
+  async "list() stops after the timer that reaches `maxBytes`, and returns at least one timer"(
+    store,
+  ) {
     const data = new Uint8Array(10_000);
     await store.put(["a", "b", "c", "d"].map((id) => timer(id, { data })), NEVER_ABORTED);
-    const idsOf = async (maxBytes: number, after?: StoredTimer) =>
-      (await store.list("q", { max: 3, maxBytes, after }, NEVER_ABORTED)).map(({ id }) => id).join(
-        "",
-      );
-    assert.deepEqual(
-      [await idsOf(1), await idsOf(10_001), await idsOf(1e6), await idsOf(20_000, timer("a"))],
-      ["a", "ab", "abc", "bc"],
-    );
+    const listIds = async (maxBytes: number, after?: StoredTimer) =>
+      idsOf(await store.list("q", { max: 3, maxBytes, after }, NEVER_ABORTED)).join("");
+    assert.equal(await listIds(1), "a");
+    assert.equal(await listIds(10_001), "ab");
+    assert.equal(await listIds(1e6), "abc"); // Limited by `max`.
+    assert.equal(await listIds(20_000, timer("a")), "bc");
   },
 
-  async "a list backwards starts before its position, and keeps to its queue and limits"(store) {
+  async "listBack() returns one queue's timers before a position, within `max` and `maxBytes`"(
+    store,
+  ) {
     const data = new Uint8Array(10_000);
     const late = timer("0", { data, dueAtMs: timer("a").dueAtMs + 1 });
     await store.put([
@@ -105,33 +126,46 @@ const CASES: Readonly<Record<string, Case>> = {
       timer("x", { queue: "r" }),
       ...["a", "b", "c"].map((id) => timer(id, { data })),
     ], NEVER_ABORTED);
-    const idsOf = async (after?: StoredTimer, maxBytes?: number) =>
-      (await store.listBack!("q", { max: 3, maxBytes, after }, NEVER_ABORTED)).map(({ id }) => id)
-        .join("");
-    assert.deepEqual({
-      fromEnd: await idsOf(),
-      fitting: await idsOf(late, 10_001),
-      sameTime: await idsOf(timer("c")),
-      removed: await idsOf(timer("bb")),
-      atStart: await idsOf(timer("a")),
-    }, { fromEnd: "0cb", fitting: "cb", sameTime: "ba", removed: "ba", atStart: "" });
+    const listIdsBack = async (after?: StoredTimer, maxBytes?: number) =>
+      idsOf(await store.listBack!("q", { max: 3, maxBytes, after }, NEVER_ABORTED)).join("");
+
+    // The forward order is a, b, c, 0.
+    assert.equal(await listIdsBack(), "0cb");
+    assert.equal(await listIdsBack(late, 10_001), "cb");
+    assert.equal(await listIdsBack(timer("c")), "ba");
+    assert.equal(await listIdsBack(timer("bb")), "ba"); // No timer is at this position.
+    assert.equal(await listIdsBack(timer("a")), "");
   },
 
-  async "a swap writes all its timers or none, by the version of one"(store) {
+  async "swap() writes all of a swap's timers if `expected` matches, and otherwise none"(store) {
     await store.put([timer("a"), timer("b"), timer("c"), timer("d")], NEVER_ABORTED);
     const moved = (id: string) => timer(id, { version: "v2", queue: "moved" });
-    const made = await store.swap!([
-      { expected: timer("a"), timers: [moved("a"), moved("with a")] },
-      { expected: timer("b", { version: "v0" }), timers: [moved("b"), timer("x", { queue: "x" })] },
-      { expected: null, timers: [moved("c")] },
-      { expected: timer("d"), timers: [] },
-      { expected: timer("gone"), timers: [moved("gone")] },
-      { expected: null, timers: [moved("new"), moved("with new")] },
-    ], NEVER_ABORTED);
-    assert.deepEqual(made, [true, false, false, true, false, true]);
+    const swaps = {
+      sameVersion: { expected: timer("a"), timers: [moved("a"), moved("with a")] },
+      otherVersion: {
+        expected: timer("b", { version: "v0" }),
+        timers: [moved("b"), timer("x", { queue: "x" })],
+      },
+      takenId: { expected: null, timers: [moved("c")] },
+      checkOnly: { expected: timer("d"), timers: [] },
+      missingTimer: { expected: timer("gone"), timers: [moved("gone")] },
+      freeId: { expected: null, timers: [moved("new"), moved("with new")] },
+    };
+
+    const applied = await store.swap!(Object.values(swaps), NEVER_ABORTED);
+
+    const names = Object.keys(swaps);
+    assert.deepEqual(Object.fromEntries(applied.map((result, index) => [names[index], result])), {
+      sameVersion: true,
+      otherVersion: false,
+      takenId: false,
+      checkOnly: true,
+      missingTimer: false,
+      freeId: true,
+    });
     assert.deepEqual((await store.queues(NEVER_ABORTED)).toSorted(), ["moved", "q"]);
-    assert.deepEqual(await claimed(store), ["b", "c", "d"]);
-    assert.deepEqual(await claimed(store, { queues: ["moved"] }), [
+    assert.deepEqual(await claimIds(store), ["b", "c", "d"]);
+    assert.deepEqual(await claimIds(store, { queues: ["moved"] }), [
       "a",
       "new",
       "with a",
@@ -139,21 +173,23 @@ const CASES: Readonly<Record<string, Case>> = {
     ]);
   },
 
-  async "find reads timers by their ids, also claimed ones"(store) {
+  async "find() returns timers by id, including claimed timers, and undefined for a missing id"(
+    store,
+  ) {
     const stored = [timer("Zoë", { version: "v2" }), timer("b", { queue: "other" })];
     await store.put(stored, NEVER_ABORTED);
-    await claimed(store);
+    await claimIds(store);
     const found = await store.find!(["b", "gone", "Zoë"], NEVER_ABORTED);
-    assert.deepEqual(
-      found.map((one) =>
-        one &&
-        timer(one.id, { version: one.version, queue: one.queue, data: new Uint8Array(one.data) })
-      ),
-      [stored[1], undefined, stored[0]],
-    );
+    // `find()` need not return due times, so compare only the other fields.
+    const normalized = found.map((result) => {
+      if (result === undefined) return undefined;
+      const { id, version, queue, data } = result;
+      return timer(id, { version, queue, data: new Uint8Array(data) });
+    });
+    assert.deepEqual(normalized, [stored[1], undefined, stored[0]]);
   },
 
-  async "a retry waits under the id of its message, and an unreadable timer is parked"(store) {
+  async "a worker stores a retry under its message's id, and parks an unreadable timer"(store) {
     await store.put([timer("junk", { queue: "memory:default", dueAtMs: 0 })], NEVER_ABORTED);
     const companion = defineCompanion(store);
     const bq = new BabelQueue(memory(), {
@@ -167,40 +203,50 @@ const CASES: Readonly<Record<string, Case>> = {
     const id = await bq.publish("urn:babel:a:b", {}, { cancelable: true });
     await eventually(() => bq.consume({ waitMs: 0 }).then(() => runs > 0));
     assert.equal(await bq.cancel(id), true);
+
+    // Parking moves "junk" to the latest possible due time, so it is no longer overdue.
     const link = await bq.internals.companion as Link;
     assert.equal(await link.overdueMs("default"), 0);
     assert.equal(await hasParkedTimers(link, "default"), true);
     await bq.close();
   },
 
-  async "one of several swaps at the same time wins"(store, another) {
-    const stores = [store, another(), another(), another()];
+  async "exactly one of four concurrent swaps of a timer is applied"(store, newStore) {
+    const stores = [store, newStore(), newStore(), newStore()];
     for (const round of ["create", "change"]) {
       const [expected = null] = await store.list("q", { max: 1 }, NEVER_ABORTED);
-      const made = await Promise.all(
-        stores.map((one, n) =>
-          one.swap!([{ expected, timers: [timer("a", { version: round + n })] }], NEVER_ABORTED)
+      const applied = await Promise.all(
+        stores.map((rival, n) =>
+          rival.swap!([{ expected, timers: [timer("a", { version: round + n })] }], NEVER_ABORTED)
         ),
       );
       const [stored] = await store.list("q", { max: 1 }, NEVER_ABORTED);
-      assert.deepEqual(made.flatMap(([won], n) => won ? [round + n] : []), [stored!.version]);
+      const winningVersions = applied.flatMap(([won], n) => won ? [round + n] : []);
+      assert.deepEqual(winningVersions, [stored!.version]);
     }
   },
 
-  async "a schedule that three clients declare has one tick in the store"(store, another) {
-    const clients = [store, another(), another()]
-      .map((one) => new BabelQueue(memory(), { companion: defineCompanion(one) }));
+  async "a schedule that three clients declare concurrently has one timer for its next run"(
+    store,
+    newStore,
+  ) {
+    const clients = [store, newStore(), newStore()]
+      .map((ownStore) => new BabelQueue(memory(), { companion: defineCompanion(ownStore) }));
     const rule = { nextRun: () => new Date("2300-01-01") };
     for (const name of ["Zoë 2", "Zoë"]) {
       await Promise.all(clients.map((bq) => bq.schedule(name, rule, "urn:babel:a:b", {})));
     }
     assert.equal((await clients[0]!.size()).timers, 2);
+
+    // Removing "Zoë" leaves "Zoë 2", although one name is a prefix of the other.
     assert.equal(await clients[1]!.unschedule("Zoë"), true);
     assert.equal((await clients[0]!.size()).timers, 1);
     await Promise.all(clients.map((bq) => bq.close()));
   },
 
-  async "a SQL store stops a count at its maximum, and says so"(store) {
+  async "count() stops at `max` and sets `isLowerBound` on SQL, and is exact on other stores"(
+    store,
+  ) {
     await store.put(
       [3, 1, 2].map((n) => timer(`t${n}`, { queue: "q", dueAtMs: NOW + n })),
       NEVER_ABORTED,
@@ -213,36 +259,48 @@ const CASES: Readonly<Record<string, Case>> = {
     );
   },
 
-  async "many queues are counted and claimed together, each with its own answer"(store) {
-    const queues = Array.from({ length: 75 }, (_, at) => `q${at}`);
-    const sizeOf = (at: number): number => at % 3;
+  async "countEach() counts each of 75 queues, and claim() finds the only due timer among them"(
+    store,
+  ) {
+    const queues = Array.from({ length: 75 }, (_, index) => `q${index}`);
+    const sizeOf = (index: number): number => index % 3;
+    // Later queues are due earlier, and only the first timer of the last queue is due at `NOW`.
     await store.put(
-      queues.flatMap((queue, at) =>
+      queues.flatMap((queue, index) =>
         Array.from(
-          { length: sizeOf(at) },
-          (_, n) => timer(`${queue} ${n}`, { queue, dueAtMs: NOW + 74 - at + n }),
+          { length: sizeOf(index) },
+          (_, n) => timer(`${queue} ${n}`, { queue, dueAtMs: NOW + 74 - index + n }),
         )
       ),
       NEVER_ABORTED,
     );
     for (const max of store.countEach ? [undefined, 3, 10_000] : []) {
-      assert.deepEqual(
-        await store.countEach!(queues, NEVER_ABORTED, max),
-        queues.map((_, at) => ({
-          count: sizeOf(at),
-          ...(sizeOf(at) > 0 && { nextDueAtMs: NOW + 74 - at }),
-        })),
-      );
+      const counts = await store.countEach!(queues, NEVER_ABORTED, max);
+      const expected = queues.map((_, index) => ({
+        count: sizeOf(index),
+        ...(sizeOf(index) > 0 && { nextDueAtMs: NOW + 74 - index }),
+      }));
+      assert.deepEqual({ max, counts }, { max, counts: expected });
     }
+
     const { timers, nextDueAtMs } = await store.claim(claimOf({ queues }), NEVER_ABORTED);
     assert.deepEqual({ ids: idsOf(timers), nextDueAtMs }, { ids: ["q74 0"], nextDueAtMs: NOW + 1 });
   },
 
-  async "a server tells its time"(store) {
+  async "now() returns the server's time, or undefined if the store has no server"(store) {
     for (const id of ["before a report", "after one"]) {
-      const [fromMs, nowMs, toMs] = [Date.now(), await store.now?.(NEVER_ABORTED), Date.now()];
-      if (/memory|SQLite/.test(store.name)) assert.equal(nowMs, undefined);
-      else assert.ok(nowMs! >= fromMs - 1_000 && nowMs! <= toMs + 1_000, `${id}: ${nowMs}`);
+      const fromMs = Date.now();
+      const nowMs = await store.now?.(NEVER_ABORTED);
+      const toMs = Date.now();
+      if (/memory|SQLite/.test(store.name)) {
+        assert.equal(nowMs, undefined);
+      } else {
+        const marginMs = 1_000;
+        assert.ok(
+          nowMs! >= fromMs - marginMs && nowMs! <= toMs + marginMs,
+          `${id}: now() returned ${nowMs} during a call from ${fromMs} to ${toMs}`,
+        );
+      }
       await store.report(
         { id, row: "{}", nowMs: NOW, untilMs: NOW + 1, counts: [] },
         NEVER_ABORTED,
@@ -250,12 +308,12 @@ const CASES: Readonly<Record<string, Case>> = {
     }
   },
 
-  async "a counter can hold a time"(store) {
+  async "a counter can hold a value as large as a Unix time in milliseconds"(store) {
     await store.change([{ key: "t", by: null }, { key: "t", by: NOW + 1 }], NOW, NEVER_ABORTED);
     assert.deepEqual(await store.change([{ key: "t", by: 0 }], NOW, NEVER_ABORTED), [NOW + 1]);
   },
 
-  async "a claim takes the due timers in order, and keeps them for its lease"(store) {
+  async "claim() returns the due timers in order, and hides them until the lease expires"(store) {
     const early = timer("z", { dueAtMs: NOW - 1 });
     await store.put(
       [timer("a"), timer("B"), early, timer("l", { dueAtMs: NOW + 1 })],
@@ -265,47 +323,53 @@ const CASES: Readonly<Record<string, Case>> = {
       timers: ["z", "B", "a"].map((id) => timer(id, { dueAtMs: NOW + 1_000 })),
       nextDueAtMs: NOW + 1,
     });
-    assert.deepEqual(await claimed(store, { nowMs: NOW + 999, untilMs: NOW + 5_000 }), ["l"]);
-    const again = await claimed(store, { nowMs: NOW + 1_000, untilMs: NOW + 2_000 });
-    assert.deepEqual(again, ["B", "a", "z"]);
+
+    // The lease expires after 1,000 ms. The three timers are then due together, so they sort by id.
+    assert.deepEqual(await claimIds(store, { nowMs: NOW + 999, untilMs: NOW + 5_000 }), ["l"]);
+    const reclaimed = await claimIds(store, { nowMs: NOW + 1_000, untilMs: NOW + 2_000 });
+    assert.deepEqual(reclaimed, ["B", "a", "z"]);
     assert.deepEqual(await store.count("q", NEVER_ABORTED), { count: 4, nextDueAtMs: NOW + 2_000 });
   },
 
-  async "a claim ends at its count and at its bytes, over all its queues"(store) {
+  async "claim() applies `max` and `maxBytes` to all its queues together"(store) {
     const queues = ["q", "r"];
     const data = new Uint8Array(100);
-    const all = [..."abcdefgh"].map((id, at) => timer(id, { queue: queues[at % 2]!, data }));
+    const all = [..."abcdefgh"].map((id, index) => timer(id, { queue: queues[index % 2]!, data }));
     await store.put([...all, timer("other", { queue: "s", dueAtMs: 1 })], NEVER_ABORTED);
-    const counts = [];
-    for (const limit of [{ maxBytes: 1 }, { maxBytes: 200 }, { max: 3 }, {}]) {
-      const { timers, nextDueAtMs } = await store.claim(
-        claimOf({ queues, ...limit }),
-        NEVER_ABORTED,
-      );
-      counts.push([timers.length, nextDueAtMs]);
-    }
-    assert.deepEqual(counts, [[1, NOW], [2, NOW], [3, NOW], [2, NOW + 1_000]]);
+    const claimWith = async (limit: Partial<TimerClaim>) => {
+      const claim = claimOf({ queues, ...limit });
+      const { timers, nextDueAtMs } = await store.claim(claim, NEVER_ABORTED);
+      return { count: timers.length, nextDueAtMs };
+    };
+
+    assert.deepEqual(await claimWith({ maxBytes: 1 }), { count: 1, nextDueAtMs: NOW });
+    assert.deepEqual(await claimWith({ maxBytes: 200 }), { count: 2, nextDueAtMs: NOW });
+    assert.deepEqual(await claimWith({ max: 3 }), { count: 3, nextDueAtMs: NOW });
+    // Two of the eight timers remain. After that, nothing is due until the leases expire.
+    assert.deepEqual(await claimWith({}), { count: 2, nextDueAtMs: NOW + 1_000 });
   },
 
-  async "any bytes, any name and the latest time come back as they were"(store) {
-    const large = Uint8Array.from({ length: 2 ** 20 }, (_, at) => at * 7);
+  async "arbitrary bytes, unusual names and the latest due time are returned unchanged"(store) {
+    const large = Uint8Array.from({ length: 2 ** 20 }, (_, index) => index * 7);
+    // A store must accept 700 characters in a queue name, 400 in an id, and 40 in a version.
+    // 8.64e15 is the latest time that a `Date` allows.
     const names = ["q", "Q", "q ", "é", "e", 'a\n"b\\{c}?', "a\0b", "a\\0b", "語".repeat(700)];
-    const timers = names.map((queue, at) =>
+    const timers = names.map((queue, index) =>
       timer(queue.slice(0, 400), {
         queue,
-        version: at === 0 ? queue : `${at}`.repeat(40),
-        dueAtMs: 8.64e15 - at,
-        data: at === 0 ? large : large.slice(0, (at - 1) * 256),
+        version: index === 0 ? queue : `${index}`.repeat(40),
+        dueAtMs: 8.64e15 - index,
+        data: index === 0 ? large : large.slice(0, (index - 1) * 256),
       })
     );
     await store.put(timers, NEVER_ABORTED);
     assert.deepEqual([...await store.queues(NEVER_ABORTED)].sort(), names.toSorted());
-    for (const one of timers) {
-      const { queue, dueAtMs } = one;
-      assert.deepEqual(await store.list(queue, { max: 9 }, NEVER_ABORTED), [one]);
+    for (const stored of timers) {
+      const { queue, dueAtMs } = stored;
+      assert.deepEqual(await store.list(queue, { max: 9 }, NEVER_ABORTED), [stored]);
       const claim = claimOf({ queues: [queue], nowMs: dueAtMs, untilMs: dueAtMs });
       assert.deepEqual(await store.claim(claim, NEVER_ABORTED), {
-        timers: [one],
+        timers: [stored],
         nextDueAtMs: dueAtMs,
       });
     }
@@ -313,107 +377,123 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await store.queues(NEVER_ABORTED), []);
   },
 
-  async "a timer takes the place of the one with its id, also in another queue"(store) {
+  async "put() replaces the timer with the same id, even if it is claimed or in another queue"(
+    store,
+  ) {
     await store.put([timer("a"), timer("b")], NEVER_ABORTED);
-    await claimed(store);
+    await claimIds(store);
     const moved = timer("a", { version: "v2", queue: "r", data: Uint8Array.of(9) });
     const later = timer("b", { version: "v2", dueAtMs: NOW + 7 });
     await store.put([moved, later], NEVER_ABORTED);
+
+    // `remove()` and `postpone()` name the old version, so they have no effect.
     await store.remove([timer("a"), timer("b")], NEVER_ABORTED);
     await store.postpone([timer("a"), timer("b")], NOW + 99, NEVER_ABORTED);
     assert.deepEqual(await store.list("q", { max: 9 }, NEVER_ABORTED), [later]);
     assert.deepEqual(await store.list("r", { max: 9 }, NEVER_ABORTED), [moved]);
+
+    // The replacement is not marked as claimed, so it can be cancelled.
     assert.equal(await store.cancel("b", NEVER_ABORTED), true);
     assert.deepEqual(await store.queues(NEVER_ABORTED), ["r"]);
+
+    // Moving a queue's last timer removes that queue from the list.
     await store.put([timer("a", { version: "v3" })], NEVER_ABORTED);
     assert.deepEqual(await store.queues(NEVER_ABORTED), ["q"]);
   },
 
-  async "a cancel comes in time until the first claim, after which the message may have arrived"(
+  async "cancel() succeeds only until the timer's first claim"(
     store,
   ) {
     await store.put([timer("a"), timer("b")], NEVER_ABORTED);
     assert.equal(await store.cancel("A", NEVER_ABORTED), false);
     assert.equal(await store.cancel("a", NEVER_ABORTED), true);
     assert.equal(await store.cancel("a", NEVER_ABORTED), false);
-    assert.deepEqual(await claimed(store), ["b"]);
+
+    // After a claim, the message may have reached the broker, even if the timer is then postponed.
+    assert.deepEqual(await claimIds(store), ["b"]);
     assert.equal(await store.cancel("b", NEVER_ABORTED), false);
     await store.postpone([timer("b")], NOW + 5, NEVER_ABORTED);
     assert.deepEqual(await store.count("q", NEVER_ABORTED), { count: 1, nextDueAtMs: NOW + 5 });
     assert.equal(await store.cancel("b", NEVER_ABORTED), false);
   },
 
-  async "a list goes on behind its position, also when that timer is gone"(store) {
+  async "list() continues after a position, even if the timer at that position is gone"(store) {
     const ids = ["B", "Z", "_", "a", "a-b", "ab", "b", "é"];
-    const timers = [NOW, NOW + 1].flatMap((dueAtMs, at) =>
-      ids.map((id) => timer(`${1 - at}${id}`, { dueAtMs }))
+    // The earlier timers get the higher id prefix, to show that the due time is compared first.
+    const timers = [NOW, NOW + 1].flatMap((dueAtMs, index) =>
+      ids.map((id) => timer(`${1 - index}${id}`, { dueAtMs }))
     );
     await store.put(timers.toReversed(), NEVER_ABORTED);
-    for (const [at, after] of timers.entries()) {
-      if (at % 2 === 0) await store.cancel(after.id, NEVER_ABORTED);
+    for (const [index, after] of timers.entries()) {
+      if (index % 2 === 0) await store.cancel(after.id, NEVER_ABORTED);
       const page = await store.list("q", { max: 3, after }, NEVER_ABORTED);
-      assert.deepEqual(page, timers.slice(at + 1, at + 4));
+      assert.deepEqual(page, timers.slice(index + 1, index + 4));
     }
     assert.deepEqual(await store.list("q", { max: 0 }, NEVER_ABORTED), []);
   },
 
-  async "claims at the same time never share a timer"(store, another) {
+  async "concurrent claims never return the same timer"(store, newStore) {
     const queues = ["q", "r"];
     const all = Array.from(
       { length: 1_200 },
-      (_, at) => timer(`${at}`, { queue: queues[at % 2]! }),
+      (_, index) => timer(`${index}`, { queue: queues[index % 2]! }),
     );
     await store.put(all, NEVER_ABORTED);
-    const taken = await Promise.all([store, another(), another(), another()].map(async (one) => {
-      const ids: string[] = [];
-      for (;;) {
-        const { timers, nextDueAtMs = Infinity } = await one.claim(
-          claimOf({ queues, max: 70 }),
-          NEVER_ABORTED,
-        );
-        ids.push(...idsOf(timers));
-        await one.remove(timers, NEVER_ABORTED);
-        if (nextDueAtMs > NOW) return ids;
-      }
-    }));
+    const taken = await Promise.all(
+      [store, newStore(), newStore(), newStore()].map(async (ownStore) => {
+        const ids: string[] = [];
+        for (;;) {
+          const { timers, nextDueAtMs = Infinity } = await ownStore.claim(
+            claimOf({ queues, max: 70 }),
+            NEVER_ABORTED,
+          );
+          ids.push(...idsOf(timers));
+          await ownStore.remove(timers, NEVER_ABORTED);
+          if (nextDueAtMs > NOW) return ids;
+        }
+      }),
+    );
     assert.deepEqual(taken.flat().sort(), idsOf(all).sort());
     assert.deepEqual(await store.queues(NEVER_ABORTED), []);
   },
 
-  async "writes, claims and cancels of the same ids at once all succeed, and the last write stays"(
+  async "concurrent puts, claims and cancels of the same ids all succeed, and the last put wins"(
     store,
-    another,
+    newStore,
   ) {
-    const ids = Array.from({ length: 40 }, (_, at) => `id${at}`);
-    const rounds = async (work: (one: CompanionStore, round: number) => Promise<unknown>) => {
-      const one = another();
-      for (let round = 0; round < 15; round++) await work(one, round);
+    const ids = Array.from({ length: 40 }, (_, index) => `id${index}`);
+    const repeatOnNewStore = async (
+      work: (ownStore: CompanionStore, round: number) => Promise<unknown>,
+    ) => {
+      const ownStore = newStore();
+      for (let round = 0; round < 15; round++) await work(ownStore, round);
     };
     const write = (order: readonly string[], name: string): Promise<void> =>
-      rounds((one, round) => {
-        const more = { version: `${name}${round}`, queue: round % 2 === 0 ? "q" : "r" };
-        return one.put(order.map((id) => timer(id, more)), NEVER_ABORTED);
+      repeatOnNewStore((ownStore, round) => {
+        const overrides = { version: `${name}${round}`, queue: round % 2 === 0 ? "q" : "r" };
+        return ownStore.put(order.map((id) => timer(id, overrides)), NEVER_ABORTED);
       });
     const release = (queues: readonly string[]): Promise<void> =>
-      rounds(async (one, round) => {
-        const { timers } = await one.claim(claimOf({ queues, max: 25 }), NEVER_ABORTED);
+      repeatOnNewStore(async (ownStore, round) => {
+        const { timers } = await ownStore.claim(claimOf({ queues, max: 25 }), NEVER_ABORTED);
         await (round % 2 === 0
-          ? one.remove(timers, NEVER_ABORTED)
-          : one.postpone(timers, NOW, NEVER_ABORTED));
+          ? ownStore.remove(timers, NEVER_ABORTED)
+          : ownStore.postpone(timers, NOW, NEVER_ABORTED));
       });
     await Promise.all([
       write(ids, "up"),
       write(ids.toReversed(), "down"),
       release(["q", "r"]),
       release(["r", "q"]),
-      rounds((one, round) => one.cancel(ids[round]!, NEVER_ABORTED)),
+      repeatOnNewStore((ownStore, round) => ownStore.cancel(ids[round]!, NEVER_ABORTED)),
     ]);
+
     await store.put(ids.map((id) => timer(id, { version: "last" })), NEVER_ABORTED);
-    assert.deepEqual(await claimed(store, { queues: ["r", "q"] }), ids.toSorted());
+    assert.deepEqual(await claimIds(store, { queues: ["r", "q"] }), ids.toSorted());
     assert.deepEqual(await store.queues(NEVER_ABORTED), ["q"]);
   },
 
-  async "a row lasts until its end or its removal"(store) {
+  async "workers() returns a worker's latest row until it expires or is removed"(store) {
     const report = (id: string, row: string | null, untilMs: number): Promise<unknown> =>
       store.report({ id, row, nowMs: NOW, untilMs, counts: [] }, NEVER_ABORTED);
     const long = "語😀".repeat(30_000);
@@ -422,30 +502,34 @@ const CASES: Readonly<Record<string, Case>> = {
     await report("A", "other", NOW + 10);
     assert.deepEqual([...await store.workers(NOW + 9, NEVER_ABORTED)].sort(), ["other", long]);
     assert.deepEqual(await store.workers(NOW + 10, NEVER_ABORTED), [long]);
+
     await report("a", null, NOW + 20);
     assert.deepEqual(await store.workers(NOW, NEVER_ABORTED), ["other"]);
   },
 
-  async "the counts of workers add up, and minutes of an earlier day are forgotten"(
+  async "report() adds up the workers' minute counts, and deletes those older than a day"(
     store,
-    another,
+    newStore,
   ) {
     const counts = [
       { queue: "q", minuteMs: NOW, handled: 3, failed: 1 },
       { queue: "Q", minuteMs: NOW, handled: 5, failed: 0 },
       { queue: "q", minuteMs: NOW - 60_000, handled: 0, failed: 2 },
     ];
-    await Promise.all([store, another(), another(), another()].map((one, at) => {
-      const own = at % 2 === 0 ? counts : counts.toReversed();
-      return one.report(
-        { id: `${at}`, row: "", nowMs: NOW, untilMs: NOW + 1, counts: own },
+    await Promise.all([store, newStore(), newStore(), newStore()].map((ownStore, index) => {
+      const orderedCounts = index % 2 === 0 ? counts : counts.toReversed();
+      return ownStore.report(
+        { id: `${index}`, row: "", nowMs: NOW, untilMs: NOW + 1, counts: orderedCounts },
         NEVER_ABORTED,
       );
     }));
+    // Each of the four workers has reported the same counts.
     const last = { minuteMs: NOW, handled: 12, failed: 4 };
     const first = { minuteMs: NOW - 60_000, handled: 0, failed: 8 };
     assert.deepEqual(await store.minutes("q", 0, NEVER_ABORTED), [first, last]);
     assert.deepEqual(await store.minutes("q", NOW, NEVER_ABORTED), [last]);
+
+    // `KEPT_MS` is one day, so `last` is now exactly a day old, and `first` is older.
     const nowMs = NOW + KEPT_MS;
     const next = { minuteMs: nowMs, handled: 1, failed: 0 };
     const report = { id: "0", row: "", nowMs, untilMs: nowMs, counts: [{ ...next, queue: "q" }] };
@@ -453,42 +537,61 @@ const CASES: Readonly<Record<string, Case>> = {
     assert.deepEqual(await store.minutes("q", 0, NEVER_ABORTED), [last, next]);
   },
 
-  async "a pause reaches each report until it is ended"(store, another) {
+  async "report() returns a paused queue until the queue is resumed"(store, newStore) {
     const report = { id: "a", row: "", nowMs: NOW, untilMs: NOW + 1, counts: [] };
+    // `setPause()` returns whether the queue was already paused. A null note resumes the queue.
     assert.equal(await store.setPause("q", "", NEVER_ABORTED), false);
     assert.equal(await store.setPause("q", "für 😀", NEVER_ABORTED), true);
     assert.equal(await store.setPause("q", "für 😀", NEVER_ABORTED), true);
     assert.equal(await store.setPause("Q", null, NEVER_ABORTED), false);
     assert.deepEqual(await store.pauses(NEVER_ABORTED), [{ queue: "q", note: "für 😀" }]);
-    assert.deepEqual(await another().report(report, NEVER_ABORTED), ["q"]);
+    assert.deepEqual(await newStore().report(report, NEVER_ABORTED), ["q"]);
+
     assert.equal(await store.setPause("q", null, NEVER_ABORTED), true);
     assert.deepEqual(await store.report(report, NEVER_ABORTED), []);
   },
 
-  async "counters change in order, never fall below 0, and lose no change"(store, another) {
-    const bys = [2, 0, -5, 1, null, 0, 4];
-    const changes = [...bys.map((by) => ({ key: "a", by })), { key: "A", by: 1 }];
-    assert.deepEqual(await store.change(changes, NOW, NEVER_ABORTED), [2, 2, 0, 1, 0, 0, 4, 1]);
+  async "change() applies changes in order, stops at 0, and loses no concurrent change"(
+    store,
+    newStore,
+  ) {
+    const steps = [
+      { key: "a", by: 2, result: 2 },
+      { key: "a", by: 0, result: 2 },
+      { key: "a", by: -5, result: 0 },
+      { key: "a", by: 1, result: 1 },
+      { key: "a", by: null, result: 0 }, // Null removes the counter.
+      { key: "a", by: 0, result: 0 },
+      { key: "a", by: 4, result: 4 },
+      { key: "A", by: 1, result: 1 },
+    ];
+    const changes = steps.map(({ key, by }) => ({ key, by }));
+    assert.deepEqual(
+      await store.change(changes, NOW, NEVER_ABORTED),
+      steps.map(({ result }) => result),
+    );
+
+    // Four stores increment two counters concurrently, so each counter goes from 1 to 4.
     const both = [{ key: "b", by: 1 }, { key: "c", by: 1 }];
     const values = await Promise.all(
-      [0, 1, 2, 3].map((at) =>
-        another().change(at % 2 ? both : both.toReversed(), NOW, NEVER_ABORTED)
+      [0, 1, 2, 3].map((index) =>
+        newStore().change(index % 2 ? both : both.toReversed(), NOW, NEVER_ABORTED)
       ),
     );
     assert.deepEqual(values.flat().sort(), [1, 1, 2, 2, 3, 3, 4, 4]);
   },
 
-  async "it works again after a close"(store) {
+  async "a store can be closed twice, and then used again"(store) {
     await store.put([timer("a")], NEVER_ABORTED);
     await store.close?.();
     await store.close?.();
-    assert.deepEqual(await claimed(store), ["a"]);
+    assert.deepEqual(await claimIds(store), ["a"]);
   },
 
   async "a delayed message reaches a worker, and a cancelled one does not"(store) {
     const bq = new BabelQueue(memory(), { companion: defineCompanion(store), deadLetter: true });
-    const seen: unknown[] = [];
-    bq.handle("urn:babel:test:remind", (data) => void seen.push(data));
+    const handled: unknown[] = [];
+    bq.handle("urn:babel:test:remind", (data) => void handled.push(data));
     try {
       const remind = (n: number, delayMs: number): Promise<string> =>
         bq.publish("urn:babel:test:remind", { n }, { delayMs, cancelable: true });
@@ -496,9 +599,9 @@ const CASES: Readonly<Record<string, Case>> = {
       await remind(2, 20);
       await eventually(async () => {
         await bq.consume({ waitMs: 0 });
-        return seen.length > 0 && (await store.queues(NEVER_ABORTED)).length === 0;
+        return handled.length > 0 && (await store.queues(NEVER_ABORTED)).length === 0;
       });
-      assert.deepEqual(seen, [{ n: 2 }]);
+      assert.deepEqual(handled, [{ n: 2 }]);
     } finally {
       await bq.close();
     }

@@ -1,5 +1,10 @@
 /**
- * Work for one tenant stays in the async context of that tenant, and a store that routes by it gets the right calls.
+ * Tests that the companion (`features/companion/`, mainly `store/call_line.ts`) does each tenant's
+ * work in that tenant's async context, so that a store can route its calls by tenant.
+ *
+ * A _timer_ is a delayed message in the store, and a _tick_ is one run of a schedule. A store's
+ * `place` identifies the server that a call would reach. Requests from different callers are
+ * batched only if they have the same `place`.
  *
  * @module
  * @level short
@@ -26,60 +31,63 @@ import { BROKERS, type Fixture, HOUR, SECOND, start, URN, withFixture } from "./
 const TENANTS = ["acme", "birch", "cedar"];
 const tenant = new AsyncLocalStorage<string>();
 
-const inEach = <T>(work: (name: string) => Promise<T>): Promise<T[]> =>
+const inEachTenant = <T>(work: (name: string) => Promise<T>): Promise<T[]> =>
   Promise.all(TENANTS.map((name) => tenant.run(name, () => work(name))));
 
-/** Returns an object that stands for the one of the current tenant. */
-function routed<T extends object>(make: () => T, hidden?: string): T {
-  const all = new Map(TENANTS.map((name) => [name, make()]));
-  return new Proxy(all.get("acme")!, {
+/** Creates one instance per tenant, and returns a proxy for the current tenant's instance. */
+function routedByTenant<T extends object>(create: () => T, hiddenMember?: string): T {
+  const instances = new Map(TENANTS.map((name) => [name, create()]));
+  return new Proxy(instances.get("acme")!, {
     get(first, name): unknown {
-      const own = all.get(tenant.getStore()!) ?? first;
-      const member = name === hidden ? undefined : Reflect.get(own, name);
+      const own = instances.get(tenant.getStore()!) ?? first;
+      const member = name === hiddenMember ? undefined : Reflect.get(own, name);
       return typeof member === "function" ? member.bind(own) : member;
     },
   });
 }
 
-test("each tick passes the plugins in the context of its own declaration", () =>
+test("publish plugins run for each tick in the async context of its schedule() call", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client();
-    const headersOf: Record<string, unknown[]> = { acme: [], birch: [], cedar: [] };
-    const traces = new Set<string>();
+    const tenantHeadersBySchedule: Record<string, unknown[]> = { acme: [], birch: [], cedar: [] };
+    const traceIds = new Set<string>();
     bq.use({
       name: "tenant",
       publish: (_, next) => next({ headers: { tenant: tenant.getStore() ?? "none" } }),
     });
     bq.handle<{ name: string }>(URN, ({ name }, { headers, envelope }) => {
-      headersOf[name]!.push(headers["tenant"]);
-      traces.add(envelope.trace_id);
+      tenantHeadersBySchedule[name]!.push(headers["tenant"]);
+      traceIds.add(envelope.trace_id);
     });
+    // Start on a full hour, so that the ticks are due after 10, 20 and 30 s.
     await clock.advance(HOUR - clock.now() % HOUR);
-    await inEach((name) => bq.schedule(name, { everyMs: 10 * SECOND }, URN, { name }));
+    await inEachTenant((name) => bq.schedule(name, { everyMs: 10 * SECOND }, URN, { name }));
     await start(bq, clock);
     await clock.advance(35 * SECOND);
+
     assert.deepEqual(
-      headersOf,
+      tenantHeadersBySchedule,
       Object.fromEntries(TENANTS.map((name) => [name, [name, name, name]])),
     );
-    assert.equal(traces.size, 9);
+    // Three schedules have ticked three times, and each tick has its own trace.
+    assert.equal(traceIds.size, 9);
   }));
 
-const ROUTING: Record<string, () => Companion> = {
+const ROUTING_COMPANIONS: Record<string, () => Companion> = {
   "a routing SQL client": () =>
-    sqlCompanion(sqliteExecutor(routed(() => new DatabaseSync(":memory:")))),
-  "a store that names the place of each tenant": () =>
-    defineCompanion(routed(() => new MemoryCompanionStore())),
-  "a store that names no place": () =>
-    defineCompanion(routed(() => new MemoryCompanionStore(), "place")),
+    sqlCompanion(sqliteExecutor(routedByTenant(() => new DatabaseSync(":memory:")))),
+  "a store with a `place` for each tenant": () =>
+    defineCompanion(routedByTenant(() => new MemoryCompanionStore())),
+  "a store without a `place`": () =>
+    defineCompanion(routedByTenant(() => new MemoryCompanionStore(), "place")),
 };
 
-for (const [kind, companionOf] of Object.entries(ROUTING)) {
+for (const [kind, createCompanion] of Object.entries(ROUTING_COMPANIONS)) {
   test(`timers and schedules go to their own tenant through ${kind}`, async () => {
     const clock = fakeClock();
-    const bq = new BabelQueue(memory(), { companion: companionOf(), clock, onEvent() {} });
+    const bq = new BabelQueue(memory(), { companion: createCompanion(), clock, onEvent() {} });
     const debounce = { messageId: "same-for-all", delayMs: HOUR, cancelable: true };
-    await inEach((name) =>
+    await inEachTenant((name) =>
       Promise.all([
         bq.publish(URN, { name: "replaced" }, debounce),
         bq.publish(URN, { name }, debounce),
@@ -87,30 +95,33 @@ for (const [kind, companionOf] of Object.entries(ROUTING)) {
         bq.schedule(name, { everyMs: HOUR }, URN, { name }),
       ])
     );
-    const found = await inEach(async () => ({
+    const found = await inEachTenant(async () => ({
       timers: (await Array.fromAsync(searchTimers(bq, "default"))).map(({ data }) =>
         data?.["name"]
       ),
       schedules: (await (await companionAdmin(bq)).schedules()).map(({ name }) => name),
     }));
+
     await bq.close();
+    // Each tenant has the replacement message, the message with its own id, and the next tick.
     assert.deepEqual(
       found,
       TENANTS.map((name) => ({ timers: [name, name, name], schedules: [name] })),
     );
   });
 
-  test(`parts end in their own tenant's job, whose id all tenants use, through ${kind}`, async () => {
-    const options = { companion: companionOf(), clock: fakeClock(), onEvent() {} };
+  test(`if tenants use the same job id, cancelled parts count toward their own tenant's job through ${kind}`, async () => {
+    const options = { companion: createCompanion(), clock: fakeClock(), onEvent() {} };
     const bq = new BabelQueue(memory(), options);
     const jobs = new Jobs(bq);
+    // The job's parts are the messages in `after`.
     const after = Array.from({ length: 10 }, () => ({ message: URN, data: {}, queue: "parts" }));
-    await inEach(() => jobs.publish(URN, {}, { messageId: "same-for-all", after }));
-    await inEach(async () => {
+    await inEachTenant(() => jobs.publish(URN, {}, { messageId: "same-for-all", after }));
+    await inEachTenant(async () => {
       const timers = await Array.fromAsync(searchTimers(bq, "parts"));
       await Promise.all(timers.map(({ id }) => jobs.cancel(id)));
     });
-    const parts = await inEach(async () => (await jobs.status("same-for-all"))?.parts);
+    const parts = await inEachTenant(async () => (await jobs.status("same-for-all"))?.parts);
     await bq.close();
     assert.deepEqual(parts, TENANTS.map(() => ({ total: 10, ended: 10, failed: 0 })));
   });
@@ -123,18 +134,16 @@ function withoutPlace(work: (fixture: Fixture) => Promise<void>): Promise<void> 
   });
 }
 
-test("a store without a place gets the timers of one publishMany in one call", () =>
+test("publishMany() stores all its timers in one put(), even if the store has no `place`", () =>
   withoutPlace(async ({ client, calls }) => {
     const { bq } = client();
-    const one = { message: URN, data: {}, delayMs: HOUR };
-    await bq.publishMany(Array.from({ length: 100 }, () => one));
-    assert.deepEqual(
-      { puts: calls.filter((name) => name === "put").length, timers: (await bq.size()).timers },
-      { puts: 1, timers: 100 },
-    );
+    const delayed = { message: URN, data: {}, delayMs: HOUR };
+    await bq.publishMany(Array.from({ length: 100 }, () => delayed));
+    assert.equal(calls.filter((name) => name === "put").length, 1);
+    assert.equal((await bq.size()).timers, 100);
   }));
 
-test("a silent store without a place gets ten calls, and fails all publishes in six seconds", () =>
+test("if a store without a `place` hangs, it gets ten calls, and all publishes reject within 6 s", () =>
   withoutPlace(async (fixture) => {
     const { bq } = fixture.client();
     const codes: string[] = [];
@@ -142,11 +151,12 @@ test("a silent store without a place gets ten calls, and fails all publishes in 
     for (let n = 0; n < 30; n++) {
       bq.publish(URN, {}, { delayMs: HOUR }).catch(({ code }) => codes.push(code));
     }
+    // A call times out after 5 s, and the store has 1 s more to reject.
     await fixture.clock.advance(6 * SECOND);
-    const countOf = (code: string): number => codes.filter((one) => one === code).length;
-    assert.deepEqual({
-      calls: fixture.calls.length,
-      uncertain: countOf("publish_uncertain"),
-      failed: countOf("publish_failed"),
-    }, { calls: 10, uncertain: 10, failed: 20 });
+
+    // At most ten calls run concurrently. The other 20 publishes never reach the store.
+    const countOf = (wanted: string): number => codes.filter((code) => code === wanted).length;
+    assert.equal(fixture.calls.length, 10);
+    assert.equal(countOf("publish_uncertain"), 10);
+    assert.equal(countOf("publish_failed"), 20);
   }));

@@ -1,5 +1,8 @@
 /**
- * Tests that a search of timers leaves nothing running.
+ * Tests that `searchTimers` (`features/operations/reading/timers.ts`) leaves nothing running.
+ *
+ * A long search yields to the event loop (`internal/util/event_loop_yield.ts`). A _probe_ is the
+ * `sleep(0)` with which it detects that the event loop has had a turn.
  *
  * @module
  * @level short
@@ -13,7 +16,7 @@ import { searchTimers } from "../../../features/operations/mod.ts";
 import { test } from "../../fixtures/harness.ts";
 
 for (const max of [2, 10]) {
-  test(`a slow search for ${max} of 3 timers ends its probes of the event loop`, async () => {
+  test(`a slow searchTimers() over 3 timers with max ${max} aborts its probes when it finishes`, async () => {
     let elapsedMs = 0;
     const probes: (AbortSignal | undefined)[] = [];
     const clock: Clock = {
@@ -30,8 +33,11 @@ for (const max of [2, 10]) {
       for (let n = 0; n < 3; n++) {
         await bq.publish("urn:shop:orders:placed", { n }, { delayMs: 3_600_000, cancelable: true });
       }
+
+      // Each result takes 20 ms, which is slow enough for the search to start a probe.
       for await (const _ of searchTimers(bq, "orders", { max })) elapsedMs += 20;
-      assert.ok(probes.length > 0);
+
+      assert.ok(probes.length > 0, "the search started no probe");
       assert.equal(probes.filter((signal) => !signal?.aborted).length, 0);
     } finally {
       await bq.close();

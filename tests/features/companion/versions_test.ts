@@ -1,5 +1,10 @@
 /**
- * A cancelable message keeps its id through its retries, and each of its versions is a message of its own.
+ * Tests the versions of a cancelable message (`features/companion/timers/versions.ts` and
+ * `version_writes.ts`).
+ *
+ * Each publish under the same id is a new _version_, which waits in the companion's store as a
+ * _timer_. A cancel or a newer version normally removes the retries of older versions. But if a
+ * handler republishes its own message, that version is the _next run_, and the retry survives.
  *
  * @module
  * @level short
@@ -9,79 +14,114 @@ import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { idempotent, InMemoryStore, wrap } from "@bq/core/idempotency";
 import { test } from "../../fixtures/harness.ts";
-import { BROKERS, SECOND, start, URN, warningsOf, withFixture } from "./fixture.ts";
+import { BROKERS, type Fixture, SECOND, start, URN, warningsOf, withFixture } from "./fixture.ts";
 
 const ID = "index-42";
-const edit = (bq: BabelQueue, version: number, delayMs = 0): Promise<string> =>
+const publishVersion = (bq: BabelQueue, version: number, delayMs = 0): Promise<string> =>
   bq.publish(URN, { version }, { messageId: ID, delayMs, cancelable: true });
 
-const NEWS: Record<string, { act(bq: BabelQueue): Promise<unknown>; wanted: number[] }> = {
-  "nothing happens": { act: () => Promise.resolve(), wanted: [1] },
-  "version 2 waits": { act: (bq) => edit(bq, 2, 9 * SECOND), wanted: [2] },
-  "version 2 runs": { act: (bq) => edit(bq, 2), wanted: [2] },
-  "version 2 is cancelled": {
-    act: (bq) => edit(bq, 2, SECOND).then(async () => assert.ok(await bq.cancel(ID))),
-    wanted: [],
+/** What another client does after version 1 has started, and which versions are then retried. */
+const UPDATES: Record<string, { act(bq: BabelQueue): Promise<unknown>; expected: number[] }> = {
+  "nothing happens": { act: () => Promise.resolve(), expected: [1] },
+  "version 2 is published with a delay": {
+    act: (bq) => publishVersion(bq, 2, 9 * SECOND),
+    expected: [2],
+  },
+  "version 2 is published": { act: (bq) => publishVersion(bq, 2), expected: [2] },
+  "version 2 is published and cancelled": {
+    async act(bq) {
+      await publishVersion(bq, 2, SECOND);
+      assert.equal(await bq.cancel(ID), true);
+    },
+    expected: [],
   },
 };
+/** When the update happens. Version 1 fails at 2 s, and its retry is due `baseMs` later. */
 const MOMENTS = {
   "before version 1 fails": { atMs: SECOND, baseMs: 5 * SECOND },
-  "before version 1 fails with no delay": { atMs: SECOND, baseMs: 0 },
+  "before version 1 fails with no retry delay": { atMs: SECOND, baseMs: 0 },
   "while the retry of version 1 waits": { atMs: 3 * SECOND, baseMs: 5 * SECOND },
 };
 
-for (const [what, { act, wanted }] of Object.entries(NEWS)) {
+for (const [what, { act, expected }] of Object.entries(UPDATES)) {
+  const result = expected.length > 0 ? `only version ${expected[0]}` : "no version";
   for (const [when, { atMs, baseMs }] of Object.entries(MOMENTS)) {
-    test(`only the latest version is retried when ${what} ${when}`, async () => {
-      for (const broker of ["redis zset", "kafka", "sqs"] as const) {
-        await withFixture(BROKERS[broker], async ({ clock, client }) => {
+    for (const broker of ["redis zset", "kafka", "sqs"] as const) {
+      test(`${broker}: if ${what} ${when}, ${result} is retried`, () =>
+        withFixture(BROKERS[broker], async ({ clock, client }) => {
           const { bq } = client({ retry: { baseMs }, concurrency: 2 });
-          const written: unknown[] = [];
+          const retried: unknown[] = [];
           bq.handle(URN, async ({ version }, { attempt }) => {
-            if (attempt > 1) return void written.push(version);
+            if (attempt > 1) return void retried.push(version);
             if (version === 1) await clock.sleep(2 * SECOND);
             throw new Error("busy");
           });
-          await edit(bq, 1);
+          await publishVersion(bq, 1);
           await start(bq, clock);
           await clock.advance(atMs);
           await act(client().bq);
           await clock.advance(16 * SECOND);
-          assert.deepEqual({ broker, written, timers: (await bq.size()).timers }, {
-            broker,
-            written: wanted,
-            timers: 0,
-          });
-        });
-      }
-    });
+
+          assert.deepEqual(retried, expected);
+          assert.equal((await bq.size()).timers, 0);
+        }));
+    }
   }
 }
 
-for (const kind of ["removes late", "was written for 0.4.0", "refuses retries"]) {
-  test(`a cancelable message gets all its attempts with a store that ${kind}`, () =>
-    withFixture(BROKERS.kafka, async ({ clock, client, store }) => {
+const LIMITED_STORES: { what: string; baseMs: number; limitStore(fixture: Fixture): void }[] = [
+  {
+    what: "removes timers slowly",
+    baseMs: 200,
+    limitStore({ store, clock }) {
       const remove = store.remove.bind(store);
-      if (kind === "removes late") {
-        store.remove = (...given) => clock.sleep(SECOND).then(() => remove(...given));
-      } else if (kind === "refuses retries") store.swap = () => Promise.reject(new Error("full"));
-      else Object.assign(store, { swap: undefined, find: undefined });
-      const { bq, seen } = client({ retry: { baseMs: kind === "refuses retries" ? 0 : 200 } });
-      await edit(bq, 1);
+      store.remove = (...args) => clock.sleep(SECOND).then(() => remove(...args));
+    },
+  },
+  {
+    what: "was written for 0.4.0, without swap() and find()",
+    baseMs: 200,
+    limitStore({ store }) {
+      Object.assign(store, { swap: undefined, find: undefined });
+    },
+  },
+  {
+    what: "refuses retries",
+    baseMs: 0,
+    limitStore({ store }) {
+      store.swap = () => Promise.reject(new Error("full"));
+    },
+  },
+];
+
+for (const { what, baseMs, limitStore } of LIMITED_STORES) {
+  test(`a cancelable message gets all its attempts with a store that ${what}`, () =>
+    withFixture(BROKERS.kafka, async (fixture) => {
+      const { clock, client } = fixture;
+      limitStore(fixture);
+      const { bq, seen } = client({ retry: { baseMs } });
+      await publishVersion(bq, 1);
       await start(bq.handle(URN, () => Promise.reject(new Error("busy"))), clock);
       await clock.advance(10 * SECOND);
       assert.deepEqual(seen.of("failed").map(({ attempt }) => attempt), [1, 2, 3]);
     }));
 }
 
-test("each subscription keeps its own retry, and one cancel ends them all", async () => {
-  for (const cancels of [false, true]) {
-    await withFixture(BROKERS.redis, async ({ clock, client }) => {
+for (
+  const { result, cancels, expected } of [
+    { result: "each queue runs its own retry", cancels: false, expected: ["audit", "default"] },
+    { result: "one cancel() removes both retries", cancels: true, expected: [] },
+  ]
+) {
+  test(`if a cancelable message fails in two queues, ${result}`, () =>
+    withFixture(BROKERS.redis, async ({ clock, client }) => {
       const workers = ["default", "audit"].map((queue) =>
         client({ queue, retry: { baseMs: SECOND } }).bq
       );
-      const [bq, retried] = [workers[0]!, [] as string[]];
-      await edit(bq, 1);
+      const bq = workers[0]!;
+      const retried: string[] = [];
+      await publishVersion(bq, 1);
+      // Copy the message, as a broker does for a second subscription.
       for await (const { body } of bq.peek()) await bq.publishRaw("audit", body);
       for (const worker of workers) {
         worker.handle(
@@ -93,219 +133,269 @@ test("each subscription keeps its own retry, and one cancel ends them all", asyn
       }
       if (cancels) assert.equal(await bq.cancel(ID), true);
       await clock.advance(2 * SECOND);
-      assert.deepEqual(retried.sort(), cancels ? [] : ["audit", "default"]);
-    });
-  }
-});
+      assert.deepEqual(retried.sort(), expected);
+    }));
+}
 
-test("idempotency runs each version once, without headers and whatever its attempts", () =>
+test("idempotent() and wrap() run each version once, despite retries and a broker without headers", () =>
   withFixture(BROKERS["redis zset"], async ({ clock, client }) => {
     const { bq } = client();
-    const [marks, runs] = [new InMemoryStore(), [] as unknown[]];
+    const marks = new InMemoryStore();
+    const runs: unknown[] = [];
     const wrapped = wrap(
       new InMemoryStore(),
       ({ data }: { data: unknown; meta: unknown }) => runs.push(data),
     );
     bq.use(idempotent(marks));
     let calls = 0;
-    bq.handle(
-      URN,
-      (_, { envelope }) => ++calls % 2 ? Promise.reject(new Error("busy")) : wrapped(envelope),
-    );
+    bq.handle(URN, (_, { envelope }) => {
+      calls++;
+      return calls % 2 === 1 ? Promise.reject(new Error("busy")) : wrapped(envelope);
+    });
     await start(bq, clock);
+
+    // The third publish repeats the second's data, but is still a new version.
     for (const version of [1, 2, 2]) {
-      await edit(bq, version, SECOND);
+      await publishVersion(bq, version, SECOND);
       const [timer] = await Array.fromAsync(bq.peek());
       await clock.advance(2 * SECOND);
+      // Deliver a duplicate of the version that has just run.
       await bq.publishRaw("default", timer!.body);
       await clock.advance(SECOND);
     }
-    assert.deepEqual({ runs, calls }, {
-      runs: [1, 2, 2].map((version) => ({ version })),
-      calls: 6,
-    });
+    assert.deepEqual(runs, [1, 2, 2].map((version) => ({ version })));
+    // Each version fails once and succeeds once. No duplicate reaches the handler.
+    assert.equal(calls, 6);
+
+    // A message that is not cancelable is recorded under its id alone.
     await bq.publish(URN, {}, { messageId: "plain", delayMs: 100 });
     await clock.advance(SECOND);
-    assert.ok(await marks.seen("plain"));
+    assert.equal(await marks.seen("plain"), true);
   }));
 
-const DAY = 20 * SECOND;
-const INTERVENTIONS: Record<string, { act(bq: BabelQueue): unknown; done: number[] }> = {
-  "nothing happens": { act() {}, done: [1, 2] },
-  "the job is cancelled": { act: async (bq) => assert.ok(await bq.cancel(ID)), done: [] },
-  "other code publishes a version": { act: (bq) => edit(bq, 7, DAY), done: [7] },
-};
+/** The time between the runs of a recurring message. It is longer than any retry delay here. */
+const PERIOD_MS = 20 * SECOND;
 
-for (const [what, { act, done: wanted }] of Object.entries(INTERVENTIONS)) {
-  for (const [when, atMs] of [["it runs", SECOND], ["its retry waits", 3 * SECOND]] as const) {
-    test(`a job stores its next run and fails, and ${what} while ${when}`, () =>
+interface Intervention {
+  readonly what: string;
+  act(bq: BabelQueue): unknown;
+  readonly result: string;
+  /** The versions that succeed in the end. */
+  readonly expected: number[];
+  /** The phases of version 1 in which the intervention causes a `retryReplaced` warning. */
+  readonly warnsWhile: string[];
+}
+
+const INTERVENTIONS: Intervention[] = [
+  {
+    what: "nothing happens",
+    act() {},
+    result: "the retry and the next run both succeed",
+    expected: [1, 2],
+    warnsWhile: [],
+  },
+  {
+    what: "it is cancelled",
+    act: async (bq) => assert.equal(await bq.cancel(ID), true),
+    result: "nothing more runs",
+    expected: [],
+    warnsWhile: ["it runs"],
+  },
+  {
+    what: "other code publishes a version",
+    act: (bq) => publishVersion(bq, 7, PERIOD_MS),
+    result: "only that version succeeds",
+    expected: [7],
+    warnsWhile: ["it runs", "its retry waits"],
+  },
+];
+/** Version 1 fails at 2 s, and its retry is due at 7 s. */
+const PHASES = [{ phase: "it runs", atMs: SECOND }, { phase: "its retry waits", atMs: 3 * SECOND }];
+
+for (const { what, act, result, expected, warnsWhile } of INTERVENTIONS) {
+  for (const { phase, atMs } of PHASES) {
+    test(`if a message publishes its next run and fails, and ${what} while ${phase}, ${result}`, () =>
       withFixture(BROKERS.kafka, async ({ clock, client }) => {
         const { bq, seen } = client({ retry: { baseMs: 5 * SECOND } });
-        const [producer, done] = [client().bq, [] as unknown[]];
+        const { bq: producer } = client();
+        const done: unknown[] = [];
         bq.handle(URN, async ({ version }, { attempt }) => {
-          if (version === 1) await edit(producer, 2, DAY);
+          if (version === 1) await publishVersion(producer, 2, PERIOD_MS);
           await clock.sleep(2 * SECOND);
           if (version === 1 && attempt === 1) throw new Error("busy");
           done.push(version);
         });
-        await edit(bq, 1);
+        await publishVersion(bq, 1);
         await start(bq, clock);
         await clock.advance(atMs);
         await act(bq);
         await clock.advance(2 * SECOND);
-        const { timers } = await bq.size();
-        await clock.advance(2 * DAY);
-        const isReplaced = wanted.length === 1 || (wanted.length === 0 && when === "it runs");
-        assert.deepEqual({ done, timers, warnings: warningsOf(seen) }, {
-          done: wanted,
-          timers: wanted.length,
-          warnings: isReplaced ? ["retryReplaced"] : [],
-        });
+        // Each version that is still to run has one timer.
+        assert.equal((await bq.size()).timers, expected.length);
+
+        await clock.advance(2 * PERIOD_MS);
+        assert.deepEqual(done, expected);
+        assert.deepEqual(warningsOf(seen), warnsWhile.includes(phase) ? ["retryReplaced"] : []);
       }));
   }
 }
 
 for (const workMs of [0, 1_500]) {
-  test(`a job of ${workMs} ms that recurs faster than it is retried keeps every retry`, () =>
+  test(`a message that recurs faster than it is retried keeps every retry, if it fails ${workMs} ms after publishing its next run`, () =>
     withFixture(BROKERS.redis, async ({ clock, client }) => {
       const { bq, seen } = client({ retry: { baseMs: 10 * SECOND } });
       const done: number[] = [];
       bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
         if (attempt > 1) return void done.push(version);
         await clock.sleep(100);
-        if (version < 5) await edit(bq, version + 1, SECOND);
+        if (version < 5) await publishVersion(bq, version + 1, SECOND);
         await clock.sleep(workMs);
         throw new Error("busy");
       });
-      await edit(bq, 1);
+      await publishVersion(bq, 1);
       await start(bq, clock);
-      await clock.advance(2 * DAY);
-      assert.deepEqual({ done: done.sort(), warnings: warningsOf(seen) }, {
-        done: [1, 2, 3, 4, 5],
-        warnings: [],
-      });
+      await clock.advance(2 * PERIOD_MS);
+      assert.deepEqual(done.sort(), [1, 2, 3, 4, 5]);
+      assert.deepEqual(warningsOf(seen), []);
     }));
 }
 
-test("a batch handler that stores the next runs keeps the retries of its items", () =>
+test("if a batch handler publishes its items' next runs, the failed items are still retried", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const [{ bq }, done] = [client({ retry: { baseMs: SECOND } }), [] as string[]];
-    const plan = (messageId: string, delayMs: number) =>
+    const { bq } = client({ retry: { baseMs: SECOND } });
+    const done: string[] = [];
+    const publishRun = (messageId: string, delayMs: number) =>
       bq.publish(URN, {}, { messageId, delayMs, cancelable: true });
     bq.handleBatch(URN, async (items) => {
       for (const { ctx, fail } of items) {
-        await plan(ctx.messageId, DAY);
+        await publishRun(ctx.messageId, PERIOD_MS);
         if (ctx.attempt === 1) fail();
         else done.push(ctx.messageId);
       }
     }, { maxSize: 2, maxWaitMs: SECOND });
-    await Promise.all([plan("a", 0), plan("b", 0)]);
+    await Promise.all([publishRun("a", 0), publishRun("b", 0)]);
     await start(bq, clock);
     await clock.advance(5 * SECOND);
     assert.deepEqual(done.sort(), ["a", "b"]);
   }));
 
-test("a version from other code removes a job's second retry after its first has run", () =>
+test("a version from other code removes the second run's retry after the first run's retry has finished", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq, seen } = client({ retry: { baseMs: 10 * SECOND } });
     const retried: number[] = [];
     bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
       if (attempt > 1) return void retried.push(version);
-      await edit(bq, version + 1, version === 1 ? 6 * SECOND : 3 * DAY);
+      await publishVersion(bq, version + 1, version === 1 ? 6 * SECOND : 3 * PERIOD_MS);
       throw new Error("busy");
     });
-    await edit(bq, 1);
+    await publishVersion(bq, 1);
     await start(bq, clock);
+    // Versions 1 and 2 fail at 0 s and 6 s, so their retries are due at 10 s and 16 s.
     await clock.advance(13 * SECOND);
     assert.deepEqual(retried, [1]);
-    await edit(bq, 7, 3 * DAY);
-    await clock.advance(DAY);
-    assert.deepEqual({ retried, warnings: warningsOf(seen) }, {
-      retried: [1],
-      warnings: ["retryReplaced"],
-    });
+
+    await publishVersion(bq, 7, 3 * PERIOD_MS);
+    await clock.advance(PERIOD_MS);
+    assert.deepEqual(retried, [1]);
+    assert.deepEqual(warningsOf(seen), ["retryReplaced"]);
   }));
 
-test("cancel waits for the publish of its own message only, and not beyond its signal", () =>
+test("cancel() waits for a pending publish only if it has the same id, and rejects if its signal aborts", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const [{ bq }, put] = [client(), store.put.bind(store)];
-    await edit(bq, 1, DAY);
-    store.put = (...given) => clock.sleep(SECOND).then(() => put(...given));
-    void bq.publish(URN, {}, { messageId: "other", delayMs: DAY, cancelable: true });
+    const { bq } = client();
+    const put = store.put.bind(store);
+    await publishVersion(bq, 1, PERIOD_MS);
+    store.put = (...args) => clock.sleep(SECOND).then(() => put(...args));
+    void bq.publish(URN, {}, { messageId: "other", delayMs: PERIOD_MS, cancelable: true });
     await clock.advance(0);
+
+    // The publish of "other" stays pending until the clock advances.
     assert.equal(await bq.cancel(ID), true);
     await assert.rejects(bq.cancel("other", { signal: AbortSignal.abort() }), /Cannot cancel/);
     const [isCancelled] = await Promise.all([bq.cancel("other"), clock.advance(SECOND)]);
     assert.equal(isCancelled, true);
   }));
 
-test("a publish that passes on a handler's meta has each of the companion's fields once", () =>
+test("publish() replaces the companion's fields in forwarded `meta`, but not in nested objects or the data", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client();
     const old = { a: 1, bq_due_at: 5, bq_version: "5-old" };
-    await bq.publish(URN, old, { meta: { ...old, old }, delayMs: 9 * DAY, cancelable: true });
+    await bq.publish(URN, old, { meta: { ...old, old }, delayMs: 9 * PERIOD_MS, cancelable: true });
     const [timer] = await Array.fromAsync(bq.peek());
     const text = new TextDecoder().decode(timer!.body);
     const { data, meta } = JSON.parse(text);
+
+    // A duplicate key would not survive this round trip.
     assert.equal(JSON.stringify(JSON.parse(text)), text);
-    assert.deepEqual({ data, nested: meta.old, due: meta.bq_due_at }, {
-      data: old,
-      nested: old,
-      due: clock.now() + 9 * DAY,
-    });
+    assert.deepEqual(data, old);
+    assert.deepEqual(meta.old, old);
+    assert.equal(meta.bq_due_at, clock.now() + 9 * PERIOD_MS);
   }));
 
-test("a failed release is no error of the client once its queue is not served", () =>
+test("health() reports a failure to publish a due timer only until the worker stops", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const publish = () => Promise.reject(new Error("refused"));
     const { bq } = client({}, (transport) => Object.assign(transport, { publish }));
-    await edit(bq, 1);
+    await publishVersion(bq, 1);
     await start(bq, clock);
     assert.match(String(bq.health().companion?.error), /refused/);
+
     await bq.stop();
     assert.equal(bq.health().companion?.error, null);
   }));
 
-test("a publisher that may not read the store publishes and replaces cancelable messages", () =>
+test("a publisher without read permission on the store can publish and replace a cancelable message", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const [{ bq }, { find }, ran] = [client(), store, [] as unknown[]];
+    const { bq } = client();
+    const { find } = store;
+    const ran: unknown[] = [];
     store.find = () => Promise.reject(new Error("permission denied"));
-    await edit(bq, 1, SECOND);
-    await edit(bq, 2, SECOND);
+    await publishVersion(bq, 1, SECOND);
+    await publishVersion(bq, 2, SECOND);
+
+    // The worker does have read permission.
     Object.assign(store, { find });
     await start(bq.handle(URN, ({ version }) => void ran.push(version)), clock);
     await clock.advance(5 * SECOND);
     assert.deepEqual(ran, [2]);
   }));
 
-test("a cancelable publish takes one round trip", () =>
+test("a cancelable publish takes one round trip to the store, even if it replaces a version", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
-    const [{ bq }, put, find] = [client(), store.put.bind(store), store.find!.bind(store)];
-    store.put = (...given) => clock.sleep(SECOND).then(() => put(...given));
-    store.find = (...given) => clock.sleep(SECOND).then(() => find(...given));
+    const { bq } = client();
+    const put = store.put.bind(store);
+    const find = store.find!.bind(store);
+    // Each call takes a second, so two calls in sequence would take two seconds.
+    store.put = (...args) => clock.sleep(SECOND).then(() => put(...args));
+    store.find = (...args) => clock.sleep(SECOND).then(() => find(...args));
     for (const version of [1, 2]) {
       const sinceMs = clock.now();
-      const endedAtMs = edit(bq, version, DAY).then(() => clock.now());
+      const endedAtMs = publishVersion(bq, version, PERIOD_MS).then(() => clock.now());
       await clock.advance(5 * SECOND);
-      assert.equal(await endedAtMs - sinceMs, SECOND);
+      const durationMs = await endedAtMs - sinceMs;
+      assert.equal(durationMs, SECOND, `publishing version ${version} took ${durationMs} ms`);
     }
   }));
 
-test("a newer version ends every retry also when its write overtakes its read", () =>
+test("a newer version removes every retry, even if its put() overtakes its find()", () =>
   withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client({ retry: { baseMs: 10 * SECOND } });
     const retried: number[] = [];
     bq.handle<{ version: number }>(URN, async ({ version }, { attempt }) => {
       if (attempt > 1) return void retried.push(version);
-      if (version < 3) await edit(bq, version + 1, SECOND);
+      if (version < 3) await publishVersion(bq, version + 1, SECOND);
       throw new Error("busy");
     });
-    await edit(bq, 1);
+    await publishVersion(bq, 1);
     await start(bq, clock);
     await clock.advance(4 * SECOND);
+    // Versions 1 to 3 have failed, and their retries are waiting.
     assert.equal((await bq.size()).timers, 3);
+
     const find = store.find!.bind(store);
-    store.find = (...given) => clock.sleep(1).then(() => find(...given));
-    await Promise.all([edit(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
-    assert.deepEqual({ retried, timers: (await bq.size()).timers }, { retried: [], timers: 1 });
+    store.find = (...args) => clock.sleep(1).then(() => find(...args));
+    await Promise.all([publishVersion(bq, 7, 100 * SECOND), clock.advance(60 * SECOND)]);
+    assert.deepEqual(retried, []);
+    // Only version 7 is still waiting.
+    assert.equal((await bq.size()).timers, 1);
   }));

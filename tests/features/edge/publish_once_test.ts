@@ -1,5 +1,6 @@
 /**
- * Compares `publishOnce` with the publish of a client.
+ * Tests `publishOnce` (`features/edge/publish_once.ts`), which publishes one message without a
+ * client and then closes the transport.
  *
  * @module
  * @level unit
@@ -15,12 +16,12 @@ import { URN, withClient } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const { name, capabilities, policy } = memory();
-const FACTS = { name, capabilities, policy, subpath: "@bq/test/http" };
+const TRANSPORT_FACTS = { name, capabilities, policy, subpath: "@bq/test/http" };
 
 test("publishOnce() gives the transport the same message as publish()", async () => {
   const sent: (Omit<Outgoing, "body"> & { queue: string; body: string })[] = [];
-  const make = () =>
-    publishOnlyTransport(FACTS, () => (queue, [message]) => {
+  const recordingTransport = () =>
+    publishOnlyTransport(TRANSPORT_FACTS, () => (queue, [message]) => {
       const body = text(message!.body).replace(/"created_at":\d+/, "");
       sent.push({ ...message, queue, body });
       return Promise.resolve([{ status: "confirmed" }]);
@@ -33,32 +34,42 @@ test("publishOnce() gives the transport the same message as publish()", async ()
     traceId: "t",
     meta: { b: 2 },
   };
-  const first = await publishOnce(make(), URN, { n: 2n ** 60n }, options);
-  await withClient({ transport: make() }, async ({ bq }) => {
-    const second = await bq.publish(URN, { n: 2n ** 60n }, options);
-    assert.deepEqual({ ...sent[0], body: sent[0]!.body.replace(first, second) }, sent[1]);
+  const onceId = await publishOnce(recordingTransport(), URN, { n: 2n ** 60n }, options);
+  await withClient({ transport: recordingTransport() }, async ({ bq }) => {
+    const clientId = await bq.publish(URN, { n: 2n ** 60n }, options);
+
+    // Only the creation time and the message id may differ.
+    const [sentOnce, sentByClient] = sent;
+    const body = sentOnce!.body.replace(onceId, clientId);
+    assert.deepEqual({ ...sentOnce, body }, sentByClient);
   });
 });
 
-test("publishOnce() ends at its timeout, throws the outcome and closes the transport", async () => {
-  const transport = publishOnlyTransport(FACTS, () => async (_queue, _messages, signal) => {
-    await eventually(() => signal!.aborted);
-    return [uncertainOutcome("publish", new Error("no answer"))];
-  });
+test("publishOnce() aborts after `timeoutMs`, rejects as uncertain, and closes the transport", async () => {
+  const transport = publishOnlyTransport(
+    TRANSPORT_FACTS,
+    () => async (_queue, _messages, signal) => {
+      await eventually(() => signal!.aborted);
+      return [uncertainOutcome("publish", new Error("no answer"))];
+    },
+  );
+  // An invalid option leaves the transport open for the next call.
   await assert.rejects(publishOnce(transport, URN, {}, { delayMs: -1 }), {
     code: "invalid_option",
   });
+
   await assert.rejects(publishOnce(transport, URN, {}, { timeoutMs: 1 }), {
     code: "publish_uncertain",
   });
   await assert.rejects(publishOnce(transport, URN, {}), { code: "closed" });
 });
 
-test("publishOnce() reports the outcome of the publish when the close fails", async () => {
+test("publishOnce() returns the id of a confirmed message even if closing the transport fails", async () => {
   const transport = publishOnlyTransport(
-    FACTS,
+    TRANSPORT_FACTS,
     () => () => Promise.resolve([{ status: "confirmed" }]),
   );
   const close = () => Promise.reject(new Error("cannot close"));
-  assert.equal((await publishOnce({ ...transport, close }, URN, {})).length, 36);
+  const id = await publishOnce({ ...transport, close }, URN, {});
+  assert.equal(id.length, 36); // The length of a UUID.
 });

@@ -1,5 +1,5 @@
 /**
- * The client that only publishes.
+ * Tests `BabelPublisher` (`features/edge/publisher.ts`), the client that can only publish.
  *
  * @module
  * @level unit
@@ -14,12 +14,13 @@ import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
 
 const Order = defineMessage("urn:babel:orders:created", z.object({ id: z.number() }));
-const tenant: Plugin = {
+const tenantPlugin: Plugin = {
   name: "tenant",
   publish: ({ headers }, next) => next({ headers: { ...headers, tenant: "7" } }),
 };
 
-async function stored(transport: ReturnType<typeof memory>) {
+/** Returns the messages in `orders`, without the id and creation time, which vary by publish. */
+async function peekOrders(transport: ReturnType<typeof memory>) {
   return (await Array.fromAsync(transport.peek("orders"))).map(({ body, headers }) => {
     const { meta: { id: _, created_at: __, ...meta }, ...rest } = JSON.parse(
       new TextDecoder().decode(body),
@@ -28,50 +29,67 @@ async function stored(transport: ReturnType<typeof memory>) {
   });
 }
 
-test("it stores what a BabelQueue stores, through the same plugins", async () => {
+test("BabelPublisher stores the same messages as BabelQueue, given the same plugin", async () => {
   const traceId = "7b3f9c2a-e41d-4f88-9b2a-1c0d5e6f7a8b";
-  const found = [];
+  const messagesByClient = [];
   for (const Client of [BabelPublisher, BabelQueue]) {
     const transport = memory();
     const client = new Client(transport, { queue: "orders" }) as BabelPublisher;
-    await client.use(tenant).publish(Order, { id: 1 }, { traceId });
+    await client.use(tenantPlugin).publish(Order, { id: 1 }, { traceId });
     await client.publishMany([{ message: Order, data: { id: 2 }, traceId }]);
-    found.push(await stored(transport));
+    messagesByClient.push(await peekOrders(transport));
     await client.close();
   }
-  assert.deepEqual(found[0]!.map(({ data, headers }) => ({ ...data, ...headers })), [
+
+  const [fromPublisher, fromQueue] = messagesByClient;
+  assert.deepEqual(fromPublisher!.map(({ data, headers }) => ({ ...data, ...headers })), [
     { id: 1, tenant: "7" },
     { id: 2, tenant: "7" },
   ]);
-  assert.deepEqual(found[0], found[1]);
+  assert.deepEqual(fromPublisher, fromQueue);
 });
 
-test("data that fails its schema is refused", async () => {
+test("publish() rejects data that does not match the message's schema", async () => {
   const publisher = new BabelPublisher(memory());
   await assert.rejects(publisher.publish(Order, { id: "1" } as never), { code: "invalid_payload" });
   await publisher.close();
 });
 
-test("a listener and a plugin get its events, and a closed client refuses to publish", async () => {
-  const [seen, heard] = [recorder(), recorder()];
-  const publisher = new BabelPublisher(memory(), { onEvent: seen }).use({
-    name: "log",
-    event: heard,
-  });
+test("`onEvent` and a plugin both receive the publisher's events", async () => {
+  const listener = recorder();
+  const pluginListener = recorder();
+  const publisher = new BabelPublisher(memory(), { onEvent: listener })
+    .use({ name: "log", event: pluginListener });
   await publisher.publish(Order, { id: 1 });
   await publisher.close();
-  assert.deepEqual([seen.of("connected").length, heard.of("connected").length], [1, 1]);
+  assert.equal(listener.of("connected").length, 1);
+  assert.equal(pluginListener.of("connected").length, 1);
+});
+
+test("publish() rejects after close()", async () => {
+  const publisher = new BabelPublisher(memory(), { onEvent() {} });
+  await publisher.publish(Order, { id: 1 });
+  await publisher.close();
   await assert.rejects(publisher.publish(Order, { id: 2 }), { code: "closed" });
 });
 
-test("a plugin learns the name of the transport", () => {
+test("use() passes the transport's name to the plugin's attach()", () => {
   const names: string[] = [];
-  new BabelPublisher(memory()).use({ ...tenant, attach: ({ transport }) => names.push(transport) });
+  new BabelPublisher(memory()).use({
+    ...tenantPlugin,
+    attach: ({ transport }) => names.push(transport),
+  });
   assert.deepEqual(names, ["memory"]);
 });
 
-test("options and plugins of a worker are refused", () => {
-  const refusal = { code: "invalid_option" };
-  assert.throws(() => new BabelPublisher(memory(), { maxAttempts: 3 } as never), refusal);
-  assert.throws(() => new BabelPublisher(memory()).use({ name: "timing", handle() {} }), refusal);
+test("the constructor throws for an option that only workers have", () => {
+  assert.throws(() => new BabelPublisher(memory(), { maxAttempts: 3 } as never), {
+    code: "invalid_option",
+  });
+});
+
+test("use() throws for a plugin that has only a handle() hook", () => {
+  assert.throws(() => new BabelPublisher(memory()).use({ name: "timing", handle() {} }), {
+    code: "invalid_option",
+  });
 });

@@ -1,5 +1,9 @@
 /**
- * Work that the mark of `withTransaction` hides causes one warning, and a table for each step cures it.
+ * Tests the `workAfterMark` warning (`features/idempotency/transaction.ts` and `warnings.ts`).
+ *
+ * `withTransaction` commits a _mark_, the record that a message is done. If the handler has more
+ * work to do, the mark can cause that work to be skipped as a duplicate. The fix is a separate
+ * table for each step.
  *
  * @module
  * @level short
@@ -14,24 +18,28 @@ import { recorder } from "@bq/core/testing";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** A step is a transaction in the store of that name, or a mail that fails once. */
-const PROGRAMS = [
-  { steps: ["one", "mail"], plugin: "one", isLost: true },
-  { steps: ["one", "one"], plugin: "one", isLost: true },
-  { steps: ["one", "one"], plugin: undefined, isLost: true },
-  { steps: ["one", "sameTable"], plugin: undefined, isLost: true },
-  { steps: ["one", "mail"], plugin: "other", isLost: false },
-  { steps: ["mail", "one"], plugin: "one", isLost: false },
-  { steps: ["one", "other", "mail"], plugin: undefined, isLost: false },
+/**
+ * The step "mail" fails on the first attempt. Any other step is a transaction on the store of that
+ * name. `pluginStore` is the store of the `idempotent` plugin, if the client has that plugin.
+ */
+const HANDLERS = [
+  { steps: ["main", "mail"], pluginStore: "main", losesWork: true },
+  { steps: ["main", "main"], pluginStore: "main", losesWork: true },
+  { steps: ["main", "main"], pluginStore: undefined, losesWork: true },
+  { steps: ["main", "sameTable"], pluginStore: undefined, losesWork: true },
+  { steps: ["main", "mail"], pluginStore: "other", losesWork: false },
+  { steps: ["mail", "main"], pluginStore: "main", losesWork: false },
+  { steps: ["main", "other", "mail"], pluginStore: undefined, losesWork: false },
 ] as const;
 
-for (const { steps, plugin, isLost } of PROGRAMS) {
-  const program = `the steps ${steps.join(", ")} and ${plugin ?? "no store"} in idempotent`;
-  test(`withTransaction() ${isLost ? "warns" : "is quiet"} with ${program}`, async () => {
+for (const { steps, pluginStore, losesWork } of HANDLERS) {
+  const plugin = pluginStore ? `idempotent(${pluginStore})` : "no plugin";
+  const result = losesWork ? "loses its second step, and warns" : "runs each step, with no warning";
+  test(`with ${plugin}, a handler with the steps [${steps.join(", ")}] ${result}`, async () => {
     const database = new DatabaseSync(":memory:");
     const executor = sqliteExecutor(database);
     const stores = {
-      one: sqlStore(executor),
+      main: sqlStore(executor),
       sameTable: sqlStore(executor),
       other: sqlStore(executor, { table: "other" }),
     };
@@ -40,7 +48,7 @@ for (const { steps, plugin, isLost } of PROGRAMS) {
     const insert = "INSERT INTO done VALUES ('')";
     const seen = recorder();
     const bq = new BabelQueue(memory(), { deadLetter: true, onEvent: seen });
-    if (plugin) bq.use(idempotent(stores[plugin]));
+    if (pluginStore) bq.use(idempotent(stores[pluginStore]));
     bq.handle(URN, async (data, ctx) => {
       for (const step of steps) {
         if (step !== "mail") {
@@ -53,8 +61,13 @@ for (const { steps, plugin, isLost } of PROGRAMS) {
       await bq.publish(URN, {});
       void bq.run();
       await seen.waitFor("handled");
-      assert.equal((await executor.query("SELECT 1 FROM done")).length, isLost ? 1 : steps.length);
-      assert.deepEqual(seen.of("warning").map(({ code }) => code), isLost ? ["workAfterMark"] : []);
+
+      const completedSteps = await executor.query("SELECT 1 FROM done");
+      assert.equal(completedSteps.length, losesWork ? 1 : steps.length);
+      assert.deepEqual(
+        seen.of("warning").map(({ code }) => code),
+        losesWork ? ["workAfterMark"] : [],
+      );
     } finally {
       await bq.close();
       database.close();

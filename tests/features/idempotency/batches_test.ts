@@ -1,5 +1,9 @@
 /**
- * Tests that messages share the calls of a store and a timer, but not their failures.
+ * Tests that concurrent messages share an idempotency store's calls, but not their failures
+ * (`batches.ts`, `redis_batches.ts` and `sql_batches.ts` in `features/idempotency/`), and that they
+ * share one timer (`waits.ts`).
+ *
+ * A _claim_ records that a message is being handled, and a _mark_ records that it is done.
  *
  * @module
  * @level short
@@ -24,34 +28,45 @@ import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const LONG_MS = 60_000;
-const idsOf = (name: string): string[] => Array.from({ length: 50 }, (_, n) => name + n);
+const fiftyIds = (prefix: string): string[] => Array.from({ length: 50 }, (_, n) => prefix + n);
 const markAll = (store: ClaimingStore, ids: string[]) =>
   Promise.all(ids.map((id) => store.remember(id)));
 
-/** Claims ids at once, and counts the outcomes. */
+/**
+ * Claims the ids concurrently, and counts the outcomes by kind. A rejection counts as `badId` if
+ * the store blames the message, and otherwise as `failed`.
+ */
 async function claimAll(store: ClaimingStore, ids: string[]): Promise<Record<string, number>> {
   const counts: Record<string, number> = {};
-  for (const one of await Promise.allSettled(ids.map((id) => store.claim(id, "t", LONG_MS)))) {
-    const kind = "value" in one ? one.value.kind : isMessageFault(one.reason) ? "badId" : "failed";
+  const results = await Promise.allSettled(ids.map((id) => store.claim(id, "t", LONG_MS)));
+  for (const result of results) {
+    let kind: string;
+    if (result.status === "fulfilled") kind = result.value.kind;
+    else kind = isMessageFault(result.reason) ? "badId" : "failed";
     counts[kind] = (counts[kind] ?? 0) + 1;
   }
   return counts;
 }
 
-test("claims leave before the end of the turn only while few calls are under way", async () => {
+test("a claim sends its batch early only while fewer than `maxEarlyCalls` calls are in flight", async () => {
   const sent: string[] = [];
   const answer = Promise.withResolvers<void>();
+  const maxEarlyCalls = 2;
   const add = createBatcher(() => true, async (writes) => {
     sent.push(writes.map(({ key }) => key).join(""));
     await answer.promise;
     return writes.map(({ key }) => key);
-  }, 2);
+  }, maxEarlyCalls);
   const results: Promise<string | undefined>[] = [];
+  // Lowercase keys are marks, and uppercase keys are claims.
   for (const [mark, claim] of ["aA", "bB", "cC", "dD"]) {
     results.push(add({ key: mark!, token: null, ms: 1 }), add({ key: claim!, token: "t", ms: 1 }));
-    for (let job = 0; job < 10; job++) await undefined;
+    // Let microtasks run, without ending the event-loop turn.
+    for (let microtask = 0; microtask < 10; microtask++) await undefined;
   }
   assert.deepEqual(sent, ["aA", "bB"]);
+
+  // The remaining writes share one call at the end of the turn.
   answer.resolve();
   assert.equal((await Promise.all(results)).join(""), "aAbBcCdD");
   assert.deepEqual(sent, ["aA", "bB", "cCdD"]);
@@ -61,7 +76,7 @@ const ignore = await absentRedis();
 const server = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 test(
-  "redisStore() sends one script with its usual permissions, and a bad id fails alone",
+  "redisStore() sends a batch as one script with its usual permissions, and fails only a bad id",
   async () => {
     const client = new Redis(server().url);
     try {
@@ -73,17 +88,21 @@ test(
       await client.auth("narrow", "secret");
       let calls = 0;
       const write = client.stream.write.bind(client.stream);
-      client.stream.write = (command: string) => (calls++, write(command));
+      client.stream.write = (command: string) => {
+        calls++;
+        return write(command);
+      };
       const store = redisStore(client, { prefix: "ok:" });
-      await markAll(store, idsOf("first"));
+      await markAll(store, fiftyIds("first"));
+
       calls = 0;
-      const [counts] = await Promise.all([claimAll(store, idsOf("a")), store.remember("m")]);
-      assert.deepEqual({
-        counts,
-        calls,
-        mark: await client.get("ok:m"),
-        claim: await client.get("ok:a0"),
-      }, { counts: { claimed: 50 }, calls: 1, mark: "1", claim: "claim:t" });
+      const [counts] = await Promise.all([claimAll(store, fiftyIds("a")), store.remember("m")]);
+      assert.deepEqual(counts, { claimed: 50 });
+      assert.equal(calls, 1);
+      assert.equal(await client.get("ok:m"), "1");
+      assert.equal(await client.get("ok:a0"), "claim:t");
+
+      // The key of "list" has the wrong type, and the key of "Denied" is outside the ACL pattern.
       assert.deepEqual(await claimAll(store, ["b", "list", "c"]), { claimed: 2, badId: 1 });
       assert.deepEqual(await claimAll(store, ["d", "Denied", "e"]), { claimed: 2, failed: 1 });
     } finally {
@@ -94,17 +113,20 @@ test(
 );
 
 test(
-  "redisStore() keeps each key in its place behind a proxy that routes by the first key",
+  "redisStore() writes each key to its own shard behind a proxy that routes by the first key",
   async () => {
     const shards = [1, 2].map((db) => new Redis(server().port, "127.0.0.1", { db }));
-    const call = (name: string, ...args: string[]) =>
-      shards[Number(args[name === "EVAL" ? 2 : 0]!.at(-1)) % 2]!.call(name, ...args);
-    // The store takes it for a client of ioredis, which knows nothing of the proxy behind it.
+    const call = (name: string, ...args: string[]) => {
+      const firstKey = args[name === "EVAL" ? 2 : 0]!;
+      const shard = shards[Number(firstKey.at(-1)) % 2]!;
+      return shard.call(name, ...args);
+    };
+    // To the store, this looks like an ordinary ioredis client with no proxy behind it.
     const proxy = { call, callBuffer: call, silentEmit() {} };
     try {
       const store = redisStore(proxy);
-      await markAll(store, idsOf("a"));
-      assert.deepEqual(await claimAll(store, idsOf("a")), { done: 50 });
+      await markAll(store, fiftyIds("a"));
+      assert.deepEqual(await claimAll(store, fiftyIds("a")), { done: 50 });
     } finally {
       for (const shard of shards) await shard.quit();
     }
@@ -114,12 +136,12 @@ test(
 
 const cluster = brokerOfFile(ignore, () => startRedis({ cluster: true }));
 
-test("redisStore() claims and marks many ids at once on a cluster", async () => {
+test("redisStore() claims and marks many ids concurrently on a cluster", async () => {
   const client = new Cluster([cluster().url]);
   try {
     const store = redisStore(client, { prefix: `${tableName()}:` });
-    await markAll(store, idsOf("a"));
-    assert.deepEqual(await claimAll(store, [...idsOf("a"), ...idsOf("b")]), {
+    await markAll(store, fiftyIds("a"));
+    assert.deepEqual(await claimAll(store, [...fiftyIds("a"), ...fiftyIds("b")]), {
       done: 50,
       claimed: 50,
     });
@@ -129,7 +151,10 @@ test("redisStore() claims and marks many ids at once on a cluster", async () => 
 }, { ignore });
 
 for (const { name, ignore, open } of await clientsOfFile()) {
-  const on = (behaviour: string, body: (store: SqlStore, table: string) => Promise<void>): void =>
+  const sqlTest = (
+    behaviour: string,
+    body: (store: SqlStore, table: string) => Promise<void>,
+  ): void =>
     test(`sqlStore() over ${name} ${behaviour}`, async () => {
       const { executor, close } = await open();
       const table = tableName();
@@ -143,8 +168,8 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       }
     }, { ignore });
 
-  on(
-    "writes fifty claims at once, and fifty marks, except over a wrapped executor",
+  sqlTest(
+    "writes fifty claims or marks in one INSERT, unless the executor is wrapped",
     async (store, table) => {
       let writes = 0;
       for (const method of ["query", "execute"] as const) {
@@ -154,17 +179,20 @@ for (const { name, ignore, open } of await clientsOfFile()) {
           return run(sql, values);
         });
       }
-      const counts = await claimAll(store, idsOf("a"));
-      await markAll(store, idsOf("a"));
-      assert.deepEqual({ counts, writes }, { counts: { claimed: 50 }, writes: 2 });
-      await markAll(sqlStore({ ...store.executor }, { table }), idsOf("b"));
+      const counts = await claimAll(store, fiftyIds("a"));
+      await markAll(store, fiftyIds("a"));
+      assert.deepEqual(counts, { claimed: 50 });
+      assert.equal(writes, 2);
+
+      // A copy of the executor counts as wrapped, so it adds one INSERT for each of the 50 marks.
+      await markAll(sqlStore({ ...store.executor }, { table }), fiftyIds("b"));
       assert.equal(writes, 52);
     },
   );
 
-  // SQLite has neither lengths nor locks on rows.
+  // SQLite has neither column length limits nor row locks.
   if (name.includes("sqlite")) continue;
-  on("fails only the id that its table cannot hold", async (store, table) => {
+  sqlTest("fails only the claim whose id is too long for the column", async (store, table) => {
     const change = store.executor.dialect === "mysql"
       ? "MODIFY message_id"
       : "ALTER message_id TYPE";
@@ -172,18 +200,19 @@ for (const { name, ignore, open } of await clientsOfFile()) {
     assert.deepEqual(await claimAll(store, ["a", "x".repeat(37), "z"]), { claimed: 2, badId: 1 });
   });
 
-  on("claims the other ids while a transaction has locked one", async (store) => {
+  sqlTest("claims the other ids while a transaction has locked one", async (store) => {
     await store.claim("locked", "owner", LONG_MS);
     const { waiting } = await store.executor.transaction(async (tx) => {
       await store.complete(tx, "locked", "owner", 0);
       const waiting = claimAll(store, ["locked"]);
       assert.deepEqual(await claimAll(store, ["a", "z"]), { claimed: 2 });
+      // Wrap the promise, or the transaction would wait for the claim that it blocks.
       return { waiting };
     });
     assert.deepEqual(await waiting, { done: 1 });
   });
 
-  on("marks the other ids while a transaction has locked one", async (store) => {
+  sqlTest("marks the other ids while a transaction has locked one", async (store) => {
     for (const id of ["a", "locked", "z"]) await store.claim(id, "owner", LONG_MS);
     const { waiting } = await store.executor.transaction(async (tx) => {
       await store.complete(tx, "locked", "owner", 0);
@@ -197,54 +226,64 @@ for (const { name, ignore, open } of await clientsOfFile()) {
 
   if (name.includes("mysql")) continue;
   for (const type of ["text", "char(36)"]) {
-    on(`claims without scanning a table of ${type} ids that has grown`, async (store, table) => {
-      if (store.executor.dialect !== "postgres") return;
-      await store.executor.execute(`ALTER TABLE ${table} ALTER message_id TYPE ${type}`);
-      await store.remember("first");
-      await store.executor.execute(`ANALYZE ${table}`);
-      // One connection keeps the plans, and counts the scans.
-      await store.executor.transaction(async (tx) => {
-        const inside = sqlStore(registerBuiltIn(() => true, { ...store.executor, ...tx }), {
-          table,
+    sqlTest(
+      `claims without scanning a table of ${type} ids that has grown`,
+      async (store, table) => {
+        if (store.executor.dialect !== "postgres") return;
+        await store.executor.execute(`ALTER TABLE ${table} ALTER message_id TYPE ${type}`);
+        await store.remember("first");
+        await store.executor.execute(`ANALYZE ${table}`);
+        // Use a transaction, because query plans and scan counts belong to one connection.
+        await store.executor.transaction(async (tx) => {
+          const storeInTransaction = sqlStore(
+            registerBuiltIn(() => true, { ...store.executor, ...tx }),
+            {
+              table,
+            },
+          );
+          const countScans = () =>
+            tx.query("SELECT seq_scan FROM pg_stat_xact_user_tables WHERE relname = ?", [table]);
+
+          // Let the server plan the statement while the table is small, and then grow the table.
+          for (let n = 0; n < 10; n++) await claimAll(storeInTransaction, [`x${n}`, `y${n}`]);
+          await tx.execute(
+            `INSERT INTO ${table} (message_id, created_at) SELECT n, now() FROM generate_series(1, 20000) n`,
+          );
+
+          const scansBefore = await countScans();
+          assert.deepEqual(await claimAll(storeInTransaction, fiftyIds("a")), { claimed: 50 });
+          assert.deepEqual(await countScans(), scansBefore);
         });
-        const scans = () =>
-          tx.query("SELECT seq_scan FROM pg_stat_xact_user_tables WHERE relname = ?", [table]);
-        for (let n = 0; n < 10; n++) await claimAll(inside, [`x${n}`, `y${n}`]);
-        await tx.execute(
-          `INSERT INTO ${table} (message_id, created_at) SELECT n, now() FROM generate_series(1, 20000) n`,
-        );
-        const before = await scans();
-        const counts = await claimAll(inside, idsOf("a"));
-        assert.deepEqual({ counts, scans: await scans() }, {
-          counts: { claimed: 50 },
-          scans: before,
-        });
-      });
-    });
+      },
+    );
   }
 }
 
-test("a clock that has only sleep() decides when a wait is over", async () => {
+test("with a clock that has only sleep(), a wait times out when that sleep resolves", async () => {
   const slept: number[] = [];
-  const wait = createWait(
-    { sleep: (ms) => (slept.push(ms), systemClock.sleep(0)) } as typeof systemClock,
-  );
-  const isInTime = await wait(2_000, new Promise(() => {}));
-  assert.deepEqual({ isInTime, slept }, { isInTime: false, slept: [2_000] });
+  const sleep = (ms: number) => {
+    slept.push(ms);
+    return systemClock.sleep(0);
+  };
+  const wait = createWait({ sleep } as typeof systemClock);
+  const didSettleInTime = await wait(2_000, new Promise(() => {}));
+  assert.equal(didSettleInTime, false);
+  assert.deepEqual(slept, [2_000]);
 });
 
-test("fifty waits share one timer, which ends with the last of them", async () => {
-  const timers: (AbortSignal | undefined)[] = [];
+test("fifty waits share one timer, which is aborted when the last wait finishes", async () => {
+  const timerSignals: (AbortSignal | undefined)[] = [];
   const wait = createWait({
     ...systemClock,
-    sleep: (ms, signal) => (timers.push(signal), systemClock.sleep(ms, signal)),
+    sleep(ms, signal) {
+      timerSignals.push(signal);
+      return systemClock.sleep(ms, signal);
+    },
   });
   const answer = Promise.withResolvers<void>();
-  const waits = idsOf("a").map(() => wait(LONG_MS, answer.promise));
+  const waits = fiftyIds("a").map(() => wait(LONG_MS, answer.promise));
   answer.resolve();
   await Promise.all(waits);
-  assert.deepEqual({ timers: timers.length, ended: timers[0]?.aborted }, {
-    timers: 1,
-    ended: true,
-  });
+  assert.equal(timerSignals.length, 1);
+  assert.equal(timerSignals[0]?.aborted, true);
 });

@@ -1,6 +1,10 @@
 /**
- * Workers of their own, killed between claim, effect and mark; many deliveries of one message over several
- * workers; stores that go away. Redis, PostgreSQL and MariaDB are real.
+ * Tests `features/idempotency/` with killed worker processes, concurrent deliveries of one message,
+ * and store outages. It uses real Redis, PostgreSQL and MariaDB servers.
+ *
+ * A worker _claims_ a message's id, runs the handler, and then _marks_ the id as done. The
+ * handler's _effect_ is to add one entry to a table or a list, so two effects mean that the work
+ * was repeated.
  *
  * @module
  * @level long
@@ -39,34 +43,34 @@ const redisServer = brokerOfFile(noRedis, () => startRedis({ own: true, persiste
 const postgresServer = brokerOfFile(noPostgres, () => startSql("postgres", { own: true }));
 const mariadbServer = brokerOfFile(noMariadb, () => startSql("mariadb", { own: true }));
 
-/** One delivery of the message: copies differ by a byte, or a sorted set would keep one of them. */
+/** Returns a copy of message `m-1`. Trace ids differ, or a sorted set would keep only one copy. */
 function bodyOf(copy: number): Uint8Array {
   return bytes(
     `{"job":"urn:babel:orders:created","trace_id":"t${copy}","data":{},"meta":{"id":"m-1",` +
       '"queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},"attempts":0}',
   );
 }
-const OUT = fileURLToPath(new URL("../../../.out/", import.meta.url));
+const OUTPUT_DIR = fileURLToPath(new URL("../../../.out/", import.meta.url));
 
-/** The final output of a worker. */
-interface Said {
+/** The counts that a worker prints before it exits. */
+interface WorkerCounts {
   readonly runs: number;
   readonly duplicates: number;
   readonly deferred: number;
 }
 
-/** A queue and a store for some workers. */
-interface Place {
+/** The queue and the store that one test's workers share. */
+interface Scenario {
+  /** The settings of a worker process. */
   readonly plan: Plan;
-  /** Counts the effects. */
-  effects(): Promise<number>;
+  countEffects(): Promise<number>;
 }
 
-/** Makes queue, tables and messages for `use`, and takes the tables away. */
-async function withPlace(
+/** Publishes `copies` of one message, creates the tables, runs `use`, and drops the tables. */
+async function withScenario(
   client: Plan["client"],
   copies: number,
-  use: (place: Place) => Promise<void>,
+  use: (scenario: Scenario) => Promise<void>,
 ): Promise<void> {
   const table = tableName();
   const plan: Plan = {
@@ -79,7 +83,7 @@ async function withPlace(
       pg: () => postgresServer().url,
       "Bun.sql": () => postgresServer().url,
       mysql2: () => mariadbServer().url,
-      sqlite: () => `${OUT}${table}.db`,
+      sqlite: () => `${OUTPUT_DIR}${table}.db`,
     }[client](),
     table,
     transaction: false,
@@ -94,10 +98,11 @@ async function withPlace(
   await bq.close();
   if (client === "redis") {
     const connection = new Ioredis(plan.storeUrl);
-    await use({ plan, effects: () => connection.llen(`${table}_effects`) });
-    return void await connection.quit();
+    await use({ plan, countEffects: () => connection.llen(`${table}_effects`) });
+    await connection.quit();
+    return;
   }
-  if (client === "sqlite") mkdirSync(OUT, { recursive: true });
+  if (client === "sqlite") mkdirSync(OUTPUT_DIR, { recursive: true });
   const { executor, close } = client === "sqlite"
     ? await openSqlite(plan.storeUrl)
     : CLIENT_OPENERS[client](plan.storeUrl);
@@ -105,7 +110,7 @@ async function withPlace(
   await executor.execute(`CREATE TABLE ${table}_effects (message_id VARCHAR(255))`);
   await use({
     plan,
-    async effects() {
+    async countEffects() {
       const [row] = await executor.query(`SELECT COUNT(*) AS n FROM ${table}_effects`);
       return Number(row?.["n"]);
     },
@@ -115,49 +120,69 @@ async function withPlace(
   if (client === "sqlite") rmSync(plan.storeUrl);
 }
 
-/** Runs a worker to its end, one that kills itself included. */
-async function worker(plan: Plan): Promise<Said | undefined> {
+/** Runs a worker process until it exits. Returns undefined if `plan.dieAt` made it kill itself. */
+async function runWorker(plan: Plan): Promise<WorkerCounts | undefined> {
   const program = "tests/features/idempotency/programs/idempotent_worker.ts";
   const args = ["run", "-A", "--no-check", program, JSON.stringify(plan)];
   const { code, timedOut, stdout, stderr } = await child("deno", args, { timeoutMs: 90_000 });
-  assert.equal(timedOut, false, `it did not end: ${stderr}`);
+  assert.equal(timedOut, false, `the worker did not exit: ${stderr}`);
   if (plan.dieAt === undefined) {
     assert.equal(code, 0, stderr);
     return JSON.parse(stdout);
   }
-  assert.notEqual(code, 0, "it was to kill itself");
-  assert.equal(stdout, "", "it was to kill itself");
+  assert.notEqual(code, 0, "the worker exited normally instead of killing itself");
+  assert.equal(stdout, "", `the worker should have killed itself, but printed: ${stdout}`);
   return undefined;
 }
 
-const CRASHES: readonly (readonly [Plan["client"], boolean, boolean])[] = [
-  ["redis", false, noRedis],
-  ["postgres", false, noRedis || noPostgres],
-  ["postgres", true, noRedis || noPostgres],
-  ["pg", true, noRedis || noPostgres],
-  ["mysql2", false, noRedis || noMariadb],
-  ["mysql2", true, noRedis || noMariadb],
-  ["sqlite", true, noRedis],
+const CRASH_SETUPS: readonly { client: Plan["client"]; transaction: boolean; ignore: boolean }[] = [
+  { client: "redis", transaction: false, ignore: noRedis },
+  { client: "postgres", transaction: false, ignore: noRedis || noPostgres },
+  { client: "postgres", transaction: true, ignore: noRedis || noPostgres },
+  { client: "pg", transaction: true, ignore: noRedis || noPostgres },
+  { client: "mysql2", transaction: false, ignore: noRedis || noMariadb },
+  { client: "mysql2", transaction: true, ignore: noRedis || noMariadb },
+  { client: "sqlite", transaction: true, ignore: noRedis },
 ];
-for (const [client, transaction, ignore] of CRASHES) {
-  for (const dieAt of ["claimed", "effect", "marked"] as const) {
-    // Without a transaction the effect stands alone when the worker dies before the mark.
-    const expected = dieAt === "effect" && !transaction ? 2 : 1;
+for (const { client, transaction, ignore } of CRASH_SETUPS) {
+  const crashes = [
+    {
+      dieAt: "claimed",
+      when: "after the claim",
+      effectsAfterCrash: 0,
+      finalEffects: 1,
+      nextWorker: { runs: 1, duplicates: 0 },
+    },
+    {
+      dieAt: "effect",
+      when: "between the effect and the mark",
+      // A transaction rolls the effect back. Otherwise it stays, and the next worker repeats it.
+      effectsAfterCrash: transaction ? 0 : 1,
+      finalEffects: transaction ? 1 : 2,
+      nextWorker: { runs: 1, duplicates: 0 },
+    },
+    {
+      dieAt: "marked",
+      when: "after the mark",
+      effectsAfterCrash: 1,
+      finalEffects: 1,
+      nextWorker: { runs: 0, duplicates: 1 },
+    },
+  ] as const;
+  for (const { dieAt, when, effectsAfterCrash, finalEffects, nextWorker } of crashes) {
     const how = transaction ? "with a transaction" : "without a transaction";
-    const where = dieAt === "effect" ? "between effect and mark" : `once it had ${dieAt}`;
+    const howOften = finalEffects === 1 ? "once" : "twice";
     test(
-      `${client}, ${how}: a worker that is killed ${where} makes for ${expected} effect(s)`,
+      `${client}, ${how}: if a worker is killed ${when}, the effect happens ${howOften}`,
       async () => {
-        await withPlace(client, 1, async ({ plan, effects }) => {
-          await worker({ ...plan, transaction, dieAt });
-          const before = await effects();
-          assert.equal(before, dieAt === "claimed" || dieAt === "effect" && transaction ? 0 : 1);
-          const said = await worker({ ...plan, transaction });
-          assert.equal(await effects(), expected);
-          const again = dieAt === "marked"
-            ? { runs: 0, duplicates: 1 }
-            : { runs: 1, duplicates: 0 };
-          assert.deepEqual({ runs: said?.runs, duplicates: said?.duplicates }, again);
+        await withScenario(client, 1, async ({ plan, countEffects }) => {
+          await runWorker({ ...plan, transaction, dieAt });
+          assert.equal(await countEffects(), effectsAfterCrash);
+
+          // The message is redelivered to a second worker.
+          const counts = await runWorker({ ...plan, transaction });
+          assert.equal(await countEffects(), finalEffects);
+          assert.deepEqual({ runs: counts?.runs, duplicates: counts?.duplicates }, nextWorker);
         });
       },
       { ignore, timeoutMs: 120_000 },
@@ -170,22 +195,24 @@ for (const client of ["redis", "postgres", "mysql2"] as const) {
   test(
     `${client}: fifty deliveries of one message over three workers run its handler once`,
     async () => {
-      await withPlace(client, 50, async ({ plan, effects }) => {
+      await withScenario(client, 50, async ({ plan, countEffects }) => {
+        // Three workers with 17 slots each can hold all 50 deliveries concurrently.
         const busy = { ...plan, concurrency: 17, workMs: 1_500, idleMs: 2_000 };
-        const said = await Promise.all([worker(busy), worker(busy), worker(busy)]);
-        const sum = (name: keyof Said): number =>
-          said.reduce((all, one) => all + (one?.[name] ?? 0), 0);
-        assert.equal(await effects(), 1);
-        assert.deepEqual([sum("runs"), sum("duplicates")], [1, 49]);
-        assert.ok(sum("deferred") > 0, "some came while the handler ran");
+        const workers = await Promise.all([runWorker(busy), runWorker(busy), runWorker(busy)]);
+        const sum = (name: keyof WorkerCounts): number =>
+          workers.reduce((total, counts) => total + (counts?.[name] ?? 0), 0);
+        assert.equal(await countEffects(), 1);
+        assert.equal(sum("runs"), 1);
+        assert.equal(sum("duplicates"), 49);
+        assert.ok(sum("deferred") > 0, "no delivery was deferred while the handler ran");
       });
     },
     { ignore, timeoutMs: 180_000 },
   );
 }
 
-/** A store whose server a test kills and starts again. */
-const DOWN: readonly {
+/** The stores whose server a test kills and restarts. */
+const RESTARTABLE_STORES: readonly {
   readonly name: string;
   readonly ignore: boolean;
   readonly server: () => RunningBroker;
@@ -212,45 +239,55 @@ const DOWN: readonly {
     },
   })),
 ];
-for (const { name, ignore, server, open } of DOWN) {
+for (const { name, ignore, server, open } of RESTARTABLE_STORES) {
   test(
-    `${name}: a store that is down uses no attempt and fails no mark, and is used again when it is back`,
+    `${name}: a store outage fails no handled message and uses no attempt, and work resumes afterwards`,
     async () => {
       const { store, close } = open(server().url);
       if ("migrate" in store) await (store.migrate as () => Promise<void>)();
       const events: BabelQueueEvent[] = [];
-      const reported: string[] = [];
+      const storeErrorIds: string[] = [];
       const bq = new BabelQueue(memory(), {
         queue: "shop",
         deadLetter: true,
         maxAttempts: 1,
         onEvent: (event) => void events.push(event),
       });
-      bq.use(idempotent(store, { leaseMs: 2_000, onStoreError: (id) => void reported.push(id) }));
+      bq.use(
+        idempotent(store, { leaseMs: 2_000, onStoreError: (id) => void storeErrorIds.push(id) }),
+      );
       let runs = 0;
       bq.handle("urn:babel:orders:created", async () => {
-        if (++runs === 1) await server().kill();
+        runs++;
+        if (runs === 1) await server().kill();
       });
-      const count = (type: BabelQueueEvent["type"]): number =>
+      const countEvents = (type: BabelQueueEvent["type"]): number =>
         events.filter((event) => event.type === type).length;
       const stop = new AbortController();
       const running = bq.run({ signal: stop.signal });
       try {
+        // The handler kills the store. The mark fails, but the message still counts as handled.
         await bq.publishRaw("shop", bodyOf(0));
-        await eventually(() => count("handled") === 1, { timeoutMs: 60_000 });
-        assert.deepEqual(reported, ["m-1"], "the mark was not written, and the message is settled");
+        await eventually(() => countEvents("handled") === 1, { timeoutMs: 60_000 });
+        assert.deepEqual(storeErrorIds, ["m-1"]);
+
+        // A second message cannot be claimed, so its handler does not run.
         await bq.publish("urn:babel:orders:created", {});
-        await eventually(() => count("dependencyFailed") > 0, { timeoutMs: 60_000 });
-        assert.equal(runs, 1, "no handler while nothing can be claimed");
+        await eventually(() => countEvents("dependencyFailed") > 0, { timeoutMs: 60_000 });
+        assert.equal(runs, 1);
+
+        // The store comes back, and the second message still has its only attempt.
         await server().restart();
-        await eventually(() => count("handled") === 2, { timeoutMs: 60_000 });
-        assert.deepEqual([runs, count("deadLettered"), count("dropped")], [2, 0, 0]);
+        await eventually(() => countEvents("handled") === 2, { timeoutMs: 60_000 });
+        assert.equal(runs, 2);
+        assert.equal(countEvents("deadLettered"), 0);
+        assert.equal(countEvents("dropped"), 0);
       } finally {
         stop.abort();
         await running;
         await bq.close();
         await close();
-        if (count("handled") < 2) await server().restart();
+        if (countEvents("handled") < 2) await server().restart();
       }
     },
     { ignore, timeoutMs: 200_000, sanitize: false },

@@ -1,5 +1,5 @@
 /**
- * A load balancer in front of the broker.
+ * Simulates a load balancer that replies with HTTP 503 while its broker is down.
  *
  * @module
  */
@@ -11,27 +11,31 @@ import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import type { Fixture } from "./fixture.ts";
 
-/** Asserts that a worker goes on after the balancer of the URL `target` has answered in HTTP for a while. */
+/**
+ * Asserts that a worker recovers after its load balancer has temporarily replied in HTTP.
+ *
+ * @param target The URL of the broker that the balancer forwards to.
+ */
 export async function assertOutlastsBalancer(
   fixture: Fixture,
   target: string,
   options: RabbitmqOptions = {},
 ): Promise<void> {
   const sockets: Set<Socket> = new Set();
-  let isAway = false;
-  let answers = 0;
+  let isBrokerDown = false;
+  let httpReplies = 0;
   const balancer = createServer((socket) => {
     sockets.add(socket.on("error", () => {}));
-    if (isAway) {
+    if (isBrokerDown) {
       socket.once("data", () => {
-        answers++;
+        httpReplies++;
         socket.end("HTTP/1.1 503 Service Unavailable\r\n\r\n");
       });
       return;
     }
-    const onward = connect(Number(new URL(target).port), "127.0.0.1").on("error", () => {});
-    sockets.add(onward);
-    socket.pipe(onward).pipe(socket);
+    const upstream = connect(Number(new URL(target).port), "127.0.0.1").on("error", () => {});
+    sockets.add(upstream);
+    socket.pipe(upstream).pipe(socket);
   });
   await new Promise<void>((resolve) => balancer.listen(0, "127.0.0.1", resolve));
   const url = new URL(target);
@@ -42,13 +46,17 @@ export async function assertOutlastsBalancer(
     const run = bq.run();
     await bq.publish(SAMPLE_URN, {});
     await seen.waitFor("handled");
-    isAway = true;
+
+    // The connection drops, and the worker gets an HTTP reply when it reconnects.
+    isBrokerDown = true;
     for (const socket of sockets) socket.destroy();
-    const isRefused = (): boolean =>
+    const hasReportedWrongProtocol = (): boolean =>
       seen.of("receiveFailed").some(({ error }) => /does not speak/.test(error.message));
-    await Promise.race([run, eventually(isRefused)]);
-    assert.ok(answers > 0);
-    isAway = false;
+    await Promise.race([run, eventually(hasReportedWrongProtocol)]);
+    assert.ok(httpReplies > 0, `the balancer sent ${httpReplies} HTTP replies`);
+
+    // The broker is back, and the same worker handles another message.
+    isBrokerDown = false;
     await fixture.admin.put(fixture.queue, SAMPLE_BODY);
     await Promise.race([run, seen.waitFor(() => seen.of("handled").length >= 2)]);
   } finally {

@@ -1,5 +1,9 @@
 /**
- * A RabbitMQ that is killed, restarted, frozen, and that closes connections under load.
+ * Tests `transports/rabbitmq/` under load while the broker is killed, restarts, freezes or closes
+ * its connections.
+ *
+ * Messages are numbered. `scenario.outcome()` lists the numbers that were lost, duplicated or
+ * dead-lettered.
  *
  * @module
  * @level long
@@ -20,8 +24,8 @@ const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const TIMEOUT_MS = 240_000;
 const CONCURRENCY = 4;
 
-/** Makes the node write its declared queues to disk. By itself it does that within a few seconds. */
-async function writeDown(): Promise<void> {
+/** Makes the node write its queue declarations to disk, which can otherwise take a few seconds. */
+async function syncQueuesToDisk(): Promise<void> {
   await broker().ctl("eval", "catch mnesia:sync_log(), [dets:sync(T) || T <- dets:all()].");
 }
 
@@ -31,7 +35,7 @@ for (const type of ["classic", "quorum"] as const) {
     () =>
       playOnRabbitmq({ broker: broker(), type }, async (scenario) => {
         await scenario.publish(0, 300);
-        await writeDown();
+        await syncQueuesToDisk();
         const worker = await scenario.worker({
           concurrency: CONCURRENCY,
           handlerMs: 10,
@@ -39,14 +43,14 @@ for (const type of ["classic", "quorum"] as const) {
         });
         await worker.until(() => worker.done.size >= 40);
         await broker().kill();
-        const before = new Set(worker.begun.keys());
+        const startedBeforeKill = new Set(worker.begun.keys());
         await broker().restart();
         await scenario.publish(300, 320);
-        await settled(scenario, worker);
+        await assertDrainsAndStops(scenario, worker);
         const { lost, duplicates, dead } = await scenario.outcome();
         assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
-        // An acknowledgement has no confirmation: the broker may lose the last ones.
-        assert.deepEqual(duplicates.filter((n) => !before.has(n)), []);
+        // Acknowledgements are not confirmed, so the broker may lose the last ones before the kill.
+        assert.deepEqual(duplicates.filter((n) => !startedBeforeKill.has(n)), []);
       }),
     { ignore, timeoutMs: TIMEOUT_MS },
   );
@@ -66,17 +70,22 @@ for (const type of ["classic", "quorum"] as const) {
         await worker.until(() => worker.done.size >= 80);
         await broker().ctl("close_all_connections", "asked to");
         await worker.until(() => worker.done.size >= 120);
-        await settled(scenario, worker);
+        await assertDrainsAndStops(scenario, worker);
         const { lost, duplicates, dead } = await scenario.outcome();
         assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
+        // The budget is 3 duplicates per handler for each of the 2 disconnections.
         const allowed = 2 * 3 * CONCURRENCY;
-        assert.ok(duplicates.length <= allowed, `${duplicates.length} of ${allowed} duplicates`);
+        assert.ok(
+          duplicates.length <= allowed,
+          `${duplicates.length} duplicates, limit ${allowed}`,
+        );
       }),
     { ignore, timeoutMs: TIMEOUT_MS },
   );
 }
 
-async function settled(
+/** Waits for the queue to drain, then asserts a clean exit that leaves no message unsettled. */
+async function assertDrainsAndStops(
   scenario: RabbitmqScenario,
   worker: Awaited<ReturnType<RabbitmqScenario["worker"]>>,
 ): Promise<void> {
@@ -92,13 +101,14 @@ test(
     playOnRabbitmq({ broker: broker() }, async (scenario) => {
       const client = scenario.client();
       const confirmed: number[] = [];
+      const publisherCount = 8;
       let failed = 0;
-      let going = true;
+      let isPublishing = true;
       await client.publish(URN, { n: 0 });
       scenario.expect(0);
-      await writeDown();
-      const publishing = Promise.all(Array.from({ length: 8 }, async (_, offset) => {
-        for (let n = offset + 1; going; n += 8) {
+      await syncQueuesToDisk();
+      const publishing = Promise.all(Array.from({ length: publisherCount }, async (_, offset) => {
+        for (let n = offset + 1; isPublishing; n += publisherCount) {
           try {
             await client.publish(URN, { n }, { timeoutMs: TIMEOUT_MS });
             confirmed.push(n);
@@ -107,51 +117,62 @@ test(
           }
         }
       }));
+
+      // Kill the broker while the publishers run, and let them continue after its restart.
       await eventually(() => confirmed.length > 200);
       await broker().kill();
       await broker().restart();
-      const before = confirmed.length;
-      await eventually(() => confirmed.length > before + 100, { timeoutMs: TIMEOUT_MS });
-      going = false;
+      const confirmedAtRestart = confirmed.length;
+      await eventually(() => confirmed.length > confirmedAtRestart + 100, {
+        timeoutMs: TIMEOUT_MS,
+      });
+      isPublishing = false;
       await publishing;
+
+      // Every confirmed message must reach a worker.
       for (const n of confirmed) scenario.expect(n);
       const worker = await scenario.worker({ concurrency: 16 });
       await scenario.drained();
       await worker.stop();
       const { lost, dead } = await scenario.outcome();
       assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
-      // One message in flight each handler at the kill.
-      assert.ok(failed <= 8, `${failed} failed`);
+      // Each publisher has one message in flight at the kill.
+      assert.ok(failed <= publisherCount, `${failed} publishes failed`);
     }),
   { ignore, timeoutMs: TIMEOUT_MS },
 );
 
-test("rabbitmq: a kill just after a quorum queue was declared gives a warning", async () => {
-  const clock = fakeClock();
-  const warnings: string[] = [];
-  let isDown = false;
-  const transport = rabbitmq({ url: broker().url, arguments: { "x-queue-type": "quorum" } });
-  const bq = new BabelQueue(transport, {
-    clock,
-    onEvent(event) {
-      isDown ||= event.type === "disconnected";
-      if (event.type === "warning") warnings.push(`${event.exception}: ${event.message}`);
-    },
-  });
-  try {
-    await bq.publish(URN, {}, { queue: "old" });
-    await clock.advance(10_001);
-    await bq.publish(URN, {}, { queue: "new" });
-    // A queue that the kill has broken would disturb the later tests.
-    await writeDown();
-    await broker().kill();
-    await broker().restart();
-    await eventually(() => isDown);
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, /^rabbitmqNewQueue: .* just after 'new' was declared/);
-  } finally {
-    await bq.close();
-  }
-}, { ignore, timeoutMs: TIMEOUT_MS });
+test(
+  "rabbitmq: the client warns if the broker is killed just after a quorum queue was declared",
+  async () => {
+    const clock = fakeClock();
+    const warnings: string[] = [];
+    let isDown = false;
+    const transport = rabbitmq({ url: broker().url, arguments: { "x-queue-type": "quorum" } });
+    const bq = new BabelQueue(transport, {
+      clock,
+      onEvent(event) {
+        isDown ||= event.type === "disconnected";
+        if (event.type === "warning") warnings.push(`${event.exception}: ${event.message}`);
+      },
+    });
+    try {
+      await bq.publish(URN, {}, { queue: "old" });
+      // A queue counts as just declared for 10 s, so the warning must not name 'old'.
+      await clock.advance(10_001);
+      await bq.publish(URN, {}, { queue: "new" });
+      // A queue that the kill has broken would disturb the later tests.
+      await syncQueuesToDisk();
+      await broker().kill();
+      await broker().restart();
+      await eventually(() => isDown);
+      assert.equal(warnings.length, 1);
+      assert.match(warnings[0]!, /^rabbitmqNewQueue: .* just after 'new' was declared/);
+    } finally {
+      await bq.close();
+    }
+  },
+  { ignore, timeoutMs: TIMEOUT_MS },
+);
 
 frozenCloseTest(rabbitmqFixture(ignore, broker), "broker");

@@ -1,6 +1,9 @@
 /**
- * Three RabbitMQ nodes whose default type is quorum: a ledger through a kill, a freeze and a rolling drain, and
- * queues whose node is down.
+ * Tests `transports/rabbitmq/` on a three-node cluster while nodes fail. The cluster's default
+ * queue type is quorum.
+ *
+ * A _rolling drain_ puts each node in turn into maintenance mode. A retry waits in a _delay queue_,
+ * and a _spare_ delay queue replaces one that is down.
  *
  * @module
  * @level long
@@ -24,23 +27,23 @@ import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { Admin } from "./admin.ts";
 
 const ignore = await absentRabbitmq({ own: true });
-/** A delay queue offers an unconfirmed message again after 5 s, not after three minutes. */
-const VM = "-rabbit dead_letter_worker_publisher_confirm_timeout 5000";
-const PATIENT = { timeoutMs: 240_000 } as const;
+/** Makes a delay queue resend an unconfirmed message after 5 s instead of three minutes. */
+const ERLANG_FLAGS = "-rabbit dead_letter_worker_publisher_confirm_timeout 5000";
+const LONG_WAIT = { timeoutMs: 240_000 } as const;
 const CLASSIC = { "x-queue-type": "classic" } as const;
 
 /** Runs a test on a cluster of its own. */
-function it(
+function clusterTest(
   name: string,
   work: (fixture: QueueFixture, cluster: RabbitmqCluster) => Promise<void>,
 ): void {
   test(name, async () => {
-    const cluster = await startRabbitmqCluster(["default_queue_type = quorum"], VM);
+    const cluster = await startRabbitmqCluster(["default_queue_type = quorum"], ERLANG_FLAGS);
     await new QueueFixture().run((fixture) => work(fixture, cluster)).finally(() => cluster.stop());
   }, { ignore, timeoutMs: 900_000 });
 }
 
-/** Declares a queue through a node, where a classic queue or the leader of a quorum queue then lives. */
+/** Declares a queue through `node`, which then hosts the classic queue or the quorum leader. */
 async function declareOn(
   node: RabbitmqNode,
   queue: string,
@@ -51,12 +54,15 @@ async function declareOn(
   await admin.close();
 }
 
-/** Waits until the loss of this node leaves every quorum queue a majority. Only the logs say why a replica stays away. */
-async function dispensable(node: RabbitmqNode, { nodes }: RabbitmqCluster): Promise<void> {
+/**
+ * Waits until every quorum queue would keep its majority without `node`. On a timeout, prints the
+ * nodes' logs, because only they show why a replica is missing.
+ */
+async function waitUntilSafeToStop(node: RabbitmqNode, { nodes }: RabbitmqCluster): Promise<void> {
   try {
     await eventually(
       () => node.tool("rabbitmq-queues", "check_if_node_is_quorum_critical"),
-      PATIENT,
+      LONG_WAIT,
     );
   } catch (error) {
     for (const { name, tool } of nodes) {
@@ -68,14 +74,14 @@ async function dispensable(node: RabbitmqNode, { nodes }: RabbitmqCluster): Prom
 }
 
 // Contract: Q5, Q15.
-it(
-  "ledger: no confirmed message is lost through a kill, a freeze and a rolling drain",
+clusterTest(
+  "no confirmed message is lost through a node kill, a node freeze and a rolling drain",
   async (fixture, cluster) => {
     const [first, second] = cluster.nodes;
     await declareOn(first, fixture.queue);
     const confirmed = new Set<number>();
     const handled = new Set<number>();
-    let handlings = 0;
+    let successfulRuns = 0;
     const connect = () => rabbitmq({ url: cluster.url, heartbeatMs: 2_000 });
     const options = { retry: { baseMs: 2_000 }, maxAttempts: 10, deadLetter: true };
     const workers = [0, 1, 2].map(() => fixture.clientOn(connect(), options));
@@ -83,7 +89,7 @@ it(
       // Every message waits in a delay queue once.
       bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
         if (attempt === 1) throw new Error("the partner is busy");
-        handlings++;
+        successfulRuns++;
         handled.add(n as number);
       });
       return bq.run({ concurrency: 10 });
@@ -97,43 +103,57 @@ it(
         await systemClock.sleep(20);
       }
     })();
-    const progress = async (): Promise<void> => {
-      const [published, done] = [confirmed.size, handled.size];
-      await eventually(() => confirmed.size > published + 50 && handled.size > done + 50, PATIENT);
+    const waitForProgress = async (): Promise<void> => {
+      const confirmedBefore = confirmed.size;
+      const handledBefore = handled.size;
+      await eventually(
+        () => confirmed.size > confirmedBefore + 50 && handled.size > handledBefore + 50,
+        LONG_WAIT,
+      );
     };
 
-    await progress();
-    // A replica of the new delay queue that is not yet on disk would not work after the restart.
+    await waitForProgress();
+
+    // Kill the first node. Sync it first, because a replica of the new delay queue that is not yet
+    // on disk would not work after the restart.
     await first.tool("rabbitmqctl", "eval", "[dets:sync(T) || T <- dets:all()].");
     await first.kill();
-    await progress();
+    await waitForProgress();
     await first.start();
-    await dispensable(second, cluster);
+
+    // Freeze the second node.
+    await waitUntilSafeToStop(second, cluster);
     await second.freeze();
-    await progress().finally(() => second.thaw());
-    await progress();
-    // A spare delay queue that a worker has declared in the freeze gets its replica on that node only at a restart.
+    await waitForProgress().finally(() => second.thaw());
+    await waitForProgress();
+    // A spare delay queue that was declared during the freeze gets its replica on the frozen node
+    // only when that node restarts.
     await second.shutDown();
     await second.start();
+
+    // Drain and revive each node in turn.
     for (const node of cluster.nodes) {
-      await dispensable(node, cluster);
+      await waitUntilSafeToStop(node, cluster);
       await node.tool("rabbitmq-upgrade", "drain");
-      await progress();
+      await waitForProgress();
       await node.tool("rabbitmq-upgrade", "revive");
     }
     stop.abort();
     await producing;
 
     const lost = (): number[] => [...confirmed].filter((n) => !handled.has(n));
-    await eventually(() => assert.deepEqual(lost(), []), PATIENT);
+    await eventually(() => assert.deepEqual(lost(), []), LONG_WAIT);
     await Promise.all([...workers.map(({ bq }) => bq.stop()), ...runs]);
     assert.deepEqual(workers.flatMap(({ seen }) => seen.of("deadLettered")), []);
-    console.log(`${confirmed.size} confirmed, 0 lost, ${handlings - handled.size} duplicates`);
+    console.log(`${confirmed.size} confirmed, 0 lost, ${successfulRuns - handled.size} duplicates`);
   },
 );
 
-/** Starts a worker on a node. The function that it returns waits for 100 messages, of which 20 fail once. */
-function workOn(
+/**
+ * Starts a worker on a node. The returned function publishes 100 messages, of which 20 fail once,
+ * and asserts that the worker handles them all.
+ */
+function startWorker(
   fixture: QueueFixture,
   { url }: RabbitmqNode,
   options: RabbitmqOptions = {},
@@ -149,43 +169,50 @@ function workOn(
   let sent = 0;
   return async () => {
     await Promise.all(Array.from({ length: 100 }, () => bq.publish(SAMPLE_URN, { n: sent++ })));
-    await eventually(() => assert.equal(handled.size, sent), PATIENT);
+    await eventually(() => assert.equal(handled.size, sent), LONG_WAIT);
   };
 }
 
-it(
-  "work goes on when the node of a classic delay queue goes down, and a count of it fails",
+clusterTest(
+  "if a classic delay queue's node is down, retries use a spare delay queue and size() rejects",
   async (fixture, cluster) => {
     const [first, second] = cluster.nodes;
     const { queue } = fixture;
     await declareOn(first, queue, CLASSIC);
     await declareOn(second, delayQueueOf(queue, 1_000), delayArguments(queue, 1_000, false));
-    const configured = workOn(fixture, first, { arguments: CLASSIC });
-    await configured();
-    await dispensable(second, cluster);
+    const assertHandlesBatch = startWorker(fixture, first, { arguments: CLASSIC });
+    await assertHandlesBatch();
+    await waitUntilSafeToStop(second, cluster);
     await second.kill();
-    await configured();
+    await assertHandlesBatch();
     const admin = await Admin.open(first.url, { keep: true });
     fixture.onClose(() => admin.close());
+    // The count would be null if the spare queue had not been declared.
     assert.equal(await admin.count(spareQueueOf(queue, 1_000)), 0);
     const tool = await fixture.opened(rabbitmq(first.url));
     await assert.rejects(tool.size!(queue), /delay\.1000.*its node may be down/);
   },
 );
 
-it("work goes on when a quorum delay queue loses its majority", async (fixture, cluster) => {
-  const [first, second] = cluster.nodes;
-  const { queue } = fixture;
-  await declareOn(first, queue);
-  const alone = { ...delayArguments(queue, 1_000, true), "x-quorum-initial-group-size": 1 };
-  await declareOn(second, quorumDelayQueueOf(queue, 1_000), alone);
-  const work = workOn(fixture, first);
-  await work();
-  await second.kill();
-  await work();
-});
+clusterTest(
+  "retries continue when a quorum delay queue loses its majority",
+  async (fixture, cluster) => {
+    const [first, second] = cluster.nodes;
+    const { queue } = fixture;
+    await declareOn(first, queue);
+    const singleReplica = {
+      ...delayArguments(queue, 1_000, true),
+      "x-quorum-initial-group-size": 1,
+    };
+    await declareOn(second, quorumDelayQueueOf(queue, 1_000), singleReplica);
+    const assertHandlesBatch = startWorker(fixture, first);
+    await assertHandlesBatch();
+    await second.kill();
+    await assertHandlesBatch();
+  },
+);
 
-it(
+clusterTest(
   "a publish whose queue goes down before the confirmation is uncertain",
   async (fixture, cluster) => {
     const [first, , third] = cluster.nodes;
@@ -195,13 +222,14 @@ it(
     const publish = async () =>
       (await transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]))[0]!;
     assert.equal((await publish()).status, "confirmed");
-    const other = `${queue}.other`;
-    await declareOn(first, other, CLASSIC);
-    await transport.publish(other, [{ body: bytes(SAMPLE_BODY) }]);
+    const healthyQueue = `${queue}.other`;
+    await declareOn(first, healthyQueue, CLASSIC);
+    await transport.publish(healthyQueue, [{ body: bytes(SAMPLE_BODY) }]);
     await third.freeze();
     const pending = publish();
-    // It follows on the same channel, so the first node has passed the pending one on.
-    await transport.publish(other, [{ body: bytes(SAMPLE_BODY) }]);
+    // This publish uses the same channel, so its confirmation shows that the first node has
+    // forwarded the pending message.
+    await transport.publish(healthyQueue, [{ body: bytes(SAMPLE_BODY) }]);
     await third.kill();
     assert.equal((await pending).status, "uncertain");
   },

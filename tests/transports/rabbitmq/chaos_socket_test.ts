@@ -1,5 +1,6 @@
 /**
- * Connections to RabbitMQ that are cut and stalled: nothing is lost, and nothing hangs.
+ * Tests that `transports/rabbitmq/` neither loses messages nor hangs when a proxy _cuts_ (closes)
+ * or _stalls_ (stops forwarding) its connections.
  *
  * @module
  * @level long
@@ -17,7 +18,7 @@ const fixture = rabbitmqFixture(ignore, brokerOfFile(ignore, () => startRabbitmq
 
 proxyTest(
   fixture,
-  "a worker whose connections were cut, over and over, loses nothing",
+  "a worker loses no message when its connections are cut repeatedly",
   async (scenario, proxy) => {
     const concurrency = 4;
     await scenario.publish(0, 200);
@@ -28,20 +29,23 @@ proxyTest(
       failEvery: 7,
     });
     const cuts = 6;
-    for (let times = 1; times <= cuts; times++) {
-      await eventually(() => worker.done.size >= 20 * times);
+    for (let cut = 1; cut <= cuts; cut++) {
+      await eventually(() => worker.done.size >= 20 * cut);
       proxy.cut();
     }
-    // Every seventh message always fails.
+    // Every seventh message always fails: the 29 with the numbers 0, 7, ..., 196.
     await eventually(() => worker.done.size >= 200 - 29, { timeoutMs: TIMEOUT_MS });
     assert.equal((await worker.stop()).code, 0);
-    const last = await scenario.worker({ concurrency, failEvery: 7, maxAttempts: 1 });
+
+    // A worker that allows only one attempt clears the failing messages from the queue.
+    const finalWorker = await scenario.worker({ concurrency, failEvery: 7, maxAttempts: 1 });
     await scenario.drained();
-    assert.equal((await last.stop()).code, 0);
+    assert.equal((await finalWorker.stop()).code, 0);
     const { lost, duplicates } = await scenario.outcome();
     assert.deepEqual(lost, []);
+    // The budget is 3 duplicates per handler for each cut.
     const allowed = cuts * 3 * concurrency;
-    assert.ok(duplicates.length <= allowed, `${duplicates.length} of ${allowed} duplicates`);
+    assert.ok(duplicates.length <= allowed, `${duplicates.length} duplicates, limit ${allowed}`);
   },
 );
 

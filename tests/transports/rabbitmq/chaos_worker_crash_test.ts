@@ -1,5 +1,6 @@
 /**
- * Workers on RabbitMQ that are killed at every step of a message: nothing is lost.
+ * Runs the shared worker crash tests on `transports/rabbitmq/`. They kill a worker at each step of
+ * processing a message, and check that no message is lost.
  *
  * @module
  * @level long

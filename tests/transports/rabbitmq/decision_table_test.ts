@@ -1,5 +1,9 @@
 /**
- * Every row of the contract's decision table for RabbitMQ, on a real broker.
+ * Tests `transports/rabbitmq/` against every row of the contract's _decision table_, which says how
+ * a message is settled for each handler outcome and set of options.
+ *
+ * To retry or release a message, the worker publishes a _copy_ and acknowledges the original. The
+ * last tests check what happens if the broker refuses a copy or a dead letter.
  *
  * @module
  * @level short
@@ -12,124 +16,214 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
+import type { Admin } from "./admin.ts";
 import { bodyOf, type Fixture, headersOf, ONE_MESSAGE, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
 
-/** The queue afterwards: empty, or one message with that many attempts. */
-type Left = null | { readonly attempts: number; readonly reason?: string; readonly body?: string };
+/** The only message that a queue holds after the delivery, or null if the queue is empty. */
+type Remaining = null | {
+  readonly attempts: number;
+  readonly reason?: string;
+  readonly body?: string;
+};
+
+const MESSAGE_LABELS = {
+  ok: "a message whose handler succeeds",
+  fails: "a message whose handler throws",
+  unknown: "a message with an unknown URN",
+  poison: "a poison message",
+} as const;
 
 interface Row {
-  readonly message: "ok" | "fails" | "unknown" | "poison";
+  readonly message: keyof typeof MESSAGE_LABELS;
   readonly options: BabelQueueOptions;
-  /** Earlier deliveries. @default {0} */
-  readonly earlier?: number;
-  readonly queue: Left;
-  readonly dead: Left;
-  /** The event. */
+  /** Attempts that the message has already used, out of 3. @default {0} */
+  readonly usedAttempts?: number;
+  readonly queue: Remaining;
+  readonly deadLetterQueue: Remaining;
+  /** The event that the worker emits exactly once. */
   readonly event: "handled" | "retried" | "deadLettered" | "dropped" | "released";
 }
 
-const ON = { deadLetter: true } as const;
-const OFF = { deadLetter: false } as const;
-const EXTRA = { deadLetter: true, onUnknownUrn: "delete" } as const;
-const unknown = (
-  onUnknownUrn: "delete" | "release" | "dead_letter",
-  more: object = {},
-): object => ({
-  onUnknownUrn,
-  ...more,
-});
+const DEAD_LETTER_ON = { deadLetter: true } as const;
+const DEAD_LETTER_OFF = { deadLetter: false } as const;
+const DEAD_LETTER_ON_DELETE_UNKNOWN = { deadLetter: true, onUnknownUrn: "delete" } as const;
 
 const ROWS: readonly Row[] = [
-  { message: "ok", options: ON, queue: null, dead: null, event: "handled" },
-  { message: "ok", options: OFF, queue: null, dead: null, event: "handled" },
-  { message: "ok", options: EXTRA, queue: null, dead: null, event: "handled" },
-  { message: "fails", options: ON, queue: { attempts: 1 }, dead: null, event: "retried" },
-  { message: "fails", options: OFF, queue: { attempts: 1 }, dead: null, event: "retried" },
-  { message: "fails", options: EXTRA, queue: { attempts: 1 }, dead: null, event: "retried" },
+  { message: "ok", options: DEAD_LETTER_ON, queue: null, deadLetterQueue: null, event: "handled" },
+  { message: "ok", options: DEAD_LETTER_OFF, queue: null, deadLetterQueue: null, event: "handled" },
+  {
+    message: "ok",
+    options: DEAD_LETTER_ON_DELETE_UNKNOWN,
+    queue: null,
+    deadLetterQueue: null,
+    event: "handled",
+  },
   {
     message: "fails",
-    earlier: 2,
-    options: ON,
-    queue: null,
-    dead: { attempts: 3, reason: "failed" },
-    event: "deadLettered",
+    options: DEAD_LETTER_ON,
+    queue: { attempts: 1 },
+    deadLetterQueue: null,
+    event: "retried",
   },
-  { message: "fails", earlier: 2, options: OFF, queue: null, dead: null, event: "dropped" },
   {
     message: "fails",
-    earlier: 2,
-    options: EXTRA,
+    options: DEAD_LETTER_OFF,
+    queue: { attempts: 1 },
+    deadLetterQueue: null,
+    event: "retried",
+  },
+  {
+    message: "fails",
+    options: DEAD_LETTER_ON_DELETE_UNKNOWN,
+    queue: { attempts: 1 },
+    deadLetterQueue: null,
+    event: "retried",
+  },
+  {
+    message: "fails",
+    usedAttempts: 2,
+    options: DEAD_LETTER_ON,
     queue: null,
-    dead: { attempts: 3, reason: "failed" },
+    deadLetterQueue: { attempts: 3, reason: "failed" },
     event: "deadLettered",
   },
-  { message: "unknown", options: ON, queue: { attempts: 1 }, dead: null, event: "retried" },
-  { message: "unknown", options: OFF, queue: { attempts: 1 }, dead: null, event: "retried" },
   {
-    message: "unknown",
-    earlier: 2,
-    options: ON,
+    message: "fails",
+    usedAttempts: 2,
+    options: DEAD_LETTER_OFF,
     queue: null,
-    dead: { attempts: 3, reason: "unknown_urn" },
+    deadLetterQueue: null,
+    event: "dropped",
+  },
+  {
+    message: "fails",
+    usedAttempts: 2,
+    options: DEAD_LETTER_ON_DELETE_UNKNOWN,
+    queue: null,
+    deadLetterQueue: { attempts: 3, reason: "failed" },
     event: "deadLettered",
   },
-  { message: "unknown", earlier: 2, options: OFF, queue: null, dead: null, event: "dropped" },
-  { message: "unknown", options: unknown("delete"), queue: null, dead: null, event: "dropped" },
   {
     message: "unknown",
-    options: unknown("release"),
+    options: DEAD_LETTER_ON,
+    queue: { attempts: 1 },
+    deadLetterQueue: null,
+    event: "retried",
+  },
+  {
+    message: "unknown",
+    options: DEAD_LETTER_OFF,
+    queue: { attempts: 1 },
+    deadLetterQueue: null,
+    event: "retried",
+  },
+  {
+    message: "unknown",
+    usedAttempts: 2,
+    options: DEAD_LETTER_ON,
+    queue: null,
+    deadLetterQueue: { attempts: 3, reason: "unknown_urn" },
+    event: "deadLettered",
+  },
+  {
+    message: "unknown",
+    usedAttempts: 2,
+    options: DEAD_LETTER_OFF,
+    queue: null,
+    deadLetterQueue: null,
+    event: "dropped",
+  },
+  {
+    message: "unknown",
+    options: { onUnknownUrn: "delete" },
+    queue: null,
+    deadLetterQueue: null,
+    event: "dropped",
+  },
+  {
+    message: "unknown",
+    options: { onUnknownUrn: "release" },
     queue: { attempts: 0, body: SAMPLE_BODY },
-    dead: null,
+    deadLetterQueue: null,
     event: "released",
   },
   {
     message: "unknown",
-    options: unknown("dead_letter"),
+    options: { onUnknownUrn: "dead_letter" },
     queue: null,
-    dead: { attempts: 0, reason: "unknown_urn" },
+    deadLetterQueue: { attempts: 0, reason: "unknown_urn" },
     event: "deadLettered",
   },
   {
     message: "unknown",
-    options: unknown("dead_letter", { deadLetter: { queue: null } }),
+    options: { onUnknownUrn: "dead_letter", deadLetter: { queue: null } },
     queue: null,
-    dead: null,
+    deadLetterQueue: null,
     event: "dropped",
   },
   {
     message: "poison",
-    options: ON,
+    options: DEAD_LETTER_ON,
     queue: null,
-    dead: { attempts: 0, reason: "poison" },
+    deadLetterQueue: { attempts: 0, reason: "poison" },
     event: "deadLettered",
   },
   {
     message: "poison",
-    options: OFF,
+    options: DEAD_LETTER_OFF,
     queue: { attempts: 1, body: "not json" },
-    dead: null,
+    deadLetterQueue: null,
     event: "retried",
   },
   {
     message: "poison",
-    options: unknown("release"),
+    options: { onUnknownUrn: "release" },
     queue: { attempts: 1, body: "not json" },
-    dead: null,
+    deadLetterQueue: null,
     event: "retried",
   },
-  { message: "poison", earlier: 2, options: OFF, queue: null, dead: null, event: "dropped" },
-  { message: "poison", options: EXTRA, queue: null, dead: null, event: "dropped" },
+  {
+    message: "poison",
+    usedAttempts: 2,
+    options: DEAD_LETTER_OFF,
+    queue: null,
+    deadLetterQueue: null,
+    event: "dropped",
+  },
+  {
+    message: "poison",
+    options: DEAD_LETTER_ON_DELETE_UNKNOWN,
+    queue: null,
+    deadLetterQueue: null,
+    event: "dropped",
+  },
 ];
 
+/** Asserts what remains in a queue, and removes it. A missing queue counts as empty. */
+async function assertQueueHolds(admin: Admin, queue: string, expected: Remaining): Promise<void> {
+  const count = await admin.count(queue) ?? 0;
+  assert.equal(count, expected === null ? 0 : 1, `'${queue}' holds ${count} messages`);
+  if (expected === null) return;
+  const message = await admin.take(queue);
+  const body = bodyOf(message);
+  if (expected.body !== undefined) assert.equal(body, expected.body);
+  // The header counts the attempts of an unreadable body. Otherwise it mirrors the body's count.
+  assert.equal(headersOf(message)["x-attempts"], expected.attempts);
+  if (!body.startsWith("{")) return;
+  const { attempts, dead_letter } = JSON.parse(body);
+  assert.equal(dead_letter?.reason, expected.reason);
+  assert.equal(dead_letter?.attempts ?? attempts, expected.attempts);
+}
+
 for (const row of ROWS) {
-  const { message, options, earlier = 0, event } = row;
-  const switches = Object.entries(options).map(([name, value]) => `${name} ${value}`).join(", ");
+  const { message, options, usedAttempts = 0, event } = row;
+  const situation = `on delivery ${usedAttempts + 1} of 3 with ${JSON.stringify(options)}`;
   // Contract: Q8, Q10, Q17.
   test(
-    `${message}, delivery ${earlier + 1} of 3, ${switches}: ${event}`,
+    `${MESSAGE_LABELS[message]} emits '${event}' ${situation}`,
     () =>
       withFixture(broker(), async ({ client, admin, queue }) => {
         const { bq, seen } = client({ maxAttempts: 3, ...options });
@@ -138,44 +232,33 @@ for (const row of ROWS) {
             if (message === "fails") throw new Error("boom");
           });
         }
-        const headers = { "x-attempts": earlier };
+        const headers = { "x-attempts": usedAttempts };
         const body = message === "poison"
           ? "not json"
-          : SAMPLE_BODY.replace('"attempts":0', `"attempts":${earlier}`);
+          : SAMPLE_BODY.replace('"attempts":0', `"attempts":${usedAttempts}`);
         await admin.declare(queue);
         await admin.put(queue, body, { headers });
         await bq.consume(ONE_MESSAGE);
         await bq.close();
         assert.equal(seen.of(event).length, 1, seen.events.map(({ type }) => type).join(" "));
-        await left(row.queue, queue);
-        await left(row.dead, `${queue}.dlq`);
-
-        async function left(wanted: Left, name: string): Promise<void> {
-          assert.equal(await admin.count(name) ?? 0, wanted === null ? 0 : 1, name);
-          if (wanted === null) return;
-          const found = await admin.take(name);
-          if (wanted.body !== undefined) assert.equal(bodyOf(found), wanted.body);
-          // The header counts for what cannot be read, and is a mirror elsewhere.
-          assert.equal(headersOf(found)["x-attempts"], wanted.attempts);
-          const content = bodyOf(found);
-          if (!content.startsWith("{")) return;
-          const { attempts, dead_letter } = JSON.parse(content);
-          assert.equal(dead_letter?.reason, wanted.reason);
-          assert.equal(dead_letter?.attempts ?? attempts, wanted.attempts);
-        }
+        await assertQueueHolds(admin, queue, row.queue);
+        await assertQueueHolds(admin, `${queue}.dlq`, row.deadLetterQueue);
       }),
     { ignore },
   );
 }
 
-/** A queue that refuses publishes beyond so many messages. */
+/** Returns the arguments of a queue that refuses publishes once it holds this many messages. */
 const limitedTo = (messages: number): Record<string, unknown> => ({
   "x-max-length": messages,
   "x-overflow": "reject-publish",
 });
 
-/** Puts a message on the queue, handles it once, and expects it unchanged on the queue, with an event of the failed write. */
-async function unwritten(
+/**
+ * Lets a worker process one message whose copy the broker will refuse. Asserts that the worker
+ * emits `writeFailed`, and that the original is back on the queue unchanged.
+ */
+async function assertRefusedCopyKeepsOriginal(
   { client, admin, queue }: Fixture,
   body: string,
   options: BabelQueueOptions,
@@ -191,21 +274,21 @@ async function unwritten(
   assert.equal(reported.length, 1, seen.events.map(({ type }) => type).join(" "));
   assert.match(reported[0]!, /the broker rejected the message/);
   for (const event of ["retried", "released", "dropped", "deadLettered", "expired"] as const) {
-    assert.equal(seen.of(event).length, 0, event);
+    assert.equal(seen.of(event).length, 0, `the worker emitted '${event}'`);
   }
-  const back = await admin.take(queue);
-  assert.equal(bodyOf(back), body);
-  assert.deepEqual(headersOf(back), headers);
+  const original = await admin.take(queue);
+  assert.equal(bodyOf(original), body);
+  assert.deepEqual(headersOf(original), headers);
 }
 
 // Contract: Q8, Q9.
 test(
-  "a retry copy that its queue refuses leaves the message where it is, and that is reported",
+  "if a full queue refuses a retry's copy, the original stays and the worker emits writeFailed",
   () =>
     withFixture(broker(), async (fixture) => {
       const { admin, queue } = fixture;
       await admin.declare(queue, limitedTo(1));
-      await unwritten(fixture, SAMPLE_BODY, { maxAttempts: 3 }, async () => {
+      await assertRefusedCopyKeepsOriginal(fixture, SAMPLE_BODY, { maxAttempts: 3 }, async () => {
         await admin.put(queue, "what fills it");
         throw new Error("boom");
       });
@@ -215,28 +298,43 @@ test(
   { ignore },
 );
 
-const LATER_MS = 1_000;
+const DELAY_MS = 1_000;
 
-for (
-  const [what, body, options] of [
-    ["retry", SAMPLE_BODY, { maxAttempts: 3 }],
-    ["release", SAMPLE_BODY, { onUnknownUrn: "release", unknownUrnReleaseDelayMs: LATER_MS }],
-    ["poison that is tried again", "not json", { retry: { baseMs: LATER_MS } }],
-  ] as const satisfies readonly (readonly [string, string, BabelQueueOptions])[]
-) {
+interface DelayedCopyCase {
+  readonly what: string;
+  readonly body: string;
+  readonly options: BabelQueueOptions;
+  readonly handler?: () => void;
+}
+
+const DELAYED_COPIES: readonly DelayedCopyCase[] = [
+  {
+    what: "a retry",
+    body: SAMPLE_BODY,
+    options: { maxAttempts: 3 },
+    handler: () => {
+      throw new RetryAfterError(DELAY_MS);
+    },
+  },
+  {
+    what: "a release",
+    body: SAMPLE_BODY,
+    options: { onUnknownUrn: "release", unknownUrnReleaseDelayMs: DELAY_MS },
+  },
+  { what: "a poison message's retry", body: "not json", options: { retry: { baseMs: DELAY_MS } } },
+];
+
+for (const { what, body, options, handler } of DELAYED_COPIES) {
   test(
-    `a delayed copy that its delay queue refuses leaves the message where it is: ${what}`,
+    `if a delay queue refuses the copy for ${what}, the original stays on its queue`,
     () =>
       withFixture(broker(), async (fixture) => {
         const { admin, queue } = fixture;
         await admin.declare(queue);
-        await admin.declare(delayQueueOf(queue, LATER_MS), limitedTo(0));
-        const fails = (): never => {
-          throw new RetryAfterError(LATER_MS);
-        };
-        await unwritten(fixture, body, options, what === "retry" ? fails : undefined);
+        await admin.declare(delayQueueOf(queue, DELAY_MS), limitedTo(0));
+        await assertRefusedCopyKeepsOriginal(fixture, body, options, handler);
         assert.equal(await admin.count(queue), 0);
-        assert.equal(await admin.count(delayQueueOf(queue, LATER_MS)), 0);
+        assert.equal(await admin.count(delayQueueOf(queue, DELAY_MS)), 0);
       }),
     { ignore },
   );
@@ -244,7 +342,7 @@ for (
 
 // Contract: Q12.
 test(
-  "a dead-letter write that fails is reported, and written when it can be; the handler runs once",
+  "a refused dead-letter write is reported and retried, without running the handler again",
   () =>
     withFixture(broker(), async ({ client, admin, queue }) => {
       const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
@@ -258,14 +356,18 @@ test(
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
       await seen.waitFor(() => seen.of("writeFailed").length >= 2);
-      assert.equal(await admin.count(queue), 0, "it stays unsettled");
+      // The worker keeps the message unacknowledged, so it does not count as ready.
+      assert.equal(await admin.count(queue), 0);
       assert.match(seen.of("writeFailed")[0]!.error.message, /rejected/);
       assert.equal(seen.of("deadLettered").length, 0);
+
+      // Once the full dead-letter queue is deleted, the worker declares one without a limit.
       await admin.delete(`${queue}.dlq`);
       await seen.waitFor("deadLettered");
       stop.abort();
       await run;
-      assert.deepEqual([runs, seen.of("returned").length], [1, 0]);
+      assert.equal(runs, 1);
+      assert.equal(seen.of("returned").length, 0);
       assert.equal(await admin.count(`${queue}.dlq`), 1);
       assert.equal(await admin.count(queue), 0);
     }),

@@ -1,5 +1,6 @@
 /**
- * The suite once more, on a broker whose default type of a queue is quorum.
+ * Runs the shared transport suite on `transports/rabbitmq/`, with a broker whose default queue type
+ * is quorum.
  *
  * @module
  * @level long
@@ -13,9 +14,9 @@ import { FEATURES, rabbitmqHarness } from "./harness.ts";
 const conf = ["default_queue_type = quorum"];
 const ignore = await absentRabbitmq({ conf });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ conf }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const brokerTest: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "rabbitmq, default quorum", () => rabbitmqHarness(broker()), {
+testTransport(brokerTest, "rabbitmq, default quorum", () => rabbitmqHarness(broker()), {
   ...FEATURES,
   restartBroker: true,
 });

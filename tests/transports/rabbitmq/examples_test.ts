@@ -1,5 +1,5 @@
 /**
- * The examples that need a RabbitMQ.
+ * Runs `examples/rabbitmq_producer.ts` and `examples/rabbitmq_worker.ts` against a real broker.
  *
  * @module
  * @level short
@@ -16,7 +16,7 @@ exampleTests({
   name: "RabbitMQ",
   files: "rabbitmq",
   ignore,
-  // The client needs the network and nothing else; the examples read their arguments.
+  // amqplib needs only network permission, and the examples take their settings as arguments.
   needs: [],
   url: () => broker().url,
   queue: freshQueue,

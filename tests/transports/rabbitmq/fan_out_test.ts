@@ -1,6 +1,10 @@
 /**
- * Two services receive the same event through an exchange. A retry, a dead letter and a redrive of
- * one service must never reach the other.
+ * Tests events that an exchange delivers to two services
+ * (`transports/rabbitmq/receiving/routed_to.ts`). One service's retries, dead letters and redrives
+ * must never reach the other.
+ *
+ * The body's `meta.queue` may name the other service's queue. A dead letter must therefore name the
+ * _routed queue_, which the exchange chose. Copies carry that name in the header `bq-routed-to`.
  *
  * @module
  * @level short
@@ -37,12 +41,13 @@ async function fanOut({ admin }: Fixture, queues: readonly [string, ...string[]]
 }
 
 /** Dead-letters the next message of a queue. */
-async function failOnce(fixture: Fixture, queue: string): Promise<void> {
+async function deadLetterNext(fixture: Fixture, queue: string): Promise<void> {
   const { bq } = fixture.client({ queue, maxAttempts: 1, deadLetter: true });
   await bq.handle(SAMPLE_URN, () => Promise.reject(new Error("down"))).consume(ONE_MESSAGE);
   await bq.close();
 }
 
+/** Takes the next dead letter of `queue`, and returns its `original_queue`. */
 async function takeOriginalQueue({ admin }: Fixture, queue: string): Promise<string> {
   return JSON.parse(bodyOf(await admin.next(`${queue}.dlq`))).dead_letter.original_queue;
 }
@@ -53,7 +58,7 @@ const RETRY_PATHS: Readonly<Record<string, () => BabelQueueOptions>> = {
   "a companion": () => ({ retry: { baseMs: 100, jitter: "none" }, companion: memoryCompanion() }),
 };
 
-for (const [path, optionsOf] of Object.entries(RETRY_PATHS)) {
+for (const [path, createOptions] of Object.entries(RETRY_PATHS)) {
   it(`each service handles an event once, when one retries through ${path} and redrives`, async (fixture) => {
     const { admin, queue: billingQueue } = fixture;
     const ordersQueue = admin.queue();
@@ -61,11 +66,12 @@ for (const [path, optionsOf] of Object.entries(RETRY_PATHS)) {
     const runs = { orders: 0, billing: 0, failed: 0 };
     const headerNames = new Set<string>();
     const orders = fixture.client({ queue: ordersQueue, deadLetter: true });
-    const billing = fixture.client({ maxAttempts: 2, deadLetter: true, ...optionsOf() });
+    const billing = fixture.client({ maxAttempts: 2, deadLetter: true, ...createOptions() });
     orders.bq.handle(SAMPLE_URN, () => void runs.orders++);
     billing.bq.handle(SAMPLE_URN, (_, { headers }) => {
       for (const name of Object.keys(headers)) headerNames.add(name);
-      // The first redrive fails too, so the second one depends on what the first has carried.
+      // Two attempts fail before the first redrive, and two after it. So the second redrive depends
+      // on the routed queue that the first redrive has carried over.
       if (runs.failed === 4) return void runs.billing++;
       runs.failed++;
       throw new Error("the database is down");
@@ -82,35 +88,37 @@ for (const [path, optionsOf] of Object.entries(RETRY_PATHS)) {
 
     assert.deepEqual(runs, { orders: 1, billing: 1, failed: 4 });
     for (const queue of [ordersQueue, billingQueue, `${billingQueue}.dlq`]) {
-      assert.equal(await admin.count(queue), 0, queue);
+      const count = await admin.count(queue);
+      assert.equal(count, 0, `'${queue}' holds ${count} messages`);
     }
     const usedDelayQueue = await admin.count(`${billingQueue}.delay.001000`) !== null;
     assert.equal(usedDelayQueue, path === "a delay queue");
+    // `bq-routed-to` is hidden from the handler, and causes no warning.
     assert.deepEqual([...headerNames], []);
     assert.deepEqual(billing.seen.of("warning").filter(({ code }) => /^headers/.test(code)), []);
   });
 }
 
-it("a message that a tool has browsed still names its routed queue", async (fixture) => {
+it("a dead letter names the routed queue even if search() has browsed the message", async (fixture) => {
   const { admin, queue } = fixture;
   await fanOut(fixture, [admin.queue(), queue]);
   const found = await Array.fromAsync(search(fixture.client().bq, queue, { receive: true }));
   assert.equal(found.length, 1);
-  await failOnce(fixture, queue);
+  await deadLetterNext(fixture, queue);
   assert.equal(await takeOriginalQueue(fixture, queue), queue);
 });
 
-it("a routed message that fails in a sandbox names its own service's queue", async (fixture) => {
+it("a dead letter names the routed queue even if it failed again in a sandbox queue", async (fixture) => {
   const { admin, queue } = fixture;
   const sandbox = admin.queue();
   await fanOut(fixture, [admin.queue(), queue]);
-  await failOnce(fixture, queue);
+  await deadLetterNext(fixture, queue);
   await redrive(fixture.client().bq, `${queue}.dlq`, { toQueue: sandbox });
-  await failOnce(fixture, sandbox);
+  await deadLetterNext(fixture, sandbox);
   assert.equal(await takeOriginalQueue(fixture, sandbox), queue);
 });
 
-it("a routed message that has expired and is redriven names its own queue", async (fixture) => {
+it("a dead letter names the routed queue even if the message expired there and was redriven", async (fixture) => {
   const { admin, queue } = fixture;
   const expired = admin.queue();
   await admin.declare(expired);
@@ -124,11 +132,11 @@ it("a routed message that has expired and is redriven names its own queue", asyn
   channel.publish(exchange, "orders.created", Buffer.from(event), { expiration: 0 });
   await eventually(async () => await admin.count(expired) === 1);
   await redrive(fixture.client().bq, expired, { toQueue: queue });
-  await failOnce(fixture, queue);
+  await deadLetterNext(fixture, queue);
   assert.equal(await takeOriginalQueue(fixture, queue), queue);
 });
 
-it("a dead-letter queue behind an exchange is not taken for the routed queue", async (fixture) => {
+it("redrive() does not treat a dead-letter queue that is bound to an exchange as the routed queue", async (fixture) => {
   const { admin, queue } = fixture;
   await fanOut(fixture, [queue, `${queue}.dlq`]);
   await admin.take(queue);
@@ -136,9 +144,10 @@ it("a dead-letter queue behind an exchange is not taken for the routed queue", a
   assert.equal(headersOf(await admin.next(queue))["bq-routed-to"], undefined);
 });
 
-it("a publish cannot set the header bq-routed-to", async ({ admin, client, queue }) => {
+it("publish() drops a bq-routed-to header, and warns", async ({ admin, client, queue }) => {
   const { bq, seen } = client();
   await bq.publish(SAMPLE_URN, {}, { headers: { "bq-routed-to": "billing" } });
   assert.equal(headersOf(await admin.next(queue))["bq-routed-to"], undefined);
-  assert.ok(seen.of("warning").some(({ code }) => code === "headersDropped"));
+  const warnings = seen.of("warning").map(({ code }) => code);
+  assert.ok(warnings.includes("headersDropped"), `the warnings are [${warnings}]`);
 });

@@ -1,5 +1,6 @@
 /**
- * One queue on a real broker, with a client on it and an admin beside it.
+ * Gives a test its own queue on a real RabbitMQ, factories for transports and clients, and an
+ * `Admin` to inspect the broker.
  *
  * @module
  */
@@ -19,18 +20,18 @@ export const ONE_MESSAGE = { maxMessages: 1, waitMs: 30_000 } as const;
 /** The transport of a fixture. */
 export type FixtureTransport = ReturnType<typeof rabbitmq>;
 
-/** Queue, broker and clients of a test; all are closed and deleted at its end. */
+/** A test's queue and clients. They are deleted and closed when the test finishes. */
 export interface Fixture {
   readonly admin: Admin;
   readonly queue: string;
   readonly url: string;
-  /** A transport, not yet open. */
+  /** Creates a transport without opening it. */
   transport(options?: RabbitmqOptions): FixtureTransport;
-  /** An open transport, and its events. */
+  /** Opens a transport, and records its events. */
   open(
     options?: RabbitmqOptions,
   ): Promise<{ transport: FixtureTransport; events: TransportEvent[] }>;
-  /** A client on the queue. */
+  /** Creates a client for `queue`, and records its events. */
   client(
     options?: BabelQueueOptions,
     transport?: FixtureTransport,
@@ -44,14 +45,14 @@ export async function withFixture(
 ): Promise<void> {
   const admin = await Admin.open(broker.url);
   const queue = admin.queue();
-  const common = new QueueFixture(queue);
-  common.onClose(() => admin.close());
+  const queueFixture = new QueueFixture(queue);
+  queueFixture.onClose(() => admin.close());
   const transport = (options: RabbitmqOptions = {}): FixtureTransport => {
-    const made = rabbitmq(
+    const created = rabbitmq(
       options.client === undefined ? { url: broker.url, ...options } : options,
     );
-    common.onClose(() => made.close());
-    return made;
+    queueFixture.onClose(() => created.close());
+    return created;
   };
   const fixture: Fixture = {
     admin,
@@ -59,22 +60,27 @@ export async function withFixture(
     url: broker.url,
     transport,
     async open(options) {
-      const made = transport(options);
+      const created = transport(options);
       const events: TransportEvent[] = [];
-      await made.open(context({ emit: (event) => void events.push(event) }));
-      return { transport: made, events };
+      await created.open(context({ emit: (event) => void events.push(event) }));
+      return { transport: created, events };
     },
-    client: (options = {}, made = transport()) =>
-      common.clientOn(made, { pollTimeoutMs: 200, ...options }),
+    client: (options = {}, created = transport()) =>
+      queueFixture.clientOn(created, { pollTimeoutMs: 200, ...options }),
   };
-  await common.run(() => work(fixture));
+  await queueFixture.run(() => work(fixture));
 }
 
-/** Makes a client whose first dial has failed, so that a short publish timeout reports that error. */
+/**
+ * Creates a client and waits until its first connection attempt has failed, so that even a publish
+ * with a short timeout reports that error.
+ */
 export async function afterFailedDial(transport: FixtureTransport): Promise<BabelQueue> {
   const failed = new AbortController();
   const bq = new BabelQueue(transport, {
-    onEvent: ({ type }) => void (type === "disconnected" && failed.abort()),
+    onEvent: ({ type }) => {
+      if (type === "disconnected") failed.abort();
+    },
   });
   await bq.connect({ signal: failed.signal }).catch(() => {});
   return bq;
@@ -85,15 +91,15 @@ export function bodyOf({ content }: GetMessage): string {
   return content.toString("utf8");
 }
 
-/** Headers of a message, without a prototype of their own. */
+/** Returns a message's headers as a plain object, for use with `deepEqual`. */
 export function headersOf({ properties }: GetMessage): Record<string, unknown> {
   return { ...properties.headers };
 }
 
 /** The properties that a message has, without its headers. */
 export function propertiesOf({ properties }: GetMessage): Record<string, unknown> {
-  const set = Object.entries(properties).filter(([name, value]) =>
+  const definedProperties = Object.entries(properties).filter(([name, value]) =>
     name !== "headers" && value !== undefined
   );
-  return Object.fromEntries(set);
+  return Object.fromEntries(definedProperties);
 }

@@ -1,5 +1,6 @@
 /**
- * RabbitMQ as the transport suite uses it: classic and quorum queues, pushed and fetched messages.
+ * Adapts RabbitMQ to the shared transport suite (`testTransport`), for any queue type and `receive`
+ * mode.
  *
  * @module
  */
@@ -12,21 +13,25 @@ import { Admin } from "./admin.ts";
 /** Features for the suite. The shortest delay queue delays a message for a second. */
 export const FEATURES: SuiteFeatures = { failWrites: true, quietMs: 300, clockMs: 400 };
 
-/** Tests that spend seconds waiting for a clock, and that no mode makes a difference to. */
-const SLOW: Readonly<Record<string, string>> = Object.fromEntries([
+/** Tests that wait for seconds and behave the same in every mode, with the reason to skip them. */
+const SLOW_TESTS: Readonly<Record<string, string>> = Object.fromEntries([
   "a delayed message comes in its time, or is refused where publishes cannot be delayed",
   "the wait before a retry passes",
   "the wait that a handler asks for passes",
   "a handler that takes longer than the lease keeps its message",
 ].map((title) => [title, "run once, with the default mode"]));
 
-/** Features for the suite in every further mode. */
+/** Returns the suite's features for a non-default mode, which skips the slow tests. */
 export function quickFeatures(): SuiteFeatures {
-  return { ...FEATURES, quietMs: 100, skip: SLOW };
+  return { ...FEATURES, quietMs: 100, skip: SLOW_TESTS };
 }
 
-/** A queue that takes nothing: each publish is refused. */
-const FULL = { "x-queue-type": "classic", "x-max-length": 0, "x-overflow": "reject-publish" };
+/** The arguments of a queue that refuses every publish. */
+const ALWAYS_FULL = {
+  "x-queue-type": "classic",
+  "x-max-length": 0,
+  "x-overflow": "reject-publish",
+};
 
 /** Prepares RabbitMQ for one test of the suite. */
 export async function rabbitmqHarness(
@@ -35,9 +40,9 @@ export async function rabbitmqHarness(
 ): Promise<TransportHarness> {
   const admin = await Admin.open(broker.url);
   const queues: string[] = [];
-  const given = options.client === undefined ? { url: broker.url } : {};
+  const urlOption = options.client === undefined ? { url: broker.url } : {};
   return {
-    transport: () => rabbitmq({ delay: "queues", pollIntervalMs: 50, ...given, ...options }),
+    transport: () => rabbitmq({ delay: "queues", pollIntervalMs: 50, ...urlOption, ...options }),
     queue() {
       const queue = admin.queue();
       queues.push(queue);
@@ -46,7 +51,7 @@ export async function rabbitmqHarness(
     async failWrites(on) {
       for (const queue of queues) {
         await admin.delete(`${queue}.dlq`);
-        if (on) await admin.declare(`${queue}.dlq`, FULL);
+        if (on) await admin.declare(`${queue}.dlq`, ALWAYS_FULL);
       }
     },
     restartBroker: () => broker.restart(),

@@ -1,5 +1,8 @@
 /**
- * The transport on a client that lacks the undocumented members of amqplib.
+ * Tests the fallbacks in `transports/rabbitmq/internals.ts`.
+ *
+ * The transport reads the socket and the broker's version from amqplib's undocumented _inner
+ * connection_, which may be hidden or incomplete.
  *
  * @module
  * @level short
@@ -13,27 +16,41 @@ import { destroySocket } from "../../../transports/rabbitmq/internals.ts";
 import { resolveOptions } from "../../../transports/rabbitmq/options.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** A connection with the documented members, and perhaps the inner one. It writes its calls into `calls`. */
-function connectionWith(calls: string[], connection?: object): RabbitConnection {
-  const refuse = (call: string) => () => (calls.push(call), Promise.reject(new Error("closed")));
+/** Creates a connection whose methods record their names in `calls`, and reject. */
+function fakeConnection(calls: string[], inner?: object): RabbitConnection {
+  const refuse = (call: string) => () => {
+    calls.push(call);
+    return Promise.reject(new Error("closed"));
+  };
   return Object.assign(new EventEmitter(), {
-    connection,
+    connection: inner,
     createChannel: refuse("createChannel"),
     createConfirmChannel: refuse("createConfirmChannel"),
     close: refuse("close"),
   });
 }
 
-test("a connection whose socket cannot be reached is closed instead of destroyed", () => {
+test("destroySocket() destroys the socket if the inner connection exposes it", () => {
   const calls: string[] = [];
-  destroySocket(connectionWith(calls, { stream: { destroy: () => calls.push("destroy") } }));
-  destroySocket(connectionWith(calls, {}));
-  destroySocket(connectionWith(calls));
-  assert.deepEqual(calls, ["destroy", "close", "close"]);
+  destroySocket(fakeConnection(calls, { stream: { destroy: () => calls.push("destroy") } }));
+  assert.deepEqual(calls, ["destroy"]);
 });
 
-test("a broker whose version is hidden is taken to have the delivery limit of RabbitMQ 4", () => {
-  const counts = [{ serverProperties: { version: "3.13.7" } }, {}, undefined]
-    .map((inner) => countThresholdsOf(resolveOptions({}), connectionWith([], inner)).limit);
-  assert.deepEqual(counts, [Infinity, 20, 20]);
+test("the default delivery limit is infinite if the inner connection reports RabbitMQ 3", () => {
+  const connection = fakeConnection([], { serverProperties: { version: "3.13.7" } });
+  assert.equal(countThresholdsOf(resolveOptions({}), connection).limit, Infinity);
 });
+
+for (
+  const { state, inner } of [{ state: "empty", inner: {} }, { state: "hidden", inner: undefined }]
+) {
+  test(`destroySocket() falls back to close() if the inner connection is ${state}`, () => {
+    const calls: string[] = [];
+    destroySocket(fakeConnection(calls, inner));
+    assert.deepEqual(calls, ["close"]);
+  });
+
+  test(`RabbitMQ 4's delivery limit of 20 is assumed if the inner connection is ${state}`, () => {
+    assert.equal(countThresholdsOf(resolveOptions({}), fakeConnection([], inner)).limit, 20);
+  });
+}

@@ -1,5 +1,7 @@
 /**
- * Our worker and the published Python SDK's on one RabbitMQ.
+ * Tests that `transports/rabbitmq/` interoperates with the published Python SDK, the _peer_.
+ *
+ * An `Exchange` is the fixture through which both sides share a queue. It is not an AMQP exchange.
  *
  * @module
  * @level long
@@ -24,7 +26,7 @@ const HEADERS = {
   tenant: "7",
 };
 
-/** An exchange with an admin. */
+/** Adds direct access to the broker, for comparing AMQP properties and headers. */
 interface RabbitmqExchange extends Exchange {
   readonly admin: Admin;
 }
@@ -59,7 +61,7 @@ function exchangeOf(
   };
 }
 
-const exchange = pythonTests<RunningRabbitmq, RabbitmqExchange>({
+const interopTest = pythonTests<RunningRabbitmq, RabbitmqExchange>({
   name: "RabbitMQ",
   client: "rabbitmq",
   ignore: await absentRabbitmq({ own: true }) || await absentPython("rabbitmq"),
@@ -69,34 +71,48 @@ const exchange = pythonTests<RunningRabbitmq, RabbitmqExchange>({
     withFixture(broker, (fixture) => act(exchangeOf(broker, fixture, peer))),
 });
 
-exchange("the peer handles what we publish, headers too", async (x) => {
-  const id = await wePublish(x, HEADERS);
-  const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1 });
-  const [{ headers = {}, ...message } = { headers: {} }] = handled;
-  assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
-  for (const [name, value] of Object.entries(HEADERS)) assert.equal(headers[name], value);
-  await x.holds(x.queue, 0);
-});
+interopTest(
+  "the peer handles a message that we publish, and receives its headers",
+  async (exchange) => {
+    const id = await wePublish(exchange, HEADERS);
+    const { handled } = await exchange.peer.work({ queue: exchange.queue, urns: [URN], count: 1 });
+    const [firstHandled] = handled;
+    assert.ok(firstHandled, "the peer handled no message");
+    const { headers = {}, ...message } = firstHandled;
+    assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
+    for (const [name, value] of Object.entries(HEADERS)) {
+      assert.equal(headers[name], value, `the header '${name}' is ${headers[name]}`);
+    }
+    await exchange.holds(exchange.queue, 0);
+  },
+);
 
-exchange("both sides write the same properties and headers beside the same body", async (x) => {
-  const { peer, admin, queue } = x;
-  await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE, headers: HEADERS });
-  const theirs = await admin.next(queue);
-  await withOurs(x, {}, (bq) => bq.publishRaw(queue, theirs.content, { headers: HEADERS }));
-  const mine = await admin.take(queue);
-  assert.equal(bodyOf(mine), bodyOf(theirs));
-  assert.deepEqual(propertiesOf(mine), propertiesOf(theirs));
-  assert.deepEqual(headersOf(mine), headersOf(theirs));
-});
+interopTest(
+  "both sides write the same properties and headers for the same body",
+  async (exchange) => {
+    const { peer, admin, queue } = exchange;
+    await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE, headers: HEADERS });
+    const theirs = await admin.next(queue);
+    await withOurs(
+      exchange,
+      {},
+      (bq) => bq.publishRaw(queue, theirs.content, { headers: HEADERS }),
+    );
+    const ours = await admin.take(queue);
+    assert.equal(bodyOf(ours), bodyOf(theirs));
+    assert.deepEqual(propertiesOf(ours), propertiesOf(theirs));
+    assert.deepEqual(headersOf(ours), headersOf(theirs));
+  },
+);
 
-exchange(
-  "a message that we release without a handler reaches the peer unchanged and uncounted",
-  async (x) => {
-    const { peer, admin, queue } = x;
+interopTest(
+  "a message that we release for an unknown URN reaches the peer unchanged, with no attempt used",
+  async (exchange) => {
+    const { peer, admin, queue } = exchange;
     const id = await peer.publish({ queue, job: "urn:babel:shop:unknown", data: DATA });
     const before = await admin.next(queue);
     await admin.put(queue, before.content, before.properties);
-    await withOurs(x, { onUnknownUrn: "release" }, async (bq) => {
+    await withOurs(exchange, { onUnknownUrn: "release" }, async (bq) => {
       await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     });
     const after = await admin.take(queue);
@@ -104,6 +120,6 @@ exchange(
     assert.deepEqual(headersOf(after), headersOf(before));
     await admin.put(queue, after.content, after.properties);
     const { handled } = await peer.work({ queue, urns: ["urn:babel:shop:unknown"], count: 1 });
-    assert.deepEqual(handled.map((one) => [one.id, one.attempts]), [[id, 0]]);
+    assert.deepEqual(handled.map(({ id, attempts }) => ({ id, attempts })), [{ id, attempts: 0 }]);
   },
 );

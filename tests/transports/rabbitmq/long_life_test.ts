@@ -1,5 +1,6 @@
 /**
- * Many calls of one client leave nothing behind, with and without a connection.
+ * Tests that a long-lived client on `transports/rabbitmq/` does not leak, whether or not it is
+ * connected. A child process repeats each client operation, or _verb_, many times.
  *
  * @module
  * @level long
@@ -16,7 +17,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 for (const platform of ["deno", "node22"] as const) {
   const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   test(
-    `many calls of each verb leave nothing behind on ${platform}`,
+    `repeating each client operation many times leaks nothing on ${platform}`,
     () =>
       assertNoLeaks(platform, {
         broker: "rabbitmq",

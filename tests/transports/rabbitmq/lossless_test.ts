@@ -1,5 +1,6 @@
 /**
- * Many messages with handlers that fail at random: each ends once, in a handler or as a record.
+ * Tests `transports/rabbitmq/` with many messages whose handlers fail at random. Each message must
+ * be either handled or dead-lettered, exactly once.
  *
  * @module
  * @level long
@@ -19,19 +20,20 @@ const MESSAGES = IS_SHORT_RUN ? 2_000 : 10_000;
 for (const receive of ["consume", "get"] as const) {
   const count = receive === "consume" ? MESSAGES : MESSAGES / 10;
   test(
-    `nothing is lost when RabbitMQ handlers fail at random, and nothing ends twice: ${count} messages by '${receive}'`,
+    `nothing is lost when RabbitMQ handlers fail at random, and nothing is duplicated: ${count} messages with receive: '${receive}'`,
     () =>
       withFixture(broker(), async ({ client, admin, queue, transport }) => {
         const { bq, seen } = client(
           { maxAttempts: 3, deadLetter: true, concurrency: 50 },
           transport({ receive }),
         );
-        const handled: Map<number, number> = new Map();
+        // Maps a message's number to how often it has completed.
+        const completions: Map<number, number> = new Map();
         bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
           if (Math.random() < 0.1) await systemClock.sleep(1);
-          // A third fails, and one in 27 at every of its three attempts.
+          // A third of the attempts fail, so 1 message in 27 fails all three of its attempts.
           if (Math.random() < 1 / 3) throw new Error(`fails at attempt ${ctx.attempt}`);
-          handled.set(Number(n), (handled.get(Number(n)) ?? 0) + 1);
+          completions.set(Number(n), (completions.get(Number(n)) ?? 0) + 1);
         });
         const items = Array.from(
           { length: count },
@@ -40,21 +42,32 @@ for (const receive of ["consume", "get"] as const) {
         await bq.publishMany(items, { timeoutMs: 120_000 });
         const stop = new AbortController();
         const run = bq.run({ signal: stop.signal });
-        const dead = (): number => seen.of("deadLettered").length;
-        await eventually(() => handled.size + dead() >= count, { timeoutMs: 120_000 });
+        const deadLetterCount = (): number => seen.of("deadLettered").length;
+        await eventually(() => completions.size + deadLetterCount() >= count, {
+          timeoutMs: 120_000,
+        });
         stop.abort();
         await run;
-        assert.deepEqual([...handled.values()].filter((times) => times !== 1), []);
-        assert.ok(dead() > 0 && seen.of("retried").length > count / 4);
-        assert.equal(await admin.count(`${queue}.dlq`), dead());
-        for (let left = dead(); left > 0; left--) {
+
+        const repeatedCounts = [...completions.values()].filter((times) => times !== 1);
+        assert.deepEqual(repeatedCounts, []);
+        assert.ok(deadLetterCount() > 0, "no message was dead-lettered");
+        // On average there are 1/3 + 1/9 retries per message, so 1/4 leaves a margin.
+        const retries = seen.of("retried").length;
+        assert.ok(retries > count / 4, `${count} messages had only ${retries} retries`);
+
+        // The dead letters are exactly the messages that were not handled.
+        assert.equal(await admin.count(`${queue}.dlq`), deadLetterCount());
+        for (let remaining = deadLetterCount(); remaining > 0; remaining--) {
           const { data } = JSON.parse((await admin.take(`${queue}.dlq`)).content.toString());
-          assert.equal(handled.has(data.n), false, `${data.n} was handled and dead-lettered`);
-          handled.set(data.n, 1);
+          assert.equal(completions.has(data.n), false, `${data.n} was handled and dead-lettered`);
+          completions.set(data.n, 1);
         }
-        assert.equal(handled.size, count);
+        assert.equal(completions.size, count);
+
+        // The column `messages` counts both ready and unacknowledged messages.
         const table = await broker().ctl("list_queues", "name", "messages");
-        assert.match(table, new RegExp(`^${queue}\\t0$`, "m"), "neither ready nor unsettled");
+        assert.match(table, new RegExp(`^${queue}\\t0$`, "m"));
       }),
     { ignore, timeoutMs: 240_000 },
   );

@@ -1,5 +1,6 @@
 /**
- * The suite once more: fetched instead of pushed, and on quorum queues.
+ * Runs the shared transport suite on `transports/rabbitmq/` in two more modes: polling with
+ * `receive: "get"`, and quorum queues.
  *
  * @module
  * @level long
@@ -12,13 +13,18 @@ import { quickFeatures, rabbitmqHarness } from "./harness.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const brokerTest: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 const features = quickFeatures();
 
-testTransport(run, "rabbitmq, get", () => rabbitmqHarness(broker(), { receive: "get" }), features);
+testTransport(
+  brokerTest,
+  "rabbitmq, get",
+  () => rabbitmqHarness(broker(), { receive: "get" }),
+  features,
+);
 
 testTransport(
-  run,
+  brokerTest,
   "rabbitmq, quorum",
   () => rabbitmqHarness(broker(), { arguments: { "x-queue-type": "quorum" } }),
   features,

@@ -1,5 +1,12 @@
 /**
- * Queues that others have set up: one with a limit in bytes, and one behind an exchange.
+ * Tests retries and redrives on queues that an operator or another framework has set up.
+ *
+ * A _rejecting byte limit_ is `max-length-bytes` with `reject-publish`. It can make a retry from a
+ * delay queue late (`transports/rabbitmq/publishing/byte_limit.ts`). A _companion_ store avoids
+ * that by keeping the retry as a _timer_, outside the broker.
+ *
+ * The redrive tests check the target of a message whose recorded origin is an exchange, a Symfony
+ * delay queue or a deleted queue (`features/redrive/home.ts` and `targets.ts`).
  *
  * @module
  * @level short
@@ -21,18 +28,21 @@ const broker = brokerOfFile(
   () => startRabbitmq({ management: true, conf: ["collect_statistics_interval = 500"] }),
 );
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function it(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker(), work), { ignore });
 }
 
-const REJECTING = { "x-max-length-bytes": 20_000, "x-overflow": "reject-publish" };
-const LATE = /max-length-bytes of 20000.*three to six minutes/;
+const REJECTING_BYTE_LIMIT = { "x-max-length-bytes": 20_000, "x-overflow": "reject-publish" };
+const LATE_RETRY_WARNING = /max-length-bytes of 20000.*three to six minutes/;
 
-/** Lets one message fail twice, with a delay that has a delay queue. */
+/**
+ * Retries one message twice, with delays for which delay queues exist. Counts the warnings and
+ * `diagnose()` findings about late retries, and the retries that were published from a timer.
+ */
 async function retryTwice(
   { client, transport, queue }: Fixture,
   options: RabbitmqOptions,
-  hasCompanion: boolean,
+  { hasCompanion }: { hasCompanion: boolean },
 ): Promise<{ warnings: number; findings: number; timers: number }> {
   const { bq, seen } = client({
     deadLetter: true,
@@ -41,9 +51,9 @@ async function retryTwice(
   }, transport(options));
   let timers = 0;
   const { publish } = bq.transport;
-  bq.transport.publish = (target, messages, more) => {
+  bq.transport.publish = (target, messages, publishOptions) => {
     timers += messages.filter(({ timer }) => timer !== undefined).length;
-    return publish(target, messages, more);
+    return publish(target, messages, publishOptions);
   };
   const handled = Promise.withResolvers<void>();
   bq.handle(SAMPLE_URN, (_, { attempt }) => {
@@ -57,13 +67,13 @@ async function retryTwice(
   await bq.close();
   await running;
   return {
-    warnings: seen.of("warning").filter(({ message }) => LATE.test(message)).length,
+    warnings: seen.of("warning").filter(({ message }) => LATE_RETRY_WARNING.test(message)).length,
     findings: findings.filter(({ check }) => check === "lateRetries").length,
     timers,
   };
 }
 
-/** Gives the queue the limit by a policy, and returns the options that can read it. */
+/** Sets a rejecting byte limit through a policy. Returns the options needed to read policies. */
 async function limitByPolicy({ admin, queue }: Fixture): Promise<RabbitmqOptions> {
   const managementUrl = broker().managementUrl!;
   const headers = {
@@ -83,34 +93,41 @@ async function limitByPolicy({ admin, queue }: Fixture): Promise<RabbitmqOptions
   return { managementUrl };
 }
 
-live("a rejecting limit in bytes causes one warning and one finding", async (fixture) => {
-  const got = await retryTwice(fixture, { arguments: REJECTING }, false);
-  assert.deepEqual(got, { warnings: 1, findings: 1, timers: 0 });
+it("a rejecting byte limit in 'arguments' causes one warning and one diagnose() finding", async (fixture) => {
+  const counts = await retryTwice(fixture, { arguments: REJECTING_BYTE_LIMIT }, {
+    hasCompanion: false,
+  });
+  assert.deepEqual(counts, { warnings: 1, findings: 1, timers: 0 });
 });
 
-live("so does a policy, with the management API", async (fixture) => {
-  const got = await retryTwice(fixture, await limitByPolicy(fixture), false);
-  assert.deepEqual(got, { warnings: 1, findings: 1, timers: 0 });
+it("a rejecting byte limit in a policy causes one warning and one finding if managementUrl is set", async (fixture) => {
+  const counts = await retryTwice(fixture, await limitByPolicy(fixture), { hasCompanion: false });
+  assert.deepEqual(counts, { warnings: 1, findings: 1, timers: 0 });
 });
 
-live("a companion keeps the retries of such a queue, and nothing warns", async (fixture) => {
-  const got = await retryTwice(fixture, { arguments: REJECTING }, true);
-  assert.deepEqual(got, { warnings: 0, findings: 0, timers: 2 });
+it("with a rejecting byte limit in 'arguments', a companion keeps both retries without a warning", async (fixture) => {
+  const counts = await retryTwice(fixture, { arguments: REJECTING_BYTE_LIMIT }, {
+    hasCompanion: true,
+  });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 2 });
 });
 
-live("with a policy, a companion keeps the retries after the first", async (fixture) => {
-  const got = await retryTwice(fixture, await limitByPolicy(fixture), true);
-  assert.deepEqual(got, { warnings: 0, findings: 0, timers: 1 });
+it("with a rejecting byte limit in a policy, a companion keeps the retries after the first", async (fixture) => {
+  const counts = await retryTwice(fixture, await limitByPolicy(fixture), { hasCompanion: true });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 1 });
 });
 
-live("a limit in bytes that rejects nothing causes no warning", async (fixture) => {
-  const got = await retryTwice(fixture, { arguments: { "x-max-length-bytes": 20_000 } }, false);
-  assert.deepEqual(got, { warnings: 0, findings: 0, timers: 0 });
+it("a byte limit without reject-publish causes no warning or finding", async (fixture) => {
+  const counts = await retryTwice(fixture, { arguments: { "x-max-length-bytes": 20_000 } }, {
+    hasCompanion: false,
+  });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 0 });
 });
 
-live("a dead letter that names an exchange stays until it is given a target", async (fixture) => {
+it("redrive() skips a dead letter whose meta.queue names an exchange, unless toQueue is set", async (fixture) => {
   const { admin, queue, client } = fixture;
-  const [exchange, dead] = [`events.${queue}`, `${queue}.dlq`];
+  const exchange = `events.${queue}`;
+  const deadLetterQueue = `${queue}.dlq`;
   const event = JSON.parse(SAMPLE_BODY);
   event.meta.queue = exchange;
   await admin.declare(queue);
@@ -118,52 +135,64 @@ live("a dead letter that names an exchange stays until it is given a target", as
   const { bq } = client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(SAMPLE_URN, () => Promise.reject(new Error("the ledger is down")));
   await bq.consume(ONE_MESSAGE);
-  const { items } = await redrive(bq, dead);
-  assert.deepEqual({
-    skipped: items.map(({ skipped }) => skipped),
-    planned: (await planRedrive(bq, dead, { receive: true })).skipped,
-    inNewQueue: await admin.count(exchange),
-  }, { skipped: ["noTarget"], planned: { noTarget: 1 }, inNewQueue: null });
-  assert.equal((await redrive(bq, dead, { toQueue: queue })).redriven, 1);
+
+  const { items } = await redrive(bq, deadLetterQueue);
+  assert.deepEqual(items.map(({ skipped }) => skipped), ["noTarget"]);
+  const plan = await planRedrive(bq, deadLetterQueue, { receive: true });
+  assert.deepEqual(plan.skipped, { noTarget: 1 });
+  assert.equal(await admin.count(exchange), null, "a queue with the exchange's name was created");
+
+  assert.equal((await redrive(bq, deadLetterQueue, { toQueue: queue })).redriven, 1);
 });
 
-// Q stands for the queue in `meta.queue`.
+// Q stands for the queue in `meta.queue`. Symfony Messenger names its delay queues
+// `delay_<exchange>_<routing key>_<milliseconds>_retry`, or `..._delay`.
 for (
-  const [place, exists, target] of [
-    ["delay_Q_Q_4000_retry", false, "Q"],
-    ["delay_Q_Q_4000_retry", true, "Q"],
-    ["delay_messages_Q_200_retry", false, "Q"],
-    ["delay_Q__200_delay", false, "Q"],
-    ["delay_Q_billing_200_retry", true, null],
-    ["delay_back_Q_back_Q_200_retry", false, null],
-    ["billing-Q", true, "billing-Q"],
-    ["billing-Q", false, null],
-    ["Q", false, "Q"],
+  const { expiredIn, exists, target } of [
+    { expiredIn: "delay_Q_Q_4000_retry", exists: false, target: "Q" },
+    { expiredIn: "delay_Q_Q_4000_retry", exists: true, target: "Q" },
+    { expiredIn: "delay_messages_Q_200_retry", exists: false, target: "Q" },
+    { expiredIn: "delay_Q__200_delay", exists: false, target: "Q" },
+    // The routing key names another queue.
+    { expiredIn: "delay_Q_billing_200_retry", exists: true, target: null },
+    // The underscores make it ambiguous where the routing key starts.
+    { expiredIn: "delay_back_Q_back_Q_200_retry", exists: false, target: null },
+    { expiredIn: "billing-Q", exists: true, target: "billing-Q" },
+    { expiredIn: "billing-Q", exists: false, target: null },
+    { expiredIn: "Q", exists: false, target: "Q" },
   ] as const
 ) {
-  const where = `${exists ? "the" : "the deleted"} queue ${place}`;
-  live(`a message that expired in ${where} goes to ${target ?? "no queue"}`, async (fixture) => {
+  const where = `${exists ? "the" : "the deleted"} queue ${expiredIn}`;
+  const result = target === null ? "skips it" : `moves it to ${target}`;
+  it(`if a message expired in ${where}, redrive() ${result}`, async (fixture) => {
     const { admin, queue, client } = fixture;
-    const named = (name: string) => name.replaceAll("Q", queue);
-    const failed = named("failed-Q");
+    const realName = (name: string) => name.replaceAll("Q", queue);
+    const failureQueue = realName("failed-Q");
     const message = JSON.parse(SAMPLE_BODY);
     message.meta.queue = queue;
-    await admin.declare(failed);
-    await admin.declare(named(place), {
+    await admin.declare(failureQueue);
+    await admin.declare(realName(expiredIn), {
       "x-dead-letter-exchange": "",
-      "x-dead-letter-routing-key": failed,
+      "x-dead-letter-routing-key": failureQueue,
     });
-    await admin.put(named(place), JSON.stringify(message), { expiration: 1 });
-    await eventually(async () => await admin.count(failed) === 1);
-    if (!exists) await admin.delete(named(place));
+    await admin.put(realName(expiredIn), JSON.stringify(message), { expiration: 1 });
+    await eventually(async () => await admin.count(failureQueue) === 1);
+    if (!exists) await admin.delete(realName(expiredIn));
 
     const { bq } = client();
-    const filtered = await planRedrive(bq, failed, { receive: true, where: `queue:${queue}` });
+    const filtered = await planRedrive(bq, failureQueue, {
+      receive: true,
+      where: `queue:${queue}`,
+    });
     assert.equal(filtered.count, target === "Q" ? 1 : 0);
 
-    const { items } = await redrive(bq, failed);
-    assert.deepEqual(items.map(({ to, skipped }) => skipped ?? to), [named(target ?? "noTarget")]);
-    await eventually(async () => await admin.count(target ? named(target) : failed) === 1);
-    if (target !== place) assert.equal(await admin.count(named(place)), exists ? 0 : null);
+    const { items } = await redrive(bq, failureQueue);
+    assert.deepEqual(items.map(({ to, skipped }) => skipped ?? to), [
+      realName(target ?? "noTarget"),
+    ]);
+    await eventually(async () => await admin.count(target ? realName(target) : failureQueue) === 1);
+    if (target !== expiredIn) {
+      assert.equal(await admin.count(realName(expiredIn)), exists ? 0 : null);
+    }
   });
 }

@@ -1,6 +1,9 @@
 /**
- * The answers of RabbitMQ 4.3, which the tests do not install. A real broker does the work, and the channels of a
- * given client change its answers.
+ * Tests how `transports/rabbitmq/` handles the replies of RabbitMQ 4.3, which the tests do not
+ * install. Each test runs on an older broker, and patches an amqplib connection to imitate 4.3.
+ *
+ * A _scrape_ reads the Prometheus metrics. A _suspect_ is a message that has been delivered so
+ * often that it may be crashing workers.
  *
  * @module
  * @level short
@@ -20,16 +23,17 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 
 type Receiver = (message: ConsumeMessage | null) => void;
 
-/** Changes each channel that a client opens. */
-function changeChannels(client: ChannelModel, change: (channel: Channel) => void): void {
+/** Applies `patch` to each channel that `client.createChannel()` opens. */
+function patchChannels(client: ChannelModel, patch: (channel: Channel) => void): void {
   const createChannel = client.createChannel.bind(client);
   client.createChannel = async () => {
     const channel = await createChannel();
-    change(channel);
+    patch(channel);
     return channel;
   };
 }
 
+/** Registers a test that gets its own amqplib connection to patch. */
 function it(name: string, work: (fixture: Fixture, client: ChannelModel) => Promise<void>): void {
   test(name, async () => {
     const client = await amqp.connect(broker().url, { noDelay: true });
@@ -38,22 +42,24 @@ function it(name: string, work: (fixture: Fixture, client: ChannelModel) => Prom
 }
 
 it(
-  "a quorum queue that sets only x-acquired-count after a nack is known by it, and makes no suspect",
+  "x-acquired-count alone identifies a quorum queue, but does not make the message a suspect",
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": "quorum" });
     for (let n = 0; n < 10; n++) await admin.put(queue, SAMPLE_BODY);
-    const other = await admin.channel();
-    await eventually(async () => await other.get(queue) !== false);
-    await other.close();
+    // Closing a channel with an unacknowledged message causes one redelivery.
+    const otherChannel = await admin.channel();
+    await eventually(async () => await otherChannel.get(queue) !== false);
+    await otherChannel.close();
     let redeliveries = 0;
-    changeChannels(client, (channel) => {
+    patchChannels(client, (channel) => {
       const consume = channel.consume.bind(channel);
       channel.consume = (name, receive: Receiver) =>
         consume(name, (message) => {
           if (message?.fields.redelivered) {
             redeliveries++;
             const { "x-delivery-count": _, ...others } = message.properties.headers ?? {};
+            // As a delivery count, 19 would be just below the default delivery limit of 20.
             message.properties.headers = { ...others, "x-acquired-count": 19 };
           }
           receive(message);
@@ -68,7 +74,9 @@ it(
     await eventually(() => seen.of("handled").length === 10);
     await bq.stop();
     await run;
+
     assert.equal(redeliveries, 1);
+    // The warning about key order shows that the worker has recognized a quorum queue.
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["promiseLimited"]);
     assert.equal(seen.of("warning")[0]!.exception, "rabbitmqQuorumOrder");
     assert.deepEqual(seen.of("failed"), []);
@@ -76,17 +84,17 @@ it(
 );
 
 it(
-  "a cancel at the consumer's timeout is told from a deleted queue, and work goes on",
+  "a worker continues after a consumer_timeout cancel, and distinguishes it from a deleted queue",
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": "quorum" });
     await admin.put(queue, SAMPLE_BODY);
-    let timeOut: () => Promise<void>;
-    changeChannels(client, (channel) => {
+    let simulateConsumerTimeout: () => Promise<void>;
+    patchChannels(client, (channel) => {
       const consume = channel.consume.bind(channel);
       channel.consume = async (name, receive: Receiver) => {
         const reply = await consume(name, receive);
-        timeOut = () => channel.cancel(reply.consumerTag).then(() => receive(null));
+        simulateConsumerTimeout = () => channel.cancel(reply.consumerTag).then(() => receive(null));
         return reply;
       };
     });
@@ -96,34 +104,39 @@ it(
     );
     let calls = 0;
     bq.handle(SAMPLE_URN, async (_, { signal }) => {
-      if (++calls === 1) await new Promise((end) => signal.addEventListener("abort", end));
+      calls++;
+      if (calls === 1) await new Promise((resolve) => signal.addEventListener("abort", resolve));
     });
-    const reasons = (): string[] =>
+    const channelLostWarnings = (): string[] =>
       seen.of("warning").filter(({ code }) => code === "channelLost").map(({ message }) => message);
     const run = bq.run();
     await eventually(() => calls === 1);
-    await timeOut!();
+
+    // The consumer is cancelled while the first attempt hangs.
+    await simulateConsumerTimeout!();
     await seen.waitFor("leaseLost");
     await seen.waitFor("handled");
-    assert.match(reasons()[0]!, /'consumer_timeout' higher than .*'timeoutMs'/);
-    assert.doesNotMatch(reasons()[0]!, /(?<!is being )deleted/);
+    assert.match(channelLostWarnings()[0]!, /'consumer_timeout' higher than .*'timeoutMs'/);
+    assert.doesNotMatch(channelLostWarnings()[0]!, /(?<!is being )deleted/);
+
+    // Deleting the queue also cancels the consumer, but the warning gives a different cause.
     await admin.delete(queue);
-    await eventually(() => assert.match(reasons()[1]!, /the queue was deleted/));
-    assert.doesNotMatch(reasons()[1]!, /timeoutMs/);
+    await eventually(() => assert.match(channelLostWarnings()[1]!, /the queue was deleted/));
+    assert.doesNotMatch(channelLostWarnings()[1]!, /timeoutMs/);
     await bq.stop();
     await run;
   },
 );
 
 it(
-  "a publisher that may not ask about its queue publishes, and its count fails",
+  "without permission to check the queue, publish() succeeds but size() rejects",
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue);
     const refusal = Object.assign(new Error("ACCESS_REFUSED - access to queue refused"), {
       code: 403,
     });
-    changeChannels(client, (channel) => channel.checkQueue = () => Promise.reject(refusal));
+    patchChannels(client, (channel) => channel.checkQueue = () => Promise.reject(refusal));
     const { bq } = fixture.client({}, fixture.transport({ client }));
     await bq.publish(SAMPLE_URN, {});
     assert.equal(await admin.count(queue), 1);
@@ -132,27 +145,29 @@ it(
 );
 
 it(
-  "a scrape asks for no delay queue, and not again for a missing queue until it is used",
+  "a scrape skips delay queues, and does not recheck a missing dead-letter queue until it is used",
   async (fixture, client) => {
     const { queue } = fixture;
     let channels = 0;
-    changeChannels(client, () => channels++);
+    patchChannels(client, () => channels++);
     const { bq, seen } = fixture.client({}, fixture.transport({ client }));
     await assertScrapeCost(bq, queue, { count: () => channels, requests: 1 });
     await bq.publish(SAMPLE_URN, {}, { queue: `${queue}.dlq` });
+    // `assertScrapeCost` has published 300 messages.
     assert.deepEqual(await scrape(bq, queue), { ready: 300, deadLettered: 1 });
-    assert.ok(seen.of("warning").some(({ code }) => code === "depthLimited"));
+    const warnings = seen.of("warning").map(({ code }) => code);
+    assert.ok(warnings.includes("depthLimited"), `the warnings are [${warnings}]`);
   },
 );
 
 it(
-  "a scrape and size() count for a user with a permission on the queue alone",
+  "a scrape and size() count ready messages for a user who may access only the work queue",
   async (fixture, client) => {
     const { admin, queue } = fixture;
     await admin.declare(queue);
     await admin.put(queue, SAMPLE_BODY);
     let refusals = 0;
-    changeChannels(client, (channel) => {
+    patchChannels(client, (channel) => {
       const check = channel.checkQueue.bind(channel);
       channel.checkQueue = (name) => {
         if (name === queue) return check(name);
@@ -162,6 +177,7 @@ it(
     });
     const { bq } = fixture.client({}, fixture.transport({ client }));
     for (let n = 0; n < 2; n++) assert.deepEqual(await scrape(bq, queue), { ready: 1 });
+    // The refusal for the dead-letter queue is cached, so the second scrape does not ask again.
     assert.equal(refusals, 1);
     assert.deepEqual(await bq.size(queue, { gaps: true }), {
       ready: 1,
@@ -172,41 +188,57 @@ it(
   },
 );
 
-it("a subscription shortens a handler's limit by the broker's version", async (fixture, client) => {
-  const { transport } = await fixture.open({ client });
-  const options = { prefetch: 1, receiving: new AbortController().signal, lost() {} };
-  const subscription = await transport.subscribe(fixture.queue, options);
-  for (const [version, limitMs] of [["4.2.5", 1_800_000], ["4.3.6", 1_775_000]] as const) {
-    client.connection.serverProperties.version = version;
-    assert.equal(subscription.handlerTimeoutOf!(1_800_000), limitMs);
-  }
-  await subscription.close();
-});
+it(
+  "handlerTimeoutOf() shortens a 30-minute timeout on RabbitMQ 4.3, but not on 4.2",
+  async (fixture, client) => {
+    const { transport } = await fixture.open({ client });
+    const options = { prefetch: 1, receiving: new AbortController().signal, lost() {} };
+    const subscription = await transport.subscribe(fixture.queue, options);
+    // From 4.3 on, the default `consumer_timeout` of 30 minutes is exact. The handler must time out
+    // 25 s earlier, which leaves time to settle its message.
+    const cases = [{ version: "4.2.5", expectedMs: 1_800_000 }, {
+      version: "4.3.6",
+      expectedMs: 1_775_000,
+    }];
+    for (const { version, expectedMs } of cases) {
+      client.connection.serverProperties.version = version;
+      const timeoutMs = subscription.handlerTimeoutOf!(1_800_000);
+      assert.equal(timeoutMs, expectedMs, `the timeout on ${version} is ${timeoutMs} ms`);
+    }
+    await subscription.close();
+  },
+);
 
-it("a drop takes the dead letter that repeated looks have shown", async (fixture, client) => {
-  const { admin } = fixture;
-  const queue = `${fixture.queue}.dlq`;
-  await admin.declare(queue, { "x-queue-type": "quorum" });
-  changeChannels(client, (channel) => {
-    const get = channel.get.bind(channel);
-    channel.get = async (name) => {
-      const message = await get(name);
-      if (message && message.fields.redelivered) {
-        const { "x-delivery-count": count, ...others } = message.properties.headers ?? {};
-        message.properties.headers = { "x-acquired-count": count, ...others };
-      }
-      return message;
+it(
+  "planDrop() drops the dead letter that repeated search() calls have shown first",
+  async (fixture, client) => {
+    const { admin } = fixture;
+    const queue = `${fixture.queue}.dlq`;
+    await admin.declare(queue, { "x-queue-type": "quorum" });
+    patchChannels(client, (channel) => {
+      const get = channel.get.bind(channel);
+      channel.get = async (name) => {
+        const message = await get(name);
+        if (message && message.fields.redelivered) {
+          const { "x-delivery-count": count, ...others } = message.properties.headers ?? {};
+          message.properties.headers = { "x-acquired-count": count, ...others };
+        }
+        return message;
+      };
+    });
+    const { bq } = fixture.client({ deadLetter: true }, fixture.transport({ client }));
+    for (let n = 0; n < 6; n++) await bq.publish(SAMPLE_URN, { n }, { queue });
+    // Waits until the queue has `ready` messages, then returns the ids of the first `max`.
+    const peekIds = async ({ max, ready }: { max: number; ready: number }): Promise<unknown[]> => {
+      await eventually(async () => await admin.count(queue) === ready);
+      return await Array.fromAsync(search(bq, queue, { max, receive: true }), ({ id }) => id);
     };
-  });
-  const { bq } = fixture.client({ deadLetter: true }, fixture.transport({ client }));
-  for (let n = 0; n < 6; n++) await bq.publish(SAMPLE_URN, { n }, { queue });
-  const look = async (max: number, length: number): Promise<unknown[]> => {
-    await eventually(async () => await admin.count(queue) === length);
-    return await Array.fromAsync(search(bq, queue, { max, receive: true }), ({ id }) => id);
-  };
-  const [first, ...others] = await look(3, 6);
-  assert.deepEqual([...await look(1, 6), ...await look(1, 6)], [first, first]);
-  await eventually(async () => await admin.count(queue) === 6);
-  await (await planDrop(bq, queue, { max: 1, receive: true })).apply();
-  assert.deepEqual(await look(2, 5), others);
-});
+    const [first, ...others] = await peekIds({ max: 3, ready: 6 });
+    assert.deepEqual(await peekIds({ max: 1, ready: 6 }), [first]);
+    assert.deepEqual(await peekIds({ max: 1, ready: 6 }), [first]);
+
+    await eventually(async () => await admin.count(queue) === 6);
+    await (await planDrop(bq, queue, { max: 1, receive: true })).apply();
+    assert.deepEqual(await peekIds({ max: 2, ready: 5 }), others);
+  },
+);

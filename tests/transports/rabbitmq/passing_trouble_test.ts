@@ -1,5 +1,10 @@
 /**
- * Refusals that look final and pass by themselves.
+ * Tests refusals that look permanent but may be temporary (`publisher.ts`, `publishing/queues.ts`,
+ * `connection.ts` and `subscription.ts` in `transports/rabbitmq/`).
+ *
+ * A new quorum queue refuses messages until it has a leader. An empty queue may be such a queue, so
+ * the publisher _waits for a leader_: it resends a refused first message for a limited time. On a
+ * clock whose `elapsed()` stays at 0, that time never runs out.
  *
  * @module
  * @level short
@@ -25,32 +30,35 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 
 const body: Uint8Array = bytes(SAMPLE_BODY);
 
-/** It refuses as a quorum queue without a leader does. */
-const TAKES_NOTHING = { "x-max-length": 0, "x-overflow": "reject-publish" };
+/** How long the publisher sleeps between sends while it waits for a leader. */
+const RESEND_INTERVAL_MS = 50;
 
-/** Opens a connection whose channels are changed before their use. */
-async function connectWith(
+/** Arguments that make a queue refuse every publish, like a quorum queue without a leader. */
+const REFUSES_PUBLISHES = { "x-max-length": 0, "x-overflow": "reject-publish" };
+
+/** Opens a connection that applies `patch` to each channel from `createChannel()`. */
+async function connectWithPatchedChannels(
   { url }: Fixture,
-  change: (channel: amqp.Channel) => void,
+  patch: (channel: amqp.Channel) => void,
 ): Promise<amqp.ChannelModel> {
   const connection = await amqp.connect(url, { noDelay: true });
   const createChannel = connection.createChannel.bind(connection);
   connection.createChannel = async () => {
     const channel = await createChannel();
-    change(channel);
+    patch(channel);
     return channel;
   };
   return connection;
 }
 
-/** The error text of a publish that must have failed. */
-function failureOf([outcome]: readonly PublishOutcome[]): string {
+/** Asserts that a publish has failed with an error that matches `expected`. */
+function assertPublishFailed([outcome]: readonly PublishOutcome[], expected: RegExp): void {
   assert.equal(outcome?.status, "failed");
-  return outcome.error.message;
+  assert.match(outcome.error.message, expected);
 }
 
-it("a queue that another client declares first, with other arguments, is used as it is", async (fixture) => {
-  const connection = await connectWith(fixture, (channel) => {
+it("publish() succeeds if another client declares the queue first, with different arguments", async (fixture) => {
+  const connection = await connectWithPatchedChannels(fixture, (channel) => {
     const assertQueue = channel.assertQueue.bind(channel);
     channel.assertQueue = async (queue, options) => {
       await fixture.admin.declare(fixture.queue, { "x-max-length": 10 });
@@ -64,12 +72,15 @@ it("a queue that another client declares first, with other arguments, is used as
   assert.deepEqual(outcomes, [{ status: "confirmed" }]);
 });
 
-it("the first publish to a queue that was found empty is repeated while the broker refuses it", async (fixture) => {
+it("the first publish to an empty queue is resent until the broker accepts it", async (fixture) => {
   const { admin, queue } = fixture;
-  await admin.declare(queue, TAKES_NOTHING);
+  await admin.declare(queue, REFUSES_PUBLISHES);
   let waits = 0;
   const sleep: typeof systemClock.sleep = async (ms, signal) => {
-    if (ms === 50 && ++waits === 3) {
+    const isResendWait = ms === RESEND_INTERVAL_MS;
+    if (isResendWait) waits++;
+    if (isResendWait && waits === 3) {
+      // Imitate the election of a leader: from now on, the queue accepts messages.
       await admin.delete(queue);
       await admin.declare(queue);
     }
@@ -78,13 +89,14 @@ it("the first publish to a queue that was found empty is repeated while the brok
   const transport = fixture.transport();
   await transport.open(context({ clock: { ...systemClock, elapsed: () => 0, sleep } }));
   assert.deepEqual(await transport.publish(queue, [{ body }]), [{ status: "confirmed" }]);
-  assert.deepEqual([waits, await admin.count(queue)], [3, 1]);
+  assert.equal(waits, 3);
+  assert.equal(await admin.count(queue), 1);
 });
 
-it("a load balancer that answers in HTTP while the broker is away does not end the worker", (fixture) =>
+it("a worker recovers after a load balancer has replied in HTTP while the broker was down", (fixture) =>
   assertOutlastsBalancer(fixture, fixture.url));
 
-it("a queue that was found empty and is full by now fails the publish without the wait for a leader", async (fixture) => {
+it("publish() fails without waiting for a leader if the empty queue has since become full", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
   const connection = await amqp.connect(fixture.url, { noDelay: true });
@@ -99,31 +111,31 @@ it("a queue that was found empty and is full by now fails the publish without th
   const outcomes = await transport.publish(queue, [{ body }]);
   await transport.close();
   await connection.close();
-  assert.match(failureOf(outcomes), /the queue may be full/);
+  assertPublishFailed(outcomes, /the queue may be full/);
 });
 
-it("a publish whose time ends in the wait for a leader names the refusal", async (fixture) => {
-  await fixture.admin.declare(fixture.queue, TAKES_NOTHING);
+it("a publish that times out while waiting for a leader reports the broker's refusal", async (fixture) => {
+  await fixture.admin.declare(fixture.queue, REFUSES_PUBLISHES);
   const deadline = new AbortController();
   const sleep: typeof systemClock.sleep = (ms, signal) => {
-    if (ms === 50) deadline.abort();
+    if (ms === RESEND_INTERVAL_MS) deadline.abort();
     return systemClock.sleep(ms, signal);
   };
   const transport = fixture.transport();
   await transport.open(context({ clock: { ...systemClock, elapsed: () => 0, sleep } }));
   const outcomes = await transport.publish(fixture.queue, [{ body }], deadline);
-  assert.match(failureOf(outcomes), /timed out: the broker rejected the message/);
+  assertPublishFailed(outcomes, /timed out: the broker rejected the message/);
 });
 
 it("a delay exchange that was refused is declared again after a minute, and not before", async (fixture) => {
   const exchange = `delayed-${fixture.queue}`;
   let declarations = 0;
   let hasPlugin = false;
-  const connection = await connectWith(fixture, (channel) => {
+  const connection = await connectWithPatchedChannels(fixture, (channel) => {
     const assertExchange = channel.assertExchange.bind(channel);
     channel.assertExchange = (name, type, options) => {
       declarations++;
-      // The plugin is not part of RabbitMQ: an exchange that does not delay stands in.
+      // The delay plugin does not ship with RabbitMQ, so a direct exchange stands in for it.
       if (hasPlugin) return assertExchange(name, "direct", { autoDelete: true });
       return assertExchange(name, type, options);
     };
@@ -132,25 +144,38 @@ it("a delay exchange that was refused is declared again after a minute, and not 
   const transport = fixture.transport({ client: connection, delay: { exchange } });
   await transport.open(context({ clock: { ...systemClock, elapsed: () => nowMs } }));
   const tries: unknown[] = [];
-  for (nowMs of [0, 59_999, 60_000]) {
+  for (const atMs of [0, 59_999, 60_000]) {
+    nowMs = atMs;
     const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
-    tries.push([outcome!.status, declarations]);
+    tries.push({ atMs, status: outcome!.status, declarations });
     hasPlugin = true;
   }
   await transport.close();
   await connection.close();
-  assert.deepEqual(tries, [["failed", 1], ["failed", 1], ["confirmed", 2]]);
+  assert.deepEqual(tries, [
+    { atMs: 0, status: "failed", declarations: 1 },
+    { atMs: 59_999, status: "failed", declarations: 1 },
+    { atMs: 60_000, status: "confirmed", declarations: 2 },
+  ]);
 });
 
-it("a delay queue that the broker refuses to declare fails the publish with that cause", async (fixture) => {
-  // The broker refuses a negative time to live with 406, and a name of its own with 403.
+it("a delayed publish fails with the broker's reason if its delay queue cannot be declared", async (fixture) => {
+  // The broker refuses a negative TTL with 406, and the reserved name prefix `amq.` with 403.
   const refusals = [
-    ["", { "x-message-ttl": -1 }, /Cannot use delay queue .*invalid arg 'x-message-ttl'/],
-    ["amq.", {}, /Cannot use delay queue .*this user is not allowed to declare it/],
+    {
+      prefix: "",
+      args: { "x-message-ttl": -1 },
+      cause: /Cannot use delay queue .*invalid arg 'x-message-ttl'/,
+    },
+    {
+      prefix: "amq.",
+      args: {},
+      cause: /Cannot use delay queue .*this user is not allowed to declare it/,
+    },
   ] as const;
   await fixture.admin.declare(fixture.queue);
-  for (const [prefix, args, cause] of refusals) {
-    const connection = await connectWith(fixture, (channel) => {
+  for (const { prefix, args, cause } of refusals) {
+    const connection = await connectWithPatchedChannels(fixture, (channel) => {
       const assertQueue = channel.assertQueue.bind(channel);
       channel.assertQueue = (queue) => assertQueue(prefix + queue, { arguments: args });
     });
@@ -158,18 +183,23 @@ it("a delay queue that the broker refuses to declare fails the publish with that
     const outcomes = await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }]);
     await transport.close();
     await connection.close();
-    assert.match(failureOf(outcomes), cause);
+    assertPublishFailed(outcomes, cause);
   }
 });
 
-it("a copy that is refused after a long local delay returns its message, because the worker has gone on", async (fixture) => {
+it("if a retry's copy is refused after a long wait in the worker, the original is reported lost and requeued", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
   await admin.put(queue, body);
+  // With `queues: "passive"` there is no delay queue, so the retry waits in the worker, for at most
+  // 30 s. By then the worker has moved on, so the transport must requeue the message itself.
   const delayMs = 30_000;
   let nowMs = 0;
-  const sleep: typeof systemClock.sleep = (ms, signal) =>
-    ms === delayMs ? Promise.resolve(void (nowMs += ms)) : systemClock.sleep(ms, signal);
+  const sleep: typeof systemClock.sleep = (ms, signal) => {
+    if (ms !== delayMs) return systemClock.sleep(ms, signal);
+    nowMs += ms;
+    return Promise.resolve();
+  };
   const transport = fixture.transport({ queues: "passive", receive: "get" });
   await transport.open(context({ clock: { ...systemClock, elapsed: () => nowMs, sleep } }));
   const lost: Delivery[] = [];

@@ -1,5 +1,9 @@
 /**
- * Which deliveries count as routed by an exchange, and to which queue.
+ * Tests `routedToOf` (`transports/rabbitmq/receiving/routed_to.ts`).
+ *
+ * A message's _routed queue_ is the queue that an exchange chose for it. A _copy_, such as a retry,
+ * is published directly (to the exchange `""`), and carries that queue in the header
+ * `bq-routed-to`. Every message here is received from the queue `billing`.
  *
  * @module
  * @level unit
@@ -18,26 +22,37 @@ interface Case {
   readonly routedTo: string | undefined;
 }
 
-const CARRIED = { "bq-routed-to": "audit" };
+const ROUTED_TO_AUDIT = { "bq-routed-to": "audit" };
 
-function died(queue: string, exchange: string, reason: string): RabbitHeaders {
-  return { "x-death": [{ queue, exchange, reason, "routing-keys": ["orders.created"] }] };
+/** Returns the header that the broker adds when it dead-letters a message. */
+function deathHeader(death: { queue: string; exchange: string; reason: string }): RabbitHeaders {
+  return { "x-death": [{ ...death, "routing-keys": ["orders.created"] }] };
 }
 
 const CASES: readonly Case[] = [
   { name: "a direct publish", exchange: "", routedTo: undefined },
   { name: "a publish to an exchange", exchange: "events", routedTo: "billing" },
-  { name: "a copy", exchange: "", headers: CARRIED, routedTo: "audit" },
+  { name: "a copy", exchange: "", headers: ROUTED_TO_AUDIT, routedTo: "audit" },
   {
     name: "a copy that is routed again",
     exchange: "events",
-    headers: CARRIED,
+    headers: ROUTED_TO_AUDIT,
     routedTo: "billing",
   },
-  { name: "a blank header", exchange: "", headers: { "bq-routed-to": " " }, routedTo: undefined },
-  { name: "a numeric header", exchange: "", headers: { "bq-routed-to": 5 }, routedTo: undefined },
   {
-    name: "a delay through an exchange",
+    name: "a message with a blank bq-routed-to header",
+    exchange: "",
+    headers: { "bq-routed-to": " " },
+    routedTo: undefined,
+  },
+  {
+    name: "a message with a numeric bq-routed-to header",
+    exchange: "",
+    headers: { "bq-routed-to": 5 },
+    routedTo: undefined,
+  },
+  {
+    name: "a message that an exchange has only delayed",
     exchange: "delayed",
     routingKey: "billing",
     headers: { "x-delay": -500 },
@@ -52,29 +67,32 @@ const CASES: readonly Case[] = [
   {
     name: "a copy from a delay queue",
     exchange: "",
-    headers: { ...CARRIED, ...died("billing.delay.001000", "", "expired") },
+    headers: {
+      ...ROUTED_TO_AUDIT,
+      ...deathHeader({ queue: "billing.delay.001000", exchange: "", reason: "expired" }),
+    },
     routedTo: "audit",
   },
   {
     name: "a direct publish that the broker dead-lettered",
     exchange: "dead",
-    headers: died("orders", "", "rejected"),
+    headers: deathHeader({ queue: "orders", exchange: "", reason: "rejected" }),
     routedTo: undefined,
   },
   {
     name: "a routed message that the broker dead-lettered",
     exchange: "dead",
-    headers: died("audit", "events", "delivery_limit"),
+    headers: deathHeader({ queue: "audit", exchange: "events", reason: "delivery_limit" }),
     routedTo: "audit",
   },
   {
     name: "a routed message that expired in a waiting queue",
     exchange: "events",
-    headers: died("wait", "later", "expired"),
+    headers: deathHeader({ queue: "wait", exchange: "later", reason: "expired" }),
     routedTo: undefined,
   },
   {
-    name: "a malformed x-death",
+    name: "a message with a malformed x-death header",
     exchange: "",
     headers: { "x-death": [null] },
     routedTo: undefined,

@@ -1,5 +1,9 @@
 /**
- * RabbitMQ 4 with quorum as the default type of a queue, and with a low limit for the size of a message.
+ * Tests `transports/rabbitmq/` on RabbitMQ 4 with quorum as the default queue type, and with a low
+ * `max_message_size`.
+ *
+ * A quorum queue drops a message that exceeds its _delivery limit_, 20 by default. To prevent that,
+ * the worker dead-letters a message 5 deliveries earlier (`receiving/delivery_limit.ts`).
  *
  * @module
  * @level short
@@ -32,7 +36,7 @@ testSizeLimit(it);
 
 // Contract: Q5.
 test(
-  "retries that fall due during a restart all come back",
+  "retries that fall due during a broker restart are all handled",
   () =>
     withFixture(broker(), async ({ client }) => {
       const count = 200;
@@ -53,13 +57,17 @@ test(
   { ignore, timeoutMs: 480_000 },
 );
 
-it("clients that meet a new quorum queue at the same time all publish", async (fixture) => {
+it("concurrent publishes from several clients to a new quorum queue are all confirmed", async (fixture) => {
   const clients = await Promise.all(Array.from({ length: 6 }, () => fixture.open()));
   for (let round = 0; round < 5; round++) {
     const queue = fixture.admin.queue();
     const outcomes = await Promise.all(clients.map(async ({ transport }, index) => {
-      // Half of them find the queue that the others declare.
-      if (index % 2 === 1) { while (await fixture.admin.count(queue) === null); }
+      // Half of the clients publish as soon as another client has declared the queue.
+      if (index % 2 === 1) {
+        while (await fixture.admin.count(queue) === null) {
+          // Poll without a pause, to reach the queue while it may still have no leader.
+        }
+      }
       return await transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
     }));
     assert.deepEqual(outcomes.flat(), clients.map(() => ({ status: "confirmed" })));
@@ -67,12 +75,12 @@ it("clients that meet a new quorum queue at the same time all publish", async (f
 });
 
 /** Lets a worker take one message; returns how often its handler ran. */
-async function runsOf(
+async function consumeAndCountRuns(
   fixture: Fixture,
   options: BabelQueueOptions,
-  transport: RabbitmqOptions = {},
+  transportOptions: RabbitmqOptions = {},
 ): Promise<number> {
-  const { bq } = fixture.client(options, fixture.transport(transport));
+  const { bq } = fixture.client(options, fixture.transport(transportOptions));
   let runs = 0;
   bq.handle(SAMPLE_URN, () => void runs++);
   await bq.consume(ONE_MESSAGE);
@@ -80,41 +88,58 @@ async function runsOf(
   return runs;
 }
 
-for (
-  const [name, times, options, transport] of [
-    ["the default limit", 15, {}, {}],
-    ["the default limit, with more attempts than it allows", 20, { maxAttempts: 25 }, {
-      receive: "get",
-    }],
-    ["a limit in 'arguments'", 5, {}, { arguments: { ...QUORUM, "x-delivery-limit": 10 } }],
-  ] as const
-) {
-  it(`a message that ends its workers gets a record before the broker deletes it: ${name}`, async (fixture) => {
+interface CrashCase {
+  readonly limit: string;
+  readonly crashes: number;
+  readonly options?: BabelQueueOptions;
+  readonly transportOptions?: RabbitmqOptions;
+}
+
+const CRASH_CASES: readonly CrashCase[] = [
+  { limit: "the default delivery limit", crashes: 15 },
+  {
+    limit: "a delivery limit below maxAttempts",
+    crashes: 20,
+    options: { maxAttempts: 25 },
+    transportOptions: { receive: "get" },
+  },
+  {
+    limit: "a delivery limit of 10 in 'arguments'",
+    crashes: 5,
+    transportOptions: { arguments: { ...QUORUM, "x-delivery-limit": 10 } },
+  },
+];
+
+for (const { limit, crashes, options = {}, transportOptions = {} } of CRASH_CASES) {
+  it(`with ${limit}, a message is dead-lettered without running after ${crashes} crashes`, async (fixture) => {
     const { admin, queue } = fixture;
-    await admin.declare(queue, (transport as RabbitmqOptions).arguments);
+    await admin.declare(queue, transportOptions.arguments);
     await admin.put(queue, SAMPLE_BODY);
-    await crash(fixture, times);
-    assert.equal(await runsOf(fixture, { deadLetter: true, ...options }, transport), 0);
+    await crash(fixture, crashes);
+    assert.equal(
+      await consumeAndCountRuns(fixture, { deadLetter: true, ...options }, transportOptions),
+      0,
+    );
     const record = JSON.parse(bodyOf(await admin.next(`${queue}.dlq`)));
     assert.match(record.dead_letter.error, /never settled/);
     assert.equal(await admin.count(queue), 0);
   });
 }
 
-it("crashes far from the delivery limit use no attempt", async (fixture) => {
+it("a message still runs after 14 crashes with maxAttempts: 1, because crashes use no attempt", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   await crash(fixture, 14);
-  assert.equal(await runsOf(fixture, { deadLetter: true, maxAttempts: 1 }), 1);
+  assert.equal(await consumeAndCountRuns(fixture, { deadLetter: true, maxAttempts: 1 }), 1);
 });
 
-it("a count of deliveries that the publisher wrote is not the broker's", async (fixture) => {
+it("a message runs normally if its publisher has set x-delivery-count close to the limit", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY, { headers: { "x-delivery-count": 19 } });
-  assert.equal(await runsOf(fixture, { deadLetter: true }), 1);
+  assert.equal(await consumeAndCountRuns(fixture, { deadLetter: true }), 1);
 });
 
-it("without 'deadLetter', such a message is handled with the warning deliveryLimit", async (fixture) => {
+it("without 'deadLetter', a message is handled after 15 crashes, with a deliveryLimit warning", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY, { messageId: "m" });
   await crash(fixture, 15);

@@ -1,5 +1,6 @@
 /**
- * The transport suite on a classic queue with pushed messages.
+ * Runs the shared transport suite on `transports/rabbitmq/` in its default mode, in which the
+ * broker pushes messages from a classic queue.
  *
  * @module
  * @level short
@@ -16,9 +17,9 @@ import { FEATURES, rabbitmqHarness } from "./harness.ts";
 const own = !IS_SHORT_RUN;
 const ignore = await absentRabbitmq({ own });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const brokerTest: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "rabbitmq", () => rabbitmqHarness(broker()), {
+testTransport(brokerTest, "rabbitmq", () => rabbitmqHarness(broker()), {
   ...FEATURES,
   restartBroker: own,
 });

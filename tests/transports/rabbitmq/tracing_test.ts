@@ -1,5 +1,6 @@
 /**
- * A trace survives a retry and a dead letter on a real RabbitMQ.
+ * Tests that `transports/rabbitmq/` carries OpenTelemetry trace context through a retry and into a
+ * dead letter.
  *
  * @module
  * @level short
@@ -15,6 +16,7 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 
 test("RabbitMQ: baggage and tracestate survive a retry and a dead letter", async () => {
   await withFixture(broker(), async ({ transport, queue }) => {
-    await assertCarried(transport(), queue, true);
+    const carriesHeaders = true;
+    await assertCarried(transport(), queue, carriesHeaders);
   });
 }, { ignore, timeoutMs: 120_000 });

@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { BabelQueue } from "@bq/core";
+import { BabelQueue, PublishUncertainError } from "@bq/core";
 import { fakeClock } from "@bq/core/testing";
 import { rabbitmq } from "@bq/rabbitmq";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../fixtures/brokers/mod.ts";
@@ -102,7 +102,7 @@ test(
       const client = scenario.client();
       const confirmed: number[] = [];
       const publisherCount = 8;
-      let failed = 0;
+      const errors: unknown[] = [];
       let isPublishing = true;
       await client.publish(URN, { n: 0 });
       scenario.expect(0);
@@ -112,8 +112,8 @@ test(
           try {
             await client.publish(URN, { n }, { timeoutMs: TIMEOUT_MS });
             confirmed.push(n);
-          } catch {
-            failed++;
+          } catch (error) {
+            errors.push(error);
           }
         }
       }));
@@ -137,7 +137,10 @@ test(
       const { lost, dead } = await scenario.outcome();
       assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
       // Each publisher has one message in flight at the kill.
-      assert.ok(failed <= publisherCount, `${failed} publishes failed`);
+      assert.ok(errors.length <= publisherCount, `${errors.length} publishes failed`);
+      for (const error of errors) {
+        assert.ok(error instanceof PublishUncertainError, `a publish failed with ${error}`);
+      }
     }),
   { ignore, timeoutMs: TIMEOUT_MS },
 );

@@ -212,7 +212,8 @@ async function assertQueueHolds(admin: Admin, queue: string, expected: Remaining
   if (expected.body !== undefined) assert.equal(body, expected.body);
   // The header counts the attempts of an unreadable body. Otherwise it mirrors the body's count.
   assert.equal(headersOf(message)["x-attempts"], expected.attempts);
-  if (!body.startsWith("{")) return;
+  // A retried poison message stays unreadable, but every dead letter must be JSON.
+  if (expected.body === "not json") return;
   const { attempts, dead_letter } = JSON.parse(body);
   assert.equal(dead_letter?.reason, expected.reason);
   assert.equal(dead_letter?.attempts ?? attempts, expected.attempts);

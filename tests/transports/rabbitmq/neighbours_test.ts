@@ -37,26 +37,31 @@ const LATE_RETRY_WARNING = /max-length-bytes of 20000.*three to six minutes/;
 
 /**
  * Retries one message twice, with delays for which delay queues exist. Counts the warnings and
- * `diagnose()` findings about late retries, and the retries that were published from a timer.
+ * `diagnose()` findings about late retries. `retriesFromTimers` lists which of the retries 1 and 2
+ * were published from a timer.
  */
 async function retryTwice(
   { client, transport, queue }: Fixture,
   options: RabbitmqOptions,
   { hasCompanion }: { hasCompanion: boolean },
-): Promise<{ warnings: number; findings: number; timers: number }> {
+): Promise<{ warnings: number; findings: number; retriesFromTimers: number[] }> {
   const { bq, seen } = client({
     deadLetter: true,
     retry: { baseMs: 1_000 },
     ...(hasCompanion && { companion: memoryCompanion() }),
   }, transport(options));
-  let timers = 0;
+  let lastAttempt = 0;
+  const retriesFromTimers: number[] = [];
   const { publish } = bq.transport;
   bq.transport.publish = (target, messages, publishOptions) => {
-    timers += messages.filter(({ timer }) => timer !== undefined).length;
+    for (const { timer } of messages) {
+      if (timer !== undefined) retriesFromTimers.push(lastAttempt);
+    }
     return publish(target, messages, publishOptions);
   };
   const handled = Promise.withResolvers<void>();
   bq.handle(SAMPLE_URN, (_, { attempt }) => {
+    lastAttempt = attempt;
     if (attempt < 3) throw new Error("the ledger is down");
     handled.resolve();
   });
@@ -69,7 +74,7 @@ async function retryTwice(
   return {
     warnings: seen.of("warning").filter(({ message }) => LATE_RETRY_WARNING.test(message)).length,
     findings: findings.filter(({ check }) => check === "lateRetries").length,
-    timers,
+    retriesFromTimers,
   };
 }
 
@@ -97,31 +102,31 @@ it("a rejecting byte limit in 'arguments' causes one warning and one diagnose() 
   const counts = await retryTwice(fixture, { arguments: REJECTING_BYTE_LIMIT }, {
     hasCompanion: false,
   });
-  assert.deepEqual(counts, { warnings: 1, findings: 1, timers: 0 });
+  assert.deepEqual(counts, { warnings: 1, findings: 1, retriesFromTimers: [] });
 });
 
 it("a rejecting byte limit in a policy causes one warning and one finding if managementUrl is set", async (fixture) => {
   const counts = await retryTwice(fixture, await limitByPolicy(fixture), { hasCompanion: false });
-  assert.deepEqual(counts, { warnings: 1, findings: 1, timers: 0 });
+  assert.deepEqual(counts, { warnings: 1, findings: 1, retriesFromTimers: [] });
 });
 
 it("with a rejecting byte limit in 'arguments', a companion keeps both retries without a warning", async (fixture) => {
   const counts = await retryTwice(fixture, { arguments: REJECTING_BYTE_LIMIT }, {
     hasCompanion: true,
   });
-  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 2 });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, retriesFromTimers: [1, 2] });
 });
 
 it("with a rejecting byte limit in a policy, a companion keeps the retries after the first", async (fixture) => {
   const counts = await retryTwice(fixture, await limitByPolicy(fixture), { hasCompanion: true });
-  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 1 });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, retriesFromTimers: [2] });
 });
 
 it("a byte limit without reject-publish causes no warning or finding", async (fixture) => {
   const counts = await retryTwice(fixture, { arguments: { "x-max-length-bytes": 20_000 } }, {
     hasCompanion: false,
   });
-  assert.deepEqual(counts, { warnings: 0, findings: 0, timers: 0 });
+  assert.deepEqual(counts, { warnings: 0, findings: 0, retriesFromTimers: [] });
 });
 
 it("redrive() skips a dead letter whose meta.queue names an exchange, unless toQueue is set", async (fixture) => {

@@ -164,7 +164,7 @@ export function testSizeLimit(it: It): void {
       const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts, concurrency: 11 });
       // Ten small poison messages surround the large message, and are dead-lettered concurrently.
       for (let n = 0; n < 11; n++) {
-        await bq.publishRaw(queue, bytes(n === 5 ? largeBody : "not json"));
+        await bq.publishRaw(queue, bytes(n === 5 ? largeBody : `not json ${n}`));
       }
       bq.handle(SAMPLE_URN, () => {
         throw new Error("boom");
@@ -180,6 +180,10 @@ export function testSizeLimit(it: It): void {
       const records: string[] = [];
       for (let n = 0; n < 11; n++) records.push(bodyOf(await admin.next(`${queue}.dlq`)));
       assert.equal(records.filter((record) => record === largeBody).length, 1);
+      const smallBodies = records.filter((record) => record !== largeBody).map((record) =>
+        JSON.parse(record).raw
+      );
+      assert.equal(new Set(smallBodies).size, 10, `the other dead letters are [${smallBodies}]`);
       assert.equal(await admin.count(queue), 0);
     });
   }

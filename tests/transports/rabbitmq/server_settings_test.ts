@@ -49,6 +49,7 @@ test(
       await Promise.all(Array.from({ length: count }, (_, n) => bq.publish(SAMPLE_URN, { n })));
       const run = bq.run({ concurrency: 50 });
       await eventually(() => seen.of("retried").length >= count);
+      assert.ok(handled.size < count, "every retry was handled before the restart");
       await broker().restart();
       await eventually(() => assert.equal(handled.size, count), { timeoutMs: 240_000 });
       await bq.stop();

@@ -15,6 +15,7 @@ import {
   absentRedis,
   absentSql,
   brokerOfFile,
+  RespClient,
   startProxy,
   startRedis,
   startRedisSentinel,
@@ -38,15 +39,28 @@ for (const client of ["own", "node-redis"] as const) {
   }, { ignore });
 }
 
+async function queryRedis(port: number, command: string, argument: string): Promise<string> {
+  const client = await RespClient.connect(port);
+  try {
+    return await client.text(command, argument);
+  } finally {
+    await client.close();
+  }
+}
+
 test(
   "with Sentinel and `minReplicas`, put() finds the master and waits for the replica",
   async () => {
-    const { port, name, stop } = await startRedisSentinel();
+    const { port, name, master, replica, stop } = await startRedisSentinel();
     const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
     const { store } = createStore({ clientOptions, minReplicas: 1 });
     try {
       await eventually(() => store.put([timer("a")], NEVER_ABORTED));
       assert.equal((await store.count("q", NEVER_ABORTED)).count, 1);
+
+      // The store has sent `WAIT`, so the replica already has the timer.
+      assert.match(await queryRedis(master.port, "INFO", "commandstats"), /cmdstat_wait:/);
+      assert.equal(await queryRedis(replica.port, "EXISTS", "{bq:companion}:timers"), "1");
     } finally {
       await store.close();
       await stop();

@@ -489,7 +489,9 @@ const CASES: Readonly<Record<string, Case>> = {
     ]);
 
     await store.put(ids.map((id) => timer(id, { version: "last" })), NEVER_ABORTED);
-    assert.deepEqual(await claimIds(store, { queues: ["r", "q"] }), ids.toSorted());
+    const { timers } = await store.claim(claimOf({ queues: ["r", "q"] }), NEVER_ABORTED);
+    assert.deepEqual(idsOf(timers), ids.toSorted());
+    assert.deepEqual(timers.map(({ version }) => version), ids.map(() => "last"));
     assert.deepEqual(await store.queues(NEVER_ABORTED), ["q"]);
   },
 

@@ -376,6 +376,7 @@ test("OutboxRelay stores a delayed row as a timer, and the outbox rejects `cance
     await outbox.publish(null, URN, {}, { at: new Date(clock.now() + HOUR) });
     await assert.rejects(outbox.publish(null, URN, {}, { cancelable: true }), /'cancelable'/);
     await new OutboxRelay(bq, rows).drain();
+    assert.equal((await bq.size()).timers, 1);
     bq.handle(URN, () => {});
     assert.equal((await drain(bq)).handled, 0);
 
@@ -456,6 +457,12 @@ test("messages with the same `at` get the same due time and keep their order, ho
     }
     const timers = await Array.fromAsync(bq.peek());
     assert.deepEqual(timers.map(({ dueAtMs }) => dueAtMs), [0, 1, 2].map(() => at.getTime()));
+
+    const handled: unknown[] = [];
+    bq.handle(URN, ({ n }) => void handled.push(n));
+    await clock.advance(HOUR);
+    await drain(bq);
+    assert.deepEqual(handled, [0, 1, 2]);
   }));
 
 const ZSET_OPTIONS = { layout: "zset", prefix: "app:" } as const;

@@ -162,6 +162,8 @@ test("idempotent() and wrap() run each version once, despite retries and a broke
       // Deliver a duplicate of the version that has just run.
       await bq.publishRaw("default", timer!.body);
       await clock.advance(SECOND);
+      // The plugin stops that duplicate, so pass it to the wrapped function directly too.
+      await wrapped(JSON.parse(new TextDecoder().decode(timer!.body)));
     }
     assert.deepEqual(runs, [1, 2, 2].map((version) => ({ version })));
     // Each version fails once and succeeds once. No duplicate reaches the handler.
@@ -330,6 +332,8 @@ test("publish() replaces the companion's fields in forwarded `meta`, but not in 
     assert.deepEqual(data, old);
     assert.deepEqual(meta.old, old);
     assert.equal(meta.bq_due_at, clock.now() + 9 * PERIOD_MS);
+    assert.equal(typeof meta.bq_version, "string");
+    assert.notEqual(meta.bq_version, old.bq_version);
   }));
 
 test("health() reports a failure to publish a due timer only until the worker stops", () =>

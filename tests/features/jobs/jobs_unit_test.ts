@@ -1,5 +1,10 @@
 /**
- * Single jobs: states, progress, results, cancels, and repeated publishes.
+ * Tests the `Jobs` API on single jobs (`features/jobs/jobs.ts`): states, progress, results,
+ * cancellation and repeated publishes.
+ *
+ * A job's _record_ holds its status in the companion's store. The fixture's `calls` lists the store
+ * calls: `find` reads records, and `swap` writes them. `run(ms)` starts the worker and advances the
+ * fake clock.
  *
  * @module
  * @level unit
@@ -16,7 +21,7 @@ import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
 import { HOUR, JOB, withJobs } from "./fixture.ts";
 
-test("a watcher sees a job wait, run, report progress and end", () =>
+test("watch() on another client yields each state, the latest progress and the result", () =>
   withJobs({}, async ({ jobs, client, clock, run }) => {
     const Export = defineMessage(JOB, z.object({ user: z.number() }));
     jobs.handle(Export, async ({ user }, ctx) => {
@@ -25,9 +30,9 @@ test("a watcher sees a job wait, run, report progress and end", () =>
       await clock.sleep(1_000);
       return { url: `/${user.toFixed()}.zip` };
     });
-    const web = client().jobs;
-    const id = await web.publish(Export, { user: 7 });
-    const watching = Array.fromAsync(web.watch(id));
+    const webJobs = client().jobs;
+    const id = await webJobs.publish(Export, { user: 7 });
+    const watching = Array.fromAsync(webJobs.watch(id));
     await clock.advance(0);
     await run(2_000);
     assert.deepEqual((await watching).map(({ updatedAtMs: _, ...status }) => status), [
@@ -38,7 +43,7 @@ test("a watcher sees a job wait, run, report progress and end", () =>
     ]);
   }));
 
-test("result() and drain work together while the clock stands still", () =>
+test("result() resolves after drain() without the clock advancing", () =>
   withJobs({}, async ({ bq, jobs }) => {
     jobs.handle(JOB, () => 42);
     const result = jobs.result(await jobs.publish(JOB, {}));
@@ -52,51 +57,70 @@ test("a quick job costs its worker one read and one write", () =>
     await jobs.publish(JOB, {});
     calls.length = 0;
     await drain(bq);
-    assert.deepEqual(calls.filter((one) => one === "find" || one === "swap"), ["find", "swap"]);
+    const readsAndWrites = calls.filter((method) => method === "find" || method === "swap");
+    assert.deepEqual(readsAndWrites, ["find", "swap"]);
   }));
 
-test("a thousand watchers cost four calls a second", () =>
+test("watching 1,000 waiting jobs costs four store calls per second", () =>
   withJobs({}, async ({ jobs, clock, calls }) => {
     const ids = await Promise.all(Array.from({ length: 1_000 }, () => jobs.publish(JOB, {})));
     const stop = new AbortController();
     const watching = ids.map((id) => Array.fromAsync(jobs.watch(id, { signal: stop.signal })));
+
+    // Watchers read more often at first, so wait until they have slowed down.
     await clock.advance(3_000);
     calls.length = 0;
     await clock.advance(5_000);
-    assert.equal(calls.length, 20);
+    assert.equal(calls.length, 5 * 4);
+
+    // Each watcher has yielded only its job's first status.
     stop.abort();
     assert.deepEqual((await Promise.all(watching)).flat().length, 1_000);
   }));
 
-test("result() rejects for an unknown job, at its signal, and when the client closes", () =>
-  withJobs({}, async ({ jobs, bq }) => {
+test("result() rejects with unknown_job for an id that has no record", () =>
+  withJobs({}, async ({ jobs }) => {
     await assert.rejects(jobs.result("none"), { code: "unknown_job" });
+  }));
+
+test("result() rejects with the reason of an aborted signal", () =>
+  withJobs({}, async ({ jobs }) => {
     const id = await jobs.publish(JOB, {});
     await assert.rejects(jobs.result(id, { signal: AbortSignal.abort(new Error("gone")) }), /gone/);
+  }));
+
+test("a pending result() rejects when the client closes", () =>
+  withJobs({}, async ({ jobs, bq }) => {
+    const id = await jobs.publish(JOB, {});
     await Promise.all([assert.rejects(jobs.result(id), { code: "closed" }), bq.close()]);
   }));
 
-test("a running job renews its record", () =>
+test("the status of a running job is at most 30 s old", () =>
   withJobs({}, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(100_000));
     const id = await jobs.publish(JOB, {});
     await run(95_000);
-    assert.ok(clock.now() - (await jobs.status(id))!.updatedAtMs <= 30_000);
+    const ageMs = clock.now() - (await jobs.status(id))!.updatedAtMs;
+    assert.ok(ageMs <= 30_000, `the status is ${ageMs} ms old`);
   }));
 
-test("a cancelled job never starts, also one that the outbox or another SDK has published", () =>
+test("a cancelled job is acknowledged without running, even if it has no record yet", () =>
   withJobs({}, async ({ jobs, bq, run, seen }) => {
     let runs = 0;
     jobs.handle(JOB, () => runs++);
-    const [own, foreign] = [await jobs.publish(JOB, {}), await bq.publish(JOB, {})];
-    const answers = [await jobs.cancel(own), await jobs.cancel(own), await jobs.cancel(foreign)];
+    const id = await jobs.publish(JOB, {});
+    // Like the outbox or another SDK, `bq.publish` stores no record.
+    const idWithoutRecord = await bq.publish(JOB, {});
+
+    // `cancel` returns true only if it finds an unfinished job.
+    assert.equal(await jobs.cancel(id), true);
+    assert.equal(await jobs.cancel(id), false);
+    assert.equal(await jobs.cancel(idWithoutRecord), false);
     await run();
-    assert.deepEqual({ answers, runs, acknowledged: seen.of("handled").length }, {
-      answers: [true, false, false],
-      runs: 0,
-      acknowledged: 2,
-    });
-    await assert.rejects(jobs.result(own), { code: "job_cancelled" });
+
+    assert.equal(runs, 0);
+    assert.equal(seen.of("handled").length, 2);
+    await assert.rejects(jobs.result(id), { code: "job_cancelled" });
   }));
 
 test("a cancel by another process reaches a running handler within a second", () =>
@@ -104,43 +128,50 @@ test("a cancel by another process reaches a running handler within a second", ()
     let reason: unknown;
     jobs.handle(JOB, async (_, { signal }) => {
       await clock.sleep(HOUR, signal);
-      throw reason = signal.reason;
+      reason = signal.reason;
+      throw reason;
     });
     const id = await jobs.publish(JOB, {});
     await run(10_100);
+
+    // A separate companion on the same store does not notify the worker of its writes.
     await client({ companion: defineCompanion(store) }).jobs.cancel(id);
     await clock.advance(1_000);
-    assert.deepEqual({
-      code: Object(reason).code,
-      state: (await jobs.status(id))?.state,
-      aboveInfo: seen.events.filter(({ level }) => level !== "info"),
-      acknowledged: seen.of("handled").length,
-    }, { code: "job_cancelled", state: "cancelled", aboveInfo: [], acknowledged: 1 });
+
+    assert.equal(Object(reason).code, "job_cancelled");
+    assert.equal((await jobs.status(id))?.state, "cancelled");
+    assert.deepEqual(seen.events.filter(({ level }) => level !== "info"), []);
+    assert.equal(seen.of("handled").length, 1);
   }));
 
-test("a job that is done runs again when its message does, and keeps its first result", () =>
+test("a duplicate message runs a done job again, but the job keeps its first result", () =>
   withJobs({}, async ({ jobs, bq }) => {
     let runs = 0;
     jobs.handle(JOB, () => ++runs);
     const id = await jobs.publish(JOB, {});
     await bq.publish(JOB, {}, { messageId: id });
     await drain(bq);
-    assert.deepEqual({ runs, result: await jobs.result(id), cancelled: await jobs.cancel(id) }, {
-      runs: 2,
-      result: 1,
-      cancelled: false,
-    });
+    assert.equal(runs, 2);
+    assert.equal(await jobs.result(id), 1);
+    assert.equal(await jobs.cancel(id), false);
   }));
 
 for (const key of [undefined, "user-7"]) {
-  test(`a repeated publish with the key ${key} doubles nothing, and starts a failed job anew`, () =>
+  test(`publishing an id again ${key ? "with" : "without"} a key reruns a failed job, but not a waiting or done job`, () =>
     withJobs({}, async ({ jobs, clock, run }) => {
       let runs = 0;
-      jobs.handle(JOB, () => ++runs > 1 ? runs : Promise.reject(new NonRetriableError("no")));
+      jobs.handle(JOB, () => {
+        runs++;
+        return runs > 1 ? runs : Promise.reject(new NonRetriableError("no"));
+      });
       const publish = () => jobs.publish(JOB, {}, { messageId: "export-7", ...(key && { key }) });
+
+      // Two concurrent publishes cause one run, which fails.
       await Promise.all([publish(), publish()]);
       await run(60_000);
       await assert.rejects(jobs.result("export-7"), { code: "job_failed" });
+
+      // The next publish restarts the failed job. The last publish finds it done.
       for (let n = 0; n < 2; n++) await Promise.all([publish(), clock.advance(60_000)]);
       assert.deepEqual({ runs, result: await jobs.result("export-7") }, { runs: 2, result: 2 });
     }));
@@ -159,10 +190,14 @@ test("the id of a cancelled job can be used again once its message is gone", () 
     const ran: unknown[] = [];
     bq.use(idempotent(new InMemoryStore({ clock }), { clock }));
     jobs.handle(JOB, ({ n }) => void ran.push(n));
+
+    // A message on the broker blocks the id until a worker drops the message.
     const id = await jobs.publish(JOB, { n: 1 });
     await jobs.cancel(id);
     await assert.rejects(jobs.publish(JOB, { n: 2 }, { messageId: id }), { code: "job_cancelled" });
     await run();
+
+    // A delayed message is still in the store, so the cancel itself removes it.
     await jobs.publish(JOB, { n: 3 }, { messageId: id, delayMs: HOUR });
     await jobs.cancel(id);
     await jobs.publish(JOB, { n: 4 }, { messageId: id });
@@ -174,38 +209,79 @@ test("an idle worker removes a record after keepMs, and keeps an unfinished one"
   withJobs({}, async ({ bq, clock, run, records }) => {
     const jobs = new Jobs(bq, { keepMs: 10_000 });
     jobs.handle(JOB, () => {});
-    const [done] = [await jobs.publish(JOB, {}), await jobs.publish(JOB, {}, { queue: "other" })];
+    const doneId = await jobs.publish(JOB, {});
+    // No worker reads this queue, so the second job stays unfinished.
+    await jobs.publish(JOB, {}, { queue: "other" });
     await run(9_000);
-    assert.equal((await jobs.status(done))?.state, "done");
+    assert.equal((await jobs.status(doneId))?.state, "done");
     await clock.advance(1_000);
-    assert.equal(await jobs.status(done), undefined);
+    assert.equal(await jobs.status(doneId), undefined);
+
+    // The worker deletes expired records at most once a minute.
     await clock.advance(60_000);
     assert.equal(await records(), 1);
   }));
 
-test("bad input is refused before anything is stored", () =>
+const UserExport = defineMessage(JOB, z.object({ user: z.number() }));
+const VALID_PART = { message: UserExport, data: { user: 1 } };
+const INVALID_OPTIONS: { what: string; options: object; error: RegExp }[] = [
+  { what: "'cancelable'", options: { cancelable: true }, error: /'cancelable'.*jobs\.cancel/ },
+  {
+    what: "'deadlineMs' without 'after'",
+    options: { deadlineMs: 5 },
+    error: /'deadlineMs'.*unless 'after' is set/,
+  },
+  {
+    what: "an 'after' that is not an array",
+    options: { after: VALID_PART },
+    error: /an array of parts/,
+  },
+  {
+    what: "more than 20,000 parts",
+    options: { after: Array(20_001).fill(VALID_PART) },
+    error: /at most 20000/,
+  },
+  {
+    what: "a part with a messageId",
+    options: { after: [{ ...VALID_PART, messageId: "a" }] },
+    error: /after\[0\]\.messageId/,
+  },
+  {
+    what: "a part whose data fails its schema",
+    options: { after: [VALID_PART, { ...VALID_PART, data: {} }] },
+    error: /user.*\(after\[1\]\)/,
+  },
+];
+
+for (const { what, options, error } of INVALID_OPTIONS) {
+  test(`publish() rejects ${what}, and stores nothing`, () =>
+    withJobs({}, async ({ jobs, store }) => {
+      await assert.rejects(jobs.publish(JOB, {}, options), error);
+      assert.deepEqual(await store.queues(), []);
+    }));
+}
+
+test("publish() rejects data that fails its schema, and stores nothing", () =>
   withJobs({}, async ({ jobs, store }) => {
-    const Typed = defineMessage(JOB, z.object({ user: z.number() }));
-    const part = { message: Typed, data: { user: 1 } };
-    const refused: [object, RegExp][] = [
-      [{ cancelable: true }, /'cancelable'.*jobs\.cancel/],
-      [{ deadlineMs: 5 }, /'deadlineMs'.*unless 'after' is set/],
-      [{ after: part }, /an array of parts/],
-      [{ after: Array(20_001).fill(part) }, /at most 20000/],
-      [{ after: [{ ...part, messageId: "a" }] }, /after\[0\]\.messageId/],
-      [{ after: [part, { ...part, data: {} }] }, /user.*\(after\[1\]\)/],
-    ];
-    for (const [options, why] of refused) await assert.rejects(jobs.publish(JOB, {}, options), why);
-    await assert.rejects(jobs.publish(Typed, {} as never), { code: "invalid_payload" });
+    await assert.rejects(jobs.publish(UserExport, {} as never), { code: "invalid_payload" });
+    assert.deepEqual(await store.queues(), []);
+  }));
+
+test("status() rejects an id that is not a string, and stores nothing", () =>
+  withJobs({}, async ({ jobs, store }) => {
     await assert.rejects(jobs.status(7 as never), /'id'/);
     assert.deepEqual(await store.queues(), []);
   }));
 
-test("jobs need a companion whose store can swap and find", async () => {
-  const old = Object.assign(new MemoryCompanionStore(), { find: undefined });
-  const clients = [{}, { companion: defineCompanion(old as never) }]
-    .map((options) => new BabelQueue(memory(), options));
-  assert.throws(() => new Jobs(clients[0]!), /without the option 'companion'/);
-  assert.throws(() => new Jobs(clients[1]!), /has no find\(\)/);
-  await Promise.all(clients.map((bq) => bq.close()));
+test("new Jobs() throws if the client has no companion", async () => {
+  const bq = new BabelQueue(memory(), {});
+  assert.throws(() => new Jobs(bq), /without the option 'companion'/);
+  await bq.close();
+});
+
+test("new Jobs() throws unless the companion's store has swap() and find()", async () => {
+  const storeWithoutFind = Object.assign(new MemoryCompanionStore(), { find: undefined });
+  const bq = new BabelQueue(memory(), { companion: defineCompanion(storeWithoutFind as never) });
+  assert.throws(() => new Jobs(bq), /has no find\(\)/);
+  await bq.close();
 });

@@ -1,5 +1,6 @@
 /**
- * A retry of jobs on each real broker, and with each store.
+ * Tests `planRetryJobs` (`features/operations/changing/retry_jobs.ts`) on each real broker, and
+ * with each companion store. A _parent_ is a job that waits for other jobs, its _parts_.
  *
  * @module
  * @level long
@@ -22,11 +23,14 @@ import type { SetUpName } from "../../promises/trial.ts";
 import { absentPeer, startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 import { JOB } from "./fixture.ts";
 
-const PATIENT = { timeoutMs: 90_000 };
-const LONG = { timeoutMs: 400_000, sanitize: false };
+const BROKER_WAIT = { timeoutMs: 90_000 };
+const TEST_OPTIONS = { timeoutMs: 400_000, sanitize: false };
 
-/** Four jobs fail. A parent and its part are retried by id, one job by URN, and one is done by then. */
-function retryOn(setUp: SetUpName, url: string, companion: Companion): Promise<void> {
+/**
+ * Lets four jobs fail. The parent `album` and its `part` are retried by id, and `plain` by URN. The
+ * job `restarted` has succeeded by then, so the retry must leave its dead letter alone.
+ */
+function assertJobsAreRetried(setUp: SetUpName, url: string, companion: Companion): Promise<void> {
   return new QueueFixture().run(async (fixture) => {
     const { create, suffix = "" } = SET_UP_BY_NAME[setUp];
     const queue = fixture.queue + suffix;
@@ -36,53 +40,65 @@ function retryOn(setUp: SetUpName, url: string, companion: Companion): Promise<v
       queue,
     } as const;
     await create?.(place);
-    const client = async () =>
+    const createClient = async () =>
       fixture.clientOn(await transportOf(place), { queue, companion, deadLetter: true });
-    const [{ bq, seen }, { bq: tool }] = [await client(), await client()];
+    const { bq, seen } = await createClient();
+    const { bq: operator } = await createClient();
     const { keys, headers } = bq.transport.capabilities;
-    const carried = { ...(keys && { key: "ada" }), ...(headers && { headers: { plan: "pro" } }) };
+    const keyAndHeaders = {
+      ...(keys && { key: "ada" }),
+      ...(headers && { headers: { plan: "pro" } }),
+    };
     const runs: unknown[] = [];
     let isDown = true;
     const jobs = new Jobs(bq).handle(JOB, ({ n }, ctx) => {
       if (isDown) throw new NonRetriableError("down");
       runs.push({ n, attempt: ctx.attempt, key: ctx.key ?? undefined, plan: ctx.headers["plan"] });
     });
-    const publish = (n: string, more = {}) =>
-      jobs.publish(JOB, { n }, { messageId: queue + n, ...carried, ...more });
-    const done = (n: string) =>
-      eventually(async () => (await jobs.status(queue + n))?.state === "done", PATIENT);
+    const publish = (n: string, options = {}) =>
+      jobs.publish(JOB, { n }, { messageId: queue + n, ...keyAndHeaders, ...options });
+    const waitUntilDone = (n: string) =>
+      eventually(async () => (await jobs.status(queue + n))?.state === "done", BROKER_WAIT);
+
+    // All four jobs fail. Then one is published again, and succeeds.
     void bq.run();
     await publish("restarted");
     await publish("plain");
-    await publish("album", { after: [{ message: JOB, data: { n: "part" }, ...carried }] });
-    await eventually(() => seen.of("deadLettered").length === 4, PATIENT);
+    await publish("album", { after: [{ message: JOB, data: { n: "part" }, ...keyAndHeaders }] });
+    await eventually(() => seen.of("deadLettered").length === 4, BROKER_WAIT);
     isDown = false;
     await publish("restarted");
-    await done("restarted");
+    await waitUntilDone("restarted");
 
-    if (lookCost(tool)) await assert.rejects(planRetryJobs(tool, { queue }), /'receive'/);
+    // If reading a queue has side effects on this broker, the plan requires `receive`.
+    if (lookCost(operator)) await assert.rejects(planRetryJobs(operator, { queue }), /'receive'/);
     for (
-      const [n, total, options] of [["album", 2, { id: `${queue}album` }], ["plain", 1, {
-        urn: JOB,
-        queue,
-      }]] as const
+      const { name, total, options } of [
+        { name: "album", total: 2, options: { id: `${queue}album` } },
+        { name: "plain", total: 1, options: { urn: JOB, queue } },
+      ]
     ) {
-      const plan = await planRetryJobs(tool, { ...options, receive: true });
-      assert.deepEqual(await plan.apply(), { done: total, total, failed: 0, stopped: false });
-      await done(n);
+      const plan = await planRetryJobs(operator, { ...options, receive: true });
+      assert.deepEqual({ name, report: await plan.apply() }, {
+        name,
+        report: { done: total, total, failed: 0, stopped: false },
+      });
+      await waitUntilDone(name);
     }
-    const left = await Array.fromAsync(
-      search(tool, bq.internals.deadLetterQueueOf(queue), { receive: true }),
+
+    const deadLetters = await Array.fromAsync(
+      search(operator, bq.internals.deadLetterQueueOf(queue), { receive: true }),
     );
-    assert.deepEqual({ runs, left: left.map(({ data }) => data) }, {
-      runs: ["restarted", "part", "album", "plain"].map((n) => ({
+    assert.deepEqual(
+      runs,
+      ["restarted", "part", "album", "plain"].map((n) => ({
         n,
         attempt: 1,
-        key: carried.key,
-        plan: carried.headers?.plan,
+        key: keyAndHeaders.key,
+        plan: keyAndHeaders.headers?.plan,
       })),
-      left: [{ n: "restarted" }],
-    });
+    );
+    assert.deepEqual(deadLetters.map(({ data }) => data), [{ n: "restarted" }]);
   });
 }
 
@@ -91,36 +107,48 @@ const redis = brokers.brokerOfFile(noRedis, () => brokers.startRedis());
 
 for (const setUp of ["redis legacy", "redis zset"] as const) {
   test(
-    `jobs are retried on ${setUp}`,
-    () => retryOn(setUp, redis().url, redisCompanion(redis().url)),
-    { ...LONG, ignore: noRedis },
+    `planRetryJobs() reruns failed jobs on ${setUp}`,
+    () => assertJobsAreRetried(setUp, redis().url, redisCompanion(redis().url)),
+    { ...TEST_OPTIONS, ignore: noRedis },
   );
 }
 
 for (const { name, open, ignore } of await clientsOfFile()) {
-  test(`jobs are retried with a companion on ${name}`, async () => {
+  test(`planRetryJobs() reruns failed jobs with a companion on ${name}`, async () => {
     const { executor, close } = await open();
     const companion = sqlCompanion(executor, { table: tableName() });
-    await retryOn("redis legacy", redis().url, companion).finally(close);
-  }, { ...LONG, ignore: ignore || noRedis });
+    await assertJobsAreRetried("redis legacy", redis().url, companion).finally(close);
+  }, { ...TEST_OPTIONS, ignore: ignore || noRedis });
 }
 
 for (
-  const [setUps, ignore, start] of [
-    [["rabbitmq classic"], await brokers.absentRabbitmq(), brokers.startRabbitmq],
-    [["kafka partition"], await brokers.absentKafka(), brokers.startKafka],
-    [["artemis"], await brokers.absentArtemis(), brokers.startArtemis],
-    [["pulsar shared"], await brokers.absentPulsar(), brokers.startPulsar],
-    [["sqs standard", "sqs fifo"], await brokers.absentSqs(), brokers.startSqs],
-    [["service-bus plain", "service-bus sessions"], absentPeer(), startPeer],
+  const { setUps, ignore, start } of [
+    {
+      setUps: ["rabbitmq classic"],
+      ignore: await brokers.absentRabbitmq(),
+      start: brokers.startRabbitmq,
+    },
+    { setUps: ["kafka partition"], ignore: await brokers.absentKafka(), start: brokers.startKafka },
+    { setUps: ["artemis"], ignore: await brokers.absentArtemis(), start: brokers.startArtemis },
+    { setUps: ["pulsar shared"], ignore: await brokers.absentPulsar(), start: brokers.startPulsar },
+    {
+      setUps: ["sqs standard", "sqs fifo"],
+      ignore: await brokers.absentSqs(),
+      start: brokers.startSqs,
+    },
+    {
+      setUps: ["service-bus plain", "service-bus sessions"],
+      ignore: absentPeer(),
+      start: startPeer,
+    },
   ] as const
 ) {
-  test(`jobs are retried on ${setUps.join(" and ")}`, async () => {
+  test(`planRetryJobs() reruns failed jobs on ${setUps.join(" and ")}`, async () => {
     const broker = await start();
     try {
-      for (const setUp of setUps) await retryOn(setUp, broker.url, memoryCompanion());
+      for (const setUp of setUps) await assertJobsAreRetried(setUp, broker.url, memoryCompanion());
     } finally {
       await broker.stop();
     }
-  }, { ...LONG, ignore });
+  }, { ...TEST_OPTIONS, ignore });
 }

@@ -1,5 +1,6 @@
 /**
- * A job whose handler runs in `withTransaction`.
+ * Tests a job whose handler is wrapped in `withTransaction` (`features/jobs/job_worker.ts`), with
+ * each SQL client. The transaction also _marks_ the message as handled in the idempotency store.
  *
  * @module
  * @level short
@@ -16,8 +17,8 @@ import { JOB } from "./fixture.ts";
 
 for (const { name, ignore, open } of await clientsOfFile()) {
   for (const hasPlugin of [false, true]) {
-    const how = `over ${name}${hasPlugin ? ", with the plugin" : ""}`;
-    test(`a job gets progress and result from withTransaction() ${how}`, async () => {
+    const setup = `${name}${hasPlugin ? " with the idempotent plugin" : ""}`;
+    test(`${setup}: a job in withTransaction() stores its progress, result and mark`, async () => {
       const { executor, close } = await open();
       const table = tableName();
       const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });

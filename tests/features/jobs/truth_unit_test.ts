@@ -1,5 +1,10 @@
 /**
- * The status of a job is true: for a reused id, an odd result, a late cancel, a redrive and a deploy.
+ * Tests that a job's status matches what really happened (`features/jobs/`), after a reused id, a
+ * result that is not JSON, a late cancel, a redrive, an outage or a shutdown.
+ *
+ * A _parent_ is a job that waits for other jobs, its _parts_. A _spare timer_ is a backup of a
+ * job's message, which stays in the companion until the broker confirms the message. The fixture's
+ * `run(ms)` starts the worker and advances the fake clock.
  *
  * @module
  * @level unit
@@ -17,10 +22,10 @@ import { HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
 const PART = "urn:babel:photos:resize";
 
-const partsOf = (count: number) =>
+const createParts = (count: number) =>
   Array.from({ length: count }, (_, n) => ({ message: PART, data: { n } }));
 
-test("the id of another kind of job is refused, unless that job would start anew", () =>
+test("publish() with another URN rejects the id of a waiting or done job, but not a failed job", () =>
   withJobs({}, async ({ jobs, run }) => {
     jobs.handle(JOB, ({ fails }) => fails ? Promise.reject(new NonRetriableError("no")) : "zip");
     await jobs.publish(JOB, {}, { messageId: "album-7" });
@@ -38,12 +43,16 @@ test("the id of another kind of job is refused, unless that job would start anew
 
 test("a result that is not JSON is left out, with one warning for its URN", () =>
   withJobs({}, async ({ jobs, run, seen }) => {
-    const circle: Record<string, unknown> = {};
-    const values = [new Response(null), new Map(), 1n, NaN, () => {}, circle.self = circle];
+    const circular: Record<string, unknown> = {};
+    circular.self = circular;
+    const values = [new Response(null), new Map(), 1n, NaN, () => {}, circular];
     jobs.handle(JOB, ({ n }) => values[Number(n)]);
     const ids = await Promise.all(values.map((_, n) => jobs.publish(JOB, { n })));
     await run();
-    for (const id of ids) assert.equal(await jobs.result(id), undefined);
+    for (const [index, id] of ids.entries()) {
+      const result: unknown = await jobs.result(id);
+      assert.equal(result, undefined, `values[${index}] was stored as ${JSON.stringify(result)}`);
+    }
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["resultIgnored"]);
   }));
 
@@ -51,6 +60,8 @@ test("a job that has run despite a cancel shows its attempt and its result", () 
   withJobs({}, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(100).then(() => "paid"));
     const ids = [await jobs.publish(JOB, {}), await jobs.publish(JOB, {})];
+
+    // The cancels arrive while the first job is running and the second is still waiting.
     await run(10);
     await Promise.all(ids.map((id) => jobs.cancel(id)));
     await clock.advance(1_000);
@@ -61,10 +72,15 @@ test("a job that has run despite a cancel shows its attempt and its result", () 
     ]);
   }));
 
-test("a cancel drops the message on its way and its duplicates, and a later message runs", () =>
+test("a cancel drops the pending message and its duplicates, but a later message runs", () =>
   withJobs({}, async ({ bq, jobs, clock, run }) => {
     const ran: unknown[] = [];
-    jobs.handle(JOB, ({ n }) => (ran.push(n), n));
+    jobs.handle(JOB, ({ n }) => {
+      ran.push(n);
+      return n;
+    });
+
+    // The cancel precedes message 1. That message and its duplicate are dropped, and 2 runs.
     await jobs.cancel("export-7");
     await clock.advance(1_000);
     await bq.publish(JOB, { n: 1 }, { messageId: "export-7" });
@@ -73,6 +89,8 @@ test("a cancel drops the message on its way and its duplicates, and a later mess
     await bq.publishRaw("default", body);
     await clock.advance(1_000);
     await bq.publish(JOB, { n: 2 }, { messageId: "export-7" });
+
+    // This cancel removes the delayed message 3 itself, so 4 runs.
     await jobs.cancel(await jobs.publish(JOB, { n: 3 }, { messageId: "later", delayMs: HOUR }));
     await clock.advance(1_000);
     await bq.publish(JOB, { n: 4 }, { messageId: "later" });
@@ -80,90 +98,107 @@ test("a cancel drops the message on its way and its duplicates, and a later mess
     assert.deepEqual({ ran, result: await jobs.result("export-7") }, { ran: [2, 4], result: 2 });
   }));
 
-test("a parent waits for a part that is redriven, and counts the failed ones", () =>
+test("a parent counts a failed part, and waits for it again once it is redriven", () =>
   withJobs({ concurrency: 5 }, async ({ bq, jobs, clock, run }) => {
-    let isMended = false;
+    let isFixed = false;
     jobs.handle(PART, async ({ n }) => {
-      if (n === 0 && !isMended) throw new NonRetriableError("disk full");
+      if (n === 0 && !isFixed) throw new NonRetriableError("disk full");
       await clock.sleep(10_000);
     });
     jobs.handle(JOB, async (_, ctx) => (await ctx.parts()).map(({ state }) => state));
-    const id = await jobs.publish(JOB, {}, { after: partsOf(2) });
+    const id = await jobs.publish(JOB, {}, { after: createParts(2) });
     await run(5_000);
     assert.deepEqual((await jobs.status(id))?.parts, { total: 2, ended: 1, failed: 1 });
     assert.deepEqual((await jobs.parts(id)).map(({ error }) => error?.message), [
       "disk full",
       undefined,
     ]);
-    isMended = true;
+
+    // The failed part is redriven while the other part is still running.
+    isFixed = true;
     await Promise.all([redrive(bq, "default.dlq"), clock.advance(20_000)]);
     const { result, parts } = (await jobs.status(id))!;
     assert.deepEqual({ result, parts }, {
       result: ["done", "done"],
       parts: { total: 2, ended: 2, failed: 0 },
     });
+  }));
+
+test("parts() rejects with unknown_job for an id that has no record", () =>
+  withJobs({}, async ({ jobs }) => {
     await assert.rejects(jobs.parts("none"), { code: "unknown_job" });
   }));
 
-test("a redriven parent waits for its redriven parts, also long after its deadline", () =>
+test("a redriven parent waits for its redriven parts, even long after its deadline", () =>
   withJobs({ concurrency: 5 }, async ({ bq, jobs, clock, run }) => {
-    let isMended = false;
+    let isFixed = false;
     jobs.handle(PART, async () => {
-      if (!isMended) throw new NonRetriableError("disk full");
+      if (!isFixed) throw new NonRetriableError("disk full");
       await clock.sleep(100_000);
     });
     jobs.handle(JOB, async (_, ctx) => {
       if ((await ctx.parts()).every(({ state }) => state === "done")) return ctx.attempt;
       throw new NonRetriableError("a part has failed");
     });
-    const id = await jobs.publish(JOB, {}, { after: partsOf(2), deadlineMs: 200_000 });
+    const id = await jobs.publish(JOB, {}, { after: createParts(2), deadlineMs: 200_000 });
     await run(300_000);
     assert.equal((await jobs.status(id))?.state, "failed");
-    isMended = true;
+
+    // The redriven parts take 100 s. Waiting for them must not use up the parent's first attempt.
+    isFixed = true;
     await Promise.all([redrive(bq, "default.dlq"), clock.advance(50_000)]);
     assert.equal((await jobs.status(id))?.state, "waiting");
     await clock.advance(60_000);
     assert.equal(await jobs.result(id), 1);
   }));
 
-test("a new job with an id goes straight to the broker, and leaves no timer", () =>
+test("a new job with an id goes straight to the broker, and leaves no spare timer", () =>
   withJobs({}, async ({ bq, jobs }) => {
     await jobs.publish(JOB, {}, { messageId: "now" });
     await jobs.publish(JOB, {}, { messageId: "now" });
     await jobs.publish(JOB, {}, { messageId: "later", delayMs: HOUR });
     const { ready, timers } = await bq.size();
+    // The only timer is the delayed job.
     assert.deepEqual({ ready, timers }, { ready: 1, timers: 1 });
   }));
 
 for (const outage of ["refuses", "hangs"]) {
   test(`while the broker ${outage}, a job with an id is published, and runs once`, async () => {
-    const [clock, inner] = [fakeClock(), memory()];
-    const back = Promise.withResolvers<void>();
-    let [isDown, runs] = [true, 0];
+    const clock = fakeClock();
+    const inner = memory();
+    const recovery = Promise.withResolvers<void>();
+    let isDown = true;
+    let runs = 0;
     const publish: typeof inner.publish = async (queue, messages, options) => {
       if (isDown && outage === "refuses") {
         return messages.map(() => ({ status: "failed", error: new Error("down") }));
       }
-      if (isDown) await back.promise;
+      if (isDown) await recovery.promise;
       return await inner.publish(queue, messages, options);
     };
     const options = { clock, companion: memoryCompanion(), deadLetter: true, onEvent() {} };
     const bq = new BabelQueue({ ...inner, publish }, options);
     const jobs = new Jobs(bq).handle(JOB, () => ++runs);
+
+    // A publish waits at most 1 s for the broker.
     await Promise.all([jobs.publish(JOB, {}, { messageId: "a" }), clock.advance(1_000)]);
     await jobs.publish(JOB, {}, { messageId: "b" });
+
+    // The broker recovers, and each of the two jobs runs.
     isDown = false;
-    back.resolve();
+    recovery.resolve();
     void bq.run();
     await clock.advance(1_000);
     assert.equal(runs, 2);
+
+    // A leftover spare timer would run its job again after 45 s.
     await clock.advance(120_000);
     await Promise.all([bq.close(), clock.advance(60_000)]);
     assert.equal(runs, 2);
   });
 }
 
-test("a spare timer whose removal has failed does not repeat its job", () =>
+test("a job runs once, even if removing its spare timer fails for 10 s", () =>
   withJobs({}, async (fixture) => {
     const { jobs, clock, run } = fixture;
     let runs = 0;
@@ -175,51 +210,55 @@ test("a spare timer whose removal has failed does not repeat its job", () =>
     assert.equal(runs, 1);
   }));
 
-test("parts that miss the queue of their job give one warning", () =>
+test("publish() warns once if a parent names a queue but its parts do not", () =>
   withJobs({}, async ({ jobs, seen }) => {
-    const codes = () => seen.of("warning").map(({ code }) => code);
-    const named = partsOf(1).map((part) => ({ ...part, queue: "default" }));
-    await jobs.publish(JOB, {}, { after: partsOf(1) });
-    await jobs.publish(JOB, {}, { queue: "media", after: named });
-    assert.deepEqual(codes(), []);
-    for (const _ of [1, 2]) await jobs.publish(JOB, {}, { queue: "media", after: partsOf(2) });
-    assert.deepEqual(codes(), ["partsOnDefaultQueue"]);
+    const warningCodes = () => seen.of("warning").map(({ code }) => code);
+    const partsWithQueue = createParts(1).map((part) => ({ ...part, queue: "default" }));
+    await jobs.publish(JOB, {}, { after: createParts(1) });
+    await jobs.publish(JOB, {}, { queue: "media", after: partsWithQueue });
+    assert.deepEqual(warningCodes(), []);
+    for (const _ of [1, 2]) await jobs.publish(JOB, {}, { queue: "media", after: createParts(2) });
+    assert.deepEqual(warningCodes(), ["partsOnDefaultQueue"]);
   }));
 
-test("each run goes on from the last progress: after a stop, a timeout, errors and a redrive", () =>
+test("lastProgress survives a shutdown, a timeout, failed attempts and a redrive", () =>
   withJobs({ maxAttempts: 3, shutdownTimeoutMs: 1_000 }, async (fixture) => {
     const { bq, jobs, clock, store, run } = fixture;
     const swap = store.swap.bind(store);
     store.swap = (swaps) => clock.sleep(50).then(() => swap(swaps));
-    const began: unknown[] = [];
+    const resumedFrom: unknown[] = [];
+
+    // Run 1 is interrupted by the shutdown, and run 2 times out just after its progress. Run 3
+    // fails without progress, and run 4 fails the last attempt. Run 5 follows the redrive.
     const handler = async (_: unknown, ctx: JobContext): Promise<void> => {
-      const runs = began.push(ctx.lastProgress);
-      if (runs === 5) return;
-      if (runs === 3) throw new Error("before any progress");
+      resumedFrom.push(ctx.lastProgress);
+      const runNumber = resumedFrom.length;
+      if (runNumber === 5) return;
+      if (runNumber === 3) throw new Error("before any progress");
       await clock.sleep(890);
-      ctx.progress(runs);
-      await (runs === 4 ? Promise.reject(new Error("at the end")) : clock.sleep(HOUR, ctx.signal));
+      ctx.progress(runNumber);
+      await (runNumber === 4
+        ? Promise.reject(new Error("at the end"))
+        : clock.sleep(HOUR, ctx.signal));
     };
     jobs.handle(JOB, handler);
     const [id] = await Promise.all([jobs.publish(JOB, {}), clock.advance(100)]);
     await run();
-    const fresh = fixture.client();
-    fresh.jobs.handle(JOB, handler, { timeoutMs: 900 });
-    void fresh.bq.run();
+    const nextWorker = fixture.client();
+    nextWorker.jobs.handle(JOB, handler, { timeoutMs: 900 });
+    void nextWorker.bq.run();
     await Promise.all([bq.close(), clock.advance(10_000)]);
-    await Promise.all([redrive(fresh.bq, "default.dlq"), clock.advance(10_000)]);
-    const { state, progress } = (await fresh.jobs.status(id))!;
-    assert.deepEqual(
-      { began, state, progress },
-      { began: [undefined, 1, 2, 2, 4], state: "done", progress: undefined },
-    );
+    await Promise.all([redrive(nextWorker.bq, "default.dlq"), clock.advance(10_000)]);
+    const { state, progress } = (await nextWorker.jobs.status(id))!;
+    assert.deepEqual(resumedFrom, [undefined, 1, 2, 2, 4]);
+    assert.deepEqual({ state, progress }, { state: "done", progress: undefined });
   }));
 
-test("a job that starts anew has no last progress, and restart: false leaves one as it is", () =>
+test("a restart clears lastProgress, and restart: false leaves a failed or cancelled job alone", () =>
   withJobs({ maxAttempts: 1 }, async ({ jobs, clock, run }) => {
-    const began: unknown[] = [];
+    const resumedFrom: unknown[] = [];
     jobs.handle(JOB, (_, ctx) => {
-      began.push(ctx.lastProgress);
+      resumedFrom.push(ctx.lastProgress);
       ctx.progress("half");
       throw new Error("no");
     });
@@ -227,17 +266,24 @@ test("a job that starts anew has no last progress, and restart: false leaves one
     await run();
     for (const restart of [true, false, true]) {
       await jobs.publish(JOB, {}, { messageId: "failed", restart });
-      await jobs.publish(JOB, {}, { messageId: "cancelled", restart: false, after: partsOf(1) });
+      await jobs.publish(JOB, {}, {
+        messageId: "cancelled",
+        restart: false,
+        after: createParts(1),
+      });
       await clock.advance(1_000);
     }
-    assert.deepEqual(
-      { began, state: (await jobs.status("cancelled"))?.state },
-      { began: [undefined, undefined], state: "cancelled" },
-    );
+    // Only the two publishes with `restart: true` have run.
+    assert.deepEqual(resumedFrom, [undefined, undefined]);
+    assert.equal((await jobs.status("cancelled"))?.state, "cancelled");
+  }));
+
+test("publish() rejects restart: false without a messageId", () =>
+  withJobs({}, async ({ jobs }) => {
     await assert.rejects(jobs.publish(JOB, {}, { restart: false }), /unless 'messageId' is set/);
   }));
 
-test("a handler that computes and awaits its progress lets a timer fire", async () => {
+test("awaiting ctx.progress() in a busy loop yields to the event loop", async () => {
   const bq = new BabelQueue(memory(), { companion: true, deadLetter: true });
   const jobs = new Jobs(bq).handle(JOB, async (_, ctx) => {
     let hasFired = false;
@@ -251,36 +297,44 @@ test("a handler that computes and awaits its progress lets a timer fire", async 
   await bq.close();
 });
 
-test('with ifUnknown: "wait", a result waits for a job that has no record yet', () =>
+test('with ifUnknown: "wait", result() waits for a job that has no record yet', () =>
   withJobs({}, async ({ bq, jobs, clock, run }) => {
     jobs.handle(JOB, () => "exported");
     const waiting = jobs.result("export-7", { ifUnknown: "wait" });
     await assert.rejects(jobs.result("export-7"), { code: "unknown_job" });
-    await assert.rejects(jobs.result("x", { ifUnknown: "ignore" as never }), /'ifUnknown'/);
     await run(10_000);
     await bq.publish(JOB, {}, { messageId: "export-7" });
     await clock.advance(0);
     assert.equal(await waiting, "exported");
   }));
 
-test("waiters read a young job early and together, and an old one at the beats", () =>
+test("result() rejects an unknown value for ifUnknown", () =>
+  withJobs({}, async ({ jobs }) => {
+    await assert.rejects(jobs.result("x", { ifUnknown: "ignore" as never }), /'ifUnknown'/);
+  }));
+
+test("watchers share frequent reads of new jobs, and read old jobs only at the regular polls", () =>
   withJobs({}, async ({ jobs, clock, calls }) => {
-    const left = new AbortController();
+    const stop = new AbortController();
     const ids = await Promise.all(Array.from({ length: 100 }, () => jobs.publish(JOB, {})));
     const readsWithin = async (ms: number): Promise<number> => {
       calls.length = 0;
       await clock.advance(ms);
       return calls.filter((name) => name === "find").length;
     };
-    const watch = (id: string) => Array.fromAsync(jobs.watch(id, { signal: left.signal }));
+    const watch = (id: string) => Array.fromAsync(jobs.watch(id, { signal: stop.signal }));
     const watching = ids.map(watch);
-    const early = await readsWithin(20);
+    const earlyReads = await readsWithin(20);
     await clock.advance(10_000);
     watching.push(watch(ids[0]!));
-    const late = await readsWithin(1_000);
-    left.abort();
+    const lateReads = await readsWithin(1_000);
+    stop.abort();
     await Promise.all(watching);
-    assert.ok(early >= 5 && early <= 7 && late <= 6, `${early} early and ${late} late reads`);
+
+    // New jobs are read every 4 ms, and old jobs at most every 250 ms. The bounds leave room for
+    // a watcher's first read, and a margin.
+    assert.ok(earlyReads >= 5 && earlyReads <= 7, `${earlyReads} reads of new jobs in 20 ms`);
+    assert.ok(lateReads <= 6, `${lateReads} reads of old jobs in 1 s`);
   }));
 
 test("a run that succeeds makes its job done, although a duplicate has failed meanwhile", () =>
@@ -295,11 +349,12 @@ test("a run that succeeds makes its job done, although a duplicate has failed me
     assert.equal(await jobs.result(id), "made");
   }));
 
-test("no message goes on from the progress of another with its id", () =>
+test("a message does not inherit lastProgress from another message with the same id", () =>
   withJobs({ maxAttempts: 1 }, async ({ bq, jobs, clock }) => {
-    const began: unknown[] = [];
+    const resumedFrom: unknown[] = [];
     jobs.handle(JOB, (_, ctx) => {
-      ctx.progress(began.push(ctx.lastProgress));
+      resumedFrom.push(ctx.lastProgress);
+      ctx.progress(resumedFrom.length);
       throw new Error("no");
     });
     void bq.run({ queues: ["a", "b"] });
@@ -307,7 +362,7 @@ test("no message goes on from the progress of another with its id", () =>
       await bq.publish(JOB, {}, { messageId: "event-1", queue });
       await clock.advance(1_000);
     }
-    assert.deepEqual(began, [undefined, undefined, undefined]);
+    assert.deepEqual(resumedFrom, [undefined, undefined, undefined]);
   }));
 
 test("a cancelled job shows its attempt while its handler still runs", () =>

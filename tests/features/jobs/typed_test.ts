@@ -1,5 +1,6 @@
 /**
- * The types of a job's result and progress. The type checker makes half of these assertions.
+ * Tests the types of a job's result and progress (`features/jobs/typed.ts`). Many of the assertions
+ * are made by the type checker, so run `deno check` on this file as well.
  *
  * @module
  * @level short
@@ -15,13 +16,13 @@ import { JOB, withJobs } from "./fixture.ts";
 const Message = defineMessage(JOB, z.object({ rows: z.string().transform(Number) }));
 const Count: Job<typeof Message, { kind: "csv"; rows: number }, number> = Message;
 
-test("a typed job ties its handler and its id to one result and progress", () =>
+test("a Job type sets the result and progress types of its handler and its id", () =>
   withJobs({}, async ({ jobs, run, client }) => {
     jobs.handle(Count, async ({ rows }, ctx) => {
       await ctx.progress((ctx.lastProgress ?? 0) + 1);
       return { kind: "csv", rows };
     });
-    // @ts-expect-error The result lacks its rows.
+    // @ts-expect-error The result is missing `rows`.
     client().jobs.handle(Count, () => ({ kind: "csv" }));
     client().jobs.handle(Count, ({ rows }, ctx) => {
       // @ts-expect-error The progress is a number.
@@ -39,7 +40,7 @@ test("a typed job ties its handler and its id to one result and progress", () =>
     assert.equal((await Array.fromAsync(jobs.watch(id)))[0]?.result?.kind, "csv");
   }));
 
-test("a double that passes its arguments on, and an id of type any, need no typed job", () =>
+test("an untyped job works with a forwarding test double, an id of type any and type arguments", () =>
   withJobs({}, async ({ jobs, run }) => {
     const double: Pick<Jobs, "handle" | "publish" | "status" | "watch" | "result"> = {
       handle: (message, handler, options) => jobs.handle(message, handler, options),
@@ -49,10 +50,13 @@ test("a double that passes its arguments on, and an id of type any, need no type
       result: (id) => jobs.result(id),
     };
     double.handle(Message, ({ rows }) => rows);
+    // `JSON.parse` gives the id the type `any`.
     const id = JSON.parse(`"${await double.publish(Message, { rows: "3" })}"`);
     await run(1_000);
     const inferred: number = await double.result(id);
     assert.equal(inferred, 3);
+
+    // Generic wrappers can pass their own type argument on.
     const result = <T>(): Promise<T> => jobs.result<T>(id);
     const status = <T>(): Promise<JobStatus<T> | undefined> => jobs.status<T>(id);
     const watch = <T>(): AsyncIterable<JobStatus<T>> => jobs.watch<T>(id);

@@ -1,5 +1,10 @@
 /**
- * Jobs that meet a rate limit, a middleware, or a store that refuses their writes.
+ * Tests jobs that are held up by a failing companion store, a middleware or a rate limit
+ * (`features/jobs/job_worker.ts`).
+ *
+ * A _plain_ message has an ordinary handler, and does not need the store. A _mark_ is the
+ * idempotency plugin's record that a message was handled. The fixture's `fault` makes store calls
+ * fail, and `run(ms)` starts the worker and advances the fake clock.
  *
  * @module
  * @level unit
@@ -29,36 +34,43 @@ const PLUGINS: Record<string, (fixture: Fixture) => unknown> = {
 };
 
 for (const [name, addPlugins] of Object.entries(PLUGINS)) {
-  test(`${name}: while results cannot be stored, few jobs start, none twice, and plain messages go on`, () =>
+  test(`with ${name}, failing result writes hold back jobs but not plain messages, and rerun no job`, () =>
     withJobs({ concurrency: 5 }, async (fixture) => {
       const { bq, jobs, clock, run } = fixture;
-      let [runs, plain] = [0, 0];
+      let runs = 0;
+      let plainRuns = 0;
       addPlugins(fixture);
-      jobs.handle(JOB, async () => (await clock.sleep(20), ++runs));
-      bq.handle(PLAIN, () => void plain++);
+      jobs.handle(JOB, async () => {
+        await clock.sleep(20);
+        return ++runs;
+      });
+      bq.handle(PLAIN, () => void plainRuns++);
       const ids = await Promise.all(Array.from({ length: 200 }, () => jobs.publish(JOB, {})));
       await bq.publish(PLAIN, {});
+
+      // Writes fail for a minute, during which the worker is paused and resumed.
       fixture.fault = refusesWrites;
       await run(20_000);
       bq.pause();
       await clock.advance(20_000);
       bq.resume();
       await clock.advance(20_000);
-      assert.deepEqual(
-        { areFew: runs <= 15, plain, ok: bq.health().ok },
-        { areFew: true, plain: 1, ok: false },
-      );
+      // 15 is a budget for the jobs that start before the worker notices the outage.
+      assert.ok(runs <= 15, `${runs} jobs ran during the outage`);
+      assert.equal(plainRuns, 1);
+      assert.equal(bq.health().ok, false);
+
+      // The store recovers. Every job runs once, and stores its own result.
       fixture.fault = undefined;
       await clock.advance(10_000);
       const results = await Promise.all(ids.map(async (id) => (await jobs.status(id))?.result));
-      assert.deepEqual(
-        { runs, results: new Set(results).size, ok: bq.health().ok },
-        { runs: 200, results: 200, ok: true },
-      );
+      assert.equal(runs, 200);
+      assert.equal(new Set(results).size, 200);
+      assert.equal(bq.health().ok, true);
     }));
 }
 
-test("a stop waits for a result that can be stored before its deadline", () =>
+test("stop() stores a pending result if the store recovers before the shutdown deadline", () =>
   withJobs({}, async (fixture) => {
     const { bq, jobs, clock, run } = fixture;
     jobs.handle(JOB, () => "sent");
@@ -69,11 +81,11 @@ test("a stop waits for a result that can be stored before its deadline", () =>
     await clock.advance(15_000);
     fixture.fault = undefined;
     await Promise.all([stopping, clock.advance(6_000)]);
-    const [{ result }, { ready }] = [(await jobs.status(id))!, await bq.size()];
-    assert.deepEqual({ result, ready }, { result: "sent", ready: 0 });
+    assert.equal((await jobs.status(id))!.result, "sent");
+    assert.equal((await bq.size()).ready, 0);
   }));
 
-test("a consume gives up a result that it cannot store", () =>
+test("consume() requeues a job whose result it cannot store", () =>
   withJobs({}, async (fixture) => {
     const { bq, jobs, clock } = fixture;
     jobs.handle(JOB, () => "sent");
@@ -96,64 +108,78 @@ test("a job is done only when the user's middleware has returned", () =>
     ];
     await run(10_000);
     const statuses = await Promise.all(ids.map((id) => jobs.status(id)));
-    assert.deepEqual(statuses.map((one) => ({ state: one?.state, result: one?.result })), [
+    assert.deepEqual(statuses.map((status) => ({ state: status?.state, result: status?.result })), [
       { state: "done", result: 2 },
       { state: "failed", result: undefined },
     ]);
   }));
 
+/** Creates an in-memory store for a shared rate limit. */
+function createRateLimitStore(clock: Fixture["clock"]): RateLimitStore {
+  const windows = new SlidingWindows();
+  return {
+    take: (name, request) => Promise.resolve(windows.take(name, request, clock.elapsed())),
+  };
+}
+
 for (const isShared of [false, true]) {
   for (const key of [undefined, () => "shop"]) {
-    const kind = `${isShared ? "shared" : "local"} limit ${key ? "with" : "without"} a key`;
+    const kind = `${isShared ? "shared" : "local"} rate limit ${key ? "with" : "without"} a key`;
     test(`cancelled jobs do not use up a ${kind}`, () =>
       withJobs({}, async ({ bq, jobs, clock }) => {
-        const windows = new SlidingWindows();
-        const store: RateLimitStore = {
-          take: (name, request) => Promise.resolve(windows.take(name, request, clock.elapsed())),
-        };
+        const store = createRateLimitStore(clock);
+        const startsMs: number[] = [];
+        // No delivery may inherit the async context of another delivery.
         const tenant = new AsyncLocalStorage<string>();
-        const [startsMs, inherited]: [number[], unknown[]] = [[], []];
-        bq.use((_, next) => (inherited.push(tenant.getStore()), tenant.run("a", next)));
+        const inheritedTenants: unknown[] = [];
+        bq.use((_, next) => {
+          inheritedTenants.push(tenant.getStore());
+          return tenant.run("a", next);
+        });
         jobs.handle(JOB, () => void startsMs.push(clock.elapsed()));
         for (let n = 0; n < 300; n++) await jobs.cancel(await jobs.publish(JOB, {}));
         for (let n = 0; n < 20; n++) await jobs.publish(JOB, {});
         const rateLimit = { max: 5, perMs: 1_000, ...(key && { key }), ...(isShared && { store }) };
         void bq.run({ concurrency: 5, rateLimit });
+
+        // At five per second, the last of the 20 jobs can start at 3 s. The shared limit gets a
+        // margin. Counting the 300 cancelled jobs would add a minute.
         await clock.advance(isShared ? 6_000 : 3_000);
-        assert.deepEqual({
-          started: startsMs.length,
-          tooEarly: startsMs.filter((atMs, at) => at >= 5 && atMs - startsMs[at - 5]! < 1_000),
-          inherited: inherited.filter(Boolean),
-        }, { started: 20, tooEarly: [], inherited: [] });
+        assert.equal(startsMs.length, 20);
+        const startsOverLimit = startsMs.filter((atMs, index) =>
+          index >= 5 && atMs - startsMs[index - 5]! < 1_000
+        );
+        assert.deepEqual(startsOverLimit, []);
+        assert.deepEqual(inheritedTenants.filter(Boolean), []);
       }));
   }
 }
 
-test("jobs that cannot be read do not use up a shared limit", () =>
+test("jobs whose records cannot be read do not use up a shared rate limit", () =>
   withJobs({}, async (fixture) => {
     const { bq, jobs, clock } = fixture;
-    const windows = new SlidingWindows();
-    const store: RateLimitStore = {
-      take: (name, request) => Promise.resolve(windows.take(name, request, clock.elapsed())),
-    };
-    let plain = 0;
+    const store = createRateLimitStore(clock);
+    let plainRuns = 0;
     jobs.handle(JOB, () => {});
-    bq.handle(PLAIN, () => void plain++);
+    bq.handle(PLAIN, () => void plainRuns++);
     for (let n = 0; n < 50; n++) await jobs.publish(JOB, {});
     await bq.publish(PLAIN, {});
     fixture.fault = rejectAsStoreDown;
     void bq.run({ concurrency: 2, rateLimit: { max: 2, perMs: 1_000, store } });
+    // If the 50 jobs counted, the plain message would wait 25 s at two starts per second.
     await clock.advance(3_000);
-    assert.equal(plain, 1);
+    assert.equal(plainRuns, 1);
   }));
 
-test("a job gets its result although a duplicate has stored it as done", () =>
+test("a job's result is stored even if a skipped duplicate has already set the job to done", () =>
   withJobs({ concurrency: 2 }, async (fixture) => {
     const { bq, jobs, clock, run } = fixture;
     let commits = 0;
     bq.use(async (_, next) => {
       await next();
-      if (commits++ === 0) await clock.sleep(10_000);
+      const isFirstDelivery = commits === 0;
+      commits++;
+      if (isFirstDelivery) await clock.sleep(10_000);
     }).use(idempotent(new InMemoryStore({ clock }), { clock }));
     jobs.handle(JOB, () => "sent");
     const id = await jobs.publish(JOB, {});
@@ -166,7 +192,7 @@ test("a job gets its result although a duplicate has stored it as done", () =>
     assert.deepEqual({ state, result, commits }, { state: "done", result: "sent", commits: 2 });
   }));
 
-test("a tick that waits for the companion leaves its slot to plain messages", () =>
+test("a schedule's tick that waits for the companion frees its slot for plain messages", () =>
   withJobs({ concurrency: 1 }, async (fixture) => {
     const { bq, clock, run } = fixture;
     const handled: unknown[] = [];
@@ -176,30 +202,30 @@ test("a tick that waits for the companion leaves its slot to plain messages", ()
     });
     await bq.schedule("sync", { everyMs: 2_000 }, PLAIN, { kind: "tick" }, { overlap: "skip" });
     await bq.publish(PLAIN, { kind: "first" });
+
+    // The tick is due at 2 s, but "first" occupies the only slot until 3 s.
     await run(2_900);
     fixture.fault = rejectAsStoreDown;
     await bq.publish(PLAIN, { kind: "last" });
     await clock.advance(5_000);
-    assert.deepEqual(
-      { handled, hasWaited: fixture.seen.of("dependencyFailed").length > 0 },
-      { handled: ["first", "last"], hasWaited: true },
-    );
+    assert.deepEqual(handled, ["first", "last"]);
+    assert.ok(fixture.seen.of("dependencyFailed").length > 0, "no dependencyFailed was emitted");
   }));
 
-test("with a fixed prefetch, plain messages pass the results that cannot be stored", () =>
+test("with a fixed prefetch, plain messages overtake jobs whose results cannot be stored", () =>
   withJobs({ concurrency: 5, prefetch: 5 }, async (fixture) => {
     const { bq, jobs, run } = fixture;
-    let plain = 0;
+    let plainRuns = 0;
     jobs.handle(JOB, () => "sent");
-    bq.handle(PLAIN, () => void plain++);
+    bq.handle(PLAIN, () => void plainRuns++);
     for (let n = 0; n < 20; n++) await jobs.publish(JOB, {});
     await bq.publish(PLAIN, {});
     fixture.fault = refusesWrites;
     await run(1_000);
-    assert.equal(plain, 1);
+    assert.equal(plainRuns, 1);
   }));
 
-test("results that fail for a cause of their own hold up no other job", () =>
+test("if the store refuses only some jobs' results, other jobs still finish", () =>
   withJobs({ concurrency: 2 }, async ({ bq, jobs, store, clock, run }) => {
     const swap = store.swap.bind(store);
     store.swap = (swaps) =>
@@ -215,26 +241,30 @@ test("results that fail for a cause of their own hold up no other job", () =>
     store.swap = swap;
   }));
 
-for (const commits of [true, false]) {
-  test(`inside a middleware, a mark waits for a result that is not stored, commit ${commits}`, () =>
+for (
+  const { what, failsOnce, finalAttempt } of [
+    { what: "succeeds", failsOnce: false, finalAttempt: 1 },
+    { what: "fails once", failsOnce: true, finalAttempt: 2 },
+  ]
+) {
+  test(`inside a middleware that ${what}, the mark is written only after the result is stored`, () =>
     withJobs({}, async (fixture) => {
       const { bq, jobs, clock, run } = fixture;
       const marks = new InMemoryStore({ clock });
       bq.use(async ({ attempt }, next) => {
         await next();
-        if (!commits && attempt === 1) throw new Error("the commit has failed");
+        if (failsOnce && attempt === 1) throw new Error("the commit has failed");
       }).use(idempotent(marks, { clock }));
       jobs.handle(JOB, (_, { attempt }) => attempt);
       const id = await jobs.publish(JOB, {});
       fixture.fault = refusesWrites;
       await run(10_000);
-      const wasMarked = await marks.seen(id);
+      assert.equal(await marks.seen(id), false);
+
       fixture.fault = undefined;
       await clock.advance(10_000);
-      assert.deepEqual(
-        { wasMarked, isMarked: await marks.seen(id), result: (await jobs.status(id))?.result },
-        { wasMarked: false, isMarked: true, result: commits ? 1 : 2 },
-      );
+      assert.equal(await marks.seen(id), true);
+      assert.equal((await jobs.status(id))?.result, finalAttempt);
     }));
 }
 

@@ -1,5 +1,11 @@
 /**
- * Operations beside other people on one broker: random pairs of them and a worker, and the order that they leave.
+ * Shared tests of operations (`features/operations/`) that compete for one dead-letter queue, and
+ * of the order in which operations leave a queue. Each transport's tests call them with their own
+ * harness.
+ *
+ * In a _round_, two random commands run concurrently, and a worker may consume the same queue. A
+ * _writer_ is a command that changes the queue: it redrives, drops or edits the messages of one
+ * shop. A command may miss messages that another client holds, but must then not report success.
  *
  * @module
  */
@@ -14,6 +20,7 @@ import { eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { deadLetterBody, idsOn, publishBodies, URN } from "./records.ts";
 
 const { exportMessages, planDrop, planEdit, planRedrive, search } = operations;
+/** Allows an operation to read a queue by receiving its messages, if the broker cannot peek. */
 const receive = true;
 const SHOPS = 4;
 
@@ -30,156 +37,179 @@ export interface Extent {
 const COMMAND = fc.record({
   kind: fc.constantFrom("redrive", "drop", "edit", "export", "show"),
   shop: fc.nat(SHOPS - 2),
-  /** The number of messages or batches after which it lets the other one start. */
-  lead: fc.nat(2),
+  /** The number of messages or batches after which the other command may start. */
+  headStart: fc.nat(2),
 }, { noNullPrototype: true });
 type Command = typeof COMMAND extends fc.Arbitrary<infer Value> ? Value : never;
+/** Two commands, and the maximum number of messages that the worker consumes. */
 const ROUND = fc.tuple(COMMAND, COMMAND, fc.constantFrom(0, 3, 10));
 
-/** What a command says of itself. */
+/** What a command reports. */
 interface Outcome {
-  /** True where `bq` would exit with 0. */
-  readonly isWhole: boolean;
-  /** The ids in its file. */
-  readonly lines: readonly string[];
+  /** True if `bq` would exit with 0. */
+  readonly reportsSuccess: boolean;
+  /** The ids of the messages that an export wrote, or that a drop saved as a backup. */
+  readonly savedIds: readonly string[];
 }
 
 /** Registers the tests on the broker of a harness. */
 export function testBesideOthers(
   name: string,
-  make: () => TransportHarness | Promise<TransportHarness>,
+  createHarness: () => TransportHarness | Promise<TransportHarness>,
   { messages, rounds, ignore = false }: Extent,
 ): void {
-  const testClients = (
+  const testWithClients = (
     title: string,
-    run: (client: () => BabelQueue, queue: string) => Promise<void>,
+    run: (createClient: () => BabelQueue, queue: string) => Promise<void>,
   ): void =>
     test(`${name}: ${title}`, async () => {
-      const harness = await make();
+      const harness = await createHarness();
       const clients: BabelQueue[] = [];
-      const client = (): BabelQueue => {
+      const createClient = (): BabelQueue => {
         const options = { maxAttempts: 100, onEvent: (): void => {} };
         clients.push(new BabelQueue(harness.transport({ leaseMs: 120_000 }), options));
         return clients.at(-1)!;
       };
       try {
-        await run(client, await harness.queue());
+        await run(createClient, await harness.queue());
       } finally {
-        await Promise.all(clients.map((one) => one.close()));
+        await Promise.all(clients.map((client) => client.close()));
         await harness.close?.();
       }
     }, { ignore, timeoutMs: 300_000 });
 
   for (let seed = 1; seed <= (IS_SHORT_RUN ? 3 : rounds); seed++) {
     const [round] = fc.sample(ROUND, { seed, numRuns: 1, unbiased: true });
-    const kinds = `${round![0].kind} beside ${round![1].kind}`;
-    testClients(
-      `nothing is lost, and only a whole run says so: ${kinds}, seed ${seed}`,
-      (client, queue) => play(client, queue, messages, round!),
+    const kinds = `${round![0].kind} and ${round![1].kind}`;
+    testWithClients(
+      `concurrent ${kinds} lose nothing, and report success only if complete (seed ${seed})`,
+      (createClient, queue) => assertRoundIsSafe(createClient, queue, messages, round!),
     );
   }
-  testClients("a look at one message and a redrive of one keep the order", keepOrder);
+  testWithClients(
+    "searching for one message and redriving another keep the queue's order",
+    assertOrderIsKept,
+  );
 }
 
-async function play(
-  client: () => BabelQueue,
+async function assertRoundIsSafe(
+  createClient: () => BabelQueue,
   queue: string,
   messages: number,
-  [first, second, taken]: readonly [Command, Command, number],
+  [first, second, maxConsumed]: readonly [Command, Command, number],
 ): Promise<void> {
-  const own = client();
-  const dlq = own.internals.deadLetterQueueOf(queue);
+  const bq = createClient();
+  const dlq = bq.internals.deadLetterQueueOf(queue);
   const ids = Array.from({ length: messages }, (_, n) => `m${n}`);
   const shopOf = (id: string): number => Number(id.slice(1)) % SHOPS;
   await publishBodies(
-    own,
+    bq,
     dlq,
     ids.map((id) => deadLetterBody(id, { queue, data: `{"shop":${shopOf(id)}}` })),
   );
-  await eventually(async () => assert.equal((await own.size(dlq)).ready, messages));
+  await eventually(async () => assert.equal((await bq.size(dlq)).ready, messages));
 
   const handled: string[] = [];
-  const worker = client();
+  const worker = createClient();
   worker.handle(URN, (_, { messageId }) => void handled.push(messageId));
-  const lead = Promise.withResolvers<void>();
+  const othersMayStart = Promise.withResolvers<void>();
   const [outcomes] = await Promise.all([
     Promise.all([
-      carryOut(client(), dlq, first, lead.resolve).finally(lead.resolve),
-      lead.promise.then(() => carryOut(client(), dlq, second, () => {})),
+      runCommand(createClient(), dlq, first, othersMayStart.resolve).finally(
+        othersMayStart.resolve,
+      ),
+      othersMayStart.promise.then(() => runCommand(createClient(), dlq, second, () => {})),
     ]),
-    lead.promise.then(async () => {
-      if (taken > 0) await worker.consume({ queue: dlq, maxMessages: taken, waitMs: 100 });
+    othersMayStart.promise.then(async () => {
+      if (maxConsumed > 0) {
+        await worker.consume({ queue: dlq, maxMessages: maxConsumed, waitMs: 100 });
+      }
       await worker.close();
     }),
   ]);
 
   const commands = [first, second];
-  const kept = outcomes.flatMap(({ lines }, at) => commands[at]!.kind === "drop" ? lines : []);
-  const moved = await idsOn(own, queue);
+  const dropped = outcomes.flatMap(({ savedIds }, index) =>
+    commands[index]!.kind === "drop" ? savedIds : []
+  );
+  const moved = await idsOn(bq, queue);
   let stayed: string[] = [];
   await eventually(async () => {
-    stayed = await idsOn(own, dlq);
-    const found = new Set([...stayed, ...moved, ...kept, ...handled]);
-    assert.deepEqual(ids.filter((id) => !found.has(id)), [], "lost");
+    stayed = await idsOn(bq, dlq);
+    const found = new Set([...stayed, ...moved, ...dropped, ...handled]);
+    const lost = ids.filter((id) => !found.has(id));
+    assert.deepEqual(lost, [], `messages were lost: ${lost}`);
   });
-  const chosen = commands.filter(isWriter).map(({ shop }) => shop);
-  assert.deepEqual([...moved, ...kept].filter((id) => !chosen.includes(shopOf(id))), [], "taken");
-  for (const [at, { isWhole, lines }] of outcomes.entries()) {
-    const command = commands[at]!;
-    if (!isWhole) continue;
+  const selectedShops = commands.filter(isWriter).map(({ shop }) => shop);
+  const wronglyRemoved = [...moved, ...dropped].filter((id) => !selectedShops.includes(shopOf(id)));
+  assert.deepEqual(wronglyRemoved, [], `unselected messages were removed: ${wronglyRemoved}`);
+  for (const [index, { reportsSuccess, savedIds }] of outcomes.entries()) {
+    const command = commands[index]!;
+    if (!reportsSuccess) continue;
     if (command.kind === "export") {
-      assert.deepEqual(stayed.filter((id) => !lines.includes(id)), [], "not exported");
+      const omitted = stayed.filter((id) => !savedIds.includes(id));
+      assert.deepEqual(omitted, [], `the export reported success, but omitted ${omitted}`);
     } else if (isWriter(command)) {
-      assert.deepEqual(stayed.filter((id) => shopOf(id) === command.shop), [], "left behind");
+      const missed = stayed.filter((id) => shopOf(id) === command.shop);
+      assert.deepEqual(missed, [], `the ${command.kind} reported success, but missed ${missed}`);
     }
   }
-  // Alone again, each command is whole.
-  assert.ok((await carryOut(own, dlq, { ...first, kind: "export" }, () => {})).isWhole);
+
+  const soloExport = await runCommand(bq, dlq, { ...first, kind: "export" }, () => {});
+  assert.ok(
+    soloExport.reportsSuccess,
+    `an export that ran alone was incomplete, with ${soloExport.savedIds.length} messages`,
+  );
 }
 
 function isWriter({ kind }: Command): boolean {
   return kind !== "export" && kind !== "show";
 }
 
-async function carryOut(
+async function runCommand(
   bq: BabelQueue,
   queue: string,
-  { kind, shop, lead }: Command,
+  { kind, shop, headStart }: Command,
   letOthersStart: () => void,
 ): Promise<Outcome> {
-  const lines: string[] = [];
-  const add = (line: string): number => lines.push(JSON.parse(line).id);
-  const advance = (): void => void (lead-- <= 0 && letOthersStart());
-  const look = { where: `data.shop:${shop}`, receive };
-  let isWhole = true;
+  const savedIds: string[] = [];
+  const saveLine = (line: string): number => savedIds.push(JSON.parse(line).id);
+  const countStep = (): void => {
+    if (headStart <= 0) letOthersStart();
+    headStart--;
+  };
+  const selection = { where: `data.shop:${shop}`, receive };
+  let reportsSuccess = true;
   if (kind === "show") {
-    for await (const _ of search(bq, queue, { ...look, max: 1 })) letOthersStart();
+    for await (const _ of search(bq, queue, { ...selection, max: 1 })) letOthersStart();
   } else if (kind === "export") {
     for await (
       const line of exportMessages(bq, queue, {
         receive,
-        onUnseen: () => isWhole = false,
+        onUnseen: () => reportsSuccess = false,
       })
     ) {
-      add(line);
-      advance();
+      saveLine(line);
+      countStep();
     }
   } else {
-    advance();
+    countStep();
     const plan = await {
-      redrive: () => planRedrive(bq, queue, look),
-      drop: () => planDrop(bq, queue, { ...look, keep: (batch) => batch.forEach(add) }),
-      edit: () => planEdit(bq, queue, { ...look, change: (data) => ({ ...data, mended: true }) }),
+      redrive: () => planRedrive(bq, queue, selection),
+      drop: () => planDrop(bq, queue, { ...selection, keep: (batch) => batch.forEach(saveLine) }),
+      edit: () =>
+        planEdit(bq, queue, { ...selection, change: (data) => ({ ...data, mended: true }) }),
     }[kind]();
-    advance();
-    const { done, error } = await plan.apply({ onProgress: advance });
-    isWhole = done === plan.count && error === undefined && Object.keys(plan.skipped).length === 0;
+    countStep();
+    const { done, error } = await plan.apply({ onProgress: countStep });
+    reportsSuccess = done === plan.count && error === undefined &&
+      Object.keys(plan.skipped).length === 0;
   }
-  return { isWhole, lines };
+  return { reportsSuccess, savedIds };
 }
 
-async function keepOrder(client: () => BabelQueue, queue: string): Promise<void> {
-  const bq = client();
+async function assertOrderIsKept(createClient: () => BabelQueue, queue: string): Promise<void> {
+  const bq = createClient();
   const dlq = bq.internals.deadLetterQueueOf(queue);
   const { keys, order } = bq.transport.capabilities;
   // More than one batch.
@@ -194,8 +224,11 @@ async function keepOrder(client: () => BabelQueue, queue: string): Promise<void>
   assert.equal((await Array.fromAsync(search(bq, dlq, { max: 1, receive }))).length, 1);
   for await (const _ of search(bq, dlq, { receive })) break;
   assert.equal((await (await planRedrive(bq, dlq, { where: "id:m3", receive })).apply()).done, 1);
-  const inOrder = (some: string[]): string[] => order === "none" ? some.sort() : some;
+  const sortIfUnordered = (list: string[]): string[] => order === "none" ? list.sort() : list;
   await eventually(async () =>
-    assert.deepEqual(inOrder(await idsOn(bq, dlq)), inOrder(ids.filter((id) => id !== "m3")))
+    assert.deepEqual(
+      sortIfUnordered(await idsOn(bq, dlq)),
+      sortIfUnordered(ids.filter((id) => id !== "m3")),
+    )
   );
 }

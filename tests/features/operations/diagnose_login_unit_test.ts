@@ -1,5 +1,6 @@
 /**
- * Which of the transports' connection errors `diagnose` reports as a refused login.
+ * Tests which of the transports' connection errors `diagnose` reports as a refused login
+ * (`features/operations/status/diagnose.ts`).
  *
  * @module
  * @level unit
@@ -23,18 +24,19 @@ function nativeError(message: string, fields: object = {}): Error {
 
 /** Asserts that each of the fatal `errors` is reported under `expectedCheck`. */
 async function assertReportedAs(expectedCheck: string, errors: ConnectionError[]): Promise<void> {
-  const misread: string[] = [];
+  const misreported: string[] = [];
   for (const error of errors) {
-    assert.ok(error.fatal, error.message);
+    assert.ok(error.fatal, `the error is not fatal: ${error.message}`);
     const bq = new BabelQueue(memory());
     bq.transport.open = () => Promise.reject(error);
     try {
-      if ((await diagnose(bq))[0]!.check !== expectedCheck) misread.push(error.message);
+      const { check } = (await diagnose(bq))[0]!;
+      if (check !== expectedCheck) misreported.push(`reported as '${check}': ${error.message}`);
     } finally {
       await bq.close();
     }
   }
-  assert.deepEqual(misread, []);
+  assert.deepEqual(misreported, []);
 }
 
 test("a refused login is reported as 'login' on every broker", () =>

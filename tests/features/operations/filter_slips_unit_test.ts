@@ -1,5 +1,9 @@
 /**
- * Filters over stack traces, and the warnings about terms that select other messages than were meant.
+ * Tests how filters search stack traces, and how they warn of _slips_: valid terms that probably do
+ * not select what their author meant (`features/operations/filter/term.ts` and `slips.ts`).
+ *
+ * The five dead letters have the ids `a` to `e`, so the selection "ad" means `a` and `d`. A search
+ * for a plain word or number ignores stack frames, unless it is negated.
  *
  * @module
  * @level unit
@@ -8,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import fc from "fast-check";
-import { withoutFrames as asListed } from "../../../cli/text/frames.ts";
+import { withoutFrames as cliWithoutFrames } from "../../../cli/text/frames.ts";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { describeCauses, formatStackFrames } from "../../../core/thrown.ts";
 import { quoteIfNeeded } from "../../../features/operations/filter/fields.ts";
@@ -19,24 +23,33 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { deadLetterBody, DLQ } from "./records.ts";
 
-function letter(id: string, error: string, data: object = {}): ParsedMessage {
+function deadLetter(id: string, error: string, data: object = {}): ParsedMessage {
   const body = bytes(deadLetterBody(id, { data: JSON.stringify(data), block: { error } }));
   return new ParsedMessage(DLQ, { body, headers: {} }, DEFAULT_LIMITS);
 }
 
-const NODE = "\n    at async sendMail (/app/node_modules/stripe/a.js:429:7)" +
+const NODE_FRAMES = "\n    at async sendMail (/app/node_modules/stripe/a.js:429:7)" +
   "\n    at listOnTimeout (node:internal/timers:588:17)\n    at /app/cut/withTimeout…";
-const JAVA = "\r\n\tat shop.Timeout.run(Timeout.java:429) ~[shop.jar:1.0]\r\n\t... 12 more";
-const LETTERS = [
-  letter("a", `bank timeout${NODE}`, { shop: 7 }),
-  letter("b", `card declined${NODE}`, { shop: 8 }),
-  letter("c", `card declined${JAVA}\r\nCaused by: java.io.IOException: refused${JAVA}`, {
-    shop: 9,
-  }),
-  letter("d", `query failed${NODE}${NODE}\n    Caused by: Error: deadlock detected in 17`, {
-    note: "timeout",
-  }),
-  letter("e", "status 429:\n  at least one item (or more) is required\n  at 12:30:00", {
+const JAVA_FRAMES = "\r\n\tat shop.Timeout.run(Timeout.java:429) ~[shop.jar:1.0]\r\n\t... 12 more";
+const DEAD_LETTERS = [
+  deadLetter("a", `bank timeout${NODE_FRAMES}`, { shop: 7 }),
+  deadLetter("b", `card declined${NODE_FRAMES}`, { shop: 8 }),
+  deadLetter(
+    "c",
+    `card declined${JAVA_FRAMES}\r\nCaused by: java.io.IOException: refused${JAVA_FRAMES}`,
+    {
+      shop: 9,
+    },
+  ),
+  deadLetter(
+    "d",
+    `query failed${NODE_FRAMES}${NODE_FRAMES}\n    Caused by: Error: deadlock detected in 17`,
+    {
+      note: "timeout",
+    },
+  ),
+  // These lines resemble stack frames, and these values resemble ciphertext.
+  deadLetter("e", "status 429:\n  at least one item (or more) is required\n  at 12:30:00", {
     sum: "ypeBEsobvcr6wjGzmiPcTaeG7/gUfE5yuYB3ha/uSLs=",
     path: "uploads/customers/Berlin/invoices/2026/March",
   }),
@@ -44,11 +57,14 @@ const LETTERS = [
 
 function select(where: string): { ids: string; warnings: string[] } {
   const selection = compileFilter(where, 0);
-  const ids = LETTERS.filter((one) => selection.matches(one)).map(({ id }) => id).join("");
+  const ids = DEAD_LETTERS.filter((letter) => selection.matches(letter)).map(({ id }) => id).join(
+    "",
+  );
   return { ids, warnings: [...selection.warnings] };
 }
 
-const QUIET = {
+/** Maps each filter to the ids that it selects. */
+const FILTERS_WITHOUT_WARNING = {
   "error~timeout": "a",
   "error:Timeout": "a",
   "error:*TIMEOUT*": "a",
@@ -75,57 +91,59 @@ const QUIET = {
   "data.path:x": "",
 };
 
-for (const [where, ids] of Object.entries(QUIET)) {
-  test(`the filter ${where} takes '${ids}' without a warning`, () => {
+for (const [where, ids] of Object.entries(FILTERS_WITHOUT_WARNING)) {
+  test(`the filter ${where} selects '${ids}' without a warning`, () => {
     assert.deepEqual(select(where), { ids, warnings: [] });
   });
 }
 
+/** `ids` is what the slip selects. `suggestedIds` is what the filter in its warning selects. */
 const SLIPS = {
-  "error~stripe": { ids: "", advised: "abd" },
-  "stripe": { ids: "", advised: "abd" },
-  "error:stripe,refused": { ids: "c", advised: "abd" },
-  "cause~deadlock": { ids: "", advised: "d" },
-  '-cause="Error: deadlock detected"': { ids: "abcde", advised: "abce" },
-  "-error~declined,deadlock": { ids: "abcde", advised: "ae" },
-  '-error~"detected in <n>"': { ids: "abcde", advised: "abce" },
-  "-cause~deadlock,duplicate": { ids: "abcde", advised: "abce" },
-  "-declined,deadlock": { ids: "abcde", advised: "ae" },
-  "data.shop!=7,8": { ids: "abcde", advised: "cde" },
-  "-data.shop~7,8": { ids: "abcde", advised: "cde" },
-  "urn!=orders:created": { ids: "abcde", advised: "" },
-  "-urn~orders:*": { ids: "abcde", advised: "" },
+  "error~stripe": { ids: "", suggestedIds: "abd" },
+  "stripe": { ids: "", suggestedIds: "abd" },
+  "error:stripe,refused": { ids: "c", suggestedIds: "abd" },
+  "cause~deadlock": { ids: "", suggestedIds: "d" },
+  '-cause="Error: deadlock detected"': { ids: "abcde", suggestedIds: "abce" },
+  "-error~declined,deadlock": { ids: "abcde", suggestedIds: "ae" },
+  '-error~"detected in <n>"': { ids: "abcde", suggestedIds: "abce" },
+  "-cause~deadlock,duplicate": { ids: "abcde", suggestedIds: "abce" },
+  "-declined,deadlock": { ids: "abcde", suggestedIds: "ae" },
+  "data.shop!=7,8": { ids: "abcde", suggestedIds: "cde" },
+  "-data.shop~7,8": { ids: "abcde", suggestedIds: "cde" },
+  "urn!=orders:created": { ids: "abcde", suggestedIds: "" },
+  "-urn~orders:*": { ids: "abcde", suggestedIds: "" },
 };
 
-for (const [where, { ids, advised }] of Object.entries(SLIPS)) {
-  test(`the filter ${where} warns, and its advice takes '${advised}'`, () => {
+for (const [where, { ids, suggestedIds }] of Object.entries(SLIPS)) {
+  test(`the filter ${where} warns, and suggests a filter that selects '${suggestedIds}'`, () => {
     const found = select(where);
-    assert.deepEqual({ ids: found.ids, warnings: found.warnings.length }, { ids, warnings: 1 });
-    const advice = found.warnings[0]!.split(", write ")[1]!;
-    assert.deepEqual(select(advice), { ids: advised, warnings: [] });
+    assert.equal(found.ids, ids);
+    assert.equal(found.warnings.length, 1);
+    const suggestedFilter = found.warnings[0]!.split(", write ")[1]!;
+    assert.deepEqual(select(suggestedFilter), { ids: suggestedIds, warnings: [] });
   });
 }
 
-test("where a short trace makes `cause` ambiguous, the refusal names `error~`", () => {
-  const short = letter("x", "query failed\n    Caused by: Error: deadlock");
+test("if a short stack trace makes 'cause' ambiguous, the filter throws and suggests 'error~'", () => {
+  const short = deadLetter("x", "query failed\n    Caused by: Error: deadlock");
   assert.throws(() => compileFilter("-cause~deadlock", 0).matches(short), /write error~ instead/);
 });
 
-test("a pattern around an empty variable warns", () => {
+test("the pattern ** warns that a variable may have expanded to an empty string", () => {
   assert.match(select("error:**").warnings.join(), /variable expand to an empty string/);
 });
 
-test("the lists of the command omit the same frames as the filter", () => {
-  for (const { error } of LETTERS) assert.equal(asListed(error), withoutFrames(error));
+test("the CLI omits the same stack frames as the filter", () => {
+  for (const { error } of DEAD_LETTERS) assert.equal(cliWithoutFrames(error), withoutFrames(error));
 });
 
-test("a negation spares a word in a frame, and says so", () => {
-  for (const where of ["-error~timeout", "-timeout", "-error~timeout -error~timers"]) {
+for (const where of ["-error~timeout", "-timeout", "-error~timeout -error~timers"]) {
+  test(`the filter ${where} also excludes matches in stack frames, and warns`, () => {
     const { ids, warnings } = select(where);
     assert.equal(ids, "e");
     assert.match(warnings[0]!, /'timeout' only in a stack frame/);
-  }
-});
+  });
+}
 
 test("over real stack traces, a term and its negation never both match", async () => {
   const withTimeout = (resolve: (error: Error) => void) =>
@@ -141,9 +159,11 @@ test("over real stack traces, a term and its negation never both match", async (
     error.message + formatStackFrames(error) + describeCauses(error)
   );
   const letters = errors.flatMap((error) => [error, error.replaceAll("\n", "\r\n")])
-    .map((error) => letter("x", error)).concat(LETTERS);
+    .map((error) => deadLetter("x", error)).concat(DEAD_LETTERS);
+
+  // Build terms from the errors' own words, camel-case parts, tokens and lines.
   const pieces = letters.flatMap(({ error }) =>
-    [/\w+/g, /[A-Z]?[a-z]+/g, /\S+/g, /.+/g].flatMap((piece) => error.match(piece) ?? [])
+    [/\w+/g, /[A-Z]?[a-z]+/g, /\S+/g, /.+/g].flatMap((pattern) => error.match(pattern) ?? [])
   );
   const value = fc.constantFrom(...pieces).map(quoteIfNeeded);
   const term = fc.oneof(
@@ -154,8 +174,10 @@ test("over real stack traces, a term and its negation never both match", async (
   );
   fc.assert(
     fc.property(term, (where) => {
-      const both = [compileFilter(where, 0), compileFilter(`-${where}`, 0)];
-      return !letters.some((one) => both.every((selection) => selection.matches(one)));
+      const termAndNegation = [compileFilter(where, 0), compileFilter(`-${where}`, 0)];
+      return !letters.some((letter) =>
+        termAndNegation.every((selection) => selection.matches(letter))
+      );
     }),
     { seed: 123, numRuns: 1_000 },
   );

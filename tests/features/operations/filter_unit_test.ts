@@ -1,5 +1,8 @@
 /**
- * The filter language: what each term matches, the errors, and a seeded fuzz of the parser.
+ * Tests the filter language (`features/operations/filter/`): what each term matches, the errors for
+ * invalid filters, and a seeded fuzz of the parser.
+ *
+ * The four sample messages are named `a` to `d`, so the selection "ac" means `a` and `c`.
  *
  * @module
  * @level unit
@@ -18,30 +21,35 @@ import { test } from "../../fixtures/harness.ts";
 import { deadLetterBody, DLQ, redrivenBody } from "./records.ts";
 
 const NOW_MS = 10 * 3_600_000;
-const SEED = { seed: 31, numRuns: 3_000 };
+const FUZZ_OPTIONS = { seed: 31, numRuns: 3_000 };
 
-function examined(body: string, beside: object = {}): ParsedMessage {
-  return new ParsedMessage(DLQ, { body: bytes(body), headers: {}, ...beside }, DEFAULT_LIMITS);
+function parseMessage(body: string, brokerFields: object = {}): ParsedMessage {
+  return new ParsedMessage(
+    DLQ,
+    { body: bytes(body), headers: {}, ...brokerFields },
+    DEFAULT_LIMITS,
+  );
 }
 
 const MESSAGES = Object.entries({
-  a: examined(
+  a: parseMessage(
     deadLetterBody("a", {
       data: '{"shop":7,"n":9007199254740993,"items":[{"sku":"X"},{"sku":"Y"}],"a.b":true}',
       block: { error: "Timeout after 30 s", exception: "App\\Slow", failed_at: NOW_MS - 7_200_000 },
     }),
     { headers: { "X-Tenant": "acme" }, key: bytes("k1") },
   ),
-  b: examined(deadLetterBody("b", {
+  b: parseMessage(deadLetterBody("b", {
     urn: "urn:babel:mail:send",
     queue: "mail",
     data: '{"shop":"7","n":9007199254740992,"name":"Ren\\u00e9","tags":["x",null]}',
     block: { reason: "unknown_urn", attempts: 1, failed_at: NOW_MS - 60_000 },
   })),
-  c: examined(redrivenBody("c", { data: '{"shop":70,"zip":"007"}' }), { state: "delayed" }),
-  d: examined("not json"),
+  c: parseMessage(redrivenBody("c", { data: '{"shop":70,"zip":"007"}' }), { state: "delayed" }),
+  d: parseMessage("not json"),
 });
 
+/** Maps each filter to the names of the messages that it selects. */
 const MATCHES: Readonly<Record<string, string>> = {
   "": "abcd",
   "urn:orders:*": "ac",
@@ -96,57 +104,65 @@ const MATCHES: Readonly<Record<string, string>> = {
   "urn:orders:* reason:failed data.shop:7 error~timeout age>1h id:a": "a",
 };
 
-function matched(where: string): string {
+function selectNames(where: string): string {
   const { matches } = compileFilter(where, NOW_MS);
   return MESSAGES.filter(([, message]) => matches(message)).map(([name]) => name).join("");
 }
 
-test("a filter matches what its terms say", () => {
-  const actual = Object.keys(MATCHES).map((where) => [where, matched(where)]);
-  assert.deepEqual(Object.fromEntries(actual), MATCHES);
-});
+for (const [where, names] of Object.entries(MATCHES)) {
+  test(`the filter '${where}' selects ${names === "" ? "nothing" : `'${names}'`}`, () => {
+    assert.equal(selectNames(where), names);
+  });
+}
 
-test("a wrong filter gets an error that marks the place", () => {
-  const cases: [text: string, marked: string, why: RegExp][] = [
-    ["age>1h reson:failed", "reson", /column 8: 'reson' is not a field; did you mean 'reason'/],
-    ["traceId:x", "traceId", /did you mean 'trace'/],
-    ["dtaa.shop:7", "dtaa", /did you mean 'data'/],
-    ["shop:7", "shop", /write data\.shop/],
-    ["reason: failed", " ", /expected a value/],
-    ["id:a,", "", /expected a value/],
-    ['error~"time out', '"time out', /closing quote is missing/],
-    ['id:"a"b', "b", /a space must follow/],
-    ["age>1", "1", /not a duration/],
-    ["age:1h", ":", /takes > or </],
-    ["attempts>many", "many", /not a number/],
-    ["attempts:>2", ">2", /one operator/],
-    ["attempts > 2", ">", /expected a field name directly before/],
-    ["urn>3", ">", /is not a numeric field/],
-    ["data:7", "data", /needs a nested name/],
-    ["data.shop 7", "data.shop", /an operator and a value/],
-    ["data.items[0]:7", "items[0]", /data\.items\.0/],
-    ["id.x:1", "x", /no nested fields/],
-    ["state:dead", "dead", /not a state/],
-    ["id:a OR id:b", "OR", /list alternatives with commas/],
-    ["- id:a", "-", /a term must follow/],
-    ["orders*", "orders*", /specify a field/],
-  ];
-  for (const [text, marked, why] of cases) {
-    assert.throws(() => parseFilter(text), (error) => {
-      assert.ok(error instanceof FilterError && error.code === "invalid_option", text);
-      assert.equal(error.text.slice(error.position, error.position + error.length), marked, text);
-      assert.match(error.message, why);
+/** `marked` is the part of the filter that the error's `position` and `length` point to. */
+const INVALID_FILTERS = [
+  {
+    where: "age>1h reson:failed",
+    marked: "reson",
+    message: /column 8: 'reson' is not a field; did you mean 'reason'/,
+  },
+  { where: "traceId:x", marked: "traceId", message: /did you mean 'trace'/ },
+  { where: "dtaa.shop:7", marked: "dtaa", message: /did you mean 'data'/ },
+  { where: "shop:7", marked: "shop", message: /write data\.shop/ },
+  { where: "reason: failed", marked: " ", message: /expected a value/ },
+  { where: "id:a,", marked: "", message: /expected a value/ },
+  { where: 'error~"time out', marked: '"time out', message: /closing quote is missing/ },
+  { where: 'id:"a"b', marked: "b", message: /a space must follow/ },
+  { where: "age>1", marked: "1", message: /not a duration/ },
+  { where: "age:1h", marked: ":", message: /takes > or </ },
+  { where: "attempts>many", marked: "many", message: /not a number/ },
+  { where: "attempts:>2", marked: ">2", message: /one operator/ },
+  { where: "attempts > 2", marked: ">", message: /expected a field name directly before/ },
+  { where: "urn>3", marked: ">", message: /is not a numeric field/ },
+  { where: "data:7", marked: "data", message: /needs a nested name/ },
+  { where: "data.shop 7", marked: "data.shop", message: /an operator and a value/ },
+  { where: "data.items[0]:7", marked: "items[0]", message: /data\.items\.0/ },
+  { where: "id.x:1", marked: "x", message: /no nested fields/ },
+  { where: "state:dead", marked: "dead", message: /not a state/ },
+  { where: "id:a OR id:b", marked: "OR", message: /list alternatives with commas/ },
+  { where: "- id:a", marked: "-", message: /a term must follow/ },
+  { where: "orders*", marked: "orders*", message: /specify a field/ },
+];
+
+for (const { where, marked, message } of INVALID_FILTERS) {
+  test(`parseFilter() rejects '${where}' with an error that points to '${marked}'`, () => {
+    assert.throws(() => parseFilter(where), (error) => {
+      assert.ok(error instanceof FilterError, String(error));
+      assert.equal(error.code, "invalid_option");
+      assert.equal(error.text.slice(error.position, error.position + error.length), marked);
+      assert.match(error.message, message);
       return true;
-    }, text);
-  }
-});
+    });
+  });
+}
 
-test("any text is a filter that can run, or a FilterError with a place inside the text", () => {
+test("any text either runs as a filter, or throws a printable FilterError that points into it", () => {
   const pieces = fc.constantFrom(
     ..."urn data header age attempts ref error state __proto__ 1h 7 1e999 \\u00 \ud800".split(" "),
     ...":=~<>!-.,*\"'\\ \n“”",
   );
-  let parsed = 0;
+  let validCount = 0;
   const texts = fc.oneof(
     fc.array(pieces).map((all) => all.join("")),
     fc.string({ unit: "binary" }),
@@ -154,50 +170,57 @@ test("any text is a filter that can run, or a FilterError with a place inside th
   fc.assert(
     fc.property(texts, (text) => {
       try {
-        matched(text);
-        parsed++;
+        selectNames(text);
+        validCount++;
       } catch (error) {
         assert.ok(error instanceof FilterError, String(error));
-        assert.ok(error.position >= 0 && error.position + error.length <= text.length + 1);
+        assert.ok(
+          error.position >= 0 && error.position + error.length <= text.length + 1,
+          `the error marks ${error.length} characters at ${error.position}, of ${text.length}`,
+        );
         assert.doesNotMatch(error.message, /\p{Cc}/u);
       }
     }),
-    SEED,
+    FUZZ_OPTIONS,
   );
-  assert.ok(parsed > 300 && parsed < 2_700, `${parsed} texts are filters`);
+  // Valid and invalid filters must each make up more than a tenth of the 3,000 texts.
+  assert.ok(validCount > 300 && validCount < 2_700, `${validCount} texts are valid filters`);
 });
 
-test("a quoted value is read back as it was", () => {
+test("quoteIfNeeded() round-trips a value, and emits no single quote or control character", () => {
   const units = fc.constantFrom(..."a\"'\\u0 ,*\n\x1b\u202e“\udc00😀");
   fc.assert(
     fc.property(fc.string({ unit: units }), (value) => {
       assert.deepEqual(parseFilter(`cause=${quoteIfNeeded(value)}`).terms[0]!.values, [value]);
       assert.doesNotMatch(quoteIfNeeded(value), /['\p{Cc}]/u);
     }),
-    SEED,
+    FUZZ_OPTIONS,
   );
 });
 
-test("a pattern of many stars ends on a long value that nearly matches", () => {
-  const long = examined(redrivenBody("x", { data: `{"s":"${"a".repeat(200_000)}"}` }));
+test("a pattern with 500 wildcards does not hang on a long value that nearly matches", () => {
+  const long = parseMessage(redrivenBody("x", { data: `{"s":"${"a".repeat(200_000)}"}` }));
   assert.equal(compileFilter(`data.s:${"*a".repeat(500)}*b`, 0).matches(long), false);
   assert.equal(compileFilter(`data.s:${"*a".repeat(500)}`, 0).matches(long), true);
 });
 
 test("the parts of a wildcard match in order, and never share a character", () => {
+  // Returns every word of 1 to `max` letters.
   const wordsOf = (letters: string[], max: number): string[] =>
     max === 0
       ? []
-      : ["", ...wordsOf(letters, max - 1)].flatMap((start) => letters.map((one) => start + one));
+      : ["", ...wordsOf(letters, max - 1)].flatMap((start) =>
+        letters.map((letter) => start + letter)
+      );
   const texts = wordsOf(["a", "b"], 4);
   const messages = texts.map((text) =>
-    examined(redrivenBody("a", { data: JSON.stringify({ text }) }))
+    parseMessage(redrivenBody("a", { data: JSON.stringify({ text }) }))
   );
   for (const pattern of wordsOf(["a", "b", "*"], 5)) {
     const selection = compileFilter(`data.text:${pattern}`, NOW_MS);
     const model = new RegExp(`^${pattern.replaceAll("*", ".*")}$`);
     assert.deepEqual(
-      { pattern, matches: texts.filter((_, at) => selection.matches(messages[at]!)) },
+      { pattern, matches: texts.filter((_, index) => selection.matches(messages[index]!)) },
       { pattern, matches: texts.filter((text) => model.test(text)) },
     );
   }

@@ -1,5 +1,6 @@
 /**
- * Every operation on one broker, as an operator uses them one after the other.
+ * Shared tests that run every operation (`features/operations/`) on one broker, in the order in
+ * which an operator might use them. Each transport's tests call them with their own harness.
  *
  * @module
  */
@@ -15,52 +16,62 @@ import { bodiesOn, deadLetterBody, idsOn, redrivenBody, URN } from "./records.ts
 
 const { diagnose, exportMessages, groups, mergePatch, search, stats, trace } = operations;
 const { planDrop, planEdit, planImport, planRedrive } = operations;
+/** Allows an operation to read a queue by receiving its messages, if the broker cannot peek. */
 const receive = true;
-const data = (shop: number): string => `{"shop":${shop},"n":12345678901234567890,"r":1.0}`;
+/** Returns JSON whose numbers would change if an operation parsed and re-encoded them. */
+const dataOfShop = (shop: number): string => `{"shop":${shop},"n":12345678901234567890,"r":1.0}`;
 
 /** Registers the test of all operations on the broker of a harness. */
 export function testOperations(
   name: string,
-  make: () => TransportHarness | Promise<TransportHarness>,
+  createHarness: () => TransportHarness | Promise<TransportHarness>,
   ignore = false,
 ): void {
   test(`${name}: every operation works, and keeps bytes, headers and key`, async () => {
-    const harness = await make();
+    const harness = await createHarness();
     const bq = new BabelQueue(harness.transport());
     try {
-      await operate(bq, await harness.queue());
+      await assertEveryOperationWorks(bq, await harness.queue());
     } finally {
       await bq.close();
       await harness.close?.();
     }
   }, { ignore });
 
-  test(`${name}: an export has a delayed message, or warns that it lacks it`, async () => {
-    const harness = await make();
-    const warnings: string[] = [];
-    const bq = new BabelQueue(harness.transport(), {
-      onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
-    });
-    try {
-      const queue = await harness.queue();
-      const delayed = await bq.publish(URN, {}, { queue, delayMs: 600_000 }).catch((error) => {
-        assert.equal(error.code, "unsupported");
+  test(
+    `${name}: an export either includes a delayed message, or warns that it is omitted`,
+    async () => {
+      const harness = await createHarness();
+      const warnings: string[] = [];
+      const bq = new BabelQueue(harness.transport(), {
+        onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
       });
-      if (delayed === undefined) return;
-      await eventually(async () => (await bq.size(queue)).delayed === 1);
-      const lines = await Array.fromAsync(exportMessages(bq, queue, { receive }));
-      const lacks = warnings.filter((text) =>
-        /omits the delayed messages .* \(currently 1 for /.test(text)
-      );
-      assert.equal(lines.length + lacks.length, 1);
-    } finally {
-      await bq.close();
-      await harness.close?.();
-    }
-  }, { ignore });
+      try {
+        const queue = await harness.queue();
+        const delayedId = await bq.publish(URN, {}, { queue, delayMs: 600_000 }).catch((error) => {
+          assert.equal(error.code, "unsupported");
+        });
+        if (delayedId === undefined) return;
+        await eventually(async () => (await bq.size(queue)).delayed === 1);
+        const lines = await Array.fromAsync(exportMessages(bq, queue, { receive }));
+        const omissionWarnings = warnings.filter((text) =>
+          /omits the delayed messages .* \(currently 1 for /.test(text)
+        );
+        assert.equal(
+          lines.length + omissionWarnings.length,
+          1,
+          `exported ${lines.length} messages, with the warnings ${JSON.stringify(warnings)}`,
+        );
+      } finally {
+        await bq.close();
+        await harness.close?.();
+      }
+    },
+    { ignore },
+  );
 }
 
-async function operate(bq: BabelQueue, queue: string): Promise<void> {
+async function assertEveryOperationWorks(bq: BabelQueue, queue: string): Promise<void> {
   const dlq = bq.internals.deadLetterQueueOf(queue);
   const { capabilities } = bq.transport;
   const headers = capabilities.headers ? { tenant: "acme" } : {};
@@ -69,14 +80,17 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
     deadLetterBody(`m${n}`, {
       queue,
       trace: "t",
-      data: data(n),
+      data: dataOfShop(n),
       block: { error: `late by ${n} s` },
     })
   );
   for (const body of [...bodies, "not json"]) {
     await bq.publishRaw(dlq, bytes(body), { headers, ...key });
   }
-  const applied = async (planning: Promise<operations.Plan>, count: number): Promise<void> => {
+  const assertApplies = async (
+    planning: Promise<operations.Plan>,
+    count: number,
+  ): Promise<void> => {
     const plan = await planning;
     if (bq.transport.name === "kafka" && plan.action !== "import") {
       assert.match(plan.notes.join(), /republished.*only commits/);
@@ -84,63 +98,75 @@ async function operate(bq: BabelQueue, queue: string): Promise<void> {
     const report = await plan.apply();
     assert.deepEqual(report, { done: count, total: count, failed: 0, stopped: false });
   };
-  const exported = async (from: string): Promise<string[]> =>
+  const exportLines = async (from: string): Promise<string[]> =>
     (await Array.fromAsync(exportMessages(bq, from, { receive }))).sort();
 
+  // Inspect the five dead letters.
   await eventually(async () =>
     assert.equal((await stats(bq, { queues: [queue] }))[0]!.deadLetters, 5)
   );
   const findings = await diagnose(bq, { queues: [queue] });
   assert.ok(findings.some(({ check }) => check === "deadLetters"), JSON.stringify(findings));
   const causes = (await groups(bq, dlq, { receive })).groups;
-  assert.deepEqual(causes.map(({ error, count }) => [error, count]), [
-    ["late by <n> s", 4],
-    ["the body is no JSON object", 1],
+  assert.deepEqual(causes.map(({ error, count }) => ({ error, count })), [
+    { error: "late by <n> s", count: 4 },
+    { error: "the body is no JSON object", count: 1 },
   ]);
-  const before = await exported(dlq);
-  await assertTargetsChecked(bq, queue, dlq);
+  const originalLines = await exportLines(dlq);
+  await assertWarnsAboutTargets(bq, queue, dlq);
 
-  await applied(planRedrive(bq, dlq, { where: "data.shop:2", receive }), 1);
-  const [one] = await Array.fromAsync(search(bq, dlq, { where: "id:m1", receive }));
+  // Redrive m2 unchanged, and m1 with edited data. Both keep their headers and key.
+  await assertApplies(planRedrive(bq, dlq, { where: "data.shop:2", receive }), 1);
+  const [toEdit] = await Array.fromAsync(search(bq, dlq, { where: "id:m1", receive }));
   const change: operations.EditOptions["change"] = (data) => mergePatch(data, { shop: 9 });
-  await applied(planEdit(bq, dlq, { where: `ref:${one!.ref}`, change, receive }), 1);
+  await assertApplies(planEdit(bq, dlq, { where: `ref:${toEdit!.ref}`, change, receive }), 1);
   assert.deepEqual((await bodiesOn(bq, queue)).sort(), [
-    redrivenBody("m2", { queue, trace: "t", data: data(2) }),
-    redrivenBody("m1", { queue, trace: "t", data: data(9) }),
+    redrivenBody("m2", { queue, trace: "t", data: dataOfShop(2) }),
+    redrivenBody("m1", { queue, trace: "t", data: dataOfShop(9) }),
   ]);
-  const beside = JSON.parse(before[0]!);
-  assert.deepEqual(beside.headers, headers);
-  for (const line of await exported(queue)) {
-    assert.deepEqual([JSON.parse(line).headers, JSON.parse(line).key], [headers, beside.key]);
+  const original = JSON.parse(originalLines[0]!);
+  assert.deepEqual(original.headers, headers);
+  for (const line of await exportLines(queue)) {
+    const redriven = JSON.parse(line);
+    assert.deepEqual(redriven.headers, headers);
+    assert.deepEqual(redriven.key, original.key);
   }
+
+  // A trace searches a queue and its dead-letter queue.
   const traced = await trace(bq, "t", { queues: [queue], receive });
   assert.deepEqual(traced.map(({ id }) => id).sort(), ["m0", "m1", "m2", "m3"]);
-  // The dead-letter queue of a dead-letter queue does not exist.
+  // The dead-letter queue of a dead-letter queue does not exist, so this finds only m0 and m3.
   assert.equal((await trace(bq, "t", { queues: [dlq], receive })).length, 2);
 
-  const kept: string[] = [];
-  await applied(planDrop(bq, dlq, { keep: (lines) => kept.push(...lines), receive }), 3);
-  assert.deepEqual(kept.sort(), before.filter((line) => !/"id":"m[12]"/.test(line)));
+  // Drop the other three dead letters, and restore all five from the first export.
+  const droppedLines: string[] = [];
+  await assertApplies(
+    planDrop(bq, dlq, { keep: (lines) => droppedLines.push(...lines), receive }),
+    3,
+  );
+  assert.deepEqual(droppedLines.sort(), originalLines.filter((line) => !/"id":"m[12]"/.test(line)));
   await eventually(async () => assert.deepEqual(await idsOn(bq, dlq), []));
-  await applied(planImport(bq, () => before), 5);
-  assert.deepEqual(await exported(dlq), before);
+  await assertApplies(planImport(bq, () => originalLines), 5);
+  assert.deepEqual(await exportLines(dlq), originalLines);
 }
 
-/** Nobody consumes the queue, and a name with a slip does not exist. */
-async function assertTargetsChecked(bq: BabelQueue, queue: string, dlq: string): Promise<void> {
+/** Asserts that a redrive plan warns if its target queue is mistyped, or has no consumer. */
+async function assertWarnsAboutTargets(bq: BabelQueue, queue: string, dlq: string): Promise<void> {
   const { name, forTools } = bq.transport;
-  const astray = await planRedrive(bq, dlq, { toQueue: `x${queue}`, receive });
-  assert.match(astray.warnings.join(), /does not exist|does not list the queue/);
-  assert.match(astray.warnings.join(), /The nearest name is/);
-  if (name !== "memory") assert.match(astray.location.text, /at (127\.0\.0\.1|localhost):\d+/);
+  const mistypedPlan = await planRedrive(bq, dlq, { toQueue: `x${queue}`, receive });
+  assert.match(mistypedPlan.warnings.join(), /does not exist|does not list the queue/);
+  assert.match(mistypedPlan.warnings.join(), /The nearest name is/);
+  if (name !== "memory") {
+    assert.match(mistypedPlan.location.text, /at (127\.0\.0\.1|localhost):\d+/);
+  }
   const { consumers, warnings } = await planRedrive(bq, dlq, { receive });
   assert.deepEqual(consumers, { [queue]: forTools?.useOf ? 0 : null });
   if (forTools?.useOf) assert.match(warnings.join(), /No running worker was found|does not exist/);
 }
 
 /**
- * Looks at the one message that the broker has moved from `queue` to `dlq`, drops it, imports it and redrives it.
- * Its cause and its line stay the same all the way.
+ * Drops, imports and redrives the single message that the broker itself has moved from `queue` to
+ * `dlq`. Asserts that the message keeps its `reason` and its exported line throughout.
  */
 export async function undoAndRedrive(
   transport: Transport,
@@ -149,18 +175,21 @@ export async function undoAndRedrive(
   reason: string,
 ): Promise<void> {
   const bq = new BabelQueue(transport);
-  const exported = (): Promise<string[]> => Array.fromAsync(exportMessages(bq, dlq, { receive }));
+  const exportLines = (): Promise<string[]> =>
+    Array.fromAsync(exportMessages(bq, dlq, { receive }));
   try {
-    const before = await exported();
+    const originalLines = await exportLines();
     const [{ deadLetter }] = await Array.fromAsync(search(bq, dlq, { receive })) as [
       operations.FoundMessage,
     ];
-    assert.deepEqual([deadLetter?.reason, deadLetter?.originalQueue], [reason, queue]);
-    const kept: string[] = [];
-    await (await planDrop(bq, dlq, { keep: (lines) => kept.push(...lines), receive })).apply();
-    assert.deepEqual(kept, before);
-    assert.equal((await (await planImport(bq, () => kept)).apply()).done, 1);
-    await eventually(async () => assert.deepEqual(await exported(), before));
+    assert.equal(deadLetter?.reason, reason);
+    assert.equal(deadLetter?.originalQueue, queue);
+    const droppedLines: string[] = [];
+    await (await planDrop(bq, dlq, { keep: (lines) => droppedLines.push(...lines), receive }))
+      .apply();
+    assert.deepEqual(droppedLines, originalLines);
+    assert.equal((await (await planImport(bq, () => droppedLines)).apply()).done, 1);
+    await eventually(async () => assert.deepEqual(await exportLines(), originalLines));
     const plan = await planRedrive(bq, dlq, { where: `reason:${reason}`, receive });
     assert.deepEqual(plan.targets, { [queue]: 1 });
     assert.equal((await plan.apply()).done, 1);

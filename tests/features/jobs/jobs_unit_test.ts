@@ -180,9 +180,14 @@ for (const key of [undefined, "user-7"]) {
 test("jobs with one key go straight to the broker, so that they keep their order", () =>
   withJobs({}, async ({ jobs, bq }) => {
     await jobs.publish(JOB, {}, { key: "7", messageId: "first" });
-    await jobs.publish(JOB, {}, { key: "7" });
+    const secondId = await jobs.publish(JOB, {}, { key: "7" });
     const { ready, delayed } = await bq.size();
     assert.deepEqual({ ready, delayed }, { ready: 2, delayed: 0 });
+
+    const ranIds: unknown[] = [];
+    jobs.handle(JOB, (_, { messageId }) => void ranIds.push(messageId));
+    await drain(bq);
+    assert.deepEqual(ranIds, ["first", secondId]);
   }));
 
 test("the id of a cancelled job can be used again once its message is gone", () =>
@@ -279,9 +284,11 @@ test("new Jobs() throws if the client has no companion", async () => {
   await bq.close();
 });
 
-test("new Jobs() throws unless the companion's store has swap() and find()", async () => {
-  const storeWithoutFind = Object.assign(new MemoryCompanionStore(), { find: undefined });
-  const bq = new BabelQueue(memory(), { companion: defineCompanion(storeWithoutFind as never) });
-  assert.throws(() => new Jobs(bq), /has no find\(\)/);
-  await bq.close();
-});
+for (const method of ["swap", "find"]) {
+  test(`new Jobs() throws if the companion's store has no ${method}()`, async () => {
+    const store = Object.assign(new MemoryCompanionStore(), { [method]: undefined });
+    const bq = new BabelQueue(memory(), { companion: defineCompanion(store as never) });
+    assert.throws(() => new Jobs(bq), new RegExp(`has no ${method}\\(\\)`));
+    await bq.close();
+  });
+}

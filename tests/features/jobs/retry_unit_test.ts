@@ -378,13 +378,19 @@ testWithService(
     await service.publishAndRun("a");
     fixture.fault = () => new Promise(() => {});
     fixture.calls.length = 0;
+    const startedAtMs = service.clock.elapsed();
     const planning = planRedrive(service.operator, "default.dlq");
+    const planDurationMs = planning.then(() => service.clock.elapsed() - startedAtMs);
     await service.clock.advance(100);
     // The lookup must start immediately, and not after another query has timed out.
     const hasStartedLookup = fixture.calls.includes("find");
     await service.clock.advance(60_000);
     assert.equal(hasStartedLookup, true);
     assert.equal((await planning).count, 1);
+    // The lookup times out after 10 s, and the plan's other queries take a little longer. Running
+    // them one after the other would exceed this budget.
+    const durationMs = await planDurationMs;
+    assert.ok(durationMs <= 15_000, `the plan took ${durationMs} ms`);
   },
 );
 

@@ -168,7 +168,7 @@ for (const outage of ["refuses", "hangs"]) {
     const inner = memory();
     const recovery = Promise.withResolvers<void>();
     let isDown = true;
-    let runs = 0;
+    const ranIds: unknown[] = [];
     const publish: typeof inner.publish = async (queue, messages, options) => {
       if (isDown && outage === "refuses") {
         return messages.map(() => ({ status: "failed", error: new Error("down") }));
@@ -178,7 +178,7 @@ for (const outage of ["refuses", "hangs"]) {
     };
     const options = { clock, companion: memoryCompanion(), deadLetter: true, onEvent() {} };
     const bq = new BabelQueue({ ...inner, publish }, options);
-    const jobs = new Jobs(bq).handle(JOB, () => ++runs);
+    const jobs = new Jobs(bq).handle(JOB, (_, { messageId }) => ranIds.push(messageId));
 
     // A publish waits at most 1 s for the broker.
     await Promise.all([jobs.publish(JOB, {}, { messageId: "a" }), clock.advance(1_000)]);
@@ -189,12 +189,12 @@ for (const outage of ["refuses", "hangs"]) {
     recovery.resolve();
     void bq.run();
     await clock.advance(1_000);
-    assert.equal(runs, 2);
+    assert.deepEqual([...ranIds].sort(), ["a", "b"]);
 
     // A leftover spare timer would run its job again after 45 s.
     await clock.advance(120_000);
     await Promise.all([bq.close(), clock.advance(60_000)]);
-    assert.equal(runs, 2);
+    assert.deepEqual([...ranIds].sort(), ["a", "b"]);
   });
 }
 

@@ -11,7 +11,14 @@
  */
 
 import assert from "node:assert/strict";
-import { FilterError, groups, planDrop, planRedrive } from "@bq/core/operations";
+import {
+  exportMessages,
+  FilterError,
+  groups,
+  planDrop,
+  planEdit,
+  planRedrive,
+} from "@bq/core/operations";
 import { DEFAULT_LIMITS } from "../../../core/limits.ts";
 import { compileFilter } from "../../../features/operations/filter/match.ts";
 import { ParsedMessage } from "../../../features/operations/model/message.ts";
@@ -53,6 +60,8 @@ for (const where of CHANGED_FILTERS) {
       };
       await assert.rejects(planDrop(bq, DLQ, { where }), refusal);
       await assert.rejects(planRedrive(bq, DLQ, { where }), refusal);
+      await assert.rejects(planEdit(bq, DLQ, { where, change: (data) => data }), refusal);
+      await assert.rejects(Array.fromAsync(exportMessages(bq, DLQ, { where })), refusal);
       await assert.rejects(groups(bq, DLQ, { where }), refusal);
       await assert.rejects(idsOn(bq, DLQ, where), refusal);
       assert.deepEqual(await idsOn(bq, DLQ), Object.keys(ERRORS));

@@ -1,5 +1,10 @@
 /**
- * The plugin on a client: what runs, what is deferred, what a store that does not answer does.
+ * Tests the `idempotent` plugin (`features/idempotency/plugin.ts` and `claims.ts`), and
+ * `redisStore` on a fake client.
+ *
+ * Before a handler runs, the plugin _claims_ the message's id: it takes a lock that expires after a
+ * _lease_. On success it replaces the claim with a _mark_, the record that the message was handled.
+ * A skipped duplicate counts as `handled`, and a deferred message as `released`.
  *
  * @module
  * @level unit
@@ -7,6 +12,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { DeferError } from "@bq/core";
 import type { FakeClock } from "@bq/core/testing";
 import { bytes } from "../../fixtures/bytes.ts";
@@ -29,50 +35,51 @@ import {
   withClient,
 } from "../../fixtures/client.ts";
 
+/** The `meta.id` of `BODY`. */
 const ID = "6f1c2a3e-0000-4000-8000-000000000001";
-const B = envelope({});
+const BODY = envelope({});
 
 interface Setup extends ClientFixture {
   readonly store: InMemoryStore;
-  /** `attempt` of each run of the handler. */
-  readonly runs: number[];
-  /** Delivers the message and gives what became of it. */
+  /** The `ctx.attempt` of each run of the handler. */
+  readonly attempts: number[];
+  /** Publishes a body, by default `BODY`, and then calls `receive`. */
   deliver(body?: string): Promise<Record<string, number>>;
-  /** Receives what is due. */
+  /** Consumes the messages that are due, and returns the counts of their outcomes. */
   receive(): Promise<Record<string, number>>;
 }
 
-/** A client with the plugin and one handler, on a store whose clock is the client's. */
+/** Runs `work` on a client with the plugin and one handler. The store uses the client's clock. */
 async function withPlugin(
   options: IdempotentOptions & {
     readonly handler?: (clock: FakeClock) => unknown;
-    readonly around?: (store: InMemoryStore) => ClaimingStore;
+    readonly wrapStore?: (store: InMemoryStore) => ClaimingStore;
     readonly maxAttempts?: number;
   },
   work: (setup: Setup) => Promise<void>,
 ): Promise<void> {
-  const { handler, around, maxAttempts = 3, ...rest } = options;
+  const { handler, wrapStore, maxAttempts = 3, ...rest } = options;
   await withClient({ maxAttempts, deadLetter: true, concurrency: 2 }, async (fixture) => {
     const { bq, clock } = fixture;
     const store = new InMemoryStore({ clock });
-    const runs: number[] = [];
-    bq.use(idempotent(around?.(store) ?? store, { clock, ...rest }));
+    const attempts: number[] = [];
+    bq.use(idempotent(wrapStore?.(store) ?? store, { clock, ...rest }));
     bq.handle(URN, async (_, ctx) => {
-      runs.push(ctx.attempt);
+      attempts.push(ctx.attempt);
       await handler?.(clock);
     });
     const receive = async (): Promise<Record<string, number>> => ({
       ...await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock),
     });
-    const deliver = async (body = B): Promise<Record<string, number>> => {
+    const deliver = async (body = BODY): Promise<Record<string, number>> => {
       await bq.publishRaw("shop", bytes(body));
       return await receive();
     };
-    await work({ ...fixture, store, runs, deliver, receive });
+    await work({ ...fixture, store, attempts, deliver, receive });
   });
 }
 
-/** A store with some methods replaced. */
+/** Returns a store that delegates to `store`, except for the given methods. */
 function withMethods(
   store: InMemoryStore,
   methods: Partial<ClaimingStore>,
@@ -88,227 +95,266 @@ function withMethods(
   };
 }
 
-const down = (): Promise<never> => Promise.reject(new Error("store down"));
+const rejectAsStoreDown = (): Promise<never> => Promise.reject(new Error("store down"));
 
-test("a duplicate is acknowledged without its handler, with an event", async () => {
+test("a duplicate is acknowledged without a run and passed to onDuplicate, until its id is forgotten", async () => {
   const duplicates: string[] = [];
   const onDuplicate = (ctx: { readonly messageId: string }): void => {
     duplicates.push(ctx.messageId);
     throw new Error("ignored");
   };
-  await withPlugin({ onDuplicate }, async ({ deliver, runs, store }) => {
+  await withPlugin({ onDuplicate }, async ({ deliver, attempts, store }) => {
     for (let n = 0; n < 3; n++) assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
-    assert.deepEqual(runs, [1]);
+    assert.deepEqual(attempts, [1]);
     assert.deepEqual(duplicates, [ID, ID]);
+
     store.forget(ID);
     await deliver();
-    assert.deepEqual(runs, [1, 1]);
+    assert.deepEqual(attempts, [1, 1]);
   });
 });
 
-test("the mark is kept for ttlMs", async () => {
-  await withPlugin({ ttlMs: 60_000 }, async ({ deliver, runs, clock }) => {
+test("a duplicate is skipped within ttlMs, and runs after it", async () => {
+  await withPlugin({ ttlMs: 60_000 }, async ({ deliver, attempts, clock }) => {
     await deliver();
     await clock.advance(59_000);
     await deliver();
-    assert.deepEqual(runs, [1]);
+    assert.deepEqual(attempts, [1]);
     await clock.advance(2_000);
     await deliver();
-    assert.deepEqual(runs, [1, 1]);
+    assert.deepEqual(attempts, [1, 1]);
   });
 });
 
 // Contract: C216.
-test("a failure releases the message for its next attempt", async () => {
-  let fails = true;
+test("a failed attempt releases its claim, so that retries and a later delivery can run", async () => {
+  let shouldFail = true;
   const handler = (): void => {
-    if (fails) throw new Error("boom");
+    if (shouldFail) throw new Error("boom");
   };
-  await withPlugin({ handler }, async ({ deliver, receive, runs, store }) => {
+  await withPlugin({ handler }, async ({ deliver, receive, attempts, store }) => {
     assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, retried: 1 });
     assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, retried: 1 });
     assert.deepEqual(await receive(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
-    assert.deepEqual(runs, [1, 2, 3]);
+    assert.deepEqual(attempts, [1, 2, 3]);
     assert.equal(store.size, 0);
-    fails = false;
+
+    // The dead-lettered message is published again, and now succeeds.
+    shouldFail = false;
     await deliver();
     await receive();
-    assert.deepEqual(runs, [1, 2, 3, 1]);
+    assert.deepEqual(attempts, [1, 2, 3, 1]);
     assert.equal(store.seen(ID), true);
   });
 });
 
 // Contract: C216.
-test("while another worker has the message it is deferred, uncounted, and then acknowledged", async () => {
-  await withPlugin({ maxAttempts: 1 }, async ({ deliver, receive, runs, store, clock, seen }) => {
-    store.claim(ID, "another", 60_000);
-    assert.deepEqual(await deliver(), { ...NO_COUNTS, released: 1 });
-    for (let n = 0; n < 6; n++) {
-      await clock.advance(5_000);
-      assert.deepEqual(await receive(), { ...NO_COUNTS, released: 1 });
-    }
-    store.remember(ID);
-    await clock.advance(5_000);
-    assert.deepEqual(await receive(), { ...NO_COUNTS, handled: 1 });
-    assert.deepEqual(runs, []);
-    const waits = seen.of("released").map(({ delayMs, attempt }) => [delayMs, attempt]);
-    assert.deepEqual(waits, Array(7).fill([5_000, 1]));
-    assert.equal(seen.of("deferred").length, 7);
-    assert.match(
-      String(seen.of("deferred")[0]?.error),
-      /another delivery of the same message holds the idempotency claim/,
-    );
-  });
-});
-
-test("the claim of a worker that died ends with its lease, and the message is handled at once then", async () => {
-  await withPlugin({ maxAttempts: 1 }, async ({ deliver, receive, runs, store, clock, seen }) => {
-    store.claim(ID, "dead", 7_000);
-    await deliver();
-    await clock.advance(5_000);
-    await receive();
-    assert.deepEqual(runs, []);
-    await clock.advance(2_001);
-    await receive();
-    assert.deepEqual(runs, [1]);
-    assert.deepEqual(seen.of("released").length, 2);
-    assert.ok((seen.of("released")[1]?.delayMs ?? 0) <= 2_000);
-  });
-});
-
-test("a claim lasts as long as its handler runs, however long that is", async () => {
-  const door = latch();
+test("a message that another worker has claimed is deferred without using an attempt, and skipped once it is marked", async () => {
   await withPlugin(
-    { leaseMs: 3_000, handler: () => door.opened },
-    async ({ bq, clock, store, runs, seen }) => {
-      await bq.publishRaw("shop", bytes(B));
-      const working = bq.consume({ waitMs: 0 });
-      for (let n = 0; n < 60; n++) {
-        await clock.advance(500);
-        if (runs.length === 0) continue;
-        const result = store.claim(ID, "another", 1);
-        assert.ok(result.kind === "inProgress" && result.forMs >= 1_500, JSON.stringify(result));
+    { maxAttempts: 1 },
+    async ({ deliver, receive, attempts, store, clock, seen }) => {
+      store.claim(ID, "another", 60_000);
+      assert.deepEqual(await deliver(), { ...NO_COUNTS, released: 1 });
+      for (let n = 0; n < 6; n++) {
+        await clock.advance(5_000);
+        assert.deepEqual(await receive(), { ...NO_COUNTS, released: 1 });
       }
-      door.open();
-      await advanceUntilSettled(working, clock);
-      assert.equal(store.seen(ID), true);
-      assert.deepEqual([runs.length, seen.of("handled").length], [1, 1]);
+
+      // The other worker finishes.
+      store.remember(ID);
+      await clock.advance(5_000);
+      assert.deepEqual(await receive(), { ...NO_COUNTS, handled: 1 });
+      assert.deepEqual(attempts, []);
+
+      // The first delivery and six redeliveries each waited for the default `deferMs` of 5 s.
+      const waits = seen.of("released").map(({ delayMs, attempt }) => ({ delayMs, attempt }));
+      assert.deepEqual(waits, Array(7).fill({ delayMs: 5_000, attempt: 1 }));
+      assert.equal(seen.of("deferred").length, 7);
+      assert.match(
+        String(seen.of("deferred")[0]?.error),
+        /another delivery of the same message holds the idempotency claim/,
+      );
     },
   );
 });
 
-test("two deliveries at a time in one worker run the handler once", async () => {
-  const door = latch();
+test("a message that a dead worker has claimed runs as soon as the lease expires", async () => {
   await withPlugin(
-    { handler: () => door.opened },
-    async ({ bq, clock, runs, seen, receive }) => {
-      for (let n = 0; n < 2; n++) await bq.publishRaw("shop", bytes(B));
+    { maxAttempts: 1 },
+    async ({ deliver, receive, attempts, store, clock, seen }) => {
+      store.claim(ID, "dead", 7_000);
+      await deliver();
+      await clock.advance(5_000);
+      await receive();
+      assert.deepEqual(attempts, []);
+
+      // Only 2 s of the lease remain, so the second deferral is shorter than `deferMs`.
+      await clock.advance(2_001);
+      await receive();
+      assert.deepEqual(attempts, [1]);
+      assert.equal(seen.of("released").length, 2);
+      const delayMs = seen.of("released")[1]?.delayMs ?? 0;
+      assert.ok(delayMs <= 2_000, `the second deferral was for ${delayMs} ms`);
+    },
+  );
+});
+
+test("a claim is extended for as long as its handler runs", async () => {
+  const handlerGate = latch();
+  await withPlugin(
+    { leaseMs: 3_000, handler: () => handlerGate.opened },
+    async ({ bq, clock, store, attempts, seen }) => {
+      await bq.publishRaw("shop", bytes(BODY));
+      const working = bq.consume({ waitMs: 0 });
+      // The handler runs for ten leases. The claim is extended every second, so at least 2 s of it
+      // should always remain. The bound leaves a margin.
+      for (let n = 0; n < 60; n++) {
+        await clock.advance(500);
+        if (attempts.length === 0) continue;
+        const result = store.claim(ID, "another", 1);
+        assert.ok(result.kind === "inProgress" && result.forMs >= 1_500, JSON.stringify(result));
+      }
+
+      handlerGate.open();
+      await advanceUntilSettled(working, clock);
+      assert.equal(store.seen(ID), true);
+      assert.equal(attempts.length, 1);
+      assert.equal(seen.of("handled").length, 1);
+    },
+  );
+});
+
+test("two concurrent deliveries of a message in one worker run the handler once", async () => {
+  const handlerGate = latch();
+  await withPlugin(
+    { handler: () => handlerGate.opened },
+    async ({ bq, clock, attempts, seen, receive }) => {
+      for (let n = 0; n < 2; n++) await bq.publishRaw("shop", bytes(BODY));
       const working = bq.consume({ waitMs: 0 });
       await clock.advance(0);
       await seen.waitFor("released");
-      door.open();
+      handlerGate.open();
       await advanceUntilSettled(working, clock);
+      // The second delivery comes back after the default `deferMs`.
       await clock.advance(5_000);
       await receive();
-      assert.deepEqual(runs, [1]);
+      assert.deepEqual(attempts, [1]);
       assert.equal(seen.of("handled").length, 2);
     },
   );
 });
 
 test("a handler that defers releases its claim", async () => {
-  let first = true;
+  let isFirstRun = true;
   const handler = (): void => {
-    if (!first) return;
-    first = false;
+    if (!isFirstRun) return;
+    isFirstRun = false;
     throw new DeferError(100, "not yet");
   };
-  await withPlugin({ handler }, async ({ deliver, receive, runs, clock }) => {
+  await withPlugin({ handler }, async ({ deliver, receive, attempts, clock }) => {
     await deliver();
     await clock.advance(100);
     await receive();
-    assert.deepEqual(runs, [1, 1]);
+    assert.deepEqual(attempts, [1, 1]);
   });
 });
 
-test("a message without a usable id is handled, and the store is not asked", async () => {
-  const asked: string[] = [];
-  const around = (store: InMemoryStore): ClaimingStore =>
+test("a message with a blank id runs on every delivery, and is never claimed", async () => {
+  const claimedIds: string[] = [];
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
     withMethods(store, {
       claim: (id) => {
-        asked.push(id);
+        claimedIds.push(id);
         return { kind: "done" };
       },
     });
-  await withPlugin({ around }, async ({ deliver, runs }) => {
+  await withPlugin({ wrapStore }, async ({ deliver, attempts }) => {
     for (const id of ["", " ", "\\t\\n"]) {
       const meta = META.replace(ID, id);
       for (let n = 0; n < 2; n++) await deliver(envelope({ meta }));
     }
-    assert.deepEqual([runs.length, asked], [6, []]);
+    // Each of the three ids was delivered twice.
+    assert.equal(attempts.length, 3 * 2);
+    assert.deepEqual(claimedIds, []);
   });
 });
 
-test("a store that is down at the claim uses no attempt, and nothing is guessed (C210)", async () => {
+test("if the store is down, a message waits for its claim without using an attempt (C210)", async () => {
   let calls = 0;
-  const around = (store: InMemoryStore): ClaimingStore =>
-    withMethods(store, { claim: (...args) => ++calls <= 5 ? down() : store.claim(...args) });
-  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver, runs, seen }) => {
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
+    withMethods(store, {
+      claim(...args) {
+        calls++;
+        return calls <= 5 ? rejectAsStoreDown() : store.claim(...args);
+      },
+    });
+  await withPlugin({ wrapStore, maxAttempts: 1 }, async ({ deliver, attempts, seen }) => {
     assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
-    assert.deepEqual([runs, seen.of("dependencyFailed").length], [[1], 5]);
+    assert.deepEqual(attempts, [1]);
+    assert.equal(seen.of("dependencyFailed").length, 5);
     assert.match(String(seen.of("dependencyFailed")[0]?.error), /Cannot claim .*store down/);
   });
 });
 
-test("a claim whose answer never comes is a failure of the store, and does not defer its own message", async () => {
+test("a granted claim whose reply is lost counts as a store outage, and does not defer its own message", async () => {
   let calls = 0;
-  const around = (store: InMemoryStore): ClaimingStore =>
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
     withMethods(store, {
       claim(...args) {
         const result = store.claim(...args);
-        return ++calls === 1 ? new Promise(() => {}) : result;
+        calls++;
+        return calls === 1 ? new Promise(() => {}) : result;
       },
     });
-  await withPlugin({ around, maxAttempts: 1 }, async ({ deliver, seen }) => {
+  await withPlugin({ wrapStore, maxAttempts: 1 }, async ({ deliver, seen }) => {
     assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
     assert.match(String(seen.of("dependencyFailed")[0]?.error), /10000 ms \(storeTimeoutMs\)/);
   });
 });
 
-test("an id that the database cannot hold fails its message, and does not hold the queue", async () => {
-  const refusals = [
-    { code: "22P05" },
-    { code: "ER_TRUNCATED_WRONG_VALUE_FOR_FIELD", sqlState: "HY000" },
-    { message: "WRONGTYPE Operation against a key holding the wrong kind of value" },
-  ];
-  for (const refusal of refusals) {
+for (
+  const { what, refusal } of [
+    { what: "PostgreSQL cannot encode", refusal: { code: "22P05" } },
+    {
+      what: "MySQL cannot encode",
+      refusal: { code: "ER_TRUNCATED_WRONG_VALUE_FOR_FIELD", sqlState: "HY000" },
+    },
+    {
+      what: "Redis uses for another data type",
+      refusal: { message: "WRONGTYPE Operation against a key holding the wrong kind of value" },
+    },
+  ]
+) {
+  test(`an id that ${what} fails its message instead of blocking the queue`, async () => {
     const claim = () => Promise.reject(Object.assign(new Error("refused"), refusal));
-    const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
-    await withPlugin({ around, maxAttempts: 1 }, async ({ deliver }) => {
+    const wrapStore = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
+    await withPlugin({ wrapStore, maxAttempts: 1 }, async ({ deliver }) => {
       assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
     });
-  }
-});
+  });
+}
 
-test("a store that is down at the mark changes nothing for the message, and is reported (C211)", async () => {
+test("if the mark cannot be written, the message still succeeds and onStoreError is called (C211)", async () => {
   const reported: unknown[] = [];
   const onStoreError = (id: string, error: unknown): void => {
-    reported.push(id, (error as Error).message);
+    reported.push({ id, message: (error as Error).message });
     throw new Error("ignored");
   };
-  const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { remember: down });
-  await withPlugin({ around, onStoreError }, async ({ deliver, seen }) => {
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
+    withMethods(store, { remember: rejectAsStoreDown });
+  await withPlugin({ wrapStore, onStoreError }, async ({ deliver, seen }) => {
     assert.deepEqual(await deliver(), { ...NO_COUNTS, handled: 1 });
-    assert.deepEqual(reported, [ID, "store down"]);
+    assert.deepEqual(reported, [{ id: ID, message: "store down" }]);
     assert.equal(seen.of("failed").length, 0);
   });
 });
 
-test("a store that is down at the release keeps the handler's own error, and is reported", async () => {
+test("if the claim cannot be released, the message fails with the handler's error and onStoreError is called", async () => {
   const reported: unknown[] = [];
-  const around = (store: InMemoryStore): ClaimingStore => withMethods(store, { release: down });
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
+    withMethods(store, { release: rejectAsStoreDown });
   const options = {
-    around,
+    wrapStore,
     onStoreError: (id: string) => void reported.push(id),
     handler: () => {
       throw new Error("boom");
@@ -321,104 +367,149 @@ test("a store that is down at the release keeps the handler's own error, and is 
   });
 });
 
-test("a claim is extended again after a store that was down for a moment", async () => {
-  const door = latch();
+test("a claim is kept even if every other extension fails", async () => {
+  const handlerGate = latch();
   let calls = 0;
-  const around = (store: InMemoryStore): ClaimingStore =>
+  const wrapStore = (store: InMemoryStore): ClaimingStore =>
     withMethods(store, {
-      extend: (id, token, leaseMs) => ++calls % 2 ? down() : store.extend(id, token, leaseMs),
+      extend(id, token, leaseMs) {
+        calls++;
+        return calls % 2 ? rejectAsStoreDown() : store.extend(id, token, leaseMs);
+      },
     });
   await withPlugin(
-    { around, leaseMs: 3_000, handler: () => door.opened },
-    async ({ bq, clock, store, runs }) => {
-      await bq.publishRaw("shop", bytes(B));
+    { wrapStore, leaseMs: 3_000, handler: () => handlerGate.opened },
+    async ({ bq, clock, store, attempts }) => {
+      await bq.publishRaw("shop", bytes(BODY));
       const working = bq.consume({ waitMs: 0 });
       for (let n = 0; n < 30; n++) {
         await clock.advance(500);
-        if (runs.length > 0) assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
+        if (attempts.length > 0) assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
       }
-      door.open();
+      handlerGate.open();
       await advanceUntilSettled(working, clock);
-      assert.ok(calls > 6, `${calls}`);
+      // An extension is due every second for 15 s, so the bound is loose.
+      assert.ok(calls > 6, `extend() was called ${calls} times`);
     },
   );
 });
 
-test("a handler past its timeout loses its claim when the lease is over, and not before", async () => {
+test("a handler that has timed out keeps its claim until the lease expires, and its late success is marked", async () => {
   await withClient({ handlerTimeoutMs: 2_000, maxAttempts: 1 }, async ({ bq, clock, seen }) => {
     const store = new InMemoryStore({ clock });
     bq.use(idempotent(store, { clock, leaseMs: 3_000 }));
-    const door = latch();
-    bq.handle(URN, () => door.opened);
-    await bq.publishRaw("shop", bytes(B));
+    const handlerGate = latch();
+    bq.handle(URN, () => handlerGate.opened);
+    await bq.publishRaw("shop", bytes(BODY));
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     assert.equal(seen.of("failed").length, 1);
     assert.equal(store.claim(ID, "another", 1).kind, "inProgress");
+
+    // The claim is no longer extended, so it expires.
     await clock.advance(6_000);
     assert.equal(store.claim(ID, "another", 60_000).kind, "claimed");
-    door.open();
+
+    // The handler finishes its work after all.
+    handlerGate.open();
     await seen.waitFor("lateResult");
-    assert.equal(store.seen(ID), true, "the effect has happened after all");
+    assert.equal(store.seen(ID), true);
   });
 });
 
-test("idempotent() rejects a value that is not a store and options out of bounds", () => {
-  const store = new InMemoryStore();
-  for (
-    const wrong of [null, undefined, {}, 7, "redis", { seen() {}, remember() {}, forget() {} }]
-  ) {
-    assert.throws(() => idempotent(wrong as never), {
+for (
+  const { what, store } of [
+    { what: "null", store: null },
+    { what: "undefined", store: undefined },
+    { what: "an empty object", store: {} },
+    { what: "a number", store: 7 },
+    { what: "a string", store: "redis" },
+    {
+      what: "an object that supports only marks",
+      store: { seen() {}, remember() {}, forget() {} },
+    },
+  ]
+) {
+  test(`idempotent() rejects ${what} as its store`, () => {
+    assert.throws(() => idempotent(store as never), {
       code: "invalid_option",
       message: /^Cannot use this store: it does not implement .*claim\(\)/,
     });
-  }
-  const wrong: readonly (readonly [string, unknown])[] = [
-    ["ttlMs", -1],
-    ["ttlMs", NaN],
-    ["ttlMs", Infinity],
-    ["ttlMs", "1"],
-    ["leaseMs", 0],
-    ["leaseMs", 99],
-    ["leaseMs", 4e15],
-    ["deferMs", 0],
-    ["storeTimeoutMs", 0],
-    ["onDuplicate", 1],
-    ["onStoreError", "x"],
-    ["clock", {}],
-    ["ttl", 1],
-  ];
-  for (const [name, value] of wrong) {
-    assert.throws(() => idempotent(store, { [name]: value }), {
+  });
+}
+
+const INVALID_OPTIONS: readonly { readonly name: string; readonly value: unknown }[] = [
+  { name: "ttlMs", value: -1 },
+  { name: "ttlMs", value: NaN },
+  { name: "ttlMs", value: Infinity },
+  { name: "ttlMs", value: "1" },
+  // A lease must be between 100 ms and 100 years.
+  { name: "leaseMs", value: 0 },
+  { name: "leaseMs", value: 99 },
+  { name: "leaseMs", value: 4e15 },
+  { name: "deferMs", value: 0 },
+  { name: "storeTimeoutMs", value: 0 },
+  { name: "onDuplicate", value: 1 },
+  { name: "onStoreError", value: "x" },
+  { name: "clock", value: {} },
+  // There is no such option.
+  { name: "ttl", value: 1 },
+];
+
+for (const { name, value } of INVALID_OPTIONS) {
+  test(`idempotent() rejects the option ${name}: ${inspect(value)}`, () => {
+    assert.throws(() => idempotent(new InMemoryStore(), { [name]: value }), {
       code: "invalid_option",
       message: new RegExp(`'${name}'`),
     });
-  }
-  for (const options of [null, [], "x"]) {
-    assert.throws(() => idempotent(store, options as never), { code: "invalid_option" });
-  }
-});
+  });
+}
 
-test("redisStore() rejects a value that is not a client, and fails on an invalid answer", async () => {
-  for (const wrong of [null, undefined, {}, "redis://", 7, { get() {} }]) {
-    assert.throws(() => redisStore(wrong as never), {
+for (const options of [null, [], "x"]) {
+  test(`idempotent() rejects ${inspect(options)} as its options`, () => {
+    assert.throws(() => idempotent(new InMemoryStore(), options as never), {
+      code: "invalid_option",
+    });
+  });
+}
+
+for (const client of [null, undefined, {}, "redis://", 7, { get() {} }]) {
+  test(`redisStore() rejects ${inspect(client)} as its client`, () => {
+    assert.throws(() => redisStore(client as never), {
       code: "invalid_option",
       message: /^Cannot use this Redis client/,
     });
-  }
+  });
+}
+
+test("redisStore() rejects a prefix that is not a string", () => {
   const client = () => Promise.resolve("QUEUED");
   assert.throws(() => redisStore(client, { prefix: 7 as never }), /'prefix'/);
-  for (const answer of ["QUEUED", null, undefined, "", {}, NaN]) {
-    const store = redisStore(() => Promise.resolve(answer));
-    await assert.rejects(async () => await store.claim("m", "t", 1_000), { code: "connection" });
-  }
-  for (const answer of [-2, "-2", -2n, bytes("-2")]) {
-    const store = redisStore(() => Promise.resolve(answer));
-    assert.deepEqual(await store.claim("m", "t", 1_000), { kind: "claimed" });
-  }
 });
 
+for (const reply of ["QUEUED", null, undefined, "", {}, NaN]) {
+  test(`redisStore() fails a claim with 'connection' if the reply is ${inspect(reply)}`, async () => {
+    const store = redisStore(() => Promise.resolve(reply));
+    await assert.rejects(async () => await store.claim("m", "t", 1_000), { code: "connection" });
+  });
+}
+
+// The claim script returns -2 when it grants a claim.
+for (
+  const { what, reply } of [
+    { what: "a number", reply: -2 },
+    { what: "a string", reply: "-2" },
+    { what: "a bigint", reply: -2n },
+    { what: "bytes", reply: bytes("-2") },
+  ]
+) {
+  test(`redisStore() recognizes a granted claim whose reply arrives as ${what}`, async () => {
+    const store = redisStore(() => Promise.resolve(reply));
+    assert.deepEqual(await store.claim("m", "t", 1_000), { kind: "claimed" });
+  });
+}
+
 // Contract: C217, C220.
-test("redisStore() writes the key and the value of the Go SDK", async () => {
+test("redisStore() writes a mark with the same key and value as the Go SDK", async () => {
   const commands: (readonly string[])[] = [];
   const store = redisStore((command) => Promise.resolve(commands.push(command)));
   await store.remember("m");
@@ -432,22 +523,32 @@ test("redisStore() writes the key and the value of the Go SDK", async () => {
   ]);
 });
 
+// The handler uses 900 ms of its 1,000 ms timeout. The mark takes 500 ms, which must not count, so
+// 100 ms remain for a middleware's work after the mark.
 for (
-  const [where, afterMs, failures] of [
-    ["without a middleware", undefined, 0],
-    ["inside a middleware", 50, 0],
-    ["but a middleware that overruns after it does", 200, 1],
-  ] as const
+  const { title, workAfterMarkMs, failures } of [
+    { title: "a slow mark does not time out its handler", workAfterMarkMs: undefined, failures: 0 },
+    {
+      title: "a slow mark inside a middleware does not time out its handler",
+      workAfterMarkMs: 50,
+      failures: 0,
+    },
+    {
+      title: "a middleware that overruns the timeout after a slow mark fails the attempt",
+      workAfterMarkMs: 200,
+      failures: 1,
+    },
+  ]
 ) {
-  test(`a slow mark does not time out, ${where}`, () =>
+  test(title, () =>
     withClient({ maxAttempts: 1 }, async ({ bq, clock, seen }) => {
       const store = new InMemoryStore({ clock });
       const remember = store.remember.bind(store);
       Object.assign(store, { remember: (id: string) => clock.sleep(500).then(() => remember(id)) });
-      if (afterMs) {
+      if (workAfterMarkMs) {
         bq.use({
           name: "log",
-          handle: (_, next) => next().then(() => clock.sleep(afterMs)),
+          handle: (_, next) => next().then(() => clock.sleep(workAfterMarkMs)),
         });
       }
       bq.use(idempotent(store, { clock }));

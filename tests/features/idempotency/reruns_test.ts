@@ -1,5 +1,10 @@
 /**
- * Transactions that PostgreSQL refuses, for a conflict or because it is read-only, run again without an attempt.
+ * Tests how `withTransaction` repeats a transaction that PostgreSQL refuses
+ * (`features/idempotency/conflicts.ts` and `transaction.ts`).
+ *
+ * After a _conflict_, such as a serialization failure, it normally restores the handler's data and
+ * repeats only the transaction. If the data cannot be restored, or a rate limit applies, the worker
+ * _reruns_ the whole message. Neither uses an attempt, and every test allows only one attempt.
  *
  * @module
  * @level short
@@ -22,13 +27,16 @@ import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const server = (await clientsOfFile()).find(({ name }) => name === "postgres")!;
-const CONFLICT = "DO 'BEGIN RAISE serialization_failure; END'";
+const RAISE_CONFLICT = "DO 'BEGIN RAISE serialization_failure; END'";
 /** A class that the library cannot restore, so that a conflict starts the whole message again. */
-class Moment extends Date {}
-const Dated = defineMessage(URN, z.object({ at: z.number().transform((ms) => new Moment(ms)) }));
-const SWALLOWING: Plugin = { name: "swallowing", handle: (_, next) => next().catch(() => {}) };
+class UnrestorableDate extends Date {}
+const UnrestorableMessage = defineMessage(
+  URN,
+  z.object({ at: z.number().transform((ms) => new UnrestorableDate(ms)) }),
+);
+const SWALLOW_ERRORS: Plugin = { name: "swallowing", handle: (_, next) => next().catch(() => {}) };
 
-function on(
+function testOnPostgres(
   behaviour: string,
   options: BabelQueueOptions,
   body: (fixture: ClientFixture, store: SqlStore) => Promise<void>,
@@ -45,95 +53,107 @@ function on(
   }, { ignore: server.ignore });
 }
 
-/** Returns a handler that notes its date, changes it, and meets a conflict in its first runs. */
-function conflicting(
+/**
+ * Returns a handler that appends its date to `timesSeen`, and then sets the date to 0. Its first
+ * `conflicts` runs fail with a conflict. A 0 in `timesSeen` means that a run received stale data.
+ */
+function conflictingHandler(
   store: SqlStore,
   conflicts: number,
-  got: number[],
+  timesSeen: number[],
 ): ReturnType<typeof withTransaction<{ at: Date }>> {
   return withTransaction<{ at: Date }>(store, async ({ at }, _, tx) => {
-    got.push(at.getTime());
+    timesSeen.push(at.getTime());
     at.setTime(0);
-    if (got.length <= conflicts) await tx.execute(CONFLICT);
+    if (timesSeen.length <= conflicts) await tx.execute(RAISE_CONFLICT);
     return "receipt";
   });
 }
 
-on("repeats only the transaction, with a Date as it was", {}, async ({ bq }, store) => {
-  const Paid = defineMessage(URN, z.object({ at: z.coerce.date() }));
-  const got: number[] = [];
-  const book = conflicting(store, 2, got);
-  let charges = 0;
-  bq.handle(Paid, (data, ctx) => {
-    charges++;
-    return book(data, ctx);
-  });
-  await bq.publish(Paid, { at: 7 });
-  await bq.consume({ waitMs: 0 });
-  assert.deepEqual({ got, charges }, { got: [7, 7, 7], charges: 1 });
-});
-
-on(
-  "gives a job fresh data, although a middleware swallows the conflict",
-  { companion: true },
-  async ({ bq, seen }, store) => {
-    const got: number[] = [];
-    const jobs = new Jobs(bq);
-    bq.use(idempotent(new InMemoryStore())).use(SWALLOWING);
-    jobs.handle(Dated, conflicting(store, 2, got));
-    const id = await jobs.publish(Dated, { at: 7 });
-    void bq.run();
-    await eventually(() => seen.of("handled").length > 0);
-    assert.deepEqual({ got, result: (await jobs.status(id))?.result }, {
-      got: [7, 7, 7],
-      result: "receipt",
-    });
-  },
-);
-
-on(
-  "reruns the last message of a consume, although its caller catches the conflict",
+testOnPostgres(
+  "repeats only the transaction after a conflict, and restores a Date that the handler changed",
   {},
   async ({ bq }, store) => {
-    const got: number[] = [];
-    const handler = conflicting(store, 2, got);
-    bq.handle(
-      Dated,
-      (data, ctx) => Promise.resolve(handler(data, ctx)).catch(() => handler(data, ctx)),
-    );
-    await bq.publish(Dated, { at: 7 });
-    const { handled } = await bq.consume({ waitMs: 0, maxMessages: 1 });
-    assert.deepEqual({ got, handled }, { got: [7, 7, 7], handled: 1 });
+    const Paid = defineMessage(URN, z.object({ at: z.coerce.date() }));
+    const timesSeen: number[] = [];
+    const runTransaction = conflictingHandler(store, 2, timesSeen);
+    let outerHandlerRuns = 0;
+    bq.handle(Paid, (data, ctx) => {
+      outerHandlerRuns++;
+      return runTransaction(data, ctx);
+    });
+    await bq.publish(Paid, { at: 7 });
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(timesSeen, [7, 7, 7]);
+    assert.equal(outerHandlerRuns, 1);
   },
 );
 
-on(
+testOnPostgres(
+  "reruns a job with fresh data, even if a middleware swallows the conflict",
+  { companion: true },
+  async ({ bq, seen }, store) => {
+    const timesSeen: number[] = [];
+    const jobs = new Jobs(bq);
+    bq.use(idempotent(new InMemoryStore())).use(SWALLOW_ERRORS);
+    jobs.handle(UnrestorableMessage, conflictingHandler(store, 2, timesSeen));
+    const id = await jobs.publish(UnrestorableMessage, { at: 7 });
+    void bq.run();
+    await eventually(() => seen.of("handled").length > 0);
+    assert.deepEqual(timesSeen, [7, 7, 7]);
+    assert.equal((await jobs.status(id))?.result, "receipt");
+  },
+);
+
+testOnPostgres(
+  "reruns the last message of consume(), even if the handler catches the conflict and tries again",
+  {},
+  async ({ bq }, store) => {
+    const timesSeen: number[] = [];
+    const handler = conflictingHandler(store, 2, timesSeen);
+    bq.handle(
+      UnrestorableMessage,
+      (data, ctx) => Promise.resolve(handler(data, ctx)).catch(() => handler(data, ctx)),
+    );
+    await bq.publish(UnrestorableMessage, { at: 7 });
+    const { handled } = await bq.consume({ waitMs: 0, maxMessages: 1 });
+    assert.deepEqual(timesSeen, [7, 7, 7]);
+    assert.equal(handled, 1);
+  },
+);
+
+testOnPostgres(
   "reruns a pushed message, and fails it at the 50th conflict",
   {},
   async ({ bq, seen, transport }, store) => {
-    const got: number[] = [];
-    bq.handle(Dated, conflicting(store, Infinity, got));
-    await bq.publish(Dated, { at: 7 });
+    const timesSeen: number[] = [];
+    bq.handle(UnrestorableMessage, conflictingHandler(store, Infinity, timesSeen));
+    await bq.publish(UnrestorableMessage, { at: 7 });
+    // Webhooks and serverless platforms push their messages through `consumeFrom`.
     await bq.internals.consumeFrom(transport, { maxMessages: 1 });
-    assert.deepEqual(got, Array(50).fill(7));
+    assert.deepEqual(timesSeen, Array(50).fill(7));
+    // 40001 is the SQLSTATE of a serialization failure.
     assert.deepEqual(seen.of("failed").map(({ error }) => Object(error).code), ["40001"]);
   },
 );
 
-on(
-  "counts a rerun under the rate limit",
+testOnPostgres(
+  "counts a rerun against the rate limit",
   { rateLimit: { max: 2, perMs: 1_000 } },
   async ({ bq, clock, seen }, store) => {
     let runs = 0;
     bq.handle(
       URN,
       withTransaction(store, async (_, __, tx) => {
-        if (++runs === 1) await tx.execute(CONFLICT);
+        runs++;
+        if (runs === 1) await tx.execute(RAISE_CONFLICT);
       }),
     );
     await bq.publish(URN, {});
     void bq.run();
     await eventually(() => seen.of("handled").length === 1);
+
+    // The first message ran twice, which used up the limit for this second.
     await bq.publish(URN, {});
     await clock.advance(500);
     assert.equal((await bq.size()).ready, 1);
@@ -143,8 +163,8 @@ on(
   },
 );
 
-on(
-  "uses an attempt only for the fourth read-only error",
+testOnPostgres(
+  "treats three read-only errors as outages, and fails the attempt on the fourth",
   {},
   async ({ bq, clock, seen }, store) => {
     let runs = 0;
@@ -166,8 +186,8 @@ on(
   },
 );
 
-on(
-  "claims again within two seconds, however long the server stays read-only",
+testOnPostgres(
+  "retries its idempotency claim within two seconds, however long the server stays read-only",
   {},
   async ({ bq, clock, seen }, { executor }) => {
     const table = tableName();
@@ -189,7 +209,8 @@ on(
     for (let n = 0; n < 8; n++) {
       await eventually(() => seen.of("dependencyFailed").length > n);
       const { backOffMs } = seen.of("dependencyFailed")[n]!;
-      assert.ok(backOffMs <= 2_000);
+      // `MAX_READ_ONLY_WAIT_MS` caps the backoff.
+      assert.ok(backOffMs <= 2_000, `backoff ${n} was ${backOffMs} ms`);
       if (n === 7) mode = "READ WRITE";
       await clock.advance(backOffMs + 1);
     }

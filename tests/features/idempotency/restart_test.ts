@@ -1,5 +1,7 @@
 /**
- * Stores on clients without an `error` listener outlive a restart of their server.
+ * Tests that stores survive a server restart even if the user has not added an `error` listener to
+ * the client. An unhandled `error` event would crash the process, so the library adds its own
+ * listener (`internal/util/client_errors.ts`).
  *
  * @module
  * @level short
@@ -22,16 +24,19 @@ import { CLIENT_OPENERS } from "../../fixtures/databases.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
 const SERVERS = [
-  ["postgres", [
-    CLIENT_OPENERS.pg,
-    CLIENT_OPENERS.postgres,
-    ...IS_BUN ? [CLIENT_OPENERS["Bun.sql"]] : [],
-  ]],
-  ["mariadb", [CLIENT_OPENERS.mysql2]],
+  {
+    kind: "postgres",
+    clients: [
+      CLIENT_OPENERS.pg,
+      CLIENT_OPENERS.postgres,
+      ...IS_BUN ? [CLIENT_OPENERS["Bun.sql"]] : [],
+    ],
+  },
+  { kind: "mariadb", clients: [CLIENT_OPENERS.mysql2] },
 ] as const;
 
-for (const [kind, clients] of SERVERS) {
-  test(`a store on each client outlives a restart of ${kind}`, async () => {
+for (const { kind, clients } of SERVERS) {
+  test(`sqlStore() works again on every client after a restart of ${kind}`, async () => {
     const server = await startSql(kind, { own: true });
     const opened = clients.map((open) => open(server.url));
     try {
@@ -40,6 +45,7 @@ for (const [kind, clients] of SERVERS) {
         await store.migrate();
         await store.remember("before");
       }
+
       await server.restart();
       for (const store of stores) {
         await eventually(() => Promise.resolve(store.seen("before")).catch(() => false));
@@ -51,35 +57,50 @@ for (const [kind, clients] of SERVERS) {
   }, { ignore: await absentSql(kind, { own: true }), sanitize: false, timeoutMs: 120_000 });
 }
 
-test("stores and an unused companion outlive a restart of Redis", async () => {
-  const server = await startRedis({ own: true });
-  const open = () => createClient({ url: server.url }).connect();
-  const [ofStore, ofCompanion, io] = [await open(), await open(), new Redis(server.url)];
-  try {
-    const stores = [redisStore(ofStore), redisStore(io)];
-    redisCompanion(ofCompanion);
-    await server.restart();
-    for (const store of stores) {
-      await eventually(() =>
-        Promise.resolve(store.remember("after")).then(() => true, () => false)
-      );
-    }
-    assert.equal(await ofCompanion.ping(), "PONG");
-  } finally {
-    ofStore.destroy();
-    ofCompanion.destroy();
-    io.disconnect();
-    await server.stop();
-  }
-}, { ignore: await absentRedis({ own: true }), sanitize: false });
+test(
+  "redisStore() and the client of an unused companion work again after a restart of Redis",
+  async () => {
+    const server = await startRedis({ own: true });
+    const open = () => createClient({ url: server.url }).connect();
+    const storeClient = await open();
+    const companionClient = await open();
+    const ioredisClient = new Redis(server.url);
+    try {
+      const stores = [redisStore(storeClient), redisStore(ioredisClient)];
+      redisCompanion(companionClient);
 
-test("a pool of pg gets one listener, and the user's still hears its errors", () => {
+      await server.restart();
+      for (const store of stores) {
+        await eventually(() =>
+          Promise.resolve(store.remember("after")).then(() => true, () => false)
+        );
+      }
+      assert.equal(await companionClient.ping(), "PONG");
+    } finally {
+      storeClient.destroy();
+      companionClient.destroy();
+      ioredisClient.disconnect();
+      await server.stop();
+    }
+  },
+  { ignore: await absentRedis({ own: true }), sanitize: false },
+);
+
+test("a pg pool that is used 20 times gains one error listener, and the user's listener is still called", () => {
   const overDrizzle = (client: pg.Pool) => drizzleRunner(drizzle({ client }), sql);
-  for (const use of [pgExecutor, postgresStore, overDrizzle] as ((pool: pg.Pool) => unknown)[]) {
-    let heard = 0;
-    const pool = new pg.Pool().on("error", () => heard++);
-    for (let stores = 0; stores < 20; stores++) use(pool);
+  const factories: Record<string, (pool: pg.Pool) => unknown> = {
+    pgExecutor,
+    postgresStore,
+    overDrizzle,
+  };
+  for (const [factory, create] of Object.entries(factories)) {
+    let userListenerCalls = 0;
+    const pool = new pg.Pool().on("error", () => userListenerCalls++);
+    for (let stores = 0; stores < 20; stores++) create(pool);
     pool.emit("error", new Error("lost"));
-    assert.deepEqual({ heard, listeners: pool.listenerCount("error") }, { heard: 1, listeners: 2 });
+    assert.deepEqual(
+      { factory, userListenerCalls, listeners: pool.listenerCount("error") },
+      { factory, userListenerCalls: 1, listeners: 2 },
+    );
   }
 });

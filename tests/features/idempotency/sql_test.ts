@@ -1,5 +1,9 @@
 /**
- * Tests the table of the SQL store: migrations, rows of the Go SDK, expired rows.
+ * Tests how `sqlStore` migrates, purges and shares its table (`features/idempotency/sql_store.ts`).
+ *
+ * A message's row is a _claim_ (an expiring lock) while the message is being handled, and a _mark_
+ * afterwards. `remember` writes a mark, and `seen` checks for one. In the calls below, "m" is a
+ * message id, and "t" and "u" are the tokens of two claims.
  *
  * @module
  * @level short
@@ -7,6 +11,7 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import mysql from "mysql2/promise";
 import { BabelQueue, memory } from "../../../mod.ts";
 import {
@@ -21,7 +26,10 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
 
 for (const { name, ignore, open, url } of await clientsOfFile()) {
-  const on = (behaviour: string, body: (db: SqlExecutor, table: string) => Promise<void>): void =>
+  const testOnDatabase = (
+    behaviour: string,
+    body: (db: SqlExecutor, table: string) => Promise<void>,
+  ): void =>
     test(`sqlStore() over ${name} ${behaviour}`, async () => {
       const { executor, close } = await open();
       const table = tableName();
@@ -33,8 +41,8 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
       }
     }, { ignore });
 
-  on(
-    "migrates as often as it is asked to, several at a time, and keeps what is there",
+  testOnDatabase(
+    "keeps existing marks when migrate() runs repeatedly and concurrently",
     async (db, table) => {
       const store = sqlStore(db, { table });
       await store.migrate();
@@ -44,12 +52,12 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
     },
   );
 
-  on(
-    "fails a message whose id is too long for a table of the user, and goes on",
+  testOnDatabase(
+    "dead-letters a message whose id is too long for a custom column, and handles the next message",
     async (db, table) => {
       const store = sqlStore(db, { table });
       await store.migrate();
-      // SQLite has no lengths.
+      // SQLite does not enforce column lengths.
       if (db.dialect === "sqlite") return;
       const change = db.dialect === "mysql" ? "MODIFY message_id" : "ALTER message_id TYPE";
       await db.execute(`ALTER TABLE ${table} ${change} VARCHAR(36)`);
@@ -57,7 +65,9 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
       const bq = new BabelQueue(memory(), {
         maxAttempts: 1,
         deadLetter: true,
-        onEvent: (event) => void (event.type === "dependencyFailed" && outages.push(event.error)),
+        onEvent: (event) => {
+          if (event.type === "dependencyFailed") outages.push(event.error);
+        },
       });
       bq.use(idempotent(store));
       bq.handle(URN, () => {});
@@ -69,11 +79,12 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
       }
       const { deadLettered, handled } = await bq.consume({ waitMs: 0 });
       await bq.close();
-      assert.deepEqual([deadLettered, handled, outages], [1, 1, []]);
+      assert.deepEqual({ deadLettered, handled }, { deadLettered: 1, handled: 1 });
+      assert.deepEqual(outages, []);
     },
   );
 
-  on("purges expired rows, and nothing else", async (db, table) => {
+  testOnDatabase("purges expired rows, and nothing else", async (db, table) => {
     const store = sqlStore(db, { table });
     await store.migrate();
     await store.remember("kept");
@@ -82,61 +93,76 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
     await store.claim("over too", "t", 1);
     await store.remember("over", 1);
     await eventually(async () => !await store.seen("over"));
+    // Of the five rows, only the claim and the mark that lasted 1 ms have expired.
     assert.equal(await store.purge(), 2);
     const [row] = await db.query(`SELECT COUNT(*) AS n FROM ${table}`);
     assert.equal(Number(row?.["n"]), 3);
   });
 
-  on("purges in steps of 500 rows", async (db, table) => {
-    const counts: number[] = [];
-    const execute: SqlExecutor["execute"] = async (sql, values) =>
-      counts[counts.push(await db.execute(sql, values)) - 1]!;
+  testOnDatabase("purges at most 500 rows per statement", async (db, table) => {
+    const deletedCounts: number[] = [];
+    const execute: SqlExecutor["execute"] = async (sql, values) => {
+      const count = await db.execute(sql, values);
+      deletedCounts.push(count);
+      return count;
+    };
     await sqlStore(db, { table }).migrate();
     const past = db.dialect === "sqlite" ? "1" : "'2020-01-01'";
+    // All rows have expired. Those with a token are claims, and the others are marks.
     const rows = Array.from(
       { length: 1_100 },
       (_, n) => `('m${n}', ${past}, ${past}, ${n % 2 ? "'t'" : "NULL"})`,
     );
     await db.execute(`INSERT INTO ${table} VALUES ${rows.join()}`);
     assert.equal(await sqlStore({ ...db, execute }, { table }).purge(), 1_100);
-    assert.deepEqual(counts, [500, 500, 100]);
+    assert.deepEqual(deletedCounts, [500, 500, 100]);
   });
 
-  on("keeps a claim that is extended beside its row, until it is released", async (db, table) => {
-    const store = sqlStore(db, { table });
-    await store.migrate();
-    await store.extend("m", "t", 60_000, true);
-    await store.claim("m", "t", 1);
-    await store.remember("over", 1);
-    await eventually(async () => !await store.seen("over"));
-    assert.equal(await store.purge(), 1);
-    assert.equal((await store.claim("m", "other", 60_000)).kind, "inProgress");
-    await store.release("m", "t");
-    assert.deepEqual(await db.query(`SELECT 1 FROM ${table}`), []);
-  });
-
-  on(
-    "takes a reserved word and a schema, and opens a table that was made without quotes",
+  testOnDatabase(
+    "keeps a claim that a separate lease row extends, and deletes both rows on release",
     async (db, table) => {
-      // Deno allows ATTACH only with every permission, and SQLite has this second schema without it.
+      const store = sqlStore(db, { table });
+      await store.migrate();
+      // With `true`, `extend` writes the lease row. The claim's own row lasts only 1 ms.
+      await store.extend("m", "t", 60_000, true);
+      await store.claim("m", "t", 1);
+      await store.remember("over", 1);
+      await eventually(async () => !await store.seen("over"));
+      // Only the expired mark is purged.
+      assert.equal(await store.purge(), 1);
+      assert.equal((await store.claim("m", "other", 60_000)).kind, "inProgress");
+
+      await store.release("m", "t");
+      assert.deepEqual(await db.query(`SELECT 1 FROM ${table}`), []);
+    },
+  );
+
+  testOnDatabase(
+    "accepts a schema, a reserved word as the table name, and a table created without quotes",
+    async (db, table) => {
+      // Deno allows ATTACH only with all permissions, so use SQLite's built-in `temp` schema.
       const schema = db.dialect === "sqlite" ? "temp" : `S${table}`;
       if (db.dialect !== "sqlite") await db.execute(`CREATE SCHEMA ${schema}`);
       await sqlStore(db, { table }).migrate();
       await sqlStore(db, { table }).remember("old");
       await db.execute(`CREATE TABLE ${schema}.Marks AS SELECT * FROM ${table}`);
-      const [old, order] = ["Marks", "order"].map((table) => sqlStore(db, { table, schema }));
-      for (const store of [old!, order!, order!]) await store.migrate();
-      assert.deepEqual([await old!.seen("old"), await order!.seen("old")], [true, false]);
-      assert.deepEqual(await order!.claim("m", "t", 60_000), { kind: "claimed" });
-      await order!.remember("m", 1);
-      await eventually(async () => await order!.purge() === 1);
+      const unquotedStore = sqlStore(db, { table: "Marks", schema });
+      const reservedWordStore = sqlStore(db, { table: "order", schema });
+      for (const store of [unquotedStore, reservedWordStore, reservedWordStore]) {
+        await store.migrate();
+      }
+      assert.equal(await unquotedStore.seen("old"), true);
+      assert.equal(await reservedWordStore.seen("old"), false);
+      assert.deepEqual(await reservedWordStore.claim("m", "t", 60_000), { kind: "claimed" });
+      await reservedWordStore.remember("m", 1);
+      await eventually(async () => await reservedWordStore.purge() === 1);
       if (db.dialect === "sqlite") return;
       await db.execute(`DROP SCHEMA ${schema}${db.dialect === "postgres" ? " CASCADE" : ""}`);
     },
   );
 
   if (name.startsWith("mysql2")) {
-    on("works with rowsAsArray and sql_safe_updates", async (_, table) => {
+    testOnDatabase("works with rowsAsArray and sql_safe_updates", async (_, table) => {
       const pool = mysql.createPool({ uri: url!(), rowsAsArray: true, connectionLimit: 1 });
       try {
         await pool.query("SET sql_safe_updates = 1");
@@ -160,43 +186,56 @@ for (const { name, ignore, open, url } of await clientsOfFile()) {
     });
   }
 
-  on("fails a claim while there is no table", async (db, table) => {
+  testOnDatabase("rejects a claim if the table does not exist", async (db, table) => {
     const store = sqlStore(db, { table });
     await assert.rejects(async () => await store.claim("m", "t", 1_000));
+    // The cleanup expects a table to drop.
     await store.migrate();
   });
 
   if (name !== "postgres" && name !== "pg") continue;
   // Contract: C218.
-  on("goes on with a table of the Go SDK, whose rows are marks", async (db, table) => {
-    await db.execute(
-      `CREATE TABLE ${table} (message_id TEXT PRIMARY KEY, ` +
-        "created_at TIMESTAMPTZ NOT NULL DEFAULT now(), expires_at TIMESTAMPTZ NULL)",
-    );
-    await db.execute(`INSERT INTO ${table} (message_id) VALUES ('go')`);
-    const store = sqlStore(db, { table });
-    await store.migrate();
-    assert.equal(await store.seen("go"), true);
-    assert.deepEqual(await store.claim("go", "t", 1_000), { kind: "done" });
-    await store.remember("ts", 60_000);
-    const rows = await db.query(
-      `SELECT message_id FROM ${table} WHERE expires_at IS NULL OR expires_at > now() ORDER BY 1`,
-    );
-    assert.deepEqual(rows.map((row) => row["message_id"]), ["go", "ts"], "what Go sees");
-  });
+  testOnDatabase(
+    "migrates a table of the Go SDK, after which each SDK can read the other's marks",
+    async (db, table) => {
+      await db.execute(
+        `CREATE TABLE ${table} (message_id TEXT PRIMARY KEY, ` +
+          "created_at TIMESTAMPTZ NOT NULL DEFAULT now(), expires_at TIMESTAMPTZ NULL)",
+      );
+      await db.execute(`INSERT INTO ${table} (message_id) VALUES ('go')`);
+      const store = sqlStore(db, { table });
+      await store.migrate();
+      assert.equal(await store.seen("go"), true);
+      assert.deepEqual(await store.claim("go", "t", 1_000), { kind: "done" });
+
+      // The Go SDK treats every unexpired row as a mark.
+      await store.remember("ts", 60_000);
+      const rows = await db.query(
+        `SELECT message_id FROM ${table} WHERE expires_at IS NULL OR expires_at > now() ORDER BY 1`,
+      );
+      assert.deepEqual(rows.map((row) => row["message_id"]), ["go", "ts"]);
+    },
+  );
 }
 
-test("sqlStore() refuses a value that is not an executor, and tables that are no names", () => {
-  for (const wrong of [null, undefined, {}, { dialect: "oracle", transaction() {} }]) {
-    assert.throws(() => sqlStore(wrong as never), { code: "invalid_option" });
+test("sqlStore() rejects an invalid executor, an invalid table name and an unknown option", () => {
+  for (const notAnExecutor of [null, undefined, {}, { dialect: "oracle", transaction() {} }]) {
+    assert.throws(
+      () => sqlStore(notAnExecutor as never),
+      { code: "invalid_option" },
+      `expected invalid_option for the executor ${inspect(notAnExecutor)}`,
+    );
   }
+
   const executor = { dialect: "sqlite", transaction() {}, query() {}, execute() {} } as never;
   for (const table of ["", "a b", "t;--", "x".repeat(64), 7 as never]) {
     assert.throws(() => sqlStore(executor, { table }), {
       code: "invalid_option",
       message: /^Cannot use table/,
-    });
+    }, `expected invalid_option for the table ${inspect(table)}`);
   }
+
+  // If a URL is passed by mistake, the error must not reveal its password.
   assert.throws(() => sqlStore(executor, { table: "postgres://app:hunter2@db" }), {
     message: /^Cannot use table 'postgres:\/\/\*\*\*@db'/,
   });
@@ -204,7 +243,7 @@ test("sqlStore() refuses a value that is not an executor, and tables that are no
 });
 
 // Contract: C218.
-test("sqlStore() uses the table of the Go SDK by default", async () => {
+test("sqlStore() uses the Go SDK's table name by default", async () => {
   const statements: string[] = [];
   const execute = (statement: string) => Promise.resolve(statements.push(statement));
   const query = () => Promise.resolve([]);

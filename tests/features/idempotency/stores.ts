@@ -1,5 +1,5 @@
 /**
- * Every store of claims and marks, over every client, for the tests of what they have in common.
+ * Opens each idempotency store over each supported client, for tests that apply to all of them.
  *
  * @module
  */
@@ -21,38 +21,42 @@ import { DenoRedisShape } from "../../transports/redis/deno_redis_client.ts";
 /** A store that a test has opened. */
 export interface OpenStore {
   readonly store: ClaimingStore;
-  /** Ends its connections and takes away what it kept. */
+  /** Closes the store's connections, and drops its table if it has one. */
   close(): Promise<void>;
 }
 
-/** One kind of store. */
+/** A combination of a store and a client. */
 export interface StoreKind {
-  /** Store and client. */
+  /** The label for test titles, such as "redis, ioredis". */
   readonly name: string;
   /** True if its tests are skipped here. */
   readonly ignore: boolean;
-  /** Opens an empty one, inside a test. */
+  /** Opens an empty store. Call it inside a test. */
   open(): Promise<OpenStore>;
 }
 
-/** One client of Redis. */
+/** A kind of Redis client. */
 export interface RedisClientKind {
   readonly name: string;
   /** True if its tests are skipped here. */
   readonly ignore: boolean;
-  /** Connects, inside a test. Returns the client and the function that closes it. */
+  /** Connects, and returns the client and a function that closes it. Call it inside a test. */
   open(): Promise<[RedisStoreClient, () => unknown]>;
 }
 
-/** Every client of Redis that a store takes, its server started for the file. */
+/** Returns every kind of client that `redisStore` accepts. They share one server per test file. */
 export async function redisClientsOfFile(): Promise<readonly RedisClientKind[]> {
-  const noRedis = await absentRedis();
-  const redis = brokerOfFile(noRedis, () => startRedis());
+  const isRedisAbsent = await absentRedis();
+  const redis = brokerOfFile(isRedisAbsent, () => startRedis());
   const overRedis = (
     name: string,
     open: (url: string) => ReturnType<RedisClientKind["open"]>,
-    absent: boolean = false,
-  ): RedisClientKind => ({ name, ignore: noRedis || absent, open: () => open(redis().url) });
+    isClientAbsent: boolean = false,
+  ): RedisClientKind => ({
+    name,
+    ignore: isRedisAbsent || isClientAbsent,
+    open: () => open(redis().url),
+  });
   return [
     overRedis("ioredis", (url) => {
       const client = new Ioredis(url);
@@ -83,7 +87,7 @@ export async function redisClientsOfFile(): Promise<readonly RedisClientKind[]> 
   ];
 }
 
-/** Every kind of store, its server started for the file. */
+/** Returns every combination of a store and a client. Servers are shared within a test file. */
 export async function storesOfFile(): Promise<readonly StoreKind[]> {
   const redisClients = await redisClientsOfFile();
   const databases = await clientsOfFile();
@@ -97,9 +101,9 @@ export async function storesOfFile(): Promise<readonly StoreKind[]> {
       name: `redis, ${name}`,
       ignore,
       async open() {
-        const [client, end] = await open();
+        const [client, closeClient] = await open();
         const store = redisStore(client, { prefix: `${tableName()}:` });
-        return { store, close: async () => void await end() };
+        return { store, close: async () => void await closeClient() };
       },
     })),
     ...databases.map(({ name, ignore, open }): StoreKind => ({

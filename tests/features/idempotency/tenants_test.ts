@@ -1,5 +1,10 @@
 /**
- * Tests that a store sends writes together only over a client that cannot choose a database for each tenant.
+ * Tests that batching never sends a tenant's writes to another tenant's database
+ * (`features/idempotency/batches.ts` and `internal/util/plain_client.ts`).
+ *
+ * An application can wrap a client so that it _routes_ each call to the database of the tenant in
+ * the async context. A store may therefore batch the writes of different callers only if
+ * `hasOneDatabase` or `hasOneServer` shows that its client cannot route.
  *
  * @module
  * @level short
@@ -35,78 +40,92 @@ const tenant = new AsyncLocalStorage<number>();
 
 type Wrap = <Client extends object>(clients: readonly Client[], methods: string[]) => Client;
 
-/** Returns methods that call those of the current tenant's client. */
-function forwarding(clients: readonly object[], methods: string[]): Record<string, unknown> {
+/** Returns methods that forward each call to the current tenant's client. */
+function forwardingMethods(clients: readonly object[], methods: string[]): Record<string, unknown> {
   return Object.fromEntries(methods.map((name) => {
     const bound = clients.map((client) => Reflect.get(client, name).bind(client));
     return [name, (...args: unknown[]) => bound[tenant.getStore() ?? 0](...args)];
   }));
 }
 
+/** The ways to combine one client per tenant into a single client that routes. */
 const WRAPPERS: Readonly<Record<string, Wrap>> = {
   "a proxy": (clients) =>
     new Proxy(clients[0]!, {
       get(_first, name) {
-        const own = clients[tenant.getStore() ?? 0]!;
-        const value = Reflect.get(own, name);
-        return typeof value === "function" ? value.bind(own) : value;
+        const client = clients[tenant.getStore() ?? 0]!;
+        const value = Reflect.get(client, name);
+        return typeof value === "function" ? value.bind(client) : value;
       },
     }),
-  "an object": (clients, methods) => forwarding(clients, methods) as never,
-  "an instance of another class": (clients, methods) => Object.create(forwarding(clients, methods)),
+  "an object": (clients, methods) => forwardingMethods(clients, methods) as never,
+  "an instance of another class": (clients, methods) =>
+    Object.create(forwardingMethods(clients, methods)),
   "a client whose methods were replaced": (clients, methods) =>
     Object.defineProperties(
       clients[0]!,
-      Object.getOwnPropertyDescriptors(forwarding(clients, methods)),
+      Object.getOwnPropertyDescriptors(forwardingMethods(clients, methods)),
     ),
 };
 
-/** Each tenant handles its own ids at the same time, and then those of the other. */
-async function assertSeparate(store: ClaimingStore): Promise<void> {
+/** Asserts that concurrent tenants each find their own handled ids, but not the other's. */
+async function assertTenantsAreIsolated(store: ClaimingStore): Promise<void> {
   const handle = async (id: string): Promise<string> => {
     const { kind } = await store.claim(id, "token", 60_000);
     await store.remember(id);
     return kind;
   };
-  const round = async (ownerOf: (own: number) => number, name: string): Promise<Set<string>> => {
+  // Each tenant handles 40 ids of the tenant that `ownerOf` selects. Returns the claims' results.
+  const handleConcurrently = async (
+    ownerOf: (own: number) => number,
+    name: string,
+  ): Promise<Set<string>> => {
     const numbers = Array.from({ length: 40 }, (_, n) => n);
     return new Set(
       await Promise.all(
-        TENANTS.flatMap((own) =>
-          numbers.map((n) => tenant.run(own, () => handle(`${name}-${ownerOf(own)}-${n}`)))
+        TENANTS.flatMap((tenantId) =>
+          numbers.map((n) =>
+            tenant.run(tenantId, () => handle(`${name}-${ownerOf(tenantId)}-${n}`))
+          )
         ),
       ),
     );
   };
-  // Redis begins to send batches after it has found many marks on one server.
+  // `redisStore` starts batching after it finds 32 handled ids on one server (`PROBE_KEY_COUNT`).
   for (let n = 0; n < 40; n++) await tenant.run(0, () => handle(`early-${n}`));
   assert.deepEqual({
-    own: await round((own) => own, "order"),
-    ownAgain: await round((own) => own, "order"),
-    ofTheOther: await round((own) => 1 - own, "order"),
-  }, { own: new Set(["claimed"]), ownAgain: new Set(["done"]), ofTheOther: new Set(["claimed"]) });
+    ownIds: await handleConcurrently((tenantId) => tenantId, "order"),
+    ownIdsAgain: await handleConcurrently((tenantId) => tenantId, "order"),
+    otherTenantsIds: await handleConcurrently((tenantId) => 1 - tenantId, "order"),
+  }, {
+    ownIds: new Set(["claimed"]),
+    ownIdsAgain: new Set(["done"]),
+    otherTenantsIds: new Set(["claimed"]),
+  });
 }
 
 const ignore = await absentRedis();
 const server = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 for (const [name, wrap] of Object.entries(WRAPPERS)) {
-  test(`sqlStore() keeps two tenants apart behind ${name}`, async () => {
+  test(`sqlStore() isolates two tenants whose calls are routed by ${name}`, async () => {
     const databases = await Promise.all(TENANTS.map(() => openSqlite(":memory:")));
     try {
       const clients = databases.map(({ client }) => client as SqliteDatabase);
       const store = sqlStore(sqliteExecutor(wrap(clients, ["prepare"])));
-      for (const own of TENANTS) await tenant.run(own, () => store.migrate());
-      await assertSeparate(store);
+      for (const tenantId of TENANTS) await tenant.run(tenantId, () => store.migrate());
+      await assertTenantsAreIsolated(store);
     } finally {
       for (const { close } of databases) await close();
     }
   });
 
-  test(`redisStore() keeps two tenants apart behind ${name}`, async () => {
+  test(`redisStore() isolates two tenants whose calls are routed by ${name}`, async () => {
     const clients = TENANTS.map((db) => new Redis(server().port, "127.0.0.1", { db }));
     try {
-      await assertSeparate(redisStore(wrap(clients, ["call", "callBuffer"]), { prefix: name }));
+      await assertTenantsAreIsolated(
+        redisStore(wrap(clients, ["call", "callBuffer"]), { prefix: name }),
+      );
     } finally {
       for (const client of clients) await client.quit();
     }
@@ -115,40 +134,40 @@ for (const [name, wrap] of Object.entries(WRAPPERS)) {
 
 // The clients below never connect.
 
-test("a pool has one database until something can change it for each statement", async () => {
+test("hasOneDatabase() is true for a plain pool, and false once the pool could route", async () => {
   class TenantPool extends pg.Pool {
     override connect(): never {
       throw new Error("not called");
     }
   }
-  const [pool, mysqlPool, sql] = [new pg.Pool(), mysql.createPool({}), postgres3()];
-  const listened = [pgExecutor(pool), mysqlExecutor(mysqlPool)];
-  const plain = [...listened, postgresExecutor(sql)].map(hasOneDatabase);
-  const proxied = [
-    pgExecutor(new Proxy(pool, {})),
-    mysqlExecutor(new Proxy(mysqlPool, {})),
-    postgresExecutor(new Proxy(sql, {})),
-  ].map(hasOneDatabase);
+  const pool = new pg.Pool();
+  const mysqlPool = mysql.createPool({});
+  const sql = postgres3();
+  const overPg = pgExecutor(pool);
+  const overMysql = mysqlExecutor(mysqlPool);
+  assert.equal(hasOneDatabase(overPg), true);
+  assert.equal(hasOneDatabase(overMysql), true);
+  assert.equal(hasOneDatabase(postgresExecutor(sql)), true);
+
+  // A proxy could forward each call to a different pool.
+  assert.equal(hasOneDatabase(pgExecutor(new Proxy(pool, {}))), false);
+  assert.equal(hasOneDatabase(mysqlExecutor(new Proxy(mysqlPool, {}))), false);
+  assert.equal(hasOneDatabase(postgresExecutor(new Proxy(sql, {}))), false);
+
+  // A listener could switch the connection's database, even if it is added after the executor.
   pool.on("acquire", (_client) => {});
   mysqlPool.on("acquire", (_connection) => {});
-  assert.deepEqual({
-    plain,
-    proxied,
-    listened: listened.map(hasOneDatabase),
-    subclass: hasOneDatabase(pgExecutor(new TenantPool() as never)),
-    object: hasOneDatabase(postgresExecutor({ unsafe: sql.unsafe, begin: sql.begin })),
-  }, {
-    plain: [true, true, true],
-    proxied: [false, false, false],
-    listened: [false, false],
-    subclass: false,
-    object: false,
-  });
+  assert.equal(hasOneDatabase(overPg), false);
+  assert.equal(hasOneDatabase(overMysql), false);
+
+  // A subclass or a hand-written object could route in its own methods.
+  assert.equal(hasOneDatabase(pgExecutor(new TenantPool() as never)), false);
+  assert.equal(hasOneDatabase(postgresExecutor({ unsafe: sql.unsafe, begin: sql.begin })), false);
   await Promise.all([pool.end(), mysqlPool.end(), sql.end()]);
 });
 
-test("a listener of acquire routes unless it is known to take no argument", async () => {
-  // As source text, because a compiler may rewrite a function.
+test("an 'acquire' listener makes hasOneDatabase() false, unless it is known to take no argument", async () => {
+  // The listeners are given as source text, because a compiler may rewrite a function.
   const observing = [
     "() => {}",
     "async () => {}",
@@ -168,29 +187,37 @@ test("a listener of acquire routes unless it is known to take no argument", asyn
     "(function (...args) {}).bind(null)",
     "new Proxy(() => {}, {})",
   ];
-  const [pgPool, mysqlPool] = [new pg.Pool(), mysql.createPool({})];
+  const pgPool = new pg.Pool();
+  const mysqlPool = mysql.createPool({});
   const pools = [
-    { pool: pgPool as EventEmitter, executor: pgExecutor(pgPool) },
-    { pool: mysqlPool as unknown as EventEmitter, executor: mysqlExecutor(mysqlPool) },
+    { client: "pg", pool: pgPool as EventEmitter, executor: pgExecutor(pgPool) },
+    {
+      client: "mysql2",
+      pool: mysqlPool as unknown as EventEmitter,
+      executor: mysqlExecutor(mysqlPool),
+    },
   ];
-  for (const { pool, executor } of pools) {
+  for (const { client, pool, executor } of pools) {
     pool.on("acquire", () => {});
-    const batching = [...observing, ...routing].filter((source) => {
+    const allowedListeners = [...observing, ...routing].filter((source) => {
       const listener = new Function(`return ${source}`)();
       pool.on("acquire", listener);
       const hasOne = hasOneDatabase(executor);
       pool.off("acquire", listener);
       return hasOne;
     });
+    assert.deepEqual({ client, allowedListeners }, { client, allowedListeners: observing });
+
+    // Only the first listener remains. A copy of the executor counts as written by the user.
     assert.deepEqual(
-      { batching, itself: hasOneDatabase(executor), copy: hasOneDatabase({ ...executor }) },
-      { batching: observing, itself: true, copy: false },
+      { client, original: hasOneDatabase(executor), copy: hasOneDatabase({ ...executor }) },
+      { client, original: true, copy: false },
     );
   }
   await Promise.all([pgPool.end(), mysqlPool.end()]);
 });
 
-test("a client of Redis has one server, and a cluster or a function has not", () => {
+test("hasOneServer() is true for a plain Redis client, and false for a cluster or a function", () => {
   const clients = {
     ioredis: new Redis({ lazyConnect: true }),
     iovalkey: new Valkey({ lazyConnect: true }),
@@ -201,8 +228,8 @@ test("a client of Redis has one server, and a cluster or a function has not", ()
     nodeRedisCluster: createCluster({ rootNodes: [] }),
     function: () => Promise.resolve(),
   };
-  const others = Object.entries(clients).filter(([, client]) => !hasOneServer(client));
-  assert.deepEqual(others.map(([name]) => name), [
+  const routingClients = Object.entries(clients).filter(([, client]) => !hasOneServer(client));
+  assert.deepEqual(routingClients.map(([name]) => name), [
     "ioredisCluster",
     "nodeRedisCluster",
     "function",

@@ -1,5 +1,9 @@
 /**
- * The wrapper of the other SDKs, and the store in memory.
+ * Tests `wrap`, the simple deduplication that the other SDKs also offer, and `InMemoryStore`
+ * (`features/idempotency/wrap.ts` and `memory_store.ts`).
+ *
+ * A _mark_ records that a message id has been handled. A _claim_ is an expiring lock on an id, and
+ * "t" and "u" are the tokens of competing claims.
  *
  * @module
  * @level unit
@@ -7,60 +11,93 @@
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { fakeClock } from "@bq/core/testing";
 import { InMemoryStore, type Store, wrap } from "../../../features/idempotency/mod.ts";
 import { advanceUntilSettled, NO_COUNTS, URN, withClient } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const down = (): Promise<never> => Promise.reject(new Error("store down"));
+const rejectAsStoreDown = (): Promise<never> => Promise.reject(new Error("store down"));
 
 // Contract: C208.
-test("wrap() runs a handler once an id, and again after a failure", async () => {
-  let fails = true;
+test("wrap() runs a handler once per id, not counting a run that fails", async () => {
+  let shouldFail = true;
   let runs = 0;
   const once = wrap(new InMemoryStore(), (envelope: { meta: { id: string } }) => {
     runs++;
-    if (fails) throw new Error("boom");
+    if (shouldFail) throw new Error("boom");
     return envelope.meta.id;
   });
   await assert.rejects(once({ meta: { id: "a" } }), /boom/);
-  fails = false;
+  shouldFail = false;
   assert.equal(await once({ meta: { id: "a" } }), "a");
   assert.equal(await once({ meta: { id: "a" } }), undefined);
   assert.equal(await once({ meta: { id: "b" } }), "b");
+  // The handler ran twice for "a", and once for "b".
   assert.equal(runs, 3);
 });
 
-test("wrap() runs every envelope without a usable id, and does not ask the store (C209)", async () => {
-  const store: Store = { seen: down, remember: down, forget: down };
+const UNUSABLE_METAS = [
+  undefined,
+  null,
+  {},
+  { id: "" },
+  { id: " \t" },
+  { id: 7 },
+  { id: null },
+  "x",
+];
+
+for (const envelope of [...UNUSABLE_METAS.map((meta) => ({ meta })), {}, null]) {
+  test(`wrap() runs ${inspect(envelope)}, which has no usable id, without calling the store (C209)`, async () => {
+    const store: Store = {
+      seen: rejectAsStoreDown,
+      remember: rejectAsStoreDown,
+      forget: rejectAsStoreDown,
+    };
+    let runs = 0;
+    const once = wrap(store, () => void runs++);
+    await once(envelope as never);
+    assert.equal(runs, 1);
+  });
+}
+
+test("wrap() rejects without running the handler if the store is down (C210)", async () => {
   let runs = 0;
-  const once = wrap(store, () => void runs++);
-  const metas = [undefined, null, {}, { id: "" }, { id: " \t" }, { id: 7 }, { id: null }, "x"];
-  for (const meta of metas) await once({ meta });
-  await once({});
-  await once(null as never);
-  assert.equal(runs, metas.length + 2);
+  const once = wrap({
+    seen: rejectAsStoreDown,
+    remember: rejectAsStoreDown,
+    forget: rejectAsStoreDown,
+  }, () => ++runs);
+  await assert.rejects(once({ meta: { id: "a" } }), /store down/);
+  assert.equal(runs, 0);
 });
 
-test("wrap() rejects while the store is down, and swallows that the mark could not be written (C210, C211)", async () => {
+test("if the mark cannot be written, wrap() returns the handler's result and calls onRememberError (C211)", async () => {
   const reported: unknown[] = [];
   let runs = 0;
   const onRememberError = (id: string, error: unknown): void => {
-    reported.push(id, (error as Error).message);
+    reported.push({ id, message: (error as Error).message });
     throw new Error("ignored");
   };
-  const blind = wrap({ seen: down, remember: down, forget: down }, () => ++runs);
-  await assert.rejects(blind({ meta: { id: "a" } }), /store down/);
-  assert.equal(runs, 0);
-  const store: Store = { seen: () => false, remember: down, forget: down };
+  const store: Store = {
+    seen: () => false,
+    remember: rejectAsStoreDown,
+    forget: rejectAsStoreDown,
+  };
   assert.equal(await wrap(store, () => ++runs, { onRememberError })({ meta: { id: "a" } }), 1);
   assert.equal(await wrap(store, () => ++runs)({ meta: { id: "a" } }), 2);
-  assert.deepEqual(reported, ["a", "store down"]);
+  assert.deepEqual(reported, [{ id: "a", message: "store down" }]);
+});
+
+test("wrap() rejects an object that is not a store", () => {
   assert.throws(() => wrap({} as never, () => {}), { code: "invalid_option" });
 });
 
-test("a store that is down in wrap() uses no attempt, and the caller gets the store's own error", async () => {
+test("a store outage in wrap() uses no attempt, and the caller gets the store's original error", async () => {
   await withClient({ maxAttempts: 1, deadLetter: true }, async ({ bq, clock, seen }) => {
+    // The first message meets these errors in order. Two are outages, but the third means that the
+    // database rejects the id, which fails the message. The second message then succeeds.
     const errors = [
       Object.assign(new Error("refused"), { code: "ECONNREFUSED" }),
       new Error("store down"),
@@ -81,47 +118,64 @@ test("a store that is down in wrap() uses no attempt, and the caller gets the st
     for (const n of [1, 2]) await bq.publish(URN, { n });
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0, concurrency: 1 }), clock);
     assert.deepEqual({ ...counts }, { ...NO_COUNTS, failed: 1, deadLettered: 1, handled: 1 });
-    assert.ok(errors.every((error, index) => caught[index] === error));
+    for (const [index, error] of errors.entries()) assert.equal(caught[index], error);
     const causes = seen.of("dependencyFailed").map(({ error }) => error.cause);
     assert.deepEqual(causes, errors.slice(0, 2));
   });
 });
 
-test("InMemoryStore forgets the oldest marks beyond its bound, and claims last of all", () => {
+test("InMemoryStore evicts the oldest marks beyond maxIds, and keeps an older claim", () => {
   const store = new InMemoryStore({ maxIds: 3 });
   store.claim("claimed", "t", 60_000);
   for (const id of ["a", "b", "c", "d"]) store.remember(id);
   assert.equal(store.size, 3);
-  assert.deepEqual(["a", "b", "c", "d"].map((id) => store.seen(id)), [false, false, true, true]);
+  assert.deepEqual(
+    { a: store.seen("a"), b: store.seen("b"), c: store.seen("c"), d: store.seen("d") },
+    { a: false, b: false, c: true, d: true },
+  );
   assert.equal(store.claim("claimed", "u", 1).kind, "inProgress");
-  const claims = new InMemoryStore({ maxIds: 2 });
-  for (const id of ["a", "b", "c"]) claims.claim(id, "t", 60_000);
-  assert.equal(claims.size, 2);
-  const large = new InMemoryStore({ maxIds: 1_000 });
-  for (let n = 0; n < 100_000; n++) large.remember(`${n}`, 60_000);
-  assert.equal(large.size, 1_000);
 });
 
-test("InMemoryStore keeps time by its clock, and nothing that is over", async () => {
+test("InMemoryStore stays within maxIds even if it holds only claims", () => {
+  const store = new InMemoryStore({ maxIds: 2 });
+  for (const id of ["a", "b", "c"]) store.claim(id, "t", 60_000);
+  assert.equal(store.size, 2);
+});
+
+test("InMemoryStore stays within maxIds after 100,000 marks with a TTL", () => {
+  const store = new InMemoryStore({ maxIds: 1_000 });
+  for (let n = 0; n < 100_000; n++) store.remember(`${n}`, 60_000);
+  assert.equal(store.size, 1_000);
+});
+
+test("InMemoryStore expires marks and claims by the given clock, and deletes them", async () => {
   const clock = fakeClock();
   const store = new InMemoryStore({ clock });
   store.remember("m", 1_000);
   store.claim("n", "t", 1_000);
   await clock.advance(999);
   assert.deepEqual(store.claim("n", "u", 1), { kind: "inProgress", forMs: 1 });
+
   await clock.advance(1);
   assert.equal(store.seen("m"), false);
   assert.equal(store.claim("n", "u", 1_000).kind, "claimed");
+  // Only the new claim remains.
   assert.equal(store.size, 1);
 });
 
-test("new InMemoryStore() rejects options out of bounds", () => {
-  for (const maxIds of [0, -1, 1.5, NaN, Infinity, "9"]) {
+for (const maxIds of [0, -1, 1.5, NaN, Infinity, "9"]) {
+  test(`new InMemoryStore() rejects maxIds: ${inspect(maxIds)}`, () => {
     assert.throws(() => new InMemoryStore({ maxIds: maxIds as never }), {
       code: "invalid_option",
       message: /'maxIds'/,
     });
-  }
+  });
+}
+
+test("new InMemoryStore() rejects an invalid clock", () => {
   assert.throws(() => new InMemoryStore({ clock: {} as never }), /'clock'/);
+});
+
+test("new InMemoryStore() rejects an unknown option, and lists the valid options", () => {
   assert.throws(() => new InMemoryStore({ max: 1 } as never), /valid options are/);
 });

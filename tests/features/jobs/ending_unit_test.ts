@@ -1,5 +1,11 @@
 /**
- * A job has failed when this library ends its message, in whichever way.
+ * Tests that a job becomes `failed` whenever the library dead-letters or drops its message, even
+ * outside the job's handler (`features/jobs/ending.ts` and `message_ends.ts`), and what is kept of
+ * the failure.
+ *
+ * A job's state is stored as a _record_ in the companion. A _plain_ message is not a job, and a
+ * _pushed_ message is one that a sender delivers to a webhook. In a test that registers no handler
+ * for a job, the job's URN is unknown to the worker.
  *
  * @module
  * @level unit
@@ -14,7 +20,7 @@ import { type PushedMessage, receiveMessages } from "@bq/core/webhook";
 import { test } from "../../fixtures/harness.ts";
 import { type Fixture, HOUR, JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
-const PLAIN = "urn:babel:users:mail";
+const MAIL = "urn:babel:users:mail";
 
 const fail = (): never => {
   throw new Error("the disk is full");
@@ -24,8 +30,11 @@ async function stateOf({ jobs }: Fixture, id: string): Promise<string | undefine
   return (await jobs.status(id))?.state;
 }
 
-/** Replaces methods of the subscriptions of a client. */
-function alter(bq: BabelQueue, change: (inner: Subscription) => Partial<Subscription>): void {
+/** Overrides methods on each of a client's subscriptions. */
+function overrideSubscriptions(
+  bq: BabelQueue,
+  change: (inner: Subscription) => Partial<Subscription>,
+): void {
   bq.use({
     name: "alter",
     subscription: (inner) => ({
@@ -38,61 +47,73 @@ function alter(bq: BabelQueue, change: (inner: Subscription) => Partial<Subscrip
   });
 }
 
-/** Lets each delivery arrive with these fields. */
-function arrives(bq: BabelQueue, fields: Partial<Delivery>): void {
-  alter(bq, (inner) => ({
+/** Sets the given fields on every delivery that a client receives. */
+function overrideDeliveries(bq: BabelQueue, fields: Partial<Delivery>): void {
+  overrideSubscriptions(bq, (inner) => ({
     receive: async (max, waitMs) =>
       (await inner.receive(max, waitMs)).map((delivery) => Object.assign(delivery, fields)),
   }));
 }
 
-const WAYS: readonly {
-  readonly way: string;
+const FAILURES: readonly {
+  readonly situation: string;
   readonly options?: BabelQueueOptions;
   prepare?(fixture: Fixture): unknown;
   readonly error: RegExp;
 }[] = [
-  { way: "the dead letter of an unknown URN", error: /handler/ },
-  { way: "onUnknownUrn: dead_letter", options: { onUnknownUrn: "dead_letter" }, error: /handler/ },
-  { way: "onUnknownUrn: delete", options: { onUnknownUrn: "delete" }, error: /handler/ },
-  { way: "the drop of an unknown URN", options: { deadLetter: false }, error: /handler/ },
+  { situation: "its URN is unknown, and its message is dead-lettered", error: /handler/ },
   {
-    way: "the last attempt of bq.handle",
+    situation: "its URN is unknown, with onUnknownUrn: dead_letter",
+    options: { onUnknownUrn: "dead_letter" },
+    error: /handler/,
+  },
+  {
+    situation: "its URN is unknown, with onUnknownUrn: delete",
+    options: { onUnknownUrn: "delete" },
+    error: /handler/,
+  },
+  {
+    situation: "its URN is unknown, and its message is dropped",
+    options: { deadLetter: false },
+    error: /handler/,
+  },
+  {
+    situation: "its last attempt fails in bq.handle()",
     prepare: ({ bq }) => bq.handle(JOB, fail, { onFinalFailure() {} }),
     error: /the disk is full/,
   },
   {
-    way: "the last attempt of handleBatch",
+    situation: "its last attempt fails in bq.handleBatch()",
     prepare: ({ bq }) => bq.handleBatch(JOB, fail),
     error: /the disk is full/,
   },
   {
-    way: "a body that the worker refuses",
-    prepare: ({ bq }) => arrives(bq, { undecodable: true }),
+    situation: "its body cannot be decoded",
+    prepare: ({ bq }) => overrideDeliveries(bq, { undecodable: true }),
     error: /Cannot read the message/,
   },
   {
-    way: "another schema version",
-    prepare: ({ bq }) => arrives(bq, { schemaVersion: "2" }),
+    situation: "its schema version is unsupported",
+    prepare: ({ bq }) => overrideDeliveries(bq, { schemaVersion: "2" }),
     error: /unsupported schema version/,
   },
   {
-    way: "a verdict of crashes that leaves the hook out",
+    situation: "its message has crashed workers so often that even onFinalFailure is skipped",
     prepare({ bq, jobs }): void {
       jobs.handle(JOB, () => {});
-      arrives(bq, { crashes: 9 });
+      overrideDeliveries(bq, { crashes: 9 });
     },
     error: /never settled/,
   },
   {
-    way: "a retry whose copy is too large",
+    situation: "the copy for its retry is too large for the broker",
     prepare({ bq, jobs }): void {
       jobs.handle(JOB, fail);
       const error = new SettleWriteError("the copy is too large", { tooLarge: true });
-      alter(bq, (inner) => ({
+      overrideSubscriptions(bq, (inner) => ({
         settle: (batch) =>
-          batch.map((one) =>
-            one.settlement.kind === "retry" ? Promise.reject(error) : inner.settle([one])[0]!
+          batch.map((entry) =>
+            entry.settlement.kind === "retry" ? Promise.reject(error) : inner.settle([entry])[0]!
           ),
       }));
     },
@@ -100,8 +121,8 @@ const WAYS: readonly {
   },
 ];
 
-for (const { way, options, prepare, error } of WAYS) {
-  test(`a job has failed after ${way}`, () =>
+for (const { situation, options, prepare, error } of FAILURES) {
+  test(`a job fails when ${situation}`, () =>
     withJobs({ ...options }, async (fixture) => {
       prepare?.(fixture);
       const id = await fixture.jobs.publish(JOB, {});
@@ -113,7 +134,7 @@ for (const { way, options, prepare, error } of WAYS) {
     }));
 }
 
-test("a job has failed when its timer is parked", () =>
+test("a delayed job fails when its timer is parked because the broker rejects the message", () =>
   withJobs({}, async (fixture) => {
     const id = await fixture.jobs.publish(JOB, {}, { messageId: "export-7", delayMs: 1_000 });
     const error = new SettleWriteError("the body is too large", { tooLarge: true });
@@ -124,21 +145,23 @@ test("a job has failed when its timer is parked", () =>
     assert.equal(await stateOf(fixture, id), "failed");
   }));
 
-test("a parent starts when its part has no handler, and that id can be published again", () =>
+test("a job without a handler fails, so its parent runs and its id can be published again", () =>
   withJobs({}, async (fixture) => {
     const { jobs, clock } = fixture;
-    jobs.handle(PLAIN, async (_, ctx) => (await ctx.parts()).map(({ state }) => state));
-    const parent = await jobs.publish(PLAIN, {}, { after: [{ message: JOB, data: {} }] });
+    jobs.handle(MAIL, async (_, ctx) => (await ctx.parts()).map(({ state }) => state));
+    const parent = await jobs.publish(MAIL, {}, { after: [{ message: JOB, data: {} }] });
     await jobs.publish(JOB, {}, { messageId: "export-7" });
     await fixture.run(60_000);
     assert.deepEqual((await jobs.status(parent))?.result, ["failed"]);
+
+    // "export-7" has failed too, so publishing it again restarts it.
     jobs.handle(JOB, () => {});
     await jobs.publish(JOB, {}, { messageId: "export-7" });
     await clock.advance(1_000);
     assert.equal(await stateOf(fixture, "export-7"), "done");
   }));
 
-test("a dead letter on another queue leaves the job of its id alone", () =>
+test("a job keeps waiting when a message with its id is dead-lettered on another queue", () =>
   withJobs({}, async (fixture) => {
     const id = await fixture.jobs.publish(JOB, {}, { queue: "exports" });
     await fixture.bq.publish(JOB, {}, { messageId: id });
@@ -147,7 +170,7 @@ test("a dead letter on another queue leaves the job of its id alone", () =>
     assert.equal(await stateOf(fixture, id), "waiting");
   }));
 
-test("a job that its hook publishes anew is not ended by the old dead letter", () =>
+test("a job that onFinalFailure publishes again is not failed by the old message's dead letter", () =>
   withJobs({ maxAttempts: 1 }, async (fixture) => {
     const { jobs } = fixture;
     jobs.handle(JOB, fail, {
@@ -161,48 +184,52 @@ test("a job that its hook publishes anew is not ended by the old dead letter", (
 
 test("a plain message that succeeds or is retried reads no record", () =>
   withJobs({}, async (fixture) => {
-    fixture.bq.handle(PLAIN, (_, { attempt }) => void (attempt === 1 && fail()));
-    await fixture.bq.publish(PLAIN, {});
+    fixture.bq.handle(MAIL, (_, { attempt }) => {
+      if (attempt === 1) fail();
+    });
+    await fixture.bq.publish(MAIL, {});
     await fixture.run(60_000);
     assert.equal(fixture.seen.of("handled").length, 1);
-    assert(!fixture.calls.includes("find"));
+    assert.ok(!fixture.calls.includes("find"), `the store's calls were ${fixture.calls}`);
   }));
 
-test("the job has failed before its message is settled", () =>
+test("a job's failure is stored before its message is settled", () =>
   withJobs({ maxAttempts: 1 }, async (fixture) => {
     const id = await fixture.jobs.publish(JOB, {});
-    let hadWritten: boolean | undefined;
-    alter(fixture.bq, (inner) => ({
+    let wasStoredBeforeSettle: boolean | undefined;
+    overrideSubscriptions(fixture.bq, (inner) => ({
       settle(batch) {
-        hadWritten = fixture.calls.includes("swap");
+        wasStoredBeforeSettle = fixture.calls.includes("swap");
         return inner.settle(batch);
       },
     }));
     fixture.calls.length = 0;
     await fixture.run(100);
-    assert.deepEqual({ hadWritten, state: await stateOf(fixture, id) }, {
-      hadWritten: true,
-      state: "failed",
-    });
+    assert.equal(wasStoredBeforeSettle, true);
+    assert.equal(await stateOf(fixture, id), "failed");
   }));
 
 for (
   const { how, fault, withinMs } of [
-    { how: "refuses", fault: rejectAsStoreDown, withinMs: 10 },
-    { how: "is silent", fault: () => new Promise<never>(() => {}), withinMs: 1_010 },
+    { how: "rejects calls", fault: rejectAsStoreDown, withinMs: 10 },
+    // The worker waits 1 s for the store (`WRITE_WAIT_MS`), but only once for all the messages.
+    { how: "does not respond", fault: () => new Promise<never>(() => {}), withinMs: 1_010 },
   ]
 ) {
-  test(`dead letters go on while the companion ${how}, and their job fails when it is back`, () =>
+  test(`messages are still dead-lettered while the companion ${how}, and the job fails once it recovers`, () =>
     withJobs({ maxAttempts: 1 }, async (fixture) => {
       const { bq, jobs, clock, seen } = fixture;
       await fixture.run(10);
       bq.pause();
       const id = await jobs.publish(JOB, {});
-      for (let n = 0; n < 20; n++) await bq.publish(PLAIN, {});
+      for (let n = 0; n < 20; n++) await bq.publish(MAIL, {});
+
+      // Neither the job nor the 20 plain messages have a handler.
       fixture.fault = fault;
       bq.resume();
       await clock.advance(withinMs);
-      assert.equal(seen.of("deadLettered").length, 21);
+      assert.equal(seen.of("deadLettered").length, 1 + 20);
+
       await clock.advance(20_000);
       fixture.fault = undefined;
       await clock.advance(10_000);
@@ -211,7 +238,10 @@ for (
 }
 
 /** Publishes jobs, and returns their messages as a sender would push them. */
-async function pushed({ bq, jobs }: Fixture, attempt: number, ...durationsMs: number[]) {
+async function publishForPush(
+  { bq, jobs }: Fixture,
+  { attempt, durationsMs }: { attempt: number; durationsMs: number[] },
+) {
   const ids: string[] = [];
   for (const ms of durationsMs) ids.push(await jobs.publish(JOB, { ms }));
   const messages: PushedMessage[] = [];
@@ -219,111 +249,124 @@ async function pushed({ bq, jobs }: Fixture, attempt: number, ...durationsMs: nu
   return { ids, messages };
 }
 
+// With a timeout of 10 s, handlers are aborted at 9 s. A last attempt (here, attempt 2) then fails
+// if it has had half of the time. The jobs run one at a time, and `state` is the last job's state.
 for (
   const { title, attempt, durationsMs, hookMs, expected } of [
     {
-      title: "a last attempt fails",
+      title: "a last attempt that had most of the time fails its job",
       attempt: 2,
       durationsMs: [100, 60_000],
       hookMs: 500,
-      expected: { results: ["done", "deadLettered"], state: "failed", hooks: 1 },
+      expected: { results: ["done", "deadLettered"], state: "failed", finishedHooks: 1 },
     },
     {
-      title: "an earlier attempt is retried",
+      title: "a job with attempts left is retried",
       attempt: 1,
       durationsMs: [60_000],
       hookMs: 0,
-      expected: { results: ["retry"], state: "waiting", hooks: 0 },
+      expected: { results: ["retry"], state: "waiting", finishedHooks: 0 },
     },
     {
-      title: "a last attempt that had little of it is retried",
+      title: "a last attempt that had less than half of the time is retried",
       attempt: 2,
       durationsMs: [6_000, 6_000],
       hookMs: 0,
-      expected: { results: ["done", "retry"], state: "waiting", hooks: 0 },
+      expected: { results: ["done", "retry"], state: "waiting", finishedHooks: 0 },
     },
     {
-      title: "a hook that is too slow leaves the message to the sender",
+      title: "a job whose onFinalFailure is too slow fails, but the sender is asked to retry",
       attempt: 2,
       durationsMs: [60_000],
       hookMs: 5_000,
-      expected: { results: ["retry"], state: "failed", hooks: 0 },
+      expected: { results: ["retry"], state: "failed", finishedHooks: 0 },
     },
   ]
 ) {
-  test(`when the time of pushed messages is up, ${title}`, () =>
+  test(`when receiveMessages() times out, ${title}`, () =>
     withJobs({ maxAttempts: 2, concurrency: 1 }, async (fixture) => {
       const { bq, jobs, clock } = fixture;
-      let hooks = 0;
+      let finishedHooks = 0;
       const work = async (ms: number, { signal }: HandlerContext): Promise<void> => {
         await clock.sleep(ms, signal);
         signal.throwIfAborted();
       };
       jobs.handle(JOB, ({ ms }, ctx) => work(ms as number, ctx), {
-        onFinalFailure: (_, ctx) => work(hookMs, ctx).then(() => hooks++),
+        onFinalFailure: (_, ctx) => work(hookMs, ctx).then(() => finishedHooks++),
       });
-      const { ids, messages } = await pushed(fixture, attempt, ...durationsMs);
+      const { ids, messages } = await publishForPush(fixture, { attempt, durationsMs });
       const receiving = receiveMessages(bq, messages, { timeoutMs: 10_000 });
       await clock.advance(10_000);
       const results = (await receiving).map(({ status }) => status);
-      assert.deepEqual({ results, state: await stateOf(fixture, ids.at(-1)!), hooks }, expected);
+      assert.deepEqual(
+        { results, state: await stateOf(fixture, ids.at(-1)!), finishedHooks },
+        expected,
+      );
     }));
 }
 
-test("a pushed job without a handler has failed when the sender gets its answer", () =>
+test("a pushed job without a handler has failed by the time receiveMessages() returns", () =>
   withJobs({ maxAttempts: 1, deadLetter: false }, async (fixture) => {
-    const { ids, messages } = await pushed(fixture, 1, 0);
+    const { ids, messages } = await publishForPush(fixture, { attempt: 1, durationsMs: [0] });
     const [result] = await receiveMessages(fixture.bq, messages);
-    assert.deepEqual({ status: result!.status, state: await stateOf(fixture, ids[0]!) }, {
-      status: "rejected",
-      state: "failed",
-    });
+    assert.equal(result!.status, "rejected");
+    assert.equal(await stateOf(fixture, ids[0]!), "failed");
   }));
 
+// A transport with `copyFor`, such as Kafka, lets several consumer groups read one message. If one
+// group deletes the message for its unknown URN, another group may still run the job.
 for (
-  const [onUnknownUrn, state] of [["delete", "waiting"], ["dead_letter", "failed"], [
-    "fail",
-    "failed",
-  ]] as const
+  const { onUnknownUrn, state } of [
+    { onUnknownUrn: "delete", state: "waiting" },
+    { onUnknownUrn: "dead_letter", state: "failed" },
+    { onUnknownUrn: "fail", state: "failed" },
+  ] as const
 ) {
-  test(`where groups share a topic, onUnknownUrn: ${onUnknownUrn} leaves a job ${state}`, () =>
+  test(`when consumer groups share a topic, onUnknownUrn: ${onUnknownUrn} leaves a job ${state}`, () =>
     withJobs({ onUnknownUrn, deadLetter: false, maxAttempts: 1 }, async (fixture) => {
-      fixture.jobs.handle(PLAIN, () => {});
+      fixture.jobs.handle(MAIL, () => {});
       const id = await fixture.jobs.publish(JOB, {});
       await fixture.run(1_000);
       const { ready } = await fixture.bq.size();
-      assert.deepEqual({ ready, state: await stateOf(fixture, id) }, { ready: 0, state });
+      assert.equal(ready, 0);
+      assert.equal(await stateOf(fixture, id), state);
     }, (inner) => ({ ...inner, forCompanion: { ...inner.forCompanion, copyFor: () => "mail" } })));
 }
 
-test("the worker's keepFailedMs keeps only failed jobs, however they have ended", () =>
+test("the worker's keepFailedMs applies to jobs that fail in or outside a handler, but not to done jobs", () =>
   withJobs({ maxAttempts: 1 }, async (fixture) => {
     const { bq, jobs, clock } = fixture;
     const { bq: worker } = fixture.client();
     new Jobs(worker, { keepFailedMs: 7 * 24 * HOUR }).handle(JOB, ({ fails }) => fails && fail());
     const done = await jobs.publish(JOB, {});
     const failed = await jobs.publish(JOB, { fails: true });
-    await jobs.publish(PLAIN, {});
+    // This job fails too, because it has no handler.
+    await jobs.publish(MAIL, {});
     void worker.run();
     await clock.advance(1_000);
+
+    // 64 hours is past the default `keepMs` of one hour, but within `keepFailedMs`.
     await Promise.all([worker.close(), clock.advance(64 * HOUR)]);
     assert.equal(await stateOf(fixture, done), undefined);
     assert.equal((await planRetryJobs(bq, { queue: "default" })).count, 2);
+
+    // Five more days exceed the seven days of `keepFailedMs`.
     await clock.advance(5 * 24 * HOUR);
     assert.equal(await stateOf(fixture, failed), undefined);
   }));
 
 for (const stack of [false, true]) {
-  test(`with stack: ${stack}, the tools get ${stack ? "the" : "no"} cause, and a status none`, () =>
+  const verb = stack ? "show" : "omit";
+  test(`with stack: ${stack}, findJob() and workers() ${verb} an error's cause, and status() omits it`, () =>
     withJobs({ maxAttempts: 1, deadLetter: { stack } }, async ({ bq, jobs, run }) => {
       const cause = new Error("no answer from pg://app:hunter2@db", { cause: "ETIMEDOUT" });
       jobs.handle(JOB, () => Promise.reject(new Error("the export failed", { cause })));
       const id = await jobs.publish(JOB, {});
       await run(5_000);
-      const text = "Error: no answer from pg://***@db; ETIMEDOUT";
+      const redactedCause = "Error: no answer from pg://***@db; ETIMEDOUT";
       assert.deepEqual({
-        job: (await findJob(bq, id))!.cause === text,
-        workers: JSON.stringify(await workers(bq)).includes(text),
+        job: (await findJob(bq, id))!.cause === redactedCause,
+        workers: JSON.stringify(await workers(bq)).includes(redactedCause),
         status: JSON.stringify(await jobs.status(id)).includes("no answer"),
       }, { job: stack, workers: stack, status: false });
     }));

@@ -1,5 +1,9 @@
 /**
- * Jobs that fail, and jobs whose store does.
+ * Tests jobs that fail, time out or are cancelled, and jobs whose store is down
+ * (`features/jobs/job_worker.ts`, `job_run.ts` and `publishing.ts`).
+ *
+ * A job's state is a _record_ in the companion's store, which `find` reads and `swap` writes. A
+ * _plain_ message is not a job. A _mark_ is the `idempotent` plugin's entry for a handled message.
  *
  * @module
  * @level unit
@@ -14,13 +18,14 @@ import { z } from "zod";
 import { test } from "../../fixtures/harness.ts";
 import { JOB, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
-const RETRIES = { maxAttempts: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
+const ONE_RETRY = { maxAttempts: 2, retry: { baseMs: 1_000, jitter: "none" } } as const;
 
-test("a failed attempt shows its error, the last one is final, and a redrive runs again", () =>
-  withJobs(RETRIES, async ({ jobs, bq, clock, run }) => {
-    let [isBroken, hooks] = [true, 0];
+test("a failing job is 'retrying' and then 'failed' with its error, and a redrive runs it again", () =>
+  withJobs(ONE_RETRY, async ({ jobs, bq, clock, run }) => {
+    let isBroken = true;
+    let finalFailureCalls = 0;
     jobs.handle(JOB, () => isBroken ? Promise.reject(new RangeError("disk full")) : "mended", {
-      onFinalFailure: () => hooks++,
+      onFinalFailure: () => finalFailureCalls++,
     });
     const id = await jobs.publish(JOB, {});
     const watching = Array.fromAsync(jobs.watch(id));
@@ -35,13 +40,16 @@ test("a failed attempt shows its error, the last one is final, and a redrive run
         { state: "failed", attempt: 2, error },
       ],
     );
+
+    // Simulate a redrive by publishing a message with the same id.
     isBroken = false;
     await bq.publish(JOB, {}, { messageId: id });
     await clock.advance(0);
-    assert.deepEqual({ result: await jobs.result(id), hooks }, { result: "mended", hooks: 1 });
+    assert.equal(await jobs.result(id), "mended");
+    assert.equal(finalFailureCalls, 1);
   }));
 
-test("a job whose payload is invalid fails", () =>
+test("a job with an invalid payload fails with an error that names the field", () =>
   withJobs({}, async ({ jobs, run }) => {
     jobs.handle(defineMessage(JOB, z.object({ user: z.number() })), () => {});
     const id = await jobs.publish(JOB, {});
@@ -49,20 +57,20 @@ test("a job whose payload is invalid fails", () =>
     await assert.rejects(jobs.result(id), /it failed: .*user/);
   }));
 
-test("a handler that returns after its timeout is not done", () =>
-  withJobs(RETRIES, async ({ jobs, clock, run }) => {
+test("a job whose handler returns after its timeout is retried and then fails", () =>
+  withJobs(ONE_RETRY, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(600), { timeoutMs: 100 });
     const id = await jobs.publish(JOB, {});
-    const states = [];
+    // Attempt 1 times out at 100 ms, and returns at 600 ms. Attempt 2 is due at 1,100 ms.
     await run(800);
-    states.push((await jobs.status(id))?.state);
+    assert.equal((await jobs.status(id))?.state, "retrying");
     await clock.advance(2_000);
-    states.push((await jobs.status(id))?.state);
-    assert.deepEqual(states, ["retrying", "failed"]);
+    assert.equal((await jobs.status(id))?.state, "failed");
   }));
 
-test("a result that is too large fails its job at once", () =>
+test("a result that is too large fails its job without a retry", () =>
   withJobs({}, async ({ jobs, run }) => {
+    // The limit is 65,536 bytes of JSON, which this string exceeds by its two quotes.
     jobs.handle(JOB, () => "x".repeat(65_536));
     const id = await jobs.publish(JOB, {});
     await run();
@@ -71,8 +79,8 @@ test("a result that is too large fails its job at once", () =>
     assert.match(error!.message, /^Cannot store the result of a job/);
   }));
 
-test("the error of a job has no personal data", () =>
-  withJobs(RETRIES, async ({ jobs, bq, seen, run }) => {
+test("with gdpr(), personal data is redacted from a job's error", () =>
+  withJobs(ONE_RETRY, async ({ jobs, bq, seen, run }) => {
     const User = defineMessage(
       JOB,
       z.object({ email: z.string().meta({ "x-gdpr-sensitive": true }) }),
@@ -84,7 +92,7 @@ test("the error of a job has no personal data", () =>
     assert.equal((await jobs.status(id))?.error?.message, "[redacted] is unknown");
   }));
 
-test("while the store is down, jobs wait without an attempt, and plain handlers go on", () =>
+test("while the store is down, a job waits without using an attempt, and a plain message still runs", () =>
   withJobs({ concurrency: 2, maxAttempts: 1 }, async (fixture) => {
     const { jobs, bq, clock, run } = fixture;
     const ran: string[] = [];
@@ -101,7 +109,7 @@ test("while the store is down, jobs wait without an attempt, and plain handlers 
     assert.deepEqual(ran, ["mail", "job"]);
   }));
 
-test("when the result cannot be written, only that write is repeated, and the mark follows it", () =>
+test("if a result cannot be stored, only the write is retried, and the mark waits for it", () =>
   withJobs({}, async (fixture) => {
     const { jobs, bq, clock, run, seen } = fixture;
     const marks = new InMemoryStore({ clock });
@@ -111,20 +119,18 @@ test("when the result cannot be written, only that write is repeated, and the ma
     const id = await jobs.publish(JOB, {});
     fixture.fault = (method) => method === "swap" ? rejectAsStoreDown() : undefined;
     await run(20_000);
-    assert.deepEqual({ marked: marks.seen(id), handled: seen.of("handled") }, {
-      marked: false,
-      handled: [],
-    });
+    assert.equal(marks.seen(id), false);
+    assert.deepEqual(seen.of("handled"), []);
+
+    // The store recovers.
     fixture.fault = undefined;
     await clock.advance(30_000);
-    assert.deepEqual({ runs, result: await jobs.result(id), marked: marks.seen(id) }, {
-      runs: 1,
-      result: 1,
-      marked: true,
-    });
+    assert.equal(runs, 1);
+    assert.equal(await jobs.result(id), 1);
+    assert.equal(marks.seen(id), true);
   }));
 
-test("a failure is stored before its dead letter, also after an outage", () =>
+test("if a handler's failure cannot be stored, the message is not dead-lettered until the store recovers", () =>
   withJobs({ maxAttempts: 1 }, async (fixture) => {
     const { jobs, clock, run, seen } = fixture;
     jobs.handle(JOB, () => Promise.reject(new Error("no")));
@@ -132,42 +138,56 @@ test("a failure is stored before its dead letter, also after an outage", () =>
     fixture.fault = (method) => method === "swap" ? rejectAsStoreDown() : undefined;
     await run(20_000);
     assert.deepEqual(seen.of("deadLettered"), []);
+
     fixture.fault = undefined;
     await clock.advance(30_000);
-    assert.deepEqual({
-      state: (await jobs.status(id))?.state,
-      dead: seen.of("deadLettered").length,
-    }, { state: "failed", dead: 1 });
+    assert.equal((await jobs.status(id))?.state, "failed");
+    assert.equal(seen.of("deadLettered").length, 1);
   }));
 
-test("a job that a plugin ends is done, and a record that cannot be read stops no job", () =>
-  withJobs({}, async ({ jobs, bq, store, run }) => {
+test("a job whose handler a middleware skips is done without a result", () =>
+  withJobs({}, async ({ jobs, bq, run }) => {
     bq.use((ctx, next) => ctx.messageId === "skipped" ? undefined : next());
     jobs.handle(JOB, () => "ran");
+    await bq.publish(JOB, {}, { messageId: "skipped" });
+    await run();
+    assert.equal(await jobs.result("skipped"), undefined);
+  }));
+
+test("a job whose record cannot be decoded still runs", () =>
+  withJobs({}, async ({ jobs, bq, store, run }) => {
+    bq.use((_, next) => next());
+    jobs.handle(JOB, () => "ran");
+    // Records are stored under the queue "jobs memory:", and `dueAtMs` is their expiry.
     const broken = { queue: "jobs memory:", version: "1", dueAtMs: 8e15, data: Uint8Array.of(0) };
     await store.put([{ ...broken, id: "jobs memory: broken" }]);
-    for (const messageId of ["skipped", "broken"]) await bq.publish(JOB, {}, { messageId });
+    await bq.publish(JOB, {}, { messageId: "broken" });
     await run();
-    assert.deepEqual([await jobs.result("skipped"), await jobs.result("broken")], [
-      undefined,
-      "ran",
-    ]);
+    assert.equal(await jobs.result("broken"), "ran");
   }));
 
-test("a job that an ordinary companion has not confirmed fails with 'connection'", () =>
-  withJobs({}, async (fixture) => {
-    const lost = Object.assign(new Error("the answer is lost"), { code: "publish_uncertain" });
-    fixture.fault = (method) => method === "swap" ? Promise.reject(lost) : undefined;
-    for (const options of [{ messageId: "a" }, { after: [{ message: JOB, data: {} }] }]) {
+// Only the HTTP companion of edge functions reports a lost reply as `publish_uncertain`.
+for (
+  const { what, options } of [
+    { what: "a job with a messageId", options: { messageId: "a" } },
+    { what: "a job with parts", options: { after: [{ message: JOB, data: {} }] } },
+  ]
+) {
+  test(`publishing ${what} rejects with 'connection' if the companion does not confirm the write`, () =>
+    withJobs({}, async (fixture) => {
+      const lost = Object.assign(new Error("the answer is lost"), { code: "publish_uncertain" });
+      fixture.fault = (method) => method === "swap" ? Promise.reject(lost) : undefined;
       await assert.rejects(fixture.jobs.publish(JOB, {}, options), { code: "connection" });
-    }
-  }));
+    }));
+}
 
-test("a publish that fails leaves no job that waits forever", () =>
+test("a publish that fails in the store or at the broker leaves no record and no message", () =>
   withJobs({}, async (fixture) => {
     const { jobs, bq, records } = fixture;
     fixture.fault = rejectAsStoreDown;
     await assert.rejects(jobs.publish(JOB, {}), { code: "connection" });
+
+    // The store recovers, but the broker refuses the next message.
     fixture.fault = undefined;
     bq.transport.publish = () => Promise.resolve([{ status: "failed", error: new Error("full") }]);
     await assert.rejects(jobs.publish(JOB, {}, { key: "7", messageId: "a" }), /full/);
@@ -179,7 +199,7 @@ test("a publish that fails leaves no job that waits forever", () =>
     });
   }));
 
-test("plain messages pass many jobs that wait for a silent store", () =>
+test("plain messages still run when more jobs than the concurrency wait for an unresponsive store", () =>
   withJobs({ concurrency: 10 }, async (fixture) => {
     const { jobs, bq, clock, run } = fixture;
     const ran = { jobs: 0, mails: 0 };
@@ -190,23 +210,23 @@ test("plain messages pass many jobs that wait for a silent store", () =>
     fixture.fault = () => new Promise(() => {});
     await run(20_000);
     assert.deepEqual(ran, { jobs: 0, mails: 30 });
+
     fixture.fault = undefined;
     await clock.advance(40_000);
     assert.deepEqual(ran, { jobs: 30, mails: 30 });
   }));
 
-test("progress that cannot be stored is one warning, and the job goes on", () =>
+test("progress that is not valid JSON causes one warning, and the job still succeeds", () =>
   withJobs({}, async ({ jobs, run, seen }) => {
-    jobs.handle(JOB, (_, ctx) => [0, 1].map(() => ctx.progress({ share: 0 / 0 })).length);
+    jobs.handle(JOB, (_, ctx) => {
+      ctx.progress({ share: NaN });
+      ctx.progress({ share: NaN });
+      return 2;
+    });
     const id = await jobs.publish(JOB, {});
     await run();
-    assert.deepEqual({
-      result: await jobs.result(id),
-      warnings: seen.of("warning").map(({ code }) => code),
-    }, {
-      result: 2,
-      warnings: ["progressIgnored"],
-    });
+    assert.equal(await jobs.result(id), 2);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["progressIgnored"]);
   }));
 
 test("a cancelled job whose handler ignores its signal is acknowledged at its timeout", () =>
@@ -216,13 +236,11 @@ test("a cancelled job whose handler ignores its signal is acknowledged at its ti
     await run(1_000);
     await jobs.cancel(id);
     await clock.advance(5_000);
-    assert.deepEqual({ acknowledged: seen.of("handled").length, dead: seen.of("deadLettered") }, {
-      acknowledged: 1,
-      dead: [],
-    });
+    assert.equal(seen.of("handled").length, 1);
+    assert.deepEqual(seen.of("deadLettered"), []);
   }));
 
-test("a cancel of an unknown id does not keep a job from taking that id", () =>
+test("after cancel() of an unknown id, a job that is published with that id still runs", () =>
   withJobs({}, async ({ jobs, run }) => {
     jobs.handle(JOB, () => "ran");
     await jobs.cancel("export-7");
@@ -232,16 +250,20 @@ test("a cancel of an unknown id does not keep a job from taking that id", () =>
   }));
 
 test("a late write of a timed-out attempt does not replace the state of the next attempt", () =>
-  withJobs(RETRIES, async ({ jobs, bq, client, store, clock, run }) => {
+  withJobs(ONE_RETRY, async ({ jobs, bq, client, store, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(10_000), { timeoutMs: 100 });
     const id = await jobs.publish(JOB, {});
     await run();
+
+    // Attempt 1 times out, and the next write to the store is delayed by 3 s.
     const swap = store.swap.bind(store);
-    store.swap = (...given) => {
+    store.swap = (...args) => {
       store.swap = swap;
-      return clock.sleep(3_000).then(() => swap(...given));
+      return clock.sleep(3_000).then(() => swap(...args));
     };
     await clock.advance(100);
+
+    // Another worker starts attempt 2 before that write arrives.
     bq.pause();
     const other = client();
     other.jobs.handle(JOB, () => clock.sleep(10_000));
@@ -253,7 +275,8 @@ test("a late write of a timed-out attempt does not replace the state of the next
 
 test("a job that is cancelled as its handler returns gets no mark, so its id can be used again", () =>
   withJobs({}, async ({ jobs, bq, client, clock, run }) => {
-    const [marks, other] = [new InMemoryStore({ clock }), client()];
+    const marks = new InMemoryStore({ clock });
+    const other = client();
     bq.use(idempotent(marks, { clock }));
     jobs.handle(JOB, async ({ n }, { messageId }) => {
       if (n === 1) await other.jobs.cancel(messageId);
@@ -261,10 +284,9 @@ test("a job that is cancelled as its handler returns gets no mark, so its id can
     });
     const id = await jobs.publish(JOB, { n: 1 });
     await run();
-    assert.deepEqual({ state: (await jobs.status(id))?.state, marked: marks.seen(id) }, {
-      state: "cancelled",
-      marked: false,
-    });
+    assert.equal((await jobs.status(id))?.state, "cancelled");
+    assert.equal(marks.seen(id), false);
+
     await jobs.publish(JOB, { n: 2 }, { messageId: id });
     await clock.advance(1_000);
     assert.equal(await jobs.result(id), 2);

@@ -1,5 +1,6 @@
 /**
- * Clients with jobs on the fake clock. They share queues in memory, and a companion that a test can break.
+ * Creates clients with `Jobs` on a fake clock. The clients of one test share in-memory queues and a
+ * companion store, whose calls the test can observe or make fail.
  *
  * @module
  */
@@ -16,49 +17,61 @@ export const HOUR = 3_600_000;
 export interface Client {
   readonly bq: BabelQueue;
   readonly jobs: Jobs;
+  /** The events that the client has emitted. */
   readonly seen: Recorder;
 }
 
+/** The first client of a test, and the state that all of the test's clients share. */
 export interface Fixture extends Client {
   readonly clock: FakeClock;
   readonly store: MemoryCompanionStore;
-  /** The names of the store's methods, as they were called. */
+  /** The method name of each call that the clients have made to the store, in order. */
   readonly calls: string[];
-  /** Takes the place of each call of the store that it answers. */
+  /** Runs before each store call. If it returns a promise, that promise replaces the call. */
   fault: ((method: string) => Promise<never> | undefined) | undefined;
+  /** Creates another client. `options` override the options that were passed to `withJobs`. */
   client(options?: BabelQueueOptions): Client;
-  /** Starts the worker of the first client, and lets it do what it can within some milliseconds. */
+  /** Starts the first client's worker, and advances the clock by `ms` (0 by default). */
   run(ms?: number): Promise<void>;
-  /** The number of records in the store. */
+  /** Returns the number of job records in the store. */
   records(): Promise<number>;
 }
 
 export const rejectAsStoreDown = (): Promise<never> => Promise.reject(new Error("store down"));
 
-/** Runs a test, and closes its clients. `alter` changes the transport of each. */
+/** Runs `work`, and then closes all clients. `wrapTransport` applies to each client's transport. */
 export async function withJobs(
   options: BabelQueueOptions,
   work: (fixture: Fixture) => Promise<void>,
-  alter: (transport: Transport) => Transport = (transport) => transport,
+  wrapTransport: (transport: Transport) => Transport = (transport) => transport,
 ): Promise<void> {
-  const [clock, queues, store] = [fakeClock(), new MemoryStore(), new MemoryCompanionStore()];
+  const clock = fakeClock();
+  const queues = new MemoryStore();
+  const store = new MemoryCompanionStore();
   const companion = defineCompanion(
     new Proxy(store, {
       get(_, name: keyof MemoryCompanionStore): unknown {
         const member = store[name];
         if (typeof member !== "function") return member;
-        return (...given: unknown[]) => {
+        return (...args: unknown[]) => {
           fixture.calls.push(name);
-          return fixture.fault?.(name) ?? Reflect.apply(member, store, given);
+          return fixture.fault?.(name) ?? Reflect.apply(member, store, args);
         };
       },
     }),
   );
   const clients: BabelQueue[] = [];
-  const client = (own?: BabelQueueOptions): Client => {
+  const client = (overrides?: BabelQueueOptions): Client => {
     const seen = recorder();
-    const all = { clock, companion, deadLetter: true, onEvent: seen, ...options, ...own };
-    const bq = new BabelQueue(alter(memory({ store: queues })), all);
+    const clientOptions = {
+      clock,
+      companion,
+      deadLetter: true,
+      onEvent: seen,
+      ...options,
+      ...overrides,
+    };
+    const bq = new BabelQueue(wrapTransport(memory({ store: queues })), clientOptions);
     clients.push(bq);
     return { bq, jobs: new Jobs(bq), seen };
   };

@@ -1,5 +1,9 @@
 /**
- * Jobs that wait for their parts.
+ * Tests jobs that wait for other jobs (`features/jobs/groups.ts` and `publishing.ts`).
+ *
+ * A _parent_ (here `ZIP`) waits for the _parts_ in its `after` option (here `RESIZE`), and together
+ * they form a _group_. Each job has a record, which the store's `swap` writes. A publish stores the
+ * parent with its first `swap`, and then up to 500 parts with each further `swap`.
  *
  * @module
  * @level unit
@@ -12,21 +16,28 @@ import { drain } from "@bq/core/testing";
 import assert from "node:assert/strict";
 import { advanceUntilSettled } from "../../fixtures/client.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { HOUR, rejectAsStoreDown, withJobs } from "./fixture.ts";
+import { type Fixture, HOUR, rejectAsStoreDown, withJobs } from "./fixture.ts";
 
-const [RESIZE, ZIP] = ["urn:babel:photos:resize", "urn:babel:albums:zip"];
+const RESIZE = "urn:babel:photos:resize";
+const ZIP = "urn:babel:albums:zip";
 
-function partsOf(length: number): JobPart[] {
+function createParts(length: number): JobPart[] {
   return Array.from({ length }, (_, n) => ({ message: RESIZE, data: { n } }));
 }
 
-/** The parent returns the result of each part, or else its state. */
-function serve(
+/**
+ * Registers both handlers, and returns live counts of their runs. By default, a part returns its
+ * index. The parent returns each part's result, or its state if it has no result.
+ */
+function registerHandlers(
   jobs: Jobs,
   resize: (n: number) => unknown = (n) => n,
 ): { parent: number; parts: number } {
   const runs = { parent: 0, parts: 0 };
-  jobs.handle(RESIZE, ({ n }) => (runs.parts++, resize(Number(n))));
+  jobs.handle(RESIZE, ({ n }) => {
+    runs.parts++;
+    return resize(Number(n));
+  });
   jobs.handle(ZIP, async (_, ctx) => {
     runs.parent++;
     return (await ctx.parts()).map(({ state, result }) => result ?? state);
@@ -34,40 +45,51 @@ function serve(
   return runs;
 }
 
-test("a job runs once when its parts have ended, well or not", () =>
+/** Returns a fault that rejects the `swap` calls that `shouldFail` selects, counting from 1. */
+function failSwaps(shouldFail: (swapNumber: number) => boolean): Fixture["fault"] {
+  let swaps = 0;
+  return (method) => {
+    if (method !== "swap") return undefined;
+    swaps++;
+    return shouldFail(swaps) ? rejectAsStoreDown() : undefined;
+  };
+}
+
+test("a parent runs once after all its parts have finished, even if a part failed", () =>
   withJobs({}, async ({ jobs, bq }) => {
-    const runs = serve(jobs, (n) => n === 1 ? Promise.reject(new NonRetriableError("no")) : n);
-    const id = await jobs.publish(ZIP, {}, { after: partsOf(3) });
+    const runs = registerHandlers(
+      jobs,
+      (n) => n === 1 ? Promise.reject(new NonRetriableError("no")) : n,
+    );
+    const id = await jobs.publish(ZIP, {}, { after: createParts(3) });
     await assert.rejects(drain(bq), /no/);
     const { result, parts } = (await jobs.status(id))!;
-    assert.deepEqual({ result, parts, runs }, {
-      result: [0, "failed", 2],
-      parts: { total: 3, ended: 3, failed: 1 },
-      runs: { parent: 1, parts: 3 },
-    });
+    assert.deepEqual(result, [0, "failed", 2]);
+    assert.deepEqual(parts, { total: 3, ended: 3, failed: 1 });
+    assert.deepEqual(runs, { parent: 1, parts: 3 });
   }));
 
-test("a job without parts runs at once, and one with a delay not before that", () =>
+test("a parent without parts runs immediately, while a delayed parent waits for its delayMs", () =>
   withJobs({}, async ({ jobs, clock, run }) => {
-    const runs = serve(jobs);
-    const empty = await jobs.publish(ZIP, {}, { after: [] });
-    await jobs.publish(ZIP, {}, { after: partsOf(1), delayMs: 5_000 });
+    const runs = registerHandlers(jobs);
+    const emptyParentId = await jobs.publish(ZIP, {}, { after: [] });
+    await jobs.publish(ZIP, {}, { after: createParts(1), delayMs: 5_000 });
     await run(4_000);
-    assert.deepEqual({ result: await jobs.result(empty), ...runs }, {
-      result: [],
-      parent: 1,
-      parts: 1,
-    });
+    assert.deepEqual(await jobs.result(emptyParentId), []);
+    // Only the parent without parts has run, although the delayed parent's part has finished.
+    assert.deepEqual(runs, { parent: 1, parts: 1 });
+
     await clock.advance(1_000);
     assert.equal(runs.parent, 2);
   }));
 
-test("parts that end together share the writes of their job on a store without a place", () =>
+test("parts that finish together share writes to their parent's record, even if the store has no 'place'", () =>
   withJobs({ concurrency: 100 }, async ({ jobs, store, clock, run }) => {
+    // Without a `place`, the companion does not batch requests from different callers.
     Object.defineProperty(store, "place", { value: undefined });
     const end = clock.sleep(100);
-    serve(jobs, () => end);
-    const id = await jobs.publish(ZIP, {}, { after: partsOf(100) });
+    registerHandlers(jobs, () => end);
+    const id = await jobs.publish(ZIP, {}, { after: createParts(100) });
     const swap = store.swap.bind(store);
     let writes = 0;
     store.swap = (swaps, ...rest) => {
@@ -76,61 +98,61 @@ test("parts that end together share the writes of their job on a store without a
     };
     await run(100);
     assert.deepEqual((await jobs.status(id))?.parts, { total: 100, ended: 100, failed: 0 });
-    assert.ok(writes <= 20, `${writes} writes of the job's record`);
+    // The bound is a budget, well below one write per part.
+    assert.ok(writes <= 20, `${writes} writes of the parent's record`);
   }));
 
-test("a part that ends twice counts once", () =>
+test("a part that is delivered twice counts as ended only once", () =>
   withJobs({ concurrency: 5 }, async ({ jobs, bq, clock, run }) => {
+    // Part 0 publishes a duplicate of itself, while part 1 keeps running.
     jobs.handle(RESIZE, async ({ n }, { messageId }) => {
       if (n === 1) await clock.sleep(10_000);
       if (n === 0) await bq.publish(RESIZE, {}, { messageId });
     });
-    const id = await jobs.publish(ZIP, {}, { after: partsOf(2) });
+    const id = await jobs.publish(ZIP, {}, { after: createParts(2) });
     await run(5_000);
     assert.deepEqual((await jobs.status(id))?.parts, { total: 2, ended: 1, failed: 0 });
   }));
 
-test("at its deadline a job runs, once, and sees the parts that have not ended", () =>
+test("a parent runs once at its deadlineMs, and sees the states of its unfinished parts", () =>
   withJobs({ concurrency: 5 }, async ({ jobs, clock, run }) => {
-    const runs = serve(jobs, (n) => n === 0 ? n : clock.sleep(20_000));
-    const after = [...partsOf(2), { message: RESIZE, data: {}, queue: "unserved" }];
+    const runs = registerHandlers(jobs, (n) => n === 0 ? n : clock.sleep(20_000));
+    const after = [...createParts(2), { message: RESIZE, data: {}, queue: "unserved" }];
     const id = await jobs.publish(ZIP, {}, { after, deadlineMs: 10_000 });
     await run(30_000);
-    assert.deepEqual({ result: await jobs.result(id), parent: runs.parent }, {
-      result: [0, "running", "waiting"],
-      parent: 1,
-    });
+    assert.deepEqual(await jobs.result(id), [0, "running", "waiting"]);
+    assert.equal(runs.parent, 1);
   }));
 
-test("a repeated publish completes a group that was half stored", () =>
+test("publishing a partly stored group again stores its missing parts", () =>
   withJobs({ concurrency: 50 }, async (fixture) => {
     const { jobs, bq, run } = fixture;
-    const runs = serve(jobs);
+    const runs = registerHandlers(jobs);
     const publish = (length: number) =>
-      jobs.publish(ZIP, {}, { messageId: "album", after: partsOf(length) });
-    let swaps = 0;
-    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? rejectAsStoreDown() : undefined;
+      jobs.publish(ZIP, {}, { messageId: "album", after: createParts(length) });
+    fixture.fault = failSwaps((swapNumber) => swapNumber > 2);
     await assert.rejects(publish(700), { code: "connection" });
     fixture.fault = undefined;
-    assert.equal((await bq.size()).delayed, 501);
+    // The parent and the first batch of parts were stored.
+    assert.equal((await bq.size()).delayed, 1 + 500);
+
+    // Only a publish with the original number of parts can complete the group.
     await assert.rejects(publish(3), /already waiting for 700 parts$/);
     await Promise.all([publish(700), publish(700)]);
     await run(5_000);
-    assert.deepEqual({ result: await jobs.result("album"), runs }, {
-      result: [...Array(700).keys()],
-      runs: { parent: 1, parts: 700 },
-    });
+    assert.deepEqual(await jobs.result("album"), [...Array(700).keys()]);
+    assert.deepEqual(runs, { parent: 1, parts: 700 });
   }));
 
 function publishAlbum(jobs: Jobs, partCount: number): Promise<string> {
   return jobs.publish(ZIP, {}, {
     messageId: "album",
     restart: "finished",
-    after: partsOf(partCount),
+    after: createParts(partCount),
   });
 }
 
-test('restart "finished" drops a publish with other parts while the job waits or runs', () =>
+test('restart "finished" drops a publish with different parts while the parent waits or runs', () =>
   withJobs({}, async ({ jobs, clock, run }) => {
     const partCounts: number[] = [];
     jobs.handle(RESIZE, () => {}).handle(ZIP, async (_, ctx) => {
@@ -142,35 +164,34 @@ test('restart "finished" drops a publish with other parts while the job waits or
     await run(5_000);
     await publishAlbum(jobs, 4);
     await clock.advance(5_000);
+    // The publish of 3 parts came while the parent waited, and the publishes of 5 while it ran.
     assert.deepEqual(partCounts, [2, 4]);
   }));
 
 test('restart "finished" waits for a concurrent publish to store its parts', () =>
   withJobs({ concurrency: 50 }, async ({ jobs, clock, store, run }) => {
-    const runs = serve(jobs);
+    const runs = registerHandlers(jobs);
     const swap = store.swap.bind(store);
     let swaps = 0;
-    store.swap = async (...given) => {
-      const isWriteOfParts = ++swaps === 2;
+    store.swap = async (...args) => {
+      swaps++;
+      const isWriteOfParts = swaps === 2;
       if (isWriteOfParts) await clock.sleep(1_000);
-      return await swap(...given);
+      return await swap(...args);
     };
     const first = publishAlbum(jobs, 2);
     await eventually(() => swaps > 1);
     const both = Promise.all([first, publishAlbum(jobs, 3)]);
     await advanceUntilSettled(both, clock);
     await run(5_000);
-    assert.deepEqual({ ids: await both, runs }, {
-      ids: ["album", "album"],
-      runs: { parent: 1, parts: 2 },
-    });
+    assert.deepEqual(await both, ["album", "album"]);
+    assert.deepEqual(runs, { parent: 1, parts: 2 });
   }));
 
-test('restart "finished" refuses other parts if the waiting job is missing some', () =>
+test('restart "finished" rejects a different number of parts if the group is only partly stored', () =>
   withJobs({}, async (fixture) => {
     const { jobs, clock } = fixture;
-    let swaps = 0;
-    fixture.fault = (method) => method === "swap" && ++swaps > 2 ? rejectAsStoreDown() : undefined;
+    fixture.fault = failSwaps((swapNumber) => swapNumber > 2);
     await assert.rejects(publishAlbum(jobs, 700), { code: "connection" });
     fixture.fault = undefined;
     const refusal = assert.rejects(publishAlbum(jobs, 3), {
@@ -182,83 +203,88 @@ test('restart "finished" refuses other parts if the waiting job is missing some'
     await refusal;
   }));
 
-test("a half-stored group whose id the caller never gets is cancelled", () =>
+test("a partly stored group without a messageId is cancelled, because its caller cannot complete it", () =>
   withJobs({ concurrency: 50 }, async (fixture) => {
     const { jobs, bq, run } = fixture;
-    const runs = serve(jobs);
-    let swaps = 0;
-    fixture.fault = (method) =>
-      method === "swap" && ++swaps === 3 ? rejectAsStoreDown() : undefined;
-    await assert.rejects(jobs.publish(ZIP, {}, { after: partsOf(700) }), { code: "connection" });
-    await run(5_000);
-    assert.deepEqual({ ...runs, delayed: (await bq.size()).delayed }, {
-      parent: 0,
-      parts: 0,
-      delayed: 0,
+    const runs = registerHandlers(jobs);
+    // Only the second batch of parts fails, so the cancellation can be stored.
+    fixture.fault = failSwaps((swapNumber) => swapNumber === 3);
+    await assert.rejects(jobs.publish(ZIP, {}, { after: createParts(700) }), {
+      code: "connection",
     });
+    await run(5_000);
+    assert.deepEqual(runs, { parent: 0, parts: 0 });
+    assert.equal((await bq.size()).delayed, 0);
   }));
 
-test("cancelling a job cancels its parts, and its id then starts with new ones", () =>
+test("cancelling a parent cancels its parts, and publishing its id again starts new parts", () =>
   withJobs({}, async ({ jobs, clock, run }) => {
-    const runs = serve(jobs, (n) => clock.sleep(1_000).then(() => n));
-    const publish = () => jobs.publish(ZIP, {}, { messageId: "album", after: partsOf(3) });
+    const runs = registerHandlers(jobs, (n) => clock.sleep(1_000).then(() => n));
+    const publish = () => jobs.publish(ZIP, {}, { messageId: "album", after: createParts(3) });
     await publish();
     await run(500);
     assert.equal(await jobs.cancel("album"), true);
     await publish();
     await clock.advance(5_000);
-    assert.deepEqual({ result: await jobs.result("album"), runs }, {
-      result: [0, 1, 2],
-      runs: { parent: 1, parts: 1 + 3 },
-    });
+    assert.deepEqual(await jobs.result("album"), [0, 1, 2]);
+    // One old part had started before the cancellation, and all three new parts ran.
+    assert.deepEqual(runs, { parent: 1, parts: 1 + 3 });
   }));
 
-test("the parts of a cancelled job do not count for a new job with its id", () =>
+test("the parts of a cancelled parent do not count for a new parent with the same id", () =>
   withJobs({ concurrency: 5 }, async ({ jobs, clock, run }) => {
-    const runs = serve(jobs, (n) => clock.sleep(10_000).then(() => n));
-    const publish = () => jobs.publish(ZIP, {}, { messageId: "album", after: partsOf(2) });
+    const runs = registerHandlers(jobs, (n) => clock.sleep(10_000).then(() => n));
+    const publish = () => jobs.publish(ZIP, {}, { messageId: "album", after: createParts(2) });
     await publish();
     await jobs.cancel("album");
     await publish();
     await run(5_000);
-    assert.deepEqual({ parts: (await jobs.status("album"))?.parts, parent: runs.parent }, {
-      parts: { total: 2, ended: 0, failed: 0 },
-      parent: 0,
-    });
+    assert.deepEqual((await jobs.status("album"))?.parts, { total: 2, ended: 0, failed: 0 });
+    assert.equal(runs.parent, 0);
+
+    // The new parts finish after 10 s.
     await clock.advance(6_000);
     assert.deepEqual(await jobs.result("album"), [0, 1]);
   }));
 
-test("each worker merges the ends of its parts into few writes", () =>
+test("four workers batch the writes for 1,000 parts, and the parent runs once", () =>
   withJobs({ concurrency: 50 }, async ({ jobs, client, clock, calls }) => {
-    const id = await jobs.publish(ZIP, {}, { after: partsOf(1_000) });
-    // The fake clock ends one sleep at a time, and this store answers at once.
-    let wait: Promise<unknown> | undefined;
-    const together = () => wait ??= clock.sleep(5).then(() => wait = undefined);
-    const all = Array.from({ length: 4 }, () => {
+    const id = await jobs.publish(ZIP, {}, { after: createParts(1_000) });
+    // The fake clock resolves one sleep at a time, and this store responds immediately. So parts
+    // finish together only if they share a sleep.
+    let pendingSleep: Promise<void> | undefined;
+    const sharedSleep = (): Promise<void> => {
+      pendingSleep ??= clock.sleep(5).then(() => {
+        pendingSleep = undefined;
+      });
+      return pendingSleep;
+    };
+    const runsByWorker = Array.from({ length: 4 }, () => {
       const worker = client();
-      const runs = serve(worker.jobs, (n) => together().then(() => n));
+      const runs = registerHandlers(worker.jobs, (n) => sharedSleep().then(() => n));
       void worker.bq.run();
       return runs;
     });
     await clock.advance(3_000);
-    assert.deepEqual({
-      result: await jobs.result(id),
-      parents: all.reduce((sum, { parent }) => sum + parent, 0),
-    }, { result: [...Array(1_000).keys()], parents: 1 });
-    const swaps = calls.filter((one) => one === "swap").length;
-    assert.ok(swaps < 250, `${swaps} swaps`);
+    assert.deepEqual(await jobs.result(id), [...Array(1_000).keys()]);
+    const parentRuns = runsByWorker.reduce((sum, { parent }) => sum + parent, 0);
+    assert.equal(parentRuns, 1);
+    // The bound is a budget, well below one write per part.
+    const swaps = calls.filter((method) => method === "swap").length;
+    assert.ok(swaps < 250, `swap() was called ${swaps} times`);
   }));
 
-test("parts outlive a slow group, and expire with their job", () =>
+test("a finished part's record is kept past keepMs while its parent waits, and expires with the parent", () =>
   withJobs({}, async ({ jobs, bq, clock, records }) => {
-    serve(jobs);
-    const after = [...partsOf(1), { ...partsOf(2)[1]!, delayMs: 5 * HOUR }];
+    registerHandlers(jobs);
+    const after = [...createParts(1), { ...createParts(2)[1]!, delayMs: 5 * HOUR }];
     const id = await jobs.publish(ZIP, {}, { after });
     await drain(bq);
     await clock.advance(5 * HOUR);
     await drain(bq);
     assert.deepEqual(await jobs.result(id), [0, 1]);
+
+    // The parent's record expires after the default `keepMs` of one hour.
     await clock.advance(HOUR);
     await drain(bq);
     assert.equal(await records(), 0);

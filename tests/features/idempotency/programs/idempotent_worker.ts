@@ -1,6 +1,9 @@
 /**
- * A worker on Redis that claims messages in a store and kills itself at a chosen step. Its effects
- * are rows or list entries. It takes its plan as JSON and prints its counts.
+ * A worker process for `crash_test.ts` that consumes from Redis, and can kill itself at a chosen
+ * step. It takes a `Plan` as JSON in its first argument, and prints its counts as JSON.
+ *
+ * For each message it _claims_ (locks) the id in an idempotency store, writes an _effect_ (a row or
+ * a list entry), and _marks_ the id as handled.
  *
  * @module
  */
@@ -21,7 +24,7 @@ import {
 } from "../../../../features/idempotency/mod.ts";
 import { CLIENT_OPENERS, type OpenDatabase, openSqlite } from "../../../fixtures/databases.ts";
 
-/** The plan of the program. */
+/** The worker's configuration. */
 export interface Plan {
   readonly redisUrl: string;
   readonly queue: string;
@@ -29,25 +32,26 @@ export interface Plan {
   /** Where the store is: a URL, or the path of a file. */
   readonly storeUrl: string;
   readonly table: string;
+  /** True to use `withTransaction` instead of the `idempotent` plugin on a SQL store. */
   readonly transaction: boolean;
-  /** Where it kills itself: after the claim, after the effect, or after the mark. */
+  /** When the worker kills itself: after the claim, after the effect, or after the mark. */
   readonly dieAt?: "claimed" | "effect" | "marked";
   readonly concurrency: number;
-  /** The duration of a handler. */
+  /** How long each handler sleeps after its effect. */
   readonly workMs: number;
-  /** It ends when the queue was idle for so long. */
+  /** The worker exits once the queue has been idle for this long. */
   readonly idleMs: number;
 }
 
 const URN = "urn:babel:orders:created";
-/** The leases of a worker that lives. Only those of a worker that dies have to end during a test. */
-const LONG_MS = 60_000;
+/** The lease of a surviving worker. Only a killed worker's leases need to expire during a test. */
+const LONG_LEASE_MS = 60_000;
 const plan = JSON.parse(process.argv[2] ?? "{}") as Plan;
 const { table, dieAt } = plan;
 
-/** SIGKILL allows no cleanup. */
-async function die(at: Plan["dieAt"]): Promise<void> {
-  if (dieAt !== at) return;
+/** Kills the process if the plan names this step. SIGKILL prevents any cleanup. */
+async function dieIfPlanned(step: Plan["dieAt"]): Promise<void> {
+  if (dieAt !== step) return;
   process.kill(process.pid, "SIGKILL");
   await new Promise(() => {});
 }
@@ -56,7 +60,7 @@ let runs = 0;
 let duplicates = 0;
 let deferred = 0;
 const options: IdempotentOptions = {
-  leaseMs: dieAt === undefined ? LONG_MS : 3_000,
+  leaseMs: dieAt === undefined ? LONG_LEASE_MS : 3_000,
   deferMs: 200,
   onDuplicate: () => void duplicates++,
 };
@@ -64,18 +68,20 @@ const bq = new BabelQueue(
   redis({
     url: plan.redisUrl,
     layout: "zset",
-    retryAfterMs: dieAt === undefined ? LONG_MS : 2_000,
+    retryAfterMs: dieAt === undefined ? LONG_LEASE_MS : 2_000,
   }),
   {
     queue: plan.queue,
     deadLetter: true,
     maxAttempts: 10,
     concurrency: plan.concurrency,
-    onEvent: (event) => void (event.type === "deferred" && deferred++),
+    onEvent: (event) => {
+      if (event.type === "deferred") deferred++;
+    },
   },
 );
 
-/** The store whose mark is the last thing that the program does. */
+/** Wraps a store so that the process can be killed right after it writes a mark. */
 function dyingAfterMark(store: ClaimingStore): ClaimingStore {
   const dying: Record<string, unknown> = {};
   for (const name of ["seen", "forget", "claim", "extend", "release"] as const) {
@@ -85,21 +91,22 @@ function dyingAfterMark(store: ClaimingStore): ClaimingStore {
     ...dying as unknown as ClaimingStore,
     async remember(id, ttlMs) {
       await store.remember(id, ttlMs);
-      await die("marked");
+      await dieIfPlanned("marked");
     },
   };
 }
 
-/** A handler between claim and mark. */
+/** The handler's body, which runs between the claim and the mark. */
 async function work(effect: () => Promise<unknown>): Promise<void> {
   runs++;
-  await die("claimed");
+  await dieIfPlanned("claimed");
   await effect();
   await systemClock.sleep(plan.workMs);
-  await die("effect");
+  await dieIfPlanned("effect");
 }
 
-async function onSql({ executor, close }: OpenDatabase): Promise<() => Promise<void>> {
+/** Registers the handler with a SQL store. Returns a function that closes the database. */
+async function setUpSqlStore({ executor, close }: OpenDatabase): Promise<() => Promise<void>> {
   const insert = `INSERT INTO ${table}_effects VALUES (?)`;
   if (!plan.transaction) {
     bq.use(idempotent(dyingAfterMark(sqlStore(executor, { table })), options));
@@ -112,7 +119,7 @@ async function onSql({ executor, close }: OpenDatabase): Promise<() => Promise<v
     execute: (sql, values) => executor.execute(sql, values),
     async transaction(inside) {
       const result = await executor.transaction(inside);
-      await die("marked");
+      await dieIfPlanned("marked");
       return result;
     },
   }, { table });
@@ -125,7 +132,8 @@ async function onSql({ executor, close }: OpenDatabase): Promise<() => Promise<v
   return close;
 }
 
-function onRedis(url: string): () => Promise<void> {
+/** Registers the handler with a Redis store. Returns a function that closes its client. */
+function setUpRedisStore(url: string): () => Promise<void> {
   const client = new Ioredis(url);
   const store = redisStore(client, { prefix: `${table}:` });
   bq.use(idempotent(dyingAfterMark(store), options));
@@ -134,14 +142,14 @@ function onRedis(url: string): () => Promise<void> {
 }
 
 let close: () => Promise<void>;
-if (plan.client === "redis") close = onRedis(plan.storeUrl);
-else if (plan.client === "sqlite") close = await onSql(await openSqlite(plan.storeUrl));
-else close = await onSql(CLIENT_OPENERS[plan.client](plan.storeUrl));
+if (plan.client === "redis") close = setUpRedisStore(plan.storeUrl);
+else if (plan.client === "sqlite") close = await setUpSqlStore(await openSqlite(plan.storeUrl));
+else close = await setUpSqlStore(CLIENT_OPENERS[plan.client](plan.storeUrl));
 
-for (let idle = false; !idle;) {
+for (let isIdle = false; !isIdle;) {
   const { handled, failed } = await bq.consume({ waitMs: plan.idleMs });
   const sizes = Object.values(await bq.size(plan.queue)).filter((n) => typeof n === "number");
-  idle = handled + failed === 0 && sizes.every((n) => n === 0);
+  isIdle = handled + failed === 0 && sizes.every((n) => n === 0);
 }
 await bq.close();
 await close();

@@ -387,8 +387,8 @@ testWithService(
     await service.clock.advance(60_000);
     assert.equal(hasStartedLookup, true);
     assert.equal((await planning).count, 1);
-    // The lookup times out after 10 s, and the plan's other queries take a little longer. Running
-    // them one after the other would exceed this budget.
+    // This is a budget. The plan's other queries take about 12 s to give up, and a lookup before or
+    // after them would add at least the store's timeout of 5 s.
     const durationMs = await planDurationMs;
     assert.ok(durationMs <= 15_000, `the plan took ${durationMs} ms`);
   },

@@ -326,10 +326,16 @@ for (
   ]
 ) {
   test(`an id that ${what} fails its message instead of blocking the queue`, async () => {
-    const claim = () => Promise.reject(Object.assign(new Error("refused"), refusal));
-    const wrapStore = (store: InMemoryStore): ClaimingStore => withMethods(store, { claim });
+    const error = Object.assign(new Error("refused"), refusal);
+    const wrapStore = (store: InMemoryStore): ClaimingStore =>
+      withMethods(store, {
+        claim: (id, token, leaseMs) =>
+          id === ID ? Promise.reject(error) : store.claim(id, token, leaseMs),
+      });
     await withPlugin({ wrapStore, maxAttempts: 1 }, async ({ deliver }) => {
       assert.deepEqual(await deliver(), { ...NO_COUNTS, failed: 1, deadLettered: 1 });
+      const nextBody = envelope({ meta: META.replace(ID, "next") });
+      assert.deepEqual(await deliver(nextBody), { ...NO_COUNTS, handled: 1 });
     });
   });
 }

@@ -237,6 +237,14 @@ for (const { name, ignore, open } of await storesOfFile()) {
       await Promise.all(
         ids.map((id, n) => n % 2 ? store.remember(id) : store.release(id, `t${n}`)),
       );
+
+      // The odd ids were marked, and the even ids were released with both of their tokens.
+      await Promise.all(
+        ids.slice(0, 50).map(async (id, n) => {
+          const { kind } = await store.claim(id, "u", LONG_MS);
+          assert.deepEqual({ id, kind }, { id, kind: n % 2 ? "done" : "claimed" });
+        }),
+      );
     },
   );
 

@@ -200,6 +200,13 @@ for (const { name, ignore, open } of await clientsOfFile()) {
       await eventually(async () => !await store.seen(ID));
       await deliver();
       assert.equal(await countEffects(), 2);
+
+      // A mark of 200 ms may expire before it can be read, so use an hour to see that it is kept.
+      const otherUrn = "urn:babel:orders:archived";
+      bq.handle(otherUrn, withTransaction(store, writeEffect, { ttlMs: 3_600_000 }));
+      const id = await bq.publish(otherUrn, {});
+      await bq.consume({ waitMs: 0, maxMessages: 1 });
+      assert.equal(await store.seen(id), true);
     },
   );
 }

@@ -71,10 +71,12 @@ for (
         fixture.clock.advance(5_000),
       ]);
       if (storeRecovers) fixture.fault = undefined;
+      fixture.calls.length = 0;
       assert.deepEqual(await closeAndCountLeftovers(fixture), {
         timers: leftovers,
         warnings: leftovers,
       });
+      assert.equal(fixture.calls.filter((method) => method === "remove").length, 1);
       assert.deepEqual(fixture.seen.of("shutdownTimedOut"), []);
     }));
 }

@@ -151,6 +151,7 @@ test("a job whose handler a middleware skips is done without a result", () =>
     jobs.handle(JOB, () => "ran");
     await bq.publish(JOB, {}, { messageId: "skipped" });
     await run();
+    assert.equal((await jobs.status("skipped"))?.state, "done");
     assert.equal(await jobs.result("skipped"), undefined);
   }));
 

@@ -103,7 +103,7 @@ test("parts that finish together share writes to their parent's record, even if 
   }));
 
 test("a part that is delivered twice counts as ended only once", () =>
-  withJobs({ concurrency: 5 }, async ({ jobs, bq, clock, run }) => {
+  withJobs({ concurrency: 5 }, async ({ jobs, bq, clock, run, seen }) => {
     // Part 0 publishes a duplicate of itself, while part 1 keeps running.
     jobs.handle(RESIZE, async ({ n }, { messageId }) => {
       if (n === 1) await clock.sleep(10_000);
@@ -112,6 +112,8 @@ test("a part that is delivered twice counts as ended only once", () =>
     const id = await jobs.publish(ZIP, {}, { after: createParts(2) });
     await run(5_000);
     assert.deepEqual((await jobs.status(id))?.parts, { total: 2, ended: 1, failed: 0 });
+    // Both deliveries of part 0 were acknowledged.
+    assert.equal(seen.of("handled").length, 2);
   }));
 
 test("a parent runs once at its deadlineMs, and sees the states of its unfinished parts", () =>
@@ -215,6 +217,13 @@ test("a partly stored group without a messageId is cancelled, because its caller
     await run(5_000);
     assert.deepEqual(runs, { parent: 0, parts: 0 });
     assert.equal((await bq.size()).delayed, 0);
+
+    // The caller never got the parent's id, so read the ids from the stored records.
+    const rows = await fixture.store.list("jobs memory:", { max: 1_000 });
+    const statuses = await Promise.all(
+      rows.map(({ id }) => jobs.status(id.replace("jobs memory: ", ""))),
+    );
+    assert.equal(statuses.find((status) => status?.parts)?.state, "cancelled");
   }));
 
 test("cancelling a parent cancels its parts, and publishing its id again starts new parts", () =>

@@ -1,5 +1,8 @@
 /**
- * Refusals of the broker that pass and refusals that are fatal, and the counts of size().
+ * Tests which RabbitMQ errors are transient and which are fatal (`transports/rabbitmq/errors.ts`).
+ * A worker retries after a _transient_ error, whereas a _fatal_ error makes `run()` reject.
+ *
+ * It also tests the counts of `size()` (`transport.ts`), and the attempt count of large messages.
  *
  * @module
  * @level long
@@ -18,33 +21,34 @@ import { type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
-// A test calls rabbitmqctl up to seven times, and each call starts an Erlang machine.
+// A test calls rabbitmqctl up to seven times, and each call starts an Erlang VM.
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 480_000 });
 
-it("a queue that another consumer has to itself is tried again, with an event, and worked on when it is free", async (fixture) => {
+it("a worker reports and retries a queue with an exclusive consumer, and receives once that consumer has left", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue);
-  const channel = await admin.channel();
-  await channel.consume(queue, () => {}, { exclusive: true });
+  const exclusiveChannel = await admin.channel();
+  await exclusiveChannel.consume(queue, () => {}, { exclusive: true });
   const { bq, seen } = client();
   let handled = 0;
   bq.handle(SAMPLE_URN, () => void handled++);
   const run = bq.run();
   await seen.waitFor(() => seen.of("receiveFailed").length >= 2, { timeoutMs: 30_000 });
-  const [{ error } = assert.fail()] = seen.of("receiveFailed");
+  const { error } = seen.of("receiveFailed")[0] ?? assert.fail("no receiveFailed event");
   assert.match(
     error.message,
     /in exclusive use.*another consumer currently has exclusive use of the queue/s,
   );
-  await channel.close();
+
+  await exclusiveChannel.close();
   await admin.put(queue, SAMPLE_BODY);
   await eventually(() => handled === 1, { timeoutMs: 60_000 });
   await bq.stop();
   await run;
 });
 
-it("a queue that belongs to another connection is tried again until that ends", async (fixture) => {
+it("a worker retries another connection's exclusive queue until that connection closes", async (fixture) => {
   const { queue, client } = fixture;
   const owner = await amqp.connect(fixture.url);
   await (await owner.createChannel()).assertQueue(queue, { exclusive: true });
@@ -58,22 +62,23 @@ it("a queue that belongs to another connection is tried again until that ends", 
   await run;
 });
 
-for (const whose of ["vhost", "user"] as const) {
-  it(`a full limit of the ${whose} for connections at the start is waited for`, async (fixture) => {
+for (const scope of ["vhost", "user"] as const) {
+  it(`a worker that starts at the ${scope}'s connection limit connects once the limit is removed`, async (fixture) => {
     const { ctl } = broker();
-    const name = `limited-${whose}`;
+    const name = `limited-${scope}`;
     await ctl("add_user", name, name);
-    if (whose === "vhost") await ctl("add_vhost", name);
-    const vhost = whose === "vhost" ? name : "/";
+    if (scope === "vhost") await ctl("add_vhost", name);
+    const vhost = scope === "vhost" ? name : "/";
     await ctl("set_permissions", "-p", vhost, name, ".*", ".*", ".*");
-    const limit = (most: number): Promise<string> =>
-      whose === "vhost"
-        ? ctl("set_vhost_limits", "-p", vhost, JSON.stringify({ "max-connections": most }))
-        : ctl("set_user_limits", name, JSON.stringify({ "max-connections": most }));
-    await limit(0);
+    const setConnectionLimit = (max: number): Promise<string> =>
+      scope === "vhost"
+        ? ctl("set_vhost_limits", "-p", vhost, JSON.stringify({ "max-connections": max }))
+        : ctl("set_user_limits", name, JSON.stringify({ "max-connections": max }));
+    await setConnectionLimit(0);
     const url = new URL(fixture.url);
-    [url.username, url.password] = [name, name];
-    if (whose === "vhost") url.pathname = name;
+    url.username = name;
+    url.password = name;
+    if (scope === "vhost") url.pathname = name;
     const seen = recorder();
     const bq = new BabelQueue(rabbitmq(url.href), { onEvent: seen, queue: "limited" });
     bq.handle(SAMPLE_URN, () => {});
@@ -81,91 +86,110 @@ for (const whose of ["vhost", "user"] as const) {
     try {
       await seen.waitFor(() => seen.of("disconnected").length >= 2, { timeoutMs: 30_000 });
       assert.match(`${seen.of("disconnected")[0]?.error?.message}`, /limit \(0\) is reached/);
-      await limit(-1);
+
+      // A negative value removes the limit.
+      await setConnectionLimit(-1);
       await eventually(() => bq.health().queues[0]?.state === "working", { timeoutMs: 60_000 });
     } finally {
       await bq.close();
       await run;
       await ctl("delete_user", name);
-      if (whose === "vhost") await ctl("delete_vhost", name);
+      if (scope === "vhost") await ctl("delete_vhost", name);
     }
   });
 }
 
-test("errors are classified as transient or fatal", () => {
-  const rows: readonly (readonly [text: string, fatal: boolean])[] = [
-    [
-      "403 (ACCESS-REFUSED) with message \"ACCESS_REFUSED - queue 'q' in vhost '/' in exclusive use\"",
-      false,
-    ],
-    [
-      '405 (RESOURCE-LOCKED) with message "RESOURCE_LOCKED - cannot obtain exclusive access"',
-      false,
-    ],
-    [
-      "530 NOT_ALLOWED - number of channels opened for user 'u' has reached the maximum allowed user limit of (1)",
-      false,
-    ],
-    [
-      "530 NOT_ALLOWED - access to vhost '/' refused for user 'u': user connection limit (1) is reached",
-      false,
-    ],
-    ["530 NOT_ALLOWED - vhost '/' is down", false],
-    ["530 NOT_ALLOWED - vhost nowhere not found", true],
-    ["530 NOT_ALLOWED - access to vhost '/' refused for user 'u'", true],
-    ["404 NOT_FOUND - no queue 'q' in vhost '/'", false],
-    ["406 PRECONDITION_FAILED - inequivalent arg 'x-queue-type'", true],
-    ["403 ACCESS_REFUSED - access to queue 'q' in vhost '/' refused for user 'u'", true],
-    ["403 ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN", true],
-    ["320 CONNECTION_FORCED - broker forced connection closure", false],
-    ["541 INTERNAL_ERROR", false],
-    ["Heartbeat timeout", false],
-    ["406 PRECONDITION_FAILED - message size 200 is larger than configured max size 100", false],
-    ["Invalid frame", false],
-    ["530 NOT_ALLOWED - reached maximum (1) of consumers per channel", false],
-    ["connect EPERM 127.0.0.1:5671", false],
-    ["ERR_SSL_DECRYPTION_FAILED_OR_BAD_RECORD_MAC", false],
-    ["ERR_SSL_TLSV1_ALERT_INTERNAL_ERROR", false],
-    ["ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION", true],
-    ['Requires net access to "127.0.0.1:5672"', true],
-    ["the server at h:80 does not speak AMQP 0-9-1: Invalid frame", true],
-    ["connect ECONNREFUSED 127.0.0.1:5672", false],
+test("connectionError() classifies broker, TLS and socket errors as transient or fatal", () => {
+  const cases = [
+    {
+      text:
+        "403 (ACCESS-REFUSED) with message \"ACCESS_REFUSED - queue 'q' in vhost '/' in exclusive use\"",
+      fatal: false,
+    },
+    {
+      text: '405 (RESOURCE-LOCKED) with message "RESOURCE_LOCKED - cannot obtain exclusive access"',
+      fatal: false,
+    },
+    {
+      text:
+        "530 NOT_ALLOWED - number of channels opened for user 'u' has reached the maximum allowed user limit of (1)",
+      fatal: false,
+    },
+    {
+      text:
+        "530 NOT_ALLOWED - access to vhost '/' refused for user 'u': user connection limit (1) is reached",
+      fatal: false,
+    },
+    { text: "530 NOT_ALLOWED - vhost '/' is down", fatal: false },
+    { text: "530 NOT_ALLOWED - vhost nowhere not found", fatal: true },
+    { text: "530 NOT_ALLOWED - access to vhost '/' refused for user 'u'", fatal: true },
+    { text: "404 NOT_FOUND - no queue 'q' in vhost '/'", fatal: false },
+    { text: "406 PRECONDITION_FAILED - inequivalent arg 'x-queue-type'", fatal: true },
+    {
+      text: "403 ACCESS_REFUSED - access to queue 'q' in vhost '/' refused for user 'u'",
+      fatal: true,
+    },
+    {
+      text: "403 ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN",
+      fatal: true,
+    },
+    { text: "320 CONNECTION_FORCED - broker forced connection closure", fatal: false },
+    { text: "541 INTERNAL_ERROR", fatal: false },
+    { text: "Heartbeat timeout", fatal: false },
+    {
+      text: "406 PRECONDITION_FAILED - message size 200 is larger than configured max size 100",
+      fatal: false,
+    },
+    { text: "Invalid frame", fatal: false },
+    { text: "530 NOT_ALLOWED - reached maximum (1) of consumers per channel", fatal: false },
+    { text: "connect EPERM 127.0.0.1:5671", fatal: false },
+    { text: "ERR_SSL_DECRYPTION_FAILED_OR_BAD_RECORD_MAC", fatal: false },
+    { text: "ERR_SSL_TLSV1_ALERT_INTERNAL_ERROR", fatal: false },
+    { text: "ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION", fatal: true },
+    { text: 'Requires net access to "127.0.0.1:5672"', fatal: true },
+    { text: "the server at h:80 does not speak AMQP 0-9-1: Invalid frame", fatal: true },
+    { text: "connect ECONNREFUSED 127.0.0.1:5672", fatal: false },
   ];
-  for (const [text, fatal] of rows) {
-    assert.equal(connectionError("do it", new Error(text)).fatal, fatal, text);
+  for (const { text, fatal } of cases) {
+    const error = connectionError("do it", new Error(text));
+    assert.equal(error.fatal, fatal, `'fatal' is ${error.fatal} for: ${text}`);
   }
 });
 
-it("a queue whose name is the broker's own is refused with the rule, at once", async (fixture) => {
+it("a queue name that begins with 'amq.' makes publish() reject and is fatal to run(), with the reason", async (fixture) => {
   const { client } = fixture;
   const { bq } = client();
   const queue = "amq.orders";
   bq.handle(SAMPLE_URN, () => {});
-  const rule = /names that begin with 'amq\.' are reserved for the broker/;
-  await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue }), rule);
+  const reason = /names that begin with 'amq\.' are reserved for the broker/;
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { queue }), reason);
   await assert.rejects(bq.run({ queues: [queue] }), (error) => {
-    assert.ok(error instanceof ConnectionError && error.fatal);
-    assert.match(error.message, rule);
+    assert.ok(error instanceof ConnectionError && error.fatal, `${error}`);
+    assert.match(error.message, reason);
     return true;
   });
 });
 
-it("size() counts what is ready, what is delayed and what this process has in flight", async (fixture) => {
+it("size() counts ready messages, delayed messages and this client's in-flight messages", async (fixture) => {
   const { client, queue, transport, admin } = fixture;
   const { bq } = client({ concurrency: 2, prefetch: 2 }, transport({ delay: "queues" }));
   assert.deepEqual(await bq.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
-  const put = (delayMs: number) => bq.publish(SAMPLE_URN, {}, delayMs > 0 ? { delayMs } : {});
-  for (const delayMs of [0, 0, 0, 0, 0, 600_000, 3_600_000]) await put(delayMs);
+
+  const publish = (delayMs: number) => bq.publish(SAMPLE_URN, {}, delayMs > 0 ? { delayMs } : {});
+  for (const delayMs of [0, 0, 0, 0, 0, 600_000, 3_600_000]) await publish(delayMs);
   assert.deepEqual(await bq.size(queue), { ready: 5, delayed: 2, inFlight: 0 });
-  let open = (): void => {};
-  const opened = new Promise<void>((resolve) => open = resolve);
-  bq.handle(SAMPLE_URN, () => opened);
+
+  // The worker takes 2 of the 5 ready messages, and their handlers block.
+  const mayFinish = Promise.withResolvers<void>();
+  bq.handle(SAMPLE_URN, () => mayFinish.promise);
   const run = bq.run();
   await eventually(async () => {
     const { ready, delayed, inFlight } = await bq.size(queue);
-    return ready === 3 && delayed === 2 && inFlight === 2;
+    assert.deepEqual({ ready, delayed, inFlight }, { ready: 3, delayed: 2, inFlight: 2 });
   }, { timeoutMs: 30_000 });
-  open();
+
+  // The worker drains the queue, which leaves only the delayed messages.
+  mayFinish.resolve();
   await eventually(async () => (await bq.size(queue)).ready === 0, { timeoutMs: 30_000 });
   await bq.stop();
   await run;
@@ -174,7 +198,7 @@ it("size() counts what is ready, what is delayed and what this process has in fl
 });
 
 for (const type of ["classic", "quorum"]) {
-  it(`failed attempts are counted whatever the size of the message, on a ${type} queue`, async (fixture) => {
+  it(`a failing message of 1 kB to 5 MB on a ${type} queue is dead-lettered after exactly 'maxAttempts'`, async (fixture) => {
     const { admin, client, queue } = fixture;
     await admin.declare(queue, { "x-queue-type": type });
     for (const bytes of [1_000, 200_000, 5_000_000]) {
@@ -189,10 +213,10 @@ for (const type of ["classic", "quorum"]) {
       const counts = await bq.consume({ maxMessages: 3, waitMs: 30_000 });
       // A fourth delivery would arrive here.
       await bq.consume({ waitMs: 3_000 });
-      assert.deepEqual(attempts, [1, 2, 3], `${bytes} bytes`);
-      assert.equal(counts.deadLettered, 1);
+      assert.deepEqual(attempts, [1, 2, 3], `${bytes} bytes: the attempts were ${attempts}`);
+      assert.equal(counts.deadLettered, 1, `${bytes} bytes: ${counts.deadLettered} dead letters`);
       const { dead_letter } = JSON.parse((await admin.take(`${queue}.dlq`)).content.toString());
-      assert.equal(dead_letter.attempts, 3);
+      assert.equal(dead_letter.attempts, 3, `${bytes} bytes: ${dead_letter.attempts} attempts`);
       await bq.close();
     }
   });

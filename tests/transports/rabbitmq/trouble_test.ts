@@ -1,5 +1,9 @@
 /**
- * Lost channels and connections, after which a worker goes on by itself.
+ * Tests how a worker recovers from a lost channel, connection or queue, and which losses are fatal
+ * (`connection.ts`, `subscription.ts` and `receiving/` in `transports/rabbitmq/`).
+ *
+ * `consumer_timeout` is the broker's limit on how long a delivery may stay unacknowledged. A title
+ * that starts with 'consume' or 'get' names the transport's `receive` option.
  *
  * @module
  * @level long
@@ -24,16 +28,16 @@ import { type Fixture, ONE_MESSAGE, withFixture } from "./fixture.ts";
 import { runningMs } from "../../fixtures/timers.ts";
 
 const ignore = await absentRabbitmq({ own: true });
-/** The broker looks for timed-out deliveries every 300 ms. */
-const VM = "-rabbit channel_tick_interval 300";
-const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: VM }));
+/** The broker checks for timed-out deliveries every 300 ms. */
+const ERLANG_VM_ARGS = "-rabbit channel_tick_interval 300";
+const broker = brokerOfFile(ignore, () => startRabbitmq({ vm: ERLANG_VM_ARGS }));
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 120_000 });
 
-/** A test for both ways of receiving: each opens its channel again by itself. */
-const both = (
+/** Registers a test for each `receive` mode, because each mode reopens its own channel. */
+const testReceiveModes = (
   name: string,
-  work: (fixture: Fixture, way: RabbitmqOptions) => Promise<void>,
+  work: (fixture: Fixture, modeOptions: RabbitmqOptions) => Promise<void>,
 ): void => {
   for (const receive of ["consume", "get"] as const) {
     it(`'${receive}': ${name}`, (fixture) => work(fixture, { receive, pollIntervalMs: 50 }));
@@ -41,20 +45,23 @@ const both = (
 };
 
 /**
- * The broker closes a channel that `open` makes when a delivery is not acknowledged within a second.
- * Later channels have the default timeout.
+ * Sets `consumer_timeout` to 1 s for the channels that `open` creates. Later channels get the
+ * default of 30 minutes.
  */
-async function withShortTimeout<T>({ admin, queue }: Fixture, open: () => Promise<T>): Promise<T> {
+async function withShortConsumerTimeout<T>(
+  { admin, queue }: Fixture,
+  open: () => Promise<T>,
+): Promise<T> {
   // From RabbitMQ 4.3 on, only a quorum queue has the timeout.
   if (await admin.isAtLeast("4.3")) await admin.declare(queue, { "x-queue-type": "quorum" });
-  const set = (ms: number): Promise<string> =>
+  const setConsumerTimeout = (ms: number): Promise<string> =>
     broker().ctl("eval", `application:set_env(rabbit, consumer_timeout, ${ms}).`);
-  await set(1_000);
-  return await open().finally(() => set(1_800_000));
+  await setConsumerTimeout(1_000);
+  return await open().finally(() => setConsumerTimeout(1_800_000));
 }
 
-/** A running worker, its stop, and the messages that it handled. */
-function working(fixture: Fixture, transport?: ReturnType<Fixture["transport"]>) {
+/** Creates a worker that is not yet running. The test's handler records each `n` in `handled`. */
+function createWorker(fixture: Fixture, transport?: ReturnType<Fixture["transport"]>) {
   const { bq, seen } = fixture.client({ maxAttempts: 50, deadLetter: true }, transport);
   const stop = new AbortController();
   const handled: number[] = [];
@@ -71,18 +78,18 @@ function working(fixture: Fixture, transport?: ReturnType<Fixture["transport"]>)
   };
 }
 
-/** Lets a worker handle one message before a failure, and another one after it. */
-async function goesOn(
+/** Asserts that a worker handles one message before `disrupt` runs, and another afterwards. */
+async function assertWorkerRecovers(
   fixture: Fixture,
   options: RabbitmqOptions,
-  trouble: (worker: ReturnType<typeof working>) => Promise<void>,
+  disrupt: (worker: ReturnType<typeof createWorker>) => Promise<void>,
 ): Promise<void> {
-  const worker = working(fixture, fixture.transport(options));
+  const worker = createWorker(fixture, fixture.transport(options));
   worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
   await worker.bq.publish(SAMPLE_URN, { n: 0 });
   const run = worker.start();
   await eventually(() => worker.handled.length === 1);
-  await trouble(worker);
+  await disrupt(worker);
   await worker.bq.publish(SAMPLE_URN, { n: 1 });
   await eventually(() => worker.handled.includes(1));
   worker.stop();
@@ -90,45 +97,49 @@ async function goesOn(
   await worker.bq.close();
 }
 
-both(
-  "a delivery of a channel that the broker timed out settles as expired, is reported, and is redelivered",
-  async (fixture, way) => {
-    const worker = working(fixture, fixture.transport(way));
-    // RabbitMQ 4.3 reads the timeout at each `basic.get`. There the message must arrive while that
-    // is short, and a pause keeps its redelivery back until it is long again.
-    const readsAtGet = way.receive === "get" && await fixture.admin.isAtLeast("4.3");
+testReceiveModes(
+  "a delivery that exceeds consumer_timeout settles as expired, is reported as lost, and is redelivered",
+  async (fixture, modeOptions) => {
+    const worker = createWorker(fixture, fixture.transport(modeOptions));
+    // RabbitMQ 4.3 reads the timeout at each `basic.get`. So the message must arrive while the
+    // timeout is short, and the worker pauses to delay the redelivery until it is long again.
+    const readsTimeoutAtGet = modeOptions.receive === "get" && await fixture.admin.isAtLeast("4.3");
     const started = Promise.withResolvers<void>();
-    const aborted: boolean[] = [];
-    const { promise: ended, resolve: end } = Promise.withResolvers<void>();
+    const abortedPerDelivery: boolean[] = [];
+    const redelivered = Promise.withResolvers<void>();
     worker.bq.handle(SAMPLE_URN, async (_, ctx) => {
-      if (aborted.length === 0) {
-        if (readsAtGet) worker.bq.pause();
+      if (abortedPerDelivery.length === 0) {
+        if (readsTimeoutAtGet) worker.bq.pause();
         started.resolve();
         await new Promise<void>((resolve) => {
           ctx.signal.addEventListener("abort", () => resolve(), { once: true });
         });
       }
-      aborted.push(ctx.signal.aborted);
-      if (aborted.length === 2) end();
+      abortedPerDelivery.push(ctx.signal.aborted);
+      if (abortedPerDelivery.length === 2) redelivered.resolve();
     });
-    const { run } = await withShortTimeout(fixture, async () => {
+    const { run } = await withShortConsumerTimeout(fixture, async () => {
       const run = worker.start();
       await eventually(() => worker.bq.health().queues[0]?.state === "working");
-      if (readsAtGet) await Promise.all([worker.bq.publish(SAMPLE_URN, {}), started.promise]);
+      if (readsTimeoutAtGet) {
+        await Promise.all([worker.bq.publish(SAMPLE_URN, {}), started.promise]);
+      }
       return { run };
     });
-    if (readsAtGet) worker.bq.resume();
+    if (readsTimeoutAtGet) worker.bq.resume();
     else await worker.bq.publish(SAMPLE_URN, {});
+
+    // The first delivery's handler blocks until the broker times it out.
     const lost = await worker.seen.waitFor("leaseLost");
     assert.match(lost.error!.message, /timed out|unacknowledged for longer/);
-    await ended;
-    assert.deepEqual(aborted, [true, false]);
+    await redelivered.promise;
+    assert.deepEqual(abortedPerDelivery, [true, false]);
     const warnings = worker.seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
     assert.ok(
       warnings.some((message) => /channelLost.*consumer_timeout.*timeoutMs/.test(message)),
       `${warnings}`,
     );
-    assert.equal(worker.seen.of("disconnected").length, 0, "the connection stays");
+    assert.equal(worker.seen.of("disconnected").length, 0, "the connection was lost too");
     worker.stop();
     await run;
     assert.equal(worker.seen.of("handled").length, 1);
@@ -136,103 +147,114 @@ both(
   },
 );
 
-both("a settle on a dead channel touches nothing of the next one", async (fixture, way) => {
-  const { transport } = await fixture.open(way);
-  const body = bytes("any");
-  const lost: unknown[] = [];
-  const { signal } = new AbortController();
-  const { subscription, late } = await withShortTimeout(fixture, async () => {
-    const subscription = await transport.subscribe(fixture.queue, {
-      prefetch: 5,
-      receiving: signal,
-      lost: (delivery) => void lost.push(delivery),
+testReceiveModes(
+  "settling a delivery of a timed-out channel returns 'expired', and does not affect its redelivery",
+  async (fixture, modeOptions) => {
+    const { transport } = await fixture.open(modeOptions);
+    const body = bytes("any");
+    const lost: unknown[] = [];
+    const { signal } = new AbortController();
+    const { subscription, timedOut } = await withShortConsumerTimeout(fixture, async () => {
+      const subscription = await transport.subscribe(fixture.queue, {
+        prefetch: 5,
+        receiving: signal,
+        lost: (delivery) => void lost.push(delivery),
+      });
+      const first = subscription.receive(1, 30_000);
+      await transport.publish(fixture.queue, [{ body }]);
+      return { subscription, timedOut: (await first)[0] };
     });
-    const first = subscription.receive(1, 30_000);
-    await transport.publish(fixture.queue, [{ body }]);
-    return { subscription, late: (await first)[0] };
-  });
-  await eventually(() => lost.length === 1);
-  assert.equal(lost[0], late);
-  const [again] = await subscription.receive(1, 30_000);
-  for (
-    const settlement of [
-      { kind: "ack" },
-      { kind: "return" },
-      { kind: "retry", body, attempts: 1, delayMs: 0 },
-      { kind: "deadLetter", record: body, queue: `${fixture.queue}.dlq`, reason: "failed" },
-    ] as const
-  ) {
-    assert.equal(await settleOne(subscription, late!, settlement), "expired", settlement.kind);
-  }
-  assert.equal(await settleOne(subscription, again!, { kind: "ack" }), "settled");
-  await subscription.close();
-  assert.equal(await fixture.admin.count(fixture.queue), 0);
-  assert.equal(await fixture.admin.count(`${fixture.queue}.dlq`), null);
-});
+    await eventually(() => lost.length === 1);
+    assert.equal(lost[0], timedOut);
 
-both("a worker goes on after its connections were closed by an operator", async (fixture, way) => {
-  const worker = working(fixture, fixture.transport(way));
-  worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
-  await worker.bq.publish(SAMPLE_URN, { n: 0 });
-  const run = worker.start();
-  await eventually(() => worker.handled.length === 1);
-  for (let n = 1; n <= 2; n++) {
-    await broker().ctl("close_all_connections", "asked to");
-    await worker.seen.waitFor(() => worker.seen.of("disconnected").length >= n);
-    await worker.bq.publish(SAMPLE_URN, { n });
-    await eventually(() => worker.handled.includes(n));
-  }
-  worker.stop();
-  await run;
-});
+    const [redelivery] = await subscription.receive(1, 30_000);
+    for (
+      const settlement of [
+        { kind: "ack" },
+        { kind: "return" },
+        { kind: "retry", body, attempts: 1, delayMs: 0 },
+        { kind: "deadLetter", record: body, queue: `${fixture.queue}.dlq`, reason: "failed" },
+      ] as const
+    ) {
+      const result = await settleOne(subscription, timedOut!, settlement);
+      assert.equal(result, "expired", `a late '${settlement.kind}' was ${result}`);
+    }
+    assert.equal(await settleOne(subscription, redelivery!, { kind: "ack" }), "settled");
+    await subscription.close();
+    assert.equal(await fixture.admin.count(fixture.queue), 0);
+    assert.equal(await fixture.admin.count(`${fixture.queue}.dlq`), null);
+  },
+);
 
-both(
-  "a worker goes on after its broker was restarted, with what was not settled and what came since",
-  async (fixture, way) => {
-    const worker = working(fixture, fixture.transport(way));
-    const lost: boolean[] = [];
+testReceiveModes(
+  "a worker recovers each time an operator closes its connections",
+  async (fixture, modeOptions) => {
+    const worker = createWorker(fixture, fixture.transport(modeOptions));
+    worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
+    await worker.bq.publish(SAMPLE_URN, { n: 0 });
+    const run = worker.start();
+    await eventually(() => worker.handled.length === 1);
+    for (let n = 1; n <= 2; n++) {
+      await broker().ctl("close_all_connections", "asked to");
+      await worker.seen.waitFor(() => worker.seen.of("disconnected").length >= n);
+      await worker.bq.publish(SAMPLE_URN, { n });
+      await eventually(() => worker.handled.includes(n));
+    }
+    worker.stop();
+    await run;
+  },
+);
+
+testReceiveModes(
+  "after a broker restart, a worker handles its unsettled message again, and then a new message",
+  async (fixture, modeOptions) => {
+    const worker = createWorker(fixture, fixture.transport(modeOptions));
+    const signalAborted: boolean[] = [];
     worker.bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
       worker.handled.push(Number(n));
       if (worker.handled.length > 1) return;
       await new Promise<void>((resolve) => {
         ctx.signal.addEventListener("abort", () => resolve(), { once: true });
       });
-      lost.push(ctx.signal.aborted);
+      signalAborted.push(ctx.signal.aborted);
     });
     await worker.bq.publish(SAMPLE_URN, { n: 0 });
     const run = worker.start();
     await eventually(() => worker.handled.length === 1);
+
+    // The handler of message 0 is still running.
     await broker().restart();
     await worker.bq.publish(SAMPLE_URN, { n: 1 }, { timeoutMs: 60_000 });
-    // The longer the broker is away, the longer the worker waits before it asks again.
+    // The longer the broker is down, the longer the worker's backoff becomes.
     await eventually(() => worker.handled.includes(1), { timeoutMs: 60_000 });
     worker.stop();
     await run;
-    assert.deepEqual(lost, [true]);
+    assert.deepEqual(signalAborted, [true]);
     assert.deepEqual(worker.handled.slice(0, 2), [0, 0]);
     assert.equal(await fixture.admin.count(fixture.queue), 0);
   },
 );
 
-both(
-  "a worker whose queue was deleted declares it again, and goes on",
-  (fixture, way) =>
-    goesOn(fixture, way, async ({ seen }) => {
+testReceiveModes(
+  "a worker whose queue is deleted declares it again and recovers",
+  (fixture, modeOptions) =>
+    assertWorkerRecovers(fixture, modeOptions, async ({ seen }) => {
       await fixture.admin.delete(fixture.queue);
       await seen.waitFor("receiveFailed");
       await eventually(async () => await fixture.admin.count(fixture.queue) === 0);
     }),
 );
 
-it("a retry and a dead letter arrive after their queues were deleted", async (fixture) => {
+it("a message is retried and dead-lettered after the delay queue and dead-letter queue were deleted", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 2 });
   bq.handle(SAMPLE_URN, () => Promise.reject(new RetryAfterError(1_000)));
   const running = bq.run();
-  const dead = `${fixture.queue}.dlq`;
+  const deadLetterQueue = `${fixture.queue}.dlq`;
+  // The second round needs the queues that the first round deletes.
   for (let round = 0; round < 2; round++) {
     await bq.publish(SAMPLE_URN, {});
-    await eventually(async () => await fixture.admin.count(dead).catch(() => 0) === 1);
-    await fixture.admin.delete(dead);
+    await eventually(async () => await fixture.admin.count(deadLetterQueue).catch(() => 0) === 1);
+    await fixture.admin.delete(deadLetterQueue);
     const delayQueue = quorumDelayQueueOf(fixture.queue, 1_000);
     assert.equal(await fixture.admin.count(delayQueue), 0);
     await fixture.admin.delete(delayQueue);
@@ -241,31 +263,38 @@ it("a retry and a dead letter arrive after their queues were deleted", async (fi
   await running;
 });
 
-both(
-  "a worker whose broker falls silent notices by the heartbeat, and goes on when it answers again",
-  async (fixture, way) => {
+testReceiveModes(
+  "a worker detects a silent broker by a heartbeat timeout, and recovers when the broker responds",
+  async (fixture, modeOptions) => {
     const proxy = await startProxy(broker().port);
     const url = new URL(fixture.url);
     url.port = `${proxy.port}`;
     try {
-      await goesOn(fixture, { url: url.href, heartbeatMs: 1_000, ...way }, async ({ bq, seen }) => {
-        // A busy machine can miss so short a heartbeat, and lose a connection before the stall.
-        await eventually(() => bq.health().connected);
-        const earlier = seen.of("disconnected").length;
-        proxy.stall();
-        await eventually(() => seen.of("disconnected").length > earlier);
-        assert.match(`${seen.of("disconnected")[earlier]!.error}`, /Heartbeat timeout/);
-        proxy.resume();
-        // The second connection has its own heartbeat, and may end only now.
-        await eventually(() => bq.publish(SAMPLE_URN, { n: -1 }));
-      });
+      await assertWorkerRecovers(
+        fixture,
+        { url: url.href, heartbeatMs: 1_000, ...modeOptions },
+        async ({ bq, seen }) => {
+          // A busy machine can miss so short a heartbeat, and lose a connection before the stall.
+          await eventually(() => bq.health().connected);
+          const earlierDisconnects = seen.of("disconnected").length;
+          proxy.stall();
+          await eventually(() => seen.of("disconnected").length > earlierDisconnects);
+          assert.match(
+            `${seen.of("disconnected")[earlierDisconnects]!.error}`,
+            /Heartbeat timeout/,
+          );
+          proxy.resume();
+          // The second connection has its own heartbeat, and may time out only now.
+          await eventually(() => bq.publish(SAMPLE_URN, { n: -1 }));
+        },
+      );
     } finally {
       await proxy.close();
     }
   },
 );
 
-it("close() ends in its time while the broker does not answer", async (fixture) => {
+it("close() does not hang if the broker stops responding", async (fixture) => {
   const proxy = await startProxy(broker().port);
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
@@ -279,46 +308,49 @@ it("close() ends in its time while the broker does not answer", async (fixture) 
     run.catch(() => {});
     await bq.publish(SAMPLE_URN, {});
     proxy.stall();
-    assert.ok(await runningMs(() => bq.close().then(() => run)) < 30_000);
+    const closeMs = await runningMs(() => bq.close().then(() => run));
+    // The limit is a generous margin over `shutdownTimeoutMs`.
+    assert.ok(closeMs < 30_000, `close() took ${closeMs} ms`);
   } finally {
     await proxy.close();
   }
 });
 
 it("wrong credentials, an unknown virtual host and missing permissions are fatal", async (fixture) => {
-  const at = (change: (url: URL) => void): string => {
-    const url = new URL(fixture.url);
-    change(url);
-    return url.href;
-  };
-  const fatal = (pattern: RegExp) => (error: unknown): boolean => {
+  const urlWith = (parts: Partial<Pick<URL, "username" | "password" | "pathname">>): string =>
+    Object.assign(new URL(fixture.url), parts).href;
+  const assertFatal = (pattern: RegExp) => (error: unknown): boolean => {
     assert.ok(error instanceof ConnectionError, `${error}`);
     assert.equal(error.fatal, true);
     assert.match(error.message, pattern);
     assert.doesNotMatch(error.message, /secret/);
     return true;
   };
-  const refused = fixture.client(
+
+  const wrongPassword = fixture.client(
     {},
-    fixture.transport({ url: at((url) => url.password = "secret") }),
+    fixture.transport({ url: urlWith({ password: "secret" }) }),
   );
-  await assert.rejects(refused.bq.connect(), fatal(/ACCESS.REFUSED/));
-  const nowhere = fixture.client(
+  await assert.rejects(wrongPassword.bq.connect(), assertFatal(/ACCESS.REFUSED/));
+
+  const unknownVhost = fixture.client(
     {},
-    fixture.transport({ url: at((url) => url.pathname = "/nowhere") }),
+    fixture.transport({ url: urlWith({ pathname: "/nowhere" }) }),
   );
-  await assert.rejects(nowhere.bq.connect(), fatal(/vhost nowhere not found/));
+  await assert.rejects(unknownVhost.bq.connect(), assertFatal(/vhost nowhere not found/));
+
+  // This user can log in, but may not configure, write or read any queue.
   const ctl = broker().ctl;
   await ctl("add_user", "limited", "secret");
   await ctl("set_permissions", "limited", "^$", "^$", "^$");
-  const limited = at((url) => [url.username, url.password] = ["limited", "secret"]);
-  const { bq } = fixture.client({}, fixture.transport({ url: limited }));
+  const limitedUrl = urlWith({ username: "limited", password: "secret" });
+  const { bq } = fixture.client({}, fixture.transport({ url: limitedUrl }));
   bq.handle(SAMPLE_URN, () => {});
-  await assert.rejects(bq.run(), fatal(/ACCESS.REFUSED/));
+  await assert.rejects(bq.run(), assertFatal(/ACCESS.REFUSED/));
   await ctl("delete_user", "limited");
 });
 
-it("a client waits for a broker that is not up yet", async (fixture) => {
+it("connect() waits for a broker that is not up yet", async (fixture) => {
   const proxy = await startProxy(broker().port);
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
@@ -332,17 +364,20 @@ it("a client waits for a broker that is not up yet", async (fixture) => {
   await proxy.close();
 });
 
-it("a ready connection serves, stays open, and its loss is fatal", async (fixture) => {
+it("a connection passed as 'client' carries messages and stays open after close(), but losing it is fatal", async (fixture) => {
   const connection = await amqp.connect(fixture.url, { noDelay: true });
   connection.on("error", () => {});
-  const worker = working(fixture, fixture.transport({ client: connection }));
+  const worker = createWorker(fixture, fixture.transport({ client: connection }));
   worker.bq.handle(SAMPLE_URN, ({ n }) => void worker.handled.push(Number(n)));
   await worker.bq.publish(SAMPLE_URN, { n: 0 });
   await worker.bq.consume(ONE_MESSAGE);
   assert.deepEqual(worker.handled, [0]);
   await worker.bq.close();
+  // This would reject if `close()` had closed the connection.
   await (await connection.createChannel()).close();
-  const second = working(fixture, fixture.transport({ client: connection }));
+
+  // The connection closes while a worker is using it.
+  const second = createWorker(fixture, fixture.transport({ client: connection }));
   second.bq.handle(SAMPLE_URN, () => {});
   const run = second.start();
   await second.seen.waitFor("started");
@@ -352,11 +387,13 @@ it("a ready connection serves, stays open, and its loss is fatal", async (fixtur
     run,
     /connection passed as 'client'.*to reconnect automatically, create the connection with 'recovery: true'/,
   );
-  const third = working(fixture, fixture.transport({ client: connection }));
+
+  // A new client cannot use the closed connection either.
+  const third = createWorker(fixture, fixture.transport({ client: connection }));
   await assert.rejects(third.bq.connect(), /connection passed as 'client'/);
 });
 
-it("a ready connection that reconnects by itself is used again", async (fixture) => {
+it("a worker recovers when a 'client' connection with amqplib's 'recovery' option reconnects", async (fixture) => {
   const proxy = await startProxy(broker().port);
   const url = new URL(fixture.url);
   url.port = `${proxy.port}`;
@@ -364,7 +401,7 @@ it("a ready connection that reconnects by itself is used again", async (fixture)
   const connection = await amqp.connect(url.href, { noDelay: true, recovery });
   connection.on("error", () => {});
   try {
-    await goesOn(fixture, { client: connection }, async ({ seen }) => {
+    await assertWorkerRecovers(fixture, { client: connection }, async ({ seen }) => {
       proxy.cut();
       await seen.waitFor("disconnected");
     });

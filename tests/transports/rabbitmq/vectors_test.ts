@@ -1,5 +1,9 @@
 /**
- * Worked cases of the contract on RabbitMQ, on a real broker.
+ * Tests the transport (`transports/rabbitmq/`, mainly `message.ts`) against the rules in
+ * `docs/contract/rabbitmq.md`, on a real broker.
+ *
+ * A _poison_ message has a body that cannot be decoded as an envelope of the supported version. To
+ * retry a message, a worker publishes a _copy_ and acknowledges the original.
  *
  * @module
  * @level short
@@ -31,18 +35,19 @@ import {
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
 
-function vector(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function it(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker(), work), { ignore });
 }
 
-vector(
-  "a publish goes to the default exchange, with every slot and typed headers",
+it(
+  "publish() uses the default exchange, and sets the contract's properties and typed headers",
   async (fixture) => {
     const { transport } = await fixture.open();
     await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
     const message = await fixture.admin.take(fixture.queue);
     assert.equal(bodyOf(message), SAMPLE_BODY);
-    assert.deepEqual([message.fields.exchange, message.fields.routingKey], ["", fixture.queue]);
+    assert.equal(message.fields.exchange, "");
+    assert.equal(message.fields.routingKey, fixture.queue);
     assert.deepEqual(propertiesOf(message), {
       type: SAMPLE_URN,
       correlationId: SAMPLE_TRACE_ID,
@@ -61,8 +66,8 @@ vector(
 );
 
 // Contract: Q4.
-vector(
-  "a rider travels as text, and one named like a header of the contract does not",
+it(
+  "publish() sends a custom header as text, but does not let it override a contract header",
   async (fixture) => {
     const { transport } = await fixture.open();
     const headers = { traceparent: SAMPLE_TRACEPARENT, "x-attempts": "99" };
@@ -76,24 +81,32 @@ vector(
   },
 );
 
-vector(
-  "a queue is declared durable, not exclusive, not deleted by itself, without arguments",
+it(
+  "publish() declares a durable, non-exclusive queue without auto-delete or arguments",
   async (fixture) => {
     const { transport } = await fixture.open();
     await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-    const same = { durable: true, exclusive: false, autoDelete: false, arguments: {} };
-    assert.equal(await fixture.admin.matches(fixture.queue, same), true);
-    assert.equal(await fixture.admin.matches(fixture.queue, { ...same, durable: false }), false);
-    assert.equal(await fixture.admin.matches(fixture.queue, { ...same, autoDelete: true }), false);
+
+    // The broker accepts a second declaration only if it matches the existing queue.
+    const expected = { durable: true, exclusive: false, autoDelete: false, arguments: {} };
+    assert.equal(await fixture.admin.matches(fixture.queue, expected), true);
     assert.equal(
-      await fixture.admin.matches(fixture.queue, { ...same, arguments: { "x-max-length": 5 } }),
+      await fixture.admin.matches(fixture.queue, { ...expected, durable: false }),
+      false,
+    );
+    assert.equal(
+      await fixture.admin.matches(fixture.queue, { ...expected, autoDelete: true }),
+      false,
+    );
+    assert.equal(
+      await fixture.admin.matches(fixture.queue, { ...expected, arguments: { "x-max-length": 5 } }),
       false,
     );
   },
 );
 
-vector(
-  "the last failure is a record on the dead-letter queue, and the message is gone",
+it(
+  "a message that fails its last attempt moves to the dead-letter queue with its attempt count",
   async (fixture) => {
     const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 3 });
     bq.handle(SAMPLE_URN, () => {
@@ -106,7 +119,9 @@ vector(
     assert.equal(seen.of("deadLettered").length, 1);
     const record = await fixture.admin.take(`${fixture.queue}.dlq`);
     const { attempts, dead_letter } = JSON.parse(bodyOf(record));
-    assert.deepEqual([attempts, dead_letter.attempts, dead_letter.reason], [3, 3, "failed"]);
+    assert.equal(attempts, 3);
+    assert.equal(dead_letter.attempts, 3);
+    assert.equal(dead_letter.reason, "failed");
     assert.equal(headersOf(record)["x-attempts"], 3);
     assert.equal(propertiesOf(record)["type"], SAMPLE_URN);
     await bq.close();
@@ -114,46 +129,62 @@ vector(
   },
 );
 
-/** A readable envelope with an unknown version. */
+/** A well-formed envelope with an unsupported schema version. */
 const VERSION_2 = sampleBodyWith({
   meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
 });
 
-for (
-  const [what, poison, earlier, wanted] of [
-    ["not JSON", "not json", undefined, [1, 2]],
-    ["another version, which says 0 attempts itself", VERSION_2, undefined, [1, 2]],
-    ["another version, tried before", VERSION_2, 1, [2]],
-    ["what the Python SDK leaves of such a message", '{"attempts":1}', 1, [2]],
-    ["the same without the count beside it", '{"attempts":1}', undefined, [1, 2]],
-  ] as const satisfies readonly (readonly [string, string, number | undefined, number[]])[]
-) {
+/**
+ * `headerCount` is the original's `x-attempts` header, and `copyCounts` is that header on each
+ * copy. The third attempt is the last, so it leaves no copy.
+ */
+const POISON_CASES = [
+  { what: "a body that is not JSON", poison: "not json", copyCounts: [1, 2] },
+  { what: "a version 2 body with 0 attempts", poison: VERSION_2, copyCounts: [1, 2] },
+  { what: "a version 2 body with x-attempts", poison: VERSION_2, headerCount: 1, copyCounts: [2] },
+  {
+    what: "the Python SDK's poison retry with x-attempts",
+    poison: '{"attempts":1}',
+    headerCount: 1,
+    copyCounts: [2],
+  },
+  {
+    what: "the Python SDK's poison retry without x-attempts",
+    poison: '{"attempts":1}',
+    copyCounts: [1, 2],
+  },
+];
+
+for (const { what, poison, headerCount, copyCounts } of POISON_CASES) {
   // Contract: C155, Q11.
-  vector(
-    `poison without a dead-letter queue comes again byte for byte, counted, then is dropped: ${what}`,
+  it(
+    `without 'deadLetter', poison is retried unchanged, counted in x-attempts, and then dropped: ${what}`,
     async (fixture) => {
       await fixture.admin.declare(fixture.queue);
       await fixture.admin.put(fixture.queue, poison, {
         messageId: "m-7",
         priority: 3,
-        ...(earlier === undefined ? {} : { headers: { "x-attempts": earlier } }),
+        ...(headerCount === undefined ? {} : { headers: { "x-attempts": headerCount } }),
       });
+
+      // Each iteration runs one attempt, then takes the copy, inspects it and puts it back.
       const counts: unknown[] = [];
       for (;;) {
         const { bq, seen } = fixture.client({ maxAttempts: 3 });
-        bq.handle(SAMPLE_URN, () => assert.fail("poison never meets a handler"));
+        bq.handle(SAMPLE_URN, () => assert.fail("poison reached the handler"));
         await bq.consume(ONE_MESSAGE);
         await bq.close();
         assert.equal(seen.of("poison").length, 1);
         if (seen.of("dropped").length > 0) break;
         const copy = await fixture.admin.take(fixture.queue);
         assert.equal(bodyOf(copy), poison);
-        assert.deepEqual([copy.properties.messageId, copy.properties.priority], ["m-7", 3]);
+        assert.equal(copy.properties.messageId, "m-7");
+        assert.equal(copy.properties.priority, 3);
         counts.push(headersOf(copy)["x-attempts"]);
-        assert.ok(counts.length < 3, `never over: ${counts}`);
+        assert.ok(counts.length < 3, `still not dropped after copies with x-attempts ${counts}`);
         await fixture.admin.put(fixture.queue, copy.content, copy.properties);
       }
-      assert.deepEqual(counts, wanted);
+      assert.deepEqual(counts, copyCounts);
       assert.equal(await fixture.admin.count(fixture.queue), 0);
       assert.equal(await fixture.admin.count(`${fixture.queue}.dlq`), null);
     },
@@ -161,7 +192,7 @@ for (
 }
 
 // Contract: Q13.
-vector("a body of another schema version is poison: there is no gate", async (fixture) => {
+it("a body with another schema version is poison, because RabbitMQ has no version gate", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: true });
   let handled = 0;
   bq.handle(SAMPLE_URN, () => void handled++);
@@ -176,7 +207,7 @@ vector("a body of another schema version is poison: there is no gate", async (fi
 });
 
 // Contract: Q7.
-vector("the count in the body decides, not the one in the header", async (fixture) => {
+it("the attempt count in the body takes precedence over the x-attempts header", async (fixture) => {
   const { bq } = fixture.client();
   const attempts: number[] = [];
   bq.handle(SAMPLE_URN, (_, ctx) => void attempts.push(ctx.attempt));
@@ -187,5 +218,6 @@ vector("the count in the body decides, not the one in the header", async (fixtur
   await bq.consume(ONE_MESSAGE);
   // A second delivery would arrive here.
   await bq.consume();
+  // The body records one earlier attempt. The header would have made this attempt 5.
   assert.deepEqual(attempts, [2]);
 });

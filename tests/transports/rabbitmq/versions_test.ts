@@ -1,5 +1,9 @@
 /**
- * RabbitMQ 3: the suite, and what differs between the versions.
+ * Tests the transport (`transports/rabbitmq/`) on RabbitMQ 3: the shared transport suite, the delay
+ * queues, and the behaviour that differs from RabbitMQ 4.
+ *
+ * A _crash_ is simulated by receiving a message and closing the channel without settling it. A
+ * quorum queue counts these deliveries (see `receiving/delivery_limit.ts`).
  *
  * @module
  * @level long
@@ -16,25 +20,27 @@ import { crash, type It, QUORUM, testDelayQueues } from "./server_settings.ts";
 
 const ignore = await absentRabbitmq({ version: 3 });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ version: 3 }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
-const it: It = (name, work) => run(name, () => withFixture(broker(), work));
+const testIfAvailable: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const it: It = (name, work) => testIfAvailable(name, () => withFixture(broker(), work));
 
 testDelayQueues(it, broker);
 
 it("RabbitMQ 3 has no default delivery limit, so without 'deadLetter' a message is handled after any number of crashes", async (fixture) => {
   await fixture.admin.declare(fixture.queue, QUORUM);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY);
+  // This exceeds RabbitMQ 4's default delivery limit of 20.
   await crash(fixture, 25);
   const { bq, seen } = fixture.client();
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
-  assert.ok(seen.of("warning").every(({ code }) => code !== "deliveryLimit"));
+  assert.deepEqual(seen.of("warning").filter(({ code }) => code === "deliveryLimit"), []);
 });
 
-it("with 'deadLetter', a loop of crashes ends on RabbitMQ 3 too", async (fixture) => {
+it("with 'deadLetter', a message on RabbitMQ 3 is dead-lettered without running after 15 crashes", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, QUORUM);
   await admin.put(queue, SAMPLE_BODY);
+  // Without a limit, the worker assumes 20, and reserves 5 deliveries for writing the dead letter.
   await crash(fixture, 15);
   const { bq } = fixture.client({ deadLetter: true });
   bq.handle(SAMPLE_URN, () => {});
@@ -57,11 +63,11 @@ it("RabbitMQ 3 warns once when a single active consumer is replaced", async ({ a
   await receiveOne();
   assert.deepEqual(warnings(), []);
 
-  // Nothing is settled, so each further message needs a replacement.
+  // Nothing is settled, so each further message needs a new consumer.
   await receiveOne();
   await receiveOne();
   assert.deepEqual(warnings().map(({ code }) => code), ["setting"]);
   assert.match(warnings()[0]!.message, /single active consumer.*Raise the 'prefetch' option/);
 });
 
-testTransport(run, "rabbitmq 3", () => rabbitmqHarness(broker()), FEATURES);
+testTransport(testIfAvailable, "rabbitmq 3", () => rabbitmqHarness(broker()), FEATURES);

@@ -1,6 +1,11 @@
 /**
- * Each setting with which RabbitMQ loses confirmed messages: the loss, and the finding of `diagnose`. Also the
- * rest of what the management API tells.
+ * Tests that `diagnose()` reports the settings with which RabbitMQ loses confirmed messages
+ * (`diagnose.ts` and `policy_faults.ts` in `transports/rabbitmq/admin/`). Most tests also cause the
+ * loss, to show that the report is true. The file also tests the other uses of the management API
+ * (`transports/rabbitmq/connecting/management.ts`).
+ *
+ * A _fault_ is a warning or an error from `diagnose()`. A setting that it could not read is
+ * _unchecked_.
  *
  * @module
  * @level long
@@ -31,10 +36,11 @@ const broker = brokerOfFile(
   ignore,
   () => startRabbitmq({ management: true, conf: ["collect_statistics_interval = 500"] }),
 );
-const managed = (): Transport =>
+const transportWithApi = (): Transport =>
   transportFromUrl(`${broker().url}?management_url=${broker().managementUrl}`);
 
-async function api(path: string, value?: object): Promise<void> {
+/** Puts `value` at a path of the management API. Without a value, it deletes the resource. */
+async function putOrDelete(path: string, value?: object): Promise<void> {
   const response = await fetch(`${broker().managementUrl}/api/${path}`, {
     method: value ? "PUT" : "DELETE",
     headers: {
@@ -47,12 +53,12 @@ async function api(path: string, value?: object): Promise<void> {
   assert.ok(response.ok, await response.text());
 }
 
-/** Runs a test with a transport that has the management API, once that answers. */
+/** Runs a test with a transport that has the management API, once the API is ready. */
 function it(name: string, run: (transport: Transport, admin: Admin) => Promise<void>): void {
   test(
     name,
     withTransports(async (open) => {
-      const transport = await open(managed());
+      const transport = await open(transportWithApi());
       await eventually(() => Array.fromAsync(transport.queues!()));
       const admin = await Admin.open(broker().url);
       await run(transport, admin).finally(() => admin.close());
@@ -61,48 +67,59 @@ function it(name: string, run: (transport: Transport, admin: Admin) => Promise<v
   );
 }
 
-function policy(queue: string, definition: object, kind = "policies"): Promise<void> {
-  return api(`${kind}/%2F/${queue}`, { pattern: `^${queue}$`, definition, "apply-to": "queues" });
+function setPolicy(queue: string, definition: object, kind = "policies"): Promise<void> {
+  return putOrDelete(`${kind}/%2F/${queue}`, {
+    pattern: `^${queue}$`,
+    definition,
+    "apply-to": "queues",
+  });
 }
 
 it(
-  "arguments and policies delete messages of a queue and of its dead letters",
+  "diagnose() reports a TTL or length limit that deletes messages or dead letters, whether an argument or a policy sets it",
   async (transport, admin) => {
-    const cases: [string, number, RegExp][] = [
-      ["message-ttl", 100, /deletes messages that have waited in .* for 100 ms/],
-      ["max-length", 2, /exceeds its max-length of 2/],
-      ["max-length-bytes", 300, /exceeds its max-length-bytes of 300/],
+    // Each queue gets 5 messages of 200 bytes, which exceeds both length limits.
+    const cases = [
+      {
+        key: "message-ttl",
+        value: 100,
+        fault: /deletes messages that have waited in .* for 100 ms/,
+      },
+      { key: "max-length", value: 2, fault: /exceeds its max-length of 2/ },
+      { key: "max-length-bytes", value: 300, fault: /exceeds its max-length-bytes of 300/ },
     ];
-    for (const [key, value, fault] of cases) {
-      for (const by of ["argument", "policies", "operator-policies"]) {
-        const queue = `${by}-${key}`;
-        const limited = by === "policies" ? `${queue}.dlq` : queue;
-        if (limited !== queue) await admin.declare(queue);
-        if (by !== "argument") await policy(limited, { [key]: value }, by);
-        await admin.declare(limited, by === "argument" ? { [`x-${key}`]: value } : {});
-        await publishConfirmed(transport, limited, 5);
-        await waitForLoss(transport, limited, 5);
+    for (const { key, value, fault } of cases) {
+      for (const setBy of ["argument", "policies", "operator-policies"]) {
+        const queue = `${setBy}-${key}`;
+        const limitedQueue = setBy === "policies" ? `${queue}.dlq` : queue;
+        if (limitedQueue !== queue) await admin.declare(queue);
+        if (setBy !== "argument") await setPolicy(limitedQueue, { [key]: value }, setBy);
+        await admin.declare(limitedQueue, setBy === "argument" ? { [`x-${key}`]: value } : {});
+        await publishConfirmed(transport, limitedQueue, 5);
+        await waitForLoss(transport, limitedQueue, 5);
         await waitForFault(transport, queue, fault);
       }
     }
+
+    // A full queue that rejects publishes deletes nothing, so it has no fault.
     await admin.declare("refusing", { "x-max-length": 2, "x-overflow": "reject-publish" });
     await admin.declare("refusing.dlq");
-    await eventually(async () => assertFaults(await uncheckedOf(transport, "refusing")));
-    assertFaults(await faultsOf(transport, "refusing"));
+    await eventually(async () => assert.deepEqual(await uncheckedOf(transport, "refusing"), []));
+    assert.deepEqual(await faultsOf(transport, "refusing"), []);
   },
 );
 
 it(
-  "a queue that expires, or ends with its consumer, takes its messages along",
+  "diagnose() reports an expiring queue and an auto-delete queue, which the broker deletes with their messages",
   async (transport, admin) => {
     await publishConfirmed(transport, "expires", 2);
-    await policy("expires", { expires: 3_600_000 });
+    await setPolicy("expires", { expires: 3_600_000 });
     await waitForFault(
       transport,
       "expires",
       /^error policies: .*after 3600000 ms without a consumer/m,
     );
-    await policy("expires", { expires: 100 });
+    await setPolicy("expires", { expires: 100 });
     await eventually(async () => await admin.count("expires") === null);
 
     const channel = await admin.channel();
@@ -114,128 +131,154 @@ it(
   },
 );
 
-it("an exclusive queue ends with its connection, and takes its messages along", async (
-  transport,
-  admin,
-) => {
-  const owner = await Admin.open(broker().url);
-  try {
-    await (await owner.channel()).assertQueue("own", { durable: true, exclusive: true });
-    await admin.put("own", "confirmed", { persistent: true });
-    assert.equal(await owner.count("own"), 1);
-    await waitForFault(
-      transport,
-      "own",
-      /^error policies: .*the connection that declared it closes/m,
-    );
-  } finally {
-    await owner.close();
-  }
-  await eventually(async () => await admin.count("own") === null);
-});
+it(
+  "diagnose() reports an exclusive queue, which the broker deletes with its messages when its connection closes",
+  async (transport, admin) => {
+    const owner = await Admin.open(broker().url);
+    try {
+      await (await owner.channel()).assertQueue("own", { durable: true, exclusive: true });
+      await admin.put("own", "confirmed", { persistent: true });
+      assert.equal(await owner.count("own"), 1);
+      await waitForFault(
+        transport,
+        "own",
+        /^error policies: .*the connection that declared it closes/m,
+      );
+    } finally {
+      await owner.close();
+    }
+    await eventually(async () => await admin.count("own") === null);
+  },
+);
 
 it(
-  "a low delivery limit deletes a message before the worker writes its record",
+  "diagnose() reports a delivery limit so low that the broker deletes a message before it can be dead-lettered",
   async (transport, admin) => {
-    await policy("limited", { "delivery-limit": 1 });
+    await setPolicy("limited", { "delivery-limit": 1 });
     await admin.declare("limited", { "x-queue-type": "quorum" });
     await publishConfirmed(transport, "limited", 1);
     await waitForFault(transport, "limited", /^error policies: .*delivery-limit of 1,/m);
     const channel = await admin.channel();
+    // The second requeue exceeds the limit of 1.
     for (let n = 0; n < 2; n++) {
-      channel.reject(
-        await eventually(() => channel.get("limited")) as never,
-        true,
-      );
+      const message = await eventually(() => channel.get("limited"));
+      channel.reject(message as never, true);
     }
     await waitForLoss(transport, "limited", 1);
     assert.equal(await channel.get("limited"), false);
   },
 );
 
-it("a delay queue that expires deletes the messages that wait in it", async (transport, admin) => {
-  const waiting = "late.delay.1000";
-  await admin.declare("late");
-  await publishConfirmed(transport, waiting, 2);
-  await policy(waiting, { expires: 3_600_000 });
-  await waitForFault(transport, "late", /deletes 'late\.delay\.1000' and its messages/);
-  const names = await Array.fromAsync(transport.queues!());
-  assert.deepEqual(names.filter((name) => name.startsWith("late")), ["late"]);
-  await policy(waiting, { expires: 100 });
-  await eventually(async () => await admin.count(waiting) === null);
-});
+it(
+  "diagnose() reports an expiring delay queue, which the broker deletes with its messages",
+  async (transport, admin) => {
+    const delayQueue = "late.delay.1000";
+    await admin.declare("late");
+    await publishConfirmed(transport, delayQueue, 2);
+    await setPolicy(delayQueue, { expires: 3_600_000 });
+    await waitForFault(transport, "late", /deletes 'late\.delay\.1000' and its messages/);
 
-it("a message-ttl policy cuts short the delays that are longer", async (transport, admin) => {
-  const [second, day] = ["early.delay.001000", "early.delay.0086400000"];
-  await admin.declare("early");
-  await admin.declare(second, delayArguments("early", 1_000, true));
-  await admin.declare(day, delayArguments("early", 86_400_000, true));
-  for (const waiting of [second, day]) await policy(waiting, { "message-ttl": 1_000 });
-  const fault = /message-ttl of 1000 ms cuts short the delay of 86400000 ms/;
-  await waitForFault(transport, "early", fault);
-  await eventually(async () =>
-    assertFaults(await uncheckedOf(transport, "early"), /deadLetterQueue/)
-  );
-  assertFaults(await faultsOf(transport, "early"), fault);
-  await admin.put(day, "tomorrow");
-  await eventually(async () => await admin.count("early") === 1);
-});
+    // `queues()` omits delay queues.
+    const names = await Array.fromAsync(transport.queues!());
+    assert.deepEqual(names.filter((name) => name.startsWith("late")), ["late"]);
 
-it("a worker on a stream skips the messages from before its start", async (transport, admin) => {
-  await admin.declare("skipped", { "x-queue-type": "stream" });
-  await admin.put("skipped", "earlier");
-  const { signal: receiving } = new AbortController();
-  const subscription = await transport.subscribe("skipped", { prefetch: 1, receiving, lost() {} });
-  await admin.put("skipped", "later");
-  const [first] = await subscription.receive(1, 30_000);
-  assert.equal(new TextDecoder().decode(first!.body), "later");
-  await subscription.close();
-});
+    await setPolicy(delayQueue, { expires: 100 });
+    await eventually(async () => await admin.count(delayQueue) === null);
+  },
+);
 
-it("a stream deletes its old segments", async (transport, admin) => {
-  const limits = { "x-max-age": "1s", "x-stream-max-segment-size-bytes": 100 };
-  await admin.declare("stream", { "x-queue-type": "stream", ...limits });
-  await waitForFault(transport, "stream", /max-age of 1s/);
-  await eventually(async () => {
-    // The broker applies the age when it begins a segment.
-    await publishConfirmed(transport, "stream", 1);
-    // A consumer that starts while segments are deleted can lose its connection, or get no message.
-    // So each try has its own channel, and does not wait for a delivery.
-    const channel = await admin.channel();
-    await channel.prefetch(1);
-    let firstOffset: unknown;
-    const { consumerTag } = await channel.consume("stream", (message) => {
-      firstOffset ??= message?.properties.headers?.["x-stream-offset"];
-    }, { arguments: { "x-stream-offset": "first" } });
-    await channel.cancel(consumerTag);
-    await channel.close();
-    return Number(firstOffset) > 0;
-  });
-});
+it(
+  "diagnose() reports a message-ttl policy only for the delays that it cuts short",
+  async (transport, admin) => {
+    const oneSecondQueue = "early.delay.001000";
+    const oneDayQueue = "early.delay.0086400000";
+    await admin.declare("early");
+    await admin.declare(oneSecondQueue, delayArguments("early", 1_000, true));
+    await admin.declare(oneDayQueue, delayArguments("early", 86_400_000, true));
+    for (const delayQueue of [oneSecondQueue, oneDayQueue]) {
+      await setPolicy(delayQueue, { "message-ttl": 1_000 });
+    }
+    const fault = /message-ttl of 1000 ms cuts short the delay of 86400000 ms/;
+    await waitForFault(transport, "early", fault);
+    await eventually(async () =>
+      assertFaults(await uncheckedOf(transport, "early"), /deadLetterQueue/)
+    );
+    assertFaults(await faultsOf(transport, "early"), fault);
 
-it("max-queues keeps a dead-letter queue from being declared", async (transport, admin) => {
-  await admin.declare("last");
-  await api("vhost-limits/%2F/max-queues", { value: 1 });
-  try {
-    await waitForFault(transport, "last", /^error queueLimit: .*max-queues limit of 1,/m);
-    const [outcome] = await transport.publish("last.dlq", [{ body: bytes("record") }]);
-    assert.notEqual(outcome?.status, "confirmed");
-  } finally {
-    await api("vhost-limits/%2F/max-queues");
-  }
-});
+    // The policy releases this message after a second instead of a day.
+    await admin.put(oneDayQueue, "tomorrow");
+    await eventually(async () => await admin.count("early") === 1);
+  },
+);
 
-it("a disk alarm and a memory alarm are named", async (transport, admin) => {
+it(
+  "a subscription to a stream skips the messages that were published before it started",
+  async (transport, admin) => {
+    await admin.declare("skipped", { "x-queue-type": "stream" });
+    await admin.put("skipped", "earlier");
+    const { signal: receiving } = new AbortController();
+    const subscription = await transport.subscribe("skipped", {
+      prefetch: 1,
+      receiving,
+      lost() {},
+    });
+    await admin.put("skipped", "later");
+    const [first] = await subscription.receive(1, 30_000);
+    assert.equal(new TextDecoder().decode(first!.body), "later");
+    await subscription.close();
+  },
+);
+
+it(
+  "diagnose() reports a stream's max-age, at which the broker deletes old segments",
+  async (transport, admin) => {
+    const limits = { "x-max-age": "1s", "x-stream-max-segment-size-bytes": 100 };
+    await admin.declare("stream", { "x-queue-type": "stream", ...limits });
+    await waitForFault(transport, "stream", /max-age of 1s/);
+    await eventually(async () => {
+      // The broker applies the age when it begins a segment.
+      await publishConfirmed(transport, "stream", 1);
+      // A consumer that starts while segments are deleted can lose its connection, or get no
+      // message. So each try has its own channel, and does not wait for a delivery.
+      const channel = await admin.channel();
+      await channel.prefetch(1);
+      let firstOffset: unknown;
+      const { consumerTag } = await channel.consume("stream", (message) => {
+        firstOffset ??= message?.properties.headers?.["x-stream-offset"];
+      }, { arguments: { "x-stream-offset": "first" } });
+      await channel.cancel(consumerTag);
+      await channel.close();
+      return Number(firstOffset) > 0;
+    });
+  },
+);
+
+it(
+  "diagnose() reports a max-queues limit that prevents declaring the dead-letter queue",
+  async (transport, admin) => {
+    await admin.declare("last");
+    await putOrDelete("vhost-limits/%2F/max-queues", { value: 1 });
+    try {
+      await waitForFault(transport, "last", /^error queueLimit: .*max-queues limit of 1,/m);
+      const [outcome] = await transport.publish("last.dlq", [{ body: bytes("record") }]);
+      assert.notEqual(outcome?.status, "confirmed");
+    } finally {
+      await putOrDelete("vhost-limits/%2F/max-queues");
+    }
+  },
+);
+
+it("diagnose() reports a disk alarm and a memory alarm", async (transport, admin) => {
   await admin.declare("alarmed");
   for (const resource of ["disk", "memory"]) {
     const alarm = `{resource_limit, ${resource}, node()}`;
     await broker().ctl("eval", `rabbit_alarm:set_alarm({${alarm}, []}).`);
     try {
-      const named = new RegExp(
+      const fault = new RegExp(
         `^error alarms: .*a ${resource}.* alarm, so the broker is blocking`,
         "m",
       );
-      await waitForFault(transport, "alarmed", named);
+      await waitForFault(transport, "alarmed", fault);
     } finally {
       await broker().ctl("eval", `rabbit_alarm:clear_alarm(${alarm}).`);
     }
@@ -243,73 +286,90 @@ it("a disk alarm and a memory alarm are named", async (transport, admin) => {
 });
 
 it(
-  "what other workers hold is counted with the management API, and else unknown",
+  "stats() counts other workers' in-flight messages with the management API, and reports them as unknown without it",
   async (transport, admin) => {
     await publishConfirmed(transport, "held", 3);
     await (await admin.channel()).consume("held", () => {});
     const warnings: string[] = [];
-    const client = (of: Transport): BabelQueue =>
-      new BabelQueue(of, {
-        onEvent: (event) =>
-          void (event.type === "warning" && event.code === "transport" &&
-            warnings.push(event.message)),
+    const createClient = (clientTransport: Transport): BabelQueue =>
+      new BabelQueue(clientTransport, {
+        onEvent(event) {
+          if (event.type === "warning" && event.code === "transport") warnings.push(event.message);
+        },
       });
     const managementUrl = broker().managementUrl.replace("//", "//nobody:hunter22@");
-    const [knowing, plain, refused] = [
-      managed(),
-      rabbitmq(broker().url),
-      rabbitmq(broker().url, { managementUrl }),
-    ]
-      .map(client) as [BabelQueue, BabelQueue, BabelQueue];
+    const withApi = createClient(transportWithApi());
+    const withoutApi = createClient(rabbitmq(broker().url));
+    const wrongApiLogin = createClient(rabbitmq(broker().url, { managementUrl }));
     try {
       await eventually(async () => {
-        const row = (await stats(knowing)).find(({ queue }) => queue === "held");
-        assert.deepEqual([row?.ready, row?.inFlight, row?.unknown], [0, 3, undefined]);
+        const row = (await stats(withApi)).find(({ queue }) => queue === "held");
+        assert.deepEqual({ ready: row?.ready, inFlight: row?.inFlight, unknown: row?.unknown }, {
+          ready: 0,
+          inFlight: 3,
+          unknown: undefined,
+        });
       });
-      for (const bq of [plain, refused, refused]) {
+
+      // The wrong login is used twice, to show that it causes only one warning.
+      const cases = [
+        { what: "no management API", bq: withoutApi },
+        { what: "a wrong login", bq: wrongApiLogin },
+        { what: "a wrong login again", bq: wrongApiLogin },
+      ];
+      for (const { what, bq } of cases) {
         const [held, typo] = await stats(bq, { queues: ["held", "hled"] });
-        assert.deepEqual([held!.unknown, held!.missing, typo!.missing], [
-          ["inFlight"],
-          undefined,
-          true,
-        ]);
-        assert.deepEqual(await bq.size("held"), { ready: 0, delayed: 0, inFlight: 0 });
+        assert.deepEqual(held!.unknown, ["inFlight"], `${what}: ${JSON.stringify(held)}`);
+        assert.equal(held!.missing, undefined, `${what}: ${JSON.stringify(held)}`);
+        assert.equal(typo!.missing, true, `${what}: ${JSON.stringify(typo)}`);
+        const size = await bq.size("held");
+        assert.deepEqual(
+          size,
+          { ready: 0, delayed: 0, inFlight: 0 },
+          `${what}: ${JSON.stringify(size)}`,
+        );
       }
       assertFaults(
         warnings,
         /in-flight messages is unknown: .* at http:\/\/127[\d.:]+ denied access/,
       );
-      await assert.rejects(stats(refused), { code: "unsupported", message: /'management' tag/ });
+
+      // Listing the queues needs the API too, and so do four checks of `diagnose()`.
+      await assert.rejects(stats(wrongApiLogin), {
+        code: "unsupported",
+        message: /'management' tag/,
+      });
       assertFaults(
-        await uncheckedOf(plain.transport, "held"),
+        await uncheckedOf(withoutApi.transport, "held"),
         /deadLetterQueue: /,
         /policies: .*management_url=/,
         /queueLimit: /,
         /alarms: /,
       );
     } finally {
-      await Promise.all([knowing, plain, refused].map((bq) => bq.close()));
+      await Promise.all([withApi, withoutApi, wrongApiLogin].map((bq) => bq.close()));
     }
   },
 );
 
 test(
-  "a restart deletes a queue that is not durable",
+  "diagnose() reports a non-durable queue, which loses its messages in a broker restart",
   withTransports(async (open) => {
-    const before = await open(managed());
+    const beforeRestart = await open(transportWithApi());
     const admin = await Admin.open(broker().url, { keep: true });
     await (await admin.channel()).assertQueue("transient", { durable: false });
     await admin.close();
-    await publishConfirmed(before, "transient", 1);
-    await waitForFault(before, "transient", /^error policies: .*is not durable/m);
-    await before.close();
+    await publishConfirmed(beforeRestart, "transient", 1);
+    await waitForFault(beforeRestart, "transient", /^error policies: .*is not durable/m);
+    await beforeRestart.close();
+
     await broker().restart();
-    await waitForLoss(await open(managed()), "transient", 1);
+    await waitForLoss(await open(transportWithApi()), "transient", 1);
   }),
   { ignore },
 );
 
-test("a managementUrl that cannot be used is refused, without its password", () => {
+test("rabbitmq() throws for an invalid 'managementUrl', without revealing its password", () => {
   for (
     const managementUrl of [
       "",
@@ -320,7 +380,8 @@ test("a managementUrl that cannot be used is refused, without its password", () 
   ) {
     assert.throws(() => rabbitmq({ managementUrl }), (error: Error) => {
       assert.match(error.message, /managementUrl/);
-      return !error.message.includes("hunter22");
-    });
+      assert.doesNotMatch(error.message, /hunter22/);
+      return true;
+    }, `'${managementUrl}' was accepted`);
   }
 });

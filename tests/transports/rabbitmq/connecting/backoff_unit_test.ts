@@ -1,5 +1,9 @@
 /**
- * The backoff of a lost connection: a clock that records its sleeps, and no broker.
+ * Tests the backoff with which `BrokerConnection` reopens a lost connection
+ * (`transports/rabbitmq/connection.ts`), and the error of a failed dial (`errors.ts`).
+ *
+ * A _dial_ is one attempt to connect and log in. After a loss, a backoff precedes every dial, so N
+ * failed dials and the successful one make N + 1 backoffs.
  *
  * @module
  * @level unit
@@ -18,8 +22,8 @@ import { test } from "../../../fixtures/harness.ts";
 const DIAL_TIMEOUT_MS = 10_000;
 const NEVER: Promise<void> = new Promise(() => {});
 
-/** A connection that can only be lost. */
-class Losable extends EventEmitter implements RabbitConnection {
+/** A connection without channels. A test simulates its loss by emitting `close`. */
+class FakeConnection extends EventEmitter implements RabbitConnection {
   createChannel(): Promise<never> {
     return Promise.reject(new Error("no channels here"));
   }
@@ -31,128 +35,140 @@ class Losable extends EventEmitter implements RabbitConnection {
   }
 }
 
-/** A connection that is up; it can be lost, and its backoffs are recorded. */
-async function standing(chance: readonly number[] = [0]) {
+/**
+ * Opens a connection whose backoffs are recorded, and finish immediately.
+ *
+ * @param randomValues The jitter's random number for each backoff. The list repeats.
+ */
+async function openWithRecordedBackoffs(randomValues: readonly number[] = [0]) {
   const waitsMs: number[] = [];
   const { now, elapsed } = fakeClock();
   const clock: Clock = {
     now,
     elapsed,
-    // The timeout of a dial does not come here.
+    // A dial's timeout is not a backoff, and never expires.
     sleep: (ms) => ms === DIAL_TIMEOUT_MS ? NEVER : Promise.resolve(void waitsMs.push(ms)),
   };
   let refusals: Error[] = [];
-  let connection = new Losable();
-  let up: () => void = () => {};
+  let connection = new FakeConnection();
+  let onConnected: () => void = () => {};
   const supervised = new BrokerConnection({
     clock,
     dialTimeoutMs: DIAL_TIMEOUT_MS,
     peer: "broker:5672",
-    random: () => chance[waitsMs.length % chance.length]!,
+    random: () => randomValues[waitsMs.length % randomValues.length]!,
     dial() {
       const refusal = refusals.shift();
       if (refusal !== undefined) return Promise.reject(refusal);
-      return Promise.resolve(connection = new Losable());
+      connection = new FakeConnection();
+      return Promise.resolve(connection);
     },
-    changed: (isUp) => isUp ? up() : undefined,
+    changed: (isUp) => isUp ? onConnected() : undefined,
     blocked: () => {},
   });
   await supervised.open();
   return {
-    /** Loses the connection; returns the backoffs until the dial after the refused ones succeeds. */
-    async lose(...refused: readonly Error[]): Promise<readonly number[]> {
+    /** Drops the connection, fails one dial per error, and returns the backoffs until it is up. */
+    async backoffsAfterLoss(...refused: readonly Error[]): Promise<readonly number[]> {
       waitsMs.length = 0;
       refusals = [...refused];
-      const back = new Promise<void>((resolve) => up = resolve);
+      const reconnected = new Promise<void>((resolve) => onConnected = resolve);
       connection.emit("close");
-      await back;
+      await reconnected;
       return [...waitsMs];
     },
     close: () => supervised.close(undefined),
   };
 }
 
-const times = (count: number, message = "connect ECONNREFUSED"): readonly Error[] =>
+const dialErrors = (count: number, message = "connect ECONNREFUSED"): readonly Error[] =>
   Array.from({ length: count }, () => new Error(message));
 
 test("Q15 the backoffs of a lost connection double from 100 ms to 5 s", async () => {
-  const { lose, close } = await standing();
+  const { backoffsAfterLoss, close } = await openWithRecordedBackoffs();
   assert.deepEqual(
-    await lose(...times(8)),
+    await backoffsAfterLoss(...dialErrors(8)),
     [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000, 5_000],
   );
   await close();
 });
 
-test("after a connection was up the backoffs begin at the first again", async () => {
-  const { lose, close } = await standing();
-  assert.deepEqual(await lose(...times(3)), [100, 200, 400, 800]);
-  assert.deepEqual(await lose(), [100]);
-  assert.deepEqual(await lose(...times(1)), [100, 200]);
+test("the backoff restarts at 100 ms after each successful reconnect", async () => {
+  const { backoffsAfterLoss, close } = await openWithRecordedBackoffs();
+  assert.deepEqual(await backoffsAfterLoss(...dialErrors(3)), [100, 200, 400, 800]);
+  assert.deepEqual(await backoffsAfterLoss(), [100]);
+  assert.deepEqual(await backoffsAfterLoss(...dialErrors(1)), [100, 200]);
   await close();
 });
 
-test("jitter takes up to a half of each backoff, and does not make the next one shorter", async () => {
-  const { lose, close } = await standing([0, 0.5, 0.75, 1, 0]);
-  assert.deepEqual(await lose(...times(7)), [100, 150, 250, 400, 1_600, 3_200, 3_750, 3_125]);
+test("jitter shortens a backoff by up to half, without affecting the next backoff", async () => {
+  const { backoffsAfterLoss, close } = await openWithRecordedBackoffs([0, 0.5, 0.75, 1, 0]);
+  // Each backoff is multiplied by 1 - random / 2. For example, the second is 200 * 0.75, and the
+  // last is 5,000 * 0.625.
+  const backoffsMs = await backoffsAfterLoss(...dialErrors(7));
+  assert.deepEqual(backoffsMs, [100, 150, 250, 400, 1_600, 3_200, 3_750, 3_125]);
   await close();
 });
 
-test("after a fatal refusal the backoffs are the longest", async () => {
-  const { lose, close } = await standing();
-  const refused = times(2, "Handshake terminated by server: 403 (ACCESS-REFUSED)");
-  assert.deepEqual(await lose(...times(1), ...refused), [100, 200, 5_000, 5_000]);
+test("after a fatal refusal, the backoff jumps to its maximum of 5 s", async () => {
+  const { backoffsAfterLoss, close } = await openWithRecordedBackoffs();
+  const refused = dialErrors(2, "Handshake terminated by server: 403 (ACCESS-REFUSED)");
+  assert.deepEqual(await backoffsAfterLoss(...dialErrors(1), ...refused), [100, 200, 5_000, 5_000]);
   await close();
 });
 
-/** A connection on a clock that is moved by hand. */
-async function byHand() {
+/** Opens a connection on a fake clock, and records the time of each dial. */
+async function openOnFakeClock() {
   const clock = fakeClock();
-  const dialsMs: number[] = [];
-  const broker = { away: false, connection: new Losable() };
+  const dialTimesMs: number[] = [];
+  const broker = { isDown: false, connection: new FakeConnection() };
   const supervised = new BrokerConnection({
     clock,
     dialTimeoutMs: DIAL_TIMEOUT_MS,
     peer: "broker:5672",
     random: () => 0,
     dial() {
-      dialsMs.push(clock.elapsed());
-      if (broker.away) return Promise.reject(new Error("connect ECONNREFUSED"));
-      return Promise.resolve(broker.connection = new Losable());
+      dialTimesMs.push(clock.elapsed());
+      if (broker.isDown) return Promise.reject(new Error("connect ECONNREFUSED"));
+      broker.connection = new FakeConnection();
+      return Promise.resolve(broker.connection);
     },
     changed: () => {},
     blocked: () => {},
   });
   await supervised.open();
-  return { clock, dialsMs, broker, supervised };
+  return { clock, dialTimesMs, broker, supervised };
 }
 
-test("a connection that is lost again after a call dialled it backs off once, from the first backoff", async () => {
-  const { clock, dialsMs, broker, supervised } = await byHand();
+test("if open() reconnects during a backoff, another loss starts a single new series of backoffs", async () => {
+  const { clock, dialTimesMs, broker, supervised } = await openOnFakeClock();
   broker.connection.emit("close");
   await clock.advance(50);
   await supervised.open();
-  broker.away = true;
+  broker.isDown = true;
   broker.connection.emit("close");
   await clock.advance(1_000);
-  assert.deepEqual(dialsMs, [0, 50, 150, 350, 750]);
+  // `open()` dials at 0 and 50 ms, and backoffs of 100, 200 and 400 ms follow. The first loss's
+  // backoff must not cause a dial at 100 ms.
+  assert.deepEqual(dialTimesMs, [0, 50, 150, 350, 750]);
   await supervised.close(undefined);
 });
 
 test("a connection that is closed during a backoff is not dialled again", async () => {
-  const { clock, dialsMs, broker, supervised } = await byHand();
+  const { clock, dialTimesMs, broker, supervised } = await openOnFakeClock();
   broker.connection.emit("close");
+  // The first backoff lasts 100 ms.
   await clock.advance(99);
   await supervised.close(undefined);
-  assert.equal(clock.pending, 0, "no sleep is left");
+  assert.equal(clock.pending, 0, `${clock.pending} sleeps are still pending`);
   await clock.advance(60_000);
-  assert.deepEqual(dialsMs, [0]);
+  assert.deepEqual(dialTimesMs, [0]);
 });
 
-test("a failed dial of a name with several addresses names each of them", () => {
-  const parts = ["::1", "127.0.0.1"].map((address) =>
+test("connectionError() lists every address that failed if a host name has several", () => {
+  const addressErrors = ["::1", "127.0.0.1"].map((address) =>
     Object.assign(new Error(`connect ECONNREFUSED ${address}:5672`), { syscall: "connect" })
   );
-  const { message } = connectionError("reach RabbitMQ", new AggregateError(parts));
+  const { message } = connectionError("reach RabbitMQ", new AggregateError(addressErrors));
   assert.match(message, /::1:5672.*127\.0\.0\.1:5672; no server is listening at that address/);
 });

@@ -1,5 +1,6 @@
 /**
- * Users, passwords and virtual hosts with every character that a URL can carry.
+ * Tests logging in with a URL whose user, password and virtual host contain reserved and non-ASCII
+ * characters (`transports/rabbitmq/options.ts`).
  *
  * @module
  * @level long
@@ -21,35 +22,45 @@ import { test } from "../../../fixtures/harness.ts";
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 const URN = "urn:babel:orders:created";
+/** One virtual host for each of `ODD_LOGINS`. */
+const VHOSTS = ["/ö", "a%41/b+c", "明?#@"];
 
-/** A text as Erlang takes it whatever the locale. */
-function binary(text: string): string {
+/** Formats text as an Erlang binary of UTF-8 bytes, which does not depend on the locale. */
+function toErlang(text: string): string {
   return `<<${bytes(text).join(",")}>>`;
 }
 
 test(
-  "every user, password and virtual host that a URL can carry is used, percent-encoded",
+  "a client logs in with a percent-encoded user, password and virtual host, but not with a wrong password",
   async () => {
-    for (const [at, [user, password]] of ODD_LOGINS.entries()) {
-      const vhost = ["/ö", "a%41/b+c", "明?#@"][at]!;
+    for (const [index, [user, password]] of ODD_LOGINS.entries()) {
+      const vhost = VHOSTS[index]!;
       await broker().ctl(
         "eval",
-        `rabbit_auth_backend_internal:add_user(${binary(user)}, ${binary(password)}, <<"test">>),` +
-          `rabbit_vhost:add(${binary(vhost)}, <<"test">>),` +
-          `rabbit_auth_backend_internal:set_permissions(${binary(user)}, ${binary(vhost)}, ` +
+        `rabbit_auth_backend_internal:add_user(${toErlang(user)}, ${toErlang(password)}, ` +
+          `<<"test">>),` +
+          `rabbit_vhost:add(${toErlang(vhost)}, <<"test">>),` +
+          `rabbit_auth_backend_internal:set_permissions(${toErlang(user)}, ${toErlang(vhost)}, ` +
           `<<".*">>, <<".*">>, <<".*">>, <<"test">>).`,
       );
-      const url = `${withLogin(broker().url, [user, password]).replace(/\/$/, "")}/${
-        encodeURIComponent(vhost)
-      }`;
+
+      const loginUrl = withLogin(broker().url, [user, password]).replace(/\/$/, "");
+      const url = `${loginUrl}/${encodeURIComponent(vhost)}`;
       const bq = new BabelQueue(rabbitmq(url), { deadLetter: true });
       bq.handle(URN, () => {});
       await bq.publish(URN, {});
-      assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).handled, 1);
+      const { handled } = await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+      assert.equal(handled, 1, `the user '${user}' handled ${handled} messages`);
       await bq.close();
-      const wrong = new BabelQueue(rabbitmq(url.replace("@127", "x@127")));
-      await assert.rejects(wrong.connect(), /ACCESS_REFUSED/);
-      await wrong.close();
+
+      // Append an "x" to the password.
+      const wrongPassword = new BabelQueue(rabbitmq(url.replace("@127", "x@127")));
+      await assert.rejects(
+        wrongPassword.connect(),
+        /ACCESS_REFUSED/,
+        `expected ACCESS_REFUSED for '${user}'`,
+      );
+      await wrongPassword.close();
     }
   },
   { ignore },

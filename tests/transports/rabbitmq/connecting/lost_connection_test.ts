@@ -1,5 +1,7 @@
 /**
- * Connections that are destroyed: none of them keeps the process alive, on each platform.
+ * Tests connections to a frozen, silent or wrong server (`connection.ts` and `errors.ts` in
+ * `transports/rabbitmq/`). No socket may keep the process alive after `close()`, and a failed
+ * _dial_ (an attempt to connect and log in) must explain its cause.
  *
  * @module
  * @level short
@@ -25,24 +27,30 @@ import { runningMs } from "../../../fixtures/timers.ts";
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 
-const START: Readonly<Record<Platform, readonly string[]>> = {
+const RUNTIME_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt", "--allow-net", "--allow-read"],
   bun: ["run"],
   node22: ["--disable-warning=ExperimentalWarning"],
   node24: [],
 };
 
-const program = "tests/transports/rabbitmq/programs/lost.ts";
+/** Publishes two messages, waits until it loses a connection, and then calls `close()`. */
+const PROGRAM = "tests/transports/rabbitmq/programs/lost.ts";
+const PROGRAM_MODES = [
+  { mode: "publish", what: "a publisher" },
+  { mode: "work", what: "a worker" },
+  { mode: "later", what: "a publisher that is already redialling" },
+];
 
 for (const platform of testedPlatforms(PLATFORMS)) {
-  for (const mode of ["publish", "work", "later"]) {
+  for (const { mode, what } of PROGRAM_MODES) {
     test(
-      `a process on ${platform} whose broker froze exits after close(): ${mode}`,
+      `on ${platform}, ${what} exits after close() while its broker is frozen`,
       () =>
         withFixture(broker(), async ({ admin, queue, url }) => {
           await admin.declare(queue);
           await admin.declare(`${queue}.work`);
-          const args = [...START[platform], program, url, queue, mode];
+          const args = [...RUNTIME_ARGS[platform], PROGRAM, url, queue, mode];
           const running = child(platform, args, { timeoutMs: 60_000 });
           try {
             // The second message shows that the first one is confirmed.
@@ -54,11 +62,12 @@ for (const platform of testedPlatforms(PLATFORMS)) {
               );
               await channel.close();
             }
+
             await broker().pause();
-            const ended = await running;
-            const said = `${ended.stdout}${ended.stderr}`;
-            assert.equal(ended.timedOut, false, `still running: ${said}`);
-            assert.equal(ended.stdout.trim(), "closed in time", said);
+            const result = await running;
+            const output = `${result.stdout}${result.stderr}`;
+            assert.equal(result.timedOut, false, `still running: ${output}`);
+            assert.equal(result.stdout.trim(), "closed in time", output);
           } finally {
             await broker().resume();
           }
@@ -68,9 +77,9 @@ for (const platform of testedPlatforms(PLATFORMS)) {
   }
 }
 
-/** A server that accepts connections and answers as the test says. */
-async function silentServer(
-  says: (socket: Socket) => void = () => {},
+/** Starts a TCP server that stays silent, unless `onConnection` writes to the socket. */
+async function startServer(
+  onConnection: (socket: Socket) => void = () => {},
 ): Promise<{ port: number; sockets: Set<Socket>; close(): Promise<void> }> {
   const sockets: Set<Socket> = new Set();
   const server: Server = createServer((socket) => {
@@ -78,9 +87,9 @@ async function silentServer(
     socket.on("error", () => {});
     socket.on("close", () => sockets.delete(socket));
     socket.on("error", () => {});
-    // A socket that is not read does not see its end.
+    // A socket that is not read does not notice that its peer has closed.
     socket.resume();
-    says(socket);
+    onConnection(socket);
   });
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const { port } = server.address() as { port: number };
@@ -92,21 +101,24 @@ async function silentServer(
 }
 
 for (const scheme of ["amqp", "amqps"]) {
-  test(`a dial over ${scheme} that is accepted and never answered ends with its timeout, and close() ends it`, async () => {
-    const server = await silentServer();
+  test(`an unanswered ${scheme} dial times out and is retried, and close() leaves no socket open`, async () => {
+    const server = await startServer();
     try {
       const url = `${scheme}://127.0.0.1:${server.port}`;
       const bq = new BabelQueue(rabbitmq({ url, connectTimeoutMs: 300 }), { onEvent: () => {} });
-      const failed = bq.connect();
-      failed.catch(() => {});
-      // The client dials again and again.
-      const seen = new Set<Socket>();
+      const connecting = bq.connect();
+      connecting.catch(() => {});
+      // Each dial opens a new socket.
+      const dialledSockets = new Set<Socket>();
       await eventually(() => {
-        for (const socket of server.sockets) seen.add(socket);
-        return seen.size >= 3;
+        for (const socket of server.sockets) dialledSockets.add(socket);
+        return dialledSockets.size >= 3;
       }, { timeoutMs: 30_000 });
-      assert.ok(await runningMs(() => bq.close()) < 5_000);
-      await assert.rejects(failed);
+
+      const closeMs = await runningMs(() => bq.close());
+      // The limit is only a margin for a slow machine.
+      assert.ok(closeMs < 5_000, `close() took ${closeMs} ms`);
+      await assert.rejects(connecting);
       await eventually(() => server.sockets.size === 0, { timeoutMs: 10_000 });
     } finally {
       await server.close();
@@ -114,8 +126,8 @@ for (const scheme of ["amqp", "amqps"]) {
   });
 }
 
-test("a dial to a peer that sends single bytes ends with its timeout, too", async () => {
-  const server = await silentServer((socket) => {
+test("a dial times out even if the server keeps sending single bytes", async () => {
+  const server = await startServer((socket) => {
     // The beginning of a frame, one byte at a time.
     const timer = setInterval(() => socket.write("\x01"), 50);
     socket.on("close", () => clearInterval(timer));
@@ -123,35 +135,41 @@ test("a dial to a peer that sends single bytes ends with its timeout, too", asyn
   try {
     const transport = rabbitmq({ url: `amqp://127.0.0.1:${server.port}`, connectTimeoutMs: 500 });
     const bq = await afterFailedDial(transport);
-    const failed = bq.publish(SAMPLE_URN, {}, { timeoutMs: 2_000 });
-    await assert.rejects(failed, /no answer from 127\.0\.0\.1|does not speak AMQP/);
+    const publishing = bq.publish(SAMPLE_URN, {}, { timeoutMs: 2_000 });
+    await assert.rejects(publishing, /no answer from 127\.0\.0\.1|does not speak AMQP/);
     await bq.close();
   } finally {
     await server.close();
   }
 });
 
-test("another server's port says so, and a port where nothing listens as well", async () => {
-  const http = await silentServer((socket) => {
+test("publish() to a wrong port reports that the server does not speak AMQP, or that no server is listening", async () => {
+  const http = await startServer((socket) => {
     socket.once("data", () => socket.end("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n"));
   });
-  const redis = await silentServer((socket) => {
+  const redis = await startServer((socket) => {
     socket.once("data", () => socket.end("-ERR unknown command 'AMQP'\r\n"));
   });
-  const dropping = await silentServer((socket) => void socket.once("data", () => socket.end()));
-  const nothing = await silentServer();
-  await nothing.close();
+  const dropping = await startServer((socket) => void socket.once("data", () => socket.end()));
+  const stopped = await startServer();
+  await stopped.close();
   try {
-    const rows = [
-      [http.port, /the server at 127\.0\.0\.1:\d+ does not speak AMQP 0-9-1/],
-      [redis.port, /the server at 127\.0\.0\.1:\d+ does not speak AMQP 0-9-1/],
-      [dropping.port, /AMQP 0-9-1/],
-      [nothing.port, /no server is listening at that address: check the host and port/],
-    ] as const;
-    for (const [port, text] of rows) {
+    const notAmqp = /the server at 127\.0\.0\.1:\d+ does not speak AMQP 0-9-1/;
+    const cases = [
+      { what: "an HTTP server", port: http.port, expected: notAmqp },
+      { what: "a Redis server", port: redis.port, expected: notAmqp },
+      { what: "a server that hangs up", port: dropping.port, expected: /AMQP 0-9-1/ },
+      {
+        what: "a closed port",
+        port: stopped.port,
+        expected: /no server is listening at that address: check the host and port/,
+      },
+    ];
+    for (const { what, port, expected } of cases) {
       const bq = await afterFailedDial(rabbitmq(`amqp://127.0.0.1:${port}`));
       await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 1_500 }), (error) => {
-        assert.match(`${(error as Error).message} ${(error as Error).cause}`, text);
+        const text = `${(error as Error).message} ${(error as Error).cause}`;
+        assert.match(text, expected, `${what}: ${text}`);
         return true;
       });
       await bq.close();
@@ -162,20 +180,28 @@ test("another server's port says so, and a port where nothing listens as well", 
 });
 
 test(
-  "a wrong password, a wrong virtual host and one without rights are fatal at once and say what to do",
+  "connect() rejects with a fatal error and advice for a wrong password, or an unknown or forbidden virtual host",
   () =>
     withFixture(broker(), async ({ url }) => {
-      const rows = [
-        [url.replace("guest:guest", "guest:wrong"), /set the user and password in the URL/],
-        [`${url}/nowhere`, /vhost '?nowhere'? not found|vhost nowhere not found/],
-      ] as const;
-      for (const [where, text] of rows) {
-        const bq = new BabelQueue(rabbitmq(where), { onEvent: () => {} });
+      const cases = [
+        {
+          what: "a wrong password",
+          wrongUrl: url.replace("guest:guest", "guest:wrong"),
+          expected: /set the user and password in the URL/,
+        },
+        {
+          what: "an unknown virtual host",
+          wrongUrl: `${url}/nowhere`,
+          expected: /vhost '?nowhere'? not found|vhost nowhere not found/,
+        },
+      ];
+      for (const { what, wrongUrl, expected } of cases) {
+        const bq = new BabelQueue(rabbitmq(wrongUrl), { onEvent: () => {} });
         await assert.rejects(bq.connect(), (error) => {
-          assert.ok(error instanceof ConnectionError && error.fatal, `${error}`);
-          assert.match(error.message, text);
+          assert.ok(error instanceof ConnectionError && error.fatal, `${what}: ${error}`);
+          assert.match(error.message, expected);
           return true;
-        });
+        }, `connect() accepted ${what}`);
         await bq.close();
       }
     }),

@@ -1,5 +1,9 @@
 /**
- * A list of hosts: fail-over, spreading, and the error when none answers. Proxies to one broker are the nodes.
+ * Tests a URL that lists several cluster nodes (`transports/rabbitmq/connecting/nodes.ts`): the
+ * choice of a node, failover, and the error if no node responds.
+ *
+ * Each of the three _nodes_ is a proxy to the same broker. After `refuse()` it closes every
+ * connection, and after `stall()` it stays silent.
  *
  * @module
  * @level long
@@ -38,26 +42,33 @@ function it(
   }, { ignore });
 }
 
-const FIRST = context({ random: () => 0 });
+const START_AT_FIRST_NODE = context({ random: () => 0 });
 
 // Contract: Q15.
-it("transports spread over the nodes", async (fixture, nodes, url) => {
-  for (const random of [0, 0.4, 0.99]) {
-    await fixture.transport({ url }).open(context({ random: () => random }));
-  }
-  assert.deepEqual(nodes.map(({ connections }) => connections), [1, 1, 1]);
-});
+it(
+  "each transport starts at a random node, so that transports spread over the cluster",
+  async (fixture, nodes, url) => {
+    // The node's index is floor(random * 3).
+    for (const random of [0, 0.4, 0.99]) {
+      await fixture.transport({ url }).open(context({ random: () => random }));
+    }
+    assert.deepEqual(nodes.map(({ connections }) => connections), [1, 1, 1]);
+  },
+);
 
-it("one dial passes a node that refuses and one that is silent", async (fixture, nodes, url) => {
-  nodes[0]!.refuse();
-  nodes[1]!.stall();
-  const transport = fixture.transport({ url, connectTimeoutMs: 3_000 });
-  await transport.open(FIRST);
-  assert.equal(nodes[2]!.connections, 1);
-  assert.equal((await transport.size!(fixture.queue)).ready, 0);
-});
+it(
+  "open() skips a refusing node and a silent node, and connects to the third",
+  async (fixture, nodes, url) => {
+    nodes[0]!.refuse();
+    nodes[1]!.stall();
+    const transport = fixture.transport({ url, connectTimeoutMs: 3_000 });
+    await transport.open(START_AT_FIRST_NODE);
+    assert.equal(nodes[2]!.connections, 1);
+    assert.equal((await transport.size!(fixture.queue)).ready, 0);
+  },
+);
 
-it("a worker moves on each time its node goes away", async (fixture, nodes, url) => {
+it("a worker fails over each time its node goes down", async (fixture, nodes, url) => {
   const { bq, seen } = fixture.client({}, fixture.transport({ url }));
   bq.handle(SAMPLE_URN, () => {});
   const run = bq.run();
@@ -67,6 +78,8 @@ it("a worker moves on each time its node goes away", async (fixture, nodes, url)
       new Set(seen.of("handled").map(({ messageId }) => messageId)).size === round
     );
     if (round === 3) break;
+
+    // The worker's node has both its publishing and its receiving connection.
     const node = await eventually(() =>
       nodes.find(({ connections }) => connections === 2) ?? false
     );
@@ -78,36 +91,54 @@ it("a worker moves on each time its node goes away", async (fixture, nodes, url)
 });
 
 it(
-  "the error names every node, and a refused login is fatal at once",
+  "a refused login is immediately fatal, but if all nodes are down, the error is temporary and names each node",
   async (fixture, nodes, url) => {
-    const stranger = fixture.transport({ url: url.replace("guest@", "wrong@") });
-    await assert.rejects(stranger.open(FIRST), { fatal: true, message: /Login was refused/ });
-    for (const node of nodes) node.refuse();
-    await assert.rejects(fixture.transport({ url }).open(FIRST), (error: ConnectionError) => {
-      assert.equal(error.fatal, false);
-      for (const { port } of nodes) assert.ok(error.message.includes(`127.0.0.1:${port}`));
-      return true;
+    const wrongPassword = fixture.transport({ url: url.replace("guest@", "wrong@") });
+    await assert.rejects(wrongPassword.open(START_AT_FIRST_NODE), {
+      fatal: true,
+      message: /Login was refused/,
     });
+
+    for (const node of nodes) node.refuse();
+    await assert.rejects(
+      fixture.transport({ url }).open(START_AT_FIRST_NODE),
+      (error: ConnectionError) => {
+        assert.equal(error.fatal, false);
+        for (const { port } of nodes) {
+          assert.ok(
+            error.message.includes(`127.0.0.1:${port}`),
+            `port ${port} is missing: ${error}`,
+          );
+        }
+        return true;
+      },
+    );
   },
 );
 
 it(
-  "a peer that ends or ignores a handshake brings no advice to turn TLS off",
+  "if a server closes or ignores the TLS handshake, the error does not suggest amqp://",
   async (fixture, nodes) => {
     nodes[0]!.refuse();
     nodes[1]!.stall();
     for (const { port } of nodes.slice(0, 2)) {
       const url = `amqps://127.0.0.1:${port}`;
-      const opened = fixture.transport({ url, connectTimeoutMs: 500 }).open(FIRST);
-      await assert.rejects(opened, ({ message }: Error) => !message.includes("amqp://"));
+      const opened = fixture.transport({ url, connectTimeoutMs: 500 }).open(START_AT_FIRST_NODE);
+      await assert.rejects(opened, ({ message }: Error) => {
+        assert.ok(!message.includes("amqp://"), message);
+        return true;
+      });
     }
   },
 );
 
-it("a tool takes the list in its URL", async ({ queue }, nodes, url) => {
-  nodes[0]!.refuse();
-  const transport = transportFromUrl(`${url}/%2F?queue_type=quorum`);
-  await transport.open(FIRST);
-  const size = await transport.size!(queue).finally(() => transport.close());
-  assert.deepEqual(size, { ready: 0, delayed: 0, inFlight: 0 });
-});
+it(
+  "transportFromUrl() accepts a list of nodes, and skips a node that is down",
+  async ({ queue }, nodes, url) => {
+    nodes[0]!.refuse();
+    const transport = transportFromUrl(`${url}/%2F?queue_type=quorum`);
+    await transport.open(START_AT_FIRST_NODE);
+    const size = await transport.size!(queue).finally(() => transport.close());
+    assert.deepEqual(size, { ready: 0, delayed: 0, inFlight: 0 });
+  },
+);

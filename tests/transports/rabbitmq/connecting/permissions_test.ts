@@ -1,5 +1,9 @@
 /**
- * The table of permissions in the guide, with users that have nothing more.
+ * Tests that the transport (`transports/rabbitmq/`) needs only the permissions that
+ * `docs/brokers/rabbitmq.md` lists.
+ *
+ * A RabbitMQ user has three permissions: _configure_, _write_ and _read_. Each is a pattern for the
+ * names of queues and exchanges.
  *
  * @module
  * @level short
@@ -19,19 +23,19 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore });
 
 const NONE = "^$";
-const EXCHANGE = "^amq\\.default$";
+const DEFAULT_EXCHANGE = "^amq\\.default$";
 
-/** Makes a user, and returns its URL. */
-async function user(configure: string, write: string, read: string): Promise<string> {
+/** Creates a user who has only the given permissions, and returns a URL with that login. */
+async function createUser({ configure = NONE, write = NONE, read = NONE }): Promise<string> {
   const name = crypto.randomUUID();
   await broker().ctl("add_user", name, "secret");
   await broker().ctl("set_permissions", name, configure, write, read);
   return broker().url.replace("guest:guest", `${name}:secret`);
 }
 
-it("a publisher needs only to write to the default exchange", async ({ admin, client, queue, transport }) => {
+it("publish() needs only write permission on the default exchange", async ({ admin, client, queue, transport }) => {
   await admin.declare(queue);
-  const { bq } = client({}, transport({ url: await user(NONE, EXCHANGE, NONE) }));
+  const { bq } = client({}, transport({ url: await createUser({ write: DEFAULT_EXCHANGE }) }));
   await bq.publish(SAMPLE_URN, {});
   assert.equal(await admin.count(queue), 1);
   // Newer brokers answer only a user who has some permission on the queue.
@@ -39,28 +43,30 @@ it("a publisher needs only to write to the default exchange", async ({ admin, cl
   else assert.equal((await bq.size(queue)).ready, 1);
 });
 
-it("a user who may only read counts, checks and handles, and cannot publish", async (fixture) => {
+it("a read-only user can call size(), diagnose() and consume(), but not publish()", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
   await admin.put(queue, SAMPLE_BODY);
-  const transport = fixture.transport({ url: await user(NONE, NONE, `^${queue}`) });
+  const transport = fixture.transport({ url: await createUser({ read: `^${queue}` }) });
   const { bq } = fixture.client({}, transport);
   assert.equal((await bq.size(queue)).ready, 1);
+
   const queues = [{ queue, deadLetterQueue: `${queue}.dlq` }];
   const findings = await transport.diagnose!({ queues, maxAttempts: 3 });
   assert.deepEqual(findings.filter(({ level }) => level === "error"), []);
+
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   await assert.rejects(bq.publish(SAMPLE_URN, {}), /ACCESS.REFUSED.*amq\.default/);
 });
 
-it("a worker with the permissions of the guide declares, delays and writes records", async (fixture) => {
+it("a worker with the documented permissions declares its queues, delays a retry and writes a dead letter", async (fixture) => {
   const { admin, queue } = fixture;
-  const url = await user(
-    `^${queue}(\\.dlq|\\.delay\\.[0-9]+)?$`,
-    EXCHANGE,
-    `^${queue}(\\.delay\\.[0-9]+)?$`,
-  );
+  const url = await createUser({
+    configure: `^${queue}(\\.dlq|\\.delay\\.[0-9]+)?$`,
+    write: DEFAULT_EXCHANGE,
+    read: `^${queue}(\\.delay\\.[0-9]+)?$`,
+  });
   const options = { maxAttempts: 2, retry: { baseMs: 1_000 }, deadLetter: true };
   const { bq, seen } = fixture.client(options, fixture.transport({ url }));
   bq.handle(SAMPLE_URN, () => {
@@ -71,11 +77,13 @@ it("a worker with the permissions of the guide declares, delays and writes recor
   await seen.waitFor("deadLettered");
   await bq.stop();
   await run;
-  assert.deepEqual([seen.of("warning"), seen.of("writeFailed")], [[], []]);
+  assert.deepEqual(seen.of("warning"), []);
+  assert.deepEqual(seen.of("writeFailed"), []);
+  // The count would be null if the worker had not declared the delay queue.
   await eventually(async () => await admin.count(quorumDelayQueueOf(queue, 1_000)) === 0);
 });
 
-it("a redrive needs to read the dead-letter queue and to write", async (fixture) => {
+it("redrive() needs only to read the dead-letter queue and write to the default exchange", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
   await admin.put(queue, SAMPLE_BODY.replace(/"queue":"[^"]*"/, `"queue":"${queue}"`));
@@ -84,21 +92,25 @@ it("a redrive needs to read the dead-letter queue and to write", async (fixture)
     throw new Error("boom");
   });
   await worker.consume(ONE_MESSAGE);
-  const tool = fixture.transport({ url: await user(NONE, EXCHANGE, `^${queue}\\.dlq$`) });
+
+  const tool = fixture.transport({
+    url: await createUser({ write: DEFAULT_EXCHANGE, read: `^${queue}\\.dlq$` }),
+  });
   assert.equal((await redrive(tool, `${queue}.dlq`)).redriven, 1);
   assert.equal(await admin.count(queue), 1);
 });
 
-it("a worker that may declare no delay queue warns once, and delays by itself", async (fixture) => {
+it("if a worker may not declare a delay queue, it warns once and its retries wait in the worker", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
   await admin.put(queue, SAMPLE_BODY);
-  const url = await user(NONE, EXCHANGE, `^${queue}$`);
+  const url = await createUser({ write: DEFAULT_EXCHANGE, read: `^${queue}$` });
   const options = { maxAttempts: 9, retry: { baseMs: 50 }, deadLetter: false };
   const { bq, seen } = fixture.client(options, fixture.transport({ url }));
   let calls = 0;
   bq.handle(SAMPLE_URN, () => {
-    if (++calls < 3) throw new Error("boom");
+    calls++;
+    if (calls < 3) throw new Error("boom");
   });
   const run = bq.run();
   await seen.waitFor("handled");

@@ -1,5 +1,10 @@
 /**
- * Losses that are fatal and losses that are not, and the shared knowledge of the connections of a transport.
+ * Tests which connection losses are fatal (`transports/rabbitmq/connection.ts`), and how a
+ * transport's two connections declare and bind a delay exchange (`publishing/queues.ts`).
+ *
+ * A _recovering_ connection is created with amqplib's `recovery` option, and reconnects by itself.
+ * A _delay exchange_ comes from the plugin `rabbitmq_delayed_message_exchange`. A _dial_ is an
+ * attempt to connect and log in.
  *
  * @module
  * @level short
@@ -33,20 +38,23 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 
 const body: Uint8Array = bytes(SAMPLE_BODY);
 
-it("a producer whose password was changed reconnects when it is right again", async (fixture) => {
+it("publish() fails fatally after the user's password changes, and succeeds once it is changed back", async (fixture) => {
   const { ctl } = broker();
   await ctl("add_user", "producer", "right");
   await ctl("set_permissions", "producer", ".*", ".*", ".*");
   const url = new URL(fixture.url);
-  [url.username, url.password] = ["producer", "right"];
+  url.username = "producer";
+  url.password = "right";
   try {
     const { transport, events } = await fixture.open({ url: url.href });
-    const publish = async (): Promise<string> =>
-      (await transport.publish(fixture.queue, [{ body }], { signal: AbortSignal.timeout(20_000) }))[
-        0
-      ]!
-        .status;
+    const publish = async (): Promise<string> => {
+      const signal = AbortSignal.timeout(20_000);
+      const [outcome] = await transport.publish(fixture.queue, [{ body }], { signal });
+      return outcome!.status;
+    };
     assert.equal(await publish(), "confirmed");
+
+    // The broker closes the connection, and refuses the next login.
     await ctl("change_password", "producer", "wrong");
     await ctl("close_all_user_connections", "producer", "asked to");
     await eventually(() => events.some(({ type }) => type === "disconnected"));
@@ -54,6 +62,8 @@ it("a producer whose password was changed reconnects when it is right again", as
     assert.equal(refused!.status, "failed");
     const { error } = refused as { error: Error };
     assert.ok(error instanceof ConnectionError && error.fatal, `${error}`);
+
+    // The same transport recovers, although its error was fatal.
     await ctl("change_password", "producer", "right");
     await eventually(async () => await publish() === "confirmed");
   } finally {
@@ -61,8 +71,8 @@ it("a producer whose password was changed reconnects when it is right again", as
   }
 });
 
-for (const how of ["closed by its owner", "given up by the client"] as const) {
-  it(`the loss of a ready connection that reconnects by itself is fatal when it is ${how}`, async (fixture) => {
+for (const how of ["closed by its owner", "out of reconnect attempts"] as const) {
+  it(`run() rejects with a fatal error if a recovering 'client' connection is ${how}`, async (fixture) => {
     const proxy = await startProxy(broker().port);
     const url = new URL(fixture.url);
     url.port = `${proxy.port}`;
@@ -75,6 +85,7 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
       const run = bq.run();
       run.catch(() => {});
       await eventually(() => bq.health().queues[0]?.state === "working");
+
       if (how === "closed by its owner") await connection.close();
       else {
         proxy.refuse();
@@ -94,10 +105,10 @@ for (const how of ["closed by its owner", "given up by the client"] as const) {
 }
 
 /**
- * A connection on which any exchange stands in for one of the plugin, which is not part of RabbitMQ; the
- * declarations are recorded.
+ * Opens a connection that fakes the delay plugin, which RabbitMQ does not include. An exchange
+ * declaration is recorded in `declared`, and succeeds if an exchange of any type has that name.
  */
-async function withAnyExchange(
+async function connectWithFakeDelayPlugin(
   url: string,
   declared: unknown[] = [],
 ): Promise<amqp.ChannelModel> {
@@ -106,7 +117,7 @@ async function withAnyExchange(
   connection.createChannel = async () => {
     const channel = await createChannel();
     channel.assertExchange = async (exchange, type, options) => {
-      declared.push([exchange, type, options]);
+      declared.push({ exchange, type, options });
       await channel.checkExchange(exchange);
       return { exchange };
     };
@@ -115,12 +126,12 @@ async function withAnyExchange(
   return connection;
 }
 
-it("a delay exchange is declared as the plugin wants it, durable, and each message says its delay", async (fixture) => {
+it("publish() declares a durable delay exchange, and routes only delayed messages through it, with x-delay", async (fixture) => {
   const exchange = `delayed-${fixture.queue}`;
   const channel = await fixture.admin.channel();
   await channel.assertExchange(exchange, "direct", { durable: true });
   const declared: unknown[] = [];
-  const connection = await withAnyExchange(fixture.url, declared);
+  const connection = await connectWithFakeDelayPlugin(fixture.url, declared);
   const { transport } = await fixture.open({ client: connection, delay: { exchange } });
   const outcomes = await transport.publish(fixture.queue, [{ body, delayMs: 1_500.5 }, { body }]);
   assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "confirmed"]);
@@ -129,28 +140,37 @@ it("a delay exchange is declared as the plugin wants it, durable, and each messa
     autoDelete: false,
     arguments: { "x-delayed-type": "direct" },
   };
-  assert.deepEqual(declared, [[exchange, "x-delayed-message", options]]);
-  const ways = [await fixture.admin.take(fixture.queue), await fixture.admin.take(fixture.queue)]
-    .map(({ fields, properties }) => [
-      fields.exchange,
-      fields.routingKey,
-      properties.headers?.["x-delay"],
-    ]);
-  assert.deepEqual(ways, [[exchange, fixture.queue, 1_501], ["", fixture.queue, undefined]]);
+  assert.deepEqual(declared, [{ exchange, type: "x-delayed-message", options }]);
+
+  const messages = [
+    await fixture.admin.take(fixture.queue),
+    await fixture.admin.take(fixture.queue),
+  ];
+  const routes = messages.map(({ fields, properties }) => ({
+    exchange: fields.exchange,
+    routingKey: fields.routingKey,
+    delayMs: properties.headers?.["x-delay"],
+  }));
+  assert.deepEqual(routes, [
+    // The delay of 1,500.5 ms is rounded up.
+    { exchange, routingKey: fixture.queue, delayMs: 1_501 },
+    { exchange: "", routingKey: fixture.queue, delayMs: undefined },
+  ]);
+
   await transport.close();
   await connection.close();
   await channel.deleteExchange(exchange);
   await channel.close();
 });
 
-it("the connections share that a queue was deleted: it is bound again", async (fixture) => {
+it("if one connection redeclares a deleted queue, the other binds it to the delay exchange again", async (fixture) => {
   const exchange = `delayed-${fixture.queue}`;
   const channel = await fixture.admin.channel();
   await channel.assertExchange(exchange, "direct", { durable: true });
   const options = resolveOptions({ url: fixture.url, delay: { exchange } });
-  const bound: BindingTimes = new Map();
+  const bindingTimes: BindingTimes = new Map();
   const setup = {
-    dial: () => withAnyExchange(fixture.url),
+    dial: () => connectWithFakeDelayPlugin(fixture.url),
     dialTimeoutMs: 10_000,
     peer: fixture.url,
     clock: systemClock,
@@ -158,40 +178,41 @@ it("the connections share that a queue was deleted: it is bound again", async (f
     changed: () => {},
     blocked: () => {},
   };
-  const links = [new BrokerConnection(setup), new BrokerConnection(setup)] as const;
-  const [publishing, receiving] = links.map((broker) =>
-    new Queues(broker, options, systemClock, bound, () => {})
-  ) as [Queues, Queues];
+  const connections = [new BrokerConnection(setup), new BrokerConnection(setup)] as const;
+  const publishing = new Queues(connections[0], options, systemClock, bindingTimes, () => {});
+  const receiving = new Queues(connections[1], options, systemClock, bindingTimes, () => {});
   const delayed = { queue: fixture.queue, delayMs: 1_000 };
   const isBound = async (): Promise<boolean> => {
     channel.publish(exchange, fixture.queue, Buffer.from("any"));
     await channel.checkExchange(exchange);
     return await fixture.admin.count(fixture.queue) === 1;
   };
-  for (const broker of links) await broker.open();
+  for (const connection of connections) await connection.open();
   await publishing.prepare(delayed);
   assert.equal(publishing.isPrepared(delayed), true);
   await eventually(isBound);
+
+  // Deleting the queue removes its binding, and only the receiving connection notices.
   await fixture.admin.delete(fixture.queue);
   receiving.forget(fixture.queue);
   await receiving.prepare({ queue: fixture.queue });
   assert.equal(publishing.isPrepared(delayed), false);
   await publishing.prepare(delayed);
   await eventually(isBound);
+
+  // If neither connection notices, binding fails once, and the next call declares the queue.
   await fixture.admin.delete(fixture.queue);
-  await assert.rejects(
-    (bound.clear(), publishing.prepare(delayed)),
-    /NOT_FOUND/,
-    "a deleted queue is not bound",
-  );
+  bindingTimes.clear();
+  await assert.rejects(publishing.prepare(delayed), /NOT_FOUND/);
   await publishing.prepare(delayed);
   await eventually(isBound);
-  for (const broker of links) await broker.close(undefined);
+
+  for (const connection of connections) await connection.close(undefined);
   await channel.deleteExchange(exchange);
   await channel.close();
 });
 
-it("a window beyond the largest of the protocol becomes the largest", async (fixture) => {
+it("a prefetch above AMQP's maximum of 65,535 is capped at that maximum, and messages still arrive", async (fixture) => {
   const { transport } = await fixture.open();
   await transport.publish(fixture.queue, [{ body }]);
   const subscription = await transport.subscribe(fixture.queue, {
@@ -204,7 +225,7 @@ it("a window beyond the largest of the protocol becomes the largest", async (fix
   await subscription.close();
 });
 
-it("close() during a dial destroys its socket, whatever the timeout", async (fixture) => {
+it("close() during a dial destroys the socket without waiting for 'connectTimeoutMs'", async (fixture) => {
   const proxy = await startProxy(broker().port);
   proxy.stall();
   const url = new URL(fixture.url);
@@ -225,7 +246,7 @@ it("close() during a dial destroys its socket, whatever the timeout", async (fix
   }
 });
 
-test("the user of a connection with credentials of the client is not known", () => {
+test("userOf() returns the URL's user or 'guest', but undefined with 'clientOptions.credentials'", () => {
   assert.equal(userOf(resolveOptions({ url: "amqp://somebody:secret@h" })), "somebody");
   assert.equal(userOf(resolveOptions({ url: "amqp://h" })), "guest");
   const credentials = amqp.credentials.plain("limited", "secret");

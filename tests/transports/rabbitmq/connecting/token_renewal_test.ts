@@ -1,5 +1,9 @@
 /**
- * A RabbitMQ with its OAuth 2 plugin accepts a renewed token on an open connection.
+ * Tests that a broker with the OAuth 2 plugin accepts a renewed token on an open connection
+ * (`transports/rabbitmq/connecting/token_renewal.ts`).
+ *
+ * A _token_ is a JWT that serves as the password. If `credentials` is a function, the transport
+ * calls it again after half of the token's remaining lifetime.
  *
  * @module
  * @level long
@@ -38,7 +42,7 @@ function base64url(text: string): string {
   return Buffer.from(text).toString("base64url");
 }
 
-function token(lifetimeSeconds: number): string {
+function createToken(lifetimeSeconds: number): string {
   const claims = {
     sub: "shop",
     aud: "rabbitmq",
@@ -56,7 +60,7 @@ test(
     withFixture(broker(), async ({ client, queue, transport }) => {
       const url = `amqp://127.0.0.1:${broker().port}`;
       let lifetimeSeconds = LIFETIME_SECONDS;
-      const credentials = () => ({ password: token(lifetimeSeconds) });
+      const credentials = () => ({ password: createToken(lifetimeSeconds) });
       const { bq, seen } = client({ deadLetter: true }, transport({ url, credentials }));
       let handled = 0;
       bq.handle(SAMPLE_URN, (_, { attempt }) => {
@@ -66,14 +70,16 @@ test(
       const running = bq.run();
       await bq.publish(SAMPLE_URN, {});
       await eventually(() => handled === 1);
+      // From now on, a renewed token outlasts the test.
       lifetimeSeconds = 3_600;
 
-      // This client logs in last and cannot renew, so its refusal shows that the tokens have expired.
-      const fixed = { password: token(LIFETIME_SECONDS + 1) };
-      const stale = client({}, transport({ url, credentials: fixed })).bq;
+      // This client's token expires last and cannot be renewed. Once the broker refuses its
+      // publishes, the worker's first tokens have expired too.
+      const fixed = { password: createToken(LIFETIME_SECONDS + 1) };
+      const nonRenewing = client({}, transport({ url, credentials: fixed })).bq;
       const probe = { queue: `${queue}.dlq`, timeoutMs: 5_000 };
-      await stale.publish(SAMPLE_URN, {}, probe);
-      await eventually(() => stale.publish(SAMPLE_URN, {}, probe).then(() => false, () => true), {
+      await nonRenewing.publish(SAMPLE_URN, {}, probe);
+      await eventually(() => assert.rejects(nonRenewing.publish(SAMPLE_URN, {}, probe)), {
         timeoutMs: 60_000,
       });
 

@@ -98,7 +98,7 @@ async function assertWorkerRecovers(
 }
 
 testReceiveModes(
-  "a delivery that exceeds consumer_timeout settles as expired, is reported as lost, and is redelivered",
+  "a delivery that exceeds consumer_timeout is reported as lost, aborts its handler, and is redelivered",
   async (fixture, modeOptions) => {
     const worker = createWorker(fixture, fixture.transport(modeOptions));
     // RabbitMQ 4.3 reads the timeout at each `basic.get`. So the message must arrive while the

@@ -126,22 +126,41 @@ for (const scheme of ["amqp", "amqps"]) {
   });
 }
 
-test("a dial times out even if the server keeps sending single bytes", async () => {
-  const server = await startServer((socket) => {
-    // The beginning of a frame, one byte at a time.
-    const timer = setInterval(() => socket.write("\x01"), 50);
-    socket.on("close", () => clearInterval(timer));
+const SLOW_FRAME_CASES = [
+  {
+    // The header consists of 0x01 bytes too, so it announces 16 MiB, which amqplib may refuse.
+    result: "times out or is refused",
+    what: "a huge frame",
+    header: [],
+    expected: /no answer from 127\.0\.0\.1|does not speak AMQP/,
+  },
+  {
+    // A method frame on channel 0, with 0x0f00 bytes of payload.
+    result: "times out",
+    what: "a frame of a valid size",
+    header: [1, 0, 0, 0, 0, 0x0f, 0],
+    expected: /no answer from 127\.0\.0\.1/,
+  },
+];
+
+for (const { result, what, header, expected } of SLOW_FRAME_CASES) {
+  test(`a dial ${result} if the server keeps sending single bytes of ${what}`, async () => {
+    const server = await startServer((socket) => {
+      const unsent: number[] = [...header];
+      const timer = setInterval(() => socket.write(Uint8Array.of(unsent.shift() ?? 0x01)), 50);
+      socket.on("close", () => clearInterval(timer));
+    });
+    try {
+      const transport = rabbitmq({ url: `amqp://127.0.0.1:${server.port}`, connectTimeoutMs: 500 });
+      const bq = await afterFailedDial(transport);
+      const publishing = bq.publish(SAMPLE_URN, {}, { timeoutMs: 2_000 });
+      await assert.rejects(publishing, expected);
+      await bq.close();
+    } finally {
+      await server.close();
+    }
   });
-  try {
-    const transport = rabbitmq({ url: `amqp://127.0.0.1:${server.port}`, connectTimeoutMs: 500 });
-    const bq = await afterFailedDial(transport);
-    const publishing = bq.publish(SAMPLE_URN, {}, { timeoutMs: 2_000 });
-    await assert.rejects(publishing, /no answer from 127\.0\.0\.1|does not speak AMQP/);
-    await bq.close();
-  } finally {
-    await server.close();
-  }
-});
+}
 
 test("publish() to a wrong port reports that the server does not speak AMQP, or that no server is listening", async () => {
   const http = await startServer((socket) => {
@@ -183,6 +202,8 @@ test(
   "connect() rejects with a fatal error and advice for a wrong password, or an unknown or forbidden virtual host",
   () =>
     withFixture(broker(), async ({ url }) => {
+      // A new user has access to no virtual host.
+      await broker().ctl("add_user", "outsider", "secret");
       const cases = [
         {
           what: "a wrong password",
@@ -192,7 +213,12 @@ test(
         {
           what: "an unknown virtual host",
           wrongUrl: `${url}/nowhere`,
-          expected: /vhost '?nowhere'? not found|vhost nowhere not found/,
+          expected: /vhost '?nowhere'? not found.*the URL's path names the virtual host/,
+        },
+        {
+          what: "a forbidden virtual host",
+          wrongUrl: url.replace("guest:guest", "outsider:secret"),
+          expected: /grant the user access to the virtual host/,
         },
       ];
       for (const { what, wrongUrl, expected } of cases) {

@@ -93,11 +93,22 @@ it("a worker fails over each time its node goes down", async (fixture, nodes, ur
 it(
   "a refused login is immediately fatal, but if all nodes are down, the error is temporary and names each node",
   async (fixture, nodes, url) => {
+    // The predicate only records traffic, so no answer is cut.
+    const dialledNodes = new Set<number>();
+    for (const [index, node] of nodes.entries()) {
+      void node.cutAnswer({
+        request() {
+          dialledNodes.add(index);
+          return false;
+        },
+      });
+    }
     const wrongPassword = fixture.transport({ url: url.replace("guest@", "wrong@") });
     await assert.rejects(wrongPassword.open(START_AT_FIRST_NODE), {
       fatal: true,
       message: /Login was refused/,
     });
+    assert.deepEqual([...dialledNodes], [0]);
 
     for (const node of nodes) node.refuse();
     await assert.rejects(

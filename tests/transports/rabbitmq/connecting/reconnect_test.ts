@@ -222,6 +222,8 @@ it("a prefetch above AMQP's maximum of 65,535 is capped at that maximum, and mes
   });
   const [delivery] = await subscription.receive(1, 10_000);
   assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "settled");
+  const consumers = await broker().ctl("list_consumers", "queue_name", "prefetch_count");
+  assert.match(consumers, new RegExp(`${fixture.queue}\\s+65535\\b`));
   await subscription.close();
 });
 

@@ -1,5 +1,9 @@
 /**
- * When a connection's token is renewed, and which secrets reach the broker.
+ * Tests when a connection's OAuth 2 token is renewed, and which secrets reach the broker
+ * (`transports/rabbitmq/connecting/token_renewal.ts`).
+ *
+ * The token is a JWT that serves as the password. The user's `credentials` function provides the
+ * next token.
  *
  * @module
  * @level unit
@@ -19,7 +23,7 @@ function token(expiresAtSeconds: number): string {
 }
 
 /** Starts a renewal. `next` provides the result of each later call of `credentials`. */
-function start(password: string, next: () => string | Promise<string>) {
+function startRenewal(password: string, next: () => string | Promise<string>) {
   const clock = fakeClock(0);
   const closing = new AbortController();
   const calledAtSeconds: number[] = [];
@@ -45,30 +49,43 @@ function start(password: string, next: () => string | Promise<string>) {
 
 test("a token is renewed after half of its remaining lifetime", async () => {
   const tokens = [token(150), token(200)];
-  const { clock, calledAtSeconds, secrets, warnings } = start(token(100), () => tokens.shift()!);
+  const { clock, calledAtSeconds, secrets, warnings } = startRenewal(
+    token(100),
+    () => tokens.shift()!,
+  );
   await clock.advance(120_000);
   assert.deepEqual({ calledAtSeconds, secrets, warnings }, {
+    // Halfway from 0 s to 100 s, and then halfway from 50 s to 150 s.
     calledAtSeconds: [50, 100],
     secrets: [token(150), token(200)],
     warnings: [],
   });
 });
 
-test("a password that is not an unexpired JWT is never renewed", async () => {
-  for (const password of ["guest", "a.b.c", "e30.e30.c2lnbmVk", "e30.bnVsbA.c2lnbmVk", token(0)]) {
-    const { clock, calledAtSeconds, finished } = start(password, () => token(100));
+for (
+  const { what, password } of [
+    { what: "plain text", password: "guest" },
+    { what: "a JWT with unreadable claims", password: "a.b.c" },
+    { what: "a JWT with no expiry", password: "e30.e30.c2lnbmVk" },
+    { what: "a JWT whose claims are null", password: "e30.bnVsbA.c2lnbmVk" },
+    { what: "an expired JWT", password: token(0) },
+  ]
+) {
+  test(`a password that is ${what} is never renewed`, async () => {
+    const { clock, calledAtSeconds, finished } = startRenewal(password, () => token(100));
     await finished;
     assert.deepEqual({ calledAtSeconds, sleeps: clock.pending }, {
       calledAtSeconds: [],
       sleeps: 0,
     });
-  }
-});
+  });
+}
 
 test("a cached token is not sent again, and causes no warning", async () => {
-  const { clock, calledAtSeconds, secrets, warnings } = start(token(64), () => token(64));
+  const { clock, calledAtSeconds, secrets, warnings } = startRenewal(token(64), () => token(64));
   await clock.advance(60_000);
   assert.deepEqual({ calledAtSeconds, secrets, warnings }, {
+    // Each call comes halfway to the unchanged expiry at 64 s.
     calledAtSeconds: [32, 48, 56, 60],
     secrets: [],
     warnings: [],
@@ -87,9 +104,12 @@ for (
     { fault: "returns an expired token", next: () => token(1), reason: /an expired token/ },
   ]
 ) {
-  test(`a function that ${fault} causes one warning, and renews once it recovers`, async () => {
+  test(`if 'credentials' ${fault}, renewal warns once, and succeeds after the function recovers`, async () => {
     let isDown = true;
-    const { clock, secrets, warnings } = start(token(8), () => isDown ? next() : token(9_000));
+    const { clock, secrets, warnings } = startRenewal(
+      token(8),
+      () => isDown ? next() : token(9_000),
+    );
     await clock.advance(300_000);
     isDown = false;
     await clock.advance(60_000);
@@ -100,15 +120,19 @@ for (
   });
 }
 
-test("after the expiry, the calls back off to one in 30 s", async () => {
-  const { clock, calledAtSeconds } = start(token(2), () => token(2));
+test("after the token expires, calls of 'credentials' back off to one every 30 s", async () => {
+  const { clock, calledAtSeconds } = startRenewal(token(2), () => token(2));
   await clock.advance(100_000);
+  // The minimum wait is 1 s. From the expiry at 2 s, the waits are 1, 2, 4, 8, 16, 30 and 30 s.
   assert.deepEqual(calledAtSeconds, [1, 2, 3, 5, 9, 17, 33, 63, 93]);
 });
 
 for (const closes of ["connection", "transport"]) {
   test(`renewal stops when the ${closes} closes`, async () => {
-    const { clock, closing, connection, calledAtSeconds, finished } = start(token(100), () => "");
+    const { clock, closing, connection, calledAtSeconds, finished } = startRenewal(
+      token(100),
+      () => "",
+    );
     if (closes === "connection") connection.emit("close");
     else closing.abort();
     await finished;

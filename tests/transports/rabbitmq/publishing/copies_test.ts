@@ -1,5 +1,9 @@
 /**
- * Properties and headers of messages that are retried, delayed or dead-lettered.
+ * Tests the AMQP properties and headers of republished messages (`transports/rabbitmq/message.ts`).
+ *
+ * A worker retries or releases a message by publishing a _copy_. The _projection_ is the set of
+ * body fields that the wire contract repeats in properties and headers. A _foreign_ header belongs
+ * to neither the contract nor the broker. A `deliveryMode` of 2 means persistent.
  *
  * @module
  * @level short
@@ -49,7 +53,7 @@ const PROPERTIES = {
   contentEncoding: "latin1",
 } as const;
 
-/** Headers of every kind that the client knows. */
+/** Foreign headers of every type that amqplib supports. */
 const HEADERS = {
   text: "größe 7",
   empty: "",
@@ -64,7 +68,8 @@ const HEADERS = {
   time: { "!": "timestamp", value: 1_760_000_000 },
 };
 
-const CONTRACT = { "x-attempts": 1, "x-schema-version": 1, "x-source-lang": "go" };
+/** The headers in the projection of `SAMPLE_BODY` after one failed attempt. */
+const PROJECTED_HEADERS = { "x-attempts": 1, "x-schema-version": 1, "x-source-lang": "go" };
 
 /** Puts a message on the queue and fails it once. */
 async function failOnce(
@@ -88,10 +93,10 @@ it("a retry copy has every property and every header of the original, of the sam
   const copy = await fixture.admin.take(fixture.queue);
   assert.equal(bodyOf(copy), BODY_AFTER_ONE_ATTEMPT);
   assert.deepEqual(propertiesOf(copy), { ...PROPERTIES, deliveryMode: 2 });
-  assert.deepEqual(headersOf(copy), { ...HEADERS, ...CONTRACT });
+  assert.deepEqual(headersOf(copy), { ...HEADERS, ...PROJECTED_HEADERS });
 });
 
-it("a retry copy of a bare message has the whole projection", async (fixture) => {
+it("a retry copy of a message without properties gets the full projection", async (fixture) => {
   await failOnce(fixture, SAMPLE_BODY, {});
   const copy = await fixture.admin.take(fixture.queue);
   assert.deepEqual(propertiesOf(copy), {
@@ -103,20 +108,21 @@ it("a retry copy of a bare message has the whole projection", async (fixture) =>
     contentEncoding: "utf-8",
     deliveryMode: 2,
   });
-  assert.deepEqual(headersOf(copy), CONTRACT);
+  assert.deepEqual(headersOf(copy), PROJECTED_HEADERS);
 });
 
 it("a released message keeps its bytes, properties and headers", async (fixture) => {
   const { bq } = fixture.client({ onUnknownUrn: "release" });
+  // The extra spaces would not survive if the body were parsed and encoded again.
   const body = SAMPLE_BODY.replace('"data":', '"data" : ');
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, body, { ...PROPERTIES, headers: HEADERS });
   await bq.consume(ONE_MESSAGE);
   await bq.close();
-  const again = await fixture.admin.take(fixture.queue);
-  assert.equal(bodyOf(again), body);
-  assert.deepEqual(propertiesOf(again), { ...PROPERTIES, deliveryMode: 2 });
-  assert.deepEqual(headersOf(again), { ...HEADERS, ...CONTRACT, "x-attempts": 0 });
+  const released = await fixture.admin.take(fixture.queue);
+  assert.equal(bodyOf(released), body);
+  assert.deepEqual(propertiesOf(released), { ...PROPERTIES, deliveryMode: 2 });
+  assert.deepEqual(headersOf(released), { ...HEADERS, ...PROJECTED_HEADERS, "x-attempts": 0 });
 });
 
 // Contract: Q5.
@@ -129,7 +135,9 @@ it("a delayed retry waits in a delay queue", async (fixture) => {
     new RetryAfterError(60_000),
   );
   assert.equal(await admin.count(queue), 0);
-  await eventually(async () => await admin.count(quorumDelayQueueOf(queue, 60_000)) === 1);
+  await eventually(async () =>
+    assert.equal(await admin.count(quorumDelayQueueOf(queue, 60_000)), 1)
+  );
 });
 
 it("a delayed retry returns after its delay with everything but its expiration", async (fixture) => {
@@ -141,13 +149,15 @@ it("a delayed retry returns after its delay with everything but its expiration",
     { ...PROPERTIES, headers: HEADERS },
     new RetryAfterError(700),
   );
-  await eventually(async () => await admin.count(queue) === 1);
-  assert.ok(performance.now() - startedMs >= 700, "it waits");
-  const { expiration, ...rest } = PROPERTIES;
-  const back = await admin.take(queue);
-  assert.equal(bodyOf(back), BODY_AFTER_ONE_ATTEMPT);
-  assert.deepEqual(propertiesOf(back), { ...rest, deliveryMode: 2 });
-  const { "x-death": deaths, "x-first-death-exchange": _, ...headers } = headersOf(back);
+  await eventually(async () => assert.equal(await admin.count(queue), 1));
+  const waitedMs = performance.now() - startedMs;
+  assert.ok(waitedMs >= 700, `the retry came back after only ${waitedMs} ms`);
+  const { expiration, ...otherProperties } = PROPERTIES;
+  const copy = await admin.take(queue);
+  assert.equal(bodyOf(copy), BODY_AFTER_ONE_ATTEMPT);
+  assert.deepEqual(propertiesOf(copy), { ...otherProperties, deliveryMode: 2 });
+  const { "x-death": deaths, "x-first-death-exchange": _, ...headers } = headersOf(copy);
+  // 700 ms is rounded up to the shortest delay queue.
   assert.deepEqual(headers["x-first-death-queue"], quorumDelayQueueOf(queue, 1_000));
   assert.equal(
     (deaths as { "original-expiration": string }[])[0]!["original-expiration"],
@@ -155,7 +165,7 @@ it("a delayed retry returns after its delay with everything but its expiration",
   );
 });
 
-it("after a delay the next copy has the expiration again, and none of the broker's records", async (fixture) => {
+it("the copy after a delayed retry regains its expiration, and has none of the broker's death headers", async (fixture) => {
   const { client, admin, queue } = fixture;
   await failOnce(
     fixture,
@@ -163,24 +173,27 @@ it("after a delay the next copy has the expiration again, and none of the broker
     { ...PROPERTIES, headers: { tenant: "7" } },
     new RetryAfterError(1),
   );
-  await eventually(async () => await admin.count(queue) === 1);
+  await eventually(async () => assert.equal(await admin.count(queue), 1));
+
+  // The message is back from its delay queue. It fails again, and is retried without a delay.
   const { bq } = client({ maxAttempts: 9 });
-  const seen: Record<string, string>[] = [];
+  const handlerHeaders: Record<string, string>[] = [];
   bq.handle(SAMPLE_URN, (_, ctx) => {
-    seen.push({ ...ctx.headers });
+    handlerHeaders.push({ ...ctx.headers });
     throw new Error("boom");
   });
   await bq.consume(ONE_MESSAGE);
   await bq.close();
-  assert.deepEqual(seen, [{ tenant: "7" }]);
+  assert.deepEqual(handlerHeaders, [{ tenant: "7" }]);
   const copy = await admin.take(queue);
   assert.equal(copy.properties.expiration, PROPERTIES.expiration);
-  assert.deepEqual(headersOf(copy), { tenant: "7", ...CONTRACT, "x-attempts": 2 });
+  assert.deepEqual(headersOf(copy), { tenant: "7", ...PROJECTED_HEADERS, "x-attempts": 2 });
 });
 
-it("a message that says it died here before is not dropped on its way from a delay queue", async (fixture) => {
+it("a delayed retry is not dropped if the original's x-death header names its work queue", async (fixture) => {
   const { admin, queue } = fixture;
-  // The broker drops a message that comes to a queue of its own record in which nothing was rejected.
+  // The broker drops a message that it dead-letters into a queue named in its `x-death`, unless
+  // that cycle includes a rejection.
   const death = {
     queue,
     reason: "expired",
@@ -190,26 +203,26 @@ it("a message that says it died here before is not dropped on its way from a del
     time: { "!": "timestamp", value: 1_760_000_000 },
   };
   await failOnce(fixture, SAMPLE_BODY, { headers: { "x-death": [death] } }, new RetryAfterError(1));
-  await eventually(async () => await admin.count(queue) === 1);
+  await eventually(async () => assert.equal(await admin.count(queue), 1));
 });
 
-it("a copy goes to its queue alone, whatever further recipients the original had", async (fixture) => {
+it("a retry copy is not sent to the queues in the original's CC and BCC headers", async (fixture) => {
   const { admin, queue } = fixture;
   const other = admin.queue();
   await admin.declare(other);
   await failOnce(fixture, SAMPLE_BODY, { headers: { CC: [other], BCC: [other] } });
-  // Both name it, and a queue gets a message once: the original.
+  // `other` has only the original, which it gets once although both headers name it.
   assert.equal(await admin.count(other), 1);
   assert.equal(await admin.count(queue), 1);
 });
 
-it("a message with a user's name on it is retried, with the name where it is ours", async (fixture) => {
+it("a retry copy keeps a userId that names the connection's own user", async (fixture) => {
   await failOnce(fixture, SAMPLE_BODY, { userId: "guest" });
   assert.equal((await fixture.admin.take(fixture.queue)).properties.userId, "guest");
 });
 
 // Contract: Q14.
-it("a dead-letter record has the whole projection and what the original had beside it, and never expires", async (fixture) => {
+it("a dead letter has the full projection and the original's other metadata, but no expiration or replay header", async (fixture) => {
   const { client, admin, queue } = fixture;
   const { bq } = client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(SAMPLE_URN, () => {
@@ -232,57 +245,75 @@ it("a dead-letter record has the whole projection and what the original had besi
     priority: PROPERTIES.priority,
     replyTo: PROPERTIES.replyTo,
   });
-  assert.deepEqual(headersOf(record), { ...HEADERS, ...CONTRACT });
+  assert.deepEqual(headersOf(record), { ...HEADERS, ...PROJECTED_HEADERS });
 });
 
-/** A readable envelope with an unknown version; its count of attempts does not count. */
-const NEWER = SAMPLE_BODY.replace('"schema_version":1', '"schema_version":2')
+/** A readable envelope with an unknown schema version. It is poison, so `attempts` is ignored. */
+const NEWER_BODY = SAMPLE_BODY.replace('"schema_version":1', '"schema_version":2')
   .replace('"attempts":0', '"attempts":5');
-const NEWER_SLOTS = { "x-schema-version": 2, "x-source-lang": "go" };
+const NEWER_HEADERS = { "x-schema-version": 2, "x-source-lang": "go" };
 
 for (
-  const [what, body, beside, messageId, slots] of [
-    ["cannot be read", "not json", { "x-attempts": 2 }, PROPERTIES.messageId, {}],
-    ["is newer", NEWER, { "x-attempts": 2 }, SAMPLE_MESSAGE_ID, NEWER_SLOTS],
-    ["is newer and was not counted", NEWER, {}, SAMPLE_MESSAGE_ID, {
-      "x-attempts": 0,
-      ...NEWER_SLOTS,
-    }],
-    ["has no possible count", NEWER, { "x-attempts": -5 }, SAMPLE_MESSAGE_ID, {
-      ...NEWER_SLOTS,
-      "x-attempts": 0,
-    }],
+  const { what, body, sentHeaders, messageId, projectedHeaders } of [
+    {
+      what: "an unreadable body keeps the original's x-attempts",
+      body: "not json",
+      sentHeaders: { "x-attempts": 2 },
+      messageId: PROPERTIES.messageId,
+      projectedHeaders: {},
+    },
+    {
+      what: "a newer envelope keeps the original's x-attempts",
+      body: NEWER_BODY,
+      sentHeaders: { "x-attempts": 2 },
+      messageId: SAMPLE_MESSAGE_ID,
+      projectedHeaders: NEWER_HEADERS,
+    },
+    {
+      what: "a newer envelope without x-attempts reports 0 attempts",
+      body: NEWER_BODY,
+      sentHeaders: {},
+      messageId: SAMPLE_MESSAGE_ID,
+      projectedHeaders: { "x-attempts": 0, ...NEWER_HEADERS },
+    },
+    {
+      what: "a newer envelope with a negative x-attempts reports 0 attempts",
+      body: NEWER_BODY,
+      sentHeaders: { "x-attempts": -5 },
+      messageId: SAMPLE_MESSAGE_ID,
+      projectedHeaders: { ...NEWER_HEADERS, "x-attempts": 0 },
+    },
   ] as const
 ) {
-  it(`a record of what ${what} says what the original said, the count included`, async ({ client, admin, queue }) => {
+  it(`the dead letter of ${what}, and has the original's foreign headers`, async ({ client, admin, queue }) => {
     const { bq } = client({ deadLetter: true });
     await admin.declare(queue);
-    await admin.put(queue, body, { ...PROPERTIES, headers: { ...beside, tenant: "7" } });
+    await admin.put(queue, body, { ...PROPERTIES, headers: { ...sentHeaders, tenant: "7" } });
     await bq.consume(ONE_MESSAGE);
     const record = await admin.take(`${queue}.dlq`);
     const headers = headersOf(record);
     assert.equal(JSON.parse(bodyOf(record)).dead_letter.attempts, headers["x-attempts"]);
     assert.equal(record.properties.messageId, messageId);
     assert.equal(record.properties.expiration, undefined);
-    assert.deepEqual(headers, { tenant: "7", ...beside, ...slots });
+    assert.deepEqual(headers, { tenant: "7", ...sentHeaders, ...projectedHeaders });
   });
 }
 
-it("an unusual header is copied, or else left out with a warning, and the texts stay", async (fixture) => {
+it("a header that looks like an amqplib type annotation is copied or dropped with a warning, and string headers survive", async (fixture) => {
   const { client, admin, queue } = fixture;
   const { bq, seen } = client({ maxAttempts: 3 });
   bq.handle(SAMPLE_URN, () => {
     throw new Error("boom");
   });
   await admin.declare(queue);
-  // A table with this name in it is the client's own notation for a type; an inherited one is written.
+  // amqplib takes an own "!" key for a type annotation, but sends an inherited one as plain data.
   const hostile = { tenant: "7", trap: Object.create({ "!": "no such type" }) };
   await admin.put(queue, SAMPLE_BODY, { headers: hostile });
   await bq.consume(ONE_MESSAGE);
   await bq.close();
   const copy = await admin.take(queue);
   const { trap, ...others } = headersOf(copy);
-  assert.deepEqual(others, { tenant: "7", ...CONTRACT });
+  assert.deepEqual(others, { tenant: "7", ...PROJECTED_HEADERS });
   assert.equal(bodyOf(copy), BODY_AFTER_ONE_ATTEMPT);
   const [warning] = seen.of("warning").filter(({ code }) => code === "headersLost");
   // Recent versions of amqplib can write such a table again; the oldest supported one cannot.
@@ -292,31 +323,31 @@ it("an unusual header is copied, or else left out with a warning, and the texts 
   } else assert.deepEqual(trap, { "!": "table", value: { "!": "no such type" } });
 });
 
-test("a timestamp that has lost its digits is left out, since the client does not write it again", () => {
+test("copyProperties() omits a timestamp beyond the safe integer range, which amqplib cannot encode", () => {
   const original = (timestamp: number): RabbitMessage => ({
     content: new Uint8Array(),
     fields: { deliveryTag: 1, exchange: "", routingKey: "q" },
     properties: { timestamp, priority: 4 },
   });
   const body = bytes(SAMPLE_BODY);
-  const carriedOn = (timestamp: number): RabbitProperties =>
+  const propertiesOfCopy = (timestamp: number): RabbitProperties =>
     copyProperties(original(timestamp), body, 1, undefined);
-  assert.equal(carriedOn(2 ** 64).timestamp, undefined);
-  assert.equal(carriedOn(2 ** 64).priority, 4);
-  assert.equal(carriedOn(Number.MAX_SAFE_INTEGER).timestamp, Number.MAX_SAFE_INTEGER);
-  assert.equal(carriedOn(0).timestamp, 0);
+  assert.equal(propertiesOfCopy(2 ** 64).timestamp, undefined);
+  assert.equal(propertiesOfCopy(2 ** 64).priority, 4);
+  assert.equal(propertiesOfCopy(Number.MAX_SAFE_INTEGER).timestamp, Number.MAX_SAFE_INTEGER);
+  assert.equal(propertiesOfCopy(0).timestamp, 0);
 });
 
-it("handlers see foreign headers as texts; other types are hidden and preserved", async (fixture) => {
+it("handlers see scalar and byte headers as strings, while other types are hidden but preserved", async (fixture) => {
   const { bq } = fixture.client();
-  const seen: Record<string, string>[] = [];
-  bq.handle(SAMPLE_URN, (_, ctx) => void seen.push({ ...ctx.headers }));
+  const handlerHeaders: Record<string, string>[] = [];
+  bq.handle(SAMPLE_URN, (_, ctx) => void handlerHeaders.push({ ...ctx.headers }));
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY, {
     headers: { ...HEADERS, bytes: Buffer.from("grün") },
   });
   await bq.consume(ONE_MESSAGE);
-  assert.deepEqual(seen, [{
+  assert.deepEqual(handlerHeaders, [{
     text: "größe 7",
     integer: "7",
     long: "1099511627776",
@@ -326,7 +357,7 @@ it("handlers see foreign headers as texts; other types are hidden and preserved"
   }]);
 });
 
-it("a message that continues another one elsewhere keeps its headers and gets a new projection; verbatim keeps all", async (fixture) => {
+it("a publish with 'from' inherits foreign headers and gets a new projection, unless 'verbatim' keeps the old one", async (fixture) => {
   const { admin, queue } = fixture;
   const { transport } = await fixture.open();
   const target = admin.queue();
@@ -346,10 +377,10 @@ it("a message that continues another one elsewhere keeps its headers and gets a 
     { body, from: delivery!, verbatim: true },
   ]);
   await settleOne(subscription, delivery!, { kind: "ack" });
-  const continued = await admin.take(target);
-  assert.deepEqual(headersOf(continued), { tenant: "8", n: 5, ...CONTRACT });
-  assert.equal(continued.properties.type, SAMPLE_URN);
-  assert.equal(continued.properties.priority, 4);
+  const moved = await admin.take(target);
+  assert.deepEqual(headersOf(moved), { tenant: "8", n: 5, ...PROJECTED_HEADERS });
+  assert.equal(moved.properties.type, SAMPLE_URN);
+  assert.equal(moved.properties.priority, 4);
   const verbatim = await admin.take(target);
   assert.deepEqual(headersOf(verbatim), headers);
   assert.deepEqual(propertiesOf(verbatim), { ...PROPERTIES, deliveryMode: 2 });

@@ -1,5 +1,9 @@
 /**
- * Retries on a queue that is full.
+ * Tests delayed retries and releases on a queue near its `x-max-length`
+ * (`transports/rabbitmq/publishing/length_limit.ts`).
+ *
+ * If a queue is full when a delayed message is due, RabbitMQ waits minutes before it tries again.
+ * So the worker keeps a retry itself once the queue has reached three quarters of its limit.
  *
  * @module
  * @level long
@@ -24,11 +28,12 @@ for (const type of ["classic", "quorum"]) {
         const limit = { "x-max-length": 4, "x-overflow": "reject-publish" };
         await admin.declare(queue, { "x-queue-type": type, ...limit });
         await admin.put(queue, SAMPLE_BODY);
-        const other = JSON.parse(SAMPLE_BODY);
-        other.meta.id = crypto.randomUUID();
+        // The handler fails only the first message id that it sees, so the filler succeeds.
+        const filler = JSON.parse(SAMPLE_BODY);
+        filler.meta.id = crypto.randomUUID();
         const fill = async (): Promise<void> => {
           while ((await admin.count(queue))! < 4) {
-            await admin.put(queue, JSON.stringify(other)).catch(() => {});
+            await admin.put(queue, JSON.stringify(filler)).catch(() => {});
           }
         };
         await assertRetriesInWorker(transport(), queue, undefined, fill);
@@ -54,7 +59,9 @@ test(
       });
       const running = bq.handle("urn:babel:other:thing", () => {}).run();
       try {
-        await eventually(() => events.filter(({ type }) => type === "released").length === 95);
+        await eventually(() =>
+          assert.equal(events.filter(({ type }) => type === "released").length, 95)
+        );
       } finally {
         await bq.close();
         await running;

@@ -1,5 +1,9 @@
 /**
- * A RabbitMQ that has quorum queues turned off.
+ * Tests delayed retries on a broker that has quorum queues disabled
+ * (`transports/rabbitmq/publishing/delay_queues.ts`, `queues.ts`).
+ *
+ * A retry waits in a _delay queue_, which is normally a quorum queue. The broker closes a
+ * connection that declares a disabled queue type, so the transport must try that only once.
  *
  * @module
  * @level long
@@ -17,7 +21,7 @@ const ignore = await absentRabbitmq({ conf });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ conf }));
 
 test(
-  "retries wait in classic delay queues, with one warning and one lost connection",
+  "without quorum queues, retries wait in classic delay queues, after one warning and one lost connection",
   () =>
     withFixture(broker(), async ({ admin, client, queue }) => {
       const { bq, seen } = client({ retry: { baseMs: 1_000 }, maxAttempts: 3 });
@@ -36,6 +40,7 @@ test(
         /quorum queues are disabled on the broker\. Delayed messages wait in .* instead/,
       );
       assert.equal(seen.of("disconnected").length, 1);
+      // The count would be null if the classic delay queue did not exist.
       assert.equal(await admin.count(delayQueueOf(queue, 1_000)), 0);
     }),
   { ignore },

@@ -1,11 +1,15 @@
 /**
- * Publishing: confirmations, refusals, the window of unconfirmed publishes, and uncertain outcomes.
+ * Tests publishing with confirms (`transports/rabbitmq/publisher.ts`).
+ *
+ * A publish is _confirmed_, _failed_, or _uncertain_ if the broker may have the message. A new
+ * quorum queue is _starting_ until it has a leader, and refuses all messages meanwhile.
  *
  * @module
  * @level long
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { type BabelQueueError, PublishUncertainError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { bytes, latinText } from "../../../fixtures/bytes.ts";
@@ -34,10 +38,10 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 const body: Uint8Array = bytes(SAMPLE_BODY);
 const QUORUM = { "x-queue-type": "quorum" };
 const NUMBERS = Array.from({ length: 20 }, (_, n) => `${n}`);
-const NUMBERED = NUMBERS.map((n) => ({ body: bytes(n) }));
+const NUMBERED_MESSAGES = NUMBERS.map((n) => ({ body: bytes(n) }));
 
-/** Takes the numbered messages off the queue, and expects no other. */
-async function takeAll({ admin, queue }: Fixture): Promise<string[]> {
+/** Takes as many bodies as there are `NUMBERS`, and asserts that the queue is then empty. */
+async function takeNumberedAndAssertEmpty({ admin, queue }: Fixture): Promise<string[]> {
   const bodies: string[] = [];
   while (bodies.length < NUMBERS.length) bodies.push(bodyOf(await admin.next(queue)));
   await assert.rejects(admin.take(queue), /it is empty/);
@@ -45,13 +49,13 @@ async function takeAll({ admin, queue }: Fixture): Promise<string[]> {
 }
 
 /** The URL of the broker behind a proxy. */
-function through({ url }: Fixture, proxy: Proxy): string {
+function proxiedUrl({ url }: Fixture, proxy: Proxy): string {
   const address = new URL(url);
   address.port = `${proxy.port}`;
   return address.href;
 }
 
-async function behindProxy(work: (proxy: Proxy) => Promise<void>): Promise<void> {
+async function withProxy(work: (proxy: Proxy) => Promise<void>): Promise<void> {
   const proxy = await startProxy(broker().port);
   try {
     await work(proxy);
@@ -60,7 +64,7 @@ async function behindProxy(work: (proxy: Proxy) => Promise<void>): Promise<void>
   }
 }
 
-it("a publish that no queue takes fails and says so, where nothing is declared", async (fixture) => {
+it("with queues: 'leave', publish() fails with NO_ROUTE until the queue exists", async (fixture) => {
   const { bq } = fixture.client({}, fixture.transport({ queues: "leave" }));
   await assert.rejects(bq.publish(SAMPLE_URN, {}), (error: BabelQueueError) => {
     assert.equal(error.code, "publish_failed");
@@ -72,20 +76,25 @@ it("a publish that no queue takes fails and says so, where nothing is declared",
   assert.equal(await fixture.admin.count(fixture.queue), 1);
 });
 
-it("only the unroutable publishes of a batch fail", async (fixture) => {
+it("among concurrent publishes, only the unroutable ones fail", async (fixture) => {
   const { transport } = await fixture.open({ queues: "leave" });
-  const there = fixture.admin.queue();
-  await fixture.admin.declare(there);
+  const existingQueue = fixture.admin.queue();
+  await fixture.admin.declare(existingQueue);
   const results = await Promise.all(
     Array.from(
       { length: 60 },
-      (_, n) => transport.publish(n % 3 === 0 ? "nowhere" : there, [{ body }]),
+      (_, n) => transport.publish(n % 3 === 0 ? "nowhere" : existingQueue, [{ body }]),
     ),
   );
   results.forEach(([outcome], n) => {
-    assert.equal(outcome!.status, n % 3 === 0 ? "failed" : "confirmed", `publish ${n}`);
+    assert.equal(
+      outcome!.status,
+      n % 3 === 0 ? "failed" : "confirmed",
+      `publish ${n} is ${outcome!.status}`,
+    );
   });
-  assert.equal(await fixture.admin.count(there), 40);
+  // Every third of the 60 publishes was unroutable.
+  assert.equal(await fixture.admin.count(existingQueue), 40);
 });
 
 it("a queue that was deleted is declared again by the next publish", async (fixture) => {
@@ -100,8 +109,8 @@ it("a batch for a queue that was deleted keeps its order", async (fixture) => {
   const { transport } = await fixture.open();
   await transport.publish(fixture.queue, [{ body }]);
   await fixture.admin.delete(fixture.queue);
-  await transport.publish(fixture.queue, NUMBERED);
-  assert.deepEqual(await takeAll(fixture), NUMBERS);
+  await transport.publish(fixture.queue, NUMBERED_MESSAGES);
+  assert.deepEqual(await takeNumberedAndAssertEmpty(fixture), NUMBERS);
 });
 
 it("clients that declare one quorum queue at the same time all publish to it", async (fixture) => {
@@ -111,18 +120,22 @@ it("clients that declare one quorum queue at the same time all publish to it", a
     const outcomes = await Promise.all(
       clients.map(({ transport }) => transport.publish(queue, [{ body }])),
     );
-    assert.deepEqual(outcomes.flat(), clients.map(() => ({ status: "confirmed" })));
-    await eventually(async () => await fixture.admin.count(queue) === clients.length);
+    assert.deepEqual(
+      outcomes.flat(),
+      clients.map(() => ({ status: "confirmed" })),
+      `round ${round}: ${inspect(outcomes.flat())}`,
+    );
+    await eventually(async () => assert.equal(await fixture.admin.count(queue), clients.length));
   }
 });
 
-/** Stops or starts the process of a quorum queue. Without it, the queue exists and refuses each message. */
+/** Stops or restarts a quorum queue's process. A stopped queue exists, but refuses messages. */
 async function setQuorumProcess(queue: string, call: "stop" | "restart"): Promise<void> {
   await broker().ctl("eval", `ra:${call}_server(quorum_queues, {'%2F_${queue}', node()}).`);
 }
 
 /** Opens a transport on a quorum queue that has not started. Only the test moves its clock. */
-async function beforeStart(fixture: Fixture) {
+async function openOnStartingQueue(fixture: Fixture) {
   await fixture.admin.declare(fixture.queue, QUORUM);
   await setQuorumProcess(fixture.queue, "stop");
   const time = { elapsedMs: 0 };
@@ -132,36 +145,39 @@ async function beforeStart(fixture: Fixture) {
 }
 
 it("a batch for a quorum queue that is starting waits, and keeps its order", async (fixture) => {
-  const { transport } = await beforeStart(fixture);
-  const sending = transport.publish(fixture.queue, NUMBERED);
+  const { transport } = await openOnStartingQueue(fixture);
+  const sending = transport.publish(fixture.queue, NUMBERED_MESSAGES);
+  // A publish to another queue does not have to wait.
   const other = await transport.publish(fixture.admin.queue(), [{ body }]);
-  assert.deepEqual(other, [{ status: "confirmed" }], "another queue does not wait");
+  assert.deepEqual(other, [{ status: "confirmed" }]);
   await setQuorumProcess(fixture.queue, "restart");
   assert.deepEqual(await sending, NUMBERS.map(() => ({ status: "confirmed" })));
-  assert.deepEqual(await takeAll(fixture), NUMBERS);
+  assert.deepEqual(await takeNumberedAndAssertEmpty(fixture), NUMBERS);
 });
 
-it("close() ends the publishes that wait for a quorum queue to start", async (fixture) => {
-  const { transport } = await beforeStart(fixture);
-  const sending = transport.publish(fixture.queue, NUMBERED);
+it("close() fails the publishes that are waiting for a quorum queue to start", async (fixture) => {
+  const { transport } = await openOnStartingQueue(fixture);
+  const sending = transport.publish(fixture.queue, NUMBERED_MESSAGES);
   await transport.publish(fixture.admin.queue(), [{ body }]);
   await transport.close();
   await setQuorumProcess(fixture.queue, "restart");
+  // Only the first message was ever sent, so it may be uncertain.
   const statuses = (await sending).slice(1).map(({ status }) => status);
   assert.deepEqual(new Set(statuses), new Set(["failed"]));
 });
 
 it("a publish fails when its quorum queue does not start in ten seconds", async (fixture) => {
-  const { transport, time } = await beforeStart(fixture);
+  const { transport, time } = await openOnStartingQueue(fixture);
   const ticks = setInterval(() => time.elapsedMs += 1_000, 20);
   const [outcome] = await transport.publish(fixture.queue, [{ body }]);
   clearInterval(ticks);
   await setQuorumProcess(fixture.queue, "restart");
-  assert.ok(outcome?.status === "failed" && time.elapsedMs >= 10_000);
+  assert.ok(outcome?.status === "failed", `the publish is ${outcome?.status}`);
+  assert.ok(time.elapsedMs >= 10_000, `the publish failed after only ${time.elapsedMs} ms`);
   assert.match(outcome.error.message, /the broker rejected the message: .* no leader/);
 });
 
-it("a publish that the broker refuses fails, and the next one is independent", async (fixture) => {
+it("publish() fails on a full queue, and succeeds again once there is room", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-max-length": 1, "x-overflow": "reject-publish" });
   const { bq } = fixture.client();
   await bq.publish(SAMPLE_URN, {});
@@ -170,7 +186,7 @@ it("a publish that the broker refuses fails, and the next one is independent", a
   await bq.publish(SAMPLE_URN, {});
 });
 
-it("after a message that was not confirmed no further one of the same call is sent", async (fixture) => {
+it("after the broker rejects a message, the rest of its batch fails without being sent", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-max-length": 2, "x-overflow": "reject-publish" });
   const { transport } = await fixture.open({ maxUnconfirmed: 1 });
   const outcomes = await transport.publish(
@@ -187,43 +203,62 @@ it("after a message that was not confirmed no further one of the same call is se
   assert.equal(await fixture.admin.count(fixture.queue), 2);
 });
 
-/** The canonical body, that many bytes longer. */
-const grown = (by: number): Uint8Array =>
-  bytes(sampleBodyWith({ data: `"data":{"id":"${"x".repeat(by)}"}` }));
+/** Returns a sample body whose data has this many bytes of padding. */
+const paddedBody = (padding: number): Uint8Array =>
+  bytes(sampleBodyWith({ data: `"data":{"id":"${"x".repeat(padding)}"}` }));
 const MIB = 2 ** 20;
 
 for (
-  const [what, maxUnconfirmed, bodies, most] of [
-    ["messages", 5, Array(50).fill(body), 5],
-    ["bytes", 1_000, Array(9).fill(grown(3 * MIB)), 5],
-    ["bytes, where one fills it", 1_000, Array(2).fill(grown(16 * MIB - grown(0).length)), 1],
-  ] as const satisfies readonly (readonly [string, number, readonly Uint8Array[], number])[]
+  const { what, maxUnconfirmed, bodies, sentCount } of [
+    {
+      what: "'maxUnconfirmed' messages are unconfirmed",
+      maxUnconfirmed: 5,
+      bodies: Array(50).fill(body),
+      sentCount: 5,
+    },
+    {
+      what: "another 3 MiB body would exceed 16 MiB of unconfirmed data",
+      maxUnconfirmed: 1_000,
+      bodies: Array(9).fill(paddedBody(3 * MIB)),
+      sentCount: 5,
+    },
+    {
+      what: "a single body of 16 MiB is unconfirmed",
+      maxUnconfirmed: 1_000,
+      bodies: Array(2).fill(paddedBody(16 * MIB - paddedBody(0).length)),
+      sentCount: 1,
+    },
+  ]
 ) {
-  it(`no more is unconfirmed at a time than the window holds: ${what}`, async (fixture) => {
-    await behindProxy(async (proxy) => {
-      const { transport } = await fixture.open({ url: through(fixture, proxy), maxUnconfirmed });
-      // The first body of its size is sent alone.
+  it(`publish() stops sending while ${what}`, async (fixture) => {
+    await withProxy(async (proxy) => {
+      const { transport } = await fixture.open({ url: proxiedUrl(fixture, proxy), maxUnconfirmed });
+      // A large body is sent alone until the broker has accepted one of its size.
       await transport.publish(fixture.queue, [{ body: bodies[0] }]);
-      const called = new AbortController();
+
+      // No confirm arrives. At the abort, sent messages are uncertain, and unsent ones fail.
+      const controller = new AbortController();
       proxy.stall();
       const sending = transport.publish(
         fixture.queue,
         bodies.map((body) => ({ body })),
-        { signal: called.signal },
+        { signal: controller.signal },
       );
-      await eventually(() => proxy.bufferedBytes >= most * bodies[0].length);
-      called.abort();
+      await eventually(() => proxy.bufferedBytes >= sentCount * bodies[0].length);
+      controller.abort();
       const statuses = (await sending).map(({ status }) => status);
-      assert.deepEqual(statuses, bodies.map((_, n) => n < most ? "uncertain" : "failed"));
+      assert.deepEqual(statuses, bodies.map((_, n) => n < sentCount ? "uncertain" : "failed"));
       proxy.resume();
-      await eventually(async () => await fixture.admin.count(fixture.queue) === 1 + most);
+      await eventually(async () =>
+        assert.equal(await fixture.admin.count(fixture.queue), 1 + sentCount)
+      );
     });
   });
 }
 
-it("a publish whose confirmation was cut off is uncertain, and there once", async (fixture) => {
-  await behindProxy(async (proxy) => {
-    const { bq } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
+it("a publish whose confirm is lost is uncertain, and its message is stored once", async (fixture) => {
+  await withProxy(async (proxy) => {
+    const { bq } = fixture.client({}, fixture.transport({ url: proxiedUrl(fixture, proxy) }));
     await bq.publish(SAMPLE_URN, { n: 0 });
     const cut = proxy.cutAnswer({
       request: (bytes) => latinText(bytes).includes(fixture.queue),
@@ -233,15 +268,15 @@ it("a publish whose confirmation was cut off is uncertain, and there once", asyn
       PublishUncertainError,
     );
     await cut;
-    await eventually(async () => await fixture.admin.count(fixture.queue) === 2);
+    await eventually(async () => assert.equal(await fixture.admin.count(fixture.queue), 2));
     await bq.publish(SAMPLE_URN, { n: 2 });
     assert.equal(await fixture.admin.count(fixture.queue), 3);
   });
 });
 
-it("a publish waits for a lost connection, and fails when its time is over first", async (fixture) => {
-  await behindProxy(async (proxy) => {
-    const { bq, seen } = fixture.client({}, fixture.transport({ url: through(fixture, proxy) }));
+it("during an outage, publish() waits for the reconnect, or fails if it times out first", async (fixture) => {
+  await withProxy(async (proxy) => {
+    const { bq, seen } = fixture.client({}, fixture.transport({ url: proxiedUrl(fixture, proxy) }));
     await bq.publish(SAMPLE_URN, {});
     proxy.refuse();
     await seen.waitFor("disconnected");
@@ -255,7 +290,7 @@ it("a publish waits for a lost connection, and fails when its time is over first
   });
 });
 
-it("a body that the broker takes for too large fails, and says why", async (fixture) => {
+it("a body over the broker's size limit fails with the reason, and the next publish succeeds", async (fixture) => {
   const { transport } = await fixture.open();
   // The default limit of the broker is 16 MiB.
   const huge = new Uint8Array(16 * MIB + 1);
@@ -266,19 +301,20 @@ it("a body that the broker takes for too large fails, and says why", async (fixt
   assert.equal(next!.status, "confirmed");
 });
 
-it("a URN too long for its property stands in the body alone", async (fixture) => {
+it("a URN that is too long for the 'type' property is sent only in the body", async (fixture) => {
   const { transport } = await fixture.open();
+  // Each "ü" takes two bytes, so the URN exceeds the 255 bytes of an AMQP short string.
   const urn = `urn:babel:${"ü".repeat(130)}`;
   await transport.publish(fixture.queue, [{
     body: bytes(sampleBodyWith({ job: `"job":"${urn}"` })),
   }]);
   const message = await fixture.admin.take(fixture.queue);
   assert.equal(message.properties.type, undefined);
-  assert.equal(message.properties.messageId !== undefined, true);
+  assert.notEqual(message.properties.messageId, undefined);
   assert.equal(JSON.parse(bodyOf(message)).job, urn);
 });
 
-it("a header with a meaning for the broker is not published", async (fixture) => {
+it("publish() omits the CC, BCC, x-death and x-delay headers, which the broker would act on", async (fixture) => {
   const other = fixture.admin.queue();
   await fixture.admin.declare(other);
   const { bq } = fixture.client();
@@ -290,9 +326,9 @@ it("a header with a meaning for the broker is not published", async (fixture) =>
     traceparent: SAMPLE_TRACEPARENT,
   };
   await bq.publish(SAMPLE_URN, {}, { headers });
-  const { traceparent, ...contract } = headersOf(await fixture.admin.take(fixture.queue));
+  const { traceparent, ...otherHeaders } = headersOf(await fixture.admin.take(fixture.queue));
   assert.equal(traceparent, SAMPLE_TRACEPARENT);
-  assert.deepEqual(Object.keys(contract).sort(), [
+  assert.deepEqual(Object.keys(otherHeaders).sort(), [
     "x-attempts",
     "x-schema-version",
     "x-source-lang",
@@ -300,7 +336,7 @@ it("a header with a meaning for the broker is not published", async (fixture) =>
   assert.equal(await fixture.admin.count(other), 0);
 });
 
-it("headers that do not fit fail their publish, and no other", async (fixture) => {
+it("an oversized header value or name fails only its own message, and not the rest of the batch", async (fixture) => {
   const { transport } = await fixture.open();
   const outcomes = await transport.publish(fixture.queue, [
     { body, headers: { large: "x".repeat(70_000) } },
@@ -312,17 +348,17 @@ it("headers that do not fit fail their publish, and no other", async (fixture) =
   assert.match(error.message, /header name 'n+…' is 300 bytes long, but AMQP allows at most 255/);
 });
 
-it("a call may have more messages than a function takes arguments", async (fixture) => {
+it("publish() returns an outcome for each of 200,000 messages, too many to spread as arguments", async (fixture) => {
   const { transport } = await fixture.open();
   const messages = Array.from({ length: 200_000 }, () => ({ body: new Uint8Array() }));
-  const called = new AbortController();
-  const sending = transport.publish(fixture.queue, messages, { signal: called.signal });
-  called.abort();
+  const controller = new AbortController();
+  const sending = transport.publish(fixture.queue, messages, { signal: controller.signal });
+  controller.abort();
   assert.equal((await sending).length, messages.length);
 });
 
 // Contract: G5.
-it("a raw body that is not an envelope has the slots that need none", async (fixture) => {
+it("publishRaw() of a non-envelope sets the constant properties, but no type or messageId", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publishRaw(fixture.queue, bytes("not json"), {
     headers: { tenant: "7" },

@@ -1,5 +1,10 @@
 /**
- * Declared and checked queues, and the queues of delays.
+ * Tests how the transport declares and checks queues, and where it sends delayed messages
+ * (`transports/rabbitmq/publishing/queues.ts`, `delays.ts`).
+ *
+ * A _delay queue_ holds messages for a fixed time of at least 1 s, and then passes them to their
+ * _work queue_. A _delay exchange_ is the alternative that RabbitMQ's delayed-message plugin
+ * offers.
  *
  * @module
  * @level short
@@ -22,7 +27,7 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 const QUORUM = { "x-queue-type": "quorum" } as const;
 const body: Uint8Array = bytes(SAMPLE_BODY);
 
-/** Fails one message so that it is delayed; returns the last events of the worker. */
+/** Publishes a message and fails it once, so that its retry goes to the 1 s delay queue. */
 async function delayOnce(
   { client, queue }: Fixture,
   transport: ReturnType<typeof rabbitmq>,
@@ -38,13 +43,13 @@ async function delayOnce(
 }
 
 for (
-  const [name, args] of [
-    ["quorum", QUORUM],
-    ["with a limit", { "x-max-length": 10 }],
-    ["with priorities", { "x-max-priority": 5 }],
+  const { what, args } of [
+    { what: "of type quorum", args: QUORUM },
+    { what: "with a length limit", args: { "x-max-length": 10 } },
+    { what: "with priorities", args: { "x-max-priority": 5 } },
   ] as const
 ) {
-  it(`an existing queue is used as it is: ${name}`, async ({ client, admin, queue }) => {
+  it(`a client publishes to and consumes from an existing queue ${what}`, async ({ client, admin, queue }) => {
     await admin.declare(queue, args);
     const { bq, seen } = client();
     bq.handle(SAMPLE_URN, () => {});
@@ -54,12 +59,12 @@ for (
   });
 }
 
-it("a declaration with arguments is made, also for dead-letter records and delays as far as it fits", async (fixture) => {
+it("'arguments' apply to the work queue, while its dead-letter and delay queues share only the type", async (fixture) => {
   const { client, admin, queue } = fixture;
-  const given = { ...QUORUM, "x-max-length": 10 };
+  const workQueueArguments = { ...QUORUM, "x-max-length": 10 };
   const { bq, seen } = client(
     { deadLetter: true, maxAttempts: 2 },
-    fixture.transport({ arguments: given }),
+    fixture.transport({ arguments: workQueueArguments }),
   );
   bq.handle(SAMPLE_URN, () => {
     throw new RetryAfterError(100);
@@ -70,13 +75,13 @@ it("a declaration with arguments is made, also for dead-letter records and delay
   await seen.waitFor("deadLettered");
   stop.abort();
   await run;
-  const options = (args: object): object => ({ durable: true, arguments: args });
-  assert.equal(await admin.matches(queue, options({ ...QUORUM, "x-max-length": 10 })), true);
-  assert.equal(await admin.matches(`${queue}.dlq`, options(QUORUM)), true);
+  const durableWith = (args: object): object => ({ durable: true, arguments: args });
+  assert.equal(await admin.matches(queue, durableWith({ ...QUORUM, "x-max-length": 10 })), true);
+  assert.equal(await admin.matches(`${queue}.dlq`, durableWith(QUORUM)), true);
   assert.equal(
     await admin.matches(
       quorumDelayQueueOf(queue, 1_000),
-      options({
+      durableWith({
         ...QUORUM,
         "x-message-ttl": 1_000,
         "x-dead-letter-exchange": "",
@@ -89,7 +94,7 @@ it("a declaration with arguments is made, also for dead-letter records and delay
   );
 });
 
-it("a declaration that the existing queue contradicts ends the work, and the error names the way out", async (fixture) => {
+it("run() rejects with a fatal error that names the option if 'arguments' conflict with the existing queue", async (fixture) => {
   await fixture.admin.declare(fixture.queue);
   const { bq } = fixture.client({}, fixture.transport({ arguments: QUORUM }));
   bq.handle(SAMPLE_URN, () => {});
@@ -103,7 +108,7 @@ it("a declaration that the existing queue contradicts ends the work, and the err
   });
 });
 
-it("'passive' declares nothing; a worker waits until the queue exists", async (fixture) => {
+it("with queues: 'passive', a missing queue fails publish(), and a worker waits until it exists", async (fixture) => {
   const { admin, queue } = fixture;
   const { bq, seen } = fixture.client({}, fixture.transport({ queues: "passive" }));
   bq.handle(SAMPLE_URN, () => {});
@@ -112,6 +117,8 @@ it("'passive' declares nothing; a worker waits until the queue exists", async (f
     /does not exist, and is not declared automatically because 'queues' is 'passive'/,
   );
   assert.equal(await admin.count(queue), null);
+
+  // The worker cannot receive until someone else declares the queue.
   const stop = new AbortController();
   const run = bq.run({ signal: stop.signal });
   await seen.waitFor("receiveFailed");
@@ -122,7 +129,7 @@ it("'passive' declares nothing; a worker waits until the queue exists", async (f
   await run;
 });
 
-it("'leave' declares nothing, and the worker delays a retry locally", async (fixture) => {
+it("with queues: 'leave', no delay queue is declared, and a retry waits in the worker", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue);
   const { bq, seen } = fixture.client(
@@ -140,16 +147,21 @@ it("'leave' declares nothing, and the worker delays a retry locally", async (fix
   await seen.waitFor("handled");
   stop.abort();
   await run;
-  assert.ok(timesMs[1]! - timesMs[0]! >= 290, `after ${timesMs[1]! - timesMs[0]!} ms`);
-  for (const ms of DELAYS_MS) assert.equal(await admin.count(quorumDelayQueueOf(queue, ms)), null);
+  // The bound is `baseMs`, less a margin of 10 ms.
+  const waitedMs = timesMs[1]! - timesMs[0]!;
+  assert.ok(waitedMs >= 290, `the retry ran after only ${waitedMs} ms`);
+  for (const ms of DELAYS_MS) {
+    const count = await admin.count(quorumDelayQueueOf(queue, ms));
+    assert.equal(count, null, `the delay queue for ${ms} ms exists`);
+  }
 });
 
-it("a delay queue is durable, sends back, and other consumers of the queue never see it", async (fixture) => {
+it("a delay queue is durable, hides a retry from other consumers, and then returns it to the work queue", async (fixture) => {
   const { admin, queue } = fixture;
   await delayOnce(fixture, fixture.transport());
-  const delay = quorumDelayQueueOf(queue, 1_000);
+  const delayQueue = quorumDelayQueueOf(queue, 1_000);
   assert.equal(
-    await admin.matches(delay, {
+    await admin.matches(delayQueue, {
       durable: true,
       arguments: {
         "x-message-ttl": 1_000,
@@ -162,23 +174,28 @@ it("a delay queue is durable, sends back, and other consumers of the queue never
     }),
     true,
   );
-  await eventually(async () => await admin.count(queue) === 1);
-  assert.equal(await admin.count(delay), 0);
+  await eventually(async () => assert.equal(await admin.count(queue), 1));
+  assert.equal(await admin.count(delayQueue), 0);
 });
 
-it("delays are rounded up to the next queue, and none waits behind a longer one", async (fixture) => {
+it("delays are rounded up to the next delay queue, and a long delay does not block shorter ones", async (fixture) => {
   const { transport } = await fixture.open({ delay: "queues" });
+  // These round up to 2 s, 1 s, 60 s and 1 s.
   const delays = [1_500, 900, 45_000, 1];
   for (const delayMs of delays) await transport.publish(fixture.queue, [{ body, delayMs }]);
-  const waiting = (ms: number): Promise<number | null> =>
+  const countInDelayQueue = (ms: number): Promise<number | null> =>
     fixture.admin.count(quorumDelayQueueOf(fixture.queue, ms));
-  await eventually(async () => await waiting(60_000) === 1);
-  assert.ok((await waiting(2_000))! <= 1);
-  await eventually(async () => await fixture.admin.count(fixture.queue) === 3);
-  await eventually(async () => await waiting(60_000) === 1);
+  await eventually(async () => assert.equal(await countInDelayQueue(60_000), 1));
+  // The 2 s delay may already be over.
+  const twoSecondCount = (await countInDelayQueue(2_000))!;
+  assert.ok(twoSecondCount <= 1, `the 2 s delay queue has ${twoSecondCount} messages`);
+
+  // The three short delays expire while the long one is still pending.
+  await eventually(async () => assert.equal(await fixture.admin.count(fixture.queue), 3));
+  await eventually(async () => assert.equal(await countInDelayQueue(60_000), 1));
 });
 
-it("a delayed publish is refused without a way to delay, and beyond thirty days with one", async (fixture) => {
+it("publish() rejects any delay without the 'delay' option, and a delay over 30 days with it", async (fixture) => {
   const plain = await fixture.open();
   await assert.rejects(plain.transport.publish(fixture.queue, [{ body, delayMs: 1 }]), {
     code: "unsupported",
@@ -193,19 +210,19 @@ it("a delayed publish is refused without a way to delay, and beyond thirty days 
   assert.equal(outcome!.status, "confirmed");
 });
 
-it("a deleted delay queue is declared again", async (fixture) => {
+it("a deleted delay queue is declared again by the next delayed publish", async (fixture) => {
   const { transport } = await fixture.open({ delay: "queues" });
   await transport.publish(fixture.queue, [{ body, delayMs: 60_000 }]);
   await fixture.admin.delete(quorumDelayQueueOf(fixture.queue, 60_000));
   const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 60_000 }]);
   assert.equal(outcome!.status, "confirmed");
   await eventually(async () =>
-    await fixture.admin.count(quorumDelayQueueOf(fixture.queue, 60_000)) === 1
+    assert.equal(await fixture.admin.count(quorumDelayQueueOf(fixture.queue, 60_000)), 1)
   );
 });
 
-it("a delay exchange gets the message with its delay in milliseconds", async (fixture) => {
-  // The plugin is not part of RabbitMQ: an exchange of this name that does not delay stands in.
+it("only a delayed message goes through the delay exchange, with x-delay in whole milliseconds", async (fixture) => {
+  // The plugin does not ship with RabbitMQ, so a direct exchange, which does not delay, stands in.
   const exchange = `delayed-${fixture.queue}`;
   const channel = await fixture.admin.channel();
   await channel.assertExchange(exchange, "direct", { durable: true });
@@ -223,7 +240,7 @@ it("a delay exchange gets the message with its delay in milliseconds", async (fi
   await channel.close();
 });
 
-it("a retry through a delay exchange has the new delay, and a later one without has none", async (fixture) => {
+it("a delayed retry carries its x-delay through the delay exchange, and a later immediate retry has no x-delay", async (fixture) => {
   const exchange = `delayed-${fixture.queue}`;
   const channel = await fixture.admin.channel();
   await channel.assertExchange(exchange, "direct", { durable: true });
@@ -233,7 +250,8 @@ it("a retry through a delay exchange has the new delay, and a later one without 
   const { bq } = fixture.client({ maxAttempts: 5 }, transport);
   let calls = 0;
   bq.handle(SAMPLE_URN, () => {
-    throw ++calls === 1 ? new RetryAfterError(2_000) : new Error("boom");
+    calls++;
+    throw calls === 1 ? new RetryAfterError(2_000) : new Error("boom");
   });
   await bq.publish(SAMPLE_URN, {});
   await bq.consume(ONE_MESSAGE);
@@ -241,12 +259,13 @@ it("a retry through a delay exchange has the new delay, and a later one without 
   await bq.close();
   const copy = await fixture.admin.take(fixture.queue);
   assert.equal(copy.fields.exchange, "");
-  assert.deepEqual([headersOf(copy)["x-delay"], headersOf(copy)["x-attempts"]], [undefined, 2]);
+  assert.equal(headersOf(copy)["x-delay"], undefined);
+  assert.equal(headersOf(copy)["x-attempts"], 2);
   await channel.deleteExchange(exchange);
   await channel.close();
 });
 
-it("a delay exchange is declared as one of the plugin, and without that the error names it", async (fixture) => {
+it("if the broker cannot declare an x-delayed-message exchange, a delayed publish fails and names the plugin", async (fixture) => {
   const { transport } = await fixture.open({ delay: { exchange: `delayed-${fixture.queue}` } });
   const [outcome] = await transport.publish(fixture.queue, [{ body, delayMs: 1_000 }], {
     signal: AbortSignal.timeout(20_000),
@@ -259,7 +278,7 @@ it("a delay exchange is declared as one of the plugin, and without that the erro
   );
 });
 
-it("a name that RabbitMQ has no room for is refused", async (fixture) => {
+it("publish() rejects a queue name that is empty or longer than 255 bytes", async (fixture) => {
   const { transport } = await fixture.open();
   await assert.rejects(transport.publish("", [{ body }]), { code: "invalid_option" });
   await assert.rejects(transport.publish("ü".repeat(128), [{ body }]), /256 bytes/);

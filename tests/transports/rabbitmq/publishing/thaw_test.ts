@@ -1,5 +1,9 @@
 /**
- * The first publish of a process that has stood still.
+ * Tests the first publish after the process was frozen, as on a serverless platform
+ * (`transports/rabbitmq/publisher.ts`, and `watchHeartbeats` in `internals.ts`).
+ *
+ * The connection may have gone _silent_ meanwhile: it is still open, but carries no bytes. So the
+ * transport probes it before it publishes.
  *
  * @module
  * @level short
@@ -34,6 +38,7 @@ for (const state of ["alive", "silent"]) {
             proxy.stall();
             proxy.resumeNew();
           }
+          // A jump of more than the heartbeat interval, 20 s by default, counts as a freeze.
           Date.now = () => now() + 70_000;
           await bq.publish(SAMPLE_URN, {});
           assert.equal((await client().bq.size()).ready, 2);

@@ -1,5 +1,9 @@
 /**
- * A worker drains its queue while a memory alarm blocks its retries, releases and dead letters.
+ * Tests that a worker drains its queue during a memory alarm
+ * (`transports/rabbitmq/receiving/push.ts`, `../subscription.ts`).
+ *
+ * An _alarm_ blocks publishes, including the worker's _writes_: retries, releases and dead letters.
+ * Their originals stay unacknowledged and fill the prefetch, which must not stop other messages.
  *
  * @module
  * @level short
@@ -14,19 +18,20 @@ import { withFixture } from "../fixture.ts";
 const ignore = await absentRabbitmq({ own: true });
 const broker = brokerOfFile(ignore, () => startRabbitmq({ own: true }));
 
-const SHORT_OF = "{resource_limit, memory, node()}";
+const MEMORY_ALARM = "{resource_limit, memory, node()}";
+/** Each pair is a message that needs a write, followed by a healthy message. */
 const PAIRS = 15;
-const KINDS = [
+const WRITE_KINDS = [
   { event: "retried", urn: SAMPLE_URN, options: { maxAttempts: 2 } },
   { event: "released", urn: "urn:other:kind", options: { onUnknownUrn: "release" } },
   { event: "deadLettered", urn: SAMPLE_URN, options: { maxAttempts: 1, deadLetter: true } },
 ] as const;
 
 test(
-  "healthy messages are handled during an alarm, and the blocked writes follow it",
+  "a worker handles healthy messages during an alarm, and completes its blocked writes afterwards",
   () =>
     withFixture(broker(), async ({ admin, client }) => {
-      const workers = await Promise.all(KINDS.map(async (kind) => {
+      const workers = await Promise.all(WRITE_KINDS.map(async (kind) => {
         const queue = admin.queue();
         const { bq, seen } = client({ ...kind.options, queue, prefetch: 2 });
         const failed = new Set<unknown>();
@@ -41,23 +46,31 @@ test(
         }
         return { ...kind, queue, bq, seen };
       }));
-      await broker().ctl("eval", `rabbit_alarm:set_alarm({${SHORT_OF}, []}).`);
+
+      // During the alarm, every healthy message is handled, and no write completes.
+      await broker().ctl("eval", `rabbit_alarm:set_alarm({${MEMORY_ALARM}, []}).`);
       const runs = workers.map(({ bq }) => bq.run());
       try {
         for (const { bq, seen, event, urn } of workers) {
-          await eventually(() => assert.equal(seen.of("handled").length, PAIRS, event));
-          assert.equal(seen.of(event).length, 0, event);
+          await eventually(() => {
+            const handled = seen.of("handled").length;
+            assert.equal(handled, PAIRS, `the '${event}' worker handled ${handled} of ${PAIRS}`);
+          });
+          assert.equal(seen.of(event).length, 0, `a message was ${event} during the alarm`);
+          // Give the released messages a handler, so that each is released only once.
           if (urn !== SAMPLE_URN) bq.handle(urn, () => {});
         }
       } finally {
-        await broker().ctl("eval", `rabbit_alarm:clear_alarm(${SHORT_OF}).`);
+        await broker().ctl("eval", `rabbit_alarm:clear_alarm(${MEMORY_ALARM}).`);
       }
+
+      // After the alarm, the writes complete, and the retried and released messages succeed too.
       for (const { bq, seen, event, queue } of workers) {
         const isDead = event === "deadLettered";
         await eventually(() =>
           assert.deepEqual(
-            { written: seen.of(event).length, handled: seen.of("handled").length },
-            { written: PAIRS, handled: isDead ? PAIRS : 2 * PAIRS },
+            { event, written: seen.of(event).length, handled: seen.of("handled").length },
+            { event, written: PAIRS, handled: isDead ? PAIRS : 2 * PAIRS },
           )
         );
         await bq.stop();

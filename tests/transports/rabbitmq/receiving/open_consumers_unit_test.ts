@@ -2,6 +2,10 @@
  * Tests how long a closing channel waits (`transports/rabbitmq/receiving/open_consumers.ts`).
  * `last_acks_test.ts` shows on real brokers that this wait saves the acknowledgements.
  *
+ * A quorum queue counts each `basic.get` as a consumer until its message is settled. A close may
+ * drop the settlements of all but 32 consumers, so the channel _checks_ the queue's consumer count
+ * until it is low enough.
+ *
  * @module
  * @level unit
  */
@@ -13,7 +17,7 @@ import { OpenConsumers } from "../../../../transports/rabbitmq/receiving/open_co
 import { test } from "../../../fixtures/harness.ts";
 
 interface History {
-  /** How many messages the channel held at once. */
+  /** How many messages the channel held at the same time. */
   readonly held: number;
   /** How many of them it never settled. */
   readonly unsettled?: number;
@@ -50,15 +54,20 @@ async function closeAfter(
 }
 
 const CASES: readonly (History & { what: string; checks: number })[] = [
-  { what: "makes no call after 32 gets", held: 32, replies: [99], checks: 0 },
+  { what: "does not check the queue after 32 gets", held: 32, replies: [99], checks: 0 },
   {
-    what: "makes no call after 100 messages of one consumer",
+    what: "does not check the queue after 100 messages from one consumer",
     held: 100,
     consumerTag: "only",
     replies: [99],
     checks: 0,
   },
-  { what: "waits for a count of 32 after 33 gets", held: 33, replies: [99, 33, 32], checks: 3 },
+  {
+    what: "waits for a consumer count of 32 after 33 gets",
+    held: 33,
+    replies: [99, 33, 32],
+    checks: 3,
+  },
   {
     what: "does not wait for its unsettled messages",
     held: 100,

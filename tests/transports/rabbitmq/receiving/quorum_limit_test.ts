@@ -1,5 +1,10 @@
 /**
- * Quorum queues with a delivery limit: messages that the worker returns do not use it up.
+ * Tests that a worker's requeues never exhaust a quorum queue's delivery limit
+ * (`transports/rabbitmq/receiving/delivery_limit.ts`, `../subscription.ts`).
+ *
+ * Before RabbitMQ 4.3, a requeue counts as a delivery just as a crash does. So near the limit, the
+ * worker requeues by publishing a _copy_, which the broker counts from 0. A _suspect_ is a message
+ * whose count is so high that it may be crashing workers.
  *
  * @module
  * @level long
@@ -20,33 +25,34 @@ const broker = brokerOfFile(ignore, () => startRabbitmq());
 const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
   test(name, () => withFixture(broker(), work), { ignore, timeoutMs: 240_000 });
 
-/** After two counted deliveries, the third one loses the message. */
+/** The broker redelivers a message twice, and drops it at the third counted requeue. */
 const LIMIT = 2;
 const QUORUM = { "x-queue-type": "quorum", "x-delivery-limit": LIMIT };
+const QUEUE_TYPES = [{ type: "quorum", args: QUORUM }, { type: "classic", args: {} }];
 const body: Uint8Array = bytes(SAMPLE_BODY);
-const never = (): Promise<never> => new Promise(() => {});
+const hangForever = (): Promise<never> => new Promise(() => {});
 
 /**
- * A clock at a tenth of the speed. The worker has one second to return its messages at a stop, and
- * one to find them without a wait. A busy broker needs more.
+ * Runs at a tenth of real speed. A worker has 1 s to requeue its messages when it stops, and 1 s to
+ * find ready messages with `waitMs: 0`. A busy broker needs longer.
  */
-const clock: Clock = {
+const slowClock: Clock = {
   now: () => systemClock.now(),
   elapsed: () => systemClock.elapsed() / 10,
   sleep: (ms, signal) => systemClock.sleep(ms * 10, signal),
 };
 
-/** Bodies in a queue, in any order; it is empty afterwards. */
+/** Empties a queue, and returns its bodies, sorted. */
 async function drain({ admin }: Fixture, queue: string): Promise<string[]> {
   const bodies: string[] = [];
-  for (let left = await admin.count(queue) ?? 0; left > 0; left--) {
+  for (let remaining = await admin.count(queue) ?? 0; remaining > 0; remaining--) {
     bodies.push(bodyOf(await admin.take(queue)));
   }
   return bodies.sort();
 }
 
 for (const receive of ["consume", "get"] as const) {
-  it(`nothing is lost when a worker with unfinished handlers restarts 50 times, by '${receive}'`, async (fixture) => {
+  it(`nothing is lost when a worker with unfinished handlers restarts 50 times, with receive: '${receive}'`, async (fixture) => {
     const { admin, client, queue, transport } = fixture;
     await admin.declare(queue, QUORUM);
     const bodies = Array.from(
@@ -56,31 +62,41 @@ for (const receive of ["consume", "get"] as const) {
       .sort();
     assert.equal(new Set(bodies).size, 100);
     const { bq: producer } = client();
-    await Promise.all(bodies.map((one) => producer.publishRaw(queue, bytes(one))));
-    let begun = 0;
+    await Promise.all(bodies.map((text) => producer.publishRaw(queue, bytes(text))));
+    let totalStarted = 0;
     for (let restart = 0; restart < 50; restart++) {
       const { bq, seen } = client(
-        { prefetch: 100, concurrency: 3, shutdownTimeoutMs: 0, clock },
+        { prefetch: 100, concurrency: 3, shutdownTimeoutMs: 0, clock: slowClock },
         transport({ receive, pollIntervalMs: 50 }),
       );
       let started = 0;
-      bq.handle(SAMPLE_URN, () => (started++, never()));
+      bq.handle(SAMPLE_URN, () => {
+        started++;
+        return hangForever();
+      });
       const stop = new AbortController();
       const run = bq.run({ signal: stop.signal });
-      await eventually(() => started === 3, { timeoutMs: 30_000 });
+      await eventually(() => assert.equal(started, 3), { timeoutMs: 30_000 });
       stop.abort();
       await run;
       await bq.close();
-      assert.deepEqual(seen.of("shutdownTimedOut"), [], `restart ${restart}`);
-      begun += started;
+      assert.deepEqual(
+        seen.of("shutdownTimedOut"),
+        [],
+        `the shutdown timed out in restart ${restart}`,
+      );
+      totalStarted += started;
     }
-    assert.equal(begun, 150);
-    await eventually(async () => await admin.count(queue) === 100, { timeoutMs: 30_000 });
+    // Each of the 50 workers started 3 handlers.
+    assert.equal(totalStarted, 150);
+    await eventually(async () => assert.equal(await admin.count(queue), 100), {
+      timeoutMs: 30_000,
+    });
     assert.deepEqual(await drain(fixture, queue), bodies);
   });
 }
 
-it("a message that is returned often is a copy with all properties, and is not counted", async (fixture) => {
+it("a message that is requeued 8 times keeps its properties and headers, and stays within the delivery limit", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue, QUORUM);
   const properties = {
@@ -100,28 +116,33 @@ it("a message that is returned often is a copy with all properties, and is not c
   await admin.put(queue, body, properties);
   await admin.put(queue, "not json", { headers: { "x-attempts": 0 } });
   for (let round = 0; round < 8; round++) {
-    const { bq } = client({ shutdownTimeoutMs: 0, clock });
+    const { bq } = client({ shutdownTimeoutMs: 0, clock: slowClock });
     let started = 0;
-    bq.handle(SAMPLE_URN, () => (started++, never()));
+    bq.handle(SAMPLE_URN, () => {
+      started++;
+      return hangForever();
+    });
     const stop = new AbortController();
     const run = bq.run({ queues: { [queue]: 2 }, signal: stop.signal });
-    await eventually(() => started === 1, { timeoutMs: 30_000 });
+    await eventually(() => assert.equal(started, 1), { timeoutMs: 30_000 });
     stop.abort();
     await run;
     await bq.close();
   }
-  const found = [await admin.next(queue)];
-  assert.equal(bodyOf(found[0]!), SAMPLE_BODY);
-  const { "x-delivery-count": counted = 0, "x-acquired-count": _acquired, ...headers } = headersOf(
-    found[0]!,
-  );
-  assert.ok(Number(counted) <= LIMIT, `${counted}`);
+
+  const copy = await admin.next(queue);
+  assert.equal(bodyOf(copy), SAMPLE_BODY);
+  const { "x-delivery-count": deliveryCount = 0, "x-acquired-count": _acquired, ...headers } =
+    headersOf(
+      copy,
+    );
+  assert.ok(Number(deliveryCount) <= LIMIT, `the delivery count is ${deliveryCount}`);
   assert.deepEqual(headers, properties.headers);
-  const { headers: _, ...wanted } = properties;
-  assert.deepEqual(propertiesOf(found[0]!), wanted);
+  const { headers: _, ...expectedProperties } = properties;
+  assert.deepEqual(propertiesOf(copy), expectedProperties);
 });
 
-it("a message that is returned at the stop does not reach a second consumer of the same worker", async (fixture) => {
+it("a message that is requeued during a stop is not delivered to the subscription's second consumer", async (fixture) => {
   const { admin, queue } = fixture;
   await admin.declare(queue, QUORUM);
   await admin.put(queue, body);
@@ -131,18 +152,19 @@ it("a message that is returned at the stop does not reach a second consumer of t
     const options = { prefetch: 1, receiving: stop.signal, lost: () => {} };
     const subscription = await transport.subscribe(queue, options);
     const [delivery] = await subscription.receive(1, 30_000);
-    // A receive on a full window adds a consumer.
+    // A receive while the prefetch is full starts a second consumer.
     if (round > 0) await subscription.receive(1, 500);
     stop.abort();
     await subscription.settle([{ delivery: delivery!, settlement: { kind: "return" } }])[0];
     await subscription.close();
   }
-  await eventually(async () => await admin.count(queue) === 1, { timeoutMs: 30_000 });
+  await eventually(async () => assert.equal(await admin.count(queue), 1), { timeoutMs: 30_000 });
+  // Each round counts once. A delivery to the second consumer would have counted too.
   const header = await admin.isAtLeast("4.3") ? "x-acquired-count" : "x-delivery-count";
   assert.equal(headersOf(await admin.take(queue))[header], LIMIT);
 });
 
-it("a record that its full queue refuses is kept on a quorum queue, and written when there is room", async (fixture) => {
+it("a message survives restarts while its dead-letter queue is full, and is dead-lettered once there is room", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue, QUORUM);
   await admin.declare(`${queue}.dlq`, {
@@ -150,12 +172,15 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
     "x-max-length": 1,
     "x-overflow": "reject-publish",
   });
-  // A quorum queue is full one message late.
+  // A quorum queue accepts one message more than its limit.
   await eventually(async () => {
     await admin.put(`${queue}.dlq`, "what fills it").catch(() => {});
     return await admin.count(`${queue}.dlq`) === 2;
   }, { timeoutMs: 30_000 });
+
+  // Three workers stop and requeue the message, which is more than `LIMIT`. The fourth finds room.
   for (let restart = 0; restart < 4; restart++) {
+    const isLastWorker = restart === 3;
     const { bq, seen } = client({ deadLetter: true, maxAttempts: 1 });
     let runs = 0;
     bq.handle(SAMPLE_URN, () => {
@@ -166,8 +191,9 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
     const stop = new AbortController();
     const run = bq.run({ signal: stop.signal });
     await seen.waitFor(() => seen.of("writeFailed").length >= 3, { timeoutMs: 60_000 });
-    assert.deepEqual([runs, seen.of("returned").length], [1, 0]);
-    if (restart === 3) {
+    assert.equal(runs, 1, `worker ${restart} ran the handler ${runs} times`);
+    assert.equal(seen.of("returned").length, 0, `worker ${restart} requeued before it stopped`);
+    if (isLastWorker) {
       await admin.take(`${queue}.dlq`);
       await admin.take(`${queue}.dlq`);
       await seen.waitFor("deadLettered", { timeoutMs: 60_000 });
@@ -175,53 +201,71 @@ it("a record that its full queue refuses is kept on a quorum queue, and written 
     stop.abort();
     await run;
     await bq.close();
-    assert.equal(seen.of("returned").length, restart === 3 ? 0 : 1);
+    const requeues = seen.of("returned").length;
+    assert.equal(requeues, isLastWorker ? 0 : 1, `worker ${restart} requeued ${requeues} times`);
   }
   assert.equal(await admin.count(queue), 0);
   assert.equal(await admin.count(`${queue}.dlq`), 1);
 });
 
-it("an explicit 'prefetch' is the window, on a quorum queue and on a classic one", async (fixture) => {
+it("a worker holds exactly 'prefetch' messages, on both quorum and classic queues", async (fixture) => {
   const { admin, client } = fixture;
-  for (const quorum of [true, false]) {
+  for (const { type, args } of QUEUE_TYPES) {
     const queue = admin.queue();
-    await admin.declare(queue, quorum ? QUORUM : {});
-    const { bq } = client({ queue, prefetch: 50, concurrency: 2, shutdownTimeoutMs: 0, clock });
+    await admin.declare(queue, args);
+    const assertReadyCount = async (expected: number): Promise<void> => {
+      const ready = await admin.count(queue);
+      assert.equal(ready, expected, `the ${type} queue has ${ready} messages, not ${expected}`);
+    };
+    const { bq } = client({
+      queue,
+      prefetch: 50,
+      concurrency: 2,
+      shutdownTimeoutMs: 0,
+      clock: slowClock,
+    });
     for (let n = 0; n < 60; n++) await admin.put(queue, SAMPLE_BODY);
     let started = 0;
-    bq.handle(SAMPLE_URN, () => (started++, never()));
+    bq.handle(SAMPLE_URN, () => {
+      started++;
+      return hangForever();
+    });
     const stop = new AbortController();
     const run = bq.run({ signal: stop.signal });
-    await eventually(async () => started === 2 && await admin.count(queue) === 10, {
-      timeoutMs: 30_000,
-    });
-    // The queue fills a window before it confirms a later publish.
+    // The worker prefetches 50 of the 60 messages.
+    await eventually(async () => {
+      assert.equal(started, 2, `${started} handlers started on the ${type} queue`);
+      await assertReadyCount(10);
+    }, { timeoutMs: 30_000 });
+    // The queue fills a prefetch before it confirms a later publish, so this count is final.
     await admin.put(queue, SAMPLE_BODY);
-    assert.equal(await admin.count(queue), 11);
+    await assertReadyCount(11);
     stop.abort();
     await run;
     await bq.close();
-    await eventually(async () => await admin.count(queue) === 61, { timeoutMs: 30_000 });
+    await eventually(() => assertReadyCount(61), { timeoutMs: 30_000 });
   }
 });
 
-it("consume() with a window beyond the handlers takes all that is there, without waiting", async (fixture) => {
+it("consume({ waitMs: 0 }) handles every ready message if 'prefetch' exceeds 'concurrency'", async (fixture) => {
   const { admin, client } = fixture;
-  for (const args of [QUORUM, {}]) {
+  for (const { type, args } of QUEUE_TYPES) {
     const queue = admin.queue();
     await admin.declare(queue, args);
     for (let n = 0; n < 20; n++) await admin.put(queue, SAMPLE_BODY);
-    const { bq } = client({ queue, prefetch: 50, concurrency: 2, clock });
+    const { bq } = client({ queue, prefetch: 50, concurrency: 2, clock: slowClock });
     bq.handle(SAMPLE_URN, () => {});
-    assert.equal((await bq.consume({ waitMs: 0 })).handled, 20);
+    const { handled } = await bq.consume({ waitMs: 0 });
+    assert.equal(handled, 20, `${handled} of 20 messages were handled on the ${type} queue`);
     await bq.close();
   }
 });
 
-it("a copy that its queue refuses is written when there is room, and the stop waits for it", async (fixture) => {
+it("if a full queue refuses a requeued copy, stop() warns and waits until there is room for it", async (fixture) => {
   const { admin, client, queue } = fixture;
   await admin.declare(queue, { ...QUORUM, "x-max-length": 5, "x-overflow": "reject-publish" });
   await admin.put(queue, SAMPLE_BODY);
+  // With this delivery count, the worker must requeue the message as a copy.
   await crash(fixture, LIMIT);
   const { bq, seen } = client({ shutdownTimeoutMs: 20_000, maxAttempts: 9 });
   let started = 0;
@@ -230,8 +274,9 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
     return new Promise((_, reject) => signal.addEventListener("abort", reject));
   });
   const run = bq.run();
-  await eventually(() => started === 1, { timeoutMs: 30_000 });
-  // Full, which a quorum queue notices a message or two late: the message itself is in flight.
+  await eventually(() => assert.equal(started, 1), { timeoutMs: 30_000 });
+
+  // Fill the queue while the message is in flight. A quorum queue refuses a message or two late.
   let refusals = 0;
   await eventually(async () => {
     await admin.put(queue, "what fills it").catch(() => refusals++);
@@ -244,7 +289,9 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
       /could not requeue a message on '.+' by republishing it/.test(event.message),
     { timeoutMs: 60_000 },
   );
-  for (let room = 0; room < 3; room++) await admin.take(queue);
+
+  // Make room for the copy, which lets the stop finish.
+  for (let taken = 0; taken < 3; taken++) await admin.take(queue);
   await stopping;
   await run;
   await bq.close();
@@ -253,7 +300,7 @@ it("a copy that its queue refuses is written when there is room, and the stop wa
   });
 });
 
-/** Receives the one message of the queue and requeues it, so many times. */
+/** Receives and requeues the queue's only message `times` times, and returns the deliveries. */
 async function requeue(
   fixture: Fixture,
   times: number,
@@ -279,21 +326,25 @@ async function requeue(
 
 for (const ordersKeys of [false, true]) {
   // Contract: Q16.
-  it(`a suspect stays one through 25 requeues, and only crashes end it; ordered keys: ${ordersKeys}`, async (fixture) => {
+  it(`with ordersKeys: ${ordersKeys}, a suspect stays a suspect through 25 requeues, and only crashes exhaust its deliveries`, async (fixture) => {
     await fixture.admin.declare(fixture.queue, { "x-queue-type": "quorum" });
     await fixture.admin.put(fixture.queue, SAMPLE_BODY);
+    // With the default limit of 20, a message is a suspect from a count of 10, and reports 1 crash.
+    // From a count of 15 it reports the whole count, and the worker would dead-letter it.
     await crash(fixture, 10);
     for (const { crashes, headers } of await requeue(fixture, 25, { ordersKeys })) {
       assert.deepEqual({ crashes, headers: { ...headers } }, { crashes: 1, headers: {} });
     }
-    // With ordered keys, three requeues were in place. RabbitMQ 4.3 does not count those.
-    const counted = ordersKeys && !await fixture.admin.isAtLeast("4.3") ? 3 : 0;
-    await crash(fixture, 5 - counted);
+
+    // With `ordersKeys`, copying starts only at a count of 13, so three requeues were nacks.
+    // RabbitMQ 4.3 does not count nacks.
+    const countedNacks = ordersKeys && !await fixture.admin.isAtLeast("4.3") ? 3 : 0;
+    await crash(fixture, 5 - countedNacks);
     assert.equal((await requeue(fixture, 1, { ordersKeys }))[0]!.crashes, 15);
   });
 }
 
-it("for a companion, the copy of a suspect is still a redelivery", async (fixture) => {
+it("with 'countsCrashes', a message that has crashed workers is still marked as redelivered after it is copied", async (fixture) => {
   await fixture.admin.declare(fixture.queue, { "x-queue-type": "quorum" });
   await fixture.admin.put(fixture.queue, SAMPLE_BODY);
   await crash(fixture, 3);

@@ -28,7 +28,7 @@ const CASES = [
 
 for (const { type, knownFrom } of CASES) {
   test(
-    `${type}, known from ${knownFrom}: a full consumer keeps the queue until it closes`,
+    `on a ${type} queue whose setting is known from ${knownFrom}, a subscription with a full prefetch stays active until it closes`,
     () =>
       withFixture(broker(), async ({ admin, queue, open }) => {
         const settings = { "x-queue-type": type, "x-single-active-consumer": true };

@@ -1,5 +1,10 @@
 /**
- * The window on classic and quorum queues: its size, the order through its changes, and what goes back.
+ * Tests prefetching, message order and the related warnings on classic and quorum queues
+ * (`transports/rabbitmq/receiving/push.ts`, `settles.ts`, `guarantee_warnings.ts`).
+ *
+ * The _window_ is the number of messages that a worker holds at a time. Each resize needs a new
+ * AMQP consumer. When the window shrinks, as it does when handlers become slow, the worker requeues
+ * the _surplus_ messages. Messages are numbered from 0 in publish order.
  *
  * @module
  * @level short
@@ -21,17 +26,17 @@ import { bodyOf, type Fixture, withFixture } from "../fixture.ts";
 
 const ignore = await absentRabbitmq();
 const broker = brokerOfFile(ignore, () => startRabbitmq());
-const PATIENT = { timeoutMs: 60_000 };
+const LONG_WAIT = { timeoutMs: 60_000 };
 
 const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n);
 const numberOf = (body: string): number => JSON.parse(body).data.n;
 
-async function fill(bq: BabelQueue, count: number): Promise<void> {
+async function publishNumbered(bq: BabelQueue, count: number): Promise<void> {
   await bq.publishMany(numbers(count).map((n) => ({ message: SAMPLE_URN, data: { n } })));
 }
 
-/** Returns the numbers of the next messages of a queue, in the order in which one handler gets them. */
-async function handledOf({ client }: Fixture, queue: string, maxMessages: number) {
+/** Consumes messages with a single handler, and returns their numbers in the order handled. */
+async function consumeNumbers({ client }: Fixture, queue: string, maxMessages: number) {
   const seen: unknown[] = [];
   const { bq } = client({ queue });
   await bq.handle(SAMPLE_URN, ({ n }) => void seen.push(n)).consume({
@@ -41,6 +46,7 @@ async function handledOf({ client }: Fixture, queue: string, maxMessages: number
   return seen;
 }
 
+/** Registers a test whose queue is already declared with the given `x-queue-type`. */
 function it(type: string, name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(`${type}: ${name}`, () =>
     withFixture(broker(), async (fixture) => {
@@ -50,9 +56,9 @@ function it(type: string, name: string, work: (fixture: Fixture) => Promise<void
 }
 
 for (const type of ["classic", "quorum"]) {
-  it(type, "a stream keeps its order while the window grows and shrinks", async (fixture) => {
+  it(type, "messages stay in order while the window grows and shrinks", async (fixture) => {
     const { admin, client, queue } = fixture;
-    await fill(client().bq, 600);
+    await publishNumbered(client().bq, 600);
     const { transport } = await fixture.open();
     const options = {
       prefetch: 1_000,
@@ -62,7 +68,7 @@ for (const type of ["classic", "quorum"]) {
     };
     const subscription = await transport.subscribe(queue, options);
     const seen: number[] = [];
-    const take = async (count: number): Promise<void> => {
+    const ackUntilTotal = async (count: number): Promise<void> => {
       while (seen.length < count) {
         for (const delivery of await subscription.receive(count - seen.length, 30_000)) {
           seen.push(numberOf(text(delivery.body)));
@@ -70,62 +76,67 @@ for (const type of ["classic", "quorum"]) {
         }
       }
     };
-    const pushed = (count: number) =>
-      eventually(async () => assert.equal(await admin.count(queue), 600 - count), PATIENT);
-    await pushed(1);
+    const waitForTotalPushed = (count: number) =>
+      eventually(async () => assert.equal(await admin.count(queue), 600 - count), LONG_WAIT);
+    await waitForTotalPushed(1);
     for (const window of [2, 5, 20, 80]) {
       subscription.resize!(window);
-      await take(seen.length + window);
+      await ackUntilTotal(seen.length + window);
     }
-    await take(300);
-    await pushed(380);
-    await eventually(async () => (await transport.size!(queue)).ready === 300, PATIENT);
+    await ackUntilTotal(300);
+    await waitForTotalPushed(300 + 80);
+    // `size()` includes buffered messages, so 300 means that the whole window has arrived.
+    await eventually(
+      async () => assert.equal((await transport.size!(queue)).ready, 300),
+      LONG_WAIT,
+    );
     subscription.resize!(3);
-    await pushed(303);
-    await take(600);
+    await waitForTotalPushed(300 + 3);
+    await ackUntilTotal(600);
     await subscription.close();
     assert.deepEqual(seen, numbers(600));
   });
 
   it(
     type,
-    "one handler keeps the order with an open window, also through a restart",
+    "a single handler gets messages in order as its window grows, and across a restart",
     async ({ client }) => {
-      await fill(client().bq, 3_000);
+      await publishNumbered(client().bq, 3_000);
       const seen: number[] = [];
-      let widest = 0;
+      let maxWindow = 0;
       for (const untilCount of [1_500, 3_000]) {
         const { bq } = client();
         bq.handle(SAMPLE_URN, ({ n }) => {
-          widest = Math.max(widest, bq.health().queues[0]!.window ?? 0);
-          if (seen.push(Number(n)) === untilCount) void bq.stop();
+          maxWindow = Math.max(maxWindow, bq.health().queues[0]!.window ?? 0);
+          seen.push(Number(n));
+          if (seen.length === untilCount) void bq.stop();
         });
         if (seen.length < untilCount) await bq.run();
       }
       assert.deepEqual(seen, numbers(3_000));
-      assert.ok(widest > 1);
+      assert.ok(maxWindow > 1, `the window never grew beyond ${maxWindow}`);
     },
   );
 
-  it(type, "what is on its way at the end of receiving keeps its place", async (fixture) => {
+  it(type, "messages in transit when receiving stops stay in order", async (fixture) => {
     const { client, queue } = fixture;
-    await fill(client().bq, 1_500);
+    await publishNumbered(client().bq, 1_500);
     const { transport } = await fixture.open();
     const seen: number[] = [];
     const stop = new AbortController();
     for (
-      const [until, receiving] of [[700, stop.signal], [
-        1_500,
-        new AbortController().signal,
-      ]] as const
+      const { untilCount, receiving } of [
+        { untilCount: 700, receiving: stop.signal },
+        { untilCount: 1_500, receiving: new AbortController().signal },
+      ]
     ) {
       const subscription = await transport.subscribe(queue, {
         prefetch: 400,
         receiving,
         lost() {},
       });
-      while (seen.length < until) {
-        const deliveries = await subscription.receive(until - seen.length, 30_000);
+      while (seen.length < untilCount) {
+        const deliveries = await subscription.receive(untilCount - seen.length, 30_000);
         seen.push(...deliveries.map(({ body }) => numberOf(text(body))));
         await Promise.all(
           subscription.settle(
@@ -133,20 +144,20 @@ for (const type of ["classic", "quorum"]) {
           ),
         );
       }
-      // The broker now pushes as many as were acknowledged.
+      // Stop while the broker is pushing a new message for each acknowledgement.
       stop.abort();
       await subscription.close();
     }
     assert.deepEqual(seen, numbers(1_500));
   });
 
-  it(type, "returns keep their order after the window has grown", async (fixture) => {
+  it(type, "messages requeued after the window has grown stay in order", async (fixture) => {
     const { admin, client } = fixture;
-    // The broker gives each consumer a random name, so one round would be right by chance.
+    // The broker sorts nacks by their random consumer tag, so a single round could pass by chance.
     for (let round = 0; round < 12; round++) {
       const queue = admin.queue();
       await admin.declare(queue, { "x-queue-type": type });
-      await fill(client({ queue }).bq, 12);
+      await publishNumbered(client({ queue }).bq, 12);
       const { transport } = await fixture.open();
       const stop = new AbortController();
       const options = { prefetch: 100, window: 2, receiving: stop.signal, lost() {} };
@@ -160,13 +171,13 @@ for (const type of ["classic", "quorum"]) {
       const settlement = { kind: "return", unstarted: true } as const;
       await Promise.all(subscription.settle(taken.map((delivery) => ({ delivery, settlement }))));
       await subscription.close();
-      assert.deepEqual(await handledOf(fixture, queue, 12), numbers(12));
+      assert.deepEqual(await consumeNumbers(fixture, queue, 12), numbers(12));
     }
   });
 
-  it(type, "a window that shrinks under one handler goes back whole, in order", async (fixture) => {
+  it(type, "with one handler, a shrink requeues all messages in order", async (fixture) => {
     const { admin, client, queue } = fixture;
-    await fill(client().bq, 30);
+    await publishNumbered(client().bq, 30);
     const { transport } = await fixture.open();
     const stop = new AbortController();
     const subscription = await transport.subscribe(queue, {
@@ -178,111 +189,122 @@ for (const type of ["classic", "quorum"]) {
       lost() {},
     });
     const [delivery] = await subscription.receive(1, 30_000);
-    await eventually(async () => assert.equal(await admin.count(queue), 10), PATIENT);
+    await eventually(async () => assert.equal(await admin.count(queue), 30 - 20), LONG_WAIT);
     subscription.resize!(3);
-    await eventually(() => stop.signal.aborted, PATIENT);
+    await eventually(() => stop.signal.aborted, LONG_WAIT);
     await settleOne(subscription, delivery!, { kind: "return", unstarted: true });
     await subscription.close();
-    assert.deepEqual(await handledOf(fixture, queue, 30), numbers(30));
+    assert.deepEqual(await consumeNumbers(fixture, queue, 30), numbers(30));
   });
 
-  it(type, "one handler keeps the order when a surplus goes back twice", async ({ client }) => {
-    await fill(client().bq, 1_500);
+  it(type, "one handler keeps the order if a surplus is requeued twice", async ({ client }) => {
+    await publishNumbered(client().bq, 1_500);
     const { bq, seen: events } = client({ stallAfterMs: 600 });
     const seen: unknown[] = [];
     bq.handle(SAMPLE_URN, ({ n }) => {
       seen.push(n);
       if (n !== 600 && n !== 800) return;
-      // By the stall, a surplus has gone back.
+      // Block until the worker reports a stall. By then, it has requeued its surplus.
       const stalls = events.of("stalled").length;
-      return events.waitFor(() => events.of("stalled").length > stalls, PATIENT);
+      return events.waitFor(() => events.of("stalled").length > stalls, LONG_WAIT);
     });
     void bq.run();
-    await eventually(() => seen.length === 1_500, PATIENT);
+    await eventually(() => assert.equal(seen.length, 1_500), LONG_WAIT);
     assert.deepEqual(seen, numbers(1_500));
   });
 
   for (const concurrency of [50, 200]) {
     it(
       type,
-      `a clean stop of ${concurrency} handlers that end in reverse order repeats nothing`,
+      `stop() loses no acknowledgement if ${concurrency} handlers finish in reverse order`,
       async (fixture) => {
         const { admin, client, queue } = fixture;
         const { bq } = client({ concurrency });
-        await fill(bq, concurrency + 5);
-        const ends: (() => void)[] = [];
-        bq.handle(SAMPLE_URN, () => new Promise<void>((resolve) => ends.push(resolve)));
+        await publishNumbered(bq, concurrency + 5);
+        const finishers: (() => void)[] = [];
+        bq.handle(SAMPLE_URN, () => new Promise<void>((resolve) => finishers.push(resolve)));
         const run = bq.run();
-        await eventually(() => ends.length === concurrency, PATIENT);
+        await eventually(() => assert.equal(finishers.length, concurrency), LONG_WAIT);
         void bq.stop();
-        // Each has an acknowledgement of its own.
-        for (const end of ends.toReversed()) {
-          await new Promise((next) => setTimeout(next, 0)).then(end);
+        // Each handler finishes in its own event-loop turn, so that it is acknowledged separately.
+        for (const finish of finishers.toReversed()) {
+          await new Promise((next) => setTimeout(next, 0)).then(finish);
         }
         await run;
         await bq.close();
-        // The queue has taken back the messages of the closed channel before it confirms this one.
+        // The queue takes back the closed channel's messages before it confirms this publish.
+        // It should then have only this message and the 5 that never started.
         await admin.put(queue, "last");
-        await eventually(async () => assert.equal(await admin.count(queue), 6), PATIENT);
+        await eventually(async () => assert.equal(await admin.count(queue), 6), LONG_WAIT);
       },
     );
   }
 
   it(
     type,
-    "messages that wait keep their place and their attempts through pauses",
+    "messages that wait for a batch keep their order and attempt number through 4 pauses",
     async ({ client }) => {
       const { bq } = client({
         deadLetter: true,
         concurrency: { max: 1, perKey: 1, key: () => "one" },
       });
-      await fill(bq, 60);
+      await publishNumbered(bq, 60);
       const seen: unknown[] = [];
+      // The batch is one message short, so all 60 messages wait in the worker.
       bq.handleBatch(
         SAMPLE_URN,
-        (items) => void seen.push(...items.map(({ data, ctx }) => [data.n, ctx.attempt])),
+        (items) =>
+          void seen.push(...items.map(({ data, ctx }) => ({ n: data.n, attempt: ctx.attempt }))),
         {
           maxSize: 61,
           maxWaitMs: 600_000,
         },
       );
       void bq.run();
-      const inWorker = (count: number) =>
-        eventually(() => bq.health().queues[0]?.inFlight === count, PATIENT);
+      const waitForInFlight = (count: number) =>
+        eventually(() => assert.equal(bq.health().queues[0]?.inFlight, count), LONG_WAIT);
       for (let pause = 0; pause < 4; pause++) {
-        await inWorker(60);
+        await waitForInFlight(60);
         bq.pause();
-        await inWorker(0);
+        await waitForInFlight(0);
         bq.resume();
       }
-      // One that comes in the moment of a pause would pass those that go back.
-      await inWorker(60);
+
+      // Wait before completing the batch, or the new message could overtake the requeued ones.
+      await waitForInFlight(60);
       await bq.publish(SAMPLE_URN, { n: 60 });
-      await eventually(() => seen.length === 61, PATIENT);
-      assert.deepEqual(seen, numbers(61).map((n) => [n, 1]));
+      await eventually(() => assert.equal(seen.length, 61), LONG_WAIT);
+      assert.deepEqual(seen, numbers(61).map((n) => ({ n, attempt: 1 })));
     },
   );
 
   it(
     type,
-    "two workers share a backlog of slow messages just after quick ones",
+    "a worker whose handlers become slow gives up its surplus to a second worker",
     async ({ admin, client, queue }) => {
-      const [QUICK, SLOW] = [2_000, 200];
-      await fill(client().bq, QUICK + SLOW);
+      const QUICK_COUNT = 2_000;
+      const SLOW_COUNT = 200;
+      await publishNumbered(client().bq, QUICK_COUNT + SLOW_COUNT);
       const slow = Promise.withResolvers<void>();
       const handled = new Set<unknown>();
-      const [first, second] = [client({ concurrency: 2 }).bq, client({ concurrency: 2 }).bq];
+      const first = client({ concurrency: 2 }).bq;
+      const second = client({ concurrency: 2 }).bq;
       let hanging = 0;
-      first.handle(
-        SAMPLE_URN,
-        ({ n }) => Number(n) < QUICK ? void handled.add(n) : (hanging++, slow.promise),
-      );
+      first.handle(SAMPLE_URN, ({ n }) => {
+        if (Number(n) < QUICK_COUNT) {
+          handled.add(n);
+          return undefined;
+        }
+        hanging++;
+        return slow.promise;
+      });
       second.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
       void first.run();
-      await eventually(() => hanging === 2, PATIENT);
+      await eventually(() => assert.equal(hanging, 2), LONG_WAIT);
       void second.run();
-      // All but the two that run go to the other worker.
-      await eventually(() => handled.size === QUICK + SLOW - 2, PATIENT).finally(slow.resolve);
+      // The second worker gets every slow message except the two that hang in the first.
+      await eventually(() => assert.equal(handled.size, QUICK_COUNT + SLOW_COUNT - 2), LONG_WAIT)
+        .finally(slow.resolve);
       assert.equal(await admin.count(queue), 0);
     },
   );
@@ -290,14 +312,15 @@ for (const type of ["classic", "quorum"]) {
 
 it(
   "quorum",
-  "messages that only wait outlast more pauses than the delivery limit",
+  "messages that wait for a batch survive more pauses than the delivery limit",
   async ({ admin, client, queue }) => {
     const { bq, seen } = client({
       deadLetter: true,
       concurrency: { max: 1, perKey: 1, key: () => "one" },
     });
-    await fill(bq, 40);
+    await publishNumbered(bq, 40);
     const handled: number[] = [];
+    // The batch is one message short, so all 40 messages wait in the worker.
     bq.handleBatch(
       SAMPLE_URN,
       (items) => void handled.push(...items.map(({ data }) => Number(data.n))),
@@ -307,81 +330,94 @@ it(
       },
     );
     void bq.run();
+    // Each pause requeues every message. The default delivery limit is 20.
     for (let pause = 0; pause < 25; pause++) {
-      await eventually(() => bq.health().queues[0]?.inFlight === 40, PATIENT);
+      await eventually(() => assert.equal(bq.health().queues[0]?.inFlight, 40), LONG_WAIT);
       bq.pause();
-      await seen.waitFor(() => seen.of("returned").length === 40 * (pause + 1), PATIENT);
+      await seen.waitFor(() => seen.of("returned").length === 40 * (pause + 1), LONG_WAIT);
       bq.resume();
     }
     await bq.publish(SAMPLE_URN, { n: 40 });
-    await eventually(() => handled.length === 41, PATIENT);
+    await eventually(() => assert.equal(handled.length, 41), LONG_WAIT);
     await bq.close();
+    // Repeated requeues can reorder a quorum queue, which is what the warning reports.
     assert.deepEqual(handled.toSorted((a, b) => a - b), numbers(41));
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["promiseLimited"]);
-    assert.ok(!await admin.count(`${queue}.dlq`));
+    const deadLetterCount = await admin.count(`${queue}.dlq`);
+    assert.ok(!deadLetterCount, `${deadLetterCount} messages were dead-lettered`);
   },
 );
 
-for (const author of [0, 7]) {
+for (const culprit of [0, 7]) {
   // Contract: Q16.
-  it("quorum", `message ${author} ends its workers, and alone gets a record`, async (fixture) => {
-    const { admin, client, queue, transport, url } = fixture;
-    await fill(client().bq, 30);
-    const handled = new Set<unknown>();
-    let crashes = 0;
-    for (let hasCrashed = true; hasCrashed; crashes += Number(hasCrashed)) {
-      assert.ok(crashes <= 15, "the loop does not end");
-      hasCrashed = false;
-      const connection = await amqp.connect(url, { noDelay: true });
-      connection.on("error", () => {});
-      const { bq, seen } = client(
-        { deadLetter: true, concurrency: 10 },
-        transport({ client: connection }),
-      );
-      bq.handle(SAMPLE_URN, async ({ n }) => {
-        // Its neighbours are still running.
-        if (n !== author) await admin.count(queue);
-        hasCrashed ||= n === author;
-        if (hasCrashed) destroySocket(connection);
-        else handled.add(n);
-      });
-      const run = bq.run().catch(() => {});
-      await eventually(
-        () => hasCrashed || handled.size === 29 && seen.of("deadLettered").length > 0,
-        PATIENT,
-      );
-      await bq.close();
-      await run;
-      if (!hasCrashed) await connection.close();
-    }
-    assert.equal(await admin.count(`${queue}.dlq`), 1);
-    const record = bodyOf(await admin.take(`${queue}.dlq`));
-    assert.equal(numberOf(record), author);
-    assert.match(record, /never settled/);
-  });
+  it(
+    "quorum",
+    `if message ${culprit} crashes every worker, only that message is dead-lettered`,
+    async (fixture) => {
+      const { admin, client, queue, transport, url } = fixture;
+      await publishNumbered(client().bq, 30);
+      const handled = new Set<unknown>();
+      let crashes = 0;
+      // Start a new worker after each crash, until one survives.
+      for (let hasCrashed = true; hasCrashed;) {
+        // A worker dead-letters the message 5 deliveries before the default limit of 20.
+        assert.ok(crashes <= 15, `the message has crashed ${crashes} workers`);
+        hasCrashed = false;
+        const connection = await amqp.connect(url, { noDelay: true });
+        connection.on("error", () => {});
+        const { bq, seen } = client(
+          { deadLetter: true, concurrency: 10 },
+          transport({ client: connection }),
+        );
+        bq.handle(SAMPLE_URN, async ({ n }) => {
+          // This round trip keeps the other handlers running when the crash happens.
+          if (n !== culprit) await admin.count(queue);
+          hasCrashed ||= n === culprit;
+          if (hasCrashed) destroySocket(connection);
+          else handled.add(n);
+        });
+        const run = bq.run().catch(() => {});
+        await eventually(
+          () => hasCrashed || handled.size === 29 && seen.of("deadLettered").length > 0,
+          LONG_WAIT,
+        );
+        await bq.close();
+        await run;
+        if (hasCrashed) crashes++;
+        else await connection.close();
+      }
+      assert.equal(await admin.count(`${queue}.dlq`), 1);
+      const record = bodyOf(await admin.take(`${queue}.dlq`));
+      assert.equal(numberOf(record), culprit);
+      assert.match(record, /never settled/);
+    },
+  );
 }
 
 test(
-  "a queue with auto-delete outlasts handlers that turn slow",
+  "an auto-delete queue keeps its messages when a handler becomes slow",
   () =>
     withFixture(broker(), async ({ admin, client, queue }) => {
       await (await admin.channel()).assertQueue(queue, { durable: true, autoDelete: true });
       const { bq, seen } = client({ stallAfterMs: 1_000 });
-      await fill(bq, 600);
+      await publishNumbered(bq, 600);
       const slow = Promise.withResolvers<void>();
       const handled: unknown[] = [];
-      bq.handle(SAMPLE_URN, ({ n }) => (handled.push(n), n === 300 ? slow.promise : undefined));
+      bq.handle(SAMPLE_URN, ({ n }) => {
+        handled.push(n);
+        return n === 300 ? slow.promise : undefined;
+      });
       void bq.run();
-      // By then a surplus would have gone back.
-      await seen.waitFor(() => seen.of("stalled").length > 0, PATIENT).finally(slow.resolve);
-      await eventually(() => handled.length === 600, PATIENT);
+      // By the stall, a shrinking window would have cancelled the consumer, and deleted the queue.
+      await seen.waitFor(() => seen.of("stalled").length > 0, LONG_WAIT).finally(slow.resolve);
+      await eventually(() => assert.equal(handled.length, 600), LONG_WAIT);
       assert.deepEqual(handled, numbers(600));
     }),
   { ignore, timeoutMs: 240_000 },
 );
 
-/** Handles one message with a new client. Returns the texts of its warnings `promiseLimited`. */
-async function limitsOf(
+/** Handles one message with a new client, and returns its `promiseLimited` warning texts. */
+async function warningsAfterOneMessage(
   { client }: Fixture,
   ...[options, transport]: Parameters<Fixture["client"]>
 ): Promise<string[]> {
@@ -394,67 +430,86 @@ async function limitsOf(
 }
 
 for (
-  const [settings, loss] of [
-    [{ durable: true, autoDelete: true }, /has auto-delete, so pausing or stopping/],
-    [{ durable: false }, /is not durable, so a broker restart/],
-    [
-      { durable: true, expires: 600_000 },
-      /has x-expires, so pausing or stopping its workers for too long/,
-    ],
+  const { settings, warning } of [
+    {
+      settings: { durable: true, autoDelete: true },
+      warning: /has auto-delete, so pausing or stopping/,
+    },
+    { settings: { durable: false }, warning: /is not durable, so a broker restart/ },
+    {
+      settings: { durable: true, expires: 600_000 },
+      warning: /has x-expires, so pausing or stopping its workers for too long/,
+    },
   ] as const
 ) {
   test(
-    `a worker warns of a queue with ${JSON.stringify(settings)}, which can vanish`,
+    `a worker warns that a queue with ${JSON.stringify(settings)} can be deleted`,
     () =>
       withFixture(broker(), async (fixture) => {
         await (await fixture.admin.channel()).assertQueue(fixture.queue, settings);
-        await fill(fixture.client().bq, 1);
-        assert.deepEqual((await limitsOf(fixture)).map((text) => loss.test(text)), [true]);
+        await publishNumbered(fixture.client().bq, 1);
+        const warnings = await warningsAfterOneMessage(fixture);
+        assert.equal(warnings.length, 1, `the warnings are ${JSON.stringify(warnings)}`);
+        assert.match(warnings[0]!, warning);
       }),
     { ignore, timeoutMs: 240_000 },
   );
 }
 
-for (const [declare, warns] of [[undefined, false], ["passive", true]] as const) {
+// With `passive`, the worker cannot check for auto-delete, which makes a resize unsafe.
+for (
+  const { declare, warns } of [
+    { declare: undefined, warns: false },
+    { declare: "passive", warns: true },
+  ] as const
+) {
+  const verb = warns ? "warns" : "does not warn";
   test(
-    `a fair worker with a fixed prefetch and declare ${declare} ${warns ? "warns" : "is silent"}`,
+    `with declare: ${declare}, a fair worker ${verb} that it raises a fixed prefetch`,
     () =>
       withFixture(broker(), async (fixture) => {
-        await fill(fixture.client().bq, 1);
+        await publishNumbered(fixture.client().bq, 1);
         const concurrency = { max: 1, fair: true, key: () => "one" };
         const options = { companion: memoryCompanion(), prefetch: 100, concurrency };
         const transport = rabbitmq(broker().url, { ...(declare && { declare }) });
-        const limits = await limitsOf(fixture, options, transport);
-        assert.equal(/raises the prefetch that you set/.test(limits.join()), warns);
+        const warnings = await warningsAfterOneMessage(fixture, options, transport);
+        assert.equal(
+          /raises the prefetch that you set/.test(warnings.join()),
+          warns,
+          `the warnings are ${JSON.stringify(warnings)}`,
+        );
       }),
     { ignore, timeoutMs: 240_000 },
   );
 }
 
 for (
-  const [type, hasCompanion, warns] of [
-    ["classic", false, true],
-    ["classic", true, false],
-    ["quorum", false, false],
+  const { type, hasCompanion, warns } of [
+    { type: "classic", hasCompanion: false, warns: true },
+    // A companion store or a quorum queue counts crashes, so neither allows an endless crash loop.
+    { type: "classic", hasCompanion: true, warns: false },
+    { type: "quorum", hasCompanion: false, warns: false },
   ] as const
 ) {
+  const verb = warns ? "warns" : "does not warn";
   const worker = `a worker ${hasCompanion ? "with" : "without"} a companion`;
   it(
     type,
-    `${worker} ${warns ? "warns" : "is silent"} when its first message was delivered before`,
+    `${worker} ${verb} of a crash loop if its first message is a redelivery`,
     async (fixture) => {
       const { admin, client, queue } = fixture;
       const options = hasCompanion ? { companion: memoryCompanion() } : {};
-      await fill(client().bq, 1);
-      assert.deepEqual(await limitsOf(fixture, options), []);
-      await fill(client().bq, 1);
+      await publishNumbered(client().bq, 1);
+      assert.deepEqual(await warningsAfterOneMessage(fixture, options), []);
+
+      // The next worker's first message has been requeued by another consumer.
+      await publishNumbered(client().bq, 1);
       const channel = await admin.channel();
-      const message = await eventually(() => channel.get(queue), PATIENT);
+      const message = await eventually(() => channel.get(queue), LONG_WAIT);
       channel.nack(message as amqp.GetMessage);
-      assert.deepEqual(
-        (await limitsOf(fixture, options)).map((text) => /does not count deliveries/.test(text)),
-        warns ? [true] : [],
-      );
+      const warnings = await warningsAfterOneMessage(fixture, options);
+      assert.equal(warnings.length, warns ? 1 : 0, `the warnings are ${JSON.stringify(warnings)}`);
+      if (warns) assert.match(warnings[0]!, /does not count deliveries/);
     },
   );
 }

@@ -221,6 +221,15 @@ it("a retry copy keeps a userId that names the connection's own user", async (fi
   assert.equal((await fixture.admin.take(fixture.queue)).properties.userId, "guest");
 });
 
+test("copyProperties() omits another user's userId, which the broker would refuse", () => {
+  const original: RabbitMessage = {
+    content: new Uint8Array(),
+    fields: { deliveryTag: 1, exchange: "", routingKey: "q" },
+    properties: { userId: "somebody" },
+  };
+  assert.equal(copyProperties(original, bytes(SAMPLE_BODY), 1, "guest").userId, undefined);
+});
+
 // Contract: Q14.
 it("a dead letter has the full projection and the original's other metadata, but no expiration or replay header", async (fixture) => {
   const { client, admin, queue } = fixture;
@@ -339,9 +348,12 @@ test("copyProperties() omits a timestamp beyond the safe integer range, which am
 });
 
 it("handlers see scalar and byte headers as strings, while other types are hidden but preserved", async (fixture) => {
-  const { bq } = fixture.client();
+  const { bq } = fixture.client({ maxAttempts: 3 });
   const handlerHeaders: Record<string, string>[] = [];
-  bq.handle(SAMPLE_URN, (_, ctx) => void handlerHeaders.push({ ...ctx.headers }));
+  bq.handle(SAMPLE_URN, (_, ctx) => {
+    handlerHeaders.push({ ...ctx.headers });
+    throw new Error("boom");
+  });
   await fixture.admin.declare(fixture.queue);
   await fixture.admin.put(fixture.queue, SAMPLE_BODY, {
     headers: { ...HEADERS, bytes: Buffer.from("grün") },
@@ -355,6 +367,15 @@ it("handlers see scalar and byte headers as strings, while other types are hidde
     yes: "true",
     bytes: "grün",
   }]);
+
+  // The retry copy still has the hidden headers.
+  await bq.close();
+  const copy = await fixture.admin.take(fixture.queue);
+  assert.deepEqual(headersOf(copy), {
+    ...HEADERS,
+    bytes: Buffer.from("grün"),
+    ...PROJECTED_HEADERS,
+  });
 });
 
 it("a publish with 'from' inherits foreign headers and gets a new projection, unless 'verbatim' keeps the old one", async (fixture) => {

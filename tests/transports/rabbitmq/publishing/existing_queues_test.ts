@@ -11,7 +11,7 @@
  */
 
 import assert from "node:assert/strict";
-import type { BabelQueueOptions } from "@bq/core";
+import { type BabelQueueOptions, RetryAfterError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { delayQueueOf, quorumDelayQueueOf, type RabbitmqOptions } from "@bq/rabbitmq";
 import { bytes } from "../../../fixtures/bytes.ts";
@@ -21,7 +21,7 @@ import { context } from "../../../fixtures/context.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { SAMPLE_BODY, SAMPLE_URN } from "../../../contract/vectors.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
-import { bodyOf, type Fixture, withFixture } from "../fixture.ts";
+import { bodyOf, type Fixture, headersOf, ONE_MESSAGE, withFixture } from "../fixture.ts";
 
 const ignore = await absentRabbitmq({ own: true });
 /** A delay queue offers a message to a full queue again after a second, not after three minutes. */
@@ -62,6 +62,19 @@ async function failUntilDeadLettered(
   return { attempts, timesMs };
 }
 
+/** Retries a message after 1 s, and returns the queue in which the broker says that it waited. */
+async function delayQueueOfRetry(fixture: Fixture, transport: RabbitmqOptions): Promise<unknown> {
+  const { bq } = fixture.client({ maxAttempts: 3 }, fixture.transport(transport));
+  bq.handle(SAMPLE_URN, () => {
+    throw new RetryAfterError(1_000);
+  });
+  await fixture.admin.put(fixture.queue, body);
+  await bq.consume(ONE_MESSAGE);
+  await bq.close();
+  const copy = await eventually(() => fixture.admin.take(fixture.queue));
+  return headersOf(copy)["x-first-death-queue"];
+}
+
 /** Asserts that attempt 2 waited for the `baseMs` of 1 s, with a margin of 10 ms. */
 function assertFirstRetryWaited(timesMs: readonly number[]): void {
   const waitedMs = timesMs[1]! - timesMs[0]!;
@@ -85,6 +98,7 @@ for (
     const { attempts, timesMs } = await failUntilDeadLettered(fixture, {});
     assert.deepEqual(attempts, [1, 2, 3]);
     assertFirstRetryWaited(timesMs);
+    assert.equal(await delayQueueOfRetry(fixture, {}), delayQueueOf(fixture.queue, 1_000));
   });
 }
 
@@ -95,6 +109,11 @@ it("with queues: 'passive', a retry uses an existing delay queue, and otherwise 
   assert.deepEqual(delayed.attempts, [1, 2, 3]);
   assertFirstRetryWaited(delayed.timesMs);
   assert.equal(await fixture.admin.count(delayQueueOf(fixture.queue, 1_000)), null);
+
+  // An operator declares the delay queue.
+  const delayQueue = quorumDelayQueueOf(fixture.queue, 1_000);
+  await fixture.admin.declare(delayQueue, delayArguments(fixture.queue, 1_000, true));
+  assert.equal(await delayQueueOfRetry(fixture, { queues: "passive" }), delayQueue);
 });
 
 it("with queues: 'passive', a delayed publish fails and names the missing delay queue", async (fixture) => {

@@ -200,6 +200,9 @@ it("after the broker rejects a message, the rest of its batch fails without bein
     "failed",
     "failed",
   ]);
+  // An unsent message shares the rejected message's error. A sent message would have its own.
+  const errors = outcomes.flatMap((outcome) => outcome.status === "failed" ? [outcome.error] : []);
+  assert.equal(new Set(errors).size, 1);
   assert.equal(await fixture.admin.count(fixture.queue), 2);
 });
 

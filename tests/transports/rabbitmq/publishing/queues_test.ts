@@ -27,14 +27,15 @@ const it = (name: string, work: (fixture: Fixture) => Promise<void>): void =>
 const QUORUM = { "x-queue-type": "quorum" } as const;
 const body: Uint8Array = bytes(SAMPLE_BODY);
 
-/** Publishes a message and fails it once, so that its retry goes to the 1 s delay queue. */
+/** Publishes a message and fails it once, so that its retry goes to a delay queue. */
 async function delayOnce(
   { client, queue }: Fixture,
   transport: ReturnType<typeof rabbitmq>,
+  delayMs: number,
 ): Promise<void> {
   const { bq, seen } = client({ maxAttempts: 3 }, transport);
   bq.handle(SAMPLE_URN, () => {
-    throw new RetryAfterError(100);
+    throw new RetryAfterError(delayMs);
   });
   await bq.publish(SAMPLE_URN, {}, { queue });
   await bq.consume(ONE_MESSAGE);
@@ -158,7 +159,7 @@ it("with queues: 'leave', no delay queue is declared, and a retry waits in the w
 
 it("a delay queue is durable, hides a retry from other consumers, and then returns it to the work queue", async (fixture) => {
   const { admin, queue } = fixture;
-  await delayOnce(fixture, fixture.transport());
+  await delayOnce(fixture, fixture.transport(), 100);
   const delayQueue = quorumDelayQueueOf(queue, 1_000);
   assert.equal(
     await admin.matches(delayQueue, {
@@ -176,6 +177,11 @@ it("a delay queue is durable, hides a retry from other consumers, and then retur
   );
   await eventually(async () => assert.equal(await admin.count(queue), 1));
   assert.equal(await admin.count(delayQueue), 0);
+
+  // During a delay that outlasts the test, another consumer finds nothing.
+  await admin.take(queue);
+  await delayOnce(fixture, fixture.transport(), 600_000);
+  await assert.rejects(admin.take(queue), /it is empty/);
 });
 
 it("delays are rounded up to the next delay queue, and a long delay does not block shorter ones", async (fixture) => {
@@ -246,6 +252,10 @@ it("a delayed retry carries its x-delay through the delay exchange, and a later 
   await channel.assertExchange(exchange, "direct", { durable: true });
   await fixture.admin.declare(fixture.queue);
   await channel.bindQueue(fixture.queue, exchange, fixture.queue);
+  // This queue also gets every message that goes through the exchange.
+  const observerQueue = fixture.admin.queue();
+  await fixture.admin.declare(observerQueue);
+  await channel.bindQueue(observerQueue, exchange, fixture.queue);
   const transport = fixture.transport({ delay: { exchange }, queues: "leave" });
   const { bq } = fixture.client({ maxAttempts: 5 }, transport);
   let calls = 0;
@@ -257,6 +267,8 @@ it("a delayed retry carries its x-delay through the delay exchange, and a later 
   await bq.consume(ONE_MESSAGE);
   await bq.consume(ONE_MESSAGE);
   await bq.close();
+  const delayedCopy = await fixture.admin.take(observerQueue);
+  assert.equal(headersOf(delayedCopy)["x-delay"], 2_000);
   const copy = await fixture.admin.take(fixture.queue);
   assert.equal(copy.fields.exchange, "");
   assert.equal(headersOf(copy)["x-delay"], undefined);

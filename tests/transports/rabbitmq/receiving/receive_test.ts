@@ -134,7 +134,7 @@ it("requeuing on a classic queue changes neither a message's attempt count nor i
 });
 
 // Contract: Q6.
-it("with receive: 'get', a worker fetches one message at a time, and polls an empty queue once per 'pollIntervalMs'", async (fixture) => {
+it("with receive: 'get', a worker polls an empty queue once per 'pollIntervalMs'", async (fixture) => {
   // The proxy sees every byte to the broker, so that it can count the polls.
   const proxy = await startProxy(broker().port);
   let pollCount = 0;
@@ -179,7 +179,7 @@ it("with receive: 'get', a worker fetches one message at a time, and polls an em
   }
 });
 
-it("with receive: 'get', close() requeues the subscription's unsettled messages", async (fixture) => {
+it("with receive: 'get', receive() fetches one message at a time, and close() requeues the unsettled ones", async (fixture) => {
   await openAndPublish(fixture, 3);
   const { transport } = await fixture.open({ receive: "get", pollIntervalMs: 50 });
   const { subscription } = await subscribe(transport, fixture.queue, 10);

@@ -1,5 +1,9 @@
 /**
- * Workers that are killed and brokers that go away: nothing confirmed is lost.
+ * Tests that the Kafka transport (`transports/kafka/`) loses no confirmed message when worker
+ * processes are killed, handlers fail, or the broker goes down.
+ *
+ * A retry waits on a _tier_, a topic with a fixed delay, until the _re-injector_ moves it back to
+ * its queue. A scenario's `outcome()` lists the lost, duplicated and dead-lettered messages.
  *
  * @module
  * @level long
@@ -17,24 +21,24 @@ import { failAndKill, inOrderTest } from "../../fixtures/chaos/worker_crash_suit
 
 const ignore = await absentKafka({ own: true });
 const fixture = kafkaFixture(ignore, brokerOfFile(ignore, () => startKafka({ own: true })));
-/** With `commit: "each"`, one record of each partition is at work; their commits may be on their way as well. */
-const IN_FLIGHT = 2 * PARTITIONS;
-/** By default a crash repeats what is not committed, however slow the commits are. */
-const UNCOMMITTED = 1_000 * PARTITIONS;
+/** With `commit: "each"`, a crash may interrupt one handler and one commit per partition. */
+const MAX_REPEATS_WITH_COMMIT_EACH = 2 * PARTITIONS;
+/** By default, a worker may run 1,000 records ahead of each partition's last commit. */
+const MAX_UNCOMMITTED = 1_000 * PARTITIONS;
 
-/** For tests with workers on other platforms than Deno. */
-const wide: ChaosFixture<KafkaScenario> = {
+/** Skips its tests unless Bun and Node 22 are installed. */
+const multiPlatformFixture: ChaosFixture<KafkaScenario> = {
   ...fixture,
   ignore: ignore || platformPath("bun") === null || platformPath("node22") === null,
 };
 
 scenarioTest(
-  wide,
-  "nothing is lost when a Kafka worker is killed in its handlers",
+  multiPlatformFixture,
+  "nothing is lost when a Kafka worker is killed while its handlers run",
   async (scenario) => {
     await scenario.publish(0, 300);
     for (const platform of ["deno", "bun", "node22"] as const) {
-      const count = scenario.doneCount;
+      const doneBefore = scenario.doneCount;
       const plan = {
         concurrency: PARTITIONS,
         handlerMs: 5,
@@ -43,38 +47,47 @@ scenarioTest(
       } as const;
       const worker = await scenario.worker(plan, platform);
       await worker.killAfter(40);
-      assert.ok(scenario.doneCount > count);
+      assert.ok(
+        scenario.doneCount > doneBefore,
+        `the worker on ${platform} left the done count at ${scenario.doneCount}`,
+      );
     }
-    const last = await scenario.worker({ concurrency: PARTITIONS });
+
+    const lastWorker = await scenario.worker({ concurrency: PARTITIONS });
     await scenario.drained();
-    assert.equal((await last.stop()).code, 0);
+    assert.equal((await lastWorker.stop()).code, 0);
     const { lost, duplicates, dead } = await scenario.outcome();
     assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
-    assert.ok(duplicates.length <= 3 * IN_FLIGHT, `${duplicates.length} duplicates`);
+    // Three workers were killed.
+    assert.ok(
+      duplicates.length <= 3 * MAX_REPEATS_WITH_COMMIT_EACH,
+      `${duplicates.length} duplicates`,
+    );
   },
 );
 
 scenarioTest(
   fixture,
-  "kafka: processes with different queues share a group, whichever of them is killed",
+  "kafka: two workers in one group each handle their own queue, and one continues if the other is killed",
   async (scenario) => {
-    const other = `${scenario.queue}-other`;
-    await scenario.prepare(other);
+    const otherQueue = `${scenario.queue}-other`;
+    await scenario.prepare(otherQueue);
     const group = scenario.queue;
     const leader = await scenario.worker({ group });
-    const second = await scenario.worker({ queue: other, group }, "bun");
+    const follower = await scenario.worker({ queue: otherQueue, group }, "bun");
     await scenario.publish(0, 20);
-    const client = scenario.client({ queue: other });
-    const publish = (from: number): Promise<unknown> =>
+    const client = scenario.client({ queue: otherQueue });
+    const publish20ToOtherQueue = (from: number): Promise<unknown> =>
       client.publishMany(
         Array.from({ length: 20 }, (_, n) => ({ message: URN, data: { n: from + n } })),
       );
-    await publish(100);
-    await eventually(() => leader.done.size === 20 && second.done.size === 20);
+    await publish20ToOtherQueue(100);
+    await eventually(() => leader.done.size === 20 && follower.done.size === 20);
+
     await leader.kill();
-    await publish(200);
-    await eventually(() => second.done.size === 40, { timeoutMs: 60_000 });
-    assert.equal((await second.stop()).code, 0);
+    await publish20ToOtherQueue(200);
+    await eventually(() => follower.done.size === 40, { timeoutMs: 60_000 });
+    assert.equal((await follower.stop()).code, 0);
   },
   { platform: "bun" },
 );
@@ -84,13 +97,13 @@ inOrderTest(fixture);
 scenarioTest(
   fixture,
   "nothing is lost when a Kafka worker is killed while handlers fail, with tiers",
-  // A re-injector is killed with each worker.
-  (scenario) => failAndKill(scenario, { concurrency: PARTITIONS, recordedTwice: UNCOMMITTED }),
+  // Each worker runs a re-injector, which is killed with it.
+  (scenario) => failAndKill(scenario, { concurrency: PARTITIONS, recordedTwice: MAX_UNCOMMITTED }),
 );
 
 scenarioTest(
   fixture,
-  "nothing is lost when Kafka handlers fail, 10,000 messages",
+  "nothing is lost when Kafka handlers fail for every seventh of 10,000 messages",
   async (scenario) => {
     const plan = { concurrency: PARTITIONS, failEvery: 7, maxAttempts: 2 };
     await scenario.publish(0, 10_000);
@@ -107,5 +120,5 @@ scenarioTest(
 brokerCrashTests(fixture, {
   blows: standardFaultsOf(fixture, { frozen: "frozen beyond the session" }),
   concurrency: PARTITIONS,
-  inFlight: UNCOMMITTED,
+  inFlight: MAX_UNCOMMITTED,
 });

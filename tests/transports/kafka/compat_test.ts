@@ -1,5 +1,6 @@
 /**
- * Checks the deprecated signatures of the Kafka package on a broker.
+ * Tests the deprecated overloads in `transports/kafka/compat.ts`, which take a client instead of
+ * options, against a real broker.
  *
  * @module
  * @level short
@@ -16,14 +17,16 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(
-  "createTopics and checkTopics take a client that is not connected, and leave it open",
+  "createTopics() and checkTopics() accept an unconnected client, and leave it open",
   async () => {
     const brokers = [`127.0.0.1:${broker().port}`];
     const client = kafkajsClient(new kafkajs.Kafka({ brokers, logLevel: 0 }));
-    const [queue, options] = [uniqueName(), { retryTiersMs: [1_000], prefix: "p." }];
+    const queue = uniqueName();
+    const options = { retryTiersMs: [1_000], prefix: "p." };
     try {
       const missing = (await checkTopics(client, [queue], options)).map(({ topic }) => topic);
-      assert.deepEqual(missing, ["", ".retry.1", ".dlq"].map((end) => `p.${queue}${end}`));
+      assert.deepEqual(missing, ["", ".retry.1", ".dlq"].map((suffix) => `p.${queue}${suffix}`));
+
       await createTopics(client, [queue], { ...options, partitions: 2 });
       assert.deepEqual(await checkTopics(client, [queue], options), []);
       assert.deepEqual([...(await client.partitions(missing)).values()], [2, 2, 2]);

@@ -1,5 +1,8 @@
 /**
- * `consume()` with no wait at all: what is there when it begins is handled.
+ * Tests `consume({ waitMs: 0 })` on Kafka (`transports/kafka/subscription.ts`).
+ *
+ * A new group member's first fetch takes a moment. So even with a `waitMs` of 0, a receive waits up
+ * to 15 s to _catch up_ with the records that are known to exist.
  *
  * @module
  * @level short
@@ -26,7 +29,7 @@ const clients: Readonly<Record<string, () => KafkaOptions>> = {
 
 for (const [name, options] of Object.entries(clients)) {
   test(
-    `${name}: consume({ waitMs: 0 }) handles all that waits, and ends at once where nothing does`,
+    `${name}: consume({ waitMs: 0 }) handles the whole backlog, and does not wait for the catch-up timeout on an empty queue`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
         const queue = await group.newQueue(3);
@@ -40,14 +43,16 @@ for (const [name, options] of Object.entries(clients)) {
         bq.handle(SAMPLE_URN, () => systemClock.sleep(5));
         const first = await bq.consume({ waitMs: 0, concurrency: 3 });
         assert.equal(first.handled, 60);
+
         const tookMs = await runningMs(async () => {
           assert.equal((await bq.consume({ waitMs: 0 })).handled, 0);
         });
-        assert.ok(tookMs < 14_000, "it does not use up the longest look");
+        assert.ok(tookMs < 14_000, `consume() took ${tookMs} ms on an empty queue`);
+
         await group.fixture.write(queue, records.slice(0, 1));
         assert.equal((await bq.consume({ waitMs: 0 })).handled, 1);
       }),
-    // The second client keeps a timer for a while after it was closed.
+    // @platformatic/kafka keeps a timer for a while after it was closed.
     { ignore, sanitize: name === "kafkajs" },
   );
 }

@@ -1,5 +1,5 @@
 /**
- * The examples that need a broker.
+ * Runs the Kafka programs in `examples/` against a real broker, and checks what they print.
  *
  * @module
  * @level short

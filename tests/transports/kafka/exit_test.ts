@@ -1,5 +1,8 @@
 /**
- * A broker that is frozen keeps no process beyond the time that it has for its end.
+ * Tests that a frozen Kafka broker cannot keep a process alive after `close()`
+ * (`transports/kafka/clients/`). A _frozen_ broker keeps its sockets open, but answers nothing.
+ *
+ * The process runs `programs/exit.ts`, which shuts down when it reads a line from stdin.
  *
  * @module
  * @level long
@@ -20,54 +23,57 @@ const broker = brokerOfFile(ignore, () => startKafka({ own: true }));
 const program = fileURLToPath(new URL("programs/exit.ts", import.meta.url));
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 
-const RUN: Readonly<Record<Platform, readonly string[]>> = {
+const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "-A"],
   bun: ["run"],
   node22: ["--experimental-strip-types"],
   node24: [],
 };
-/** The time that the program has for its end, twice and more for a busy machine. */
-const LIMIT_MS = { working: 9_000, connecting: 6_000 } as const;
-/** The length of the freeze before the stop. The requests that are sent meanwhile hang. */
+/** The program's `shutdownTimeoutMs` is 3 s. These limits add a margin for a busy machine. */
+const EXIT_LIMIT_MS = { working: 9_000, connecting: 6_000 } as const;
+/** How long the broker is frozen before the shutdown. Requests sent in that time hang. */
 const FROZEN_MS = 500;
 
-interface Ending {
+interface ExitCase {
   readonly platform: Platform;
+  /** `own` is the transport's kafkajs client, and `given` is a kafkajs client from the user. */
   readonly client: string;
   readonly queue: string;
-  readonly when: keyof typeof LIMIT_MS;
+  /** What the program is doing while the broker is frozen. */
+  readonly when: keyof typeof EXIT_LIMIT_MS;
 }
 
-/** Time that the program lives after its stop, in milliseconds. */
-async function lifeAfterStop({ platform, client, queue, when }: Ending): Promise<number> {
+/** Shuts the program down while the broker is frozen, and returns how long it takes to exit. */
+async function measureExitMs({ platform, client, queue, when }: ExitCase): Promise<number> {
   if (when === "connecting") await broker().pause();
-  const args = [...RUN[platform], program, client, `${broker().port}`, queue, when];
+  const args = [...RUN_ARGS[platform], program, client, `${broker().port}`, queue, when];
   const child = spawn(platformPath(platform)!, args, {
     cwd: root,
     env: { ...process.env, NO_COLOR: "1" },
     stdio: ["pipe", "pipe", "ignore"],
   });
-  const ended = new Promise<void>((resolve) => child.on("close", () => resolve()));
+  const exited = new Promise<void>((resolve) => child.on("close", () => resolve()));
   const ready = new Promise<void>((resolve) => child.stdout.once("data", () => resolve()));
-  const killed = setTimeout(() => child.kill("SIGKILL"), 100_000);
+  const killTimer = setTimeout(() => child.kill("SIGKILL"), 100_000);
   try {
-    await Promise.race([ready, ended]);
+    await Promise.race([ready, exited]);
     if (when === "working") await broker().pause();
     await systemClock.sleep(FROZEN_MS);
-    const stoppedMs = Date.now();
+    const stoppedAtMs = Date.now();
     child.stdin.end("stop\n");
-    await ended;
-    return Date.now() - stoppedMs;
+    await exited;
+    return Date.now() - stoppedAtMs;
   } finally {
-    clearTimeout(killed);
+    clearTimeout(killTimer);
     await broker().resume();
   }
 }
 
-/** The queue of all of them; a broker that was frozen makes no topic for a while. */
-let queue: Promise<string> | undefined;
-function made(): Promise<string> {
-  return queue ??= (async () => {
+let sharedQueue: Promise<string> | undefined;
+
+/** All tests share one queue, because a broker creates no topics for a while after a freeze. */
+function ensureQueue(): Promise<string> {
+  return sharedQueue ??= (async () => {
     const name = uniqueName();
     await createTopics(broker().url, [name], { partitions: 1 });
     return name;
@@ -77,13 +83,16 @@ function made(): Promise<string> {
 for (const platform of ["deno", "bun", "node22", "node24"] as const) {
   const absent = ignore || platformPath(platform) === null;
   test(
-    `${platform}: run({ signal }) and close() end in their time while the broker is frozen, and the process with them`,
+    `${platform}: a process exits in time after it aborts run() and calls close() while the broker is frozen`,
     async () => {
-      const queue = await made();
-      for (const name of ["own", "given", "platformatic"]) {
+      const queue = await ensureQueue();
+      for (const client of ["own", "given", "platformatic"]) {
         for (const when of ["working", "connecting"] as const) {
-          const tookMs = await lifeAfterStop({ platform, client: name, queue, when });
-          assert.ok(tookMs < LIMIT_MS[when], `${name}, ${when}: ${tookMs} ms`);
+          const tookMs = await measureExitMs({ platform, client, queue, when });
+          assert.ok(
+            tookMs < EXIT_LIMIT_MS[when],
+            `with the ${client} client, a ${when} process took ${tookMs} ms to exit`,
+          );
         }
       }
     },

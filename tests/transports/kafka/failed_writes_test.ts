@@ -1,5 +1,9 @@
 /**
- * Writes that a settle needs and that fail: the worker goes on when they can be done.
+ * Tests the Kafka transport when a topic is missing or recreated, and its shutdown while a write, a
+ * connect or a group join cannot finish. The source is in `transports/kafka/`: `subscription.ts`,
+ * `publisher.ts`, `groups/` and `tiers/reinjector.ts`.
+ *
+ * `fixture.committed` returns the sum of a group's committed offsets over a topic's partitions.
  *
  * @module
  * @level short
@@ -16,12 +20,11 @@ import { withGroupFixture } from "./group_fixture.ts";
 import { contextOf, openFixture, uniqueName } from "./fixture.ts";
 import { untilTimersEnd } from "../../fixtures/timers.ts";
 
-/** The part of kafkajs' administration that is used. */
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(
-  "a dead-letter topic that is made later gets every message that waits for it",
+  "messages wait while the dead-letter topic is missing, and are dead-lettered once it is created",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = uniqueName();
@@ -36,12 +39,14 @@ test(
         throw new Error("fails");
       });
       const stop = group.startWorker(bq, 6);
-      // Every message has met it once.
+      // Wait for one failed write per message.
       await seen.waitFor(() => seen.of("writeFailed").length >= 6, {
         timeoutMs: 90_000,
       });
       assert.equal(seen.of("deadLettered").length, 0);
-      assert.equal(seen.of("settleFailed").length, 0, "the worker heard of each before it gave up");
+      // Each write must fail before the worker's own timeout for the settlement expires.
+      assert.equal(seen.of("settleFailed").length, 0);
+
       await group.fixture.createTopic(`${queue}.dlq`, 1);
       await seen.waitFor(() => seen.of("deadLettered").length >= 6, {
         timeoutMs: 90_000,
@@ -53,7 +58,7 @@ test(
 );
 
 test(
-  "a dead-letter queue that no topic can be named after blocks its partition and is reported",
+  "an invalid dead-letter topic name emits 'writeFailed' and blocks the partition",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -72,13 +77,13 @@ test(
 );
 
 test(
-  "a topic that is recreated is read from its beginning, and what is in it is not committed over",
+  "a worker reads a recreated topic from offset 0, and skips none of its records",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
-      const numbers: number[] = [];
+      const handledIds: number[] = [];
       const { bq, seen } = group.client(queue);
-      bq.handle(SAMPLE_URN, ({ id }) => void numbers.push(Number(id)));
+      bq.handle(SAMPLE_URN, ({ id }) => void handledIds.push(Number(id)));
       const write = (from: number, count: number): Promise<void> =>
         group.fixture.write(
           queue,
@@ -89,28 +94,29 @@ test(
       await write(0, 10);
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("handled").length === 10);
+
       await group.fixture.remove(queue);
       await group.fixture.createQueueTopics([queue], { partitions: 1 });
-      // Fewer than before, so that the old place is not in it.
+      // Write fewer records than before, so that the worker's old offset of 10 is out of range.
       await write(100, 5);
-      await eventually(() => new Set(numbers).size === 15);
+      await eventually(() => new Set(handledIds).size === 10 + 5);
       await write(105, 10);
-      await eventually(() => new Set(numbers).size === 25);
-      assert.ok(
-        seen.of("warning").some(({ message }) => /is restarting at offset 0/.test(message)),
-      );
+      await eventually(() => new Set(handledIds).size === 10 + 5 + 10);
+      const warnings = seen.of("warning").map(({ message }) => message);
+      assert.match(warnings.join("\n"), /is restarting at offset 0/);
       await stop();
+      // The new topic has 5 + 10 records.
       assert.equal(await group.fixture.committed(group.groupId, queue), 15n);
     }),
   { ignore, timeoutMs: 120_000 },
 );
 
 test(
-  "an unsent record is not sent after close()",
+  "a publish to a missing topic is not written if the topic is created after close()",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = uniqueName();
-      // A client that still tries has a timer for its next try.
+      // A client that is still retrying has a timer, so this waits for any late write.
       await untilTimersEnd(async () => {
         const { bq } = group.client(queue, { shutdownTimeoutMs: 1_000 });
         const publishes = Array.from(
@@ -128,33 +134,34 @@ test(
   { ignore },
 );
 
-// The client's timer for an attempt to connect outlives the end of the attempt.
-test("a re-injector whose broker is away ends when its signal aborts", () =>
+// The client's connect timer outlives the connection attempt, so the test waits for that timer.
+test("RetryReinjector.run() resolves on abort while the broker is unreachable", () =>
   untilTimersEnd(async () => {
     const url = "kafka://127.0.0.1:1";
     const stopping = new AbortController();
-    let warned = 0;
+    let eventCount = 0;
     const running = new RetryReinjector({
       url,
       queues: ["shop"],
       retryTiersMs: [1_000],
       clientOptions: { retry: { retries: 1 } },
-      onEvent: () => void warned++,
+      onEvent: () => void eventCount++,
     }).run({ signal: stopping.signal });
-    await eventually(() => warned > 0);
+    await eventually(() => eventCount > 0);
     stopping.abort();
     await running;
   }));
 
-test("a worker that is to stop does not wait for a join that does not end", async () => {
+test("receive() returns no deliveries on abort while a rejoin of the group hangs", async () => {
   const members: ConsumerSetup[] = [];
   const client: KafkaClient = {
     connect: () => Promise.resolve(),
     send: () => Promise.resolve(),
     consumer(setup) {
-      const first = members.push(setup) === 1;
+      members.push(setup);
+      const isRejoin = members.length > 1;
       const start = (): Promise<void> => {
-        if (!first) return new Promise(() => {});
+        if (isRejoin) return new Promise(() => {});
         setup.events.assigned("member", []);
         return Promise.resolve();
       };
@@ -172,6 +179,8 @@ test("a worker that is to stop does not wait for a join that does not end", asyn
   const stopping = new AbortController();
   const options = { prefetch: 1, receiving: stopping.signal, lost: () => {} };
   const subscription = await transport.subscribe("shop", options);
+
+  // After the consumer fails, the next receive rejoins with a new consumer.
   members[0]!.events.failed(new Error("it has ended"));
   const received = subscription.receive(1, 60_000);
   await eventually(() => members.length === 2);
@@ -180,12 +189,14 @@ test("a worker that is to stop does not wait for a join that does not end", asyn
   await transport.close();
 });
 
-test("a publish to a missing topic names that topic, and says how to create it", () => {
-  const refused = Object.assign(new Error("no such topic"), { type: "UNKNOWN_TOPIC_OR_PARTITION" });
+test("the error for a publish to a missing topic names the topic, and says how to create it", () => {
+  const unknownTopic = Object.assign(new Error("no such topic"), {
+    type: "UNKNOWN_TOPIC_OR_PARTITION",
+  });
   const outcome = toPublishOutcome(
     "orders",
     { topic: "orders.retry.1" } as OutgoingRecord,
-    refused,
+    unknownTopic,
   );
   assert.equal(outcome.status, "failed");
   assert.match(

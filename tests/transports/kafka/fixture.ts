@@ -1,5 +1,6 @@
 /**
- * Helpers beside the transport: topics, records as they lie there, groups.
+ * Gives the Kafka tests direct access to the broker, bypassing the transport. They use it to manage
+ * topics, to write and read raw records, and to read a group's committed offsets.
  *
  * @module
  */
@@ -21,7 +22,7 @@ import { awaitTopics, createMissing } from "../../../transports/kafka/admin/admi
 import { eventually } from "../../fixtures/harness.ts";
 import kafkajs from "kafkajs";
 
-/** Times that let a test see a rebalance soon, in milliseconds. */
+/** Short consumer timeouts and intervals, so that a test does not wait long for a rebalance. */
 export const FAST_REBALANCE = {
   sessionTimeoutMs: 10_000,
   rebalanceTimeoutMs: 20_000,
@@ -29,30 +30,30 @@ export const FAST_REBALANCE = {
   maxWaitMs: 50,
 } as const;
 
-/** A name for a queue, a group or a topic that no test has used before. */
+/** Returns an unused name for a queue, a group or a topic. */
 export function uniqueName(kind: string = "q"): string {
   return `${kind}-${crypto.randomUUID().slice(0, 13)}`;
 }
 
-/** A client of the tests' own. */
+/** A connection to the broker that is independent of the transport under test. */
 export interface Fixture {
-  /** A `Kafka` of kafkajs. */
+  /** The underlying kafkajs instance. */
   readonly kafka: KafkajsLike;
-  /** It, adapted. */
+  /** The same instance, adapted to `KafkaClient`. */
   readonly client: KafkaClient;
-  /** Makes the topics of queues. */
+  /** Creates each queue's work, retry and dead-letter topics, with 3 partitions by default. */
   createQueueTopics(queues: readonly string[], options?: TopicOptions): Promise<void>;
-  /** Makes one topic. */
+  /** Creates a topic, and waits until the broker reports it. */
   createTopic(topic: string, partitions: number): Promise<void>;
-  /** Deletes one topic. */
+  /** Deletes a topic, and waits until the broker no longer reports it. */
   remove(topic: string): Promise<void>;
-  /** Writes records as they are given. */
+  /** Writes records unchanged, without adding an envelope or headers. */
   write(topic: string, records: readonly RawRecord[]): Promise<void>;
-  /** Reads everything that a topic holds. */
+  /** Returns all of a topic's records, sorted by partition and offset. */
   read(topic: string): Promise<IncomingRecord[]>;
-  /** Changes settings of topics. */
+  /** Changes topic settings, and waits until the broker has applied them. */
   configure(topics: readonly string[], settings: Readonly<Record<string, string>>): Promise<void>;
-  /** Sums up what a group has committed on a topic. */
+  /** Returns the sum of a group's committed offsets over a topic's partitions. */
   committed(groupId: string, topic: string): Promise<bigint>;
   /** Disconnects. */
   close(): Promise<void>;
@@ -67,7 +68,7 @@ export interface RawRecord {
   readonly timestamp?: number;
 }
 
-/** A `Kafka` of kafkajs. */
+/** Creates a kafkajs instance for the broker, with logging off. */
 export function kafkaOf(broker: Pick<RunningBroker, "port">): KafkajsLike {
   return new kafkajs.Kafka({
     clientId: "tests",
@@ -85,7 +86,7 @@ interface Admin {
   deleteTopics(options: { topics: string[] }): Promise<void>;
 }
 
-/** Opens a client of the tests' own. */
+/** Creates a `Fixture`, which the caller must close. */
 export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
   const kafka = kafkaOf(broker);
   const client = kafkajsClient(kafka);
@@ -107,7 +108,8 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
       await eventually(async () => !(await client.partitions([topic])).has(topic));
     },
     async write(topic, records) {
-      // A topic that is quite new may refuse a part of a batch, which is then sent again whole.
+      // A new topic may refuse part of a batch. The whole batch is then resent, so the producer
+      // must be idempotent.
       const producer = kafka.producer({
         idempotent: true,
         maxInFlightRequests: 1,
@@ -138,9 +140,9 @@ export function openFixture(broker: Pick<RunningBroker, "port">): Fixture {
       });
       await admin.disconnect();
       await eventually(async () => {
-        const now = await client.configs(topics);
+        const configs = await client.configs(topics);
         return topics.every((topic) =>
-          Object.entries(settings).every(([name, value]) => now.get(topic)?.get(name) === value)
+          Object.entries(settings).every(([name, value]) => configs.get(topic)?.get(name) === value)
         );
       });
       // The broker reports a setting before it applies it, but applies it before the next change.
@@ -162,17 +164,19 @@ function bufferOf(value: string | Uint8Array | null): Buffer | null {
   return value === null ? null : Buffer.from(value as Uint8Array);
 }
 
-/** A broker that has just come up needs a moment until it knows its groups. */
+/** Retries the read, because a broker that has just started needs time to load its groups. */
 function readAll(client: KafkaClient, topic: string): Promise<IncomingRecord[]> {
   return eventually(() => readOnce(client, topic), { timeoutMs: 60_000 });
 }
 
 async function readOnce(client: KafkaClient, topic: string): Promise<IncomingRecord[]> {
   const ranges = await client.ranges(topic);
-  const ends = new Map(
-    ranges.filter(({ low, high }) => low < high).map((one) => [one.partition, one.high] as const),
+  const unreachedEnds = new Map(
+    ranges.filter(({ low, high }) => low < high).map(({ partition, high }) =>
+      [partition, high] as const
+    ),
   );
-  if (ends.size === 0) return [];
+  if (unreachedEnds.size === 0) return [];
   const found: IncomingRecord[] = [];
   const done = Promise.withResolvers<void>();
   const consumer = client.consumer({
@@ -186,14 +190,14 @@ async function readOnce(client: KafkaClient, topic: string): Promise<IncomingRec
       failed: (error) => done.reject(error),
       records({ partition }, records, next) {
         found.push(...records);
-        const end = ends.get(partition);
-        if (end !== undefined && next >= end) ends.delete(partition);
-        if (ends.size === 0) done.resolve();
+        const end = unreachedEnds.get(partition);
+        if (end !== undefined && next >= end) unreachedEnds.delete(partition);
+        if (unreachedEnds.size === 0) done.resolve();
         return undefined;
       },
     },
   });
-  // Both may reject with the error of a start that fails.
+  // A failed start may reject both `start()` and this promise. Avoid an unhandled rejection.
   done.promise.catch(() => {});
   try {
     await consumer.start();
@@ -204,12 +208,12 @@ async function readOnce(client: KafkaClient, topic: string): Promise<IncomingRec
   return found.sort((a, b) => a.partition - b.partition || Number(a.offset - b.offset));
 }
 
-/** The context that the runtime gives a transport, with the events collected. */
+/** Creates a context for `transport.open` that appends the emitted events to `events`. */
 export function contextOf(events: TransportEvent[] = []): TransportContext {
   return context({ emit: (event) => void events.push(event) });
 }
 
-/** Headers of a record as text, in their order. */
+/** Returns a record's headers in order, with their values decoded as text. */
 export function headersOf({ headers }: Pick<IncomingRecord, "headers">): [string, string | null][] {
   return headers.map(([name, value]) => [name, value === null ? null : fieldText(value)]);
 }

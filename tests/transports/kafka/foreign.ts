@@ -1,6 +1,6 @@
 /**
- * Shared by the tests of foreign records: both clients, bodies with a number, a worker that collects
- * numbers, Java's client beside it.
+ * Helpers for the tests of _foreign_ records, which another Kafka client, such as Java's, has
+ * written. Each body carries a number in `data.id`, by which a test tracks the record.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import { eventually, test, type TestOptions } from "../../fixtures/harness.ts";
 import { type GroupFixture, withGroupFixture } from "./group_fixture.ts";
 import { JavaClient } from "./java.ts";
 
-/** Both clients of ours, by name. */
+/** The transport options that select each supported client library. */
 export const CLIENTS: {
   readonly [name: string]: (broker: Pick<RunningBroker, "port">) => KafkaOptions;
 } = {
@@ -23,32 +23,32 @@ export const CLIENTS: {
   }),
 };
 
-/** A body with a number. */
+/** Returns an envelope whose `data.id` is `n`. Use `pad` to make it larger. */
 export function bodyOf(n: number, pad: string = ""): string {
   return sampleBodyWith({ data: `"data":{"id":${n},"pad":"${pad}"}` });
 }
 
-/** Bodies with the numbers from one to the other. */
+/** Returns the envelopes numbered `from` through `to`, inclusive. */
 export function bodiesOf(from: number, to: number, pad: string = ""): string[] {
   return Array.from({ length: to - from + 1 }, (_, index) => bodyOf(from + index, pad));
 }
 
-/** The numbers from one to the other. */
+/** Returns the integers `from` through `to`, inclusive. */
 export function numbersOf(from: number, to: number): number[] {
   return Array.from({ length: to - from + 1 }, (_, index) => from + index);
 }
 
-/** A worker at work. */
+/** A running worker, as returned by `startCollectingWorker`. */
 export interface Collecting {
-  /** The numbers of what it handled, in their order. */
+  /** The `data.id` of each handled message, in order. */
   readonly numbers: readonly number[];
-  /** Its events. */
+  /** The events that the worker has emitted. */
   readonly seen: Recorder;
-  /** Stops it. */
+  /** Stops the worker, and waits for it to finish. */
   stop(): Promise<void>;
 }
 
-/** Starts a worker that collects the numbers of what it handles. */
+/** Starts a worker that collects the `data.id` of each message that it handles. */
 export function startCollectingWorker(group: GroupFixture, queue: string): Collecting {
   const numbers: number[] = [];
   const { bq, seen } = group.client(queue);
@@ -56,7 +56,7 @@ export function startCollectingWorker(group: GroupFixture, queue: string): Colle
   return { numbers, seen, stop: group.startWorker(bq) };
 }
 
-/** The warnings about batches that cannot be read. */
+/** Returns the messages of the `undecodableBatch` warnings. */
 export function undecodableOf(seen: Recorder): string[] {
   return seen.of("warning").filter(({ code }) => code === "undecodableBatch").map(({ message }) =>
     message
@@ -78,7 +78,7 @@ export async function untilCommitted(group: GroupFixture, topic: string): Promis
   await eventually(async () => await lagOf(group, topic) === 0n);
 }
 
-/** Runs one test with both clients, beside Java's. */
+/** Registers a test once for each supported client library, and gives each test a Java client. */
 export function withBothClients(
   broker: () => RunningBroker,
   title: string,

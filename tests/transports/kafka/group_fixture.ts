@@ -1,5 +1,6 @@
 /**
- * A transport, a worker and a reader on a broker, for one test.
+ * Creates the queues, transports and workers of one Kafka test. They use consumer groups that no
+ * other test shares.
  *
  * @module
  */
@@ -12,23 +13,20 @@ import { eventually } from "../../fixtures/harness.ts";
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { contextOf, FAST_REBALANCE, type Fixture, openFixture, uniqueName } from "./fixture.ts";
 
-/** Everything that one test uses; what is made here is closed at its end. */
+/** The resources of one test. Its transports and workers are closed when the test finishes. */
 export class GroupFixture extends QueueFixture {
-  /** A client beside the transport. */
+  /** Direct access to the broker, bypassing the transport. */
   readonly fixture: Fixture;
-  /** The group of its workers. */
+  /** The consumer group of the test's workers. */
   readonly groupId: string = uniqueName("group");
-  /** The group of its re-injectors. */
+  /** The consumer group of the test's re-injectors, which move due retries back to their queue. */
   readonly reinjectGroupId: string = uniqueName("reinject");
-  /** Events of the transports that were opened without a client. */
+  /** The events of the transports that were created by `open`. */
   readonly events: TransportEvent[] = [];
   readonly #broker: Pick<RunningBroker, "port">;
   readonly #options: KafkaOptions;
 
-  /**
-   * @param broker The broker.
-   * @param options Options of every transport.
-   */
+  /** @param options The default options of every transport that this fixture creates. */
   constructor(broker: Pick<RunningBroker, "port">, options: KafkaOptions = {}) {
     super();
     this.#broker = broker;
@@ -37,7 +35,7 @@ export class GroupFixture extends QueueFixture {
     this.onClose(() => this.fixture.close());
   }
 
-  /** Makes a queue with its topics. */
+  /** Creates the topics of a new queue, and returns the queue's name. */
   async newQueue(partitions: number = 3): Promise<string> {
     const queue = uniqueName();
     const { retryTiersMs = [], prefix = "" } = this.#options;
@@ -45,16 +43,16 @@ export class GroupFixture extends QueueFixture {
     return queue;
   }
 
-  /** A transport, not yet open. */
+  /** Creates a transport without opening it. */
   transport(options: KafkaOptions = {}): KafkaTransport {
     const { groupId, reinjectGroupId } = this;
-    const where = options.client ?? options.url ?? this.#options.client;
+    const clientOrUrl = options.client ?? options.url ?? this.#options.client;
     const transport = kafka({
-      ...(where === undefined ? { url: `kafka://127.0.0.1:${this.#broker.port}` } : {}),
+      ...(clientOrUrl === undefined ? { url: `kafka://127.0.0.1:${this.#broker.port}` } : {}),
       ...FAST_REBALANCE,
       groupId,
       reinjectGroupId,
-      // Most tests inspect the records on a tier.
+      // Off by default, because most tests inspect the records on the retry topics.
       reinject: false,
       ...this.#options,
       ...options,
@@ -63,14 +61,14 @@ export class GroupFixture extends QueueFixture {
     return transport;
   }
 
-  /** An open transport. */
+  /** Creates and opens a transport. */
   async open(options: KafkaOptions = {}): Promise<KafkaTransport> {
     const transport = this.transport(options);
     await transport.open(contextOf(this.events));
     return transport;
   }
 
-  /** A subscription; `lost` collects what it lost. */
+  /** Subscribes to a queue, on a new transport unless `options.transport` is given. */
   async subscribeTo(
     queue: string,
     options: Partial<SubscribeOptions> & { readonly transport?: KafkaTransport } = {},
@@ -84,14 +82,14 @@ export class GroupFixture extends QueueFixture {
     });
   }
 
-  /** Receives one message, or fails. */
+  /** Receives one message, or throws after 60 s. */
   async receiveOne(subscription: Subscription): Promise<Delivery> {
     const [delivery] = await subscription.receive(1, 60_000);
     if (delivery === undefined) throw new Error("Cannot see a message within 60 s");
     return delivery;
   }
 
-  /** Receives one message from whichever has it, or fails. */
+  /** Receives one message from any of the subscriptions, or throws if none arrives in time. */
   async oneOf(subscriptions: readonly Subscription[]): Promise<Delivery> {
     let delivery: Delivery | undefined;
     await eventually(async () => {
@@ -103,7 +101,7 @@ export class GroupFixture extends QueueFixture {
     return delivery!;
   }
 
-  /** A client on a transport of its own. */
+  /** Creates a client whose events are recorded in `seen`, by default on a new transport. */
   client(
     queue: string,
     options: BabelQueueOptions = {},
@@ -112,14 +110,14 @@ export class GroupFixture extends QueueFixture {
     return this.clientOn(transport, { queue, pollTimeoutMs: 200, ...options });
   }
 
-  /** Lets a client work until the function it gives is called, which waits for its end. */
+  /** Starts `bq.run()`. The returned function stops the worker, and waits for it to finish. */
   startWorker(bq: BabelQueue, concurrency: number = 3): () => Promise<void> {
     const stopping = new AbortController();
-    const ended = bq.run({ signal: stopping.signal, concurrency });
-    ended.catch(() => {});
+    const running = bq.run({ signal: stopping.signal, concurrency });
+    running.catch(() => {});
     const stop = (): Promise<void> => {
       stopping.abort();
-      return ended;
+      return running;
     };
     this.onClose(stop);
     return stop;
@@ -136,7 +134,7 @@ export const CLIENTS: Readonly<
   }),
 };
 
-/** Runs a test on a fixture of its own. */
+/** Runs `work` with a new `GroupFixture`, and closes the fixture afterwards. */
 export function withGroupFixture(
   broker: Pick<RunningBroker, "port">,
   options: KafkaOptions,

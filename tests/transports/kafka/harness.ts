@@ -1,5 +1,5 @@
 /**
- * Kafka as the transport suite and the tests beside it use it.
+ * Adapts Kafka to the shared transport test suite, `testTransport` in `@bq/core/testing`.
  *
  * @module
  */
@@ -9,17 +9,17 @@ import { kafka, type KafkaOptions } from "@bq/kafka";
 import type { RunningBroker } from "../../fixtures/brokers/mod.ts";
 import { FAST_REBALANCE, openFixture, uniqueName } from "./fixture.ts";
 
-/** The parts that a harness runs on. */
+/** The broker and the transport settings for `kafkaHarness`. */
 export interface KafkaFixture {
   readonly broker: RunningBroker;
-  /** Retry tiers; none when it is empty. */
+  /** The delay of each retry topic. An empty array means no retry topics. */
   readonly tiersMs: readonly number[];
   readonly options?: KafkaOptions;
-  /** Makes the options that select another client than the transport's own. */
+  /** Returns options that select a user-supplied client instead of the transport's default. */
   given?(broker: RunningBroker): KafkaOptions;
 }
 
-/** The features that the suite tries on Kafka. */
+/** The optional features that the suite tests on Kafka, and the cases that it skips. */
 export const FEATURES: SuiteFeatures = {
   failWrites: true,
   versionGate: true,
@@ -27,11 +27,11 @@ export const FEATURES: SuiteFeatures = {
   quietMs: 300,
   skip: {
     "a message whose lease has ended goes to another worker; without leases it stays":
-      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts has what becomes of unsettled records",
+      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts tests what happens to unsettled records",
     "a handler that takes longer than the lease keeps its message":
-      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts has handlers beyond the session timeout",
+      "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts tests handlers that outlast the session timeout",
     "a worker that cannot write records goes on with its other messages":
-      "head-of-line blocking of the partition is accepted (K14); tests/transports/kafka/trouble_test.ts shows that the other partitions go on",
+      "head-of-line blocking of the partition is accepted (K14); tests/transports/kafka/trouble_test.ts shows that the other partitions continue",
   },
 };
 
@@ -40,7 +40,7 @@ export function kafkaHarness(harness: KafkaFixture): TransportHarness {
   const { broker, tiersMs, given } = harness;
   const fixture = openFixture(broker);
   const queues: string[] = [];
-  // A group of its own: one for all tests would rebalance whenever any of them starts or ends.
+  // Each test gets new groups. A shared group would rebalance whenever a test starts or finishes.
   const groups = { groupId: uniqueName("group"), reinjectGroupId: uniqueName("reinject") };
   return {
     transport: () =>
@@ -61,6 +61,7 @@ export function kafkaHarness(harness: KafkaFixture): TransportHarness {
       await fixture.write(queue, [{ value: body, headers: { "bq-schema-version": version } }]);
     },
     async failWrites(on) {
+      // No record fits in 1 byte. 1048588 is Kafka's default.
       const settings = { "max.message.bytes": on ? "1" : "1048588" };
       await fixture.configure(queues.map((queue) => `${queue}.dlq`), settings);
     },

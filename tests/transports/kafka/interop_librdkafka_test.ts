@@ -1,6 +1,7 @@
 /**
- * Compressed batches between our worker and librdkafka, which most clients that are not Java's
- * stand on.
+ * Tests that the transport and librdkafka can read each other's compressed batches
+ * (`transports/kafka/records/`). Most non-Java Kafka clients are built on librdkafka. Here it runs
+ * in a Python child process, the _peer_.
  *
  * @module
  * @level short
@@ -24,37 +25,45 @@ const PROGRAM = fileURLToPath(
   new URL("../../fixtures/interop/peers/librdkafka.py", import.meta.url),
 );
 const CODECS: readonly Compression[] = ["gzip", "snappy", "lz4", "zstd"];
-/** More than one block of any codec, in two records already. */
-const LONG = Array.from({ length: 9_000 }, (_, at) => at.toString(36)).join("");
+/** Long enough that a batch of padded records spans several blocks of any codec. */
+const LONG_PADDING = Array.from({ length: 9_000 }, (_, at) => at.toString(36)).join("");
 
 for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   test(
-    `librdkafka: its batches are read by ${name} with every codec, and it reads ours`,
+    `librdkafka and ${name} read each other's compressed batches, with every codec`,
     () =>
       withGroupFixture(broker(), optionsOf(broker()), async (group) => {
         const env = { PYTHONPATH: await python("kafka"), PYTHONDONTWRITEBYTECODE: "1" };
         const peer = await Peer.start(["python3", PROGRAM, `127.0.0.1:${broker().port}`], env);
         try {
           for (const codec of CODECS) {
+            // librdkafka writes records 1 to 30, and the transport writes 31 to 60.
             const queue = await group.newQueue(1);
-            const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG)];
+            const values = [...bodiesOf(1, 3), ...bodiesOf(4, 30, LONG_PADDING)];
             await peer.ask("send", { topic: queue, partition: 0, codec, values });
             const { bq } = group.client(queue, {}, group.transport({ compression: codec }));
             const items = numbersOf(31, 60).map((id) => ({
               message: SAMPLE_URN,
-              data: { id, pad: LONG },
+              data: { id, pad: LONG_PADDING },
             }));
             await bq.publishMany(items);
+
+            // Each side reads all 60.
             const read = await peer.ask<{ values: string[] }>("read", { topic: queue, count: 60 });
             const numbers = read.values.map((value) =>
               JSON.parse(Buffer.from(value, "base64").toString()).data.id
             );
-            assert.deepEqual(numbers, numbersOf(1, 60), codec);
+            assert.deepEqual(numbers, numbersOf(1, 60), `${codec}: librdkafka read ${numbers}`);
             const worker = startCollectingWorker(group, queue);
             await eventually(() => worker.numbers.length >= 60);
             await worker.stop();
-            assert.deepEqual(worker.numbers, numbersOf(1, 60), codec);
-            assert.deepEqual(undecodableOf(worker.seen), []);
+            assert.deepEqual(
+              worker.numbers,
+              numbersOf(1, 60),
+              `${codec}: the worker read ${worker.numbers}`,
+            );
+            const warnings = undecodableOf(worker.seen);
+            assert.deepEqual(warnings, [], `${codec}: ${warnings}`);
           }
         } finally {
           await peer.close();

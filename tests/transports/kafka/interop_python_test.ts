@@ -1,6 +1,10 @@
 /**
- * Our worker and the published Python SDK's on one Kafka: in one group, on the same retry tiers, each with
- * the other's re-injector.
+ * Tests that the Kafka transport (`transports/kafka/`) can share topics and consumer groups with
+ * the published Python SDK, which runs in a child process, the _peer_.
+ *
+ * A retried or delayed message waits on a _tier_, a topic with a fixed delay, until a _re-injector_
+ * moves it back to its queue. Python reports `attempts`, the number of earlier failures, whereas
+ * our `attempt` starts at 1.
  *
  * @module
  * @level short
@@ -20,16 +24,16 @@ import { absentPython, startPythonOn } from "../../fixtures/interop/python.ts";
 
 const ignore = await absentKafka() || await absentPython("kafka");
 const broker = brokerOfFile(ignore, () => startKafka());
-const TIERS = [400, 1_200];
+const TIERS_MS = [400, 1_200];
 
-/** One test's view: our group, and a peer in the same groups. */
-function exchange(title: string, run: (group: GroupFixture, peer: Peer) => Promise<void>): void {
+/** Registers a test with a Python peer that uses the same consumer group and tiers as we do. */
+function interopTest(title: string, run: (group: GroupFixture, peer: Peer) => Promise<void>): void {
   test(
     `Python, Kafka: ${title}`,
     () =>
-      withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-        const about = `${group.groupId}:${TIERS.join(",")}`;
-        const peer = await startPythonOn("kafka", broker().url, about);
+      withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
+        const peerSettings = `${group.groupId}:${TIERS_MS.join(",")}`;
+        const peer = await startPythonOn("kafka", broker().url, peerSettings);
         try {
           await run(group, peer);
         } finally {
@@ -40,7 +44,7 @@ function exchange(title: string, run: (group: GroupFixture, peer: Peer) => Promi
   );
 }
 
-/** Runs our re-injector while something is done. */
+/** Runs our re-injector until `work` finishes. */
 async function withOurReinjector(
   group: GroupFixture,
   queue: string,
@@ -50,7 +54,7 @@ async function withOurReinjector(
   const reinjector = new RetryReinjector({
     url: broker().url,
     queues: [queue],
-    retryTiersMs: TIERS,
+    retryTiersMs: TIERS_MS,
     reinjectGroupId: group.reinjectGroupId,
     ...FAST_REBALANCE,
   });
@@ -64,11 +68,11 @@ async function withOurReinjector(
   }
 }
 
-/** We take one delivery, and fail it when asked to. */
-async function weTake(
+/** Consumes one message and returns it. With `fail`, the handler throws and nothing is returned. */
+async function consumeOne(
   group: GroupFixture,
   queue: string,
-  fail = false,
+  { fail = false }: { fail?: boolean } = {},
 ): Promise<Handled | undefined> {
   const { bq } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
   let handled: Handled | undefined;
@@ -84,39 +88,41 @@ async function weTake(
   return handled;
 }
 
-const ours = (group: GroupFixture, queue: string): Promise<string> => {
+/** Publishes a message with the key "k" through our client, and returns its id. */
+function publishOne(group: GroupFixture, queue: string): Promise<string> {
   const { bq } = group.client(queue);
   return bq.publish(URN, DATA, { traceId: TRACE, key: "k" });
-};
+}
 
-exchange("the peer handles what we publish, and we what it publishes", async (group, peer) => {
-  const [one, two] = [await group.newQueue(), await group.newQueue()];
-  const id = await ours(group, one);
-  const { handled: [seen] } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
+interopTest("each SDK handles a message that the other publishes", async (group, peer) => {
+  const toPython = await group.newQueue();
+  const fromPython = await group.newQueue();
+  const id = await publishOne(group, toPython);
+  const { handled: [seen] } = await peer.work({ queue: toPython, urns: [URN], count: 1, idle: 20 });
   const { headers: _, ...message } = seen!;
   assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
 
-  const theirs = await peer.publish({ queue: two, job: URN, data: DATA, traceId: TRACE });
-  const handled = await weTake(group, two);
-  assert.deepEqual(handled, { id: theirs, data: DATA, attempt: 1, traceId: TRACE });
+  const pythonId = await peer.publish({ queue: fromPython, job: URN, data: DATA, traceId: TRACE });
+  const handled = await consumeOne(group, fromPython);
+  assert.deepEqual(handled, { id: pythonId, data: DATA, attempt: 1, traceId: TRACE });
 });
 
-exchange(
-  "a message that we fail waits on the tier for its re-injector, and it handles it",
+interopTest(
+  "a message that fails in our worker is re-injected with its key and handled by Python",
   async (group, peer) => {
     const queue = await group.newQueue();
-    const id = await ours(group, queue);
-    assert.equal(await weTake(group, queue, true), undefined);
+    const id = await publishOne(group, queue);
+    assert.equal(await consumeOne(group, queue, { fail: true }), undefined);
     assert.equal(await peer.reinject(queue, group.reinjectGroupId, 1), 1);
-    const [, again] = await group.fixture.read(queue);
-    assert.equal(fieldText(again!.key), "k", "the key");
+    const [, reinjected] = await group.fixture.read(queue);
+    assert.equal(fieldText(reinjected!.key), "k");
     const { handled } = await peer.work({ queue, urns: [URN], count: 1, idle: 20 });
-    assert.deepEqual(handled.map(({ id, attempts }) => [id, attempts]), [[id, 1]]);
+    assert.deepEqual(handled.map(({ id, attempts }) => ({ id, attempts })), [{ id, attempts: 1 }]);
   },
 );
 
-exchange(
-  "a message that the peer fails waits on the tier for our re-injector, and we handle it",
+interopTest(
+  "a message that fails in Python is re-injected and handled by us as attempt 2",
   async (group, peer) => {
     const queue = await group.newQueue();
     const id = await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
@@ -127,51 +133,55 @@ exchange(
         await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 1n
       );
     });
-    const handled = await weTake(group, queue);
-    assert.deepEqual([handled?.id, handled?.attempt], [id, 2]);
+    const handled = await consumeOne(group, queue);
+    assert.deepEqual({ id: handled?.id, attempt: handled?.attempt }, { id, attempt: 2 });
   },
 );
 
-exchange("both count on, until one dead-letters with the count of both", async (group, peer) => {
+interopTest("a dead letter counts the failed attempts of both SDKs", async (group, peer) => {
   const queue = await group.newQueue();
-  const id = await ours(group, queue);
+  const id = await publishOne(group, queue);
   await withOurReinjector(group, queue, async () => {
-    await weTake(group, queue, true);
+    // Attempts 1 and 3 fail in our worker, and attempt 2 fails in Python.
+    await consumeOne(group, queue, { fail: true });
     const { failed } = await peer.work({ queue, urns: [URN], count: 1, fail: 1, idle: 30 });
     assert.equal(failed, 1);
-    await weTake(group, queue, true);
+    await consumeOne(group, queue, { fail: true });
   });
   const [record] = await group.fixture.read(`${queue}.dlq`);
   const { meta, attempts, dead_letter } = JSON.parse(fieldText(record!.value));
-  assert.deepEqual([meta.id, attempts, dead_letter.attempts], [id, 3, 3]);
+  assert.equal(meta.id, id);
+  assert.equal(attempts, 3);
+  assert.equal(dead_letter.attempts, 3);
   assert.equal(new Map(headersOf(record!)).get("bq-attempts"), "3");
 });
 
-exchange(
-  "a delay that either asks for is served by the other's re-injector",
+interopTest(
+  "each SDK's re-injector forwards a delayed message that the other publishes",
   async (group, peer) => {
-    const [one, two] = [await group.newQueue(), await group.newQueue()];
-    const { bq } = group.client(one);
+    const toPython = await group.newQueue();
+    const fromPython = await group.newQueue();
+    const { bq } = group.client(toPython);
     const id = await bq.publish(URN, DATA, { delayMs: 300 });
-    assert.equal(await peer.reinject(one, group.reinjectGroupId, 1), 1);
-    const { handled } = await peer.work({ queue: one, urns: [URN], count: 1, idle: 20 });
+    assert.equal(await peer.reinject(toPython, group.reinjectGroupId, 1), 1);
+    const { handled } = await peer.work({ queue: toPython, urns: [URN], count: 1, idle: 20 });
     assert.deepEqual(handled.map((message) => message.id), [id]);
 
-    const theirs = await peer.publish({ queue: two, job: URN, data: DATA, delay: 1 });
-    await withOurReinjector(group, two, async () => {
-      assert.equal((await weTake(group, two))?.id, theirs);
+    const pythonId = await peer.publish({ queue: fromPython, job: URN, data: DATA, delay: 1 });
+    await withOurReinjector(group, fromPython, async () => {
+      assert.equal((await consumeOne(group, fromPython))?.id, pythonId);
     });
   },
 );
 
-exchange(
-  "its worker and ours share the partitions of a topic in one group",
+interopTest(
+  "Python's worker and ours share a group, and together handle every message",
   async (group, peer) => {
     const queue = await group.newQueue();
     const { bq, seen } = group.client(queue, { deadLetter: true });
-    const mine: string[] = [];
+    const handledByUs: string[] = [];
     bq.handle(URN, (_, { messageId }) => {
-      mine.push(messageId);
+      handledByUs.push(messageId);
     });
     const stop = group.startWorker(bq);
     await seen.waitFor("started");
@@ -179,51 +189,59 @@ exchange(
     const ids: string[] = [];
     // We publish until the peer has had its share, however late it joins.
     const working = peer.work({ queue, urns: [URN], count: 20, idle: 60 });
-    let ended = false;
-    void working.catch(() => {}).then(() => ended = true);
-    for (let n = 0; n < 60 || !ended; n++) {
+    let hasPeerFinished = false;
+    void working.catch(() => {}).then(() => hasPeerFinished = true);
+    for (let n = 0; n < 60 || !hasPeerFinished; n++) {
       ids.push(await publisher.bq.publish(URN, { n }, { key: `key-${n}` }));
-      // The pace of the load.
+      // This sleep only limits the publish rate.
       await systemClock.sleep(100);
     }
     const { handled } = await working;
-    const theirs = handled.map(({ id }) => id!);
-    await eventually(() => new Set([...mine, ...theirs]).size === ids.length);
+    const handledByPython = handled.map(({ id }) => id!);
+    const handledByEither = () => new Set([...handledByUs, ...handledByPython]);
+    await eventually(() => handledByEither().size === ids.length);
     await stop();
-    assert.ok(mine.length > 0 && theirs.length > 0, `${mine.length} and ${theirs.length}`);
-    assert.deepEqual([...new Set([...mine, ...theirs])].sort(), [...ids].sort());
+    assert.ok(handledByUs.length > 0, "our worker handled no message");
+    assert.ok(handledByPython.length > 0, "Python's worker handled no message");
+    assert.deepEqual([...handledByEither()].sort(), [...ids].sort());
   },
 );
 
-exchange(
-  "its re-injector and ours share a group, and neither forwards what the other did",
+interopTest(
+  "Python's re-injector and ours share a group, and forward every message with few duplicates",
   async (group, peer) => {
     const queue = await group.newQueue();
     await withOurReinjector(group, queue, async () => {
-      // It works until it has had that many, or half a minute is over.
+      // Python's re-injector stops after 20 records or 30 s.
       const working = peer.reinject(queue, group.reinjectGroupId, 20);
       const { bq } = group.client(queue);
       const ids: string[] = [];
-      let ended = false;
-      void working.finally(() => ended = true);
-      while (!ended) {
+      let hasPeerFinished = false;
+      void working.finally(() => hasPeerFinished = true);
+      while (!hasPeerFinished) {
         const key = `${ids.length}`;
         ids.push(await bq.publish(URN, { n: ids.length }, { delayMs: 1, key }));
-        // The pace of the load.
+        // This sleep only limits the publish rate.
         await systemClock.sleep(50);
       }
-      assert.ok(await working >= 20, "the peer took its share");
-      let found: string[] = [];
-      // A duplicate must not stand in for a record that is still on its way.
+      const forwardedByPython = await working;
+      assert.ok(forwardedByPython >= 20, `Python forwarded only ${forwardedByPython} records`);
+
+      let forwardedIds: string[] = [];
+      // Count distinct ids, so that a duplicate cannot hide a record that has not arrived yet.
       await eventually(async () => {
         const records = await group.fixture.read(queue);
-        found = records.map(({ value }) => JSON.parse(fieldText(value)).meta.id);
-        return new Set(found).size >= ids.length;
+        forwardedIds = records.map(({ value }) => JSON.parse(fieldText(value)).meta.id);
+        return new Set(forwardedIds).size >= ids.length;
       });
-      assert.deepEqual([...new Set(found)].sort(), ids.sort());
-      // What was on its way when the group changed may have been forwarded by both.
-      assert.ok(found.length <= ids.length + 6, `${found.length - ids.length} twice`);
-      assert.ok(ids.length > 20, "ours took some, too");
+      assert.deepEqual([...new Set(forwardedIds)].sort(), ids.sort());
+      // Both may forward a record that is in flight during a rebalance. The 6 is a margin.
+      assert.ok(
+        forwardedIds.length <= ids.length + 6,
+        `${forwardedIds.length - ids.length} duplicates`,
+      );
+      // Python stops once it has forwarded at least 20, and leaves the rest to our re-injector.
+      assert.ok(ids.length > 20, `only ${ids.length} messages were published`);
     });
   },
 );

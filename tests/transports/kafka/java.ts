@@ -1,5 +1,6 @@
 /**
- * Java's own client of Kafka, as a child process: what it writes is what most other programs write.
+ * Runs Kafka's official Java client in a child process, so that tests can write and read records
+ * the way that most other programs do.
  *
  * @module
  */
@@ -10,19 +11,19 @@ import { javaCommand } from "../../fixtures/brokers/java.ts";
 import { kafkaProgram } from "../../fixtures/brokers/kafka_program.ts";
 import { Peer } from "../../fixtures/interop/peer.ts";
 
-/** A write by Java's client. */
+/** The options of `JavaClient.send`. */
 export interface JavaSend {
   readonly topic: string;
   readonly values: readonly string[];
-  /** Number of the partition; they take turns when it is absent. */
+  /** The target partition. By default, the records are distributed round-robin. */
   readonly partition?: number;
-  /** `gzip`, `snappy`, `lz4` or `zstd`; as it is when it is absent. */
+  /** `gzip`, `snappy`, `lz4` or `zstd`. By default, the records are not compressed. */
   readonly codec?: string;
-  /** Name of the transaction's producer; it must have begun. */
+  /** The name of a transactional producer, which must have been passed to `begin`. */
   readonly transaction?: string;
 }
 
-/** The client, at work on one broker. */
+/** A Java client process for one broker. */
 export class JavaClient {
   readonly #peer: Peer;
 
@@ -30,24 +31,24 @@ export class JavaClient {
     this.#peer = peer;
   }
 
-  /** Starts it. */
+  /** Starts the process for the local broker on `port`. */
   static async start(port: number): Promise<JavaClient> {
     const { jars } = await kafkaProgram();
     const command = javaCommand("KafkaPeer.java", jars, `127.0.0.1:${port}`);
     return new JavaClient(await Peer.start(command));
   }
 
-  /** Writes records in as few batches as it can, and waits until they are there. */
+  /** Writes records in as few batches as possible, and waits until they are stored. */
   async send(send: JavaSend): Promise<void> {
     await this.#peer.ask("send", send);
   }
 
-  /** Begins a transaction, by the name of its producer. */
+  /** Begins a transaction on the producer with the given name. */
   async begin(transaction: string, codec: string = "none"): Promise<void> {
     await this.#peer.ask("begin", { transaction, codec });
   }
 
-  /** Ends a transaction. */
+  /** Commits or aborts the named producer's transaction. */
   async end(transaction: string, how: "commit" | "abort"): Promise<void> {
     await this.#peer.ask(how, { transaction });
   }
@@ -66,12 +67,12 @@ export class JavaClient {
     await this.#peer.ask("delete", { topic, partition, before });
   }
 
-  /** Sets what a group without members has committed on a partition. */
+  /** Sets a group's committed offset for a partition. The group must have no members. */
   async reset(group: string, { topic, partition }: TopicPartition, offset: number): Promise<void> {
     await this.#peer.ask("reset", { group, topic, partition, offset });
   }
 
-  /** Ends it. */
+  /** Stops the process. */
   close(): Promise<void> {
     return this.#peer.close();
   }

@@ -1,6 +1,10 @@
 /**
- * Three nodes with three replicas, under three workers with unequal jobs and retries: no confirmed message is lost
- * through a kill, a freeze and a rolling restart, and none is stored whose publish has failed.
+ * Tests the Kafka transport (`transports/kafka/`) on a replicated three-node cluster whose nodes
+ * are killed, frozen and restarted. Every confirmed message must be handled, and no message whose
+ * publish failed may be delivered.
+ *
+ * Each client library has one publisher and three workers. A _ledger_ records what happens to their
+ * messages. A _tier_ is a retry topic with a fixed delay.
  *
  * @module
  * @level long
@@ -24,25 +28,24 @@ import { withGroupFixture } from "./group_fixture.ts";
 
 const ignore = await absentKafka({ own: true });
 const trio = brokerOfFile<KafkaTrio>(ignore, () => startKafkaTrio());
-const LONG = { timeoutMs: 240_000 };
+const LONG_WAIT = { timeoutMs: 240_000 };
 const PARTITIONS = 6;
-/** Interval between two publishes, in milliseconds. */
-const PACE_MS = 100;
+const PUBLISH_INTERVAL_MS = 100;
 
-/** Most jobs are quick. The others are long enough to meet a rebalance. */
-function jobMsOf(n: number): number {
+/** Most handlers are quick. The others run long enough to overlap with a rebalance. */
+function handlerMsOf(n: number): number {
   if (n % 97 === 0) return 5_000;
   return n % 7 === 0 ? 300 : 5;
 }
 
-/** What became of each message of one queue, by its number. */
+/** Records the publish outcome and the handling of one queue's messages, by their number `n`. */
 class Ledger {
   readonly confirmed: number[] = [];
   readonly uncertain: number[] = [];
   readonly failed: number[] = [];
-  /** Those whose handler has succeeded. */
+  /** The messages whose handler has succeeded. */
   readonly handled: Set<number> = new Set();
-  /** Those that any handler has seen. */
+  /** The messages that have reached a handler. */
   readonly seen: Set<number> = new Set();
   #next = 0;
 
@@ -53,7 +56,7 @@ class Ledger {
   /** Every third message succeeds only after a wait on each tier. */
   async handle(n: number, attempt: number): Promise<void> {
     this.seen.add(n);
-    await systemClock.sleep(jobMsOf(n));
+    await systemClock.sleep(handlerMsOf(n));
     if (n % 3 === 0 && attempt < 3) throw new Error("not yet");
     this.handled.add(n);
   }
@@ -74,15 +77,15 @@ class Ledger {
             (error instanceof PublishUncertainError ? this.uncertain : this.failed).push(n),
         ),
       );
-      await systemClock.sleep(PACE_MS, signal);
+      await systemClock.sleep(PUBLISH_INTERVAL_MS, signal);
     }
     await Promise.all(publishes);
   }
 
   /** Waits until a new message that needs both tiers is handled. */
-  async flows(): Promise<void> {
+  async waitForProgress(): Promise<void> {
     const from = this.#next;
-    await eventually(() => [...this.handled].some((n) => n >= from && n % 3 === 0), LONG);
+    await eventually(() => [...this.handled].some((n) => n >= from && n % 3 === 0), LONG_WAIT);
   }
 }
 
@@ -95,8 +98,8 @@ const clients: Readonly<Record<string, () => KafkaOptions>> = {
   }),
 };
 
-/** Waits until each partition of each topic is on all three nodes again. */
-async function inSync(): Promise<void> {
+/** Waits until every partition has three in-sync replicas. */
+async function waitForReplicasInSync(): Promise<void> {
   await withGroupFixture(trio(), {}, async ({ fixture }) => {
     await eventually(async () => {
       const admin = fixture.kafka.admin();
@@ -108,12 +111,12 @@ async function inSync(): Promise<void> {
       } finally {
         await admin.disconnect();
       }
-    }, LONG);
+    }, LONG_WAIT);
   });
 }
 
 test(
-  "three nodes: a kill, a freeze and a rolling restart lose nothing, with both clients",
+  "a three-node cluster loses no confirmed message in a kill, a freeze and a rolling restart, with both clients",
   async () => {
     const { nodes, url } = trio();
     const retryTiersMs = [500, 2_000];
@@ -122,15 +125,17 @@ test(
     const running: Promise<unknown>[] = [];
     const publishing: Promise<void>[] = [];
     const ledgers = new Map<string, Ledger>();
-    const flows = () => Promise.all([...ledgers.values()].map((ledger) => ledger.flows()));
+    const waitForProgress = () =>
+      Promise.all([...ledgers.values()].map((ledger) => ledger.waitForProgress()));
     try {
-      for (const [name, where] of Object.entries(clients)) {
-        const [queue, ledger] = [uniqueName(), new Ledger()];
+      for (const [name, connectionOptions] of Object.entries(clients)) {
+        const queue = uniqueName();
+        const ledger = new Ledger();
         const size = { partitions: PARTITIONS, replicas: 3 };
-        await eventually(() => createTopics({ url, retryTiersMs }, [queue], size), LONG);
+        await eventually(() => createTopics({ url, retryTiersMs }, [queue], size), LONG_WAIT);
         const groups = { groupId: uniqueName("group"), reinjectGroupId: uniqueName("reinject") };
         const [publisher, ...workers] = [0, 1, 2, 3].map(() =>
-          new BabelQueue(kafka({ ...where(), ...groups, retryTiersMs }), {
+          new BabelQueue(kafka({ ...connectionOptions(), ...groups, retryTiersMs }), {
             queue,
             maxAttempts: 5,
             deadLetter: true,
@@ -147,31 +152,41 @@ test(
         publishing.push(ledger.publish(publisher!, stop.signal));
         ledgers.set(name, ledger);
       }
-      await flows();
+      await waitForProgress();
 
+      // Kill one node.
       await nodes[1]!.kill();
-      await flows();
+      await waitForProgress();
       await nodes[1]!.restart();
-      await inSync();
+      await waitForReplicasInSync();
 
-      // The first node is also the first host of the URL.
+      // Freeze the node that is the first host of the URL.
       await nodes[0]!.pause();
-      await flows();
+      await waitForProgress();
       await nodes[0]!.resume();
-      await inSync();
+      await waitForReplicasInSync();
 
+      // Restart the nodes one after another.
       for (const node of nodes) {
         await node.restart();
-        await inSync();
+        await waitForReplicasInSync();
       }
-      await flows();
+      await waitForProgress();
 
       stop.abort();
       await Promise.all(publishing);
       for (const [name, ledger] of ledgers) {
         const { confirmed, uncertain, failed, seen } = ledger;
-        await eventually(() => assert.deepEqual(ledger.lost, [], `${name} has lost these`), LONG);
-        assert.deepEqual(failed.filter((n) => seen.has(n)), [], `${name} has stored these`);
+        await eventually(
+          () => assert.deepEqual(ledger.lost, [], `${name} lost the messages ${ledger.lost}`),
+          LONG_WAIT,
+        );
+        const failedButDelivered = failed.filter((n) => seen.has(n));
+        assert.deepEqual(
+          failedButDelivered,
+          [],
+          `${name} delivered ${failedButDelivered}, whose publishes had failed`,
+        );
         console.log(
           `${name}: ${confirmed.length} confirmed, ${uncertain.length} uncertain, ${failed.length} failed`,
         );
@@ -180,7 +195,8 @@ test(
       stop.abort();
       await Promise.all(opened.map((bq) => bq.close()));
     }
-    assert.deepEqual((await Promise.all(running)).filter((error) => error !== undefined), []);
+    const workerErrors = (await Promise.all(running)).filter((error) => error !== undefined);
+    assert.deepEqual(workerErrors, []);
   },
   { ignore, timeoutMs: 1_200_000 },
 );

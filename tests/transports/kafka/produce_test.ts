@@ -1,5 +1,6 @@
 /**
- * The records that a publish puts on its topic, and the requests for it.
+ * Tests the records that a publish writes (`transports/kafka/message.ts`), and how the kafkajs
+ * adapter sends them (`transports/kafka/clients/kafkajs/`).
  *
  * @module
  * @level short
@@ -21,19 +22,19 @@ import { withGroupFixture } from "./group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-test("a record is written with the time of its envelope", () => {
+test("a record's timestamp is its envelope's meta.created_at, not the current time", () => {
   const body = bytes(SAMPLE_BODY);
-  const place = { topic: "shop", tiersMs: [], nowMs: 7 };
-  const { timestampMs } = buildPublishRecord({ body }, undefined, place);
+  const recordContext = { topic: "shop", tiersMs: [], nowMs: 7 };
+  const { timestampMs } = buildPublishRecord({ body }, undefined, recordContext);
   assert.equal(timestampMs, JSON.parse(SAMPLE_BODY).meta.created_at);
 });
 
 // Contract: K2, K3.
 test(
-  "a record has the key as it was given: none, an empty one, text or bytes",
+  "publish() writes the key unchanged, whether it is absent, empty, text or bytes",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      // One partition, so that they are read in their order.
+      // Use one partition, so that the records are read in the order of publishing.
       const queue = await group.newQueue(1);
       const { bq } = group.client(queue);
       const keys = [undefined, "", "c-77", new Uint8Array([0, 255])];
@@ -50,45 +51,52 @@ test(
 );
 
 // Contract: K6.
-test("kafkajs is asked for an idempotent producer, for all replicas, and once for a batch", async () => {
-  const asked: unknown[] = [];
-  const none = (): Promise<void> => Promise.resolve();
+test("send() writes a batch in one call to an idempotent kafkajs producer, with acks from all replicas", async () => {
+  const producerCalls: unknown[] = [];
+  const succeeds = (): Promise<void> => Promise.resolve();
   const kafkajs = {
-    admin: () => ({ connect: none, disconnect: none }),
+    admin: () => ({ connect: succeeds, disconnect: succeeds }),
     producer({ idempotent }: { idempotent: boolean }) {
-      asked.push({ idempotent });
+      producerCalls.push({ idempotent });
       const send = ({ acks, messages }: { acks: number; messages: readonly unknown[] }) =>
-        Promise.resolve(void asked.push({ acks, records: messages.length }));
-      return { connect: none, disconnect: none, send };
+        Promise.resolve(void producerCalls.push({ acks, records: messages.length }));
+      return { connect: succeeds, disconnect: succeeds, send };
     },
   } as unknown as KafkajsLike;
   const client = kafkajsClient(kafkajs);
   await client.connect();
-  assert.equal(asked.length, 0, "a connect starts no producer");
+  assert.equal(producerCalls.length, 0, "connect() created a producer");
+
   const record = { topic: "shop", key: null, value: null, headers: [], timestampMs: 0 };
   await client.send([record, record]);
   await client.close();
-  assert.deepEqual(asked, [{ idempotent: true }, { acks: -1, records: 2 }]);
+  // An `acks` of -1 means all in-sync replicas.
+  assert.deepEqual(producerCalls, [{ idempotent: true }, { acks: -1, records: 2 }]);
 });
 
-/** The broker writes the first batch, answers that it is not the leader, and has no leader for a moment. */
+/**
+ * Simulates a leader change. The broker stores the first batch, but answers that it is not the
+ * leader. The next two metadata lookups then find no leader.
+ */
 function loseLeaderOnce(cluster: InnerCluster): void {
   const { createBroker } = cluster.brokerPool;
   const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
   let writes = 0;
-  let leaderlessLooks = 0;
-  cluster.findTopicPartitionMetadata = (topic) =>
-    leaderlessLooks-- > 0
-      ? partitionsOf(topic).map((partition) => ({ ...partition, leader: -1 }))
-      : partitionsOf(topic);
+  let leaderlessLookupsLeft = 0;
+  cluster.findTopicPartitionMetadata = (topic) => {
+    if (leaderlessLookupsLeft === 0) return partitionsOf(topic);
+    leaderlessLookupsLeft--;
+    return partitionsOf(topic).map((partition) => ({ ...partition, leader: -1 }));
+  };
   cluster.brokerPool.createBroker = (options) => {
     const node = createBroker(options);
     const { produce } = node as unknown as { produce(request: unknown): Promise<unknown> };
     return Object.assign(node, {
       async produce(request: unknown): Promise<unknown> {
         const answer = await produce.call(node, request);
-        if (++writes > 1) return answer;
-        leaderlessLooks = 2;
+        writes++;
+        if (writes > 1) return answer;
+        leaderlessLookupsLeft = 2;
         throw Object.assign(new Error("not the leader"), { type: "NOT_LEADER_FOR_PARTITION" });
       },
     });
@@ -96,15 +104,16 @@ function loseLeaderOnce(cluster: InnerCluster): void {
 }
 
 test(
-  "a batch whose leader goes before it answers is written once, and the next has a new producer",
+  "a batch that is retried after a leader change is stored once, and the next batch uses a new producer",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const topic = await group.newQueue(1);
-      let producers = 0;
-      const made = (cluster: InnerCluster): void => {
-        if (++producers === 1) loseLeaderOnce(cluster);
+      let producerCount = 0;
+      const onCreated = (cluster: InnerCluster): void => {
+        producerCount++;
+        if (producerCount === 1) loseLeaderOnce(cluster);
       };
-      const client = kafkajsClient(withPatchedClusters(group.fixture.kafka, { onCreated: made }));
+      const client = kafkajsClient(withPatchedClusters(group.fixture.kafka, { onCreated }));
       const send = (value: string): Promise<void> =>
         client.send([{
           topic,
@@ -116,8 +125,9 @@ test(
       await Promise.all([send("first"), send("second")]).finally(() => client.close());
       const records = await group.fixture.read(topic);
       assert.deepEqual(records.map(({ value }) => text(value!)), ["first", "second"]);
-      // A retry across two nodes can leave a wrong sequence number, and the broker would drop a batch.
-      assert.equal(producers, 2);
+      // A retry across two nodes can leave the producer with a wrong sequence number. The broker
+      // would then drop a batch, so the producer must be replaced.
+      assert.equal(producerCount, 2);
     }),
   { ignore },
 );

@@ -1,6 +1,9 @@
 /**
- * A broker with ACLs: each row of the table of permissions in `docs/brokers/kafka.md` is enough, a missing right is an error
- * and never an empty answer, and a token that expires is renewed on the open connection.
+ * Tests the Kafka transport (`transports/kafka/`) on a broker with ACLs. The permissions listed in
+ * `docs/brokers/kafka.md` must be sufficient, and a missing permission must cause an error, never
+ * an empty result. An expiring OAuth token must be renewed without a reconnect.
+ *
+ * A _right_ is one ACL entry. The fixture's default clients are anonymous, and so are superusers.
  *
  * @module
  * @level short
@@ -28,24 +31,27 @@ const conf = Object.entries({
 });
 const ignore = await absentKafka({ conf });
 const broker = brokerOfFile(ignore, () => startKafka({ sasl: true, conf }));
-const address = (): string => `127.0.0.1:${broker().port + SASL_OFFSET}`;
-const LONG = { timeoutMs: 120_000 };
+const saslAddress = (): string => `127.0.0.1:${broker().port + SASL_OFFSET}`;
+const LONG_WAIT = { timeoutMs: 120_000 };
 const retryTiersMs = [100];
 
 const { TOPIC, GROUP } = kafkajs.AclResourceTypes;
 const { READ, WRITE, DESCRIBE } = kafkajs.AclOperationTypes;
 
-/** A kind of resource, its name, and an operation on it. */
+/** Allows one operation on one topic or group. */
 type Right = readonly [resourceType: number, name: string, operation: number];
 
-/** An unsigned token, which names its user. */
-function tokenOf(user: string, lifeMs: number = 3_600_000): string {
-  const part = (value: object): string => Buffer.from(JSON.stringify(value)).toString("base64url");
-  return `${part({ alg: "none" })}.${part({ sub: user, exp: (Date.now() + lifeMs) / 1_000 })}.`;
+/** Returns an unsigned JWT for `user`. */
+function tokenOf(user: string, lifetimeMs: number = 3_600_000): string {
+  const encode = (value: object): string =>
+    Buffer.from(JSON.stringify(value)).toString("base64url");
+  return `${encode({ alg: "none" })}.${
+    encode({ sub: user, exp: (Date.now() + lifetimeMs) / 1_000 })
+  }.`;
 }
 
-/** Makes a user with these rights and no other. */
-async function userWith({ fixture }: GroupFixture, rights: readonly Right[]): Promise<string> {
+/** Creates a user with exactly these rights, and returns the user's name. */
+async function createUser({ fixture }: GroupFixture, rights: readonly Right[]): Promise<string> {
   const user = uniqueName("user");
   const admin = fixture.kafka.admin() as unknown as Admin;
   await admin.connect();
@@ -60,50 +66,61 @@ async function userWith({ fixture }: GroupFixture, rights: readonly Right[]): Pr
       host: "*",
     })),
   }).finally(() => admin.disconnect());
-  // The broker applies changes in their order.
+  // The broker applies changes in order, so the ACLs are in force once this topic exists.
   await fixture.createTopic(uniqueName("marker"), 1);
   return user;
 }
 
 const clients: Readonly<Record<string, (token: () => string) => KafkaOptions>> = {
   "kafkajs": (token) => ({
-    url: `kafka://${address()}`,
+    url: `kafka://${saslAddress()}`,
     saslMechanism: "oauthbearer",
     credentials: () => ({ password: token() }),
   }),
   "@platformatic/kafka": (token) => ({
     client: platformaticClient({
-      bootstrapBrokers: [address()],
+      bootstrapBrokers: [saslAddress()],
       sasl: { mechanism: "OAUTHBEARER", token },
     }),
   }),
 };
 
-function it(title: string, work: (group: GroupFixture, queue: string) => Promise<void>): void {
+/** Registers a test that gets a new queue with one partition and one retry topic. */
+function aclTest(title: string, work: (group: GroupFixture, queue: string) => Promise<void>): void {
   test(
     title,
     () =>
-      withGroupFixture(broker(), { retryTiersMs }, async (one) => work(one, await one.newQueue(1))),
+      withGroupFixture(
+        broker(),
+        { retryTiersMs },
+        async (group) => work(group, await group.newQueue(1)),
+      ),
     { ignore, timeoutMs: 240_000 },
   );
 }
 
 for (const [name, optionsOf] of Object.entries(clients)) {
-  const transportOf = async (group: GroupFixture, rights: Right[], more: KafkaOptions = {}) => {
-    const user = await userWith(group, rights);
-    return group.transport({ ...optionsOf(() => tokenOf(user)), ...more });
+  const transportWithRights = async (
+    group: GroupFixture,
+    rights: Right[],
+    overrides: KafkaOptions = {},
+  ) => {
+    const user = await createUser(group, rights);
+    return group.transport({ ...optionsOf(() => tokenOf(user)), ...overrides });
   };
 
-  it(
-    `${name}: a publisher needs Write, and a reader counts, peeks and works with Read`,
+  aclTest(
+    `${name}: publish() needs Write, and Read is enough for size(), peek() and consume()`,
     async (group, queue) => {
-      const writer = group.client(queue, {}, await transportOf(group, [[TOPIC, queue, WRITE]])).bq;
+      const writer =
+        group.client(queue, {}, await transportWithRights(group, [[TOPIC, queue, WRITE]])).bq;
       await writer.publish(SAMPLE_URN, {});
+
       const rights: Right[] = [[TOPIC, queue, READ], [GROUP, group.groupId, READ]];
       const { bq } = group.client(
         queue,
         {},
-        await transportOf(group, rights, { retryTiersMs: [] }),
+        await transportWithRights(group, rights, { retryTiersMs: [] }),
       );
       assert.equal((await bq.size(queue)).ready, 1);
       assert.equal((await Array.fromAsync(bq.peek(queue))).length, 1);
@@ -116,13 +133,14 @@ for (const [name, optionsOf] of Object.entries(clients)) {
     },
   );
 
-  it(
-    `${name}: a worker retries and dead-letters with the rights of its rows`,
+  aclTest(
+    `${name}: a worker retries and dead-letters with only the documented rights`,
     async (group, queue) => {
-      const [tier, dead] = [`${queue}.retry.1`, `${queue}.dlq`];
-      const transport = await transportOf(group, [
+      const tier = `${queue}.retry.1`;
+      const deadLetterTopic = `${queue}.dlq`;
+      const transport = await transportWithRights(group, [
         ...[queue, tier].map((topic): Right => [TOPIC, topic, READ]),
-        ...[queue, tier, dead].map((topic): Right => [TOPIC, topic, WRITE]),
+        ...[queue, tier, deadLetterTopic].map((topic): Right => [TOPIC, topic, WRITE]),
         ...[group.groupId, group.reinjectGroupId].map((id): Right => [GROUP, id, READ]),
       ], { reinject: true });
       const { bq, seen } = group.client(queue, { maxAttempts: 2, deadLetter: true }, transport);
@@ -133,16 +151,21 @@ for (const [name, optionsOf] of Object.entries(clients)) {
       });
       await bq.publish(SAMPLE_URN, {});
       group.startWorker(bq);
-      await eventually(async () => (await group.fixture.read(dead)).length === 1, LONG);
-      assert.deepEqual([attempts, seen.of("warning")], [[1, 2], []]);
+      await eventually(
+        async () => (await group.fixture.read(deadLetterTopic)).length === 1,
+        LONG_WAIT,
+      );
+      assert.deepEqual(attempts, [1, 2]);
+      assert.deepEqual(seen.of("warning"), []);
     },
   );
 
-  it(
-    `${name}: a leader assigns the topics of a service that it may not describe`,
+  aclTest(
+    `${name}: a group leader assigns another member's topics, although it may not describe them`,
     async (group, firstQueue) => {
+      // The two workers share their groups, but each has rights only on its own queue's topics.
       for (const queue of [firstQueue, await group.newQueue(1)]) {
-        const transport = await transportOf(group, [
+        const transport = await transportWithRights(group, [
           ...[queue, `${queue}.retry.1`].flatMap((
             topic,
           ): Right[] => [[TOPIC, topic, READ], [TOPIC, topic, WRITE]]),
@@ -154,62 +177,72 @@ for (const [name, optionsOf] of Object.entries(clients)) {
         });
         await bq.publish(SAMPLE_URN, {});
         group.startWorker(bq);
-        await eventually(() => seen.of("handled").length === 1, LONG);
+        await eventually(() => seen.of("handled").length === 1, LONG_WAIT);
       }
     },
   );
 
-  it(
-    `${name}: a count needs Describe, and a missing right is an error, not 0`,
+  aclTest(
+    `${name}: size() needs Describe on the topic and the group, and size(), peek() and run() reject without their rights`,
     async (group, queue) => {
       await group.client(queue).bq.publish(SAMPLE_URN, {});
-      const onTopic: Right = [TOPIC, queue, DESCRIBE];
-      const onGroup: Right = [GROUP, group.groupId, DESCRIBE];
-      const tool = async (rights: Right[]) =>
-        group.client(queue, {}, await transportOf(group, rights, { retryTiersMs: [] })).bq;
-      const counter = await tool([onTopic, onGroup]);
+      const describeTopic: Right = [TOPIC, queue, DESCRIBE];
+      const describeGroup: Right = [GROUP, group.groupId, DESCRIBE];
+      const clientWithRights = async (rights: Right[]) =>
+        group.client(queue, {}, await transportWithRights(group, rights, { retryTiersMs: [] })).bq;
+      const counter = await clientWithRights([describeTopic, describeGroup]);
       assert.equal((await counter.size(queue)).ready, 1);
       await assert.rejects(Array.fromAsync(counter.peek(queue)), /authoriz/i);
-      await assert.rejects((await tool([onTopic])).size(queue), /authoriz/i);
-      await assert.rejects((await tool([onTopic])).run(), { fatal: true, message: /authoriz/i });
-      await assert.rejects((await tool([onGroup])).size(queue), /authoriz/i);
+      await assert.rejects((await clientWithRights([describeTopic])).size(queue), /authoriz/i);
+      await assert.rejects((await clientWithRights([describeTopic])).run(), {
+        fatal: true,
+        message: /authoriz/i,
+      });
+      await assert.rejects((await clientWithRights([describeGroup])).size(queue), /authoriz/i);
     },
   );
 
-  it(`${name}: a worker goes on after its token has expired`, async (group, queue) => {
-    const lifeMs = 15_000;
-    const user = await userWith(group, [[TOPIC, queue, READ], [GROUP, group.groupId, READ]]);
-    const options = optionsOf(() => tokenOf(user, lifeMs));
-    const sockets = { ended: 0 };
-    const socketFactory = (
-      { host, port, onConnect }: { host: string; port: number; onConnect(): void },
-    ) => {
-      const socket = connect({ host, port }, onConnect);
-      return socket.on("end", () => sockets.ended += socket.writableEnded ? 0 : 1);
-    };
-    const transport = group.transport({
-      ...options,
-      ...options.url && { clientOptions: { socketFactory } },
-      retryTiersMs: [],
-    });
-    const { bq, seen } = group.client(queue, {}, transport);
-    const publisher = group.client(queue).bq;
-    let [published, handled] = [0, 0];
-    bq.handle(SAMPLE_URN, () => void handled++);
-    group.startWorker(bq);
-    const passes = async (): Promise<void> => {
-      await publisher.publish(SAMPLE_URN, {});
-      published++;
-      await eventually(() => handled >= published, LONG);
-    };
-    await passes();
-    const expiredMs = Date.now() + lifeMs;
-    await eventually(() => Date.now() > expiredMs, LONG);
-    await passes();
-    assert.deepEqual([seen.of("disconnected"), seen.of("receiveFailed"), sockets.ended], [
-      [],
-      [],
-      0,
-    ]);
-  });
+  aclTest(
+    `${name}: a worker stays connected after its first token expires`,
+    async (group, queue) => {
+      const lifetimeMs = 15_000;
+      const user = await createUser(group, [[TOPIC, queue, READ], [GROUP, group.groupId, READ]]);
+      const options = optionsOf(() => tokenOf(user, lifetimeMs));
+      let socketsClosedByBroker = 0;
+      const socketFactory = (
+        { host, port, onConnect }: { host: string; port: number; onConnect(): void },
+      ) => {
+        const socket = connect({ host, port }, onConnect);
+        return socket.on("end", () => {
+          if (!socket.writableEnded) socketsClosedByBroker++;
+        });
+      };
+      const transport = group.transport({
+        ...options,
+        // Only the kafkajs case has a `url`, so only its sockets are counted.
+        ...options.url && { clientOptions: { socketFactory } },
+        retryTiersMs: [],
+      });
+      const { bq, seen } = group.client(queue, {}, transport);
+      const publisher = group.client(queue).bq;
+      let published = 0;
+      let handled = 0;
+      bq.handle(SAMPLE_URN, () => void handled++);
+      group.startWorker(bq);
+      const publishAndAwaitHandling = async (): Promise<void> => {
+        await publisher.publish(SAMPLE_URN, {});
+        published++;
+        await eventually(() => handled >= published, LONG_WAIT);
+      };
+      await publishAndAwaitHandling();
+
+      // Wait until every token that was issued so far has expired.
+      const expiresAtMs = Date.now() + lifetimeMs;
+      await eventually(() => Date.now() > expiresAtMs, LONG_WAIT);
+      await publishAndAwaitHandling();
+      assert.deepEqual(seen.of("disconnected"), []);
+      assert.deepEqual(seen.of("receiveFailed"), []);
+      assert.equal(socketsClosedByBroker, 0);
+    },
+  );
 }

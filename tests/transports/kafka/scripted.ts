@@ -1,5 +1,6 @@
 /**
- * A scripted member of a group, with one record in its only partition.
+ * A fake Kafka consumer for unit tests, whose commit responses are scripted. Its only partition has
+ * one record, at offset 7, so acknowledging that record commits offset 8.
  *
  * @module
  */
@@ -11,23 +12,26 @@ import type {
   TopicPartition,
 } from "../../../transports/kafka/client.ts";
 
-/** The answer to one commit; it throws for a refusal. */
+/** Responds to one commit. It throws to make the commit fail. */
 export type Answer = (events: ConsumerEvents) => void | Promise<void>;
 
-/** The consumer, and what it was asked to do. */
+/** Controls a fake consumer, and records its commits. */
 export interface Scripted {
-  /** Makes it. */
+  /** Creates the consumer, which reports to `events`. */
   consumer(events: ConsumerEvents): KafkaConsumer;
-  /** Delivers the record to the membership. */
+  /** Delivers the record through the most recently created consumer. */
   deliver(): void;
-  /** The offset of every commit that was not refused. */
+  /** The offset of each successful commit. */
   readonly committed: readonly bigint[];
 }
 
-/** A consumer of a place, whose commits are answered in turn; those beyond the answers are accepted. */
-export function scriptedConsumer(place: TopicPartition, answers: readonly Answer[] = []): Scripted {
+/** Scripts a consumer of `partition`. Each commit uses the next answer, and later ones succeed. */
+export function scriptedConsumer(
+  partition: TopicPartition,
+  answers: readonly Answer[] = [],
+): Scripted {
   const record: IncomingRecord = {
-    ...place,
+    ...partition,
     offset: 7n,
     key: null,
     value: new Uint8Array([0x7b, 0x7d]),
@@ -35,18 +39,18 @@ export function scriptedConsumer(place: TopicPartition, answers: readonly Answer
     timestampMs: 0,
   };
   const committed: bigint[] = [];
-  const left = [...answers];
+  const remainingAnswers = [...answers];
   let callbacks: ConsumerEvents | undefined;
   return {
     committed,
-    deliver: () => void callbacks!.records(place, [record], 8n),
+    deliver: () => void callbacks!.records(partition, [record], 8n),
     consumer(events) {
       callbacks = events;
       return {
-        start: () => Promise.resolve(events.assigned("me", [place])).then(() => {}),
+        start: () => Promise.resolve(events.assigned("me", [partition])).then(() => {}),
         commit: ([{ offset } = { offset: 0n }]) =>
           Promise.resolve().then(async () => {
-            await left.shift()?.(events);
+            await remainingAnswers.shift()?.(events);
             committed.push(offset);
           }),
         stop: () => Promise.resolve(),

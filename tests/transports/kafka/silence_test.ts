@@ -1,6 +1,8 @@
 /**
- * A slow broker is waited for, a dead one is not, the re-injector goes on as soon as one is back, and an idle
- * worker is quiet.
+ * Tests how the Kafka client adapters (`transports/kafka/clients/`) handle slow brokers, silent
+ * brokers and library calls that hang. A _silent_ broker accepts connections, but never answers.
+ *
+ * It also tests an idle worker's timers, and `backOff` in `transports/kafka/connection.ts`.
  *
  * @module
  * @level long
@@ -49,10 +51,11 @@ test(
   { ignore, timeoutMs: 180_000 },
 );
 
-test("a node that answers on no socket is given up after ten steps of a second", async () => {
+test("a socket fails after 10 s if its broker answers neither the request nor a probe", async () => {
   const server = createServer((socket) => socket.on("error", () => {}).resume());
   await once(server.listen(0, "127.0.0.1"), "listening");
   const { port } = server.address() as { port: number };
+  // `Sockets` counts silence in sleeps of 1 s. This clock shortens each sleep to 1 ms.
   const clock: Clock = { ...systemClock, sleep: (_, signal) => systemClock.sleep(1, signal) };
   const sockets = new Sockets(clock);
   const socket = sockets.open({ host: "127.0.0.1", port, onConnect() {} });
@@ -64,16 +67,16 @@ test("a node that answers on no socket is given up after ten steps of a second",
 });
 
 test(
-  "a silent first host is passed, and not tried again by the producer",
+  "kafkajs: connect() skips a silent first host, and publish() and size() do not dial it again",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
       const silent = await startProxy(broker().port);
       group.onClose(() => silent.close());
       silent.stall();
-      let dials = 0;
+      let silentHostDials = 0;
       const socketFactory = ({ port, onConnect }: { port: number; onConnect(): void }): Socket => {
-        if (port === silent.port) dials++;
+        if (port === silent.port) silentHostDials++;
         return connect({ host: "127.0.0.1", port }, onConnect);
       };
       const url = `kafka://127.0.0.1:${silent.port},127.0.0.1:${broker().port}`;
@@ -83,36 +86,46 @@ test(
         group.transport({ url, clientOptions: { socketFactory } }),
       );
       await bq.connect();
-      const before = dials;
+      const dialsAfterConnect = silentHostDials;
       await bq.publish(SAMPLE_URN, {});
       assert.equal((await bq.size(queue)).ready, 1);
-      assert.deepEqual([before > 0, dials], [true, before]);
+      assert.ok(dialsAfterConnect > 0, "connect() never dialled the silent host");
+      assert.equal(silentHostDials, dialsAfterConnect);
     }),
   { ignore, timeoutMs: 180_000 },
 );
 
 test(
-  "an idle worker prints nothing, and kafkajs sets no busy timer",
+  "an idle worker writes nothing to stderr, and sets no negative timeout and no interval under 1 s",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      for (const [platform, ...start] of [["deno", "run", "-A", "--quiet"], ["node24"]] as const) {
+      const platforms = [
+        { platform: "deno", runArgs: ["run", "-A", "--quiet"] },
+        { platform: "node24", runArgs: [] },
+      ] as const;
+      for (const { platform, runArgs } of platforms) {
         const program = [
           "tests/transports/kafka/programs/idle.ts",
           broker().url,
           await group.newQueue(1),
         ];
-        const { stdout, stderr } = await child(platform, [...start, ...program], {
+        const { stdout, stderr } = await child(platform, [...runArgs, ...program], {
           timeoutMs: 90_000,
         });
-        assert.equal(stderr, "");
-        const { timer, intervals } = JSON.parse(stdout);
-        assert.ok(timer >= 0 && intervals.every((ms: number) => ms >= 1_000), stdout);
+        assert.equal(stderr, "", `${platform} printed: ${stderr}`);
+        // Unpatched, kafkajs rearms a timeout with a negative delay, and polls ten times a second.
+        const { timer: shortestTimeoutMs, intervals } = JSON.parse(stdout);
+        assert.ok(shortestTimeoutMs >= 0, `${platform} set a timeout of ${shortestTimeoutMs} ms`);
+        assert.ok(
+          intervals.every((ms: number) => ms >= 1_000),
+          `${platform} set intervals of ${intervals} ms`,
+        );
       }
     }),
   { ignore, timeoutMs: 240_000 },
 );
 
-test("a backoff of the re-injector ends when the connection is up again", async () => {
+test("backOff() returns early when a lost connection comes back", async () => {
   const connection = await BrokerConnection.create(
     resolveOptions({ url: broker().url }),
     contextOf(),
@@ -122,6 +135,7 @@ test("a backoff of the re-injector ends when the connection is up again", async 
     const signal = AbortSignal.any([]);
     const waiting = connection.backOff(3_600_000, signal);
     connection.lost(new Error("the consumer has ended"));
+    // The test times out unless the reconnect interrupts the one-hour backoff.
     await waiting;
   } finally {
     await connection.close({});
@@ -129,7 +143,7 @@ test("a backoff of the re-injector ends when the connection is up again", async 
 }, { ignore });
 
 test(
-  "@platformatic/kafka passes a silent first host, and its later clients do not try it",
+  "@platformatic/kafka: connect() skips a silent first host, and later clients do not dial it again",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -151,8 +165,8 @@ test(
   { ignore, timeoutMs: 240_000 },
 );
 
-/** Lets the next call of a method never end. */
-function loseNextCall(prototype: object, name: string): void {
+/** Makes the next call of a method return a promise that never settles. Later calls work. */
+function makeNextCallHang(prototype: object, name: string): void {
   const method = Object.getOwnPropertyDescriptor(prototype, name)!;
   Object.defineProperty(prototype, name, {
     ...method,
@@ -161,16 +175,17 @@ function loseNextCall(prototype: object, name: string): void {
 }
 
 test(
-  "@platformatic/kafka: a write that never ends is uncertain, and blocks no later one",
+  "@platformatic/kafka: a publish whose send() hangs is uncertain, and does not block the next publish",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
       const bootstrapBrokers = [`127.0.0.1:${broker().port}`];
       const client = platformaticClient({ bootstrapBrokers, requestTimeout: 8_000 });
       const { bq } = group.client(queue, {}, kafka({ client, groupId: uniqueName("group") }));
-      loseNextCall(Producer.prototype, "send");
+      makeNextCallHang(Producer.prototype, "send");
       await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 120_000 }), {
         code: "publish_uncertain",
+        // A write times out after three times the `requestTimeout`.
         message: /not ended the write within 24000 ms/,
       });
       await bq.publish(SAMPLE_URN, {});
@@ -180,17 +195,18 @@ test(
 );
 
 test(
-  "@platformatic/kafka: a member whose fetch never ends is replaced",
+  "@platformatic/kafka: a consumer whose fetch() hangs is replaced, and the message is handled",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
+      // Shorten the 120 s timeout for a hung library call to 10 s.
       const sleep = (ms: number, signal?: AbortSignal) =>
         systemClock.sleep(ms === 120_000 ? 10_000 : ms, signal);
       const transport = kafka({ client, groupId: uniqueName("group") });
       const { bq, seen } = group.client(queue, { clock: { ...systemClock, sleep } }, transport);
       await bq.publish(SAMPLE_URN, {});
-      loseNextCall(Consumer.prototype, "fetch");
+      makeNextCallHang(Consumer.prototype, "fetch");
       void bq.handle(SAMPLE_URN, () => {}).run();
       await eventually(() => seen.of("handled").length === 1, { timeoutMs: 120_000 });
       assert.match(

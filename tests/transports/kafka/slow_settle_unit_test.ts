@@ -1,5 +1,9 @@
 /**
- * Long waits, after which nothing is done twice or forgotten, on a clock of their own.
+ * Tests that a record is neither duplicated nor forgotten when its commit or its settlement takes
+ * too long (`tiers/reinjector.ts` and `subscription.ts` in `transports/kafka/`), on a fake clock.
+ *
+ * The _re-injector_ moves due records from a retry topic back to their queue. The scripted consumer
+ * has one record, at offset 7, so a commit of offset 8 acknowledges it.
  *
  * @module
  * @level unit
@@ -17,15 +21,16 @@ import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Answer, scriptedConsumer } from "./scripted.ts";
 
-const broken: Answer = () => {
+const failCommit: Answer = () => {
   throw new Error("no connection");
 };
 
-test("a re-injector that cannot commit what it wrote commits it later, and does not write it again", async () => {
+test("a re-injector whose commit fails retries the commit, and does not write the record again", async () => {
   const clock = fakeClock();
-  const place = { topic: retryTopic("shop", 1), partition: 0 };
-  // A commit is tried for 15 s, ten times a second, before it is given up for a while.
-  const script = scriptedConsumer(place, Array<Answer>(200).fill(broken));
+  const tierPartition = { topic: retryTopic("shop", 1), partition: 0 };
+  // A commit is retried every 100 ms and rejects after 15 s, which uses about 150 of these
+  // failures. The re-injector's second commit outlasts the rest.
+  const script = scriptedConsumer(tierPartition, Array<Answer>(200).fill(failCommit));
   const warnings: string[] = [];
   let writes = 0;
   const writeTogether = (): Promise<void> => Promise.resolve(void writes++);
@@ -44,10 +49,12 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
     context: {
       clock,
       random: () => 0,
-      emit: (event) =>
-        event.type === "warning" && event.code === "reinject" && warnings.push(event.message),
+      emit(event) {
+        if (event.type === "warning" && event.code === "reinject") warnings.push(event.message);
+      },
     },
   });
+
   const stopping = new AbortController();
   const running = reinjection.run(stopping.signal);
   await clock.advance(0);
@@ -64,7 +71,7 @@ test("a re-injector that cannot commit what it wrote commits it later, and does 
   await running;
 });
 
-test("a record whose settle took longer than the worker waits is redelivered", async () => {
+test("a record is redelivered if its retry fails after the worker has abandoned the settlement", async () => {
   const clock = fakeClock();
   const script = scriptedConsumer({ topic: "shop", partition: 0 });
   const client = {
@@ -79,11 +86,11 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     close: () => Promise.resolve(),
   } satisfies KafkaClient;
   const transport = kafka({ client, retryTiersMs: [1_000], reinject: false });
-  // The process sleeps through the end of the write's timeout.
-  let asleepMs = 0;
+  // Simulates a suspended process: time elapses, but the timers do not advance.
+  let suspendedMs = 0;
   const { now, sleep } = clock;
   await transport.open(
-    context({ clock: { now, sleep, elapsed: () => clock.elapsed() + asleepMs } }),
+    context({ clock: { now, sleep, elapsed: () => clock.elapsed() + suspendedMs } }),
   );
   const subscription = await transport.subscribe("shop", {
     prefetch: 1,
@@ -99,14 +106,18 @@ test("a record whose settle took longer than the worker waits is redelivered", a
     attempts: 1,
     delayMs: 0,
   });
-  const refused = assert.rejects(settling, SettleWriteError);
-  asleepMs = 9_000;
+  const rejected = assert.rejects(settling, SettleWriteError);
+
+  // The write hangs, and times out after 20 s. With the suspension that makes 29 s, and a
+  // settlement counts as abandoned after 28 s.
+  suspendedMs = 9_000;
   await clock.advance(20_000);
-  await refused;
-  const [again] = await subscription.receive(1, 0);
-  assert.deepEqual(again?.body, first!.body);
+  await rejected;
+
+  const [redelivered] = await subscription.receive(1, 0);
+  assert.deepEqual(redelivered?.body, first!.body);
   assert.equal(await settleOne(subscription, first!, { kind: "ack" }), "expired");
-  assert.equal(await settleOne(subscription, again!, { kind: "ack" }), "settled");
+  assert.equal(await settleOne(subscription, redelivered!, { kind: "ack" }), "settled");
   assert.deepEqual(script.committed, [8n]);
   await transport.close();
 });

@@ -1,5 +1,6 @@
 /**
- * The transport suite with kafkajs.
+ * Runs the shared transport test suite on the Kafka transport (`transports/kafka/`) with kafkajs.
+ * It covers three setups: with _tiers_ (retry topics), without them, and with `order: "key"`.
  *
  * @module
  * @level short
@@ -15,32 +16,39 @@ import { FEATURES, kafkaHarness } from "./harness.ts";
 /** Only the long run restarts the broker; the short run shares one. */
 const own = !IS_SHORT_RUN;
 const ignore = await absentKafka({ own });
-/** Kafka's default. With the fixture's 3 s, a broker that is slow for a moment loses the lead of all its partitions. */
+/**
+ * Restores Kafka's default. With the fixture's 3 s, a broker that stalls briefly loses the
+ * leadership of all its partitions.
+ */
 const conf = [["broker.session.timeout.ms", "9000"]] as const;
 const broker = brokerOfFile(ignore, () => startKafka(own ? { own, conf } : {}));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const kafkaTest: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-const everything = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";
+const runsAllCases = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";
 
 testTransport(
-  run,
+  kafkaTest,
   "kafka, tiers",
   () => kafkaHarness({ broker: broker(), tiersMs: [300, 1_000] }),
-  { ...FEATURES, restartBroker: own && everything },
+  { ...FEATURES, restartBroker: own && runsAllCases },
 );
 
-/** Without tiers nothing but failures and delays goes another way, on any platform. */
-const ABOUT_RETRIES = /fail|retr|attempt|delay|poison|unknown|dead/;
+/** Only failures and delays behave differently without tiers, so only those cases run again. */
+const RETRY_TITLES = /fail|retr|attempt|delay|poison|unknown|dead/;
 
 testTransport(
-  (name, fn) => everything && ABOUT_RETRIES.test(name) && !name.includes("of 500") && run(name, fn),
+  (name, fn) => {
+    if (runsAllCases && RETRY_TITLES.test(name) && !name.includes("of 500")) kafkaTest(name, fn);
+  },
   "kafka, no tiers",
   () => kafkaHarness({ broker: broker(), tiersMs: [] }),
   FEATURES,
 );
 
 testTransport(
-  (name, fn) => everything && name.includes("flow:") && run(name, fn),
+  (name, fn) => {
+    if (runsAllCases && name.includes("flow:")) kafkaTest(name, fn);
+  },
   "kafka, order by key",
   () => kafkaHarness({ broker: broker(), tiersMs: [300, 1_000], options: { order: "key" } }),
   FEATURES,

@@ -1,5 +1,8 @@
 /**
- * Brokers that are not there or refuse, writes that fail, connections that are cut.
+ * Tests how the Kafka transport (`transports/kafka/`) handles an unreachable broker, logins,
+ * rejected writes and dropped connections.
+ *
+ * `fixture.committed` returns the sum of a group's committed offsets over a topic's partitions.
  *
  * @module
  * @level short
@@ -28,63 +31,73 @@ import { contextOf } from "./fixture.ts";
 const ignore = await absentKafka({ own: true });
 const broker = brokerOfFile(ignore, () => startKafka({ sasl: true }));
 
-test("a broker that is not there makes open() reject, and it may be called again", async () => {
+test("open() rejects with a non-fatal error each time that the broker is unreachable", async () => {
   const transport = kafka({ url: "kafka://127.0.0.1:1", clientOptions: { retry: { retries: 0 } } });
-  for (let turn = 0; turn < 2; turn++) {
+  for (let call = 1; call <= 2; call++) {
     await assert.rejects(transport.open(contextOf()), (error) => {
-      assert.ok(error instanceof ConnectionError);
-      assert.equal(error.fatal, false);
-      return /Cannot connect to Kafka: 127\.0\.0\.1:1 refused the connection/.test(error.message);
+      assert.ok(error instanceof ConnectionError, `call ${call} rejected with ${error}`);
+      assert.equal(error.fatal, false, `call ${call} had fatal: ${error.fatal}`);
+      assert.match(error.message, /Cannot connect to Kafka: 127\.0\.0\.1:1 refused the connection/);
+      return true;
     });
   }
   await transport.close();
 });
 
-test("a password is sent, and a wrong one is fatal", async () => {
+test("open() logs in with the URL's password, and a wrong password is fatal", async () => {
   const port = broker().port + SASL_OFFSET;
-  const right = kafka(`kafka://test:test@127.0.0.1:${port}`);
-  await right.open(contextOf());
-  await right.close();
-  const wrong = kafka(`kafka://test:nope@127.0.0.1:${port}`);
-  await assert.rejects(wrong.open(contextOf()), (error) => {
-    assert.ok(error instanceof ConnectionError);
-    return error.fatal;
+  const withRightPassword = kafka(`kafka://test:test@127.0.0.1:${port}`);
+  await withRightPassword.open(contextOf());
+  await withRightPassword.close();
+
+  const withWrongPassword = kafka(`kafka://test:nope@127.0.0.1:${port}`);
+  await assert.rejects(withWrongPassword.open(contextOf()), (error) => {
+    assert.ok(error instanceof ConnectionError, String(error));
+    assert.ok(error.fatal, `the error is not fatal: ${error}`);
+    return true;
   });
-  await wrong.close();
+  await withWrongPassword.close();
 }, { ignore });
 
 test(
-  "a broker that wants a login where none is set is fatal at once, and says what to do",
+  "a missing login is immediately fatal, and the error shows how to set one",
   async () => {
     const port = broker().port + SASL_OFFSET;
     const bq = new BabelQueue(kafka(`kafka://127.0.0.1:${port}`), { deadLetter: true });
     bq.handle(SAMPLE_URN, () => {});
-    const wanted = {
+    const loginRequired = {
       code: "connection",
       fatal: true,
       message: /127\.0\.0\.1:\d+ requires a login \(PLAIN\).*kafka:\/\/user:password@/,
     };
-    await assert.rejects(bq.run(), wanted);
+    await assert.rejects(bq.run(), loginRequired);
     await assert.rejects(bq.publish(SAMPLE_URN, {}), /requires a login/);
     await bq.close();
   },
   { ignore },
 );
 
-test("every user and password that a URL can carry logs in, percent-encoded", async () => {
-  for (const login of ODD_LOGINS) {
-    const url = withLogin(`kafka://127.0.0.1:${broker().port + SASL_OFFSET}`, login);
-    const transport = kafka(url);
-    await transport.open(contextOf());
-    await transport.close();
-  }
-}, { ignore });
+test(
+  "open() logs in with percent-encoded special characters in the user and password",
+  async () => {
+    for (const login of ODD_LOGINS) {
+      const url = withLogin(`kafka://127.0.0.1:${broker().port + SASL_OFFSET}`, login);
+      const transport = kafka(url);
+      await transport.open(contextOf()).catch((cause) => {
+        throw new Error(`Cannot log in with ${url}`, { cause });
+      });
+      await transport.close();
+    }
+  },
+  { ignore },
+);
 
 test(
-  "while a record cannot be written its partition waits and the others continue",
+  "a dead letter that cannot be written blocks its partition, but not other partitions",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(2);
+      // The first record of partition 0 fails its last attempt, and no dead letter fits in 1 byte.
       await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1" });
       await group.fixture.write(queue, [
         { value: BODY_AFTER_TWO_ATTEMPTS, partition: 0, headers: { "bq-attempts": "2" } },
@@ -100,8 +113,11 @@ test(
       await seen.waitFor(() =>
         seen.of("writeFailed").length >= 2 && seen.of("handled").length >= 2
       );
-      assert.equal(seen.of("handled").length, 2, "nothing behind the record went on");
+      // Only the two records of partition 1 get through.
+      assert.equal(seen.of("handled").length, 2);
       assert.equal(await group.fixture.committed(group.groupId, queue), 2n);
+
+      // Restoring Kafka's default size limit unblocks partition 0.
       await group.fixture.configure([`${queue}.dlq`], { "max.message.bytes": "1048588" });
       await seen.waitFor(() =>
         seen.of("handled").length === 3 && seen.of("deadLettered").length === 1
@@ -113,7 +129,7 @@ test(
 );
 
 test(
-  "without tiers a failure blocks its partition, is reported, and continues with the next handler",
+  "without retry topics, a failed record blocks its partition until it succeeds, and causes a warning",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -127,23 +143,26 @@ test(
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("handled").length === 2);
       await stop();
-      // Nothing was written, so nothing was counted. Contract: K15, K25.
+      // The first record runs three times, and the second once. No retry copy is written, so the
+      // attempt number never increases. Contract: K15, K25.
       assert.deepEqual(attempts, [1, 1, 1, 1]);
-      assert.ok(seen.of("failed").length >= 2);
-      assert.ok(seen.of("warning").some(({ code }) => code === "retryImpossible"));
+      const failureCount = seen.of("failed").length;
+      assert.ok(failureCount >= 2, `${failureCount} failures were reported`);
+      const warnings = seen.of("warning").map(({ code }) => code);
+      assert.ok(warnings.includes("retryImpossible"), `the warnings were [${warnings}]`);
     }),
   { ignore },
 );
 
 test(
-  "a publish that is too large fails and says so, and the next one is written",
+  "an oversized publish fails with its size and the limit, and the next publish is stored",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
       const { bq } = group.client(queue);
       const failed = bq.publishRaw(queue, new Uint8Array(2_000_000));
       await assert.rejects(failed, (error) => {
-        assert.ok(error instanceof BabelQueueError);
+        assert.ok(error instanceof BabelQueueError, String(error));
         assert.equal(error.code, "publish_failed");
         assert.match(error.message, /2000000 bytes.*'max\.message\.bytes'.*1048588/);
         return true;
@@ -155,21 +174,23 @@ test(
 );
 
 test(
-  "a name that no topic can have is refused",
+  "publish() rejects a queue name that is not a valid topic name",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const transport = await group.open();
+      // A topic name has 1 to 249 ASCII letters, digits, dots, underscores or hyphens.
       for (const name of ["", "a b", "ü", "a".repeat(250)]) {
         await assert.rejects(
           transport.publish(name, [{ body: bytes(SAMPLE_BODY) }]),
           BabelQueueError,
+          `publish() must reject the name '${name}'`,
         );
       }
     }),
   { ignore },
 );
 
-test("connections that are cut again and again lose nothing that was confirmed", async () => {
+test("no confirmed message is lost if the connections are cut repeatedly", async () => {
   const proxy = await startProxy(broker().port);
   const socketFactory = ({ onConnect }: { onConnect(): void }): unknown =>
     connect({ host: "127.0.0.1", port: proxy.port }, onConnect);
@@ -192,7 +213,8 @@ test("connections that are cut again and again lose nothing that was confirmed",
         );
       }
       await eventually(() => confirmed.every((id) => handled.has(id)));
-      assert.ok(confirmed.length >= 190, `${confirmed.length} were confirmed`);
+      // The connections were cut five times. The 10 unconfirmed publishes allowed are a margin.
+      assert.ok(confirmed.length >= 190, `${confirmed.length} of 200 were confirmed`);
       await stop();
     });
   } finally {

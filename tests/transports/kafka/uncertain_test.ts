@@ -1,5 +1,7 @@
 /**
- * A record that may be stored is uncertain, whatever the broker says last.
+ * Tests that a record that may have been stored is never reported as failed (`publisher.ts`,
+ * `errors.ts` and `clients/` in `transports/kafka/`). Its outcome must be _uncertain_, even if the
+ * broker's last response is a rejection.
  *
  * @module
  * @level short
@@ -23,10 +25,10 @@ import { withGroupFixture } from "./group_fixture.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const SMALL = { "max.message.bytes": "1000" };
+const LOW_SIZE_LIMIT = { "max.message.bytes": "1000" };
 
 test(
-  "a write whose answer is lost, and whose repeat is refused, is uncertain",
+  "a publish is uncertain if its response is lost and the broker rejects the resent record",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -34,15 +36,19 @@ test(
       group.onClose(() => proxy.close());
       const isWrite = (bytes: Uint8Array | string): boolean =>
         Buffer.from(bytes).includes("marker");
-      const refusing = proxy.cutAnswer({ request: isWrite })
-        .then(() => group.fixture.configure([queue], SMALL));
+      // The broker stores the first write, but the proxy drops the response. The resent write is
+      // held back until the topic's size limit is too low for it.
+      const limitLowered = proxy.cutAnswer({ request: isWrite })
+        .then(() => group.fixture.configure([queue], LOW_SIZE_LIMIT));
       let writes = 0;
       const socketFactory = ({ onConnect }: { onConnect(): void }): Socket => {
         const socket = connect({ host: "127.0.0.1", port: proxy.port }, onConnect);
         const write = socket.write.bind(socket);
         socket.write = (bytes: Uint8Array | string): boolean => {
-          if (!isWrite(bytes) || ++writes === 1) return write(bytes);
-          void refusing.then(() => write(bytes));
+          if (!isWrite(bytes)) return write(bytes);
+          writes++;
+          if (writes === 1) return write(bytes);
+          void limitLowered.then(() => write(bytes));
           return true;
         };
         return socket;
@@ -52,7 +58,8 @@ test(
         bq.publish(SAMPLE_URN, { marker: "x".repeat(2_000) }),
         PublishUncertainError,
       );
-      assert.deepEqual([writes, (await group.fixture.read(queue)).length], [2, 1]);
+      assert.equal(writes, 2);
+      assert.equal((await group.fixture.read(queue)).length, 1);
     }),
   { ignore },
 );
@@ -63,25 +70,35 @@ const clients = {
     platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] }),
 };
 
-for (const [name, make] of Object.entries(clients)) {
+for (const [name, createClient] of Object.entries(clients)) {
   test(
-    `${name}: the refusal of one partition is not taken for that of another`,
+    `${name}: if one partition rejects its record, send() does not report another partition's stored record as unwritten`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const topic = await group.newQueue(2);
-        await group.fixture.configure([topic], SMALL);
-        const client = make();
+        await group.fixture.configure([topic], LOW_SIZE_LIMIT);
+        const client = createClient();
         group.onClose(() => client.close());
-        // Records without a key go to the partitions in turn.
-        const [small, large] = [10, 2_000].map((length) => (
+        const recordOfSize = (length: number) => (
           { topic, key: null, value: new Uint8Array(length), headers: [], timestampMs: Date.now() }
-        ));
-        const error = await client.send([small!, large!]).catch((error) => error);
+        );
+        const small = recordOfSize(10);
+        const large = recordOfSize(2_000);
+
+        // Records without a key are distributed round-robin, so each partition gets one.
+        const error = await client.send([small, large]).catch((error) => error);
         assert.ok(error instanceof PartialWriteError, String(error));
         assert.equal((await group.fixture.read(topic)).length, 1);
-        const [ofSmall, ofLarge] = [error.left.get(small!), error.left.get(large!)];
-        assert.ok(ofSmall === undefined || mayBeWrittenDespite(ofSmall));
-        assert.ok(isTooLarge(ofLarge) && !mayBeWrittenDespite(ofLarge));
+
+        // `left` maps each unconfirmed record to its error.
+        const smallError = error.left.get(small);
+        const largeError = error.left.get(large);
+        assert.ok(
+          smallError === undefined || mayBeWrittenDespite(smallError),
+          `the stored record is reported as unwritten: ${smallError}`,
+        );
+        assert.ok(isTooLarge(largeError), `the large record's error is ${largeError}`);
+        assert.ok(!mayBeWrittenDespite(largeError), `the large record is uncertain: ${largeError}`);
       }),
     { ignore },
   );

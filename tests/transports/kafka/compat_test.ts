@@ -21,6 +21,12 @@ test(
   async () => {
     const brokers = [`127.0.0.1:${broker().port}`];
     const client = kafkajsClient(new kafkajs.Kafka({ brokers, logLevel: 0 }));
+    const close = client.close.bind(client);
+    let closeCalls = 0;
+    client.close = (closeOptions) => {
+      closeCalls++;
+      return close(closeOptions);
+    };
     const queue = uniqueName();
     const options = { retryTiersMs: [1_000], prefix: "p." };
     try {
@@ -30,6 +36,7 @@ test(
       await createTopics(client, [queue], { ...options, partitions: 2 });
       assert.deepEqual(await checkTopics(client, [queue], options), []);
       assert.deepEqual([...(await client.partitions(missing)).values()], [2, 2, 2]);
+      assert.equal(closeCalls, 0);
     } finally {
       await client.close();
     }

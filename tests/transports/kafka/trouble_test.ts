@@ -63,7 +63,13 @@ test(
   "a missing login is immediately fatal, and the error shows how to set one",
   async () => {
     const port = broker().port + SASL_OFFSET;
-    const bq = new BabelQueue(kafka(`kafka://127.0.0.1:${port}`), { deadLetter: true });
+    const retriedErrors: string[] = [];
+    const bq = new BabelQueue(kafka(`kafka://127.0.0.1:${port}`), {
+      deadLetter: true,
+      onEvent(event) {
+        if (event.type === "receiveFailed") retriedErrors.push(event.error.message);
+      },
+    });
     bq.handle(SAMPLE_URN, () => {});
     const loginRequired = {
       code: "connection",
@@ -71,6 +77,7 @@ test(
       message: /127\.0\.0\.1:\d+ requires a login \(PLAIN\).*kafka:\/\/user:password@/,
     };
     await assert.rejects(bq.run(), loginRequired);
+    assert.doesNotMatch(retriedErrors.join("\n"), /requires a login/);
     await assert.rejects(bq.publish(SAMPLE_URN, {}), /requires a login/);
     await bq.close();
   },
@@ -133,18 +140,25 @@ test(
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
-      await group.fixture.write(queue, [{ value: SAMPLE_BODY }, { value: SAMPLE_BODY }]);
+      const failingId = 1;
+      const nextId = 2;
+      await group.fixture.write(
+        queue,
+        [failingId, nextId].map((id) => ({ value: SAMPLE_BODY.replace('"id":7', `"id":${id}`) })),
+      );
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 3 });
       const attempts: number[] = [];
-      bq.handle(SAMPLE_URN, (_, ctx) => {
+      const receivedIds: number[] = [];
+      bq.handle(SAMPLE_URN, ({ id }, ctx) => {
+        receivedIds.push(Number(id));
         attempts.push(ctx.attempt);
         if (attempts.length <= 2) throw new Error("not yet");
       });
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("handled").length === 2);
       await stop();
-      // The first record runs three times, and the second once. No retry copy is written, so the
-      // attempt number never increases. Contract: K15, K25.
+      assert.deepEqual(receivedIds, [failingId, failingId, failingId, nextId]);
+      // No retry copy is written, so the attempt number never increases. Contract: K15, K25.
       assert.deepEqual(attempts, [1, 1, 1, 1]);
       const failureCount = seen.of("failed").length;
       assert.ok(failureCount >= 2, `${failureCount} failures were reported`);

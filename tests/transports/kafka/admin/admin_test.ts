@@ -1,5 +1,9 @@
 /**
- * Questions about topics and groups: answered while leaders change, and whatever other topics do.
+ * Tests queries about topics and groups (`admin/admin.ts` and `clients/kafkajs/admin_pool.ts` in
+ * `transports/kafka/`) while leaders move, topics are missing, or the client closes.
+ *
+ * A kafkajs _admin client_ caches metadata, so `AdminPool` replaces a client whose request has
+ * failed. A _scrape_ is one request for the Prometheus metrics.
  *
  * @module
  * @level short
@@ -26,15 +30,17 @@ import { assertScrapeCost } from "../../../fixtures/scrapes.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-/** An answer of the broker, as kafkajs throws it. */
-function answer(type: string): Error {
+/** Creates an error response of the broker, as kafkajs throws it. */
+function brokerError(type: string): Error {
   return Object.assign(new Error(type), { type });
 }
 
-/** A `Kafka` whose n-th admin client learns from its cluster what the n-th cache says. */
-function remembering(caches: readonly Partial<KafkajsAdmin>[]): KafkajsLike & { made: number } {
+/** Fakes a `Kafka` whose nth admin client has the nth `overrides`. The last entry repeats. */
+function fakeKafka(
+  overrides: readonly Partial<KafkajsAdmin>[],
+): KafkajsLike & { adminsCreated: number } {
   const kafka = {
-    made: 0,
+    adminsCreated: 0,
     consumer: () => ({}),
     producer: () => ({ connect: () => Promise.resolve(), disconnect: () => Promise.resolve() }),
     admin: () => ({
@@ -43,22 +49,23 @@ function remembering(caches: readonly Partial<KafkajsAdmin>[]): KafkajsLike & { 
       fetchTopicMetadata: ({ topics } = { topics: [] as string[] }) =>
         topics.length === 1
           ? Promise.resolve({ topics: [{ name: topics[0], partitions: [0] }] })
-          : Promise.reject(answer("LEADER_NOT_AVAILABLE")),
+          : Promise.reject(brokerError("LEADER_NOT_AVAILABLE")),
       fetchOffsets: () => Promise.resolve([]),
-      ...caches[Math.min(kafka.made++, caches.length - 1)],
+      ...overrides[Math.min(kafka.adminsCreated++, overrides.length - 1)],
     }),
   };
-  return kafka as unknown as KafkajsLike & { made: number };
+  return kafka as unknown as KafkajsLike & { adminsCreated: number };
 }
 
-const moved: Partial<KafkajsAdmin> = {
-  fetchTopicOffsets: () => Promise.reject(answer("NOT_LEADER_FOR_PARTITION")),
+const STALE_LEADER: Partial<KafkajsAdmin> = {
+  fetchTopicOffsets: () => Promise.reject(brokerError("NOT_LEADER_FOR_PARTITION")),
 };
-const found: Partial<KafkajsAdmin> = {
+const CURRENT_LEADER: Partial<KafkajsAdmin> = {
   fetchTopicOffsets: () => Promise.resolve([{ partition: 0, low: "2", high: "7" }]),
 };
 
-async function sizeOn(client: KafkajsLike): Promise<unknown> {
+/** Returns the result or error of `size()`, after more than its 15 s of retries. */
+async function sizeOrError(client: KafkajsLike): Promise<unknown> {
   const clock = fakeClock();
   const transport = kafka({ client });
   await transport.open(context({ clock }));
@@ -68,114 +75,125 @@ async function sizeOn(client: KafkajsLike): Promise<unknown> {
   return await size;
 }
 
-test("size() asks the new leader when a partition has moved, whatever the client remembers", async () => {
-  const client = remembering([moved, moved, found]);
-  assert.deepEqual(await sizeOn(client), { ready: 5, delayed: 0, inFlight: 0 });
-  assert.ok(client.made >= 3, `${client.made} were made`);
+test("size() retries on new admin clients until it finds a partition's new leader", async () => {
+  const client = fakeKafka([STALE_LEADER, STALE_LEADER, CURRENT_LEADER]);
+  // The partition spans offsets 2 to 7, and nothing is committed.
+  assert.deepEqual(await sizeOrError(client), { ready: 5, delayed: 0, inFlight: 0 });
+  assert.ok(client.adminsCreated >= 3, `${client.adminsCreated} admin clients were created`);
 });
 
-test("size() says in the end that there is no leader", async () => {
-  assert.match(String(await sizeOn(remembering([moved]))), /Cannot count 'shop': NOT_LEADER/);
+test("size() rejects with the broker's error if it never finds the leader", async () => {
+  assert.match(
+    String(await sizeOrError(fakeKafka([STALE_LEADER]))),
+    /Cannot count 'shop': NOT_LEADER/,
+  );
 });
 
-test("size() does not ask again after an answer that stays", async () => {
-  let asked = 0;
+test("size() does not retry after an authorization error", async () => {
+  let requests = 0;
   const denied = (): Promise<never> => {
-    asked++;
-    return Promise.reject(answer("TOPIC_AUTHORIZATION_FAILED"));
+    requests++;
+    return Promise.reject(brokerError("TOPIC_AUTHORIZATION_FAILED"));
   };
-  const error = await sizeOn(remembering([{ fetchTopicOffsets: denied }]));
+  const error = await sizeOrError(fakeKafka([{ fetchTopicOffsets: denied }]));
   assert.match(String(error), /Cannot count 'shop': TOPIC_AUTHORIZATION_FAILED/);
-  assert.equal(asked, 1);
+  assert.equal(requests, 1);
 });
 
-test("a broker that does not answer is reported as such, not as a TypeError", async () => {
-  const client = remembering([{
+test("size() reports that no broker responded if kafkajs throws a TypeError for the metadata", async () => {
+  const client = fakeKafka([{
     fetchTopicMetadata: () => Promise.reject(new TypeError("of null")),
   }]);
-  assert.match(String(await sizeOn(client)), /the topic 'shop': no broker responded/);
+  assert.match(String(await sizeOrError(client)), /the topic 'shop': no broker responded/);
 });
 
-test("a question that is closed while its client connects or answers leaves no connection", async () => {
-  for (const slow of ["connect", "fetchTopicMetadata"] as const) {
-    const answering = Promise.withResolvers<never>();
-    const did: string[] = [];
-    const kafka = remembering([{
-      disconnect: () => Promise.resolve(void did.push("disconnect")),
-      [slow]: () => answering.promise,
+test("an admin client whose connect or request finishes after close() is disconnected again", async () => {
+  for (const slowMethod of ["connect", "fetchTopicMetadata"] as const) {
+    const response = Promise.withResolvers<never>();
+    const steps: string[] = [];
+    const kafka = fakeKafka([{
+      disconnect: () => Promise.resolve(void steps.push("disconnect")),
+      [slowMethod]: () => response.promise,
     }, {}]);
     const client = kafkajsClient(kafka);
-    const asked = client.partitions(["shop"]);
+    const request = client.partitions(["shop"]);
+    // Let the request reach the slow method.
     for (let turn = 0; turn < 5; turn++) await Promise.resolve();
     await client.close({ signal: AbortSignal.abort() });
-    did.push("closed");
-    // The client is used again meanwhile.
+    steps.push("closed");
+
+    // The client is reopened before the slow method returns.
     await client.connect();
-    answering.resolve({ topics: [] } as never);
-    if (slow === "connect") await assert.rejects(asked, { code: "closed" });
-    else assert.equal((await asked).size, 0);
-    assert.deepEqual(did, ["disconnect", "closed", "disconnect"], slow);
+    response.resolve({ topics: [] } as never);
+    if (slowMethod === "connect") await assert.rejects(request, { code: "closed" });
+    else assert.equal((await request).size, 0);
+    assert.deepEqual(steps, ["disconnect", "closed", "disconnect"], `${slowMethod}: ${steps}`);
     await client.close();
   }
 });
 
-test("a question without an answer blocks no other, and close() ends it", async () => {
-  const never: Partial<KafkajsAdmin> = { fetchTopicMetadata: () => new Promise(() => {}) };
-  const kafka = remembering([never, found]);
+test("an unanswered request blocks neither other requests nor close() with an aborted signal", async () => {
+  const hangs: Partial<KafkajsAdmin> = { fetchTopicMetadata: () => new Promise(() => {}) };
+  const kafka = fakeKafka([hangs, CURRENT_LEADER]);
   const client = kafkajsClient(kafka);
   void client.partitions(["stuck"]);
   assert.equal((await client.partitions(["shop"])).get("shop"), 1);
   assert.equal((await client.ranges("shop")).length, 1);
-  assert.equal(kafka.made, 2, "the one that answered is kept");
+  // One admin client hangs, and the second serves both later requests.
+  assert.equal(kafka.adminsCreated, 2);
+
+  // If `close()` ignored its signal, it would wait 1 s for the request.
   const closed = client.close({ signal: AbortSignal.abort() });
-  assert.ok(await sleep(systemClock, 900, closed), "it waits behind its signal");
+  assert.ok(await sleep(systemClock, 900, closed), "close() is still waiting after 900 ms");
 });
 
-/** A question whose answer is the test's to give, and what becomes of its client. */
-function slowQuestion(clock: Clock) {
-  const answering = Promise.withResolvers<void>();
-  const did: string[] = [];
-  const disconnect = (): Promise<void> => Promise.resolve(void did.push("disconnect"));
-  const questions = new AdminPool(remembering([{ disconnect }]), clock);
-  questions.run(() => answering.promise.then(() => did.push("answer"))).catch(() => {});
+/** Starts a request on a new pool. It stays in flight until the test calls `respond`. */
+function startSlowRequest(clock: Clock) {
+  const response = Promise.withResolvers<void>();
+  const steps: string[] = [];
+  const disconnect = (): Promise<void> => Promise.resolve(void steps.push("disconnect"));
+  const pool = new AdminPool(fakeKafka([{ disconnect }]), clock);
+  pool.run(() => response.promise.then(() => steps.push("answer"))).catch(() => {});
   const close = async (signal?: AbortSignal): Promise<void> => {
-    await questions.close(signal);
-    did.push("closed");
+    await pool.close(signal);
+    steps.push("closed");
   };
-  return { did, close, answer: answering.resolve };
+  return { steps, close, respond: response.resolve };
 }
 
-test("closing waits for the answer to a question under way, and disconnects then", async () => {
+test("AdminPool.close() waits for a request in flight, and then disconnects", async () => {
   const clock = fakeClock();
-  const { did, close, answer } = slowQuestion(clock);
+  const { steps, close, respond } = startSlowRequest(clock);
   const closed = close();
+  // This is just short of the 1 s for which `close()` waits.
   await clock.advance(999);
-  assert.deepEqual(did, []);
-  answer();
+  assert.deepEqual(steps, []);
+
+  respond();
   await closed;
-  assert.deepEqual(did, ["answer", "disconnect", "closed"]);
+  assert.deepEqual(steps, ["answer", "disconnect", "closed"]);
 });
 
-test("closing waits for an answer no longer than its signal lets it, and never longer than 1 s", async () => {
+test("AdminPool.close() stops waiting for a request when its signal aborts, or after 1 s", async () => {
   const clock = fakeClock();
-  const aborted = slowQuestion(clock);
-  await aborted.close(AbortSignal.abort());
-  assert.deepEqual(aborted.did, ["disconnect", "closed"], "aborted before");
+  const alreadyAborted = startSlowRequest(clock);
+  await alreadyAborted.close(AbortSignal.abort());
+  assert.deepEqual(alreadyAborted.steps, ["disconnect", "closed"]);
 
   const deadline = new AbortController();
-  const amid = slowQuestion(clock);
-  const ending = amid.close(deadline.signal);
+  const abortedDuringWait = startSlowRequest(clock);
+  const closing = abortedDuringWait.close(deadline.signal);
   await clock.advance(999);
-  assert.deepEqual(amid.did, [], "aborted amid");
+  assert.deepEqual(abortedDuringWait.steps, []);
   deadline.abort();
-  await ending;
-  assert.deepEqual(amid.did, ["disconnect", "closed"], "aborted amid");
+  await closing;
+  assert.deepEqual(abortedDuringWait.steps, ["disconnect", "closed"]);
 
-  const late = slowQuestion(clock);
-  const closed = late.close();
+  const timedOut = startSlowRequest(clock);
+  const closed = timedOut.close();
   await clock.advance(1_000);
   await closed;
-  assert.deepEqual(late.did, ["disconnect", "closed"], "after a second");
+  assert.deepEqual(timedOut.steps, ["disconnect", "closed"]);
 });
 
 const clients: Readonly<Record<string, () => KafkaClient>> = {
@@ -184,27 +202,33 @@ const clients: Readonly<Record<string, () => KafkaClient>> = {
     platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] }),
 };
 
-for (const [name, make] of Object.entries(clients)) {
+for (const [name, createClient] of Object.entries(clients)) {
   test(
-    `${name}: topics are counted beside some that do not exist, and several at a time`,
+    `${name}: partitions() omits missing topics, and concurrent queries each get their own result`,
     async () => {
-      const client = make();
+      const client = createClient();
       await client.connect();
-      const made = Array.from({ length: 4 }, (_, n) => ({
+      const topics = Array.from({ length: 4 }, (_, n) => ({
         topic: `t-${crypto.randomUUID()}`,
         partitions: n + 1,
         configs: {},
       }));
       try {
-        await client.createTopics(made);
+        await client.createTopics(topics);
+        await awaitTopics(client, topics.map(({ topic }) => topic));
 
-        await awaitTopics(client, made.map(({ topic }) => topic));
-        const counts = await client.partitions(["absent", ...made.map(({ topic }) => topic), "no"]);
+        const counts = await client.partitions([
+          "absent",
+          ...topics.map(({ topic }) => topic),
+          "no",
+        ]);
         assert.deepEqual(
           [...counts],
-          made.map(({ topic, partitions }) => [topic, partitions]),
+          topics.map(({ topic, partitions }) => [topic, partitions]),
         );
-        const ranges = await Promise.all(made.flatMap(({ topic }) => [
+
+        // Each topic is queried twice, and has one range per partition.
+        const ranges = await Promise.all(topics.flatMap(({ topic }) => [
           client.ranges(topic),
           client.partitions([topic, "absent"]).then(() => client.ranges(topic)),
         ]));
@@ -213,35 +237,38 @@ for (const [name, make] of Object.entries(clients)) {
         await client.close();
       }
     },
-    // The second client keeps a timer for a while after it was closed.
+    // @platformatic/kafka keeps a timer for a while after it was closed.
     { ignore, sanitize: name === "kafkajs" },
   );
 }
 
 test(
-  "size() counts a queue beside one whose topic was deleted",
+  "after a topic is deleted, size() still counts other queues, and reports that queue as empty",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [gone, stays] = [await group.newQueue(), await group.newQueue()];
+      const deleted = await group.newQueue();
+      const remaining = await group.newQueue();
       const transport = await group.open();
-      await transport.size(gone);
-      await transport.size(stays);
-      await group.fixture.remove(gone);
-      assert.deepEqual(await transport.size(stays), { ready: 0, delayed: 0, inFlight: 0 });
-      assert.deepEqual(await transport.size(gone), { ready: 0, delayed: 0, inFlight: 0 });
+      await transport.size(deleted);
+      await transport.size(remaining);
+
+      await group.fixture.remove(deleted);
+      assert.deepEqual(await transport.size(remaining), { ready: 0, delayed: 0, inFlight: 0 });
+      assert.deepEqual(await transport.size(deleted), { ready: 0, delayed: 0, inFlight: 0 });
     }),
   { ignore },
 );
 
-test("a scrape is six calls of the client, whatever the backlog", async () => {
-  const [fixture, queue] = [openFixture(broker()), uniqueName()];
+test("a scrape costs six client calls, regardless of the backlog", async () => {
+  const fixture = openFixture(broker());
+  const queue = uniqueName();
   let calls = 0;
   const client = new Proxy(fixture.client, {
     get(target, name): unknown {
       const member = Reflect.get(target, name);
-      return typeof member !== "function" ? member : (...given: unknown[]) => {
+      return typeof member !== "function" ? member : (...args: unknown[]) => {
         calls++;
-        return member.apply(target, given);
+        return member.apply(target, args);
       };
     },
   });

@@ -1,5 +1,8 @@
 /**
- * The checks of `diagnose`, and a cursor over partitions and tiers.
+ * Tests `diagnose.ts` and the cursor of `peek.ts` (`transports/kafka/admin/`) on a real broker.
+ *
+ * A _tier_ is a topic, `<queue>.retry.<n>`, in which delayed records wait. A _fault_ is a warning
+ * or an error that `diagnose()` reports.
  *
  * @module
  * @level short
@@ -16,42 +19,55 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
 test(
-  "diagnose() names missing and unknown tiers, and a cursor spans partitions and tiers",
+  "diagnose() reports missing and unconfigured tiers, and peek() pages across partitions and tiers",
   withTransports(async (open) => {
     const prefix = `p${crypto.randomUUID()}.`;
     const { url } = broker();
     await createTopics({ url, prefix, retryTiersMs: [60_000] }, ["orders"], { partitions: 2 });
-    const tool = (query: string) => open(transportFromUrl(`${url}?prefix=${prefix}${query}`));
-    const right = await tool("&tiers=60000");
-    assertFaults(await faultsOf(right, "orders"));
-    assert.deepEqual((await Array.fromAsync(right.queues!())).sort(), ["orders", "orders.dlq"]);
+    const openWith = (query: string) => open(transportFromUrl(`${url}?prefix=${prefix}${query}`));
+
+    // This transport is configured with the one tier that exists.
+    const transport = await openWith("&tiers=60000");
+    assertFaults(await faultsOf(transport, "orders"));
+    assert.deepEqual((await Array.fromAsync(transport.queues!())).sort(), ["orders", "orders.dlq"]);
+
+    // No topics were created for "mail".
     assertFaults(
-      await faultsOf(right, "mail"),
+      await faultsOf(transport, "mail"),
       /^error topics: .*mail' does not/,
       /^error topics: .*retry\.1' does not/,
       /^error deadLetterQueue/,
     );
-    const none = await tool("");
-    assertFaults(await faultsOf(none, "orders"), /^warning topics: .*retry\.1' is a retry tier/);
-    const more = await tool("&tiers=60000,999999999");
+
+    const withoutTiers = await openWith("");
     assertFaults(
-      await faultsOf(more, "orders"),
+      await faultsOf(withoutTiers, "orders"),
+      /^warning topics: .*retry\.1' is a retry tier/,
+    );
+
+    // The second tier does not exist, and its delay exceeds the first tier's retention.
+    const withExtraTier = await openWith("&tiers=60000,999999999");
+    assertFaults(
+      await faultsOf(withExtraTier, "orders"),
       /^error topics: .*retry\.2' does not/,
       /^error topics: .*; raise retention\.ms$/,
     );
 
-    await right.publish(
+    // Page through four ready and two delayed messages, one message per peek.
+    await transport.publish(
       "orders",
       [..."abcdef"].map((key, n) => ({ body: bytes(key), key, delayMs: n < 4 ? 0 : 60_000 })),
     );
     const ids: unknown[] = [];
-    for (let from = {};;) {
-      const [next] = await Array.fromAsync(right.peek!("orders", { max: 1, ...from }));
-      if (next === undefined) break;
-      assert.deepEqual(next.key, next.body);
-      assert.ok(next.enqueuedAtMs! > 0);
-      assert.ok(ids.push(next.id) <= 6);
-      from = { after: next.cursor };
+    let from = {};
+    while (true) {
+      const [message] = await Array.fromAsync(transport.peek!("orders", { max: 1, ...from }));
+      if (message === undefined) break;
+      assert.deepEqual(message.key, message.body);
+      assert.ok(message.enqueuedAtMs! > 0, `enqueuedAtMs is ${message.enqueuedAtMs}`);
+      ids.push(message.id);
+      assert.ok(ids.length <= 6, `peek() returned too many messages: ${ids}`);
+      from = { after: message.cursor };
     }
     assert.equal(new Set(ids).size, 6);
   }),

@@ -1,5 +1,6 @@
 /**
- * Every operation on Kafka.
+ * Runs the shared tests of `@bq/core/operations` on a real Kafka, and adds cases for consumer
+ * groups and record headers.
  *
  * @module
  * @level long
@@ -7,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { createTopics, kafka } from "@bq/kafka";
-import { assertExitCode, runBq as command } from "../../../cli/command.ts";
+import { assertExitCode, runBq } from "../../../cli/command.ts";
 import { redriveInGroups } from "../../../features/operations/groups_on_broker.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
 import { testBesideOthers } from "../../../features/operations/beside_others.ts";
@@ -23,36 +24,51 @@ const broker = brokerOfFile(ignore, () => startKafka());
 
 testOperations("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), ignore);
 
-test("kafka: a redrive runs only in the group that failed", async () => {
-  const [{ url }, queue] = [broker(), `q-${crypto.randomUUID()}`];
+test("kafka: a redriven message runs only in the consumer group in which it failed", async () => {
+  const { url } = broker();
+  const queue = `q-${crypto.randomUUID()}`;
   await createTopics(url, [queue], { partitions: 1 });
   await redriveInGroups(queue, (groupId) => kafka(url, groupId ? { groupId } : {}));
-  const { stderr } = assertExitCode(await command(["stats", queue, "--url", url]));
+
+  // The CLI warns if it has to assume the group.
+  const { stderr } = assertExitCode(await runBq(["stats", queue, "--url", url]));
   assert.match(stderr, /warning: The URL has no group, so bq is using the group 'babelqueue'/);
 }, { ignore, sanitize: false, timeoutMs: 300_000 });
+
 testBesideOthers("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), {
   messages: 240,
   rounds: 6,
   ignore,
 });
 
-test("kafka: an undo keeps repeated headers, the contract's own, and a null value", async () => {
-  const fixture = openFixture(broker());
-  const harness = kafkaHarness({ broker: broker(), tiersMs: [] });
-  const bq = new BabelQueue(harness.transport());
-  try {
-    const queue = await harness.queue();
-    const headers = { tag: ["a", "b"], empty: "", "bq-attempts": "4" };
-    await fixture.write(queue, [{ value: null, key: "k", headers }]);
-    const kept: string[] = [];
-    await (await planDrop(bq, queue, { keep: (lines) => kept.push(...lines) })).apply();
-    await (await planImport(bq, () => kept)).apply();
-    const both = (await fixture.read(queue)).map((one) => [one.value, headersOf(one)]);
-    const whole = [null, [["tag", "a"], ["tag", "b"], ["empty", ""], ["bq-attempts", "4"]]];
-    assert.deepEqual(both, [whole, whole]);
-  } finally {
-    await bq.close();
-    await harness.close?.();
-    await fixture.close();
-  }
-}, { ignore });
+test(
+  "kafka: importing a dropped record restores its repeated headers, bq-attempts and null value",
+  async () => {
+    const fixture = openFixture(broker());
+    const harness = kafkaHarness({ broker: broker(), tiersMs: [] });
+    const bq = new BabelQueue(harness.transport());
+    try {
+      const queue = await harness.queue();
+      const headers = { tag: ["a", "b"], empty: "", "bq-attempts": "4" };
+      await fixture.write(queue, [{ value: null, key: "k", headers }]);
+
+      const backup: string[] = [];
+      await (await planDrop(bq, queue, { keep: (lines) => backup.push(...lines) })).apply();
+      await (await planImport(bq, () => backup)).apply();
+
+      // A drop only commits past the original, so the topic has both the original and the import.
+      const records = await fixture.read(queue);
+      const stored = records.map((record) => ({ value: record.value, headers: headersOf(record) }));
+      const expected = {
+        value: null,
+        headers: [["tag", "a"], ["tag", "b"], ["empty", ""], ["bq-attempts", "4"]],
+      };
+      assert.deepEqual(stored, [expected, expected]);
+    } finally {
+      await bq.close();
+      await harness.close?.();
+      await fixture.close();
+    }
+  },
+  { ignore },
+);

@@ -1,5 +1,8 @@
 /**
- * Peeks at work topics, tiers and dead-letter topics, without a group.
+ * Tests `peek()` (`transports/kafka/admin/peek.ts`) with each Kafka client.
+ *
+ * A peek reads uncommitted records without joining a consumer group. It reads the queue's own topic
+ * first, and then the _tiers_: the topics in which delayed records wait.
  *
  * @module
  * @level long
@@ -23,7 +26,7 @@ const retryTiersMs = [600_000, 1_200_000];
 
 const clients: Readonly<Record<string, () => KafkaOptions>> = {
   "kafkajs": () => ({}),
-  "a given Kafka": () => ({ client: kafkaOf(broker()) }),
+  "a user-supplied kafkajs client": () => ({ client: kafkaOf(broker()) }),
   "@platformatic/kafka": () => ({
     client: platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] }),
   }),
@@ -35,7 +38,8 @@ interface Admin {
   listGroups(): Promise<{ groups: { groupId: string }[] }>;
 }
 
-async function seen(transport: KafkaTransport, queue: string, max?: number): Promise<string[]> {
+/** Peeks at a queue, and returns each message as `<state> <body>`. */
+async function peek(transport: KafkaTransport, queue: string, max?: number): Promise<string[]> {
   const found: Peeked[] = await Array.fromAsync(
     transport.peek!(queue, max === undefined ? {} : { max }),
   );
@@ -44,109 +48,116 @@ async function seen(transport: KafkaTransport, queue: string, max?: number): Pro
 
 for (const [name, options] of Object.entries(clients)) {
   test(
-    `${name}: peek() shows what is not committed, what waits on the tiers, and dead-letter records`,
+    `${name}: peek() returns uncommitted, delayed and dead-lettered records without joining a group`,
     () =>
       withGroupFixture(broker(), { ...options(), retryTiersMs }, async (group) => {
         const admin = group.fixture.kafka.admin() as unknown as Admin;
         await admin.connect();
-        const groups = async (): Promise<string[]> =>
+        const listGroupIds = async (): Promise<string[]> =>
           (await admin.listGroups()).groups.map(({ groupId }) => groupId).sort();
         const queue = await group.newQueue(1);
         const transport = await group.open();
         assert.equal(transport.capabilities.peek, true);
-        await transport.publish(queue, ["a", "b", "c"].map((one) => ({ body: bytes(one) })));
+        await transport.publish(queue, ["a", "b", "c"].map((text) => ({ body: bytes(text) })));
         await transport.publish(queue, [{ body: bytes("later"), delayMs: 1_000 }]);
         await group.fixture.write(`${queue}.dlq`, [{ value: "dead", headers: { tenant: "7" } }]);
 
-        const before = await groups();
-        assert.deepEqual(await seen(transport, queue), [
+        const groupsBefore = await listGroupIds();
+        assert.deepEqual(await peek(transport, queue), [
           "ready a",
           "ready b",
           "ready c",
           "delayed later",
         ]);
-        assert.deepEqual(await seen(transport, queue, 2), ["ready a", "ready b"]);
-        assert.deepEqual(await seen(transport, `${queue}.retry.1`), ["delayed later"]);
-        assert.deepEqual(await seen(transport, `${queue}.dlq`), ["ready dead"]);
+        assert.deepEqual(await peek(transport, queue, 2), ["ready a", "ready b"]);
+        assert.deepEqual(await peek(transport, `${queue}.retry.1`), ["delayed later"]);
+        assert.deepEqual(await peek(transport, `${queue}.dlq`), ["ready dead"]);
         const [dead] = await Array.fromAsync(transport.peek!(`${queue}.dlq`));
         assert.deepEqual({ ...dead?.headers }, { tenant: "7" });
-        assert.deepEqual(await seen(transport, "there-is-no-such-queue"), []);
-        assert.deepEqual(await groups(), before, "it has joined no group and made none");
+        assert.deepEqual(await peek(transport, "there-is-no-such-queue"), []);
+
+        // The peeks have created no group and committed nothing.
+        assert.deepEqual(await listGroupIds(), groupsBefore);
         await admin.disconnect();
         assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
 
+        // A received record is shown as in flight, and an acknowledged record is no longer shown.
         const subscription = await group.subscribeTo(queue, { transport });
         const first = await group.receiveOne(subscription);
         await settleOne(subscription, first, { kind: "ack" });
         const second = await group.receiveOne(subscription);
         assert.equal(fieldText(second.body), "b");
-        assert.deepEqual(await seen(transport, queue, 2), ["inFlight b", "ready c"]);
+        assert.deepEqual(await peek(transport, queue, 2), ["inFlight b", "ready c"]);
         await settleOne(subscription, second, { kind: "ack" });
         await eventually(async () => {
-          assert.deepEqual(await seen(transport, queue, 1), ["ready c"]);
+          assert.deepEqual(await peek(transport, queue, 1), ["ready c"]);
         });
       }),
     { ignore, sanitize: name !== "@platformatic/kafka" },
   );
 
   test(
-    `${name}: peek() shows as much as it is asked for, of all partitions in turn`,
+    `${name}: peek() alternates between partitions, and returns up to 'max' records, 100 by default`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
         const queue = await group.newQueue(3);
-        const large = "x".repeat(2_000);
-        // No more than a broker takes at a time.
+        const padding = "x".repeat(2_000);
+        // Write in chunks, to stay under the broker's size limit for a batch.
         for (let from = 0; from < 3_000; from += 600) {
           const records = Array.from({ length: 600 }, (_, n) => ({
-            value: `${from + n} ${large}`,
+            value: `${from + n} ${padding}`,
             partition: n % 3,
           }));
           await group.fixture.write(queue, records);
         }
+
         const transport = await group.open();
-        const all = await seen(transport, queue, 10_000);
+        const all = await peek(transport, queue, 10_000);
         assert.deepEqual(
-          all.map((one) => Number(one.split(" ")[1])),
+          all.map((text) => Number(text.split(" ")[1])),
           Array.from({ length: 3_000 }, (_, n) => n),
         );
-        assert.equal((await seen(transport, queue)).length, 100);
+        assert.equal((await peek(transport, queue)).length, 100);
       }),
     { ignore, sanitize: name !== "@platformatic/kafka" },
   );
 }
 
-test("peek() on a broker that has gone says so, and a client without a reader has none", async () => {
-  const never = (): Promise<never> => Promise.reject(new Error("gone"));
+test("peek() is absent if the client has no reader, and rejects if the broker is unreachable", async () => {
+  const fail = (): Promise<never> => Promise.reject(new Error("gone"));
   const client = {
     connect: () => Promise.resolve(),
     close: () => Promise.resolve(),
-    send: never,
-    consumer: never,
-    ranges: never,
-    partitions: never,
+    send: fail,
+    consumer: fail,
+    ranges: fail,
+    partitions: fail,
   };
   const { kafka } = await import("@bq/kafka");
-  const without = kafka({ client: client as never });
-  assert.equal(without.capabilities.peek, false);
-  assert.equal(without.peek, undefined);
+  const withoutReader = kafka({ client: client as never });
+  assert.equal(withoutReader.capabilities.peek, false);
+  assert.equal(withoutReader.peek, undefined);
+
   const reader = (): Promise<unknown> =>
-    Promise.resolve({ read: never, close: () => Promise.resolve() });
+    Promise.resolve({ read: fail, close: () => Promise.resolve() });
   const transport = kafka({ client: { ...client, reader } as never });
   await transport.open(contextOf());
   await assert.rejects(Array.fromAsync(transport.peek!("shop")), (error) => {
-    assert.ok(error instanceof ConnectionError);
-    return /Cannot peek at 'shop': gone/.test(error.message);
+    assert.ok(error instanceof ConnectionError, `peek() rejected with ${error}`);
+    assert.match(error.message, /Cannot peek at 'shop': gone/);
+    return true;
   });
   await transport.close();
 });
 
-test("peek() waits for a leader and for a coordinator that is loading its groups", async () => {
-  const refusedOnce = <T>(type: string, answer: T): () => Promise<T> => {
-    let asked = 0;
-    return () =>
-      asked++ > 0
-        ? Promise.resolve(answer)
-        : Promise.reject(Object.assign(new Error(type), { type }));
+test("peek() retries while a topic has no leader or the coordinator is loading its groups", async () => {
+  const failsOnce = <T>(type: string, result: T): () => Promise<T> => {
+    let calls = 0;
+    return () => {
+      calls++;
+      if (calls > 1) return Promise.resolve(result);
+      return Promise.reject(Object.assign(new Error(type), { type }));
+    };
   };
   const done = (): Promise<void> => Promise.resolve();
   const record = { topic: "shop", partition: 0, offset: 0n, value: bytes("a"), headers: [] };
@@ -156,14 +167,14 @@ test("peek() waits for a leader and for a coordinator that is loading its groups
     close: done,
     send: done,
     consumer: done,
-    partitions: refusedOnce("LEADER_NOT_AVAILABLE", new Map([["shop", 1]])),
+    partitions: failsOnce("LEADER_NOT_AVAILABLE", new Map([["shop", 1]])),
     ranges: () => Promise.resolve([{ partition: 0, low: 0n, high: 1n }]),
-    committed: refusedOnce("GROUP_LOAD_IN_PROGRESS", new Map()),
+    committed: failsOnce("GROUP_LOAD_IN_PROGRESS", new Map()),
     reader: () => Promise.resolve({ read, close: done }),
   };
   const { kafka } = await import("@bq/kafka");
   const transport = kafka({ client: client as never });
   await transport.open(contextOf());
-  assert.deepEqual(await seen(transport, "shop"), ["ready a"]);
+  assert.deepEqual(await peek(transport, "shop"), ["ready a"]);
   await transport.close();
 });

@@ -1,5 +1,9 @@
 /**
- * Topics of a queue: made, checked, counted; options and what they refuse.
+ * Tests how a queue's topics are named, created, checked and counted
+ * (`transports/kafka/admin/admin.ts`), and how `transports/kafka/options.ts` validates options.
+ *
+ * A queue has a _work topic_ that workers consume, a dead-letter topic, and _tiers_: topics in
+ * which retries and delayed messages wait.
  *
  * @module
  * @level short
@@ -31,31 +35,34 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const retryTiersMs = [5_000, 30_000];
 
-test("a queue has its topic, one a tier, and one for its dead-letter records", () => {
+test("topicsFor() returns the work topic, one topic per tier, and the dead-letter topic", () => {
   const names = topicsFor("shop", { retryTiersMs, prefix: "p." }).map(({ topic }) => topic);
   assert.deepEqual(names, ["p.shop", "p.shop.retry.1", "p.shop.retry.2", "p.shop.dlq"]);
 });
 
-test("a name that no topic can have is refused before any call, with the rule", async () => {
-  const never = { url: "kafka://127.0.0.1:1" };
+test("topicsFor(), createTopics() and checkTopics() refuse an invalid name before they connect", async () => {
+  const unreachable = { url: "kafka://127.0.0.1:1" };
   const rule =
     /1 to 249 characters, each of a-z, A-Z, 0-9, '\.', '_' and '-', and is not '\.' or '\.\.'/;
-  const isRefused = (error: unknown): boolean =>
+  const isNamingError = (error: unknown): boolean =>
     error instanceof BabelQueueError && error.code === "invalid_option" && rule.test(error.message);
-  const bad = ["{chaos}", "dead records", "", ".", "..", "größe", "a".repeat(250), "a/b"];
-  for (const queue of bad) {
-    assert.throws(() => topicsFor(queue), isRefused, queue);
-    await assert.rejects(createTopics(never, ["fine", queue]), isRefused, queue);
-    await assert.rejects(checkTopics(never, [queue]), isRefused, queue);
+  const invalidNames = ["{chaos}", "dead records", "", ".", "..", "größe", "a".repeat(250), "a/b"];
+  for (const queue of invalidNames) {
+    assert.throws(() => topicsFor(queue), isNamingError, queue);
+    await assert.rejects(createTopics(unreachable, ["fine", queue]), isNamingError, queue);
+    await assert.rejects(checkTopics(unreachable, [queue]), isNamingError, queue);
   }
-  // Long enough for itself, too long with what belongs to it.
-  for (const [length, options] of [[246, {}], [242, { retryTiersMs }]] as const) {
-    await assert.rejects(createTopics({ ...never, ...options }, ["a".repeat(length)]), isRefused);
-  }
+
+  // These names are valid, but reach 250 characters with ".dlq" and ".retry.1" respectively.
+  await assert.rejects(createTopics(unreachable, ["a".repeat(246)]), isNamingError);
+  await assert.rejects(
+    createTopics({ ...unreachable, retryTiersMs }, ["a".repeat(242)]),
+    isNamingError,
+  );
 });
 
 test(
-  "a queue that no topic can be named after is refused by every verb, before any call",
+  "publish(), size(), check() and subscribe() reject an invalid topic name before any request",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
       const transport = await group.open();
@@ -66,10 +73,12 @@ test(
       await assert.rejects(transport.size("{chaos}"), rule);
       await assert.rejects(transport.check("{chaos}"), rule);
       await assert.rejects(group.subscribeTo("{chaos}", { transport }), rule);
-      const long = "a".repeat(242);
+
+      // A tier's suffix adds 8 characters.
+      const longName = "a".repeat(242);
       const body = bytes(SAMPLE_BODY);
       await assert.rejects(
-        transport.publish(long, [{ body, delayMs: 1 }]),
+        transport.publish(longName, [{ body, delayMs: 1 }]),
         /whose topic 'a+\.retry\.2' has 250 characters/,
       );
     }),
@@ -85,9 +94,10 @@ test(
         bootstrapBrokers: [`127.0.0.1:${broker().port}`],
       });
       try {
+        // A single broker cannot store nine replicas.
         for (const client of [fixture.client, platformatic]) {
           await assert.rejects(createTopics({ client }, [queue], { replicas: 9 }), (error) => {
-            assert.ok(error instanceof ConnectionError);
+            assert.ok(error instanceof ConnectionError, `createTopics() rejected with ${error}`);
             assert.match(
               error.message,
               new RegExp(`Cannot create the topics of '${queue}': .*eplica`),
@@ -103,24 +113,29 @@ test(
 );
 
 test(
-  "a work topic that deletes by the time of the message is found, and reported at the start without tiers",
+  "check() and subscribe() report a work topic that expires records by CreateTime, without tiers",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
       const transport = await group.open();
       assert.deepEqual(await transport.check(queue), []);
+
       await group.fixture.configure([queue], { "message.timestamp.type": "CreateTime" });
-      const [found, ...others] = await transport.check(queue);
+      const [finding, ...others] = await transport.check(queue);
       assert.deepEqual(others, []);
-      assert.equal(found?.code, "createTime");
+      assert.equal(finding?.code, "createTime");
+      // The topic has Kafka's default retention of 7 days.
       assert.match(
-        found.message,
+        finding.message,
         /retention \(604800000 ms\) .* confirms the write and then deletes/,
       );
+
       await group.subscribeTo(queue, { transport });
       await eventually(() =>
-        group.events.some((event) => event.type === "warning" && event.message === found.message)
+        group.events.some((event) => event.type === "warning" && event.message === finding.message)
       );
+
+      // With unlimited retention, the timestamp type does no harm.
       await group.fixture.configure([queue], {
         "message.timestamp.type": "CreateTime",
         "retention.ms": "-1",
@@ -130,21 +145,23 @@ test(
   { ignore },
 );
 
-test("a tier's topic names its work topic, whatever dots that has", () => {
+test("workTopicOf() removes only the last tier suffix, and returns null if the topic is not a tier", () => {
   assert.equal(workTopicOf("a.retry.1.retry.12"), "a.retry.1");
   for (const other of ["a", "a.retry", "a.retry.0", "a.retry.x", ".retry.1"]) {
-    assert.equal(workTopicOf(other), null, other);
+    assert.equal(workTopicOf(other), null, `'${other}' was taken for a tier`);
   }
 });
 
 test(
-  "createTopics() makes what is missing, and checkTopics() then finds nothing",
+  "createTopics() creates only missing topics, after which checkTopics() finds no problem",
   () =>
     withGroupFixture(broker(), {}, async ({ fixture }) => {
       const queue = uniqueName();
       const options = { url: broker().url, groupId: "workers", retryTiersMs };
       const before = await checkTopics(options, [queue]);
+      // The work topic, two tiers and the dead-letter topic.
       assert.deepEqual(before.map(({ code }) => code), Array(4).fill("missing"));
+
       await createTopics(options, [queue], { partitions: 2 });
       await createTopics(options, [queue], { partitions: 5 });
       await eventually(async () => {
@@ -165,57 +182,70 @@ test("'deadLetter: false' still checks a work topic whose name ends in .dlq", as
   );
 });
 
-test("createTopics() waits until the broker knows of what it made", async () => {
-  const notYet = Object.assign(new Error("no leader"), { type: "LEADER_NOT_AVAILABLE" });
+test("createTopics() waits until the broker lists the new topics and their leaders", async () => {
+  const noLeader = Object.assign(new Error("no leader"), { type: "LEADER_NOT_AVAILABLE" });
   const notLeader = Object.assign(new Error("not me"), { type: "NOT_LEADER_FOR_PARTITION" });
   const denied = Object.assign(new Error("denied"), { type: "CLUSTER_AUTHORIZATION_FAILED" });
-  const meet = async (...answers: readonly (number | Error)[]): Promise<number> => {
-    const left = [...answers];
-    // The second topic's leader has not heard of it at first.
-    const leaders = [true, false, true, true];
+  /**
+   * Creates a queue's two topics. Each response to `partitions()` is an error, or the number of
+   * topics that the broker lists. Returns the number of unused responses.
+   */
+  const createWithResponses = async (
+    ...responses: readonly (number | Error)[]
+  ): Promise<number> => {
+    const remaining = [...responses];
+    // One entry per `ranges()` call. At first, the second topic's leader does not know the topic.
+    const isLeaderReady = [true, false, true, true];
     const client = {
       createTopics: () => Promise.resolve(),
       partitions(topics: readonly string[]) {
-        const answer = left.shift()!;
-        if (answer instanceof Error) return Promise.reject(answer);
-        return Promise.resolve(new Map(topics.slice(0, answer).map((topic) => [topic, 1])));
+        const response = remaining.shift()!;
+        if (response instanceof Error) return Promise.reject(response);
+        return Promise.resolve(new Map(topics.slice(0, response).map((topic) => [topic, 1])));
       },
-      ranges: () => leaders.shift() ? Promise.resolve([]) : Promise.reject(notLeader),
+      ranges: () => isLeaderReady.shift() ? Promise.resolve([]) : Promise.reject(notLeader),
     };
     await createMissing(client as unknown as KafkaClient, ["orders"]);
-    return left.length;
+    return remaining.length;
   };
-  // The first answer is what was there before; a queue has two topics.
-  assert.equal(await meet(0, 0, 1, notYet, 2, 2, 2), 1);
-  await assert.rejects(meet(0, denied), /denied/);
+
+  // The first response precedes the creation. At the first 2 a leader is not ready, so the wait
+  // finishes at the second 2.
+  const unusedResponses = await createWithResponses(0, 0, 1, noLeader, 2, 2, 2);
+  assert.equal(unusedResponses, 1);
+
+  // An authorization error is not retried.
+  await assert.rejects(createWithResponses(0, denied), /denied/);
 });
 
 // Contract: K45.
 test(
-  "topics that would end a wait early or lose a record are found, and reported at the start",
+  "check() and subscribe() report a tier whose settings would cut a delay short or lose a record",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
       const queue = await group.newQueue();
       await group.fixture.configure([retryTopic(queue, 1)], {
         "message.timestamp.type": "CreateTime",
+        // The retention must exceed the longest tier, which is also 30 s.
         "retention.ms": "30000",
       });
       const transport = await group.open();
-      const found = await transport.check(queue);
-      assert.deepEqual(found.map(({ code }) => code), ["createTime", "retention"]);
+      const findings = await transport.check(queue);
+      assert.deepEqual(findings.map(({ code }) => code), ["createTime", "retention"]);
+
       await group.subscribeTo(queue, { transport });
       const warnings = (): string[] =>
         group.events.flatMap((event) =>
           event.type === "warning" && event.code === "topic" ? [event.message] : []
         );
-      await eventually(() => warnings().length === 2);
+      await eventually(() => assert.equal(warnings().length, 2));
       assert.match(warnings()[0]!, /set message.timestamp.type=LogAppendTime/);
     }),
   { ignore },
 );
 
 test(
-  "a topic that is compacted is found, whatever it is for",
+  "check() reports a compacted work topic and a compacted dead-letter topic",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
       const queue = await group.newQueue();
@@ -224,17 +254,18 @@ test(
         "cleanup.policy": "compact",
         "message.timestamp.type": "LogAppendTime",
       });
-      const found = await (await group.open()).check(queue);
+      const transport = await group.open();
+      const findings = await transport.check(queue);
       assert.deepEqual(
-        found.map(({ topic, code }) => [topic, code]),
-        compacted.map((topic) => [topic, "compact"]),
+        findings.map(({ topic, code }) => ({ topic, code })),
+        compacted.map((topic) => ({ topic, code: "compact" })),
       );
     }),
   { ignore },
 );
 
 test(
-  "size() counts what waits on the tiers as delayed",
+  "size() counts the records on the tiers as delayed",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
       const queue = await group.newQueue();
@@ -250,54 +281,77 @@ test(
 );
 
 // Contract: K60.
-test("a URL names brokers, a user and TLS", () => {
+test("'url' sets the brokers, the credentials and TLS, and defaults to localhost:9092", () => {
   const { clientOptions, credentials } = resolveOptions({
     url: "kafka://me:p%40ss@one:1,two?ssl=true",
   });
   assert.deepEqual(clientOptions, { brokers: ["one:1", "two:9092"], ssl: true });
   assert.deepEqual(credentials, { username: "me", password: "p@ss" });
-  const { clientOptions: plain } = resolveOptions({});
-  assert.deepEqual(plain, { brokers: ["localhost:9092"] });
+
+  const { clientOptions: defaults } = resolveOptions({});
+  assert.deepEqual(defaults, { brokers: ["localhost:9092"] });
 });
 
-test("options that cannot be meant are refused, each with its bound", () => {
-  const refused: [object, RegExp][] = [
-    [{ url: "redis://x" }, /'url'/],
-    [{ url: "kafka://x/orders" }, /without a path/],
-    [{ url: "kafka://x?acks=1" }, /unknown query parameter 'acks'/],
-    [{ url: "kafka://u:100%@h:9092" }, /the URL's password is not valid percent-encoded/],
-    [{ url: "kafka://[::1]:9092" }, /'url'/],
-    [{ url: "kafka://h1,,h2" }, /'url'/],
-    [{ url: "kafka://h:99999" }, /65535/],
-    [{ url: "kafka://x", client: {} }, /together/],
-    [{ client: {} }, /'client'/],
-    [{ client: {}, credentials: { password: "p" } }, /'credentials' and 'client' together/],
-    [{ client: {}, clientOptions: {} }, /'clientOptions' and 'client' together/],
-    [
-      { clientOptions: { sasl: {} }, credentials: { password: "p" } },
-      /'credentials' with 'clientOptions.sasl'/,
-    ],
-    [{ url: "kafka://u:p@h", clientOptions: { sasl: {} } }, /'url' with 'clientOptions.sasl'/],
-    [{ credentials: { username: "u" } }, /'password' must be a string/],
-    [{ saslMechanism: "scram-sha-256" }, /'saslMechanism'.*unless 'credentials' is set/],
-    [platformaticClient({ bootstrapBrokers: ["h:1"] }), /pass a client as \{ client \}/],
-    [{ groupId: "" }, /'groupId'/],
-    [{ reinject: true }, /'retryTiersMs'/],
-    [{ retryTiersMs: [2, 1] }, /\[2, 1\]/],
-    [{ heartbeatIntervalMs: 5, sessionTimeoutMs: 5 }, /less than sessionTimeoutMs/],
-    [
-      { maxWaitMs: 5_000, heartbeatIntervalMs: 500, sessionTimeoutMs: 2_000 },
-      /5000.*less than sessionTimeoutMs \(2000\) minus heartbeatIntervalMs \(500\)/,
-    ],
-    [{ maxWaitMs: 0 }, /'maxWaitMs'/],
-    [{ tiers: [] }, /'tiers'/],
+test("kafka() throws for invalid or conflicting options, and says what is wrong", () => {
+  const cases: { options: object; message: RegExp }[] = [
+    { options: { url: "redis://x" }, message: /'url'/ },
+    { options: { url: "kafka://x/orders" }, message: /without a path/ },
+    { options: { url: "kafka://x?acks=1" }, message: /unknown query parameter 'acks'/ },
+    {
+      options: { url: "kafka://u:100%@h:9092" },
+      message: /the URL's password is not valid percent-encoded/,
+    },
+    { options: { url: "kafka://[::1]:9092" }, message: /'url'/ },
+    { options: { url: "kafka://h1,,h2" }, message: /'url'/ },
+    { options: { url: "kafka://h:99999" }, message: /65535/ },
+    { options: { url: "kafka://x", client: {} }, message: /together/ },
+    { options: { client: {} }, message: /'client'/ },
+    {
+      options: { client: {}, credentials: { password: "p" } },
+      message: /'credentials' and 'client' together/,
+    },
+    {
+      options: { client: {}, clientOptions: {} },
+      message: /'clientOptions' and 'client' together/,
+    },
+    {
+      options: { clientOptions: { sasl: {} }, credentials: { password: "p" } },
+      message: /'credentials' with 'clientOptions.sasl'/,
+    },
+    {
+      options: { url: "kafka://u:p@h", clientOptions: { sasl: {} } },
+      message: /'url' with 'clientOptions.sasl'/,
+    },
+    { options: { credentials: { username: "u" } }, message: /'password' must be a string/ },
+    {
+      options: { saslMechanism: "scram-sha-256" },
+      message: /'saslMechanism'.*unless 'credentials' is set/,
+    },
+    {
+      options: platformaticClient({ bootstrapBrokers: ["h:1"] }),
+      message: /pass a client as \{ client \}/,
+    },
+    { options: { groupId: "" }, message: /'groupId'/ },
+    { options: { reinject: true }, message: /'retryTiersMs'/ },
+    { options: { retryTiersMs: [2, 1] }, message: /\[2, 1\]/ },
+    {
+      options: { heartbeatIntervalMs: 5, sessionTimeoutMs: 5 },
+      message: /less than sessionTimeoutMs/,
+    },
+    {
+      options: { maxWaitMs: 5_000, heartbeatIntervalMs: 500, sessionTimeoutMs: 2_000 },
+      message: /5000.*less than sessionTimeoutMs \(2000\) minus heartbeatIntervalMs \(500\)/,
+    },
+    { options: { maxWaitMs: 0 }, message: /'maxWaitMs'/ },
+    { options: { tiers: [] }, message: /'tiers'/ },
   ];
-  for (const [options, message] of refused) {
+  for (const { options, message } of cases) {
+    const call = `kafka(${JSON.stringify(options)})`;
     assert.throws(() => kafka(options), (error) => {
-      assert.ok(error instanceof BabelQueueError, JSON.stringify(options));
-      assert.match(error.message, message);
+      assert.ok(error instanceof BabelQueueError, `${call} threw ${error}`);
+      assert.match(error.message, message, `${call} threw ${error}, expected ${message}`);
       return true;
-    });
+    }, `${call} should throw`);
   }
 });
 
@@ -308,9 +362,10 @@ test("'reinject' is true with retry tiers, unless it is set to false", () => {
 });
 
 // Contract: K10, K46.
-test("the default groups are those of the Python SDK", () => {
+test("the default group ids match the Python SDK's", () => {
   const { groupId, reinjectGroupId } = resolveOptions({});
-  assert.deepEqual([groupId, reinjectGroupId], ["babelqueue", "babelqueue-retry-reinject"]);
+  assert.equal(groupId, "babelqueue");
+  assert.equal(reinjectGroupId, "babelqueue-retry-reinject");
 });
 
 test("'clientOptions' takes the option type of kafkajs, and a wrong name does not compile", () => {

@@ -1,5 +1,7 @@
 /**
- * A member on kafkajs while a node joins or leaves the cluster.
+ * Tests `KafkajsMember` (`transports/kafka/clients/kafkajs/consumer.ts`), a consumer group member,
+ * while a node joins or leaves the cluster. The tests add a fake node 99 to the metadata of a real
+ * broker.
  *
  * @module
  * @level short
@@ -18,16 +20,19 @@ import { withGroupFixture } from "../group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-/** Each fetch reads the list of nodes. The test ends a loop after so many readings, because no timeout could. */
-const ENDLESS = 1_000;
+/**
+ * Each fetch reads the node list. The test breaks an endless fetch loop after this many reads,
+ * because no timeout can fire while that loop blocks the event loop.
+ */
+const MAX_NODE_LIST_READS = 1_000;
 
 test(
-  "a stop while the nodes change does not block the event loop, and leaves the group",
+  "stop() during a change of nodes leaves the group, and does not block the event loop",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const stopped = Promise.withResolvers<void>();
       let phase = "steady";
-      let readingsAfterStop = 0;
+      let readsAfterStop = 0;
       const kafka = withPatchedClusters(kafkaOf(broker()), {
         onCreated(cluster) {
           const { getNodeIds } = cluster;
@@ -37,7 +42,10 @@ test(
             if (phase === "changing") {
               phase = "stopping";
               stopped.resolve(member.stop());
-            } else if (++readingsAfterStop > ENDLESS) throw new Error("an endless loop");
+            } else {
+              readsAfterStop++;
+              if (readsAfterStop > MAX_NODE_LIST_READS) throw new Error("an endless loop");
+            }
             return [...nodes, "99"];
           };
         },
@@ -63,9 +71,11 @@ test(
         await admin.connect();
         const members = async () => (await admin.describeGroups!([groupId])).groups[0]!.members;
         assert.equal((await members()).length, 1);
+
+        // The next read of the node list stops the member, and returns an extra node.
         phase = "changing";
         await stopped.promise;
-        assert.equal(readingsAfterStop, 0);
+        assert.equal(readsAfterStop, 0);
         assert.deepEqual(await members(), []);
         assert.deepEqual(failures, []);
       } finally {
@@ -77,30 +87,31 @@ test(
 );
 
 test(
-  "a failed fetch from a node that has left does not count as one that hangs",
+  "a failed fetch from a node that has left the cluster is not reported as a hang",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      let isGone = false;
+      let hasNodeLeft = false;
       const kafka = withPatchedClusters(kafkaOf(broker()), {
         onCreated(cluster) {
           const { getNodeIds, findBroker, findTopicPartitionMetadata } = cluster;
           // Node 99 seems to lead the partition, until it refuses the first fetch.
-          cluster.getNodeIds = () => [...getNodeIds.call(cluster), ...isGone ? [] : ["99"]];
+          cluster.getNodeIds = () => [...getNodeIds.call(cluster), ...hasNodeLeft ? [] : ["99"]];
           cluster.findTopicPartitionMetadata = (topic) =>
             findTopicPartitionMetadata.call(cluster, topic)
-              .map((one) => isGone ? one : { ...one, leader: 99 });
+              .map((partition) => hasNodeLeft ? partition : { ...partition, leader: 99 });
           cluster.findLeaderForPartitions = () => ({ [getNodeIds.call(cluster)[0]!]: [0] });
-          cluster.findBroker = (which) => {
-            if (which.nodeId !== "99") return findBroker.call(cluster, which);
-            isGone = true;
+          cluster.findBroker = (query) => {
+            if (query.nodeId !== "99") return findBroker.call(cluster, query);
+            hasNodeLeft = true;
             return Promise.reject(new Error("connect ECONNREFUSED"));
           };
         },
       });
-      // With these timeouts, a fetch hangs after ten steps of 2 s.
-      let steps = 0;
+      // The watchdog reports a hang after 20 s: the 10 s timeouts below, plus a 10 s margin.
+      // It counts that time in steps of 2 s, and would fail the member after the 11th step.
+      let watchdogSteps = 0;
       const sleep = (ms: number, signal?: AbortSignal) => {
-        if (isGone && ms === 2_000) steps++;
+        if (hasNodeLeft && ms === 2_000) watchdogSteps++;
         return systemClock.sleep(ms, signal);
       };
       const session = new Session(() => {});
@@ -118,7 +129,7 @@ test(
       }, session);
       try {
         await member.start();
-        await eventually(() => steps > 11 || failures.length > 0, { timeoutMs: 60_000 });
+        await eventually(() => watchdogSteps > 11 || failures.length > 0, { timeoutMs: 60_000 });
         assert.deepEqual(failures, []);
       } finally {
         await member.stop();

@@ -1,5 +1,6 @@
 /**
- * The transport suite with @platformatic/kafka.
+ * Runs the shared transport suite with @platformatic/kafka as the client
+ * (`transports/kafka/clients/platformatic/`).
  *
  * @module
  * @level short
@@ -15,17 +16,17 @@ import { FEATURES, kafkaHarness } from "../harness.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-/** The checks that depend on the client; the others run with it on one platform. */
-const ABOUT_CLIENTS = /byte|publish|order|receive|settle|retr|headers|restart|stop|size/;
-const everything = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";
-const run = (name: string, fn: () => Promise<void>): void => {
-  if (!everything && !ABOUT_CLIENTS.test(name)) return;
+/** Selects the cases that depend on the client. By default, the other cases run only on Deno. */
+const CLIENT_DEPENDENT_TITLES = /byte|publish|order|receive|settle|retr|headers|restart|stop|size/;
+const runsAllCases = "Deno" in globalThis || environment("BQ_TEST_KAFKA") === "all";
+const register = (name: string, fn: () => Promise<void>): void => {
+  if (!runsAllCases && !CLIENT_DEPENDENT_TITLES.test(name)) return;
   // The client keeps a timer for a while after it was closed.
   test(name, fn, { ignore, sanitize: false });
 };
 
 testTransport(
-  secondary(run),
+  secondary(register),
   "kafka, @platformatic/kafka",
   () =>
     kafkaHarness({

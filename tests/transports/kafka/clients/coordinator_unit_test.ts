@@ -1,5 +1,10 @@
 /**
- * The stand-in for a group's coordinator, on scripted nodes and a fake clock.
+ * Tests `transports/kafka/clients/kafkajs/internals/coordinator.ts` with fake nodes and a fake
+ * clock.
+ *
+ * The _coordinator_ is the node that handles a group's joins, heartbeats and commits. If a request
+ * to it fails, `GroupCoordinator` finds the current coordinator with a _lookup_, and retries there.
+ * Retries normally stop after 10 s.
  *
  * @module
  * @level unit
@@ -11,20 +16,25 @@ import type { KafkajsCluster } from "../../../../transports/kafka/clients/kafkaj
 import { followCoordinator } from "../../../../transports/kafka/clients/kafkajs/internals/coordinator.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-const REPEATED = ["heartbeat", "offsetCommit", "syncGroup", "joinGroup"] as const;
-const DOWN = Object.assign(new Error("connect ECONNREFUSED"), { retriable: true });
+const RETRIED_REQUESTS = ["heartbeat", "offsetCommit", "syncGroup", "joinGroup"] as const;
+const NODE_DOWN = Object.assign(new Error("connect ECONNREFUSED"), { retriable: true });
 
-/** Returns a stand-in that has found node 1. Each node answers a request with its id. */
-async function onFirstNode() {
+/**
+ * Creates a `GroupCoordinator` that has found node 1. A node answers every request with its own id,
+ * unless it has an entry in `errorsByNode`. A lookup returns `state.coordinatorId`.
+ */
+async function connectToNode1() {
   const clock = fakeClock();
-  const ending = new AbortController();
+  const memberLifetime = new AbortController();
   const errorsByNode = new Map<number, Error>();
   const state = { coordinatorId: Promise.resolve(1), lookups: 0, isConnected: true };
   const connect = (nodeId: number) => {
     state.isConnected = true;
     const answer = () =>
       errorsByNode.has(nodeId) ? Promise.reject(errorsByNode.get(nodeId)) : Promise.resolve(nodeId);
-    const requests = [...REPEATED, "offsetFetch", "leaveGroup"].map((name) => [name, answer]);
+    const requests = [...RETRIED_REQUESTS, "offsetFetch", "leaveGroup"].map((
+      name,
+    ) => [name, answer]);
     return { nodeId, isConnected: () => state.isConnected, ...Object.fromEntries(requests) };
   };
   const cluster: Partial<KafkajsCluster> = {
@@ -38,41 +48,56 @@ async function onFirstNode() {
   const coordinator = followCoordinator(cluster as KafkajsCluster, {
     groupId: "billing",
     clock,
-    ended: ending.signal,
+    ended: memberLifetime.signal,
     beforeJoin: () => Promise.resolve(),
   });
   await coordinator.heartbeat({});
   state.lookups = 0;
-  return { coordinator, cluster, clock, ending, errorsByNode, state };
+  return { coordinator, cluster, clock, memberLifetime, errorsByNode, state };
 }
 
 test("requests that fail together share one lookup, and go to the new coordinator", async () => {
-  const { coordinator, clock, errorsByNode, state } = await onFirstNode();
-  const named = Promise.withResolvers<number>();
-  errorsByNode.set(1, DOWN);
-  state.coordinatorId = named.promise;
-  const answers = Promise.all(REPEATED.map((name) => coordinator[name]({})));
+  const { coordinator, clock, errorsByNode, state } = await connectToNode1();
+  const lookup = Promise.withResolvers<number>();
+  errorsByNode.set(1, NODE_DOWN);
+  state.coordinatorId = lookup.promise;
+  const respondingNodes = Promise.all(RETRIED_REQUESTS.map((name) => coordinator[name]({})));
   await clock.advance(1_000);
-  named.resolve(2);
-  assert.deepEqual(await answers, [2, 2, 2, 2]);
+
+  lookup.resolve(2);
+  assert.deepEqual(await respondingNodes, [2, 2, 2, 2]);
   assert.equal(await coordinator.offsetFetch({}), 2);
   assert.equal(await coordinator.leaveGroup({}), 2);
   assert.equal(state.lookups, 1);
 });
 
-test("a coordinator that has only closed its connection is connected again without a lookup", async () => {
-  const { coordinator, state } = await onFirstNode();
+test("a request reconnects without a lookup if the coordinator has only closed its connection", async () => {
+  const { coordinator, state } = await connectToNode1();
   state.isConnected = false;
   await coordinator.offsetCommit({});
   assert.equal(state.isConnected, true);
   assert.equal(state.lookups, 0);
 });
 
-test("a rebalance and a missing topic reach kafkajs at once and unchanged", async () => {
-  const { coordinator, errorsByNode, state } = await onFirstNode();
-  const rebalance = Object.assign(new Error(), { type: "REBALANCE_IN_PROGRESS", retriable: false });
-  errorsByNode.set(1, rebalance);
-  for (const name of REPEATED) await assert.rejects(coordinator[name]({}), rebalance);
+for (const name of RETRIED_REQUESTS) {
+  test(`${name}() passes a rebalance error to kafkajs immediately, without a lookup`, async () => {
+    const { coordinator, errorsByNode, state } = await connectToNode1();
+    const rebalance = Object.assign(new Error(), {
+      type: "REBALANCE_IN_PROGRESS",
+      retriable: false,
+    });
+    errorsByNode.set(1, rebalance);
+    await assert.rejects(coordinator[name]({}), rebalance);
+    assert.equal(state.lookups, 0);
+
+    // The error must not cause a lookup for the next request either.
+    await assert.rejects(coordinator.offsetCommit({}), rebalance);
+    assert.equal(state.lookups, 0);
+  });
+}
+
+test("offsetCommit() passes an unknown-topic error to kafkajs immediately, without a lookup", async () => {
+  const { coordinator, errorsByNode, state } = await connectToNode1();
   const missing = Object.assign(new Error(), {
     type: "UNKNOWN_TOPIC_OR_PARTITION",
     retriable: true,
@@ -82,62 +107,71 @@ test("a rebalance and a missing topic reach kafkajs at once and unchanged", asyn
   assert.equal(state.lookups, 0);
 });
 
-test("a join that fails for ten seconds ends with an error that kafkajs cannot ignore", async () => {
-  const { coordinator, clock, errorsByNode } = await onFirstNode();
-  errorsByNode.set(1, DOWN);
-  const final = { retriable: false, cause: DOWN };
+test("joinGroup() and syncGroup() reject with a non-retriable error after failing for 10 s", async () => {
+  const { coordinator, clock, errorsByNode } = await connectToNode1();
+  errorsByNode.set(1, NODE_DOWN);
+  const nonRetriable = { retriable: false, cause: NODE_DOWN };
   await Promise.all([
-    assert.rejects(coordinator.joinGroup({}), final),
-    assert.rejects(coordinator.syncGroup({}), final),
+    assert.rejects(coordinator.joinGroup({}), nonRetriable),
+    assert.rejects(coordinator.syncGroup({}), nonRetriable),
     clock.advance(10_000),
   ]);
 });
 
-test("a heartbeat outlasts a long failover, but not an outage of every node", async () => {
-  const { coordinator, cluster, clock, errorsByNode, state } = await onFirstNode();
-  errorsByNode.set(1, DOWN);
+test("heartbeat() retries beyond 10 s during a failover, but not if every node is down", async () => {
+  const { coordinator, cluster, clock, errorsByNode, state } = await connectToNode1();
+  errorsByNode.set(1, NODE_DOWN);
   const heartbeat = coordinator.heartbeat({});
   await clock.advance(18_000);
   state.coordinatorId = Promise.resolve(2);
   await clock.advance(1_000);
   assert.equal(await heartbeat, 2);
 
-  errorsByNode.set(2, DOWN);
-  cluster.refreshMetadata = () => Promise.reject(DOWN);
-  await Promise.all([assert.rejects(coordinator.heartbeat({}), DOWN), clock.advance(10_000)]);
+  // Node 2 fails too, and no node answers the metadata request.
+  errorsByNode.set(2, NODE_DOWN);
+  cluster.refreshMetadata = () => Promise.reject(NODE_DOWN);
+  await Promise.all([assert.rejects(coordinator.heartbeat({}), NODE_DOWN), clock.advance(10_000)]);
 });
 
-test("a commit that fails late is not repeated, because newer ones may have passed it", async () => {
-  const { coordinator, cluster, clock, state } = await onFirstNode();
+test("offsetCommit() does not retry after a slow failure, because it could overwrite newer commits", async () => {
+  const { coordinator, cluster, clock, state } = await connectToNode1();
   state.isConnected = false;
-  cluster.findBroker = () => clock.sleep(30_000).then(() => Promise.reject(DOWN));
-  await Promise.all([assert.rejects(coordinator.offsetCommit({}), DOWN), clock.advance(31_000)]);
+  // A commit's 10 s count from its start, so they have passed when this reconnect fails.
+  cluster.findBroker = () => clock.sleep(30_000).then(() => Promise.reject(NODE_DOWN));
+  await Promise.all([
+    assert.rejects(coordinator.offsetCommit({}), NODE_DOWN),
+    clock.advance(31_000),
+  ]);
 });
 
-test("a heartbeat after half a join makes kafkajs join again", async () => {
-  const { coordinator } = await onFirstNode();
+test("heartbeat() reports a rebalance while a join is unfinished, so that kafkajs rejoins", async () => {
+  const { coordinator } = await connectToNode1();
   await coordinator.joinGroup({});
   await assert.rejects(coordinator.heartbeat({}), { type: "REBALANCE_IN_PROGRESS" });
+
   coordinator.finishJoin();
   assert.equal(await coordinator.heartbeat({}), 1);
 });
 
-test("a member that has ended starts no lookup", async () => {
-  const { coordinator, ending, errorsByNode, state } = await onFirstNode();
-  errorsByNode.set(1, DOWN);
-  ending.abort();
-  for (const name of REPEATED) await assert.rejects(coordinator[name]({}));
-  await assert.rejects(coordinator.leaveGroup({}), DOWN);
+test("after the member has stopped, failed requests reject without a lookup", async () => {
+  const { coordinator, memberLifetime, errorsByNode, state } = await connectToNode1();
+  errorsByNode.set(1, NODE_DOWN);
+  memberLifetime.abort();
+  for (const name of RETRIED_REQUESTS) {
+    await assert.rejects(coordinator[name]({}), `${name}() should reject`);
+  }
+  await assert.rejects(coordinator.leaveGroup({}), NODE_DOWN);
   assert.equal(state.lookups, 0);
 });
 
-test("a member that ends does not wait for its lookup", async () => {
-  const { coordinator, clock, ending, errorsByNode, state } = await onFirstNode();
-  errorsByNode.set(1, DOWN);
+test("a request that is waiting for a lookup rejects as soon as the member stops", async () => {
+  const { coordinator, clock, memberLifetime, errorsByNode, state } = await connectToNode1();
+  errorsByNode.set(1, NODE_DOWN);
   state.coordinatorId = new Promise(() => {});
   const commit = coordinator.offsetCommit({});
   await clock.advance(1_000);
   assert.equal(state.lookups, 1);
-  ending.abort();
+
+  memberLifetime.abort();
   await assert.rejects(commit, { name: "AbortError" });
 });

@@ -1,5 +1,8 @@
 /**
- * The option `credentials` on a real Kafka: each mechanism, and a password that is rotated under load.
+ * Tests the `credentials` option (`transports/kafka/clients/kafkajs/own_client.ts`) on a real
+ * broker, with the SASL mechanisms PLAIN, SCRAM-SHA-256 and OAUTHBEARER.
+ *
+ * For PLAIN, the broker accepts the user `test` with the password `test`.
  *
  * @module
  * @level long
@@ -34,7 +37,7 @@ const conf = Object.entries({
 const ignore = await absentKafka({ conf });
 const broker = brokerOfFile(ignore, () => startKafka({ sasl: true, conf }));
 const url = (): string => `kafka://127.0.0.1:${broker().port + SASL_OFFSET}`;
-const LONG = { timeoutMs: 120_000 };
+const LONG_WAIT = { timeoutMs: 120_000 };
 
 async function logIn(options: KafkaOptions): Promise<void> {
   const transport = kafka({ url: url(), ...options });
@@ -43,7 +46,8 @@ async function logIn(options: KafkaOptions): Promise<void> {
 
 /** Sets the SCRAM password of a user, and waits until the broker accepts it. */
 async function setPassword(username: string, password: string): Promise<void> {
-  const [salt, iterations] = [randomBytes(16), 4_096];
+  const salt = randomBytes(16);
+  const iterations = 4_096;
   const saltedPassword = pbkdf2Sync(password, salt, iterations, 32, "sha256");
   const admin = new Connection("tests");
   await admin.connect("127.0.0.1", broker().port);
@@ -51,11 +55,11 @@ async function setPassword(username: string, password: string): Promise<void> {
   await alterUserScramCredentialsV0.api.async(admin, [], [user]).finally(() => admin.close());
   await eventually(
     () => logIn({ saslMechanism: "scram-sha-256", credentials: { username, password } }),
-    LONG,
+    LONG_WAIT,
   );
 }
 
-/** Leads every socket of a transport through a proxy. */
+/** Runs `work` with transport options that route every socket through a proxy. */
 async function withProxy(
   work: (proxy: Proxy, options: KafkaOptions) => Promise<void>,
 ): Promise<void> {
@@ -67,44 +71,55 @@ async function withProxy(
   }).finally(() => proxy.close());
 }
 
-test("a wrong password from a function is fatal at the first connect", async () => {
-  await logIn({ credentials: () => ({ username: "test", password: "test" }) });
-  await assert.rejects(logIn({ credentials: () => ({ username: "test", password: "wrong" }) }), {
-    fatal: true,
-    message: /Invalid username or password/,
-  });
-}, { ignore });
+test(
+  "open() rejects with a fatal error if the 'credentials' function returns a wrong password",
+  async () => {
+    await logIn({ credentials: () => ({ username: "test", password: "test" }) });
+    await assert.rejects(logIn({ credentials: () => ({ username: "test", password: "wrong" }) }), {
+      fatal: true,
+      message: /Invalid username or password/,
+    });
+  },
+  { ignore },
+);
 
-test("'credentials' wins over a login in the URL, with a warning", async () => {
+test("'credentials' overrides a login in the URL, with a warning", async () => {
   const credentials = { username: "test", password: "test" };
   const transport = kafka({ url: url().replace("//", "//test:wrong@"), credentials });
   const events: TransportEvent[] = [];
   await transport.open(contextOf(events)).finally(() => transport.close());
-  assert.deepEqual(events.map((one) => "code" in one ? one.code : one.type), [
+  assert.deepEqual(events.map((event) => "code" in event ? event.code : event.type), [
     "setting",
     "connected",
   ]);
 }, { ignore });
 
-test("a function that fails is not fatal, and the error names it", async () => {
-  await assert.rejects(
-    logIn({ credentials: () => Promise.reject(new Error("the vault is sealed")) }),
-    { fatal: false, message: /'credentials' function failed: the vault is sealed/ },
-  );
-}, { ignore });
+test(
+  "open() rejects with a non-fatal error that names the 'credentials' function if it fails",
+  async () => {
+    await assert.rejects(
+      logIn({ credentials: () => Promise.reject(new Error("the vault is sealed")) }),
+      { fatal: false, message: /'credentials' function failed: the vault is sealed/ },
+    );
+  },
+  { ignore },
+);
 
 test("'oauthbearer' sends the password as the token", async () => {
-  const part = (value: object): string => Buffer.from(JSON.stringify(value)).toString("base64url");
-  const password = `${part({ alg: "none" })}.${
-    part({ sub: "shop", exp: Date.now() / 1_000 + 3_600 })
-  }.`;
+  const encode = (value: object): string =>
+    Buffer.from(JSON.stringify(value)).toString("base64url");
+  // The token is an unsigned JWT that expires in an hour.
+  const header = encode({ alg: "none" });
+  const claims = encode({ sub: "shop", exp: Date.now() / 1_000 + 3_600 });
+  const password = `${header}.${claims}.`;
   await logIn({ saslMechanism: "oauthbearer", credentials: () => ({ password }) });
 }, { ignore });
 
 test(
-  "a connection that breaks during the login is not a refused password",
+  "open() rejects with a non-fatal error if the connection breaks during the login",
   () =>
     withProxy(async (proxy, options) => {
+      // A PLAIN login request contains `\0<user>\0<password>`.
       const cut = proxy.cutAnswer({
         request: (bytes) => Buffer.from(bytes).includes("\0test\0test"),
       });
@@ -118,7 +133,7 @@ test(
 );
 
 test(
-  "a password is rotated under load: the worker continues and no confirmed message is lost",
+  "when a password is rotated under load, the worker continues and no confirmed message is lost",
   () =>
     withProxy((proxy, options) =>
       withGroupFixture(broker(), options, async (group) => {
@@ -140,38 +155,51 @@ test(
         const confirmed: string[] = [];
         bq.handle(SAMPLE_URN, (_, { messageId }) => void handled.add(messageId));
         const stop = group.startWorker(bq);
-        let publishing = true;
+
+        let isPublishing = true;
         const load = (async () => {
-          while (publishing) {
+          while (isPublishing) {
             await bq.publish(SAMPLE_URN, {}).then((id) => confirmed.push(id), () => {});
-            // The pace of the load.
+            // Limit the publish rate.
             await systemClock.sleep(10);
           }
         })();
         /** Waits until a message that is not yet published is handled. */
-        const flows = async (): Promise<void> => {
-          const later = confirmed.length + 20;
-          await eventually(() => handled.has(confirmed[later] ?? ""), LONG);
+        const waitForNewMessageHandled = async (): Promise<void> => {
+          const futureIndex = confirmed.length + 20;
+          await eventually(() => handled.has(confirmed[futureIndex] ?? ""), LONG_WAIT);
         };
+
         try {
-          await flows();
+          await waitForNewMessageHandled();
+
           // The broker has the new password before the function does.
           await setPassword("shop", "second");
           const before = { logins, confirmed: confirmed.length };
           proxy.cut();
-          await eventually(() => logins >= before.logins + 6, LONG);
-          assert.ok(confirmed.length <= before.confirmed + 1, "the old password is refused");
+          await eventually(() => logins >= before.logins + 6, LONG_WAIT);
+          // Only the one publish that was in flight at the cut may have been confirmed.
+          const confirmedSinceCut = confirmed.length - before.confirmed;
+          assert.ok(
+            confirmedSinceCut <= 1,
+            `${confirmedSinceCut} publishes were confirmed with the old password`,
+          );
+
           password = "second";
-          await flows();
-          // While the function fails, its last answer is used.
+          await waitForNewMessageHandled();
+
+          // While the function throws, the transport reuses its last result.
           password = undefined;
           proxy.cut();
-          await flows();
+          await waitForNewMessageHandled();
         } finally {
-          publishing = false;
+          isPublishing = false;
           await load;
         }
-        await eventually(() => confirmed.every((id) => handled.has(id)), LONG);
+        await eventually(() => {
+          const unhandled = confirmed.filter((id) => !handled.has(id));
+          assert.deepEqual(unhandled, []);
+        }, LONG_WAIT);
         await stop();
       })
     ),

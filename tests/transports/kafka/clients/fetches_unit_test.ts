@@ -1,5 +1,6 @@
 /**
- * The patch of kafkajs' fetches, on a scripted node.
+ * Tests `patchFetches()` (`transports/kafka/clients/kafkajs/internals/fetches.ts`) with a fake
+ * broker.
  *
  * @module
  * @level unit
@@ -11,14 +12,16 @@ import { patchFetches } from "../../../../transports/kafka/clients/kafkajs/inter
 import type { Broker } from "../../../../transports/kafka/clients/kafkajs/internals/shapes.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-test("a partition's offset is found in a later entry of its topic", async () => {
+test("the 'outOfRange' hook gets the requested offset even if a fetch lists the topic twice", async () => {
   const outOfRange = { name: "KafkaJSOffsetOutOfRange", topic: "orders", partition: 1 };
   const broker = {
     fetch: () => Promise.reject(outOfRange),
     lookupRequest() {},
   } as unknown as Broker;
-  const found: PartitionOffset[] = [];
-  patchFetches(broker, { outOfRange: (place) => Promise.resolve(void found.push(place)) });
+  const reported: PartitionOffset[] = [];
+  patchFetches(broker, { outOfRange: (position) => Promise.resolve(void reported.push(position)) });
+
+  // kafkajs shuffles the partitions of a fetch, so one topic can have several entries.
   await broker.fetch({
     topics: [
       { topic: "orders", partitions: [{ partition: 0, fetchOffset: "5" }] },
@@ -26,5 +29,5 @@ test("a partition's offset is found in a later entry of its topic", async () => 
       { topic: "orders", partitions: [{ partition: 1, fetchOffset: "7" }] },
     ],
   });
-  assert.deepEqual(found, [{ topic: "orders", partition: 1, offset: 7n }]);
+  assert.deepEqual(reported, [{ topic: "orders", partition: 1, offset: 7n }]);
 });

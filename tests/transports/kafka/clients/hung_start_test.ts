@@ -1,5 +1,6 @@
 /**
- * A member of kafkajs whose start never ends, as after a lost answer.
+ * Tests a `KafkajsMember` (`transports/kafka/clients/kafkajs/consumer.ts`) whose `start()` never
+ * finishes, as after a lost response. Closing the client ends its `Session`.
  *
  * @module
  * @level short
@@ -11,7 +12,7 @@ import { KafkajsMember } from "../../../../transports/kafka/clients/kafkajs/cons
 import { Session } from "../../../../transports/kafka/clients/kafkajs/session.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 
-test("the close of the client ends the timers of a member whose start hangs", async () => {
+test("closing the client cancels the timers of a member whose start() hangs", async () => {
   const clock = fakeClock();
   const session = new Session(() => {});
   const connecting = Promise.withResolvers<void>();
@@ -20,7 +21,8 @@ test("the close of the client ends the timers of a member whose start hangs", as
   const setup = { clock, events: {}, sessionTimeoutMs: 30_000, rebalanceTimeoutMs: 60_000 };
   void new KafkajsMember(kafka as never, setup as never, session).start();
   await connecting.promise;
-  assert.ok(clock.pending > 0);
+  assert.ok(clock.pending > 0, `the starting member has ${clock.pending} timers`);
+
   session.end();
-  await eventually(() => clock.pending === 0);
+  await eventually(() => assert.equal(clock.pending, 0));
 });

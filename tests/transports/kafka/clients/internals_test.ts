@@ -1,5 +1,7 @@
 /**
- * Clients that lack the undocumented members of the tested versions.
+ * Tests how the transport detects a client library whose _internals_, the undocumented members that
+ * it relies on, differ from the tested version's (`kafkajs/internals/` and
+ * `platformatic/internals.ts` in `transports/kafka/clients/`).
  *
  * @module
  * @level short
@@ -17,11 +19,11 @@ import { contextOf, kafkaOf } from "../fixture.ts";
 
 const done = (): Promise<void> => Promise.resolve();
 
-test("the installed kafkajs has every undocumented member that is used", () => {
+test("the installed kafkajs has the expected internals, and causes no warning", () => {
   assert.equal(kafkajsClient(kafkaOf({ port: 1 })).warning, undefined);
 });
 
-test("a kafkajs that is built in another way publishes, and a warning names the tested version", async () => {
+test("a kafkajs with different internals can publish but not peek, and a warning names the tested version", async () => {
   const client = {
     [Symbol("private:Kafka:createCluster")]: () => ({ brokerPool: {} }),
     producer: () => ({ connect: done, disconnect: done, send: done }),
@@ -33,18 +35,21 @@ test("a kafkajs that is built in another way publishes, and a warning names the 
   await transport.open(contextOf(events));
   const outcomes = await transport.publish("shop", [{ body: new Uint8Array() }]);
   await transport.close();
-  assert.deepEqual([outcomes, transport.peek], [[{ status: "confirmed" }], undefined]);
+
+  assert.deepEqual(outcomes, [{ status: "confirmed" }]);
+  assert.equal(transport.peek, undefined);
   const [warning] = events;
-  assert.ok(warning?.type === "warning" && warning.code === "setting");
+  assert.ok(warning?.type === "warning", `the first event is '${warning?.type}'`);
+  assert.equal(warning.code, "setting");
   assert.match(warning.message, /internals differ from those of kafkajs 2\.2\.4/);
 });
 
-test("a @platformatic/kafka that is built in another way is refused, with the supported version", async () => {
-  const module = await load();
-  for (const name of ["kGetApi", "Reader", "Consumer"]) {
+for (const name of ["kGetApi", "Reader", "Consumer"]) {
+  test(`a @platformatic/kafka without ${name} causes a fatal error that names the supported version`, async () => {
+    const module = await load();
     assert.throws(() => assertInternals({ ...module, [name]: undefined }), {
       fatal: true,
       message: /internals differ from the supported version, 2\.15/,
     });
-  }
-});
+  });
+}

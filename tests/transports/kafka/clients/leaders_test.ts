@@ -1,5 +1,8 @@
 /**
- * Two nodes, one of them killed: partitions without a leader, of a queue's topic and of others.
+ * Tests both clients (`transports/kafka/clients/`) on a two-node cluster, when a partition's leader
+ * moves or dies.
+ *
+ * The topics have one replica, so killing the second node leaves its partitions _leaderless_.
  *
  * @module
  * @level long
@@ -32,13 +35,13 @@ const pair = brokerOfFile<KafkaPair>(ignore, () => startKafkaPair());
 
 const clients: Readonly<Record<string, () => KafkaOptions>> = {
   "kafkajs": () => ({}),
-  "a given Kafka": () => ({ client: kafkaOf(pair()) }),
+  "a user-supplied kafkajs client": () => ({ client: kafkaOf(pair()) }),
   "@platformatic/kafka": () => ({
     client: platformaticClient({ bootstrapBrokers: [`127.0.0.1:${pair().port}`] }),
   }),
 };
 
-/** A key whose records lie in a partition. */
+/** Returns a key that hashes to `partition` in a topic with `count` partitions. */
 function keyFor(partition: number, count: number): string {
   for (let n = 0;; n++) {
     const hash = murmur2(bytes(`key-${n}`)) & 0x7fffffff;
@@ -46,77 +49,82 @@ function keyFor(partition: number, count: number): string {
   }
 }
 
-/** Which partitions of a topic no broker leads. */
-async function leaderless(topic: string): Promise<number[]> {
+/** Returns the leaderless partitions of a topic that has three partitions. */
+async function leaderlessPartitions(topic: string): Promise<number[]> {
   const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${pair().port}`] });
   try {
     await client.connect();
-    const led = await client.ranges(topic, { skipLeaderless: true });
-    return [0, 1, 2].filter((n) => !led.some(({ partition }) => partition === n));
+    const rangesWithLeader = await client.ranges(topic, { skipLeaderless: true });
+    return [0, 1, 2].filter((n) => !rangesWithLeader.some(({ partition }) => partition === n));
   } finally {
     await client.close();
   }
 }
 
-/** Kills the second node and waits until its partitions have no leader. */
-async function killSecond(topic: string): Promise<number[]> {
+/** Kills the second node, waits until its partitions are leaderless, and returns them. */
+async function killSecondNode(topic: string): Promise<number[]> {
   await pair().second.kill();
-  await eventually(async () => (await leaderless(topic)).length > 0, { timeoutMs: 60_000 });
-  return await leaderless(topic);
+  await eventually(async () => (await leaderlessPartitions(topic)).length > 0, {
+    timeoutMs: 60_000,
+  });
+  return await leaderlessPartitions(topic);
 }
 
-/** A queue whose topic has a record in each partition's turn on both nodes. */
-async function spread(group: GroupFixture): Promise<string> {
+/** Creates a queue whose three partitions are spread over both nodes. */
+async function createSpreadQueue(group: GroupFixture): Promise<string> {
   const queue = uniqueName();
   await group.fixture.createQueueTopics([queue], { partitions: 3, replicas: 1 });
   return queue;
 }
 
-/** A fault of the write to one partition, and the leader that the metadata names after it. */
+/** A failure to inject into the first write to a partition. */
 interface Fault {
   readonly partition: number;
-  /** True when the node stores the batch before its answer is lost. */
+  /** True if the node stores the batch before the write fails. */
   readonly isWritten: boolean;
+  /** The leader that the metadata reports after the failure. Undefined means the real leader. */
   leader: number | undefined;
-  hasStruck?: true;
+  hasOccurred?: true;
 }
 
 interface ProduceRequest {
   readonly topicData: readonly { readonly partitions: readonly { readonly partition: number }[] }[];
 }
 
-/** A client whose first write to a partition meets the fault. */
-function clientWith(fault: Fault): KafkaClient {
-  const made = (cluster: InnerCluster): void => {
+/** Creates a kafkajs client whose first write to `fault.partition` fails. */
+function createFaultyClient(fault: Fault): KafkaClient {
+  const injectFault = (cluster: InnerCluster): void => {
     const { createBroker } = cluster.brokerPool;
     const partitionsOf = cluster.findTopicPartitionMetadata.bind(cluster);
     cluster.findTopicPartitionMetadata = (topic) =>
-      partitionsOf(topic).map((one) =>
-        fault.hasStruck && one.partitionId === fault.partition
-          ? { ...one, leader: fault.leader ?? one.leader }
-          : one
+      partitionsOf(topic).map((metadata) =>
+        fault.hasOccurred && metadata.partitionId === fault.partition
+          ? { ...metadata, leader: fault.leader ?? metadata.leader }
+          : metadata
       );
     cluster.brokerPool.createBroker = (options) => {
       const node = createBroker(options);
       const { produce } = node as unknown as { produce(request: unknown): Promise<unknown> };
       return Object.assign(node, {
         async produce(request: ProduceRequest): Promise<unknown> {
-          const meets = request.topicData.some(({ partitions }) =>
+          const includesFaultyPartition = request.topicData.some(({ partitions }) =>
             partitions.some(({ partition }) => partition === fault.partition)
           );
-          if (fault.hasStruck || !meets) return await produce.call(node, request);
+          if (fault.hasOccurred || !includesFaultyPartition) {
+            return await produce.call(node, request);
+          }
           if (fault.isWritten) await produce.call(node, request);
-          fault.hasStruck = true;
+          fault.hasOccurred = true;
           throw Object.assign(new Error("not the leader"), { type: "NOT_LEADER_FOR_PARTITION" });
         },
       });
     };
   };
-  return kafkajsClient(withPatchedClusters(kafkaOf(pair()), { onCreated: made }));
+  return kafkajsClient(withPatchedClusters(kafkaOf(pair()), { onCreated: injectFault }));
 }
 
-/** Makes a topic with partition 0 on node 1 and partition 1 on node 2. */
-async function onBothNodes(): Promise<string> {
+/** Creates a topic with partition 0 on node 1 and partition 1 on node 2. */
+async function createTopicOnBothNodes(): Promise<string> {
   const topic = uniqueName();
   const admin = kafkaOf(pair()).admin() as unknown as Admin;
   await admin.connect();
@@ -131,7 +139,7 @@ async function onBothNodes(): Promise<string> {
   return topic;
 }
 
-async function storedIn(group: GroupFixture, topic: string): Promise<Set<string>> {
+async function storedBodies(group: GroupFixture, topic: string): Promise<Set<string>> {
   return new Set((await group.fixture.read(topic)).map(({ value }) => text(value!)));
 }
 
@@ -139,46 +147,54 @@ test(
   "kafkajs: nothing is lost when a node stores a record without a key and dies before it answers",
   () =>
     withGroupFixture(pair(), {}, async (group) => {
-      const queue = await onBothNodes();
+      const queue = await createTopicOnBothNodes();
       const fault: Fault = { partition: 1, isWritten: true, leader: LEADERLESS };
-      const { bq } = group.client(queue, {}, group.transport({ client: clientWith(fault) }));
+      const { bq } = group.client(
+        queue,
+        {},
+        group.transport({ client: createFaultyClient(fault) }),
+      );
+      // Records without a key alternate between the partitions, so one of these hits the fault.
       for (const body of ["a", "b"]) await bq.publishRaw(queue, bytes(body));
-      assert.ok(fault.hasStruck);
+      assert.ok(fault.hasOccurred, "no write reached partition 1");
+
+      // The partition's leader is back.
       fault.leader = undefined;
       for (const body of ["c", "d"]) await bq.publishRaw(queue, bytes(body));
-      assert.deepEqual(await storedIn(group, queue), new Set("abcd"));
+      assert.deepEqual(await storedBodies(group, queue), new Set("abcd"));
     }),
   { ignore },
 );
 
 test(
-  "kafkajs: a stored record whose leader never answers is uncertain, not failed",
+  "kafkajs: a publish rejects as uncertain if the leader stores the record but never answers",
   () =>
     withGroupFixture(pair(), {}, async (group) => {
-      const queue = await onBothNodes();
-      const client = clientWith({ partition: 1, isWritten: true, leader: LEADERLESS });
+      const queue = await createTopicOnBothNodes();
+      const client = createFaultyClient({ partition: 1, isWritten: true, leader: LEADERLESS });
       const { bq } = group.client(queue, {}, group.transport({ client }));
       const publishing = bq.publishRaw(queue, bytes("a"), { key: keyFor(1, 2) });
       await assert.rejects(publishing, PublishUncertainError);
-      assert.deepEqual(await storedIn(group, queue), new Set("a"));
+      assert.deepEqual(await storedBodies(group, queue), new Set("a"));
     }),
   { ignore },
 );
 
 test(
-  "kafkajs: a record is not confirmed unsent when its partition moves to a node that has answered",
+  "kafkajs: send() rejects if an unsent record's partition moves to a node that has already answered",
   () =>
     withGroupFixture(pair(), {}, async () => {
-      const topic = await onBothNodes();
+      const topic = await createTopicOnBothNodes();
       const fault: Fault = { partition: 1, isWritten: false, leader: 1 };
-      const client = clientWith(fault);
+      const client = createFaultyClient(fault);
       const records = [0, 1].map((partition) => {
         const key = bytes(keyFor(partition, 2));
         return { topic, key, value: key, headers: [], timestampMs: Date.now() };
       });
-      // Node 1 does not lead partition 1, so it refuses the record if a slow answer lets kafkajs send it.
+      // After a slow response, kafkajs may resend the record to node 1. The send still rejects,
+      // because node 1 does not really lead partition 1.
       await assert.rejects(client.send(records).finally(() => client.close()));
-      assert.ok(fault.hasStruck);
+      assert.ok(fault.hasOccurred, "no write reached partition 1");
     }),
   { ignore },
 );
@@ -188,15 +204,15 @@ for (const order of [[0, 1], [1, 0], [1]]) {
     `@platformatic/kafka: a batch for the partitions ${order} is stored once when partition 1 gets a new leader`,
     () =>
       withGroupFixture(pair(), {}, async (group) => {
-        const topic = await onBothNodes();
+        const topic = await createTopicOnBothNodes();
         const admin = kafkaOf(pair()).admin() as unknown as Admin;
-        const moveSecondTo = async (node: number) => {
+        const movePartition1To = async (node: number) => {
           const partitionAssignment = [{ partition: 1, replicas: [node] }];
           await admin.alterPartitionReassignments({ topics: [{ topic, partitionAssignment }] });
           await eventually(async () => {
             const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
-            return topics[0]!.partitions.some((one) =>
-              one.partitionId === 1 && one.leader === node
+            return topics[0]!.partitions.some((metadata) =>
+              metadata.partitionId === 1 && metadata.leader === node
             );
           });
         };
@@ -207,15 +223,17 @@ for (const order of [[0, 1], [1, 0], [1]]) {
         });
         const send = (name: string) =>
           client.send(order.map((partition) => {
-            const [key, value] = [bytes(keyFor(partition, 2)), bytes(name + partition)];
+            const key = bytes(keyFor(partition, 2));
+            const value = bytes(name + partition);
             return { topic, key, value, headers: [], timestampMs: Date.now() };
           }));
         try {
           await admin.connect();
-          await moveSecondTo(1);
+          await movePartition1To(1);
           await send("a");
-          await moveSecondTo(2);
-          // The first look at the leaders finds the old ones, as at a node that lags.
+
+          await movePartition1To(2);
+          // Make the first metadata refresh keep the old leaders, as if a lagging node answered.
           const { prototype } = (await import("@platformatic/kafka")).Producer;
           prototype.clearMetadata = () => void Reflect.deleteProperty(prototype, "clearMetadata");
           await send("b");
@@ -224,6 +242,7 @@ for (const order of [[0, 1], [1, 0], [1]]) {
           await client.close();
           await admin.disconnect();
         }
+
         const stored = (await group.fixture.read(topic)).map(({ value }) => text(value!));
         assert.deepEqual(stored.sort(), order.flatMap((n) => [`a${n}`, `b${n}`, `c${n}`]).sort());
       }),
@@ -233,13 +252,13 @@ for (const order of [[0, 1], [1, 0], [1]]) {
 
 for (const [name, options] of Object.entries(clients)) {
   test(
-    `${name}: partitions with a leader continue, also after a restart, and an event names the others`,
+    `${name}: while a node is down, old and new workers serve the other partitions and warn 'noLeader'`,
     () =>
       withGroupFixture(pair(), options(), async (group) => {
-        const queue = await spread(group);
-        const seenIds = new Set<number>();
+        const queue = await createSpreadQueue(group);
+        const handledIds = new Set<number>();
         const worker = group.client(queue);
-        worker.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
+        worker.bq.handle(SAMPLE_URN, ({ id }) => void handledIds.add(Number(id)));
         let stop = group.startWorker(worker.bq);
         const publisher = group.client(queue);
         const publish = (id: number, key?: string): Promise<unknown> =>
@@ -248,49 +267,55 @@ for (const [name, options] of Object.entries(clients)) {
             ...(key === undefined ? {} : { key }),
           });
         for (let id = 0; id < 6; id++) await publish(id);
-        await eventually(() => seenIds.size === 6, { timeoutMs: 60_000 });
+        await eventually(() => assert.equal(handledIds.size, 6), { timeoutMs: 60_000 });
 
-        const gone = await killSecond(queue);
-        const alive = [0, 1, 2].find((n) => !gone.includes(n))!;
-        // With a key of a partition that is led, and without one.
-        await publish(10, keyFor(alive, 3));
+        const leaderless = await killSecondNode(queue);
+        const livePartition = [0, 1, 2].find((n) => !leaderless.includes(n))!;
+        // Seven more messages arrive: one with a live partition's key, and six without a key.
+        await publish(10, keyFor(livePartition, 3));
         for (let id = 11; id < 17; id++) await publish(id);
-        await eventually(() => seenIds.size === 13, { timeoutMs: 90_000 });
-        const named = (): boolean =>
+        await eventually(() => assert.equal(handledIds.size, 13), { timeoutMs: 90_000 });
+        const hasWarnedOfPartitions = (): boolean =>
           worker.seen.of("warning").some(({ code, message }) =>
             code === "noLeader" &&
-            message.includes(`${gone.join(", ")} of '${queue}'`)
+            message.includes(`${leaderless.join(", ")} of '${queue}'`)
           );
-        await eventually(named, { timeoutMs: 60_000 });
+        await eventually(hasWarnedOfPartitions, { timeoutMs: 60_000 });
 
         await assert.rejects(Array.fromAsync(publisher.bq.peek(queue)), /it has no leader/);
 
-        // A key of one that is not waits beside the others, and says why it failed.
-        const stuck = publish(90, keyFor(gone[0]!, 3)).then(() => undefined, (error) => error);
-        await publish(17, keyFor(alive, 3));
-        await eventually(() => seenIds.has(17), { timeoutMs: 60_000 });
+        // A publish to a leaderless partition blocks no other publish, and fails with the reason.
+        const stuck = publish(90, keyFor(leaderless[0]!, 3)).then(
+          () => undefined,
+          (error) => error,
+        );
+        await publish(17, keyFor(livePartition, 3));
+        await eventually(() => handledIds.has(17), { timeoutMs: 60_000 });
         const error = await stuck as Error;
         assert.ok(!(error instanceof PublishUncertainError), String(error));
         assert.match(
           error.message,
-          new RegExp(`partition ${gone[0]} of '${queue}': it has no leader`),
+          new RegExp(`partition ${leaderless[0]} of '${queue}': it has no leader`),
         );
 
+        // A worker that starts during the outage adds six messages to the 14 handled so far.
         await stop();
-        const again = group.client(queue);
-        again.bq.handle(SAMPLE_URN, ({ id }) => void seenIds.add(Number(id)));
-        stop = group.startWorker(again.bq);
+        const nextWorker = group.client(queue);
+        nextWorker.bq.handle(SAMPLE_URN, ({ id }) => void handledIds.add(Number(id)));
+        stop = group.startWorker(nextWorker.bq);
         for (let id = 20; id < 26; id++) await publish(id);
-        await eventually(() => seenIds.size === 20, { timeoutMs: 90_000 });
-        await eventually(() => again.seen.of("warning").some(({ code }) => code === "noLeader"));
+        await eventually(() => assert.equal(handledIds.size, 20), { timeoutMs: 90_000 });
+        await eventually(() =>
+          nextWorker.seen.of("warning").some(({ code }) => code === "noLeader")
+        );
 
-        // Its leader starts again while a record waits for it.
-        const late = publish(30, keyFor(gone[0]!, 3));
-        // The node may take longer to start than a record waits.
-        late.catch(() => {});
+        // The node restarts while a publish is waiting for one of its partitions.
+        const waitingPublish = publish(30, keyFor(leaderless[0]!, 3));
+        // The restart may take longer than the publish waits. If so, publish again.
+        waitingPublish.catch(() => {});
         await pair().second.restart();
-        await late.catch(() => publish(30, keyFor(gone[0]!, 3)));
-        await eventually(() => seenIds.has(30), { timeoutMs: 90_000 });
+        await waitingPublish.catch(() => publish(30, keyFor(leaderless[0]!, 3)));
+        await eventually(() => handledIds.has(30), { timeoutMs: 90_000 });
         await stop();
       }),
     { ignore, timeoutMs: 400_000 },
@@ -298,22 +323,25 @@ for (const [name, options] of Object.entries(clients)) {
 }
 
 test(
-  "foreign topics without a leader keep no client from connecting, publishing and working",
+  "every client can connect, publish and consume while an unrelated topic is leaderless",
   () =>
     withGroupFixture(pair(), {}, async (group) => {
-      const foreign = await spread(group);
+      const unrelated = await createSpreadQueue(group);
       const queue = uniqueName();
-      // Made where it stays led.
-      await killSecond(foreign);
+      // Create the queue after the kill, so that its partition is on the surviving node.
+      await killSecondNode(unrelated);
       await group.fixture.createQueueTopics([queue], { partitions: 1, replicas: 1 });
-      for (const options of Object.values(clients)) {
+
+      for (const [name, options] of Object.entries(clients)) {
         const ids = new Set<number>();
         const transport = group.transport(options());
         const { bq } = group.client(queue, {}, transport);
         bq.handle(SAMPLE_URN, ({ id }) => void ids.add(Number(id)));
         const stop = group.startWorker(bq);
         await bq.publish(SAMPLE_URN, { id: 1 });
-        await eventually(() => ids.has(1), { timeoutMs: 60_000 });
+        await eventually(() => assert.ok(ids.has(1), `${name} has not handled the message`), {
+          timeoutMs: 60_000,
+        });
         await eventually(async () => (await transport.size(queue)).inFlight === 0);
         assert.deepEqual(await transport.size(queue), { ready: 0, delayed: 0, inFlight: 0 });
         await stop();

@@ -1,5 +1,8 @@
 /**
- * One client with several users, and its end.
+ * Tests how Kafka clients are shared and closed (`transports/kafka/connection.ts` and `clients/`),
+ * and where @platformatic/kafka resumes after records are deleted.
+ *
+ * A _re-injector_ moves due records from the retry topics back to their queue.
  *
  * @module
  * @level short
@@ -31,7 +34,7 @@ const broker = brokerOfFile(ignore, () => startKafka());
 const body = bytes(SAMPLE_BODY);
 
 test(
-  "a client that is shared stays open until the last one who works with it has ended",
+  "a client shared by a transport and a re-injector stays open until both have stopped",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
@@ -49,8 +52,11 @@ test(
       const running = new RetryReinjector(options).run({ signal: stopping.signal });
       stopping.abort();
       await running;
+
+      // The re-injector has stopped, but the transport still uses the client.
       const [outcome] = await transport.publish(queue, [{ body }]);
       assert.equal(outcome?.status, "confirmed");
+
       await transport.close();
       await assert.rejects(
         client.send([{ topic: queue, key: null, value: body, headers: [], timestampMs: 0 }]),
@@ -61,7 +67,7 @@ test(
   { ignore },
 );
 
-/** The part of kafkajs' administration that is used. */
+/** The methods of the kafkajs admin client that this file uses. */
 interface Admin {
   connect(): Promise<void>;
   disconnect(): Promise<void>;
@@ -70,7 +76,7 @@ interface Admin {
 }
 
 test(
-  "when the committed offset is deleted, @platformatic/kafka continues at the first record",
+  "@platformatic/kafka resumes at the oldest remaining record if its next record was deleted",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -78,10 +84,12 @@ test(
       await group.fixture.write(queue, values);
       const admin = group.fixture.kafka.admin() as unknown as Admin;
       await admin.connect();
-      const at = (offset: string): object[] => [{ partition: 0, offset }];
-      await admin.setOffsets({ groupId: group.groupId, topic: queue, partitions: at("2") });
-      await admin.deleteTopicRecords({ topic: queue, partitions: at("5") });
+      const atOffset = (offset: string): object[] => [{ partition: 0, offset }];
+      // The group is at offset 2, but the records before offset 5 are deleted.
+      await admin.setOffsets({ groupId: group.groupId, topic: queue, partitions: atOffset("2") });
+      await admin.deleteTopicRecords({ topic: queue, partitions: atOffset("5") });
       await admin.disconnect();
+
       const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
       const transport = await group.open({ client });
       const subscription = await group.subscribeTo(queue, { transport });
@@ -91,9 +99,9 @@ test(
   { ignore },
 );
 
-/** A broker behind a proxy that can fall silent. */
-async function behindProxy(
-  work: (proxy: Proxy, connection: KafkaClientOptions) => Promise<void>,
+/** Runs `work` with client options that route every socket through a proxy, which it can stall. */
+async function withProxy(
+  work: (proxy: Proxy, clientOptions: KafkaClientOptions) => Promise<void>,
 ): Promise<void> {
   const proxy = await startProxy(broker().port);
   const socketFactory = ({ onConnect }: { onConnect(): void }): unknown =>
@@ -106,38 +114,40 @@ async function behindProxy(
 }
 
 test(
-  "close() leaves no connection to a silent broker after its deadline",
+  "close() drops every connection to an unresponsive broker when its signal aborts",
   () =>
-    behindProxy((proxy, connection) =>
-      withGroupFixture(broker(), { clientOptions: connection }, async (group) => {
+    withProxy((proxy, clientOptions) =>
+      withGroupFixture(broker(), { clientOptions }, async (group) => {
         const queue = await group.newQueue();
         const transport = await group.open();
         await group.subscribeTo(queue, { transport });
+
         proxy.stall();
         const published = transport.publish(queue, [{ body }]);
         published.catch(() => {});
         const deadline = new AbortController();
         const closed = transport.close({ signal: deadline.signal });
+        // This read bypasses the proxy, and gives `close()` time to start waiting.
         await group.fixture.read(queue);
         deadline.abort();
         await closed;
-        await eventually(() => proxy.connections === 0);
+        await eventually(() => assert.equal(proxy.connections, 0));
       })
     ),
-  // kafkajs' own timers go on until it has tried as often as it does.
+  // kafkajs keeps its timers until it has used up its retries.
   { ignore, sanitize: false },
 );
 
 test(
-  "a re-injector whose broker does not answer ends, and leaves no connection behind",
+  "a re-injector stops and drops every connection even if the broker is unresponsive",
   () =>
-    behindProxy((proxy, connection) =>
+    withProxy((proxy, clientOptions) =>
       withGroupFixture(broker(), { retryTiersMs: [400] }, async (group) => {
         const queue = await group.newQueue();
         const stopping = new AbortController();
         const { reinjectGroupId } = group;
         const running = new RetryReinjector({
-          clientOptions: connection,
+          clientOptions,
           url: broker().url,
           queues: [queue],
           retryTiersMs: [400],
@@ -145,10 +155,11 @@ test(
           ...FAST_REBALANCE,
         }).run({ signal: stopping.signal });
         await eventually(() => proxy.connections > 1);
+
         proxy.stall();
         stopping.abort();
         await running;
-        await eventually(() => proxy.connections === 0);
+        await eventually(() => assert.equal(proxy.connections, 0));
       })
     ),
   { ignore, timeoutMs: 90_000, sanitize: false },

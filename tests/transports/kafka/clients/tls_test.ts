@@ -1,5 +1,6 @@
 /**
- * TLS with an authority that is not one of the system's, on every platform and with both clients.
+ * Tests TLS with both clients (`transports/kafka/clients/`), and the errors for wrong TLS options.
+ * The broker's certificate is signed by a test authority that the system does not trust.
  *
  * @module
  * @level long
@@ -44,15 +45,17 @@ const CLIENTS: Readonly<Record<string, () => KafkaOptions>> = {
 
 for (const [name, options] of Object.entries(CLIENTS)) {
   test(
-    `a body of a megabyte goes and comes over TLS with ${name}`,
+    `${name}: a 1 MB body is published and received intact over TLS`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const queue = await group.newQueue();
         const transport = await group.open(options());
-        const body = crypto.getRandomValues(new Uint8Array(60_000));
-        const large = Uint8Array.from({ length: 1_000_000 }, (_, n) => body[n % body.length]!);
+        // `getRandomValues()` fills at most 65,536 bytes, so the body repeats one chunk.
+        const chunk = crypto.getRandomValues(new Uint8Array(60_000));
+        const large = Uint8Array.from({ length: 1_000_000 }, (_, n) => chunk[n % chunk.length]!);
         const [outcome] = await transport.publish(queue, [{ body: large }]);
         assert.equal(outcome!.status, "confirmed");
+
         const subscription = await group.subscribeTo(queue, { transport });
         const delivery = await group.receiveOne(subscription);
         assert.deepEqual(new Uint8Array(delivery.body), large);
@@ -62,35 +65,41 @@ for (const [name, options] of Object.entries(CLIENTS)) {
   );
 }
 
-const MISTAKES: readonly [what: string, options: () => KafkaOptions, message: RegExp][] = [
-  [
-    "an unknown authority",
-    () => ({ url: `kafka://${address()}?ssl=true` }),
-    /not trusted.*'clientOptions.ssl'.*'ca'/,
-  ],
-  [
-    "an unknown authority with @platformatic/kafka",
-    () => ({ client: platformaticClient({ bootstrapBrokers: [address()], tls: {}, retries: 0 }) }),
-    /not trusted.*your own client/,
-  ],
-  [
-    "a certificate for another name",
-    () => ({
+const MISTAKES: readonly { what: string; options: () => KafkaOptions; message: RegExp }[] = [
+  {
+    what: "an unknown authority",
+    options: () => ({ url: `kafka://${address()}?ssl=true` }),
+    message: /not trusted.*'clientOptions.ssl'.*'ca'/,
+  },
+  {
+    what: "an unknown authority with @platformatic/kafka",
+    options: () => ({
+      client: platformaticClient({ bootstrapBrokers: [address()], tls: {}, retries: 0 }),
+    }),
+    message: /not trusted.*your own client/,
+  },
+  {
+    what: "a certificate for another name",
+    options: () => ({
       url: `kafka://${address()}`,
       clientOptions: { ssl: { ca: [certificates.ca], servername: "other.example" } },
     }),
-    /not trusted.*'servername'/,
-  ],
-  [
-    "a plain connection to a TLS port",
-    () => ({ url: `kafka://${address()}` }),
-    /:\d+ requires TLS; add '\?ssl=true'/,
-  ],
-  ["TLS to a plain port", () => ({ url: `${broker().url}?ssl=true` }), /:\d+ does not speak TLS/],
+    message: /not trusted.*'servername'/,
+  },
+  {
+    what: "a plain connection to a TLS port",
+    options: () => ({ url: `kafka://${address()}` }),
+    message: /:\d+ requires TLS; add '\?ssl=true'/,
+  },
+  {
+    what: "TLS to a plain port",
+    options: () => ({ url: `${broker().url}?ssl=true` }),
+    message: /:\d+ does not speak TLS/,
+  },
 ];
 
-for (const [what, options, message] of MISTAKES) {
-  test(`${what} is fatal, and the error says what to change`, async () => {
+for (const { what, options, message } of MISTAKES) {
+  test(`open() rejects ${what} with a fatal error that says what to change`, async () => {
     const transport = kafka(options());
     await assert.rejects(transport.open(contextOf()), { code: "connection", fatal: true, message });
     await transport.close();

@@ -1,6 +1,7 @@
 /**
- * The older line of Kafka: the checks that depend on the wire. The client is the same, so one
- * platform is enough.
+ * Tests `transports/kafka/` against Kafka 3.9, with the cases of the shared transport suite that
+ * depend on the wire protocol. Only the broker differs from the other runs, so one runtime is
+ * enough.
  *
  * @module
  * @level long
@@ -14,10 +15,12 @@ import { FEATURES, kafkaHarness } from "../harness.ts";
 const version = "3.9.2";
 const ignore = await absentKafka({ version });
 const broker = brokerOfFile(ignore, () => startKafka({ version }));
-const ABOUT_THE_WIRE = /byte|publish|receive|settle|retr|headers|shared|queue|stop|size/;
+const PROTOCOL_DEPENDENT_TITLES = /byte|publish|receive|settle|retr|headers|shared|queue|stop|size/;
 
 testTransport(
-  (name, fn) => ABOUT_THE_WIRE.test(name) && test(name, fn, { ignore }),
+  (name, fn) => {
+    if (PROTOCOL_DEPENDENT_TITLES.test(name)) test(name, fn, { ignore });
+  },
   `kafka ${version}`,
   () => kafkaHarness({ broker: broker(), tiersMs: [300, 1_000] }),
   FEATURES,

@@ -1,5 +1,10 @@
 /**
- * The bytes on which members of a group agree: the share of each, its encoding, the partition of a key.
+ * Tests the rules that must match other Kafka clients: partition assignment and its encoding
+ * (`transports/kafka/groups/`), and a record's partition
+ * (`transports/kafka/records/partitions.ts`).
+ *
+ * A group's leader runs an _assignor_ to divide the partitions among the members. Each member
+ * reports its topics' partition counts in the `userData` of its subscription, as in `bq1 a=3 b=3`.
  *
  * @module
  * @level short
@@ -25,25 +30,28 @@ import { murmur2, Partitioner } from "../../../../transports/kafka/records/parti
 import { test } from "../../../fixtures/harness.ts";
 
 const member = (memberId: string, ...topics: string[]) => ({ memberId, topics });
-const plain = (assign: ReturnType<Assign>): object =>
-  Object.fromEntries([...assign].map(([id, share]) => [id, { ...share }]));
+const toObject = (assignments: ReturnType<Assign>): object =>
+  Object.fromEntries([...assignments].map(([id, assignment]) => [id, { ...assignment }]));
 
-test("range cuts each topic into one piece for every member that wants it", () => {
+test("range() gives each subscriber of a topic a consecutive range of its partitions", () => {
   const counts = new Map([["a", 3], ["b", 2]]);
   const members = [member("m2", "a", "b"), member("m1", "a")];
-  assert.deepEqual(plain(range(members, counts)), { m1: { a: [0, 1] }, m2: { a: [2], b: [0, 1] } });
+  assert.deepEqual(toObject(range(members, counts)), {
+    m1: { a: [0, 1] },
+    m2: { a: [2], b: [0, 1] },
+  });
 });
 
-test("roundrobin deals all partitions out in turn", () => {
+test("roundRobin() alternates between the members across all topics", () => {
   const counts = new Map([["a", 3], ["b", 3]]);
   const members = [member("m2", "a", "b"), member("m1", "a", "b")];
-  assert.deepEqual(plain(roundRobin(members, counts)), {
+  assert.deepEqual(toObject(roundRobin(members, counts)), {
     m1: { a: [0, 2], b: [1] },
     m2: { a: [1], b: [0, 2] },
   });
 });
 
-test("every partition that a member wants goes to exactly one member that wants its topic", () => {
+test("every assignor gives each partition of a subscribed topic to exactly one of its subscribers", () => {
   const topics = ["a", "b", "c", "gone"];
   const members = fc.uniqueArray(
     fc.record({ memberId: fc.uuid(), topics: fc.uniqueArray(fc.constantFrom(...topics)) }),
@@ -52,25 +60,28 @@ test("every partition that a member wants goes to exactly one member that wants 
   const sizes = fc.tuple(fc.nat(7), fc.nat(7), fc.nat(7));
   fc.assert(fc.property(members, sizes, (group, [a, b, c]) => {
     const counts = new Map([["a", a], ["b", b], ["c", c]]);
-    for (const assign of ASSIGNORS.values()) {
-      const given: string[] = [];
-      for (const [memberId, share] of assign(group, counts)) {
-        const { topics: own } = group.find((one) => one.memberId === memberId)!;
-        for (const [topic, partitions] of Object.entries(share)) {
-          assert.ok(own.includes(topic));
-          given.push(...partitions.map((partition) => `${topic} ${partition}`));
+    for (const [name, assign] of ASSIGNORS) {
+      const assigned: string[] = [];
+      for (const [memberId, assignment] of assign(group, counts)) {
+        const { topics: subscribed } = group.find((candidate) => candidate.memberId === memberId)!;
+        for (const [topic, partitions] of Object.entries(assignment)) {
+          assert.ok(subscribed.includes(topic), `${name} gave '${topic}' to a non-subscriber`);
+          assigned.push(...partitions.map((partition) => `${topic} ${partition}`));
         }
       }
-      const wanted = [...counts].filter(([topic]) =>
-        group.some((one) => one.topics.includes(topic))
-      )
+      const expected = [...counts]
+        .filter(([topic]) => group.some(({ topics }) => topics.includes(topic)))
         .flatMap(([topic, count]) => Array.from({ length: count }, (_, n) => `${topic} ${n}`));
-      assert.deepEqual(given.sort(), wanted.sort());
+      assert.deepEqual(
+        assigned.sort(),
+        expected.sort(),
+        `${name} assigned [${assigned}], expected [${expected}]`,
+      );
     }
   }));
 });
 
-test("members and their leader speak in the bytes that every client reads", async () => {
+test("the kafkajs assigner encodes subscriptions and assignments in Kafka's standard format", async () => {
   const { AssignerProtocol } = await loadKafkajs();
   const cluster = {
     addMultipleTargetTopics: () => Promise.resolve(),
@@ -78,55 +89,74 @@ test("members and their leader speak in the bytes that every client reads", asyn
   } as never;
   const assigner = kafkajsAssigners(() => AssignerProtocol)[0]!({ cluster });
   const { metadata } = assigner.protocol({ topics: ["ab", "ü"] });
+  // Version 0, two length-prefixed topic names, and 13 bytes of `userData`.
   const userData = "0000000d" + Buffer.from("bq1 ab=2 ü=0").toString("hex");
   assert.equal(metadata.toString("hex"), "00000000000200026162" + "0002c3bc" + userData);
-  // Later versions of the format go on behind it: partitions that are owned, a generation, a rack.
-  const later = Buffer.concat([Buffer.from([0, 3]), metadata.subarray(2), Buffer.alloc(9)]);
-  for (const memberMetadata of [metadata, later]) {
-    const [share] = await assigner.assign({ members: [{ memberId: "me", memberMetadata }] });
+
+  // Later versions append fields: the owned partitions, a generation and a rack.
+  const version3Metadata = Buffer.concat([
+    Buffer.from([0, 3]),
+    metadata.subarray(2),
+    Buffer.alloc(9),
+  ]);
+  for (const [version, memberMetadata] of Object.entries({ v0: metadata, v3: version3Metadata })) {
+    const [assignment] = await assigner.assign({ members: [{ memberId: "me", memberMetadata }] });
+    const hex = assignment!.memberAssignment.toString("hex");
     assert.equal(
-      share!.memberAssignment.toString("hex"),
+      hex,
+      // Version 0, one topic, "ab", two partitions, 0 and 1, and empty `userData`.
       "0000" + "00000001" + "00026162" + "00000002" + "00000000" + "00000001" + "00000000",
+      `the assignment for a ${version} subscription is ${hex}`,
     );
   }
 });
 
-test("the highest reported count of a topic wins, and other userData is ignored", () => {
+test("reportedCounts() returns each topic's highest count, and ignores foreign or invalid userData", () => {
   const reports = [
     encodeCounts(["b", "a"], () => 3),
     encodeCounts(["a", "gone"], (topic) => topic === "a" ? 5 : 0),
     encodeCounts(["a"], () => 4),
+    // A report must start with "bq1", and a count has at most six digits.
     ...["", "bq2 a=9", "a=9", "bq1 a=9999999 b=x c"].map((text) => bytes(text)),
     null,
   ];
   const members = reports.map((userData) => ({ ...member("m", "a", "b"), userData }));
   assert.deepEqual(Object.fromEntries(reportedCounts(members)), { a: 5, b: 3 });
-  assert.equal(`${reports[0]}`, "bq1 a=3 b=3");
 });
 
-test("a key goes where the Java clients put it", () => {
-  // The values that Kafka's own tests have.
-  const known: [string, number][] = [
-    ["21", -973932308],
-    ["foobar", -790332482],
-    ["a-little-bit-long-string", -985981536],
-    ["a-little-bit-longer-string", -1486304829],
-    ["lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58897971],
-  ];
-  for (const [key, hash] of known) assert.equal(murmur2(bytes(key)), hash, key);
+test("encodeCounts() writes the format version, and then the counts sorted by topic", () => {
+  assert.equal(encodeCounts(["b", "a"], () => 3).toString(), "bq1 a=3 b=3");
 });
 
-test("a record without a key goes to each partition in turn, an empty key always to the same", () => {
+/** These values come from Kafka's own tests. */
+const JAVA_HASHES = [
+  { key: "21", hash: -973932308 },
+  { key: "foobar", hash: -790332482 },
+  { key: "a-little-bit-long-string", hash: -985981536 },
+  { key: "a-little-bit-longer-string", hash: -1486304829 },
+  { key: "lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", hash: -58897971 },
+];
+
+for (const { key, hash } of JAVA_HASHES) {
+  test(`murmur2() hashes the key '${key}' as the Java client does`, () => {
+    assert.equal(murmur2(bytes(key)), hash);
+  });
+}
+
+test("records without a key go to each partition in turn", () => {
   const partitioner = new Partitioner();
-  const turns = Array.from({ length: 4 }, () => partitioner.pick("t", null, 3));
-  assert.deepEqual(turns, [0, 1, 2, 3].map((step) => (turns[0]! + step) % 3));
-  const empty = new Set(
-    Array.from({ length: 4 }, () => partitioner.pick("t", new Uint8Array(), 3)),
-  );
-  assert.equal(empty.size, 1);
+  const picks = Array.from({ length: 4 }, () => partitioner.pick("t", null, 3));
+  assert.deepEqual(picks, [0, 1, 2, 3].map((step) => (picks[0]! + step) % 3));
+});
+
+test("records with an empty key all go to the same partition", () => {
+  const partitioner = new Partitioner();
+  const picks = Array.from({ length: 4 }, () => partitioner.pick("t", new Uint8Array(), 3));
+  assert.equal(new Set(picks).size, 1, `the records went to the partitions ${picks}`);
 });
 
 test("publishers that each send one record without a key use every partition", () => {
-  const firsts = Array.from({ length: 200 }, () => new Partitioner().pick("t", null, 3));
-  assert.deepEqual(new Set(firsts), new Set([0, 1, 2]));
+  // Each partitioner starts at a random partition. With 200 of them, a miss is very unlikely.
+  const firstPicks = Array.from({ length: 200 }, () => new Partitioner().pick("t", null, 3));
+  assert.deepEqual(new Set(firstPicks), new Set([0, 1, 2]));
 });

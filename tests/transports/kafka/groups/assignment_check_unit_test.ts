@@ -1,5 +1,9 @@
 /**
- * When a member asks why it has no partitions, and what it concludes.
+ * Tests `transports/kafka/groups/assignment_check.ts`, which finds out why a group member has no
+ * partitions.
+ *
+ * The member _describes_ its group to find _unassigned_ topics, which the leader gave to no member.
+ * Unread records on such a topic are _stranded_. `buffer.assigned()` simulates a join.
  *
  * @module
  * @level unit
@@ -15,13 +19,18 @@ import {
 import { ReceivedRecords } from "../../../../transports/kafka/groups/received.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-/** A member of 'orders' that has joined without partitions, and the state of its broker. */
+/**
+ * Creates a subscriber to 'orders' that has joined without partitions. Nothing is committed, so
+ * `broker.high` is the number of unread records.
+ *
+ * @param unassigned The group's unassigned topics, or undefined during a rebalance.
+ */
 function memberWithoutPartitions(unassigned: string[] | undefined) {
   const clock = fakeClock();
-  const broker = { unassigned, high: 1n, descriptions: 0 };
+  const broker = { unassigned, high: 1n, describeCalls: 0 };
   const client: Partial<KafkaClient> = {
     unassignedTopics() {
-      broker.descriptions++;
+      broker.describeCalls++;
       return Promise.resolve(broker.unassigned);
     },
     ranges: () => Promise.resolve([{ partition: 0, low: 0n, high: broker.high }]),
@@ -36,43 +45,47 @@ function memberWithoutPartitions(unassigned: string[] | undefined) {
     topics: ["orders"],
     clock,
   });
-  const checkLater = async (): Promise<object> => {
+  const advanceAndCheck = async (): Promise<object> => {
     await clock.advance(RECHECK_INTERVAL_MS);
     await check.checkRecords();
-    return { isStranded: check.hasStrandedRecords, descriptions: broker.descriptions };
+    return { isStranded: check.hasStrandedRecords, describeCalls: broker.describeCalls };
   };
-  return { broker, buffer, check, checkLater, client };
+  return { broker, buffer, check, advanceAndCheck, client };
 }
 
 test("a member with partitions does not describe its group", async () => {
-  const { buffer, checkLater } = memberWithoutPartitions(["orders"]);
+  const { buffer, advanceAndCheck } = memberWithoutPartitions(["orders"]);
   buffer.assigned("me", [{ topic: "orders", partition: 0 }]);
-  assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 0 });
+  assert.deepEqual(await advanceAndCheck(), { isStranded: false, describeCalls: 0 });
 });
 
-test("an idle member describes its group once per join, and ignores the topics of others", async () => {
-  const { buffer, checkLater } = memberWithoutPartitions(["mails"]);
-  await checkLater();
-  assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 1 });
+test("a member without partitions describes its group once per join, and ignores others' topics", async () => {
+  const { buffer, advanceAndCheck } = memberWithoutPartitions(["mails"]);
+  await advanceAndCheck();
+  assert.deepEqual(await advanceAndCheck(), { isStranded: false, describeCalls: 1 });
+
   buffer.assigned("me", []);
-  assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 2 });
+  assert.deepEqual(await advanceAndCheck(), { isStranded: false, describeCalls: 2 });
 });
 
-test("an unassigned topic is a fault from its first unread record until the next join", async () => {
-  const { broker, buffer, check, checkLater } = memberWithoutPartitions(["orders"]);
+test("hasStrandedRecords is true from an unassigned topic's first unread record until the next join", async () => {
+  const { broker, buffer, check, advanceAndCheck } = memberWithoutPartitions(["orders"]);
   broker.high = 0n;
-  assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 1 });
+  assert.deepEqual(await advanceAndCheck(), { isStranded: false, describeCalls: 1 });
+
   broker.high = 1n;
-  assert.deepEqual(await checkLater(), { isStranded: true, descriptions: 1 });
+  assert.deepEqual(await advanceAndCheck(), { isStranded: true, describeCalls: 1 });
+
   buffer.assigned("me", [{ topic: "orders", partition: 0 }]);
   assert.equal(check.hasStrandedRecords, false);
 });
 
-test("a group that is rebalancing is described again", async () => {
-  const { broker, checkLater } = memberWithoutPartitions(undefined);
-  assert.deepEqual(await checkLater(), { isStranded: false, descriptions: 1 });
+test("a group that was rebalancing is described again at the next check", async () => {
+  const { broker, advanceAndCheck } = memberWithoutPartitions(undefined);
+  assert.deepEqual(await advanceAndCheck(), { isStranded: false, describeCalls: 1 });
+
   broker.unassigned = ["orders"];
-  assert.deepEqual(await checkLater(), { isStranded: true, descriptions: 2 });
+  assert.deepEqual(await advanceAndCheck(), { isStranded: true, describeCalls: 2 });
 });
 
 test("the only subscriber to a topic expects partitions", async () => {

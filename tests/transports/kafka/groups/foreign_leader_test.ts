@@ -1,5 +1,10 @@
 /**
- * Members without partitions: left out by another service's leader, or just standing by.
+ * Tests group members that have no partitions (`transports/kafka/groups/assignment_check.ts`) on a
+ * real broker.
+ *
+ * A member must report it if another service leads the group and assigns the member's topic to
+ * nobody. A _standby_, whose topic is assigned to other members, must not. A _re-injector_ moves
+ * due retries back to their queue, and has its own group.
  *
  * @module
  * @level short
@@ -18,7 +23,7 @@ const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const { MemberMetadata, MemberAssignment } = kafkajs.AssignerProtocol;
 
-/** Assigns nothing, like a leader that may not describe the other members' topics. */
+/** Assigns nothing, like a leader without permission to describe the other members' topics. */
 const assignNothing: kafkajs.PartitionAssigner = () => ({
   name: "range",
   version: 0,
@@ -33,7 +38,8 @@ const assignNothing: kafkajs.PartitionAssigner = () => ({
     }))),
 });
 
-async function startLeader(group: GroupFixture, groupId: string): Promise<kafkajs.Consumer> {
+/** Joins an empty group, and so becomes its leader, with a consumer that assigns nothing. */
+async function startForeignLeader(group: GroupFixture, groupId: string): Promise<kafkajs.Consumer> {
   const leader = (kafkaOf(broker()) as unknown as kafkajs.Kafka).consumer({
     groupId,
     partitionAssigners: [assignNothing],
@@ -48,12 +54,12 @@ async function startLeader(group: GroupFixture, groupId: string): Promise<kafkaj
 
 for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   test(
-    `${name}: a worker, its re-injector and a redrive report a leader that leaves them out`,
+    `${name}: a worker, its re-injector and a redrive report a leader that does not assign their topics`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
-        const leader = await startLeader(group, group.groupId);
-        await startLeader(group, group.reinjectGroupId);
+        const leader = await startForeignLeader(group, group.groupId);
+        await startForeignLeader(group, group.reinjectGroupId);
         for (const topic of [queue, `${queue}.dlq`]) {
           await group.fixture.write(topic, [{ value: SAMPLE_BODY }]);
         }
@@ -66,7 +72,10 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
         await eventually(() =>
           seen.of("receiveFailed").some(({ error }) => failure.test(error.message))
         );
-        await eventually(() => seen.of("stalled").length > 0 && !bq.health().ok);
+        await eventually(() => {
+          assert.ok(seen.of("stalled").length > 0, "the worker has not emitted 'stalled'");
+          assert.equal(bq.health().ok, false);
+        });
         await eventually(() =>
           seen.of("warning").some(({ code, message }) =>
             code === "reinject" && message.includes("'reinjectGroupId'")
@@ -77,14 +86,18 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
           /\.dlq' to any member/,
         );
 
+        // The worker recovers once the other service leaves the group.
         await leader.disconnect();
-        await eventually(() => seen.of("handled").length === 1 && bq.health().ok);
+        await eventually(() => {
+          assert.equal(seen.of("handled").length, 1);
+          assert.equal(bq.health().ok, true);
+        });
       }),
     { ignore, sanitize: false },
   );
 
   test(
-    `${name}: a member that stands by is quiet, although records wait`,
+    `${name}: a standby's receive() reports no error, although the topic has unread records`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const queue = await group.newQueue(1);
@@ -93,6 +106,8 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
           group.subscribeTo(queue, { transport: await group.open(optionsOf(broker())) });
         const members = [await subscribe(), await subscribe()];
         await group.oneOf(members);
+
+        // There is one partition, so one member is a standby. Neither call may reject.
         for (const member of members) await member.receive(1, 1);
         assert.deepEqual(await group.fixture.client.unassignedTopics!(group.groupId), []);
       }),

@@ -1,5 +1,9 @@
 /**
- * Members of a group that come, go, and take partitions over.
+ * Tests consumer group membership (`transports/kafka/groups/`) on a real broker, as members join,
+ * leave and take over partitions.
+ *
+ * A queue has three partitions by default. `fixture.committed()` sums their committed offsets. A
+ * delivery is _lost_ if its member loses the partition before settling it.
  *
  * @module
  * @level short
@@ -18,119 +22,138 @@ import { kafkaOf } from "../fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-/** The session that a slow handler outlasts, in milliseconds. */
-const SESSION_MS = 4_000;
+/** A session timeout that is short enough for a slow handler to outlast. */
+const SESSION_TIMEOUT_MS = 4_000;
 
-/** Numbered messages of some keys. */
-function numbered(count: number, keys: number): { value: string; key: string }[] {
+/** Creates records with the ids 0 to `count - 1`, which cycle through `keyCount` keys. */
+function numberedRecords(count: number, keyCount: number): { value: string; key: string }[] {
   return Array.from({ length: count }, (_, n) => ({
     value: SAMPLE_BODY.replace('"id":7', `"id":${n}`),
-    key: `key-${n % keys}`,
+    key: `key-${n % keyCount}`,
   }));
 }
 
-/** A worker that notes what it handled. */
-function noting(group: GroupFixture, queue: string, came: number[], handlerMs = 0) {
+/** Creates a client whose handler appends each message's id to `handled`. */
+function recordingClient(group: GroupFixture, queue: string, handled: number[], handlerMs = 0) {
   const client = group.client(queue, { deadLetter: true, maxAttempts: 100 });
   client.bq.handle(SAMPLE_URN, async ({ id }, ctx) => {
     if (handlerMs > 0) await systemClock.sleep(handlerMs);
     ctx.signal.throwIfAborted();
-    came.push(Number(id));
+    handled.push(Number(id));
   });
   return client;
 }
 
-/** A `Kafka` of kafkajs, and the partitions that its consumers have paused. */
-function watchingPauses() {
+/** Returns a kafkajs `Kafka`, and the set of partitions that its consumers have paused. */
+function kafkaRecordingPauses() {
   const client = kafkaOf(broker());
   const paused = new Set<number>();
   const { consumer } = client;
   client.consumer = function (options) {
-    const made = consumer.call(this, options);
-    const pause = made.pause.bind(made);
-    made.pause = (selections) => {
-      for (const { partitions } of selections) partitions?.forEach((one) => paused.add(one));
+    const created = consumer.call(this, options);
+    const pause = created.pause.bind(created);
+    created.pause = (selections) => {
+      for (const { partitions } of selections) {
+        partitions?.forEach((partition) => paused.add(partition));
+      }
       return pause(selections);
     };
-    return made;
+    return created;
   };
   return { client, paused };
 }
 
-/** Fails where a key's messages came in another order; a redelivered message starts its key again from there. */
-function assertKeyOrder(came: readonly number[], keys: number): void {
-  const last = new Map<number, number>();
-  for (const n of came) {
-    const key = n % keys;
-    const before = last.get(key);
-    // Taken again from the last commit: never beyond what was handled.
-    assert.ok(before === undefined || n <= before + keys, `${n} came after ${before}`);
-    last.set(key, n);
+/** Asserts that no message overtook an earlier message with its key. Redeliveries are allowed. */
+function assertKeyOrder(handled: readonly number[], keyCount: number): void {
+  const lastIdByKey = new Map<number, number>();
+  for (const id of handled) {
+    const key = id % keyCount;
+    const previousId = lastIdByKey.get(key);
+    // A key's ids are `keyCount` apart. A redelivery may go back, but no id may be skipped.
+    assert.ok(
+      previousId === undefined || id <= previousId + keyCount,
+      `message ${id} directly followed message ${previousId} of the same key`,
+    );
+    lastIdByKey.set(key, id);
   }
 }
 
 test(
-  "two queues in one process, in one group, are both worked on",
+  "a worker that runs two queues in one group handles the messages of both",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [one, two] = [await group.newQueue(), await group.newQueue()];
-      const { bq, seen } = group.client(one, { deadLetter: true });
+      const firstQueue = await group.newQueue();
+      const secondQueue = await group.newQueue();
+      const { bq, seen } = group.client(firstQueue, { deadLetter: true });
       bq.handle(SAMPLE_URN, () => {});
-      await group.fixture.write(one, numbered(6, 6));
-      await group.fixture.write(two, numbered(6, 6));
+      await group.fixture.write(firstQueue, numberedRecords(6, 6));
+      await group.fixture.write(secondQueue, numberedRecords(6, 6));
+
       const stopping = new AbortController();
-      const ended = bq.run({ queues: [one, two], signal: stopping.signal });
+      const running = bq.run({ queues: [firstQueue, secondQueue], signal: stopping.signal });
       await seen.waitFor(() => seen.of("handled").length === 12);
       stopping.abort();
-      await ended;
+      await running;
+
       const queues = seen.of("handled").map(({ queue }) => queue).sort();
-      assert.deepEqual(queues, [...Array(6).fill(one), ...Array(6).fill(two)].sort());
+      assert.deepEqual(
+        queues,
+        [...Array(6).fill(firstQueue), ...Array(6).fill(secondQueue)].sort(),
+      );
     }),
   { ignore },
 );
 
 test(
-  "members with different queues share a group, with any of them as its leader",
+  "workers with different queues can share a group, whichever of them is the leader",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
-      const [one, two] = [await group.newQueue(), await group.newQueue()];
-      const came: number[][] = [[], []];
-      const first = noting(group, one, came[0]!);
+      const firstQueue = await group.newQueue();
+      const secondQueue = await group.newQueue();
+      const handledByFirst: number[] = [];
+      const handledBySecond: number[] = [];
+      const first = recordingClient(group, firstQueue, handledByFirst);
       const stopFirst = group.startWorker(first.bq);
-      const second = noting(group, two, came[1]!);
+      const second = recordingClient(group, secondQueue, handledBySecond);
       const stopSecond = group.startWorker(second.bq);
-      await group.fixture.write(one, numbered(6, 6));
-      await group.fixture.write(two, numbered(6, 6));
-      await eventually(() => came.every((ids) => ids.length === 6));
-      // The one that led is gone: the other assigns.
+      await group.fixture.write(firstQueue, numberedRecords(6, 6));
+      await group.fixture.write(secondQueue, numberedRecords(6, 6));
+      await eventually(() => {
+        assert.equal(handledByFirst.length, 6);
+        assert.equal(handledBySecond.length, 6);
+      });
+
+      // Once the first worker has left, the second must assign the partitions.
       await stopFirst();
-      await group.fixture.write(two, numbered(6, 6));
-      await eventually(() => came[1]!.length === 12);
+      await group.fixture.write(secondQueue, numberedRecords(6, 6));
+      await eventually(() => assert.equal(handledBySecond.length, 12));
       await stopSecond();
     }),
   { ignore },
 );
 
 test(
-  "a handler may take three times as long as the broker waits for a heartbeat",
+  "a handler that runs for three session timeouts keeps its message",
   () =>
     withGroupFixture(
       broker(),
-      { sessionTimeoutMs: SESSION_MS, heartbeatIntervalMs: 300 },
+      { sessionTimeoutMs: SESSION_TIMEOUT_MS, heartbeatIntervalMs: 300 },
       async (group) => {
         const queue = await group.newQueue();
-        const came: number[] = [];
+        const handled: number[] = [];
         const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 100 });
         bq.handle(SAMPLE_URN, async ({ id }, { signal }) => {
-          if (id === 0) await systemClock.sleep(3 * SESSION_MS);
+          if (id === 0) await systemClock.sleep(3 * SESSION_TIMEOUT_MS);
           signal.throwIfAborted();
-          came.push(Number(id));
+          handled.push(Number(id));
         });
+
         const stop = group.startWorker(bq);
-        await group.fixture.write(queue, numbered(2, 1));
-        await eventually(() => came.length === 2, { timeoutMs: 60_000 });
+        await group.fixture.write(queue, numberedRecords(2, 1));
+        await eventually(() => assert.equal(handled.length, 2), { timeoutMs: 60_000 });
         await stop();
-        assert.deepEqual(came, [0, 1]);
+
+        assert.deepEqual(handled, [0, 1]);
         assert.deepEqual(seen.of("leaseLost"), []);
         assert.equal(await group.fixture.committed(group.groupId, queue), 2n);
       },
@@ -140,101 +163,110 @@ test(
 
 // Contract: K11.
 test(
-  "a rebalance throws away nothing that waits behind an unsettled record, and keeps its order",
+  "records buffered after an unsettled record survive a rebalance, and stay in order",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
       const lost: string[] = [];
-      const { client, paused } = watchingPauses();
+      const { client, paused } = kafkaRecordingPauses();
       const first = await group.subscribeTo(queue, {
         transport: await group.open({ client }),
         lost: (_, cause) => void lost.push(cause.message),
       });
-      await group.fixture.write(queue, numbered(60, 6));
+      await group.fixture.write(queue, numberedRecords(60, 6));
       const received = [];
       while (received.length < 3) received.push(...await first.receive(3, 5_000));
-      // Each partition has records behind the one that the worker has.
+      // Wait until each partition is paused, with records buffered after the unsettled one.
       await eventually(() => assert.equal(paused.size, 3));
+
+      // A second member takes over some of the partitions.
       const second = await group.subscribeTo(queue);
       await eventually(() => lost.length > 0);
       const kept = received.length - lost.length;
       assert.ok(kept > 0 && lost.length > 0, `${kept} kept, ${lost.length} lost`);
 
-      const came: number[] = [];
-      const settled: string[] = [];
+      // Acknowledging a lost delivery returns "expired", and its record is delivered again.
+      const handled: number[] = [];
+      const results: string[] = [];
       for (const delivery of received) {
-        settled.push(await settleOne(first, delivery, { kind: "ack" }));
-        if (settled.at(-1) === "settled") came.push(JSON.parse(fieldText(delivery.body)).data.id);
+        const result = await settleOne(first, delivery, { kind: "ack" });
+        results.push(result);
+        if (result === "settled") handled.push(JSON.parse(fieldText(delivery.body)).data.id);
       }
-      assert.deepEqual(settled.filter((answer) => answer === "expired").length, lost.length);
+      assert.deepEqual(results.filter((result) => result === "expired").length, lost.length);
+
+      // Together, the two members receive every remaining record exactly once.
       await eventually(async () => {
         for (const subscription of [first, second]) {
           for (const delivery of await subscription.receive(3, 50)) {
-            came.push(JSON.parse(fieldText(delivery.body)).data.id);
+            handled.push(JSON.parse(fieldText(delivery.body)).data.id);
             await settleOne(subscription, delivery, { kind: "ack" });
           }
         }
-        return came.length >= 60;
+        return handled.length >= 60;
       });
-      assert.deepEqual([...came].sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
-      assertKeyOrder(came, 6);
+      assert.deepEqual([...handled].sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
+      assertKeyOrder(handled, 6);
       assert.equal(await group.fixture.committed(group.groupId, queue), 60n);
     }),
   { ignore },
 );
 
 test(
-  "workers that join and leave under load lose nothing and keep the order of a key",
+  "workers that join and leave under load lose no message, and keep each key in order",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue();
       const count = 600;
-      const keys = 12;
-      const came: number[] = [];
-      const first = group.startWorker(noting(group, queue, came, 5).bq);
-      // Each turn writes its own records, so that the first worker cannot use them up before.
-      const records = numbered(count, keys);
+      const keyCount = 12;
+      const handled: number[] = [];
+      const stopFirst = group.startWorker(recordingClient(group, queue, handled, 5).bq);
+      // Each round writes its own records, so that the first worker cannot finish them all early.
+      const records = numberedRecords(count, keyCount);
       await group.fixture.write(queue, records.splice(0, 150));
-      await eventually(() => came.length >= 60);
-      for (let turn = 0; turn < 3; turn++) {
-        const before = came.length;
-        const stop = group.startWorker(noting(group, queue, came, 5).bq);
+      await eventually(() => handled.length >= 60);
+      for (let round = 0; round < 3; round++) {
+        const handledBefore = handled.length;
+        const stop = group.startWorker(recordingClient(group, queue, handled, 5).bq);
         await group.fixture.write(queue, records.splice(0, 150));
-        await eventually(() => came.length >= before + 60);
+        await eventually(() => handled.length >= handledBefore + 60);
         await stop();
       }
-      await eventually(() => new Set(came).size === count);
-      await first();
-      assert.equal(new Set(came).size, count);
-      // Three partitions at most have an unsettled record, at each of six rebalances.
-      assert.ok(came.length <= count + 18, `${came.length - count} came twice`);
-      assertKeyOrder(came, keys);
+      await eventually(() => assert.equal(new Set(handled).size, count));
+      await stopFirst();
+
+      assert.equal(new Set(handled).size, count);
+      // Each of the six rebalances can repeat one unsettled record in each of the three partitions.
+      assert.ok(handled.length <= count + 18, `${handled.length - count} messages were repeated`);
+      assertKeyOrder(handled, keyCount);
     }),
   { ignore, timeoutMs: 120_000 },
 );
 
 // Contract: K61.
 test(
-  "a member that was frozen beyond its session loses what it received, and commits nothing of it",
+  "a member that is frozen beyond its session timeout loses its delivery, and cannot commit it",
   () =>
     withGroupFixture(
       broker(),
       { sessionTimeoutMs: 1_200, heartbeatIntervalMs: 300 },
       async (group) => {
         const queue = await group.newQueue(1);
-        await group.fixture.write(queue, numbered(2, 1));
+        await group.fixture.write(queue, numberedRecords(2, 1));
         const lost: string[] = [];
         const first = await group.subscribeTo(queue, {
           lost: (_, { message }) => void lost.push(message),
         });
-        const late = await group.receiveOne(first);
-        // Nothing of this process runs meanwhile, as if it had been stopped by a signal.
+        const staleDelivery = await group.receiveOne(first);
+
+        // Block the event loop, and so the heartbeats, as if the process had been suspended.
         const endMs = Date.now() + 4_000;
         while (Date.now() < endMs);
-        // Both are members by then, and either may be given the partition.
-        const again = await group.oneOf([first, await group.subscribeTo(queue)]);
-        assert.equal(fieldText(again.body), fieldText(late.body));
-        assert.equal(await settleOne(first, late, { kind: "ack" }), "expired");
+
+        // The frozen member rejoins alongside a new member, and either may get the partition.
+        const redelivery = await group.oneOf([first, await group.subscribeTo(queue)]);
+        assert.equal(fieldText(redelivery.body), fieldText(staleDelivery.body));
+        assert.equal(await settleOne(first, staleDelivery, { kind: "ack" }), "expired");
         assert.equal(await group.fixture.committed(group.groupId, queue), 0n);
       },
     ),

@@ -318,6 +318,11 @@ testOnBroker(
   TIERS,
   async (group) => {
     const queue = await group.newQueue();
+    // With `LogAppendTime`, the broker would replace the timestamp that the transport sends.
+    await group.fixture.configure([queue], {
+      "message.timestamp.type": "CreateTime",
+      "retention.ms": "-1",
+    });
     const headers = { "bq-job": SAMPLE_URN, "x-a": ["1", "2"], "bq-delay": "7" };
     await group.fixture.write(queue, [{ value: "not json", key: "", headers, timestamp: 1 }]);
     const transport = await group.open();
@@ -325,13 +330,21 @@ testOnBroker(
     const delivery = await group.receiveOne(subscription);
 
     const copy = { body: delivery.body, from: delivery, verbatim: true } as const;
+    const beforeRestoreMs = systemClock.now();
     await transport.publish(queue, [copy]);
     await settleOne(subscription, delivery, { kind: "ack" });
 
-    const [original, restored] = await group.fixture.read(queue);
+    // The records have the same key, but two different producers chose their partitions.
+    const records = await group.fixture.read(queue);
+    const [original, restored] = records.sort((a, b) => a.timestampMs - b.timestampMs);
     assert.deepEqual(restored!.value, original!.value);
     assert.deepEqual(restored!.key, original!.key);
     assert.deepEqual(headersOf(restored!), headersOf(original!));
+    assert.equal(original!.timestampMs, 1);
+    assert.ok(
+      restored!.timestampMs >= beforeRestoreMs,
+      `the timestamp ${restored!.timestampMs} precedes the restore at ${beforeRestoreMs}`,
+    );
   },
 );
 
@@ -405,7 +418,7 @@ testOnBroker("C187 two overlapping redrives move each record only once", [], asy
 });
 
 test("kafka() throws unless 'retryTiersMs' is a list of ascending positive integers", () => {
-  for (const tiers of [[30_000, 5_000], [5_000, 5_000], [0, 5_000], [5_000, 1.5]]) {
+  for (const tiers of [[30_000, 5_000], [5_000, 5_000], [0, 5_000], [5_000, 1.5], [1.5, 5_000]]) {
     assert.throws(() => kafka({ retryTiersMs: tiers }), BabelQueueError, `${tiers}`);
   }
 });

@@ -65,11 +65,24 @@ test(
   "publish(), size(), check() and subscribe() reject an invalid topic name before any request",
   () =>
     withGroupFixture(broker(), { retryTiersMs }, async (group) => {
-      const transport = await group.open();
+      const calls: string[] = [];
+      const client = new Proxy(group.fixture.client, {
+        get(target, name): unknown {
+          const member = Reflect.get(target, name);
+          return typeof member !== "function" ? member : (...args: unknown[]) => {
+            calls.push(String(name));
+            return member.apply(target, args);
+          };
+        },
+      });
+      const transport = await group.open({ client });
+      const callsToOpen = calls.length;
+
       const { bq } = group.client("{chaos}");
       const rule =
         /Cannot use queue '\{chaos\}': the name of a Kafka topic has 1 to 249 characters/;
       await assert.rejects(bq.publish("urn:babel:a:b", {}), rule);
+      await assert.rejects(transport.publish("{chaos}", [{ body: bytes(SAMPLE_BODY) }]), rule);
       await assert.rejects(transport.size("{chaos}"), rule);
       await assert.rejects(transport.check("{chaos}"), rule);
       await assert.rejects(group.subscribeTo("{chaos}", { transport }), rule);
@@ -81,6 +94,7 @@ test(
         transport.publish(longName, [{ body, delayMs: 1 }]),
         /whose topic 'a+\.retry\.2' has 250 characters/,
       );
+      assert.deepEqual(calls.slice(callsToOpen), []);
     }),
   { ignore },
 );

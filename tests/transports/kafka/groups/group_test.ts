@@ -69,6 +69,9 @@ function assertKeyOrder(handled: readonly number[], keyCount: number): void {
   for (const id of handled) {
     const key = id % keyCount;
     const previousId = lastIdByKey.get(key);
+    if (previousId === undefined) {
+      assert.equal(id, key, `message ${id} overtook message ${key}, the first of its key`);
+    }
     // A key's ids are `keyCount` apart. A redelivery may go back, but no id may be skipped.
     assert.ok(
       previousId === undefined || id <= previousId + keyCount,

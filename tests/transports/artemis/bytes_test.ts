@@ -1,5 +1,9 @@
 /**
- * Copies of a message that came as bytes, as a STOMP message with `content-length` does.
+ * Tests copies of a message that arrived as bytes (`transports/artemis/message.ts`), as a STOMP
+ * message with `content-length` does.
+ *
+ * A _copy_ is a message that is published from a received one. A UTF-8 body is always copied as
+ * text, so the copy must lose the _binary markers_, `x-opt-jms-msg-type` and `content-length`.
  *
  * @module
  * @level short
@@ -19,15 +23,16 @@ import { type Fixture, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
+const JMS_BYTES_MESSAGE = 3;
 
-async function failOnce(fixture: Fixture, ...given: Parameters<Fixture["client"]>) {
-  const { bq } = fixture.client(...given);
+async function failOnce(fixture: Fixture, ...clientArgs: Parameters<Fixture["client"]>) {
+  const { bq } = fixture.client(...clientArgs);
   bq.handle(SAMPLE_URN, () => Promise.reject(new Error("busy")));
   await bq.consume({ maxMessages: 1, waitMs: 10_000 });
   return bq;
 }
 
-/** Each makes a copy of the message on the fixture's queue, and returns the queue of that copy. */
+/** Each function copies the message on the fixture's queue, and returns the copy's queue. */
 const COPIES: Record<string, (fixture: Fixture) => Promise<string>> = {
   async "a dead letter"(fixture) {
     await failOnce(fixture, { deadLetter: true, maxAttempts: 1 });
@@ -53,23 +58,23 @@ const COPIES: Record<string, (fixture: Fixture) => Promise<string>> = {
   },
 };
 
-for (const [name, copy] of Object.entries(COPIES)) {
+for (const [name, createCopy] of Object.entries(COPIES)) {
   test(
-    `${name} is text without the marks of bytes`,
+    `${name} is text without binary markers if the original was bytes`,
     () =>
       withFixture(broker().url, async (fixture) => {
         await fixture.peer.send(fixture.queue, {
           body: rhea.message.data_section(Buffer.from(SAMPLE_BODY)),
-          message_annotations: { "x-opt-jms-msg-type": rhea.types.wrap_byte(3) },
+          message_annotations: { "x-opt-jms-msg-type": rhea.types.wrap_byte(JMS_BYTES_MESSAGE) },
           application_properties: { "content-length": String(SAMPLE_BODY.length), "tenant": "ada" },
         });
-        const [got = {}] = await fixture.peer.receive(await copy(fixture));
+        const [copy = {}] = await fixture.peer.receive(await createCopy(fixture));
         assert.deepEqual({
-          urn: JSON.parse(got.body as string).job,
-          kind: got.message_annotations?.["x-opt-jms-msg-type"],
-          length: got.application_properties?.["content-length"],
-          tenant: got.application_properties?.["tenant"],
-        }, { urn: SAMPLE_URN, kind: undefined, length: undefined, tenant: "ada" });
+          urn: JSON.parse(copy.body as string).job,
+          jmsClass: copy.message_annotations?.["x-opt-jms-msg-type"],
+          contentLength: copy.application_properties?.["content-length"],
+          tenant: copy.application_properties?.["tenant"],
+        }, { urn: SAMPLE_URN, jmsClass: undefined, contentLength: undefined, tenant: "ada" });
       }),
     { ignore },
   );

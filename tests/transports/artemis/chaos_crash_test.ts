@@ -1,5 +1,6 @@
 /**
- * Workers that are killed and brokers that go away: nothing confirmed is lost.
+ * Runs the shared crash tests on `transports/artemis/`. No confirmed message may be lost when a
+ * worker is killed or the broker goes down.
  *
  * @module
  * @level long
@@ -19,11 +20,13 @@ const CONCURRENCY = 8;
 const LATE_ACKNOWLEDGEMENTS = 100;
 
 workerCrashTests(fixture, "nothing is lost when an Artemis worker is killed");
+// Artemis does not count every crash as a delivery, so `countsEveryCrash` is false.
 deadlyMessageTest(fixture, false);
 
 brokerCrashTests(fixture, {
   blows: standardFaultsOf(fixture, { frozen: "frozen for a while" }),
   concurrency: CONCURRENCY,
+  // The budget for messages that run twice because the fault lost their settlement.
   inFlight: 3 * CONCURRENCY + LATE_ACKNOWLEDGEMENTS,
   check: async (scenario) => assert.equal(await scenario.unsettled(), 0),
 });

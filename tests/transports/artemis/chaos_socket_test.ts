@@ -1,5 +1,6 @@
 /**
- * Connections that are cut, at the worst moment, and brokers that cannot be reached.
+ * Tests `transports/artemis/` behind a proxy that cuts, stalls or refuses its connections. Most of
+ * the tests are shared by all brokers, and are in `tests/fixtures/chaos/socket_suite.ts`.
  *
  * @module
  * @level short
@@ -21,14 +22,17 @@ import { proxyTest } from "../../fixtures/chaos/fixture.ts";
 
 const ignore = await absentArtemis({ own: true });
 const fixture = artemisFixture(ignore, brokerOfFile(ignore, () => startArtemis({ own: true })));
+const STALL_MS = 6_000;
+/** A generous limit, because Artemis may count a cut connection as a failed delivery. */
+const MAX_ATTEMPTS = 100;
 
 uncertainPublishTest(fixture, (text) => text.includes(`"job":"${URN}"`));
-stalledSnapshotTest(fixture, 6_000);
+stalledSnapshotTest(fixture, STALL_MS);
 
 proxyTest(
   fixture,
-  "a worker whose connection was cut, over and over, loses nothing",
-  (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
+  "a worker loses no message when its connection is cut repeatedly",
+  (scenario, proxy) => cutOverAndOver(scenario, MAX_ATTEMPTS, () => proxy.cut()),
 );
 
 socketTests(fixture, {
@@ -39,26 +43,31 @@ socketTests(fixture, {
 
 proxyTest(
   fixture,
-  "a broker that falls silent counts as gone, and the worker reconnects",
+  "a worker disconnects from a silent broker, and reconnects when traffic resumes",
   async (scenario, proxy) => {
     const client = scenario.client();
-    const gone = Promise.withResolvers<void>();
+    const disconnected = Promise.withResolvers<void>();
     const worker = new BabelQueue(artemis({ url: scenario.url, idleTimeoutMs: 1_000 }), {
       queue: scenario.queue,
-      onEvent: ({ type }) => type === "disconnected" && gone.resolve(),
+      onEvent: ({ type }) => {
+        if (type === "disconnected") disconnected.resolve();
+      },
     });
-    const came: number[] = [];
+    const handled: number[] = [];
     worker.handle(URN, ({ n }) => {
-      came.push(Number(n));
+      handled.push(Number(n));
     });
     const run = worker.run();
     await client.publish(URN, { n: 1 });
-    await eventually(() => came.length === 1);
+    await eventually(() => handled.length === 1);
+
+    // The connection counts as lost after twice `idleTimeoutMs` without traffic.
     proxy.stall();
-    await gone.promise;
+    await disconnected.promise;
+
     proxy.resume();
     await eventually(() => client.publish(URN, { n: 2 }, { timeoutMs: 5_000 }));
-    await eventually(() => came.includes(2));
+    await eventually(() => handled.includes(2));
     await worker.close();
     await run;
   },

@@ -1,5 +1,9 @@
 /**
- * Retries by copy, and records: what goes along of the message, and what does not.
+ * Tests which metadata a copy inherits from its original (`transports/artemis/message.ts`).
+ *
+ * A _copy_ is a message that is published from a received one, such as a delayed retry or a dead
+ * letter. _Slots_ are the AMQP fields and `bq_*` properties that repeat parts of the envelope. The
+ * _replay marker_ is the header that sets `ctx.replay`. The _peer_ is a plain AMQP client.
  *
  * @module
  * @level short
@@ -16,23 +20,24 @@ import {
 } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "./fixture.ts";
+import type { NativeMessage } from "./peer.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
-/** Everything that a message can carry beside the contract's slots. */
-const NATIVE = {
+/** AMQP fields that the contract does not use, and that a copy must keep. */
+const AMQP_FIELDS = {
   priority: 7,
   message_id: "m-1",
   reply_to: "answers",
   group_id: "g-1",
   content_type: "application/json",
 } as const;
-const FOREIGN = {
+const USER_PROPERTIES = {
   traceparent: SAMPLE_TRACEPARENT,
   tenant: "größe 7",
   answer: 42,
@@ -40,41 +45,56 @@ const FOREIGN = {
   "x-hyphen": "h",
 };
 
-async function failOnce(fixture: Fixture, body: string, delayMs: number): Promise<void> {
-  const { bq } = fixture.client({ maxAttempts: 10, retry: { baseMs: delayMs } });
+/**
+ * Sends a message with the metadata above, and lets a worker fail it once. Its correlation id and
+ * JMS type are "another", so that they differ from the values in the envelope.
+ */
+async function sendAndFailOnce(
+  fixture: Fixture,
+  body: string,
+  retryDelayMs: number,
+): Promise<void> {
+  const { bq } = fixture.client({ maxAttempts: 10, retry: { baseMs: retryDelayMs } });
   bq.handle(SAMPLE_URN, () => {
     throw new Error("fails");
   });
   await fixture.peer.send(fixture.queue, {
     body,
     correlation_id: "another",
-    ...NATIVE,
+    ...AMQP_FIELDS,
     message_annotations: { "x-opt-jms-type": "another", "x-opt-own": "kept" },
-    application_properties: { ...FOREIGN, bq_replay_bypass: "1", _AMQ_DUPL_ID: "once" },
+    application_properties: { ...USER_PROPERTIES, bq_replay_bypass: "1", _AMQ_DUPL_ID: "once" },
   });
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).retried, 1);
   await bq.close();
 }
 
+function assertHasAmqpFields(message: NativeMessage): void {
+  assert.deepEqual({ ...message }, { ...message, ...AMQP_FIELDS });
+}
+
 // Contract: X5.
-live(
-  "a delayed retry is a scheduled copy, one attempt further, with all that came",
+brokerTest(
+  "a delayed retry is a scheduled copy with one more attempt and the original's metadata",
   async (fixture) => {
-    await failOnce(fixture, SAMPLE_BODY, 600_000);
+    await sendAndFailOnce(fixture, SAMPLE_BODY, 600_000);
     const transport = await fixture.transport();
     await eventually(async () => assert.equal((await transport.size(fixture.queue)).delayed, 1));
+
+    // Make the broker deliver the copy now, so that the peer can read it.
     await fixture.peer.manage(`queue.${fixture.queue}`, "deliverScheduledMessages", "");
     const [copy = {}] = await fixture.peer.receive(fixture.queue);
     assert.equal(copy.body, sampleBodyWith({ attempts: '"attempts":1' }));
     assert.equal(copy.delivery_count ?? 0, 0);
-    assert.deepEqual({ ...copy, ...NATIVE }, { ...copy });
+    assertHasAmqpFields(copy);
     assert.equal(copy["subject"], SAMPLE_URN);
     assert.equal(copy.correlation_id, "another");
-    const { "x-opt-delivery-time": time, ...annotations } = { ...copy.message_annotations };
-    assert.equal(typeof time, "number");
+    const { "x-opt-delivery-time": dueAtMs, ...annotations } = { ...copy.message_annotations };
+    assert.equal(typeof dueAtMs, "number");
     assert.deepEqual(annotations, { "x-opt-jms-type": "another", "x-opt-own": "kept" });
+    // `_AMQ_DUPL_ID` is gone, because the broker would drop the copy as a duplicate.
     assert.deepEqual({ ...copy.application_properties }, {
-      ...FOREIGN,
+      ...USER_PROPERTIES,
       bq_replay_bypass: "1",
       bq_schema_version: "1",
       bq_source_lang: "go",
@@ -86,8 +106,8 @@ live(
 );
 
 for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
-  live(
-    `a replay marked as ${spelling} is one, and its copy is marked as JMS allows`,
+  brokerTest(
+    `${spelling} sets ctx.replay, and a retry's copy has only the JMS spelling of the marker`,
     async (fixture) => {
       const { bq } = fixture.client({ maxAttempts: 5, retry: { baseMs: 50 } });
       const replays: boolean[] = [];
@@ -95,6 +115,7 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
         replays.push(replay);
         throw new Error("fails");
       });
+      // The first message has the marker, and the second does not.
       for (const properties of [{ [spelling]: "1" }, {}]) {
         await fixture.peer.send(fixture.queue, {
           body: SAMPLE_BODY,
@@ -102,19 +123,21 @@ for (const spelling of ["bq-replay-bypass", "bq_replay_bypass"]) {
         });
         assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).retried, 1);
         const [copy = {}] = await fixture.peer.receive(fixture.queue);
-        const { bq_replay_bypass, "bq-replay-bypass": hyphened } = copy.application_properties!;
+        const { bq_replay_bypass, "bq-replay-bypass": hyphenated } = copy.application_properties!;
         const marker = spelling in properties ? "1" : undefined;
-        assert.deepEqual([bq_replay_bypass, hyphened], [marker, undefined]);
+        assert.equal(bq_replay_bypass, marker);
+        assert.equal(hyphenated, undefined);
       }
       assert.deepEqual(replays, [true, false]);
     },
   );
 }
 
-live(
-  "a body that counts more than the broker is retried by a copy: a return would not count",
+brokerTest(
+  "an immediate retry is a copy if the body counts more attempts than the broker",
   async (fixture) => {
-    await failOnce(fixture, sampleBodyWith({ attempts: '"attempts":4' }), 0);
+    // The larger count applies, so raising the broker's from 0 to 1 would not count this attempt.
+    await sendAndFailOnce(fixture, sampleBodyWith({ attempts: '"attempts":4' }), 0);
     const [copy = {}] = await fixture.peer.receive(fixture.queue);
     assert.equal(copy.body, sampleBodyWith({ attempts: '"attempts":5' }));
     assert.equal(copy.delivery_count ?? 0, 0);
@@ -122,91 +145,105 @@ live(
   },
 );
 
-live("a message that is retried both ways counts on", async (fixture) => {
-  const attempts: number[] = [];
-  const { bq } = fixture.client({ maxAttempts: 7, retry: { baseMs: 0 } });
-  bq.handle(SAMPLE_URN, (_, ctx) => {
-    attempts.push(ctx.attempt);
-    throw new Error("fails");
-  });
-  await fixture.peer.send(fixture.queue, { body: sampleBodyWith({ attempts: '"attempts":2' }) });
-  for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");
-  await bq.consume({ maxMessages: 5, waitMs: 30_000 });
-  assert.deepEqual(attempts, [3, 4, 5, 6, 7]);
-});
-
-live("a record carries what came, but neither the replay marker nor a delay", async (fixture) => {
-  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(SAMPLE_URN, () => {
-    throw new Error("fails");
-  });
-  await fixture.peer.send(fixture.queue, {
-    body: SAMPLE_BODY,
-    ...NATIVE,
-    message_annotations: { "x-opt-delivery-time": Date.now() - 1 },
-    application_properties: { ...FOREIGN, bq_replay_bypass: "1", bq_delay: "5" },
-  });
-  await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-  const [record = {}] = await fixture.peer.receive(fixture.dead);
-  assert.deepEqual({ ...record, ...NATIVE }, { ...record });
-  assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
-  assert.deepEqual({ ...record.application_properties }, {
-    ...FOREIGN,
-    bq_schema_version: "1",
-    bq_source_lang: "go",
-    bq_attempts: "1",
-    bq_app_id: "babelqueue",
-  });
-});
-
-live("the record of an unreadable message carries no slot of the contract", async (fixture) => {
-  const { bq } = fixture.client({ deadLetter: true });
-  await fixture.peer.send(fixture.queue, {
-    body: "not json",
-    application_properties: { tenant: "7" },
-  });
-  await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-  const [record = {}] = await fixture.peer.receive(fixture.dead);
-  assert.equal(JSON.parse(nativeText(record)).raw, "not json");
-  assert.deepEqual({ ...record.application_properties }, { tenant: "7" });
-  assert.equal(record.message_annotations, undefined);
-});
-
-live(
-  "a record of what is newer says the count of the broker, not that of its body",
+brokerTest(
+  "ctx.attempt rises by one per retry if both the body and the broker have counted attempts",
   async (fixture) => {
-    const { bq } = fixture.client({ deadLetter: true });
-    const newer = sampleBodyWith({ attempts: '"attempts":5' })
-      .replace('"schema_version":1', '"schema_version":2');
-    await fixture.peer.send(fixture.queue, { body: newer });
-    for (let times = 0; times < 2; times++) await fixture.peer.receive(fixture.queue, 1, "fail");
+    const attempts: number[] = [];
+    const { bq } = fixture.client({ maxAttempts: 7, retry: { baseMs: 0 } });
+    bq.handle(SAMPLE_URN, (_, ctx) => {
+      attempts.push(ctx.attempt);
+      throw new Error("fails");
+    });
+    await fixture.peer.send(fixture.queue, { body: sampleBodyWith({ attempts: '"attempts":2' }) });
+    for (let n = 0; n < 2; n++) await fixture.peer.receive(fixture.queue, 1, "fail");
+    await bq.consume({ maxMessages: 5, waitMs: 30_000 });
+    // Both counts start at 2, so the attempts run from 3 to `maxAttempts`.
+    assert.deepEqual(attempts, [3, 4, 5, 6, 7]);
+  },
+);
+
+brokerTest(
+  "a dead letter keeps the original's metadata, except the replay marker and the delay",
+  async (fixture) => {
+    const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
+    bq.handle(SAMPLE_URN, () => {
+      throw new Error("fails");
+    });
+    await fixture.peer.send(fixture.queue, {
+      body: SAMPLE_BODY,
+      ...AMQP_FIELDS,
+      message_annotations: { "x-opt-delivery-time": Date.now() - 1 },
+      application_properties: { ...USER_PROPERTIES, bq_replay_bypass: "1", bq_delay: "5" },
+    });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     const [record = {}] = await fixture.peer.receive(fixture.dead);
+    assertHasAmqpFields(record);
+    assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
+    assert.deepEqual({ ...record.application_properties }, {
+      ...USER_PROPERTIES,
+      bq_schema_version: "1",
+      bq_source_lang: "go",
+      bq_attempts: "1",
+      bq_app_id: "babelqueue",
+    });
+  },
+);
+
+brokerTest(
+  "the dead letter of an unreadable body keeps the user's properties, and has no slots",
+  async (fixture) => {
+    const { bq } = fixture.client({ deadLetter: true });
+    await fixture.peer.send(fixture.queue, {
+      body: "not json",
+      application_properties: { tenant: "7" },
+    });
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    const [record = {}] = await fixture.peer.receive(fixture.dead);
+    assert.equal(JSON.parse(nativeText(record)).raw, "not json");
+    assert.deepEqual({ ...record.application_properties }, { tenant: "7" });
+    assert.equal(record.message_annotations, undefined);
+  },
+);
+
+brokerTest(
+  "the dead letter of a newer schema version has the broker's count, not the body's",
+  async (fixture) => {
+    const { bq } = fixture.client({ deadLetter: true });
+    const newerBody = sampleBodyWith({ attempts: '"attempts":5' })
+      .replace('"schema_version":1', '"schema_version":2');
+    await fixture.peer.send(fixture.queue, { body: newerBody });
+    for (let n = 0; n < 2; n++) await fixture.peer.receive(fixture.queue, 1, "fail");
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    const [record = {}] = await fixture.peer.receive(fixture.dead);
+    // The peer failed 2 deliveries. The body's count of 5 is ignored.
     assert.equal(JSON.parse(nativeText(record)).dead_letter.attempts, 2);
     assert.equal(record.application_properties?.["bq_attempts"], "2");
   },
 );
 
-live("a restore has every slot as it came", async (fixture) => {
-  const transport = await fixture.transport();
-  const properties = {
-    bq_schema_version: "2",
-    bq_attempts: "9",
-    bq_replay_bypass: "1",
-    ...FOREIGN,
-  };
-  await fixture.peer.send(fixture.queue, {
-    body: "any",
-    correlation_id: "c-1",
-    message_annotations: { "x-opt-jms-type": "type-1" },
-    application_properties: properties,
-  });
-  const subscription = await fixture.subscribe(transport);
-  const [from] = await subscription.receive(1, 10_000);
-  await transport.publish(fixture.dead, [{ body: from!.body, from: from!, verbatim: true }]);
-  const [restored = {}] = await fixture.peer.receive(fixture.dead);
-  assert.equal(restored.correlation_id, "c-1");
-  assert.deepEqual({ ...restored.message_annotations }, { "x-opt-jms-type": "type-1" });
-  assert.deepEqual({ ...restored.application_properties }, properties);
-  await settleOne(subscription, from!, { kind: "ack" });
-});
+brokerTest(
+  "publish() with 'verbatim' keeps the original's slots and properties unchanged",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    const properties = {
+      bq_schema_version: "2",
+      bq_attempts: "9",
+      bq_replay_bypass: "1",
+      ...USER_PROPERTIES,
+    };
+    await fixture.peer.send(fixture.queue, {
+      body: "any",
+      correlation_id: "c-1",
+      message_annotations: { "x-opt-jms-type": "type-1" },
+      application_properties: properties,
+    });
+    const subscription = await fixture.subscribe(transport);
+    const [from] = await subscription.receive(1, 10_000);
+    await transport.publish(fixture.dead, [{ body: from!.body, from: from!, verbatim: true }]);
+    const [restored = {}] = await fixture.peer.receive(fixture.dead);
+    assert.equal(restored.correlation_id, "c-1");
+    assert.deepEqual({ ...restored.message_annotations }, { "x-opt-jms-type": "type-1" });
+    assert.deepEqual({ ...restored.application_properties }, properties);
+    await settleOne(subscription, from!, { kind: "ack" });
+  },
+);

@@ -1,5 +1,10 @@
 /**
- * The rows of the contract's decision table for Artemis, and what plays one on a real broker.
+ * Defines the tests of the decision table in `docs/contract/artemis.md`, which
+ * `transports/artemis/policy.ts` implements. They run on Artemis and on other AMQP 1.0 brokers.
+ *
+ * Each test gives one kind of message to workers with different _setups_ (options), and checks the
+ * _outcome_: what is left on the queue and its dead-letter queue. `maxAttempts` is 3, so a message
+ * with two earlier deliveries is on its last attempt.
  *
  * @module
  */
@@ -11,10 +16,10 @@ import { SAMPLE_BODY, SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, type test } from "../../fixtures/harness.ts";
 import { nativeText, withFixture } from "./fixture.ts";
 
-/** A message of the table. */
-export type Message = "ok" | "fails" | "unknown" | "poison" | "gated";
+/** The kinds of message in the table. `TITLES` describes each kind. */
+export type MessageKind = "ok" | "fails" | "unknown" | "poison" | "gated";
 
-/** Options of the worker: dead-lettering, and the treatment of an unknown URN. */
+/** Worker options, named by `onUnknownUrn`, if it is set, and by whether `deadLetter` is on. */
 const SETUPS = {
   "on": { deadLetter: true },
   "off": { deadLetter: false },
@@ -29,80 +34,128 @@ const SETUPS = {
 type Setup = keyof typeof SETUPS;
 
 /**
- * The rest: nothing; the message back on its queue with that many deliveries counted; or a record
- * of a reason with that many attempts, `gated` being the raw body.
+ * What remains after a worker has consumed the message once.
+ *
+ * - `gone`: nothing.
+ * - `back N`: the message is back on its queue, with a delivery count of N.
+ * - `REASON N`: a dead letter with that reason and N attempts.
+ * - `raw`: a dead letter that is the unchanged body.
  */
-type Left = "gone" | `back ${number}` | `${"failed" | "unknown_urn" | "poison"} ${number}` | "raw";
+type Outcome =
+  | "gone"
+  | `back ${number}`
+  | `${"failed" | "unknown_urn" | "poison"} ${number}`
+  | "raw";
 
-/** One message, delivered so often before, under some setups. */
-type Row = readonly [Message, earlier: number, left: { readonly [S in Setup]?: Left }];
+interface Row {
+  readonly message: MessageKind;
+  /** How many deliveries another client fails before the worker starts. */
+  readonly earlierDeliveries: number;
+  readonly outcomes: { readonly [S in Setup]?: Outcome };
+}
 
-const everywhere = (left: Left): { readonly [S in Setup]: Left } => ({
-  "on": left,
-  "off": left,
-  "delete, on": left,
-  "delete, off": left,
-  "release, on": left,
-  "release, off": left,
-  "dead_letter, off": left,
-  "dead_letter, opted out": left,
+const TITLES: Readonly<Record<MessageKind, string>> = {
+  ok: "a message whose handler succeeds",
+  fails: "a message whose handler throws",
+  unknown: "a message with an unknown URN",
+  poison: "a message that is not JSON",
+  gated: "a message with an unsupported bq_schema_version",
+};
+
+const inEverySetup = (outcome: Outcome): { readonly [S in Setup]: Outcome } => ({
+  "on": outcome,
+  "off": outcome,
+  "delete, on": outcome,
+  "delete, off": outcome,
+  "release, on": outcome,
+  "release, off": outcome,
+  "dead_letter, off": outcome,
+  "dead_letter, opted out": outcome,
 });
 
 const ROWS: readonly Row[] = [
-  ["ok", 0, everywhere("gone")],
-  ["fails", 0, everywhere("back 1")],
-  ["fails", 1, everywhere("back 2")],
-  ["fails", 2, {
-    ...everywhere("failed 3"),
-    "off": "gone",
-    "delete, off": "gone",
-    "release, off": "gone",
-    "dead_letter, opted out": "gone",
-  }],
-  ["unknown", 0, {
-    "on": "back 1",
-    "off": "back 1",
-    "delete, on": "gone",
-    "delete, off": "gone",
-    "release, on": "back 0",
-    "release, off": "back 0",
-    "dead_letter, off": "unknown_urn 0",
-    "dead_letter, opted out": "gone",
-  }],
-  ["unknown", 2, {
-    "on": "unknown_urn 3",
-    "off": "gone",
-    "delete, on": "gone",
-    "release, on": "back 2",
-    "release, off": "back 2",
-    "dead_letter, off": "unknown_urn 2",
-    "dead_letter, opted out": "gone",
-  }],
-  ["poison", 0, {
-    ...everywhere("gone"),
-    "on": "poison 0",
-    "release, on": "poison 0",
-    "dead_letter, off": "poison 0",
-  }],
-  ["poison", 2, { "on": "poison 2", "off": "gone", "delete, on": "gone" }],
-  ["gated", 0, {
-    ...everywhere("gone"),
-    "on": "raw",
-    "release, on": "raw",
-    "dead_letter, off": "raw",
-  }],
-  ["gated", 2, { "on": "raw", "off": "gone", "delete, on": "gone" }],
+  { message: "ok", earlierDeliveries: 0, outcomes: inEverySetup("gone") },
+  { message: "fails", earlierDeliveries: 0, outcomes: inEverySetup("back 1") },
+  { message: "fails", earlierDeliveries: 1, outcomes: inEverySetup("back 2") },
+  {
+    message: "fails",
+    earlierDeliveries: 2,
+    outcomes: {
+      ...inEverySetup("failed 3"),
+      "off": "gone",
+      "delete, off": "gone",
+      "release, off": "gone",
+      "dead_letter, opted out": "gone",
+    },
+  },
+  {
+    message: "unknown",
+    earlierDeliveries: 0,
+    outcomes: {
+      "on": "back 1",
+      "off": "back 1",
+      "delete, on": "gone",
+      "delete, off": "gone",
+      "release, on": "back 0",
+      "release, off": "back 0",
+      "dead_letter, off": "unknown_urn 0",
+      "dead_letter, opted out": "gone",
+    },
+  },
+  {
+    message: "unknown",
+    earlierDeliveries: 2,
+    outcomes: {
+      "on": "unknown_urn 3",
+      "off": "gone",
+      "delete, on": "gone",
+      "release, on": "back 2",
+      "release, off": "back 2",
+      "dead_letter, off": "unknown_urn 2",
+      "dead_letter, opted out": "gone",
+    },
+  },
+  {
+    message: "poison",
+    earlierDeliveries: 0,
+    outcomes: {
+      ...inEverySetup("gone"),
+      "on": "poison 0",
+      "release, on": "poison 0",
+      "dead_letter, off": "poison 0",
+    },
+  },
+  {
+    message: "poison",
+    earlierDeliveries: 2,
+    outcomes: { "on": "poison 2", "off": "gone", "delete, on": "gone" },
+  },
+  {
+    message: "gated",
+    earlierDeliveries: 0,
+    outcomes: {
+      ...inEverySetup("gone"),
+      "on": "raw",
+      "release, on": "raw",
+      "dead_letter, off": "raw",
+    },
+  },
+  {
+    message: "gated",
+    earlierDeliveries: 2,
+    outcomes: { "on": "raw", "off": "gone", "delete, on": "gone" },
+  },
 ];
 
-const UNKNOWN = SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:unknown");
+const UNKNOWN_URN_BODY = SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:unknown");
 
-/** The message that a client sends for a message of the table. */
-export function sent(
-  message: Message,
+/** Returns the AMQP message to send for a kind of message. */
+export function messageOfKind(
+  message: MessageKind,
 ): { body: string; application_properties?: { [n: string]: string } } {
   switch (message) {
     case "unknown":
-      return { body: UNKNOWN };
+      return { body: UNKNOWN_URN_BODY };
     case "poison":
       return { body: "not json" };
     case "gated":
@@ -112,53 +165,67 @@ export function sent(
   }
 }
 
-/** Differences of a broker from Artemis, as far as the table shows them. */
+/** The broker on which the table is tested. */
 export interface TableBroker {
-  /** The broker, for the names of the tests. */
+  /** The broker's name in test titles. */
   readonly name: string;
-  /** Where it listens. */
+  /** Returns the broker's URL. */
   url(): string;
-  /** True when its count of deliveries outlives the link that they failed on. */
+  /** True if a message keeps its delivery count after the link on which it failed is closed. */
   readonly keepsCount: boolean;
-  /** Counts all that is on a queue. */
+  /** Counts all the messages on a queue. */
   count(transport: ArtemisTransport, queue: string): Promise<number>;
 }
 
 /** Registers a test for each row. */
 export function testDecisionTable(register: typeof test, broker: TableBroker): void {
-  const rows = ROWS.filter(([, earlier]) => broker.keepsCount || earlier === 0);
-  for (const [message, earlier, expected] of rows) {
-    const before = earlier === 0 ? "" : ` after ${earlier} deliveries`;
-    register(`${broker.name}, decision table: ${message}${before}`, async () => {
-      const setups = Object.keys(expected) as Setup[];
-      const wanted = setups.map((setup) => [setup, seenOn(broker, expected[setup]!)] as const);
-      const found = await Promise.all(
-        wanted.map(async (
-          [setup, left],
-        ) => [setup, await outcome(broker, message, earlier, setup, left)]),
-      );
-      assert.deepEqual(Object.fromEntries(found), Object.fromEntries(wanted));
-    });
+  const rows = ROWS.filter((row) => broker.keepsCount || row.earlierDeliveries === 0);
+  for (const { message, earlierDeliveries, outcomes } of rows) {
+    const situation = `delivery ${earlierDeliveries + 1} of ${TITLES[message]}`;
+    register(
+      `${broker.name}: ${situation} is settled as the decision table specifies`,
+      async () => {
+        const setups = Object.keys(outcomes) as Setup[];
+        const expected = setups.map((setup) =>
+          [setup, outcomeSeenByPeer(broker, outcomes[setup]!)] as const
+        );
+        const actual = await Promise.all(expected.map(async ([setup, outcome]) => {
+          const found = await consumeAndReadOutcome(
+            broker,
+            message,
+            earlierDeliveries,
+            setup,
+            outcome,
+          );
+          return [setup, found];
+        }));
+        assert.deepEqual(Object.fromEntries(actual), Object.fromEntries(expected));
+      },
+    );
   }
 }
 
-/** The view of another client. */
-function seenOn({ keepsCount }: TableBroker, left: Left): Left {
-  return keepsCount || !left.startsWith("back") ? left : "back 0";
+/** Adjusts an outcome for a broker that forgets delivery counts when the worker's link closes. */
+function outcomeSeenByPeer({ keepsCount }: TableBroker, outcome: Outcome): Outcome {
+  return keepsCount || !outcome.startsWith("back") ? outcome : "back 0";
 }
 
-async function outcome(
+/**
+ * Lets a worker consume the message once, and returns the outcome. It first waits until both queues
+ * have the sizes that `expected` implies, and fails if they never do.
+ */
+async function consumeAndReadOutcome(
   broker: TableBroker,
-  message: Message,
-  earlier: number,
+  message: MessageKind,
+  earlierDeliveries: number,
   setup: Setup,
-  expected: Left,
-): Promise<Left> {
-  let left: Left = "gone";
+  expected: Outcome,
+): Promise<Outcome> {
+  let outcome: Outcome = "gone";
   await withFixture(broker.url(), async (fixture) => {
-    const { body, ...rest } = sent(message);
+    const { body, ...rest } = messageOfKind(message);
     await fixture.peer.send(fixture.queue, { body, ...rest });
-    for (let times = 0; times < earlier; times++) {
+    for (let times = 0; times < earlierDeliveries; times++) {
       await fixture.peer.receive(fixture.queue, 1, "fail");
     }
     const { bq } = fixture.client({ maxAttempts: 3, ...SETUPS[setup] });
@@ -167,28 +234,36 @@ async function outcome(
     });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     await bq.close();
+
     const transport = await fixture.transport();
-    const back = expected.startsWith("back") ? 1 : 0;
-    const dead = expected === "gone" ? 0 : 1 - back;
-    // The broker counts a moment after the settle.
+    const isRequeued = expected.startsWith("back");
+    const isDeadLettered = !isRequeued && expected !== "gone";
+    // The broker's counts lag a moment behind a settlement.
     await eventually(async () => {
-      const counts = [
-        await broker.count(transport, fixture.queue),
-        await broker.count(transport, fixture.dead),
-      ];
-      assert.deepEqual(counts, [back, dead], `on the queue, and records; ${setup}`);
+      const counts = {
+        queued: await broker.count(transport, fixture.queue),
+        deadLetters: await broker.count(transport, fixture.dead),
+      };
+      assert.deepEqual(
+        counts,
+        { queued: isRequeued ? 1 : 0, deadLetters: isDeadLettered ? 1 : 0 },
+        `setup '${setup}' should give '${expected}', but left ${JSON.stringify(counts)}`,
+      );
     });
-    if (back === 1) {
+    if (isRequeued) {
       const [native = {}] = await fixture.peer.receive(fixture.queue);
-      assert.equal(nativeText(native), body, "the body is as it was");
-      left = `back ${native.delivery_count ?? 0}`;
-    } else if (dead === 1) {
+      assert.equal(nativeText(native), body, `setup '${setup}' requeued ${nativeText(native)}`);
+      outcome = `back ${native.delivery_count ?? 0}`;
+    } else if (isDeadLettered) {
       const [native = {}] = await fixture.peer.receive(fixture.dead);
       const record = nativeText(native);
-      if (record === body) return void (left = "raw");
+      if (record === body) {
+        outcome = "raw";
+        return;
+      }
       const { reason, attempts } = JSON.parse(record).dead_letter;
-      left = `${reason as "failed"} ${attempts as number}`;
+      outcome = `${reason as "failed"} ${attempts as number}`;
     }
   });
-  return left;
+  return outcome;
 }

@@ -1,5 +1,6 @@
 /**
- * Every row of the contract's decision table for Artemis, on a real broker.
+ * Tests how a worker settles each kind of message on a real Artemis
+ * (`transports/artemis/policy.ts`). The cases are defined in `decision_table.ts`.
  *
  * @module
  * @level short
@@ -9,7 +10,7 @@ import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { SAMPLE_URN } from "../../contract/vectors.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
-import { sent, testDecisionTable } from "./decision_table.ts";
+import { messageOfKind, testDecisionTable } from "./decision_table.ts";
 import { nativeText, withFixture } from "./fixture.ts";
 
 const ignore = await absentArtemis();
@@ -26,11 +27,11 @@ testDecisionTable((name, fn) => test(name, fn, { ignore }), {
 });
 
 test(
-  "artemis, decision table: a record that cannot be written keeps the message, uncounted",
+  "artemis: if a dead letter cannot be written, close() requeues the message without counting a delivery",
   async () => {
-    for (const message of ["fails", "poison", "gated"] as const) {
+    for (const kind of ["fails", "poison", "gated"] as const) {
       await withFixture(broker().url, async (fixture) => {
-        const { body, ...rest } = sent(message);
+        const { body, ...rest } = messageOfKind(kind);
         await fixture.peer.send(fixture.queue, { body, ...rest });
         await fixture.forbidDead();
         const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
@@ -41,8 +42,14 @@ test(
         await eventually(() => seen.of("writeFailed").length >= 2);
         await bq.close();
         await run;
+
         const [native = {}] = await fixture.peer.receive(fixture.queue);
-        assert.deepEqual([nativeText(native), native.delivery_count ?? 0], [body, 0], message);
+        const requeued = { body: nativeText(native), deliveryCount: native.delivery_count ?? 0 };
+        assert.deepEqual(
+          requeued,
+          { body, deliveryCount: 0 },
+          `the '${kind}' message was requeued as ${JSON.stringify(requeued)}`,
+        );
       });
     }
   },

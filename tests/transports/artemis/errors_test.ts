@@ -1,5 +1,9 @@
 /**
- * Which errors are fatal, and connections that end while they begin or while they end.
+ * Tests which errors are fatal (`transports/artemis/errors.ts`), and how the transport reacts to a
+ * connection that is lost while it opens, peeks or closes (`connection.ts`).
+ *
+ * An error is _fatal_ if a retry cannot help. A _supplied connection_ is a rhea connection that the
+ * user passes as the option `client`, and that only rhea reconnects.
  *
  * @module
  * @level short
@@ -23,44 +27,65 @@ import { openTransport } from "./harness.ts";
 
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
-/** A frame that ends a session. */
-const END = Buffer.from([0x00, 0x53, 0x17]);
-/** A frame that gives credit. */
-const FLOW = Buffer.from([0x00, 0x53, 0x13]);
+/** The bytes that identify an AMQP `end` frame, which closes a session. */
+const END_FRAME = Buffer.from([0x00, 0x53, 0x17]);
+/** The bytes that identify an AMQP `flow` frame, which gives the broker credit to send. */
+const FLOW_FRAME = Buffer.from([0x00, 0x53, 0x13]);
 
-function ofBroker(condition: string, description: string): boolean {
-  return connectionError("receive from 'x'", brokerError({ condition, description }, "")).fatal;
-}
-
-function ofSystem(message: string, code?: string): boolean {
-  return connectionError("connect to 'x'", Object.assign(new Error(message), { code })).fatal;
-}
-
-test("an error of a broker goes by its condition, whatever a queue is named", () => {
-  assert.equal(
-    ofBroker("amqp:resource-deleted", "Queue was deleted: authentication-events"),
-    false,
-  );
-  assert.equal(ofBroker("amqp:resource-deleted", "Queue was deleted: concert_orders"), false);
-  assert.equal(ofBroker("amqp:not-found", "no queue certificates: SASL"), false);
-  assert.equal(ofBroker("amqp:unauthorized-access", "any"), true);
-  const denied = "AMQ229032: User: me does not have permission='SEND' on address q";
-  assert.equal(ofBroker("amqp:internal-error", denied), true);
+test("a broker error is fatal if access is denied, but not for words in a queue's name", () => {
+  const cases = [
+    // These names contain words from login and TLS errors, such as "cert_" in "concert_orders".
+    {
+      condition: "amqp:resource-deleted",
+      description: "Queue was deleted: authentication-events",
+      isFatal: false,
+    },
+    {
+      condition: "amqp:resource-deleted",
+      description: "Queue was deleted: concert_orders",
+      isFatal: false,
+    },
+    { condition: "amqp:not-found", description: "no queue certificates: SASL", isFatal: false },
+    // Denied access is recognized by its condition, or by Artemis' text for a missing permission.
+    { condition: "amqp:unauthorized-access", description: "any", isFatal: true },
+    {
+      condition: "amqp:internal-error",
+      description: "AMQ229032: User: me does not have permission='SEND' on address q",
+      isFatal: true,
+    },
+  ];
+  for (const { condition, description, isFatal } of cases) {
+    const error = connectionError("receive from 'x'", brokerError({ condition, description }, ""));
+    assert.equal(error.fatal, isFatal, `fatal is ${error.fatal} for: ${error.message}`);
+  }
 });
 
-test("an error of the system goes by its code, whatever a host is named", () => {
-  assert.equal(ofSystem("getaddrinfo EAI_AGAIN mq.concert_x.example", "EAI_AGAIN"), false);
-  assert.equal(ofSystem("getaddrinfo ENOTFOUND sasl-mq.certificate.internal", "ENOTFOUND"), false);
-  // A firewall, or a Kubernetes service without a ready pod.
-  assert.equal(ofSystem("connect EPERM 127.0.0.1:5672", "EPERM"), false);
-  assert.equal(ofSystem("any", "CERT_HAS_EXPIRED"), true);
-  assert.equal(ofSystem("any", "DEPTH_ZERO_SELF_SIGNED_CERT"), true);
-  assert.equal(ofSystem("invalid peer certificate: UnknownIssuer"), true);
+test("a system error is fatal for a bad certificate, but not for words in a host's name", () => {
+  const cases = [
+    { message: "getaddrinfo EAI_AGAIN mq.concert_x.example", code: "EAI_AGAIN", isFatal: false },
+    {
+      message: "getaddrinfo ENOTFOUND sasl-mq.certificate.internal",
+      code: "ENOTFOUND",
+      isFatal: false,
+    },
+    // EPERM comes from a firewall, or from a Kubernetes service without a ready pod.
+    { message: "connect EPERM 127.0.0.1:5672", code: "EPERM", isFatal: false },
+    { message: "any", code: "CERT_HAS_EXPIRED", isFatal: true },
+    { message: "any", code: "DEPTH_ZERO_SELF_SIGNED_CERT", isFatal: true },
+    { message: "invalid peer certificate: UnknownIssuer", code: undefined, isFatal: true },
+  ];
+  for (const { message, code, isFatal } of cases) {
+    const error = connectionError("connect to 'x'", Object.assign(new Error(message), { code }));
+    assert.equal(error.fatal, isFatal, `fatal is ${error.fatal} for '${message}' (${code})`);
+  }
 });
 
-/** Runs a broker that closes its first connection, forced: with its open, or when `when` resolves. */
-async function withForcing(
-  when: Promise<void> | "with its open",
+/**
+ * Runs an AMQP server that closes its first connection with `amqp:connection:forced`, either
+ * immediately, together with its open frame, or once `when` resolves.
+ */
+async function withForceClosingServer(
+  when: Promise<void> | "immediately",
   description: string,
   use: (port: number) => Promise<void>,
 ): Promise<void> {
@@ -68,13 +93,13 @@ async function withForcing(
   for (const event of ["connection_error", "connection_close", "disconnected", "error"]) {
     container.on(event as never, (() => {}) as never);
   }
-  let forced = false;
+  let hasSeenConnection = false;
   container.on("connection_open", ({ connection }) => {
-    if (forced) return;
-    forced = true;
+    if (hasSeenConnection) return;
+    hasSeenConnection = true;
     const close = (): void =>
       connection.close({ condition: "amqp:connection:forced", description });
-    if (when === "with its open") close();
+    if (when === "immediately") close();
     else void when.then(close);
   });
   const server = container.listen({ port: 0, host: "127.0.0.1" }) as unknown as Server;
@@ -86,16 +111,16 @@ async function withForcing(
   }
 }
 
-test("a connection that is closed in one piece with its open has not come up", async () => {
-  await withForcing("with its open", "going down", async (port) => {
+test("open() rejects with a non-fatal error if the broker's open and close frames arrive together", async () => {
+  await withForceClosingServer("immediately", "going down", async (port) => {
     const opening = openTransport(`artemis://127.0.0.1:${port}`);
     await assert.rejects(opening, { code: "connection", fatal: false, message: /forced/ });
   });
 });
 
-test("a connection given that a broker forces closed may reconnect, whatever the reason", async () => {
-  const up = Promise.withResolvers<void>();
-  await withForcing(up.promise, "the broker is going down", async (port) => {
+test("a supplied connection is used again after the broker forces it closed, whatever the reason", async () => {
+  const opened = Promise.withResolvers<void>();
+  await withForceClosingServer(opened.promise, "the broker is going down", async (port) => {
     const connection = rhea.create_container().connect({
       host: "127.0.0.1",
       port,
@@ -105,9 +130,12 @@ test("a connection given that a broker forces closed may reconnect, whatever the
     const events: string[] = [];
     const transport = artemis({ client: connection });
     await transport.open(context({ emit: ({ type }) => void events.push(type) }));
-    up.resolve();
+    opened.resolve();
     await eventually(() =>
-      assert.ok(events.filter((type) => type === "connected").length > 1, `${events}`)
+      assert.ok(
+        events.filter((type) => type === "connected").length > 1,
+        `the events are ${events}`,
+      )
     );
     await transport.close();
     const closed = new Promise((resolve) => connection.on("connection_close", resolve));
@@ -116,55 +144,64 @@ test("a connection given that a broker forces closed may reconnect, whatever the
   });
 });
 
-test("a connection given that gives up after some attempts is fatal", async () => {
-  const proxy = await startProxy(broker().port);
-  const connection = rhea.create_container().connect({
-    host: "127.0.0.1",
-    port: proxy.port,
-    username: "anonymous",
-    initial_reconnect_delay: 20,
-    reconnect_limit: 2,
-  } as never);
-  const transport = await openTransport({ client: connection });
-  const queue = freshQueue();
-  const { signal } = new AbortController();
-  const subscription = await transport.subscribe(queue, {
-    prefetch: 1,
-    receiving: signal,
-    lost: () => {},
-  });
-  await proxy.close();
-  const gaveUp = { code: "connection", fatal: true, message: /will not reconnect/ };
-  await eventually(() => assert.rejects(subscription.receive(1, 10), gaveUp));
-  await transport.close();
-}, { ignore });
+test(
+  "receive() rejects with a fatal error once a supplied connection reaches its reconnect_limit",
+  async () => {
+    const proxy = await startProxy(broker().port);
+    const connection = rhea.create_container().connect({
+      host: "127.0.0.1",
+      port: proxy.port,
+      username: "anonymous",
+      initial_reconnect_delay: 20,
+      reconnect_limit: 2,
+    } as never);
+    const transport = await openTransport({ client: connection });
+    const queue = freshQueue();
+    const { signal } = new AbortController();
+    const subscription = await transport.subscribe(queue, {
+      prefetch: 1,
+      receiving: signal,
+      lost: () => {},
+    });
+    await proxy.close();
+    const gaveUp = { code: "connection", fatal: true, message: /will not reconnect/ };
+    await eventually(() => assert.rejects(subscription.receive(1, 10), gaveUp));
+    await transport.close();
+  },
+  { ignore },
+);
 
-test("a subscription whose connection dies before its end is answered is closed", async () => {
-  const proxy = await startProxy(broker().port);
-  const transport = await openTransport(`artemis://127.0.0.1:${proxy.port}`);
-  const { signal } = new AbortController();
-  const subscription = await transport.subscribe(freshQueue(), {
-    prefetch: 1,
-    receiving: signal,
-    lost: () => {},
-  });
-  proxy.cutAnswer({ request: (piece: Uint8Array) => Buffer.from(piece).includes(END) });
-  await subscription.close();
-  await transport.close();
-  await proxy.close();
-}, { ignore });
+test(
+  "a subscription's close() resolves if the connection is cut before the broker replies",
+  async () => {
+    const proxy = await startProxy(broker().port);
+    const transport = await openTransport(`artemis://127.0.0.1:${proxy.port}`);
+    const { signal } = new AbortController();
+    const subscription = await transport.subscribe(freshQueue(), {
+      prefetch: 1,
+      receiving: signal,
+      lost: () => {},
+    });
+    proxy.cutAnswer({ request: (chunk: Uint8Array) => Buffer.from(chunk).includes(END_FRAME) });
+    await subscription.close();
+    await transport.close();
+    await proxy.close();
+  },
+  { ignore },
+);
 
-test("a peek whose connection is lost throws, and does not show a part as all", async () => {
+test("peek() rejects if its connection is cut, instead of returning a partial result", async () => {
   const proxy = await startProxy(broker().port);
   const transport = await openTransport(`artemis://127.0.0.1:${proxy.port}`);
   const queue = freshQueue();
   await transport.publish(queue, [{ body: new Uint8Array(1) }]);
-  // The link that browses asks for copies. Before it, the management is asked whether the queue exists.
-  let browsing = false;
+  // peek() first queries the management API, which also sends flow frames. So wait for the
+  // browsing link, whose distribution mode is "copy", and cut at the next flow frame.
+  let isBrowsing = false;
   proxy.cutAnswer({
-    request(piece: Uint8Array): boolean {
-      if (browsing) return Buffer.from(piece).includes(FLOW);
-      browsing = Buffer.from(piece).includes("copy");
+    request(chunk: Uint8Array): boolean {
+      if (isBrowsing) return Buffer.from(chunk).includes(FLOW_FRAME);
+      isBrowsing = Buffer.from(chunk).includes("copy");
       return false;
     },
   });

@@ -1,5 +1,6 @@
 /**
- * The examples that need a broker.
+ * Runs `examples/artemis_producer.ts` and `examples/artemis_worker.ts` on a real broker, and checks
+ * their output.
  *
  * @module
  * @level short

@@ -1,5 +1,6 @@
 /**
- * A process exits by itself once it is closed, within its time, whatever became of its connections.
+ * Tests that a process that uses `transports/artemis/` exits by itself soon after `close()`,
+ * whatever the state of its connections. Each test runs `programs/leave.ts` as a child process.
  *
  * @module
  * @level long
@@ -18,15 +19,22 @@ import { child, type Platform, platformPath, requireOrSkip, test } from "../../f
 import { START, withControl } from "../../fixtures/control.ts";
 import { withFront } from "../../fixtures/front.ts";
 
-/** The work of a process before it ends. */
+/** What the child process does before it shuts down. */
 export interface LeavePlan {
   readonly url: string;
   readonly queue: string;
-  /** A frozen broker: `lost` publishes, `stopped` works; half-open connections; none yet. */
+  /**
+   * The state in which the child shuts down.
+   *
+   * - `lost`: it has published, and then lost its connection to a frozen broker.
+   * - `stopped`: its handler never returns, and the broker is frozen.
+   * - `replaced`: it has replaced a half-open connection, and published again.
+   * - `connecting`: it has no connection yet.
+   */
   readonly how: "lost" | "stopped" | "replaced" | "connecting";
   readonly idleTimeoutMs: number;
   readonly shutdownTimeoutMs: number;
-  /** Where it asks for trouble. */
+  /** The port on which the child requests a fault, and reports that it has lost its connection. */
   readonly control: number;
 }
 
@@ -34,31 +42,36 @@ const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 const PROGRAM = fileURLToPath(new URL("programs/leave.ts", import.meta.url));
 const SHUTDOWN_MS = 3_000;
-/** Time that a platform needs beyond its budget on a busy machine. */
+/** A margin beyond the shutdown timeout, for a busy machine. */
 const SLACK_MS = 3_000;
-/** A connection ends after twice this silence, so the publishes outlast a stall of 3 s. */
+/** A connection is lost after twice this time of silence, so publishes survive a 3 s stall. */
 const IDLE_MS = 2_000;
 
-/** Runs one, and gives how long it took from its end on. */
-async function leave(
+/** Runs the child, which must exit with code 0. Returns the time from its shutdown to its exit. */
+async function measureExitMs(
   platform: Platform,
   plan: Omit<LeavePlan, "queue" | "shutdownTimeoutMs" | "control">,
-  ask: (what: string) => Promise<void>,
+  onRequest: (request: string) => Promise<void>,
 ): Promise<number> {
-  return await withControl(ask, async (control) => {
-    const whole: LeavePlan = {
+  return await withControl(onRequest, async (control) => {
+    const fullPlan: LeavePlan = {
       ...plan,
       queue: freshQueue(),
       shutdownTimeoutMs: SHUTDOWN_MS,
       control,
     };
-    const args = [...START[platform], PROGRAM, JSON.stringify(whole)];
-    const ended = await child(platform, args, { timeoutMs: 60_000 });
+    const args = [...START[platform], PROGRAM, JSON.stringify(fullPlan)];
+    const result = await child(platform, args, { timeoutMs: 60_000 });
     const nowMs = Date.now();
-    assert.equal(ended.timedOut, false, `still running: ${ended.stdout}${ended.stderr}`);
-    assert.equal(ended.code, 0, ended.stdout + ended.stderr);
-    return nowMs - Number(ended.stdout);
+    assert.equal(result.timedOut, false, `still running: ${result.stdout}${result.stderr}`);
+    assert.equal(result.code, 0, result.stdout + result.stderr);
+    // The child prints the time at which it starts to shut down.
+    return nowMs - Number(result.stdout);
   });
+}
+
+function assertExitedInTime(tookMs: number): void {
+  assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `the process took ${tookMs} ms to exit`);
 }
 
 for (const platform of ["deno", "bun", "node22", "node24"] as const) {
@@ -69,19 +82,19 @@ for (const platform of ["deno", "bun", "node22", "node24"] as const) {
     const pause = (): Promise<void> => broker().pause();
     try {
       const plan = { url: broker().url, how: "lost", idleTimeoutMs: IDLE_MS } as const;
-      const tookMs = await leave(platform, plan, pause);
-      assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
+      const tookMs = await measureExitMs(platform, plan, pause);
+      assertExitedInTime(tookMs);
     } finally {
       await broker().resume();
     }
   }, options);
 
-  test(`a worker on ${platform} ends within its time though the broker is frozen`, async () => {
+  test(`a worker on ${platform} exits in time although the broker is frozen`, async () => {
     const pause = (): Promise<void> => broker().pause();
     try {
       const plan = { url: broker().url, how: "stopped", idleTimeoutMs: 15_000 } as const;
-      const tookMs = await leave(platform, plan, pause);
-      assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
+      const tookMs = await measureExitMs(platform, plan, pause);
+      assertExitedInTime(tookMs);
     } finally {
       await broker().resume();
     }
@@ -92,23 +105,23 @@ for (const platform of ["deno", "bun", "node22", "node24"] as const) {
     try {
       const url = `artemis://127.0.0.1:${proxy.port}`;
       const plan = { url, how: "replaced", idleTimeoutMs: IDLE_MS } as const;
-      const tookMs = await leave(platform, plan, (what) => {
-        if (what === "lost") proxy.resume();
+      const tookMs = await measureExitMs(platform, plan, (request) => {
+        if (request === "lost") proxy.resume();
         else proxy.stall();
         return Promise.resolve();
       });
-      assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
+      assertExitedInTime(tookMs);
     } finally {
       await proxy.close();
     }
   }, options);
 
-  test(`a process on ${platform} exits though it was still connecting`, async () => {
+  test(`a process on ${platform} exits if it is closed while still connecting`, async () => {
     await withFront("silence", async (front) => {
       const url = `artemis://127.0.0.1:${front.port}`;
       const plan = { url, how: "connecting", idleTimeoutMs: 15_000 } as const;
-      const tookMs = await leave(platform, plan, () => Promise.resolve());
-      assert.ok(tookMs < SHUTDOWN_MS + SLACK_MS, `${tookMs} ms`);
+      const tookMs = await measureExitMs(platform, plan, () => Promise.resolve());
+      assertExitedInTime(tookMs);
     });
   }, options);
 }

@@ -1,5 +1,6 @@
 /**
- * One queue of one test, seen from both sides: transports and clients of ours, and another client.
+ * Gives an Artemis test its own queue, with this library's transports and clients on one side, and
+ * a plain AMQP client, the _peer_, on the other.
  *
  * @module
  */
@@ -10,14 +11,14 @@ import { artemis, type ArtemisOptions, type ArtemisTransport } from "@bq/artemis
 import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.ts";
 import { type NativeMessage, Peer } from "./peer.ts";
 
-/** The body of a native message as text. */
+/** Returns an AMQP message's body as text. A data section is decoded as Latin-1. */
 export function nativeText({ body }: NativeMessage): string {
   if (typeof body === "string") return body;
   const { content } = body as { content: Uint8Array };
   return Buffer.from(content).toString("latin1");
 }
 
-/** Everything that one test uses; whatever is made here is closed at its end. */
+/** The resources of one test. Everything created here is closed when the test finishes. */
 export class Fixture extends QueueFixture {
   readonly url: string;
   readonly peer: Peer;
@@ -29,7 +30,7 @@ export class Fixture extends QueueFixture {
     this.onClose(() => peer.close());
   }
 
-  /** Opens one on a broker that wants no password. */
+  /** Opens a fixture on a broker that accepts anonymous logins. */
   static async open(url: string): Promise<Fixture> {
     return new Fixture(
       url,
@@ -37,7 +38,7 @@ export class Fixture extends QueueFixture {
     );
   }
 
-  /** An open transport. */
+  /** Opens a transport, which connects to the fixture's URL by default. */
   async transport(
     options: ArtemisOptions = {},
     context: Partial<TransportContext> = {},
@@ -51,7 +52,7 @@ export class Fixture extends QueueFixture {
     );
   }
 
-  /** A client on its queue. */
+  /** Creates a client on the fixture's queue, and records its events. */
   client(
     options: BabelQueueOptions = {},
     transport: ArtemisTransport = artemis(this.url),
@@ -59,7 +60,7 @@ export class Fixture extends QueueFixture {
     return this.clientOn(transport, options);
   }
 
-  /** Ends the session of the one consumer of its queue, or that consumer's whole connection. */
+  /** Makes the broker close the session or the connection of the queue's only consumer. */
   async cutConsumer(what: "session" | "connection"): Promise<void> {
     const answer = await this.peer.manage(`queue.${this.queue}`, "listConsumersAsJSON");
     const [{ connectionID, sessionID }] = JSON.parse(JSON.parse(String(answer))[0]);
@@ -68,21 +69,22 @@ export class Fixture extends QueueFixture {
       : this.peer.manage("broker", "closeConnectionWithID", connectionID));
   }
 
-  /** Makes writes to the dead-letter queue fail: the broker may not create it. */
+  /** Makes writes to the dead-letter queue fail, by forbidding the broker to create it. */
   async forbidDead(): Promise<void> {
     const settings = JSON.stringify({ autoCreateQueues: false, autoCreateAddresses: false });
     await this.peer.manage("broker", "addAddressSettings", this.dead, settings);
   }
 
-  /** Makes writes to its queue fail, and nothing else: everybody may only receive from it. */
+  /** Revokes the `send` permission on the fixture's queue. Clients can still receive from it. */
   async forbidSending(): Promise<void> {
-    const [noRole, everybody] = ["none", "amq"];
-    const others = Array.from({ length: 6 }, () => everybody);
-    await this.peer.manage("broker", "addSecuritySettings", this.queue, noRole, ...others);
+    // The arguments give a role for each permission, starting with `send`. Every user has `amq`.
+    const sendRole = "none";
+    const otherRoles = Array.from({ length: 6 }, () => "amq");
+    await this.peer.manage("broker", "addSecuritySettings", this.queue, sendRole, ...otherRoles);
   }
 }
 
-/** Runs a test in a fixture of its own. */
+/** Runs `work` with a new fixture, and closes the fixture afterwards. */
 export async function withFixture(
   url: string,
   work: (fixture: Fixture) => Promise<void>,

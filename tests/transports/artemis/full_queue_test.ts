@@ -1,5 +1,9 @@
 /**
- * Retries on an address that is full.
+ * Tests retries on a full Artemis address (`transports/artemis/publisher.ts` and
+ * `runtime/settle/full_queue.ts`).
+ *
+ * A delayed retry normally publishes a copy of the message. Here the original alone fills the
+ * address, so the worker must keep the message and run the remaining attempts itself.
  *
  * @module
  * @level long
@@ -18,7 +22,7 @@ const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
 for (const policy of ["FAIL", "BLOCK"]) {
   test(
-    `under ${policy}, a message that fills its address gets its attempts in the worker`,
+    `a message that fills its address is retried in the worker if address-full-policy is ${policy}`,
     async () => {
       const { port, url } = broker();
       const queue = `orders${policy}`;
@@ -27,8 +31,8 @@ for (const policy of ["FAIL", "BLOCK"]) {
         port,
         (peer) => peer.manage("broker", "addAddressSettings", queue, JSON.stringify(settings)),
       );
-      const filler = new BabelQueue(transportFromUrl(url), { queue });
-      await filler.publish(SAMPLE_URN, {}).finally(() => filler.close());
+      const publisher = new BabelQueue(transportFromUrl(url), { queue });
+      await publisher.publish(SAMPLE_URN, {}).finally(() => publisher.close());
       await assertRetriesInWorker(transportFromUrl(url), queue, /full|no credit/);
     },
     { ignore },

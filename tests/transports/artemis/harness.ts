@@ -1,5 +1,5 @@
 /**
- * Artemis as the transport suite and the tests beside it use it.
+ * Adapts Artemis to the shared transport test suite, and opens connections for other Artemis tests.
  *
  * @module
  */
@@ -22,17 +22,17 @@ export const FEATURES: SuiteFeatures = {
   quietMs: 200,
 };
 
-/** An open transport. */
+/** Creates and opens a transport, which the caller must close. */
 export async function openTransport(
   options: string | ArtemisOptions,
-  more: Partial<TransportContext> = {},
+  contextOverrides: Partial<TransportContext> = {},
 ): Promise<ArtemisTransport> {
   const transport = artemis(options);
-  await transport.open(context(more));
+  await transport.open(context(contextOverrides));
   return transport;
 }
 
-/** Lets another client do something. */
+/** Runs `use` with a plain AMQP client, and disconnects the client afterwards. */
 export async function withPeer<T>(port: number, use: (peer: Peer) => Promise<T>): Promise<T> {
   const peer = await Peer.connect(port);
   try {
@@ -45,11 +45,11 @@ export async function withPeer<T>(port: number, use: (peer: Peer) => Promise<T>)
 /** Prepares Artemis for one test of the suite. */
 export function artemisHarness(
   broker: RunningBroker,
-  make: () => ArtemisTransport = () => artemis(broker.url),
+  createTransport: () => ArtemisTransport = () => artemis(broker.url),
 ): TransportHarness {
   const queues: string[] = [];
   return {
-    transport: make,
+    transport: createTransport,
     queue() {
       const queue = freshQueue();
       queues.push(queue);
@@ -62,13 +62,13 @@ export function artemisHarness(
           application_properties: { bq_schema_version: version },
         }));
     },
-    async failWrites(on) {
-      // A dead-letter queue that the broker may not create takes no link.
+    async failWrites(shouldFail) {
+      // The broker refuses a link to a missing dead-letter queue that it may not create.
       const settings = JSON.stringify({ autoCreateQueues: false, autoCreateAddresses: false });
       await withPeer(broker.port, async (peer) => {
         for (const queue of queues) {
           const dead = `${queue}.dlq`;
-          if (on) await peer.manage("broker", "addAddressSettings", dead, settings);
+          if (shouldFail) await peer.manage("broker", "addAddressSettings", dead, settings);
           else await peer.manage("broker", "removeAddressSettings", dead);
         }
       });

@@ -1,5 +1,7 @@
 /**
- * The transport on a version of rhea that lacks undocumented members.
+ * Tests `transports/artemis/internals.ts` on a simulated version of rhea, the AMQP client, that is
+ * missing undocumented members. The transport must refuse to start without a required member, and
+ * tolerate the absence of an optional member.
  *
  * @module
  * @level short
@@ -14,7 +16,8 @@ import { coalesceWrites, destroySocket } from "../../../transports/artemis/inter
 import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const CHANGES: Readonly<Record<string, (session: rhea.Session) => object>> = {
+/** For each required member, the overrides that remove it from a session or leave it empty. */
+const SESSION_OVERRIDES: Readonly<Record<string, (session: rhea.Session) => object>> = {
   on_transfer: () => ({ on_transfer: undefined }),
   incoming: () => ({ incoming: {} }),
   credit: (session) => ({
@@ -22,13 +25,13 @@ const CHANGES: Readonly<Record<string, (session: rhea.Session) => object>> = {
   }),
 };
 
-for (const [member, change] of Object.entries(CHANGES)) {
-  test(`a client without '${member}' is refused at the start, with the tested version`, async () => {
+for (const [member, overridesFor] of Object.entries(SESSION_OVERRIDES)) {
+  test(`open() rejects a client without '${member}', and names the tested rhea version`, async () => {
     const client = rhea.create_container().create_connection({ host: "127.0.0.1", port: 1 });
     const createSession = client.create_session.bind(client);
     client.create_session = () => {
       const session = createSession();
-      return Object.assign(Object.create(session), change(session));
+      return Object.assign(Object.create(session), overridesFor(session));
     };
     await assert.rejects(artemis({ client }).open(context()), {
       fatal: true,
@@ -37,10 +40,11 @@ for (const [member, change] of Object.entries(CHANGES)) {
   });
 }
 
-test("a connection without '_process' and 'abort_socket' stays as it is, and its socket is destroyed", () => {
+test("without '_process' and 'abort_socket', a connection is left unchanged and its socket is still destroyed", () => {
   const connection = {} as RheaConnection;
   const socket = new Socket();
   coalesceWrites(connection, () => socket);
   destroySocket(connection, socket);
-  assert.deepEqual([connection, socket.destroyed], [{}, true]);
+  assert.deepEqual(connection, {});
+  assert.equal(socket.destroyed, true);
 });

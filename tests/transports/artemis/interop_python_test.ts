@@ -1,6 +1,11 @@
 /**
- * Our worker and the published Python SDK's on one Artemis. It retries by a copy with one attempt more
- * where we give the message back counted: the handler's ordinal is the same, the bytes differ.
+ * Tests that `transports/artemis/` can share a queue with the published Python SDK.
+ *
+ * To retry a message, Python publishes a copy with a higher `attempts`, whereas our worker requeues
+ * it and the broker counts the delivery. The bytes differ, but handlers see the same attempt.
+ *
+ * An _exchange_ is one test's queues and clients. Its `peer` is the Python SDK, and `fixture.peer`
+ * is a plain AMQP client. _Slots_ are the AMQP fields that repeat parts of the envelope.
  *
  * @module
  * @level long
@@ -22,18 +27,18 @@ import {
 import type { Peer } from "../../fixtures/interop/peer.ts";
 import { absentPython } from "../../fixtures/interop/python.ts";
 
-/** An exchange, with another client at hand. */
+/** An exchange that also gives access to the raw AMQP messages. */
 interface ArtemisExchange extends Exchange {
   readonly fixture: Fixture;
 }
 
-async function exchangeOf(fixture: Fixture, peer: Peer): Promise<ArtemisExchange> {
+async function createExchange(fixture: Fixture, peer: Peer): Promise<ArtemisExchange> {
   const transport = await fixture.transport();
   const size = async (queue: string): Promise<number> => {
     const { ready, delayed, inFlight } = await transport.size(queue);
     return ready + delayed + inFlight;
   };
-  const next = async (queue: string, settling: "accept" | "release"): Promise<string> => {
+  const receiveBody = async (queue: string, settling: "accept" | "release"): Promise<string> => {
     const [message = {}] = await fixture.peer.receive(queue, 1, settling);
     return nativeText(message);
   };
@@ -45,69 +50,94 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<ArtemisExchange
     client: (options) => fixture.client(options),
     ready: async (queue) => (await transport.size(queue)).ready,
     size,
-    // The broker counts a moment after the settle.
-    holds: (queue, count) => eventually(async () => assert.equal(await size(queue), count, queue)),
-    take: (queue) => next(queue, "accept"),
-    look: (queue) => next(queue, "release"),
+    // The broker's counts lag a moment behind a settlement.
+    holds: (queue, count) =>
+      eventually(async () => {
+        const actual = await size(queue);
+        assert.equal(actual, count, `'${queue}' has ${actual} messages, not ${count}`);
+      }),
+    take: (queue) => receiveBody(queue, "accept"),
+    look: (queue) => receiveBody(queue, "release"),
   };
 }
 
-const exchange = pythonTests<RunningArtemis, ArtemisExchange>({
+const exchangeTest = pythonTests<RunningArtemis, ArtemisExchange>({
   name: "Artemis",
   client: "artemis",
   ignore: await absentArtemis({ own: true }) || await absentPython("artemis"),
   start: () => startArtemis({ own: true }),
   enter: (broker, peer, act) =>
-    withFixture(broker.url, async (fixture) => act(await exchangeOf(fixture, peer))),
+    withFixture(broker.url, async (fixture) => act(await createExchange(fixture, peer))),
 });
 
-exchange("the peer handles what we publish, with headers or without", async (x) => {
-  for (const headers of [{}, { tenant: "7", "bq-replay-bypass": "1" }]) {
-    const id = await wePublish(x, headers);
-    const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1 });
-    const [{ headers: _, ...message } = { headers: {} }] = handled;
-    assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
-  }
-  await x.holds(x.queue, 0);
-});
+exchangeTest(
+  "Python handles a message that we publish, with or without headers",
+  async (exchange) => {
+    for (const headers of [{}, { tenant: "7", "bq-replay-bypass": "1" }]) {
+      const id = await wePublish(exchange, headers);
+      const { handled } = await exchange.peer.work({
+        queue: exchange.queue,
+        urns: [URN],
+        count: 1,
+      });
+      const [{ headers: _, ...message } = { headers: {} }] = handled;
+      assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
+    }
+    await exchange.holds(exchange.queue, 0);
+  },
+);
 
-exchange("both sides write the same slots beside the same body", async ({ fixture, peer }) => {
+exchangeTest("we write the same slots as Python for the same body", async ({ fixture, peer }) => {
   await peer.publish({ queue: fixture.queue, job: URN, data: DATA, traceId: TRACE });
   const [theirs = {}] = await fixture.peer.receive(fixture.queue);
   const transport = await fixture.transport();
   await transport.publish(fixture.queue, [{ body: bytes(nativeText(theirs)) }]);
-  const [mine = {}] = await fixture.peer.receive(fixture.queue);
-  assert.equal(nativeText(mine), nativeText(theirs));
-  for (const slot of ["application_properties", "message_annotations"] as const) {
-    assert.deepEqual({ ...mine[slot] }, { ...theirs[slot] }, slot);
-  }
-  assert.equal(mine.correlation_id, theirs.correlation_id);
-  // The peer writes it from a fraction of seconds, which may round by one.
-  const times = [mine.creation_time, theirs.creation_time].map((time) => Number(time as Date));
-  assert.ok(Math.abs(times[0]! - times[1]!) <= 1, `${times}`);
+  const [ours = {}] = await fixture.peer.receive(fixture.queue);
+  assert.equal(nativeText(ours), nativeText(theirs));
+  assert.deepEqual({ ...ours.application_properties }, { ...theirs.application_properties });
+  assert.deepEqual({ ...ours.message_annotations }, { ...theirs.message_annotations });
+  assert.equal(ours.correlation_id, theirs.correlation_id);
+  // Python converts the time from fractional seconds, so rounding can change it by 1 ms.
+  const differenceMs = Number(ours.creation_time) - Number(theirs.creation_time);
+  assert.ok(Math.abs(differenceMs) <= 1, `the creation times differ by ${differenceMs} ms`);
 });
 
-exchange(
-  "and the other way round: the peer fails, we fail, the peer handles",
-  async (x) => {
-    const id = await wePublish(x);
-    await peerFails(x, 5);
-    await weWork(x, { fail: true, maxAttempts: 5 });
-    const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1, tries: 5 });
-    assert.deepEqual(handled.map((one) => [one.id, one.attempts, one.data]), [[id, 2, DATA]]);
-    await x.holds(x.queue, 0);
+exchangeTest(
+  "Python sees two earlier attempts after it fails a message and we fail it again",
+  async (exchange) => {
+    const id = await wePublish(exchange);
+    await peerFails(exchange, 5);
+    await weWork(exchange, { fail: true, maxAttempts: 5 });
+    const { handled } = await exchange.peer.work({
+      queue: exchange.queue,
+      urns: [URN],
+      count: 1,
+      tries: 5,
+    });
+    assert.deepEqual(handled.map(({ id, attempts, data }) => ({ id, attempts, data })), [{
+      id,
+      attempts: 2,
+      data: DATA,
+    }]);
+    await exchange.holds(exchange.queue, 0);
   },
 );
 
-exchange("a message that the peer fails is a copy, what we fail the same message", async (x) => {
-  const { fixture } = x;
-  await wePublish(x);
-  await weWork(x, { fail: true });
-  const [ours = {}] = await fixture.peer.receive(fixture.queue);
-  assert.deepEqual([JSON.parse(nativeText(ours)).attempts, ours.delivery_count], [0, 1]);
-  await wePublish(x);
-  await peerFails(x, 3);
-  const [theirs = {}] = await fixture.peer.receive(fixture.queue);
-  const { attempts } = JSON.parse(nativeText(theirs));
-  assert.deepEqual([attempts, theirs.delivery_count ?? 0], [1, 0]);
-});
+exchangeTest(
+  "our retry raises the broker's delivery count, and Python's raises the body's attempts",
+  async (exchange) => {
+    const { fixture } = exchange;
+    await wePublish(exchange);
+    await weWork(exchange, { fail: true });
+    const [ours = {}] = await fixture.peer.receive(fixture.queue);
+    assert.equal(JSON.parse(nativeText(ours)).attempts, 0);
+    assert.equal(ours.delivery_count, 1);
+
+    await wePublish(exchange);
+    await peerFails(exchange, 3);
+    const [theirs = {}] = await fixture.peer.receive(fixture.queue);
+    const { attempts } = JSON.parse(nativeText(theirs));
+    assert.equal(attempts, 1);
+    assert.equal(theirs.delivery_count ?? 0, 0);
+  },
+);

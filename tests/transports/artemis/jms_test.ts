@@ -1,5 +1,6 @@
 /**
- * The view of JMS: what a client of the broker's own, which knows nothing of us, reads and sends.
+ * Tests that the message layout of `transports/artemis/message.ts` works with Artemis' own JMS
+ * client, which knows nothing about this library. The client runs in a Java child process.
  *
  * @module
  * @level long
@@ -21,7 +22,7 @@ import { type Fixture, nativeText, withFixture } from "./fixture.ts";
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
-function jms(name: string, work: (fixture: Fixture, client: Jms) => Promise<void>): void {
+function jmsTest(name: string, work: (fixture: Fixture, client: Jms) => Promise<void>): void {
   test(name, () =>
     withFixture(broker().url, async (fixture) => {
       const client = await Jms.start(broker().port);
@@ -33,8 +34,8 @@ function jms(name: string, work: (fixture: Fixture, client: Jms) => Promise<void
     }), { ignore });
 }
 
-jms(
-  "a JMS consumer reads type, correlation id, time and text of what we publish",
+jmsTest(
+  "a JMS consumer reads a published message's type, correlation id, time, text and properties",
   async (fixture, client) => {
     const transport = await fixture.transport();
     const headers = { traceparent: SAMPLE_TRACEPARENT, "bq-replay-bypass": "1" };
@@ -44,7 +45,7 @@ jms(
       class: "TextMessage",
       type: SAMPLE_URN,
       correlation: SAMPLE_TRACE_ID,
-      timestamp: "1760000000123",
+      timestamp: "1760000000123", // `meta.created_at` in the sample body
       deliveries: "1",
       text: SAMPLE_BODY,
       "property:bq_schema_version": "1",
@@ -57,59 +58,81 @@ jms(
   },
 );
 
-jms("a JMS consumer counts the deliveries that we failed", async (fixture, client) => {
-  const { bq } = fixture.client({ maxAttempts: 5 });
-  bq.handle(SAMPLE_URN, () => {
-    throw new Error("fails");
-  });
-  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
-  await bq.consume({ maxMessages: 2, waitMs: 30_000 });
-  await bq.close();
-  const { deliveries, text } = await client.receive(fixture.queue);
-  assert.deepEqual([deliveries, text], ["3", SAMPLE_BODY]);
-});
+jmsTest(
+  "JMSXDeliveryCount includes the deliveries that our worker failed",
+  async (fixture, client) => {
+    const { bq } = fixture.client({ maxAttempts: 5 });
+    bq.handle(SAMPLE_URN, () => {
+      throw new Error("fails");
+    });
+    await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
+    await bq.consume({ maxMessages: 2, waitMs: 30_000 });
+    await bq.close();
+    const { deliveries, text } = await client.receive(fixture.queue);
+    // The count covers the two failed deliveries and the current delivery.
+    assert.equal(deliveries, "3");
+    assert.equal(text, SAMPLE_BODY);
+  },
+);
 
-jms("a JMS consumer reads a record and its text", async (fixture, client) => {
-  const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(SAMPLE_URN, () => {
-    throw new Error("größe");
-  });
-  await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
-  await bq.consume({ maxMessages: 1, waitMs: 30_000 });
-  const { type, correlation, text } = await client.receive(fixture.dead);
-  assert.deepEqual([type, correlation], [SAMPLE_URN, SAMPLE_TRACE_ID]);
-  assert.equal(JSON.parse(text!).dead_letter.error, "größe");
-});
+jmsTest(
+  "a JMS consumer reads a dead letter, including a non-ASCII error message",
+  async (fixture, client) => {
+    const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
+    bq.handle(SAMPLE_URN, () => {
+      throw new Error("größe");
+    });
+    await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
+    await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+    const { type, correlation, text } = await client.receive(fixture.dead);
+    assert.equal(type, SAMPLE_URN);
+    assert.equal(correlation, SAMPLE_TRACE_ID);
+    assert.equal(JSON.parse(text!).dead_letter.error, "größe");
+  },
+);
 
-jms("what a JMS producer sends is handled, its properties are headers", async (fixture, client) => {
-  const { bq, seen } = fixture.client({ deadLetter: true });
-  const came: unknown[] = [];
-  bq.handle(SAMPLE_URN, (data, ctx) => {
-    came.push([data, ctx.attempt, ctx.traceId, { ...ctx.headers }, ctx.replay]);
-  });
-  await client.send(fixture.queue, {
-    type: SAMPLE_URN,
-    correlation: "another",
-    text: SAMPLE_BODY,
-    properties: { tenant: "größe 7", bq_schema_version: "1", bq_replay_bypass: "1" },
-  });
-  await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-  const headers = { tenant: "größe 7", "bq-replay-bypass": "1" };
-  assert.deepEqual(came, [[{ id: 7, tags: [] }, 1, SAMPLE_TRACE_ID, headers, true]]);
-  assert.equal(seen.of("warning").length, 0);
-});
+jmsTest(
+  "a worker handles a JMS producer's message, and receives its properties as headers",
+  async (fixture, client) => {
+    const { bq, seen } = fixture.client({ deadLetter: true });
+    const handled: unknown[] = [];
+    bq.handle(SAMPLE_URN, (data, ctx) => {
+      const { attempt, traceId, replay } = ctx;
+      handled.push({ data, attempt, traceId, headers: { ...ctx.headers }, replay });
+    });
+    await client.send(fixture.queue, {
+      type: SAMPLE_URN,
+      correlation: "another",
+      text: SAMPLE_BODY,
+      properties: { tenant: "größe 7", bq_schema_version: "1", bq_replay_bypass: "1" },
+    });
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    const headers = { tenant: "größe 7", "bq-replay-bypass": "1" };
+    assert.deepEqual(handled, [{
+      data: { id: 7, tags: [] },
+      attempt: 1,
+      traceId: SAMPLE_TRACE_ID,
+      headers,
+      replay: true,
+    }]);
+    assert.deepEqual(seen.of("warning"), []);
+  },
+);
 
-jms("a version that a JMS producer sets is gated", async (fixture, client) => {
-  const { bq } = fixture.client({ deadLetter: true });
-  const properties = { bq_schema_version: "2" };
-  await client.send(fixture.queue, {
-    type: SAMPLE_URN,
-    correlation: SAMPLE_TRACE_ID,
-    text: SAMPLE_BODY,
-    properties,
-  });
-  assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).deadLettered, 1);
-  const [record = {}] = await fixture.peer.receive(fixture.dead);
-  assert.equal(nativeText(record), SAMPLE_BODY);
-  assert.equal(record.application_properties?.["bq_schema_version"], "2");
-});
+jmsTest(
+  "a JMS message with an unsupported bq_schema_version is dead-lettered unchanged",
+  async (fixture, client) => {
+    const { bq } = fixture.client({ deadLetter: true });
+    const properties = { bq_schema_version: "2" };
+    await client.send(fixture.queue, {
+      type: SAMPLE_URN,
+      correlation: SAMPLE_TRACE_ID,
+      text: SAMPLE_BODY,
+      properties,
+    });
+    assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).deadLettered, 1);
+    const [record = {}] = await fixture.peer.receive(fixture.dead);
+    assert.equal(nativeText(record), SAMPLE_BODY);
+    assert.equal(record.application_properties?.["bq_schema_version"], "2");
+  },
+);

@@ -1,5 +1,7 @@
 /**
- * Calls of one client that lives long leave nothing behind, with and without a connection.
+ * Tests that a long-lived client on `transports/artemis/` does not leak, with or without a
+ * connection. A child process (`tests/platforms/programs/verbs.ts`) repeats each _verb_, or client
+ * operation, many times.
  *
  * @module
  * @level long
@@ -17,14 +19,14 @@ const broker = brokerOfFile(ignore, () => startArtemis());
 for (const platform of ["deno", "node22"] as const) {
   const skip = ignore || requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   test(
-    `many calls of each verb leave nothing behind on ${platform}`,
+    `repeating each client operation many times leaks nothing on ${platform}`,
     () =>
       assertNoLeaks(platform, {
         broker: "artemis",
         port: broker().port,
         url: (port) => `artemis://127.0.0.1:${port}`,
         queue: freshQueue(),
-        verbs: 6,
+        verbs: 6, // The number of measurements that the child must report.
       }),
     { ignore: skip, timeoutMs: LONG_LIFE_TIMEOUT_MS },
   );

@@ -1,12 +1,13 @@
 /**
- * Another AMQP 1.0 client: it sends and receives messages as they are, with nothing of the transport.
+ * A plain AMQP 1.0 client, the _peer_, that shares no code with the transport. Tests use it to send
+ * and inspect raw messages, and to call the Artemis management API.
  *
  * @module
  */
 
 import rhea from "rhea";
 
-/** A message as rhea has it. */
+/** An AMQP message as rhea represents it. */
 export interface NativeMessage {
   readonly body?: unknown;
   readonly durable?: boolean;
@@ -18,10 +19,10 @@ export interface NativeMessage {
   readonly [property: string]: unknown;
 }
 
-/** Settlement of a received message. */
+/** How to settle a message. `release` and `fail` requeue it, but only `fail` counts a delivery. */
 export type Settling = "accept" | "release" | "fail";
 
-/** One connection. */
+/** A plain AMQP client with one connection. */
 export class Peer {
   readonly #connection: rhea.Connection;
 
@@ -35,11 +36,10 @@ export class Peer {
   }
 
   /**
-   * Sends one message and waits until the broker has it.
+   * Sends one message and waits until the broker has accepted it.
    *
    * @param queue The address.
-   * @param message The message.
-   * @param capabilities What the address is asked to be.
+   * @param capabilities The kind of address to request: `queue` (anycast) or `topic` (multicast).
    */
   send(
     queue: string,
@@ -51,20 +51,20 @@ export class Peer {
       sender.once("sendable", () => {
         sender.send({ durable: true, ...message } as never);
       });
-      const refused = (what: string) => (): void => {
+      const rejectWith = (reason: string) => (): void => {
         sender.close();
-        reject(new Error(`Cannot send to '${queue}': ${what}`));
+        reject(new Error(`Cannot send to '${queue}': ${reason}`));
       };
       sender.on("accepted", () => {
         sender.on("sender_close", () => resolve());
         sender.close();
       });
-      sender.on("rejected", refused("rejected"));
-      sender.on("sender_error", refused(sender.error?.toString() ?? "refused"));
+      sender.on("rejected", rejectWith("rejected"));
+      sender.on("sender_error", rejectWith(sender.error?.toString() ?? "refused"));
     });
   }
 
-  /** Receives so many messages, settles them and gives them as they came. */
+  /** Waits for `count` messages, settles them, and returns them unchanged. */
   receive(
     queue: string,
     count: number = 1,
@@ -91,18 +91,16 @@ export class Peer {
   }
 
   /**
-   * Asks the management to do something, and gives its answer.
+   * Calls an operation of the Artemis management API, and returns the reply's body.
    *
-   * @param resource What it is done to: `broker`, `queue.NAME` or `address.NAME`.
-   * @param operation The operation.
-   * @param parameters Its parameters.
+   * @param resource The operation's target: `broker`, `queue.NAME` or `address.NAME`.
    */
   manage(resource: string, operation: string, ...parameters: unknown[]): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const replies = this.#connection.open_receiver({ source: { dynamic: true } } as never);
-      const questions = this.#connection.open_sender("activemq.management");
+      const requests = this.#connection.open_sender("activemq.management");
       replies.once("receiver_open", () => {
-        questions.send({
+        requests.send({
           body: JSON.stringify(parameters),
           reply_to: replies.source.address,
           application_properties: {
@@ -113,7 +111,7 @@ export class Peer {
       });
       replies.once("message", ({ message }: rhea.EventContext) => {
         replies.close();
-        questions.close();
+        requests.close();
         const properties = message?.application_properties ?? {};
         if (properties["_AMQ_OperationSucceeded"] !== false) return resolve(message?.body);
         reject(new Error(`Cannot ${operation} ${resource}: ${message?.body}`));
@@ -127,7 +125,7 @@ export class Peer {
   }
 }
 
-/** A connection of rhea's own to a port of 127.0.0.1. */
+/** Opens an anonymous rhea connection to a port of 127.0.0.1. It does not reconnect. */
 export function connect(port: number): Promise<rhea.Connection> {
   return new Promise((resolve, reject) => {
     const connection = rhea.create_container().create_connection({
@@ -137,16 +135,16 @@ export function connect(port: number): Promise<rhea.Connection> {
       reconnect: false,
       tcp_no_delay: true,
     } as never);
-    const failed = (context: rhea.EventContext): void =>
+    const onFailure = (context: rhea.EventContext): void =>
       reject(context.error ?? new Error("no connection"));
     connection.on("connection_open", () => resolve(connection));
-    connection.on("connection_error", failed);
-    connection.on("disconnected", failed);
+    connection.on("connection_error", onFailure);
+    connection.on("disconnected", onFailure);
     connection.connect();
   });
 }
 
-/** Ends a connection; resolves when it has ended. */
+/** Closes a connection, and resolves when it is closed or lost. */
 export function disconnect(connection: rhea.Connection): Promise<void> {
   return new Promise((resolve) => {
     connection.on("connection_close", () => resolve());

@@ -1,5 +1,6 @@
 /**
- * The transport suite on a real Artemis.
+ * Runs the shared transport test suite (`testTransport`) for `transports/artemis/` on a real
+ * broker.
  *
  * @module
  * @level short
@@ -12,10 +13,13 @@ import { artemisHarness, FEATURES } from "./harness.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import { IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
-/** Only the long run restarts the broker; the short run shares one. */
+/** The long run restarts the broker, so it needs its own. The short run shares a broker. */
 const own = !IS_SHORT_RUN;
 const ignore = await absentArtemis({ own });
 const broker = brokerOfFile(ignore, () => startArtemis({ own }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const register: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "artemis", () => artemisHarness(broker()), { ...FEATURES, restartBroker: own });
+testTransport(register, "artemis", () => artemisHarness(broker()), {
+  ...FEATURES,
+  restartBroker: own,
+});

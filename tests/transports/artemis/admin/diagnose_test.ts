@@ -1,5 +1,8 @@
 /**
- * The checks of `diagnose`, the list of queues, and the refusal of a cursor.
+ * Tests `diagnose()`, `queues()` and the cost of metrics on Artemis (`transports/artemis/admin/`).
+ *
+ * A _fault_ is a warning or an error from `diagnose()`. A _scrape_ is one request for a client's
+ * Prometheus metrics.
  *
  * @module
  * @level short
@@ -19,24 +22,29 @@ const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
 test(
-  "diagnose() names the clock and the delivery limit, and peek() refuses a cursor",
+  "diagnose() reports clock skew and a low delivery limit, and peek() refuses a cursor",
   withTransports(async (open) => {
     const queue = `q-${crypto.randomUUID()}`;
     const transport = await open(transportFromUrl(broker().url));
     await transport.publish(queue, [{ body: bytes("waits") }]);
-    assert.ok((await Array.fromAsync(transport.queues!())).includes(queue));
+    const queues = await Array.fromAsync(transport.queues!());
+    assert.ok(queues.includes(queue), `'${queue}' is not among ${queues}`);
+    // With the test broker's settings and a correct clock, there are no faults.
     assertFaults(await faultsOf(transport, queue));
+
+    // The broker's limit must be above `maxAttempts`, but here both are 5.
     const settings = JSON.stringify({ maxDeliveryAttempts: 5 });
     await withPeer(
       broker().port,
       (peer) => peer.manage("broker", "addAddressSettings", queue, settings),
     );
-    const ahead = await open(transportFromUrl(broker().url), 60_000);
+    const minuteAhead = await open(transportFromUrl(broker().url), 60_000);
     assertFaults(
-      await faultsOf(ahead, queue, 5),
+      await faultsOf(minuteAhead, queue, 5),
       MINUTE_AHEAD,
       /deliveryLimit: .*max-delivery-attempts above 5/,
     );
+
     await assert.rejects(Array.fromAsync(transport.peek(queue, { after: "1" })), {
       code: "unsupported",
     });
@@ -45,12 +53,14 @@ test(
 );
 
 test(
-  "a scrape is eight management messages, whatever the backlog",
+  "a scrape sends eight management requests, whatever the size of the backlog",
   () =>
     withCountingProxy(broker().url, /_AMQ_ResourceName/g, async (url, count) => {
       const bq = new BabelQueue(transportFromUrl(url));
       const queue = `q-${crypto.randomUUID()}`;
       await bq.publishRaw(`${queue}.dlq`, bytes("dead"));
+      // The queue and its dead-letter queue each need one request for the address, and three for
+      // the message counts.
       await assertScrapeCost(bq, queue, { count, requests: 8 }).finally(() => bq.close());
     }),
   { ignore },

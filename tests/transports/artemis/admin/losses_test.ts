@@ -1,5 +1,9 @@
 /**
- * Each setting with which Artemis loses confirmed messages: the loss, and the finding of `diagnose`.
+ * Tests that `diagnose()` reports the settings with which Artemis loses confirmed messages
+ * (`transports/artemis/admin/loss_faults.ts` and `diagnose.ts`).
+ *
+ * A _fault_ is a warning or an error from `diagnose()`. Where possible, a test also shows that the
+ * broker really loses the messages.
  *
  * @module
  * @level long
@@ -28,54 +32,76 @@ function manage(operation: string, ...parameters: unknown[]): Promise<unknown> {
   return withPeer(broker().port, (peer) => peer.manage("broker", operation, ...parameters));
 }
 
-const FULL = { maxSizeMessages: 2, maxSizeBytes: -1 };
-const OF_ADDRESS: readonly (readonly [object, RegExp])[] = [
-  [{ expiryDelay: 100 }, /deletes messages .* 100 ms; set expiry-delay/],
-  [{ maxExpiryDelay: 100 }, /set max-expiry-delay/],
-  [{ minExpiryDelay: 100 }, /set min-expiry-delay/],
-  [{
-    autoDeleteQueues: true,
-    autoDeleteQueuesMessageCount: -1,
-    autoDeleteQueuesSkipUsageCheck: true,
-  }, /and all its messages when the queue has no consumers/],
-  [{ defaultPurgeOnNoConsumers: true }, /default-purge-on-no-consumers/],
-  [{ defaultRingSize: 2 }, /only the last 2 messages/],
-  [{ defaultLastValueKey: "shop" }, /only the last message .* for each value of 'shop'/],
-  [{ ...FULL, addressFullMessagePolicy: "DROP" }, /set address-full-policy/],
-  [{ ...FULL, pageLimitMessages: 2, pageFullMessagePolicy: "DROP" }, /set page-full-policy/],
+/** Settings that lose messages, and the fault that `diagnose()` must report for them. */
+interface LossCase {
+  readonly settings: object;
+  readonly fault: RegExp;
+}
+
+const TWO_MESSAGE_LIMIT = { maxSizeMessages: 2, maxSizeBytes: -1 };
+const ADDRESS_CASES: readonly LossCase[] = [
+  { settings: { expiryDelay: 100 }, fault: /deletes messages .* 100 ms; set expiry-delay/ },
+  { settings: { maxExpiryDelay: 100 }, fault: /set max-expiry-delay/ },
+  { settings: { minExpiryDelay: 100 }, fault: /set min-expiry-delay/ },
+  {
+    settings: {
+      autoDeleteQueues: true,
+      autoDeleteQueuesMessageCount: -1,
+      autoDeleteQueuesSkipUsageCheck: true,
+    },
+    fault: /and all its messages when the queue has no consumers/,
+  },
+  { settings: { defaultPurgeOnNoConsumers: true }, fault: /default-purge-on-no-consumers/ },
+  { settings: { defaultRingSize: 2 }, fault: /only the last 2 messages/ },
+  {
+    settings: { defaultLastValueKey: "shop" },
+    fault: /only the last message .* for each value of 'shop'/,
+  },
+  {
+    settings: { ...TWO_MESSAGE_LIMIT, addressFullMessagePolicy: "DROP" },
+    fault: /set address-full-policy/,
+  },
+  {
+    settings: { ...TWO_MESSAGE_LIMIT, pageLimitMessages: 2, pageFullMessagePolicy: "DROP" },
+    fault: /set page-full-policy/,
+  },
 ];
-const OF_QUEUE: readonly (readonly [object, RegExp])[] = [
-  [{ "ring-size": 2 }, /only the last 2 messages/],
-  [{ "purge-on-no-consumers": true }, /deletes all messages/],
-  [{ "filter-string": "shop = 'other'" }, /only messages that match the filter/],
-  [{ enabled: false }, /is disabled/],
+const QUEUE_CASES: readonly LossCase[] = [
+  { settings: { "ring-size": 2 }, fault: /only the last 2 messages/ },
+  { settings: { "purge-on-no-consumers": true }, fault: /deletes all messages/ },
+  { settings: { "filter-string": "shop = 'other'" }, fault: /only messages that match the filter/ },
+  { settings: { enabled: false }, fault: /is disabled/ },
 ];
 
-function create(name: string, settings: object): Promise<unknown> {
+function createQueue(name: string, settings: object): Promise<unknown> {
   const queue = { name, address: name, "routing-type": "ANYCAST", ...settings };
   return manage("createQueue", JSON.stringify(queue));
 }
 
 test(
-  "settings of an address and of a queue delete confirmed messages",
+  "diagnose() reports each address or queue setting that loses confirmed messages",
   withTransports(async (open) => {
     const transport = await open(transportFromUrl(broker().url));
-    const faults = new Map<string, RegExp>();
-    for (const [index, [settings, fault]] of OF_ADDRESS.entries()) {
+    const faultByQueue = new Map<string, RegExp>();
+    for (const [index, { settings, fault }] of ADDRESS_CASES.entries()) {
       await manage("addAddressSettings", `address${index}`, JSON.stringify(settings));
-      faults.set(`address${index}`, fault);
-      // Before the queue exists.
+      faultByQueue.set(`address${index}`, fault);
+      // The fault is reported even before the queue exists.
       await waitForFault(transport, `address${index}`, fault);
     }
-    for (const [index, [settings, fault]] of OF_QUEUE.entries()) {
-      await create(`queue${index}`, settings);
-      faults.set(`queue${index}`, fault);
+    for (const [index, { settings, fault }] of QUEUE_CASES.entries()) {
+      await createQueue(`queue${index}`, settings);
+      faultByQueue.set(`queue${index}`, fault);
     }
-    for (const queue of faults.keys()) {
+
+    // Ten messages exceed the limits of 2. They share one last-value key, and fail the filter.
+    for (const queue of faultByQueue.keys()) {
       await publishConfirmed(transport, queue, 10, { headers: { shop: "7" } });
     }
-    for (const [queue, fault] of faults) {
-      await waitForLoss(transport, queue, 10).catch(() => assert.fail(`no loss with ${fault}`));
+    for (const [queue, fault] of faultByQueue) {
+      await waitForLoss(transport, queue, 10).catch(() =>
+        assert.fail(`'${queue}' lost no message (${fault})`)
+      );
       await waitForFault(transport, queue, fault);
     }
   }),
@@ -83,7 +109,7 @@ test(
 );
 
 test(
-  "a dead-letter queue that the broker does not create takes no record",
+  "diagnose() reports a dead-letter queue that the broker will not create, and nothing reaches it",
   withTransports(async (open) => {
     const transport = await open(transportFromUrl(broker().url));
     for (const setting of ["autoCreateQueues", "autoCreateAddresses"]) {
@@ -92,6 +118,7 @@ test(
         await uncheckedOf(transport, setting),
         /whether workers have permission to create/,
       );
+
       await manage("addAddressSettings", `${setting}.dlq`, JSON.stringify({ [setting]: false }));
       assertFaults(
         await faultsOf(transport, setting),
@@ -105,14 +132,15 @@ test(
   { ignore },
 );
 
-// Only the finding: neither a restart nor a reload makes this embedded broker delete the queue.
+// This checks only the fault, because neither a restart nor a reload makes the embedded test broker
+// delete the queue.
 test(
-  "a queue that a reload of broker.xml would delete is a fault",
+  "diagnose() warns of a queue that a reload of broker.xml could delete",
   withTransports(async (open) => {
     const transport = await open(transportFromUrl(broker().url));
     for (const setting of ["configDeleteQueues", "configDeleteAddresses"]) {
       await manage("addAddressSettings", setting, JSON.stringify({ [setting]: "FORCE" }));
-      await create(setting, { "configuration-managed": true });
+      await createQueue(setting, { "configuration-managed": true });
       await waitForFault(transport, setting, /^warning queue: .*broker\.xml/m);
     }
   }),
@@ -120,44 +148,52 @@ test(
 );
 
 test(
-  "a restart deletes a queue that is not durable",
+  "diagnose() reports a non-durable queue, and a restart loses its message",
   withTransports(async (open) => {
-    const before = await open(transportFromUrl(broker().url));
-    await create("transient", { durable: false });
-    await publishConfirmed(before, "transient", 1);
-    await waitForFault(before, "transient", /^error queue: .*on restart/m);
-    await before.close();
+    const beforeRestart = await open(transportFromUrl(broker().url));
+    await createQueue("transient", { durable: false });
+    await publishConfirmed(beforeRestart, "transient", 1);
+    await waitForFault(beforeRestart, "transient", /^error queue: .*on restart/m);
+    await beforeRestart.close();
     await broker().restart();
     await waitForLoss(await open(transportFromUrl(broker().url)), "transient", 1);
   }),
   { ignore },
 );
 
-test("without persistence a restart deletes every message", async () => {
-  const own = await startArtemis({ persistent: false });
+test("diagnose() reports disabled persistence, and a restart loses every message", async () => {
+  const ownBroker = await startArtemis({ persistent: false });
   await withTransports(async (open) => {
-    const before = await open(transportFromUrl(own.url));
-    await publishConfirmed(before, "orders", 2);
-    assert.equal((await before.size!("orders")).ready, 2);
-    await waitForFault(before, "orders", /^error persistence: .*only in memory/m);
-    await before.close();
-    await own.restart();
-    await waitForLoss(await open(transportFromUrl(own.url)), "orders", 1);
-  })().finally(() => own.stop());
+    const beforeRestart = await open(transportFromUrl(ownBroker.url));
+    await publishConfirmed(beforeRestart, "orders", 2);
+    assert.equal((await beforeRestart.size!("orders")).ready, 2);
+    await waitForFault(beforeRestart, "orders", /^error persistence: .*only in memory/m);
+    await beforeRestart.close();
+    await ownBroker.restart();
+    await waitForLoss(await open(transportFromUrl(ownBroker.url)), "orders", 1);
+  })().finally(() => ownBroker.stop());
 }, { ignore, timeoutMs: 300_000 });
 
-test("at its disk limit the policy DROP deletes confirmed messages", async () => {
-  const own = await startArtemis({ maxDiskUsage: 0 });
-  await withTransports(async (open) => {
-    const settings = JSON.stringify({ diskFullMessagePolicy: "DROP" });
-    await withPeer(own.port, (peer) => peer.manage("broker", "addAddressSettings", "q", settings));
-    const transport = await open(transportFromUrl(own.url));
-    await waitForFault(transport, "q", /^error queue: .*set disk-full-policy/m);
-    // The broker measures its disk from time to time.
-    await eventually(async () => {
-      const { ready } = await transport.size!("q");
-      await publishConfirmed(transport, "q", 3);
-      assert.equal((await transport.size!("q")).ready, ready);
-    });
-  })().finally(() => own.stop());
-}, { ignore, timeoutMs: 300_000 });
+test(
+  "diagnose() reports disk-full-policy DROP, and a full disk loses confirmed messages",
+  async () => {
+    // With a limit of 0%, the disk always counts as full.
+    const ownBroker = await startArtemis({ maxDiskUsage: 0 });
+    await withTransports(async (open) => {
+      const settings = JSON.stringify({ diskFullMessagePolicy: "DROP" });
+      await withPeer(
+        ownBroker.port,
+        (peer) => peer.manage("broker", "addAddressSettings", "q", settings),
+      );
+      const transport = await open(transportFromUrl(ownBroker.url));
+      await waitForFault(transport, "q", /^error queue: .*set disk-full-policy/m);
+      // The broker checks its disk usage only periodically, so repeat until it drops the messages.
+      await eventually(async () => {
+        const { ready } = await transport.size!("q");
+        await publishConfirmed(transport, "q", 3);
+        assert.equal((await transport.size!("q")).ready, ready);
+      });
+    })().finally(() => ownBroker.stop());
+  },
+  { ignore, timeoutMs: 300_000 },
+);

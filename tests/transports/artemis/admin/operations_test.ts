@@ -1,5 +1,6 @@
 /**
- * Every operation on Artemis.
+ * Runs the shared tests of `@bq/core/operations` on `transports/artemis/`, and tests that an undo
+ * preserves AMQP metadata.
  *
  * @module
  * @level long
@@ -24,7 +25,7 @@ testOperations("artemis", () => artemisHarness(broker()), ignore);
 testBesideOthers("artemis", () => artemisHarness(broker()), { messages: 240, rounds: 6, ignore });
 
 test(
-  "artemis: the source and the typed properties of a dead letter outlast an undo",
+  "artemis: a dead letter keeps its source queue and typed properties through an undo and a redrive",
   () =>
     withFixture(broker().url, async ({ url, peer, queue, dead }) => {
       await peer.manage(
@@ -38,19 +39,33 @@ test(
         queue,
         JSON.stringify({ deadLetterAddress: dead }),
       );
-      const typed = { shard: rhea.types.wrap_long(7), blob: Buffer.of(255, 0), tenant: "acme" };
+
+      // The broker itself dead-letters the message. The body names another queue, so only the
+      // broker's metadata identifies the source.
+      const typedProperties = {
+        shard: rhea.types.wrap_long(7),
+        blob: Buffer.of(255, 0),
+        tenant: "acme",
+      };
       const fields = { durable: true, priority: 9, reply_to: "answers", group_id: "g" };
       await peer.send(queue, {
         ...fields,
         body: redrivenBody("a", { queue: "elsewhere" }),
-        application_properties: typed,
+        application_properties: typedProperties,
       });
       await peer.manage(`queue.${queue}`, "sendMessagesToDeadLetterAddress", "");
+
       await undoAndRedrive(artemis(url), dead, queue, "moved");
-      const [back] = await peer.receive(queue) as unknown as [rhea.Message];
-      const { shard, blob, tenant } = back.application_properties!;
-      assert.deepEqual([back.priority, back.reply_to, back.group_id], [9, "answers", "g"]);
-      assert.deepEqual([shard, [...blob], tenant], [7, [255, 0], "acme"]);
+      const [redriven] = await peer.receive(queue) as unknown as [rhea.Message];
+      const { shard, blob, tenant } = redriven.application_properties!;
+      assert.equal(redriven.priority, 9);
+      assert.equal(redriven.reply_to, "answers");
+      assert.equal(redriven.group_id, "g");
+      assert.deepEqual({ shard, blob: [...blob], tenant }, {
+        shard: 7,
+        blob: [255, 0],
+        tenant: "acme",
+      });
     }),
   { ignore },
 );

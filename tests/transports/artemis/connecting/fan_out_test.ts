@@ -1,6 +1,9 @@
 /**
- * Two services receive one event through the broker's routing. One of them retries it after a
- * delay, dead-letters it and redrives it.
+ * Tests whether one service's retries and redrives reach another service that receives the same
+ * event (`transports/artemis/policy.ts` and `connecting/topics.ts`).
+ *
+ * A _multicast address_ routes each message to all its queues. A _divert_ forwards copies from one
+ * address to another. A queue's _full name_ is `address::queue`.
  *
  * @module
  * @level short
@@ -16,7 +19,7 @@ import { type Fixture, withFixture } from "../fixture.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
@@ -30,8 +33,8 @@ async function createQueue(
   await peer.manage("broker", "createQueue", JSON.stringify(settings));
 }
 
-/** Diverts copies of the messages of the fixture's queue, and returns the full name of their target. */
-async function divert(fixture: Fixture): Promise<string> {
+/** Diverts copies of the fixture's messages to a new queue, and returns that queue's full name. */
+async function createDivert(fixture: Fixture): Promise<string> {
   const { peer, queue } = fixture;
   const audit = `audit.${queue}`;
   for (const name of [queue, audit]) await createQueue(fixture, name, name, "ANYCAST");
@@ -66,7 +69,7 @@ async function failAndRedrive(
 
   for (const { bq, seen } of [failing, healthy]) {
     await eventually(async () => {
-      assert.ok(seen.of("handled").length > 0);
+      assert.ok(seen.of("handled").length > 0, "a service has not handled the event");
       assert.deepEqual(await bq.size(), { ready: 0, delayed: 0, inFlight: 0 });
     });
     await bq.close();
@@ -78,20 +81,31 @@ async function failAndRedrive(
   };
 }
 
-live("each subscriber of a multicast address handles the event once", async (fixture) => {
-  const address = fixture.queue;
-  const [billing, mail] = [`billing.${address}`, `mail.${address}`];
-  for (const name of [billing, mail]) await createQueue(fixture, address, name, "MULTICAST");
-  const queues = { failing: `${address}::${billing}`, healthy: `${address}::${mail}` };
-  assert.deepEqual(await failAndRedrive(fixture, queues, "topic"), { failing: 1, healthy: 1 });
-});
+brokerTest(
+  "each subscriber of a multicast address handles an event once, although one retries and redrives it",
+  async (fixture) => {
+    const address = fixture.queue;
+    const billing = `billing.${address}`;
+    const mail = `mail.${address}`;
+    for (const name of [billing, mail]) await createQueue(fixture, address, name, "MULTICAST");
+    const queues = { failing: `${address}::${billing}`, healthy: `${address}::${mail}` };
+    assert.deepEqual(await failAndRedrive(fixture, queues, "topic"), { failing: 1, healthy: 1 });
+  },
+);
 
-live("a failure at a divert's target, named in full, stays in that service", async (fixture) => {
-  const queues = { failing: await divert(fixture), healthy: fixture.queue };
-  assert.deepEqual(await failAndRedrive(fixture, queues, "queue"), { failing: 1, healthy: 1 });
-});
+brokerTest(
+  "a retry and a redrive at a divert's target, used by its full name, do not reach the source",
+  async (fixture) => {
+    const queues = { failing: await createDivert(fixture), healthy: fixture.queue };
+    assert.deepEqual(await failAndRedrive(fixture, queues, "queue"), { failing: 1, healthy: 1 });
+  },
+);
 
-live("a divert also copies the delayed retry and the redrive of its source", async (fixture) => {
-  const queues = { failing: fixture.queue, healthy: await divert(fixture) };
-  assert.deepEqual(await failAndRedrive(fixture, queues, "queue"), { failing: 1, healthy: 3 });
-});
+brokerTest(
+  "a delayed retry and a redrive at a divert's source also reach its target",
+  async (fixture) => {
+    const queues = { failing: fixture.queue, healthy: await createDivert(fixture) };
+    // The target receives the original, the retry's copy and the redriven message.
+    assert.deepEqual(await failAndRedrive(fixture, queues, "queue"), { failing: 1, healthy: 3 });
+  },
+);

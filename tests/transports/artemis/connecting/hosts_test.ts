@@ -1,5 +1,6 @@
 /**
- * A URL with several hosts, such as a broker and its backup.
+ * Tests failover between the hosts of a URL (`createDialler` in `transports/artemis/transport.ts`).
+ * Three proxies to one broker stand in for a broker and its backups.
  *
  * @module
  * @level short
@@ -21,7 +22,7 @@ const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
 test(
-  "a worker passes a host that refuses, and moves on when its own goes down",
+  "a worker skips a host that refuses connections, and moves to the next when its host goes down",
   () =>
     withFixture(broker().url, async (fixture) => {
       const port = Number(new URL(fixture.url.replace(/^artemis/, "http")).port);
@@ -30,17 +31,20 @@ test(
       const { bq, seen } = fixture.client({}, artemis(url));
       const handled = new Set<unknown>();
       bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
+      const connectionsPerHost = (): number[] => hosts.map(({ connections }) => connections);
       try {
         hosts[0]!.refuse();
         void bq.run();
         await bq.publish(SAMPLE_URN, { n: 1 });
         await eventually(() => handled.has(1));
-        assert.deepEqual(hosts.map(({ connections }) => connections), [0, 1, 0]);
+        assert.deepEqual(connectionsPerHost(), [0, 1, 0]);
+
+        // `refuse()` also cuts the open connection to the second host.
         hosts[1]!.refuse();
         await eventually(() => seen.of("connected").length === 2);
         await bq.publish(SAMPLE_URN, { n: 2 });
         await eventually(() => handled.has(2));
-        assert.deepEqual(hosts.map(({ connections }) => connections), [0, 0, 1]);
+        assert.deepEqual(connectionsPerHost(), [0, 0, 1]);
       } finally {
         await bq.close();
         for (const host of hosts) await host.close();

@@ -1,5 +1,9 @@
 /**
- * Logins with user and password, in the URL and by option.
+ * Tests logins from the URL and from the option `credentials` (`transports/artemis/options.ts` and
+ * `connecting/dial.ts`).
+ *
+ * `usersUrl` is the broker's port that checks passwords. It accepts `test:test`, and `ODD_LOGINS`,
+ * whose usernames and passwords contain special characters.
  *
  * @module
  * @level short
@@ -23,22 +27,32 @@ const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 const URN = "urn:babel:orders:created";
 
-test("every user and password that a URL can carry logs in, percent-encoded", async () => {
-  for (const login of ODD_LOGINS) {
-    const url = withLogin(broker().usersUrl!, login);
-    const bq = new BabelQueue(artemis(url));
-    await bq.publish(URN, {});
-    await bq.close();
-    const [username, password] = login;
-    const plain = broker().usersUrl!.replace(/test:test@/, "");
-    const byOption = new BabelQueue(artemis({ url: plain, credentials: { username, password } }));
-    await byOption.publish(URN, {});
-    await byOption.close();
-  }
-  assert.ok(ODD_LOGINS.length > 0);
-}, { ignore });
+test(
+  "a login with special characters works both percent-encoded in the URL and in 'credentials'",
+  async () => {
+    for (const login of ODD_LOGINS) {
+      const url = withLogin(broker().usersUrl!, login);
+      const byUrl = new BabelQueue(artemis(url));
+      await assert.doesNotReject(byUrl.publish(URN, {}), `the URL with ${JSON.stringify(login)}`);
+      await byUrl.close();
 
-test("'credentials' wins over the login of the URL, with a warning", async () => {
+      const [username, password] = login;
+      const urlWithoutLogin = broker().usersUrl!.replace(/test:test@/, "");
+      const byOption = new BabelQueue(
+        artemis({ url: urlWithoutLogin, credentials: { username, password } }),
+      );
+      await assert.doesNotReject(
+        byOption.publish(URN, {}),
+        `'credentials' with ${JSON.stringify(login)}`,
+      );
+      await byOption.close();
+    }
+    assert.ok(ODD_LOGINS.length > 0, "there are no logins to test");
+  },
+  { ignore },
+);
+
+test("'credentials' overrides the URL's login, with a warning", async () => {
   const url = withLogin(broker().usersUrl!, ["nobody", "wrong"]);
   const events: TransportEvent[] = [];
   const credentials = { username: "test", password: "test" };

@@ -1,5 +1,8 @@
 /**
- * Names of queues that mean something else to the broker: they are refused before anything is sent.
+ * Tests queue names on Artemis (`transports/artemis/connecting/addresses.ts` and `policy.ts`).
+ *
+ * The transport refuses a name that has a special meaning to the broker, before it sends anything.
+ * An _address_ routes messages to its queues, and `address::queue` selects one of those queues.
  *
  * @module
  * @level short
@@ -17,62 +20,65 @@ import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
-const REFUSED: readonly (readonly [queue: string, why: RegExp])[] = [
-  ["", /empty name/],
-  ["#", /wildcards/],
-  ["orders.#", /wildcards/],
-  ["orders*", /wildcards/],
-  ["orders?exclusive=true", /parameters/],
-  ["or\nders", /line break/],
-  ["activemq.management", /internal address of the broker/],
-  ["::", /separates an address from a queue/],
-  ["orders::", /separates an address from a queue/],
-  ["::orders", /separates an address from a queue/],
-  ["a::b::c", /separates an address from a queue/],
+const INVALID_NAMES: readonly { queue: string; reason: RegExp }[] = [
+  { queue: "", reason: /empty name/ },
+  { queue: "#", reason: /wildcards/ },
+  { queue: "orders.#", reason: /wildcards/ },
+  { queue: "orders*", reason: /wildcards/ },
+  { queue: "orders?exclusive=true", reason: /parameters/ },
+  { queue: "or\nders", reason: /line break/ },
+  { queue: "activemq.management", reason: /internal address of the broker/ },
+  { queue: "::", reason: /separates an address from a queue/ },
+  { queue: "orders::", reason: /separates an address from a queue/ },
+  { queue: "::orders", reason: /separates an address from a queue/ },
+  { queue: "a::b::c", reason: /separates an address from a queue/ },
 ];
 
-live(
-  "a name that the broker takes for something else is refused, with the rule",
+brokerTest(
+  "publish(), subscribe(), size() and peek() refuse a name with a special meaning, and say why",
   async (fixture) => {
     const transport = await fixture.transport();
     const { signal } = new AbortController();
-    for (const [queue, why] of REFUSED) {
-      const refused = {
+    for (const { queue, reason } of INVALID_NAMES) {
+      const label = `the name ${JSON.stringify(queue)} must be refused with ${reason}`;
+      const expectedError = {
         code: "invalid_option",
-        message: new RegExp(`^Cannot use (queue '|a queue with).*(${why.source})`, "s"),
+        message: new RegExp(`^Cannot use (queue '|a queue with).*(${reason.source})`, "s"),
       };
       await assert.rejects(
         transport.publish(queue, [{ body: bytes(SAMPLE_BODY) }]),
-        refused,
-        queue,
+        expectedError,
+        label,
       );
       const options = { prefetch: 1, receiving: signal, lost: () => {} };
-      await assert.rejects(transport.subscribe(queue, options), refused, queue);
-      await assert.rejects(transport.size(queue), refused, queue);
-      await assert.rejects(Array.fromAsync(transport.peek(queue)), refused, queue);
+      await assert.rejects(transport.subscribe(queue, options), expectedError, label);
+      await assert.rejects(transport.size(queue), expectedError, label);
+      await assert.rejects(Array.fromAsync(transport.peek(queue)), expectedError, label);
     }
   },
 );
 
-live("other names are names, whatever they look like", async (fixture) => {
+brokerTest("a name with other unusual characters works as an ordinary queue", async (fixture) => {
   const transport = await fixture.transport();
-  const names = ["$sys", "$sys.q", "a b", " ", "ö€😀", "a/b", "a>b", "a,b", "a%23", "__proto__"];
-  for (const name of names.map((one) => `${one}${fixture.queue}`)) {
+  const prefixes = ["$sys", "$sys.q", "a b", " ", "ö€😀", "a/b", "a>b", "a,b", "a%23", "__proto__"];
+  for (const name of prefixes.map((prefix) => `${prefix}${fixture.queue}`)) {
     await transport.publish(name, [{ body: bytes(SAMPLE_BODY) }]);
-    assert.equal((await transport.size(name)).ready, 1, name);
+    const { ready } = await transport.size(name);
+    assert.equal(ready, 1, `'${name}' has ${ready} ready messages`);
     const [message = {}] = await fixture.peer.receive(name);
-    assert.equal(nativeText(message), SAMPLE_BODY, name);
+    assert.equal(nativeText(message), SAMPLE_BODY, `'${name}' delivered ${nativeText(message)}`);
   }
 });
 
-live(
-  "the record of a queue on an address of another name goes to an address of its own",
+brokerTest(
+  "a dead letter from address::queue goes to a separate address",
   async (fixture) => {
-    const [address, queue] = [`address.${fixture.queue}`, `queue.${fixture.queue}`];
+    const address = `address.${fixture.queue}`;
+    const queue = `queue.${fixture.queue}`;
     const { bq } = fixture.client({
       queue: `${address}::${queue}`,
       deadLetter: true,
@@ -81,33 +87,34 @@ live(
     bq.handle(SAMPLE_URN, () => {
       throw new Error("fails");
     });
-    const send = (): Promise<void> =>
-      fixture.peer.send(`${address}::${queue}`, { body: SAMPLE_BODY });
-    await send();
+    await fixture.peer.send(`${address}::${queue}`, { body: SAMPLE_BODY });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
     const transport = await fixture.transport();
     assert.equal((await transport.size(`${queue}.dlq`)).ready, 1);
-    // What is sent to the address is for the queue alone.
+
+    // A dead-letter queue on the same address would receive a share of these messages.
     for (let n = 0; n < 4; n++) await fixture.peer.send(address, { body: SAMPLE_BODY });
     assert.equal((await fixture.peer.receive(`${address}::${queue}`, 4)).length, 4);
   },
 );
 
-live("address::queue is counted and redriven", async (fixture) => {
+brokerTest("size() and redrive() accept a name of the form address::queue", async (fixture) => {
   const queue = `shop.${fixture.queue}::${fixture.queue}`;
   const { bq } = fixture.client({ queue });
   await bq.consume({ waitMs: 0 });
   for (let n = 0; n < 5; n++) await bq.publish(SAMPLE_URN, { n });
   assert.equal((await bq.size(queue)).ready, 5);
   assert.equal((await bq.size(`elsewhere::${fixture.queue}`)).ready, 0);
+
   await redrive(bq, queue, { toQueue: fixture.dead });
   // The broker's counts show acknowledgements a moment late.
   await eventually(async () => {
-    assert.deepEqual([(await bq.size(queue)).ready, (await bq.size(fixture.dead)).ready], [0, 5]);
+    assert.equal((await bq.size(queue)).ready, 0);
+    assert.equal((await bq.size(fixture.dead)).ready, 5);
   });
 });
 
-test("the dead-letter queue of address::queue is derived from the queue", () => {
+test("deadLetterQueue() appends its suffix to the queue's name, without the address", () => {
   const { deadLetterQueue } = artemisPolicy();
   assert.equal(deadLetterQueue("orders"), "orders.dlq");
   assert.equal(deadLetterQueue("all::orders", ".dead"), "orders.dead");

@@ -1,5 +1,7 @@
 /**
- * A rebalance timeout below the session, which kafkajs takes and `@platformatic/kafka` does not.
+ * Tests a `rebalanceTimeoutMs` below `sessionTimeoutMs`. kafkajs accepts it, but
+ * `@platformatic/kafka` does not, so its adapter
+ * (`transports/kafka/clients/platformatic/client.ts`) refuses to create a consumer.
  *
  * @module
  * @level short
@@ -17,50 +19,63 @@ const broker = brokerOfFile(ignore, () => startKafka());
 const platformatic = () => platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
 
 const retryTiersMs = [1_000];
-const SHORTER = { sessionTimeoutMs: 20_000, rebalanceTimeoutMs: 19_999 };
+const SHORT_REBALANCE = { sessionTimeoutMs: 20_000, rebalanceTimeoutMs: 19_999 };
 const REFUSAL = {
   code: "invalid_option",
   message: "Cannot set option 'rebalanceTimeoutMs' to 19999: " +
     "it must be at least sessionTimeoutMs (20000) when using @platformatic/kafka",
 };
 
-function onGroup(name: string, work: (group: GroupFixture, queue: string) => Promise<void>): void {
+function testWithQueue(
+  name: string,
+  work: (group: GroupFixture, queue: string) => Promise<void>,
+): void {
   const run = async (group: GroupFixture) => await work(group, await group.newQueue(1));
   // @platformatic/kafka keeps a timer for a while after it was closed.
   test(name, () => withGroupFixture(broker(), { retryTiersMs }, run), { ignore, sanitize: false });
 }
 
-onGroup("@platformatic/kafka: a publisher works, and a worker is refused", async (group, queue) => {
-  const transport = group.transport({ client: platformatic(), reinject: true, ...SHORTER });
-  const { bq } = group.client(queue, {}, transport);
-  bq.handle(SAMPLE_URN, () => {});
-  await bq.publish(SAMPLE_URN, {});
-  await assert.rejects(bq.run(), REFUSAL);
-});
+testWithQueue(
+  "@platformatic/kafka: with a short rebalanceTimeoutMs, publish() works but run() rejects",
+  async (group, queue) => {
+    const transport = group.transport({
+      client: platformatic(),
+      reinject: true,
+      ...SHORT_REBALANCE,
+    });
+    const { bq } = group.client(queue, {}, transport);
+    bq.handle(SAMPLE_URN, () => {});
+    await bq.publish(SAMPLE_URN, {});
+    await assert.rejects(bq.run(), REFUSAL);
+  },
+);
 
-onGroup("@platformatic/kafka: a re-injector is refused", async (_, queue) => {
-  const options = { client: platformatic(), queues: [queue], retryTiersMs, ...SHORTER };
-  const { signal } = new AbortController();
-  await assert.rejects(new RetryReinjector(options).run({ signal }), REFUSAL);
-});
+testWithQueue(
+  "@platformatic/kafka: with a short rebalanceTimeoutMs, RetryReinjector.run() rejects",
+  async (_, queue) => {
+    const options = { client: platformatic(), queues: [queue], retryTiersMs, ...SHORT_REBALANCE };
+    const { signal } = new AbortController();
+    await assert.rejects(new RetryReinjector(options).run({ signal }), REFUSAL);
+  },
+);
 
 for (
   const [name, options] of Object.entries({
-    "kafkajs takes a shorter time": () => SHORTER,
-    "@platformatic/kafka takes the same time": () => ({
-      ...SHORTER,
+    "kafkajs: a worker runs with rebalanceTimeoutMs below sessionTimeoutMs": () => SHORT_REBALANCE,
+    "@platformatic/kafka: a worker runs with rebalanceTimeoutMs equal to sessionTimeoutMs": () => ({
+      ...SHORT_REBALANCE,
       client: platformatic(),
-      rebalanceTimeoutMs: SHORTER.sessionTimeoutMs,
+      rebalanceTimeoutMs: SHORT_REBALANCE.sessionTimeoutMs,
     }),
   })
 ) {
-  onGroup(name, async (group, queue) => {
+  testWithQueue(name, async (group, queue) => {
     const { bq, seen } = group.client(queue, {}, group.transport(options()));
     let handled = 0;
     bq.handle(SAMPLE_URN, () => void handled++);
     await bq.publish(SAMPLE_URN, {});
     group.startWorker(bq);
-    await eventually(() => handled === 1);
+    await eventually(() => assert.equal(handled, 1));
     assert.deepEqual(seen.of("receiveFailed"), []);
   });
 }

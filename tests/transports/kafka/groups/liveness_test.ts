@@ -1,5 +1,9 @@
 /**
- * A consumer that has silently left its group, played by a scripted one.
+ * Tests the watchdog that detects failures that kafkajs does not report (`watchLiveness` in
+ * `transports/kafka/clients/kafkajs/consumer.ts`), with a fake kafkajs consumer.
+ *
+ * A _sign of membership_ is a connect, a heartbeat, a join request or a completed join. A consumer
+ * fails after a session timeout without one, or if its start or a fetch exceeds the _hang timeout_.
  *
  * @module
  * @level short
@@ -10,23 +14,27 @@ import { fakeClock } from "@bq/core/testing";
 import { type ConsumerSetup, kafkajsClient, type KafkajsLike } from "@bq/kafka";
 import { test } from "../../../fixtures/harness.ts";
 
-/** Time after which a join or a fetch counts as hanging, in milliseconds. */
-const LIMIT_MS = 70_000;
+/** The rebalance timeout of 60 s, plus a margin of 10 s. The watchdog counts it in 10 steps. */
+const HANG_TIMEOUT_MS = 70_000;
 const SESSION_MS = 30_000;
-const EXPIRED = `no heartbeat was acknowledged within the session timeout of ${SESSION_MS} ms`;
+const SESSION_EXPIRED =
+  `no heartbeat was acknowledged within the session timeout of ${SESSION_MS} ms`;
 
-/** A member of a group whose client connects unless the test says no, and reports what the test says. */
-function group({ connects = true } = {}) {
+/**
+ * Creates a group member on a fake consumer, whose kafkajs events the test fires with `emit`.
+ * Unless `connects` is true, the fake hangs in both `connect` and `disconnect`.
+ */
+function setUp({ connects = true } = {}) {
   const clock = fakeClock();
   const listeners = new Map<string, Set<(event: { payload: unknown }) => void>>();
   const failures: string[] = [];
-  let left = 0;
+  let disconnects = 0;
   const consumer = {
     connect: () => connects ? Promise.resolve() : new Promise<void>(() => {}),
     subscribe: () => Promise.resolve(),
-    run: () => Promise.resolve(say("group_join", { memberId: "me", memberAssignment: {} })),
+    run: () => Promise.resolve(emit("group_join", { memberId: "me", memberAssignment: {} })),
     disconnect: () => {
-      left++;
+      disconnects++;
       return connects ? Promise.resolve() : new Promise<void>(() => {});
     },
     on(event: string, listener: (event: { payload: unknown }) => void) {
@@ -35,7 +43,7 @@ function group({ connects = true } = {}) {
       return () => void all.delete(listener);
     },
   };
-  function say(event: string, payload: unknown = {}): void {
+  function emit(event: string, payload: unknown = {}): void {
     for (const listener of listeners.get(`consumer.${event}`) ?? []) listener({ payload });
   }
   const setup = {
@@ -47,91 +55,98 @@ function group({ connects = true } = {}) {
   } as unknown as ConsumerSetup;
   const kafka = { consumer: () => consumer } as unknown as KafkajsLike;
   const member = kafkajsClient(kafka).consumer(setup);
-  return { clock, member, say, failures, left: () => left };
+  return { clock, member, emit, failures, disconnects: () => disconnects };
 }
 
-test("a client is given up when its last sign of membership is a session old", async () => {
-  const { clock, member, say, failures, left } = group();
+test("a consumer fails and disconnects a session timeout after its last sign of membership", async () => {
+  const { clock, member, emit, failures, disconnects } = setUp();
   await member.start();
   const apiName = "JoinGroup";
   for (const sign of ["network.request", "heartbeat", "group_join", "connect"]) {
     await clock.advance(SESSION_MS - 1);
-    say(sign, { apiName, memberId: "me", memberAssignment: {} });
+    emit(sign, { apiName, memberId: "me", memberAssignment: {} });
   }
-  assert.deepEqual([failures, left()], [[], 0]);
+  assert.deepEqual(failures, []);
+  assert.equal(disconnects(), 0);
+
   for (const _ of Array(10)) {
-    // Commits go on beside it.
-    say("network.request", { apiName: "OffsetCommit" });
+    // A commit is not a sign of membership.
+    emit("network.request", { apiName: "OffsetCommit" });
     await clock.advance(SESSION_MS / 10);
   }
-  assert.deepEqual([failures, left()], [[EXPIRED], 1]);
+  assert.deepEqual(failures, [SESSION_EXPIRED]);
+  assert.equal(disconnects(), 1);
 });
 
-test("a client whose fetch from one broker does not end is given up, whatever the others say", async () => {
-  const { clock, member, say, failures } = group();
+test("a consumer fails if a fetch from one broker hangs, although heartbeats and other fetches work", async () => {
+  const { clock, member, emit, failures } = setUp();
   await member.start();
-  const pass = async (times: number): Promise<void> => {
-    for (const _ of Array(times)) {
-      await clock.advance(LIMIT_MS / 10);
-      say("heartbeat");
-      say("fetch_start", { nodeId: 1 });
-      say("fetch", { nodeId: 1 });
+  const advanceWithTraffic = async (steps: number): Promise<void> => {
+    for (const _ of Array(steps)) {
+      await clock.advance(HANG_TIMEOUT_MS / 10);
+      emit("heartbeat");
+      emit("fetch_start", { nodeId: 1 });
+      emit("fetch", { nodeId: 1 });
     }
   };
-  say("fetch_start", { nodeId: 2 });
-  await pass(10);
-  // A fetch that was given up by a join is none that hangs.
-  say("group_join", { memberId: "me", memberAssignment: {} });
-  say("fetch_start", { nodeId: 2 });
-  await pass(10);
+  emit("fetch_start", { nodeId: 2 });
+  await advanceWithTraffic(10);
+
+  // A join abandons the pending fetch, so only the age of the new fetch counts.
+  emit("group_join", { memberId: "me", memberAssignment: {} });
+  emit("fetch_start", { nodeId: 2 });
+  await advanceWithTraffic(10);
   assert.deepEqual(failures, []);
-  await pass(1);
+
+  // The fetch from node 2 exceeds the hang timeout.
+  await advanceWithTraffic(1);
   assert.equal(failures.length, 1);
 });
 
-test("a client that fetches on without a heartbeat for its session is given up at once", async () => {
-  const { clock, member, say, failures } = group();
+test("a consumer without heartbeats fails at its session timeout, although its fetches work", async () => {
+  const { clock, member, emit, failures } = setUp();
   await member.start();
-  const fetch = async (ms: number): Promise<void> => {
+  const fetchAfter = async (ms: number): Promise<void> => {
     await clock.advance(ms);
-    say("fetch_start", { nodeId: 1 });
-    say("fetch", { nodeId: 1 });
+    emit("fetch_start", { nodeId: 1 });
+    emit("fetch", { nodeId: 1 });
   };
   for (const _ of Array(4)) {
-    await fetch(29_999);
-    say("heartbeat");
+    await fetchAfter(SESSION_MS - 1);
+    emit("heartbeat");
   }
-  await fetch(29_999);
+  await fetchAfter(SESSION_MS - 1);
   assert.deepEqual(failures, []);
-  await fetch(1);
+
+  await fetchAfter(1);
   await clock.advance(0);
-  assert.deepEqual(failures, [EXPIRED]);
+  assert.deepEqual(failures, [SESSION_EXPIRED]);
 });
 
-test("a process that was asleep for longer than its session gives its client up, as the group has", async () => {
-  const { clock, member, failures } = group();
+test("a consumer fails after its process was suspended for longer than the session timeout", async () => {
+  const { clock, member, failures } = setUp();
   const { sleep } = clock;
   // Every sleep takes a day, in which no heartbeat could be sent.
   Object.assign(clock, { sleep: (_: number, signal?: AbortSignal) => sleep(86_400_000, signal) });
   await member.start();
   await clock.advance(86_400_000);
-  assert.deepEqual(failures, [EXPIRED]);
+  assert.deepEqual(failures, [SESSION_EXPIRED]);
 });
 
-test("a start that hangs fails, although the client can not be left either", async () => {
-  const { clock, member, left } = group({ connects: false });
-  const started = assert.rejects(member.start(), /has been unresponsive for 70000 ms/);
-  await clock.advance(LIMIT_MS);
-  await clock.advance(LIMIT_MS);
-  await started;
-  assert(left() > 0);
+test("start() rejects if connecting hangs, even if disconnecting hangs too", async () => {
+  const { clock, member, disconnects } = setUp({ connects: false });
+  const rejected = assert.rejects(member.start(), /has been unresponsive for 70000 ms/);
+  await clock.advance(HANG_TIMEOUT_MS);
+  await clock.advance(HANG_TIMEOUT_MS);
+  await rejected;
+  assert.ok(disconnects() > 0, "disconnect() was never called");
 });
 
-test("a client that has left is not watched any more", async () => {
-  const { clock, member, failures } = group();
+test("after stop(), the watchdog has no timer and reports no failure", async () => {
+  const { clock, member, failures } = setUp();
   await member.start();
   await member.stop();
   assert.equal(clock.pending, 0);
-  await clock.advance(2 * LIMIT_MS);
+  await clock.advance(2 * HANG_TIMEOUT_MS);
   assert.deepEqual(failures, []);
 });

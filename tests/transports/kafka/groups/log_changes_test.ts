@@ -1,5 +1,7 @@
 /**
- * Logs that change under a group, and groups of the protocol of KIP-848, with both clients.
+ * Tests where a worker resumes after records are deleted, the log is truncated or the topic is
+ * recreated (`transports/kafka/groups/log_changes.ts`), with both clients. It also tests that
+ * `useOf()` counts consumers that use the KIP-848 group protocol.
  *
  * @module
  * @level long
@@ -35,7 +37,11 @@ function write(group: GroupFixture, queue: string, ids: readonly number[]): Prom
 }
 
 /** Sets the group's offset, and deletes the records below `low`. */
-async function arrange(groupId: string, topic: string, offset: number, low: number): Promise<void> {
+async function setOffsetAndTrimLog(
+  groupId: string,
+  topic: string,
+  { offset, low }: { offset: number; low: number },
+): Promise<void> {
   const admin = new kafkajs.Kafka({ brokers: [address()], logLevel: 0 }).admin();
   await admin.connect();
   try {
@@ -48,7 +54,7 @@ async function arrange(groupId: string, topic: string, offset: number, low: numb
 }
 
 for (const [name, optionsOf] of Object.entries(CLIENTS)) {
-  const onQueue = (
+  const testWithQueue = (
     title: string,
     work: (group: GroupFixture, queue: string) => Promise<void>,
   ): void =>
@@ -60,92 +66,105 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
       { ignore, sanitize: false },
     );
 
-  const start = (group: GroupFixture, queue: string): { handled: number[]; told(): string } => {
+  const startWorker = (
+    group: GroupFixture,
+    queue: string,
+  ): { handled: number[]; topicWarnings(): string } => {
     const { bq, seen } = group.client(queue, {}, group.transport(optionsOf()));
     const handled: number[] = [];
     bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
     group.startWorker(bq);
-    const told = (): string =>
+    const topicWarnings = (): string =>
       seen.of("warning").filter(({ code }) => code === "topic").map(({ message }) => message).join(
         "\n",
       );
-    return { handled, told };
+    return { handled, topicWarnings };
   };
 
-  const commits = (group: GroupFixture, queue: string, offset: bigint): Promise<boolean> =>
-    eventually(async () => await group.fixture.committed(group.groupId, queue) === offset);
+  const waitForCommit = (group: GroupFixture, queue: string, offset: bigint): Promise<void> =>
+    eventually(async () =>
+      assert.equal(await group.fixture.committed(group.groupId, queue), offset)
+    );
 
   for (const low of [7, 10]) {
-    onQueue(
-      `a worker names the unread records below offset ${low} that were deleted`,
+    testWithQueue(
+      `if unread records below offset ${low} were deleted, a worker warns and resumes there`,
       async (group, queue) => {
         await write(group, queue, numbersFrom(0, 10));
-        await arrange(group.groupId, queue, 2, low);
-        const { handled, told } = start(group, queue);
-        await commits(group, queue, 10n);
+        await setOffsetAndTrimLog(group.groupId, queue, { offset: 2, low });
+        const { handled, topicWarnings } = startWorker(group, queue);
+        await waitForCommit(group, queue, 10n);
         assert.deepEqual(handled, numbersFrom(low, 10 - low));
         assert.match(
-          told(),
+          topicWarnings(),
           new RegExp(`^Kafka deleted offsets 2 to ${low - 1} of partition 0 .*$`),
         );
       },
     );
   }
 
-  onQueue("deleted records that the group has read give no warning", async (group, queue) => {
-    await write(group, queue, numbersFrom(0, 10));
-    await arrange(group.groupId, queue, 7, 7);
-    const { told } = start(group, queue);
-    await commits(group, queue, 10n);
-    assert.equal(told(), "");
-  });
-
-  onQueue(
-    "a log that ends below the commit is not read from its beginning",
+  testWithQueue(
+    "a worker does not warn about deleted records that its group has already read",
     async (group, queue) => {
       await write(group, queue, numbersFrom(0, 10));
-      await arrange(group.groupId, queue, 50, 0);
-      const { handled, told } = start(group, queue);
-      await commits(group, queue, 10n);
+      await setOffsetAndTrimLog(group.groupId, queue, { offset: 7, low: 7 });
+      const { topicWarnings } = startWorker(group, queue);
+      await waitForCommit(group, queue, 10n);
+      assert.equal(topicWarnings(), "");
+    },
+  );
+
+  testWithQueue(
+    "if the log ends below the committed offset, a worker warns and resumes at the end",
+    async (group, queue) => {
+      await write(group, queue, numbersFrom(0, 10));
+      await setOffsetAndTrimLog(group.groupId, queue, { offset: 50, low: 0 });
+      const { handled, topicWarnings } = startWorker(group, queue);
+      await waitForCommit(group, queue, 10n);
       await write(group, queue, [10]);
-      await commits(group, queue, 11n);
+      await waitForCommit(group, queue, 11n);
       assert.deepEqual(handled, [10]);
-      assert.match(told(), /ends at offset 10, below the group's offset 50/);
+      assert.match(topicWarnings(), /ends at offset 10, below the group's offset 50/);
     },
   );
 
   for (const count of [5, 15]) {
-    onQueue(
-      `a worker at offset 10 takes all ${count} records of a recreated topic, and warns`,
+    testWithQueue(
+      `a worker at offset 10 handles all ${count} records of a recreated topic, and warns`,
       async (group, queue) => {
         await write(group, queue, numbersFrom(0, 10));
-        const { handled, told } = start(group, queue);
-        await commits(group, queue, 10n);
+        const { handled, topicWarnings } = startWorker(group, queue);
+        await waitForCommit(group, queue, 10n);
+
         await group.fixture.remove(queue);
         await group.fixture.createQueueTopics([queue], { partitions: 1 });
         await write(group, queue, numbersFrom(100, count));
-        // kafkajs may see no error, and then learns of the new topic at its next look at the metadata.
+        // kafkajs may see no error, and then finds the new topic at its next metadata refresh.
         await eventually(() => assert.deepEqual(handled.slice(-count), numbersFrom(100, count)), {
           timeoutMs: 75_000,
         });
-        assert.match(told(), /was deleted and recreated/);
+        assert.match(topicWarnings(), /was deleted and recreated/);
       },
     );
   }
 
-  onQueue("the tools count a consumer of the protocol of KIP-848", async (group, queue) => {
-    const { forTools } = await group.open(optionsOf());
-    assert.equal((await forTools!.useOf!(queue)).consumers, 0);
-    const { groupId } = group;
-    const consumer = new Consumer({
-      clientId: "new",
-      groupId,
-      bootstrapBrokers: [address()],
-      groupProtocol: "consumer",
-    });
-    group.onClose(() => consumer.close(true));
-    (await consumer.consume({ topics: [queue] })).resume();
-    await eventually(async () => assert.equal((await forTools!.useOf!(queue)).consumers, 1));
-    assert.equal((await forTools!.useOf!(await group.newQueue(1))).consumers, 0);
-  });
+  testWithQueue(
+    "useOf() counts a KIP-848 consumer, but only on the queue that it reads",
+    async (group, queue) => {
+      const { forTools } = await group.open(optionsOf());
+      assert.equal((await forTools!.useOf!(queue)).consumers, 0);
+
+      const { groupId } = group;
+      const consumer = new Consumer({
+        clientId: "new",
+        groupId,
+        bootstrapBrokers: [address()],
+        groupProtocol: "consumer",
+      });
+      group.onClose(() => consumer.close(true));
+      (await consumer.consume({ topics: [queue] })).resume();
+      await eventually(async () => assert.equal((await forTools!.useOf!(queue)).consumers, 1));
+      assert.equal((await forTools!.useOf!(await group.newQueue(1))).consumers, 0);
+    },
+  );
 }

@@ -1,5 +1,10 @@
 /**
- * A membership whose group moves on, with a scripted member.
+ * Tests how `Membership.commit()` (`transports/kafka/groups/membership.ts`) handles refused and
+ * unanswered commits.
+ *
+ * The scripted consumer delivers one record at offset 7, so a successful commit is at offset 8. Its
+ * member id is `me`. Each `Answer` is the broker's response to one commit, and any further commit
+ * succeeds.
  *
  * @module
  * @level unit
@@ -11,17 +16,19 @@ import { Membership } from "../../../../transports/kafka/groups/membership.ts";
 import { test } from "../../../fixtures/harness.ts";
 import { type Answer, scriptedConsumer } from "../scripted.ts";
 
-const PLACE = { topic: "orders", partition: 0 };
+const PARTITION = { topic: "orders", partition: 0 };
 
 function refuse(): never {
   const message = "Specified group generation id is not valid";
   throw Object.assign(new Error(message), { type: "ILLEGAL_GENERATION" });
 }
 
-/** A membership with one unsettled record, whose commits are answered in turn. */
-async function withRecord(...answers: readonly Answer[]) {
+const neverRespond: Answer = () => new Promise(() => {});
+
+/** Creates a membership with one unsettled record. Its commits get `answers`, in order. */
+async function setUp(...answers: readonly Answer[]) {
   const clock = fakeClock();
-  const script = scriptedConsumer(PLACE, answers);
+  const script = scriptedConsumer(PARTITION, answers);
   const ending = new AbortController();
   const nothing = (): void => {};
   const membership = new Membership({
@@ -40,64 +47,70 @@ async function withRecord(...answers: readonly Answer[]) {
   return { membership, clock, ending, received: received!, committed: script.committed };
 }
 
-test("a commit is tried at once when the group was rejoined before its refusal arrived", async () => {
-  const rejoined: Answer = (events) => {
-    events.assigned("me", [PLACE]);
+test("commit() retries immediately if the member rejoined before the refusal arrived", async () => {
+  const rejoinThenRefuse: Answer = (events) => {
+    events.assigned("me", [PARTITION]);
     refuse();
   };
-  const { membership, received, committed } = await withRecord(rejoined);
-  // The clock stands still: nothing is waited for.
+  const { membership, received, committed } = await setUp(rejoinThenRefuse);
+  // The clock never advances, so any wait before the retry would hang the test.
   assert.equal(await membership.commit(received), "settled");
   assert.deepEqual(committed, [8n]);
 });
 
-test("a commit that the group refused expires when another member has the partition", async () => {
-  const gone: Answer = (events) => {
-    events.assigned("another id", [PLACE]);
+test("a refused commit() resolves to 'expired' if the partition is assigned under another member id", async () => {
+  const reassignThenRefuse: Answer = (events) => {
+    events.assigned("another id", [PARTITION]);
     refuse();
   };
-  const { membership, received } = await withRecord(gone);
+  const { membership, received } = await setUp(reassignThenRefuse);
   assert.equal(await membership.commit(received), "expired");
 });
 
-test("a commit is tried again without a word of the group, and given up in the end", async () => {
-  const { membership, clock, received, committed } = await withRecord(refuse, refuse);
+test("commit() retries a refused commit even if no rejoin follows", async () => {
+  const { membership, clock, received, committed } = await setUp(refuse, refuse);
   const settled = membership.commit(received);
+  // Each of the two retries first waits 1 s for a rejoin. The rest is a margin.
   for (const _ of Array(4)) await clock.advance(1_000);
   assert.equal(await settled, "settled");
   assert.deepEqual(committed, [8n]);
-
-  const endless = await withRecord(...Array<Answer>(60).fill(refuse));
-  const ended = assert.rejects(endless.membership.commit(endless.received), /generation/);
-  for (const _ of Array(17)) await endless.clock.advance(1_000);
-  await ended;
 });
 
-test("a commit without an answer counts as one that failed", async () => {
-  const silent: Answer = () => new Promise(() => {});
-  const { membership, clock, ending, received, committed } = await withRecord(silent, silent);
-  const given = assert.rejects(
+test("commit() rejects if the group keeps refusing it", async () => {
+  const { membership, clock, received } = await setUp(...Array<Answer>(60).fill(refuse));
+  const rejected = assert.rejects(membership.commit(received), /generation/);
+  // A commit is retried for 15 s. The rest is a margin.
+  for (const _ of Array(17)) await clock.advance(1_000);
+  await rejected;
+});
+
+test("an unanswered commit() rejects after 30 s, or as soon as the consumer closes", async () => {
+  const { membership, clock, ending, received, committed } = await setUp(
+    neverRespond,
+    neverRespond,
+  );
+  const timedOut = assert.rejects(
     membership.commit(received),
     /the commit request got no response within 30000 ms/,
   );
   for (const _ of Array(31)) await clock.advance(1_000);
-  await given;
-  const cut = assert.rejects(
+  await timedOut;
+
+  const aborted = assert.rejects(
     membership.commit(received),
     /the commit request got no response before the consumer closed/,
   );
   await clock.advance(0);
   ending.abort();
-  await cut;
+  await aborted;
   assert.deepEqual(committed, []);
 });
 
-test("a commit is made again after one that was not answered", async () => {
-  const silent: Answer = () => new Promise(() => {});
-  const { membership, clock, received, committed } = await withRecord(silent);
-  const given = assert.rejects(membership.commit(received), /no response/);
+test("commit() succeeds after an earlier commit of the same record timed out", async () => {
+  const { membership, clock, received, committed } = await setUp(neverRespond);
+  const timedOut = assert.rejects(membership.commit(received), /no response/);
   for (const _ of Array(31)) await clock.advance(1_000);
-  await given;
+  await timedOut;
   assert.equal(await membership.commit(received), "settled");
   assert.deepEqual(committed, [8n]);
 });

@@ -1,5 +1,8 @@
 /**
- * A topic that gets more partitions while it is worked on.
+ * Tests that running workers and publishers start to use partitions that are added to their topic
+ * (`transports/kafka/clients/` and `transports/kafka/groups/partition_counts.ts`).
+ *
+ * A group's _leader_ is the member that assigns the partitions. Every other member is a _follower_.
  *
  * @module
  * @level short
@@ -16,7 +19,7 @@ import { withGroupFixture } from "../group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-const clients: Readonly<Record<string, () => KafkaOptions>> = {
+const CLIENTS: Readonly<Record<string, () => KafkaOptions>> = {
   "kafkajs": () => ({}),
   "@platformatic/kafka": () => ({
     client: platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] }),
@@ -29,33 +32,34 @@ interface Admin {
   createPartitions(options: object): Promise<unknown>;
 }
 
-for (const [name, options] of Object.entries(clients)) {
+for (const [name, options] of Object.entries(CLIENTS)) {
   test(
-    `${name}: new partitions are written to and read within a minute, by a group of two`,
+    `${name}: two workers and a publisher start to use new partitions within a minute`,
     () =>
       withGroupFixture(broker(), options(), async (group) => {
         const queue = await group.newQueue(1);
-        const seen = new Set<number>();
-        const clients = [group.client(queue), group.client(queue)];
-        for (const { bq } of clients) {
-          bq.handle(SAMPLE_URN, ({ id }) => void seen.add(Number(id)));
+        const handledIds = new Set<number>();
+        const workers = [group.client(queue), group.client(queue)];
+        for (const { bq } of workers) {
+          bq.handle(SAMPLE_URN, ({ id }) => void handledIds.add(Number(id)));
           group.startWorker(bq);
         }
         const publisher = group.client(queue).bq;
         await publisher.publish(SAMPLE_URN, { id: -1 });
-        await eventually(() => seen.has(-1), { timeoutMs: 60_000 });
+        await eventually(() => handledIds.has(-1), { timeoutMs: 60_000 });
 
         const admin = group.fixture.kafka.admin() as unknown as Admin;
         await admin.connect();
         await admin.createPartitions({ topicPartitions: [{ topic: queue, count: 3 }] });
         await admin.disconnect();
-        const grownMs = Date.now();
+        const addedAtMs = Date.now();
         await eventually(async () => {
           const ranges = await group.fixture.client.ranges(queue);
           return ranges.length === 3;
         });
-        // What another program writes there at once, and what our own publisher does.
-        const value = (id: number): string =>
+
+        // Another program immediately writes 10 records to each of the 3 partitions.
+        const bodyOf = (id: number): string =>
           JSON.stringify({
             job: SAMPLE_URN,
             trace_id: "t",
@@ -65,20 +69,26 @@ for (const [name, options] of Object.entries(clients)) {
           });
         await group.fixture.write(
           queue,
-          Array.from({ length: 30 }, (_, id) => ({ value: value(id), partition: id % 3 })),
+          Array.from({ length: 30 }, (_, id) => ({ value: bodyOf(id), partition: id % 3 })),
         );
-        await eventually(() => seen.size === 31, { timeoutMs: 90_000 });
-        assert.ok(Date.now() - grownMs < 75_000, `${Date.now() - grownMs} ms`);
-        // The group may have seen them long before the publisher looks again.
-        let next = 100;
-        const usesAll = async (): Promise<boolean> => {
-          await publisher.publish(SAMPLE_URN, { id: next++ });
-          // The pace of the load.
+        await eventually(() => assert.equal(handledIds.size, 1 + 30), { timeoutMs: 90_000 });
+        const elapsedMs = Date.now() - addedAtMs;
+        // The limit is one minute, plus a margin.
+        assert.ok(elapsedMs < 75_000, `reading the new partitions took ${elapsedMs} ms`);
+
+        // The publisher may refresh its metadata long after the workers. A new partition has more
+        // than 10 records once the publisher has written to it.
+        let published = 0;
+        const publishAndCheckAllUsed = async (): Promise<boolean> => {
+          await publisher.publish(SAMPLE_URN, { id: 100 + published++ });
+          // This sleep only limits the publish rate.
           await systemClock.sleep(300);
           return (await group.fixture.client.ranges(queue)).every(({ high }) => high > 10n);
         };
-        await eventually(usesAll, { timeoutMs: 75_000 });
-        await eventually(() => seen.size === 31 + next - 100, { timeoutMs: 60_000 });
+        await eventually(publishAndCheckAllUsed, { timeoutMs: 75_000 });
+        await eventually(() => assert.equal(handledIds.size, 1 + 30 + published), {
+          timeoutMs: 60_000,
+        });
       }),
     { ignore, timeoutMs: 240_000, sanitize: name === "kafkajs" },
   );
@@ -87,7 +97,8 @@ for (const [name, options] of Object.entries(clients)) {
     `${name}: new partitions of a topic that only a follower reads are assigned`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
-        const [leaderQueue, followerQueue] = [await group.newQueue(1), await group.newQueue(1)];
+        const leaderQueue = await group.newQueue(1);
+        const followerQueue = await group.newQueue(1);
         let handled = 0;
         // The first member of a group becomes its leader.
         for (const queue of [leaderQueue, followerQueue]) {
@@ -96,15 +107,17 @@ for (const [name, options] of Object.entries(clients)) {
           await bq.publish(SAMPLE_URN, {});
           await seen.waitFor("handled");
         }
+
         const admin = group.fixture.kafka.admin() as unknown as Admin;
         await admin.connect();
         await admin.createPartitions({ topicPartitions: [{ topic: followerQueue, count: 2 }] });
         await admin.disconnect();
         await eventually(async () =>
-          (await group.fixture.client.ranges(followerQueue)).length === 2
+          assert.equal((await group.fixture.client.ranges(followerQueue)).length, 2)
         );
         await group.fixture.write(followerQueue, [{ value: SAMPLE_BODY, partition: 1 }]);
-        await eventually(() => handled === 3, { timeoutMs: 90_000 });
+        // Each worker has already handled one message.
+        await eventually(() => assert.equal(handled, 3), { timeoutMs: 90_000 });
       }),
     { ignore, timeoutMs: 240_000, sanitize: name === "kafkajs" },
   );

@@ -1,5 +1,7 @@
 /**
- * The expiry that the broker stores with a commit. `offset_expiry_test.ts` waits for it to act.
+ * Tests the expiry that the broker stores with a commit
+ * (`transports/kafka/groups/offset_retention.ts`). Removing a dead letter only commits past it, so
+ * that commit must not expire. `offset_expiry_test.ts` waits for a real expiry.
  *
  * @module
  * @level short
@@ -34,16 +36,19 @@ async function yearsToExpiry(group: GroupFixture, topic: string): Promise<number
 
 for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   test(
-    `${name}: the broker keeps commits on a dead-letter topic for 100 years, but not a worker's`,
+    `${name}: commits expire after 100 years on a dead-letter topic, and have no expiry of their own on a work topic`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
-        const [queue, other] = [await group.newQueue(1), await group.newQueue(1)];
-        const [redriven, consumed] = [`${queue}.dlq`, `${other}.dlq`];
+        const queue = await group.newQueue(1);
+        const otherQueue = await group.newQueue(1);
+        const redriven = `${queue}.dlq`;
+        const consumed = `${otherQueue}.dlq`;
         const { bq } = group.client(queue, {}, group.transport(optionsOf(broker())));
         bq.handle(SAMPLE_URN, () => {});
         for (const topic of [redriven, consumed]) {
           await group.fixture.write(topic, [{ value: SAMPLE_BODY }]);
         }
+
         await redrive(bq, redriven, { toQueue: queue });
         for (const topic of [queue, consumed]) {
           await bq.consume({ queue: topic, maxMessages: 1, waitMs: 60_000 });
@@ -58,14 +63,14 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   );
 }
 
-test("a dead-letter topic with another name is recognized by a snapshot, or by the client's suffix", () => {
+test("offsetRetentionMsOf() returns 100 years for a snapshot or a custom dead-letter suffix, but not for a work topic", () => {
   assert.deepEqual({
-    tool: offsetRetentionMsOf("failed", { snapshot: true }),
+    snapshot: offsetRetentionMsOf("failed", { snapshot: true }),
     suffix: offsetRetentionMsOf("orders-dead", { deadLetterQueue: "orders-dead-dead" }),
     work: offsetRetentionMsOf("orders", { deadLetterQueue: "orders-dead" }),
     workWithSharedQueue: offsetRetentionMsOf("orders", { deadLetterQueue: "failed" }),
   }, {
-    tool: 100 * YEAR_MS,
+    snapshot: 100 * YEAR_MS,
     suffix: 100 * YEAR_MS,
     work: undefined,
     workWithSharedQueue: undefined,

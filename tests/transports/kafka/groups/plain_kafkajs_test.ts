@@ -1,5 +1,7 @@
 /**
- * A group with plain kafkajs consumers, as the official Node SDK has them, and the manual's assigner for those.
+ * Tests sharing a group with _plain_ kafkajs consumers, such as those of the official Node SDK
+ * (`transports/kafka/clients/kafkajs/assigners.ts`). The broker refuses a worker until those
+ * consumers use the `partitionAssigners` from the manual, whose code sample runs here.
  *
  * @module
  * @level short
@@ -23,7 +25,7 @@ const sample = codeOfManual("reference", "A Kafka group with kafkajs", "js")
   .replace("export const partitionAssigners =", "return");
 const partitionAssigners = new Function("kafkajs", sample)(kafkajs);
 
-/** Joins a plain consumer to the group. `state` follows its joins and its records. */
+/** Joins a plain consumer to the group. `state` has its latest join and its record count. */
 async function joinPlain(group: GroupFixture, topic: string, options: object) {
   const consumer = (kafkaOf(broker()) as unknown as kafkajs.Kafka)
     .consumer({ groupId: group.groupId, heartbeatInterval: 100, maxWaitTimeInMs: 50, ...options });
@@ -41,19 +43,21 @@ async function joinPlain(group: GroupFixture, topic: string, options: object) {
 }
 
 test(
-  "a refused worker names the assigner, and joins after its rolling deploy",
+  "a worker refused by a plain group names 'partitionAssigners', and joins once the group uses them",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(2);
-      const old = await joinPlain(group, queue, {});
+      const withDefaultAssigner = await joinPlain(group, queue, {});
       const { bq, seen } = group.client(queue);
       group.startWorker(bq.handle(SAMPLE_URN, () => {}));
       await eventually(() =>
         seen.of("receiveFailed").some(({ error }) => error.message.includes("partitionAssigners"))
       );
 
+      // A rolling deploy replaces the plain consumer. The new one and the worker then get one
+      // partition each.
       const { state } = await joinPlain(group, queue, { partitionAssigners });
-      await old.consumer.disconnect();
+      await withDefaultAssigner.consumer.disconnect();
       await eventually(() => state.protocol === "range" && state.partitions === 1);
       await group.fixture.write(
         queue,
@@ -74,14 +78,15 @@ test(
       const { redriven } = await redrive(group.client(queue).bq, `${queue}.dlq`, {
         toQueue: queue,
       });
-      assert.deepEqual({ redriven, isLeader: state.isLeader }, { redriven: 1, isLeader: true });
+      assert.equal(redriven, 1);
+      assert.equal(state.isLeader, true);
       await eventually(() => state.handled > 0);
     }),
   { ignore, sanitize: false },
 );
 
 test(
-  "a dead letter that names its topic with the prefix returns to that topic",
+  "redrive() returns a dead letter to its topic if original_queue already includes the prefix",
   () =>
     withGroupFixture(broker(), { prefix: "shop." }, async (group) => {
       const queue = await group.newQueue(1);

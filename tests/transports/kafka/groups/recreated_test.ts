@@ -1,5 +1,7 @@
 /**
- * A topic that is deleted and made again under a worker that has rejoined its group.
+ * Tests a topic that is deleted and recreated after a worker has rejoined its group
+ * (`transports/kafka/clients/platformatic/consumer.ts`). The worker is at offset 10, which is
+ * beyond the end of a _shorter_ new log, but valid in a _longer_ one.
  *
  * @module
  * @level short
@@ -19,9 +21,9 @@ function numbersFrom(first: number, length: number): number[] {
   return Array.from({ length }, (_, n) => first + n);
 }
 
-for (const [log, count] of [["shorter", 5], ["longer", 15]] as const) {
+for (const { log, count } of [{ log: "shorter", count: 5 }, { log: "longer", count: 15 }]) {
   test(
-    `@platformatic/kafka: a worker that has rejoined takes all of a recreated topic with a ${log} log`,
+    `@platformatic/kafka: a worker that has rejoined handles every record of a recreated topic with a ${log} log`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const queue = await group.newQueue(1);
@@ -36,15 +38,19 @@ for (const [log, count] of [["shorter", 5], ["longer", 15]] as const) {
         bq.handle(SAMPLE_URN, ({ id }) => void handled.push(Number(id)));
         await write(numbersFrom(0, 10));
         group.startWorker(bq);
-        await eventually(async () => await group.fixture.committed(group.groupId, queue) === 10n);
-        // A member on another topic makes the worker join again, and leaves it its partition.
+        await eventually(async () =>
+          assert.equal(await group.fixture.committed(group.groupId, queue), 10n)
+        );
+
+        // A member on another topic makes the worker rejoin. The worker keeps its partition.
         await group.subscribeTo(await group.newQueue(1));
         await group.fixture.remove(queue);
         await group.fixture.createQueueTopics([queue], { partitions: 1 });
         await write(numbersFrom(100, count));
         await eventually(() => assert.deepEqual(handled.slice(10), numbersFrom(100, count)));
       }),
-    // The client keeps a timer for a while after it was closed. `exit_test.ts` shows that the process ends.
+    // The client keeps a timer for a while after it was closed.
+    // `exit_test.ts` shows that the process still exits.
     { ignore, sanitize: false },
   );
 }

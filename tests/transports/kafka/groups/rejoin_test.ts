@@ -1,5 +1,7 @@
 /**
- * A worker on kafkajs whose coordinator moves, or cannot take its join at once.
+ * Tests a kafkajs worker whose _coordinator_ moves or is still loading the group
+ * (`transports/kafka/clients/kafkajs/internals/coordinator.ts`). The coordinator is the broker node
+ * that handles a group's joins, heartbeats and commits. The tests inject its errors into kafkajs.
  *
  * @module
  * @level short
@@ -15,14 +17,14 @@ import { withGroupFixture } from "../group_fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-/** The next failure of each method, by its name and the group. */
+/** The next failure of each method, keyed by `<method> <group id>`. */
 const faults = new Map<string, () => Error>();
 const METHODS = {
   broker: ["heartbeat", "joinGroup", "syncGroup", "offsetCommit"],
   cluster: ["findGroupCoordinator"],
 };
 
-// The transport keeps the methods that a broker has when it is made, so they are replaced before that.
+// The transport captures a broker's methods when the broker is created, so patch them first.
 for (const [module, names] of Object.entries(METHODS)) {
   const { prototype } = createRequire(import.meta.url)(`kafkajs/src/${module}/index.js`);
   for (const name of names) {
@@ -36,22 +38,24 @@ for (const [module, names] of Object.entries(METHODS)) {
   }
 }
 
-/** Lets the next call of a method of the client's own for a group fail. */
+/** Makes the group's next call of an internal kafkajs method fail. */
 function failOnce(name: string, groupId: string, error: () => Error) {
   faults.set(`${name} ${groupId}`, error);
 }
 
-/** Returns the error that kafkajs makes of a broker's answer. */
+/** Returns the error that kafkajs creates for a broker's error code. */
 function refusal(type: string): Error {
   const { errorCodes, createErrorFromCode } = createRequire(import.meta.url)(
     "kafkajs/src/protocol/error.js",
   );
-  return createErrorFromCode(errorCodes.find((one: { type: string }) => one.type === type).code);
+  return createErrorFromCode(
+    errorCodes.find((entry: { type: string }) => entry.type === type).code,
+  );
 }
 
 for (const request of ["heartbeat", "offsetCommit"]) {
   test(
-    `${request} follows a coordinator that has moved, without a join, a repeat or a warning`,
+    `${request} follows a moved coordinator without a rejoin, a redelivery or a commitFailed warning`,
     () =>
       withGroupFixture(broker(), {}, async (group) => {
         const { fixture, groupId } = group;
@@ -59,11 +63,16 @@ for (const request of ["heartbeat", "offsetCommit"]) {
         const { bq, seen } = group.client(queue);
         bq.handle(SAMPLE_URN, () => {});
         const stop = group.startWorker(bq);
-        const handleUpTo = async (offset: bigint) => {
+        const writeAndAwaitCommit = async (offset: bigint) => {
           await fixture.write(queue, [{ value: SAMPLE_BODY }]);
-          await eventually(async () => await fixture.committed(groupId, queue) === offset);
+          await eventually(async () =>
+            assert.equal(await fixture.committed(groupId, queue), offset)
+          );
         };
-        await handleUpTo(1n);
+        await writeAndAwaitCommit(1n);
+
+        // The coordinator moves, and the first lookup fails. The joinGroup fault only detects a
+        // rejoin.
         let hasRejoined = false;
         failOnce("joinGroup", groupId, () => {
           hasRejoined = true;
@@ -77,8 +86,9 @@ for (const request of ["heartbeat", "offsetCommit"]) {
         failOnce(request, groupId, () => refusal("NOT_COORDINATOR_FOR_GROUP"));
         await fixture.write(queue, [{ value: SAMPLE_BODY }]);
         await lookedUp.promise;
-        await handleUpTo(3n);
+        await writeAndAwaitCommit(3n);
         await stop();
+
         const warnings = seen.of("warning").filter(({ code }) => code === "commitFailed");
         assert.deepEqual({ hasRejoined, handled: seen.of("handled").length, warnings }, {
           hasRejoined: false,
@@ -90,23 +100,25 @@ for (const request of ["heartbeat", "offsetCommit"]) {
   );
 }
 
-// A node that has just taken over a group answers like this, and accepts the heartbeats of its members.
+// A node that has just taken over a group refuses joins with GROUP_LOAD_IN_PROGRESS, but accepts
+// heartbeats. `reason` is the heartbeat error that starts the rejoin.
 const REJOINS = [
-  ["REBALANCE_IN_PROGRESS", "joinGroup"],
-  ["REBALANCE_IN_PROGRESS", "syncGroup"],
-  ["UNKNOWN_MEMBER_ID", "joinGroup"],
+  { reason: "REBALANCE_IN_PROGRESS", request: "joinGroup" },
+  { reason: "REBALANCE_IN_PROGRESS", request: "syncGroup" },
+  { reason: "UNKNOWN_MEMBER_ID", request: "joinGroup" },
 ] as const;
-for (const [reason, request] of REJOINS) {
+for (const { reason, request } of REJOINS) {
   test(
-    `after ${reason}, a ${request} that meets a loading coordinator is repeated, and messages and retries go on`,
+    `after ${reason}, a ${request} refused by a loading coordinator is retried, and messages and retries continue`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [100], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
         const { bq, seen } = group.client(queue);
+        // Each message fails once, so it appears twice on the work topic and once on the tier.
         bq.handle(SAMPLE_URN, (_, { attempt }) => assert.equal(attempt, 2));
         const stop = group.startWorker(bq);
         let sent = 0n;
-        const flows = async () => {
+        const assertMessageIsRetried = async () => {
           await bq.publish(SAMPLE_URN, {});
           sent++;
           await eventually(async () => {
@@ -115,18 +127,20 @@ for (const [reason, request] of REJOINS) {
             assert.equal(await fixture.committed(reinjectGroupId, `${queue}.retry.1`), sent);
           });
         };
-        await flows();
+        await assertMessageIsRetried();
+
+        // The worker and then the re-injector are made to rejoin.
         for (const groupId of [group.groupId, group.reinjectGroupId]) {
-          const struck = Promise.withResolvers<void>();
+          const joinRefused = Promise.withResolvers<void>();
           failOnce("heartbeat", groupId, () => {
             failOnce(request, groupId, () => {
-              struck.resolve();
+              joinRefused.resolve();
               return refusal("GROUP_LOAD_IN_PROGRESS");
             });
             return refusal(reason);
           });
-          await struck.promise;
-          await flows();
+          await joinRefused.promise;
+          await assertMessageIsRetried();
         }
         await stop();
         assert.equal(seen.of("handled").length, 3);
@@ -137,7 +151,7 @@ for (const [reason, request] of REJOINS) {
 }
 
 test(
-  "a worker that stops does not wait for all retries of a join",
+  "a stopping worker does not wait for all retries of a refused join",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const { bq } = group.client(await group.newQueue(1));
@@ -156,7 +170,8 @@ test(
       const stop = group.startWorker(bq);
       await eventually(() => joins > 0);
       await stop();
-      assert.ok(joins < 12, "the client has gone on joining");
+      // A refused join is retried every 200 ms for 10 s, about 50 times. The limit is a margin.
+      assert.ok(joins < 12, `the client tried to join ${joins} times`);
     }),
   { ignore },
 );

@@ -1,5 +1,11 @@
 /**
- * How the commit metadata of a partition counts crashes from one worker to the next.
+ * Tests how `Tenure` (`transports/kafka/groups/tenure.ts`) counts crashes on a partition, through
+ * the commit metadata that each worker leaves for the next. Here, a worker has _crashed_ if another
+ * takes over before it calls `release()`.
+ *
+ * A _suspect_ is an unsettled record that two crashed workers had delivered. Its crash count starts
+ * at 1, and that of any other record is 0. After two crashes close together, the next worker is
+ * _careful_: it delivers a record only once committed metadata covers it.
  *
  * @module
  * @level unit
@@ -18,8 +24,16 @@ function metadataOf(tenure: Tenure, offset: bigint): string {
   return writeNote(offset, tenure.note(offset, "last", []), MAX_NOTE_LENGTH).text;
 }
 
-/** A worker that finds this metadata at `offset`, and delivers the records below `reach`. */
-function worker(metadata: string, offset: bigint, reach: bigint, maxAttempts = 3): Tenure {
+interface WorkerOptions {
+  /** The committed offset at which the worker starts. */
+  readonly offset: bigint;
+  /** The worker delivers the records below this offset. */
+  readonly reach: bigint;
+  readonly maxAttempts?: number;
+}
+
+/** Starts a worker that finds `metadata` in the partition's last commit. */
+function startWorker(metadata: string, { offset, reach, maxAttempts = 3 }: WorkerOptions): Tenure {
   const tenure = new Tenure(maxAttempts);
   const note = readNote(offset, metadata);
   if (note !== undefined) tenure.inherit(offset, note, "next", 1_000);
@@ -29,78 +43,99 @@ function worker(metadata: string, offset: bigint, reach: bigint, maxAttempts = 3
   return tenure;
 }
 
-function successor(last: Tenure, offset: bigint, reach: bigint): Tenure {
-  return worker(metadataOf(last, offset), offset, reach);
+function takeOver(previous: Tenure, options: WorkerOptions): Tenure {
+  return startWorker(metadataOf(previous, options.offset), options);
 }
 
-/** The crashes of four records, and whether later ones wait for a commit. */
-function costs(tenure: Tenure, from: bigint): { crashes: number[]; commitsFirst: boolean } {
+/** Returns the crash counts of the four records at `from`, and whether the worker is careful. */
+function crashState(tenure: Tenure, from: bigint): { crashes: number[]; isCareful: boolean } {
   const crashes = [0n, 1n, 2n, 3n].map((n) => tenure.crashesOf(from + n));
-  return { crashes, commitsFirst: !tenure.allows(from + 100n) };
+  return { crashes, isCareful: !tenure.allows(from + 100n) };
 }
 
-const NONE = { crashes: [0, 0, 0, 0], commitsFirst: false };
+const NORMAL = { crashes: [0, 0, 0, 0], isCareful: false };
 
-/** The first worker has died with two records, and this one has three. */
+/** Returns a second worker with records 0 to 2. The first crashed with records 0 and 1. */
 function afterOneCrash(): Tenure {
-  return successor(worker("", 0n, 2n), 0n, 3n);
+  return takeOver(startWorker("", { offset: 0n, reach: 2n }), { offset: 0n, reach: 3n });
 }
 
-test("after one crash no record is a suspect, and none waits for a commit", () => {
-  assert.deepEqual(costs(afterOneCrash(), 0n), NONE);
+test("after one crash, no record is a suspect and the worker is not careful", () => {
+  assert.deepEqual(crashState(afterOneCrash(), 0n), NORMAL);
 });
 
-test("only the records of two crashes are suspects, also with a clean stop between them", () => {
-  const stopped = afterOneCrash();
-  stopped.release();
-  const next = successor(stopped, 0n, 3n);
-  assert.deepEqual(costs(next, 0n), NONE);
-  assert.deepEqual(costs(successor(next, 0n, 4n), 0n), {
-    crashes: [1, 1, 0, 0],
-    commitsFirst: true,
-  });
+test("only records involved in two crashes are suspects, even with a clean stop in between", () => {
+  const second = afterOneCrash();
+  second.release();
+  const third = takeOver(second, { offset: 0n, reach: 3n });
+  assert.deepEqual(crashState(third, 0n), NORMAL);
+
+  // The third worker crashes with records 0 to 2, but record 2 was not in the first crash.
+  const fourth = takeOver(third, { offset: 0n, reach: 4n });
+  assert.deepEqual(crashState(fourth, 0n), { crashes: [1, 1, 0, 0], isCareful: true });
 });
 
-test("a second crash costs nothing when it is far behind the first, or the worker had caught up", () => {
-  const far = afterOneCrash();
-  far.delivered(1_005n);
-  assert.deepEqual(costs(successor(far, 1_002n, 1_006n), 1_002n), NONE);
-  const idle = afterOneCrash();
-  idle.drained(3n);
-  idle.delivered(6n);
-  assert.deepEqual(costs(successor(idle, 3n, 7n), 3n), NONE);
+test("a crash is forgotten once the committed offset is 1,000 past its records", () => {
+  const second = afterOneCrash();
+  second.delivered(1_005n);
+  const third = takeOver(second, { offset: 1_002n, reach: 1_006n });
+  assert.deepEqual(crashState(third, 1_002n), NORMAL);
 });
 
-test("a record that crashes its workers before a commit names it is a suspect after four crashes", () => {
-  const third = successor(afterOneCrash(), 3n, 51n);
-  assert.deepEqual(costs(third, 3n), { ...NONE, commitsFirst: true });
-  const fifth = successor(successor(third, 50n, 51n), 50n, 51n);
-  assert.deepEqual(costs(fifth, 50n).crashes, [1, 0, 0, 0]);
+test("a crash is forgotten once the next worker has caught up", () => {
+  const second = afterOneCrash();
+  second.drained(3n);
+  second.delivered(6n);
+  const third = takeOver(second, { offset: 3n, reach: 7n });
+  assert.deepEqual(crashState(third, 3n), NORMAL);
 });
 
-test("with two attempts such a record is a suspect after three crashes, and one crash still costs nothing", () => {
-  const next = (last: Tenure, offset: bigint, reach: bigint) =>
-    worker(metadataOf(last, offset), offset, reach, 2);
-  const second = next(worker("", 0n, 2n, 2), 0n, 3n);
-  assert.deepEqual(costs(second, 0n), NONE);
-  const third = next(second, 3n, 51n);
-  assert.deepEqual(costs(third, 50n).crashes, [0, 0, 0, 0]);
-  assert.deepEqual(costs(next(third, 50n, 51n), 50n).crashes, [1, 0, 0, 0]);
+test("a record that crashes workers before a commit covers it is a suspect after four crashes", () => {
+  // The metadata of the first two workers does not cover record 50.
+  const third = takeOver(afterOneCrash(), { offset: 3n, reach: 51n });
+  assert.deepEqual(crashState(third, 3n), { ...NORMAL, isCareful: true });
+
+  const fourth = takeOver(third, { offset: 50n, reach: 51n });
+  const fifth = takeOver(fourth, { offset: 50n, reach: 51n });
+  assert.deepEqual(crashState(fifth, 50n).crashes, [1, 0, 0, 0]);
+});
+
+test("with maxAttempts 2, a record that no commit covered is a suspect after three crashes, and no sooner", () => {
+  const maxAttempts = 2;
+  const first = startWorker("", { offset: 0n, reach: 2n, maxAttempts });
+  const second = takeOver(first, { offset: 0n, reach: 3n, maxAttempts });
+  assert.deepEqual(crashState(second, 0n), NORMAL);
+  const third = takeOver(second, { offset: 3n, reach: 51n, maxAttempts });
+  assert.deepEqual(crashState(third, 50n).crashes, [0, 0, 0, 0]);
+  const fourth = takeOver(third, { offset: 50n, reach: 51n, maxAttempts });
+  assert.deepEqual(crashState(fourth, 50n).crashes, [1, 0, 0, 0]);
+
+  // If the third worker catches up instead, its later crash counts as a first crash.
   third.drained(51n);
   third.delivered(51n);
-  assert.deepEqual(costs(next(third, 51n, 52n), 51n), NONE);
+  const afterCatchUp = takeOver(third, { offset: 51n, reach: 52n, maxAttempts });
+  assert.deepEqual(crashState(afterCatchUp, 51n), NORMAL);
 });
 
-test("a suspect that is requeued unstarted keeps its count, and a crash alone raises it", () => {
-  const third = successor(afterOneCrash(), 0n, 2n);
+test("a suspect's count rises if it crashes while running alone, but not if it is requeued unstarted", () => {
+  const third = takeOver(afterOneCrash(), { offset: 0n, reach: 2n });
   third.runsAlone(0n);
   third.endSoloRun(0n, false);
   assert.equal(third.crashesOf(0n), 1);
+
   third.runsAlone(1n);
-  assert.deepEqual(costs(successor(third, 0n, 2n), 0n).crashes, [1, 2, 0, 0]);
+  const fourth = takeOver(third, { offset: 0n, reach: 2n });
+  assert.deepEqual(crashState(fourth, 0n).crashes, [1, 2, 0, 0]);
 });
 
-test("the metadata of version 0.4.0 keeps its meaning, and new metadata keeps its fields", () => {
-  assert.deepEqual(costs(worker("bq1.0.old.DC.BC.", 0n, 1n), 0n).crashes, [1, 2, 0, 0]);
+test("a worker reads the crash counts in the metadata of version 0.4.0", () => {
+  // "DC" is a reach of 3, with suspects below offset 2. "BC" gives offset 1 a count of 2.
+  const worker = startWorker("bq1.0.old.DC.BC.", { offset: 0n, reach: 1n });
+  assert.deepEqual(crashState(worker, 0n).crashes, [1, 2, 0, 0]);
+});
+
+test("the metadata after a crash has only the fields that version 0.4.0 knows", () => {
+  // "DA" is a reach of 3, with no suspects. "qfA" records the crash as a count of 0 at offset
+  // 1,002, where it will be forgotten.
   assert.equal(metadataOf(afterOneCrash(), 0n), "bq1.0.last.DA.qfA.");
 });

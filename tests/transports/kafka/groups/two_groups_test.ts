@@ -1,5 +1,8 @@
 /**
- * Several groups on one topic, and one group on several topics.
+ * Tests two groups on one topic, and one group on two topics.
+ *
+ * A retry or a redrive writes a _copy_ to the topic that every group reads. A header names the
+ * group that the copy is for, and the other groups skip it (`transports/kafka/tiers/copy_for.ts`).
  *
  * @module
  * @level short
@@ -18,7 +21,7 @@ const broker = brokerOfFile(ignore, () => startKafka());
 
 for (const [name, optionsOf] of Object.entries(CLIENTS)) {
   test(
-    `${name}: two services each succeed once, although one retries, dead-letters and redrives`,
+    `${name}: one group's retries and redrive do not repeat the message in another group`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
@@ -27,25 +30,34 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
           { deadLetter: true, maxAttempts: 3 },
           group.transport(optionsOf(broker())),
         );
-        const groupId = uniqueName("mail");
+        const mailGroupId = uniqueName("mail");
         const mail = group.clientOn(
-          group.transport({ ...optionsOf(broker()), groupId, reinject: false }),
+          group.transport({ ...optionsOf(broker()), groupId: mailGroupId, reinject: false }),
           { queue },
         );
         const attempts = { billing: [] as number[], mail: [] as number[] };
         billing.bq.handle(SAMPLE_URN, (_, ctx) => {
           assert.deepEqual(Object.keys(ctx.headers), []);
-          if (attempts.billing.push(ctx.attempt) <= 3) throw new Error("fails");
+          attempts.billing.push(ctx.attempt);
+          if (attempts.billing.length <= 3) throw new Error("fails");
         });
         mail.bq.handle(SAMPLE_URN, (_, ctx) => void attempts.mail.push(ctx.attempt));
+
+        // Billing fails three times, so the topic gets the original and two copies.
         await billing.bq.publish(SAMPLE_URN, {});
         const stops = [group.startWorker(billing.bq), group.startWorker(mail.bq)];
         await billing.seen.waitFor(() => billing.seen.of("deadLettered").length === 1);
-        await eventually(async () => await group.fixture.committed(groupId, queue) === 3n);
+        await eventually(async () =>
+          assert.equal(await group.fixture.committed(mailGroupId, queue), 3n)
+        );
         assert.deepEqual(attempts, { billing: [1, 2, 3], mail: [1] });
+
+        // The redrive adds a fourth record, on which billing succeeds.
         await redrive(billing.bq, `${queue}.dlq`);
-        await eventually(() => attempts.billing.length === 4);
-        await eventually(async () => await group.fixture.committed(groupId, queue) === 4n);
+        await eventually(() => assert.equal(attempts.billing.length, 4));
+        await eventually(async () =>
+          assert.equal(await group.fixture.committed(mailGroupId, queue), 4n)
+        );
         for (const stop of stops) await stop();
         assert.deepEqual(attempts.mail, [1]);
         assert.deepEqual(
@@ -58,7 +70,7 @@ for (const [name, optionsOf] of Object.entries(CLIENTS)) {
 }
 
 test(
-  "the members of one client on two topics do not disturb each other",
+  "a worker on two topics handles both without a receive failure or a disconnect",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queues = [await group.newQueue(1), await group.newQueue(1)];
@@ -69,7 +81,8 @@ test(
         for (const queue of queues) await bq.publish(SAMPLE_URN, {}, { queue });
         await seen.waitFor(() => seen.of("handled").length >= 2 * round);
       }
-      assert.deepEqual([...seen.of("receiveFailed"), ...seen.of("disconnected")], []);
+      assert.deepEqual(seen.of("receiveFailed"), []);
+      assert.deepEqual(seen.of("disconnected"), []);
     }),
   { ignore },
 );

@@ -1,6 +1,9 @@
 /**
- * A worker that stops while its broker does not answer: `exit.ts <client> <port> <queue> <when>`. It
- * writes `ready`, and ends when a line comes.
+ * The child process of `exit_test.ts`, which shuts down while its broker does not respond.
+ *
+ * Usage: `exit.ts <client> <port> <queue> <when>`. It prints `ready` after it starts to connect if
+ * `when` is `connecting`, and otherwise after it handles a message. It shuts down when it reads a
+ * line from stdin.
  *
  * @module
  */
@@ -17,7 +20,7 @@ const clients: Readonly<Record<string, () => KafkaOptions>> = {
   "given": () => ({ client: new kafkajs.Kafka({ brokers: [broker], logLevel: 0 }) }),
   "platformatic": () => ({ client: platformaticClient({ bootstrapBrokers: [broker] }) }),
 };
-// A group of its own: what ended before never left.
+// Each run uses a new group, because the process of an earlier run never left its group.
 const bq = new BabelQueue(kafka({ ...clients[client]!(), groupId: crypto.randomUUID() }), {
   queue,
   shutdownTimeoutMs: 3_000,
@@ -25,11 +28,11 @@ const bq = new BabelQueue(kafka({ ...clients[client]!(), groupId: crypto.randomU
 });
 const handled = Promise.withResolvers<void>();
 bq.handle("urn:babel:a:b", () => handled.resolve());
-const line = new Promise<void>((resolve) => process.stdin.once("data", () => resolve()));
+const stopRequested = new Promise<void>((resolve) => process.stdin.once("data", () => resolve()));
 if (when === "connecting") {
   bq.connect().catch(() => {});
   console.log("ready");
-  await line;
+  await stopRequested;
 } else {
   const stopping = new AbortController();
   const running = bq.run({ signal: stopping.signal });
@@ -37,7 +40,7 @@ if (when === "connecting") {
   await bq.publish("urn:babel:a:b", {});
   await handled.promise;
   console.log("ready");
-  await line;
+  await stopRequested;
   stopping.abort();
   await running;
 }

@@ -1,6 +1,8 @@
 /**
- * An idle worker with default options. It prints the shortest timer that is set while it waits, and the
- * intervals of its life, in milliseconds. Arguments: the URL and the queue.
+ * Runs an idle worker with the default timing options. Usage: `idle.ts <url> <queue>`.
+ *
+ * It prints JSON, in milliseconds: `timer` is the shortest `setTimeout` delay while the worker is
+ * idle, and `intervals` lists every `setInterval` period since the client was created.
  *
  * @module
  */
@@ -14,8 +16,14 @@ const { setTimeout, setInterval } = globalThis;
 const timers: number[] = [];
 const intervals: number[] = [];
 Object.assign(globalThis, {
-  setTimeout: (run: () => void, ms: number) => (timers.push(ms), setTimeout(run, ms)),
-  setInterval: (run: () => void, ms: number) => (intervals.push(ms), setInterval(run, ms)),
+  setTimeout: (run: () => void, ms: number) => {
+    timers.push(ms);
+    return setTimeout(run, ms);
+  },
+  setInterval: (run: () => void, ms: number) => {
+    intervals.push(ms);
+    return setInterval(run, ms);
+  },
 });
 
 const bq = new BabelQueue(kafka({ url, groupId: queue }), {
@@ -28,6 +36,8 @@ await bq.publish("urn:babel:a:b", {});
 const running = bq.run();
 await handled;
 await bq.size(queue);
+
+// The worker is now idle. This loop uses the original `setTimeout`, so it is not recorded.
 timers.length = 0;
 while (timers.length < 5) await new Promise((resolve) => setTimeout(resolve, 100));
 console.log(JSON.stringify({ timer: Math.min(...timers), intervals }));

@@ -1,5 +1,6 @@
 /**
- * Compressed batches: those of other clients are read, ours are read by other clients.
+ * Tests that the compression codecs (`transports/kafka/records/codecs.ts`) interoperate with
+ * Kafka's Java client, in both directions.
  *
  * @module
  * @level long
@@ -23,35 +24,40 @@ import {
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 const CODECS: readonly Compression[] = ["gzip", "snappy", "lz4", "zstd"];
-/** More than one block of any codec, in two records already. */
-const LONG = Array.from({ length: 9_000 }, (_, at) => at.toString(36)).join("");
+/** Padding that makes a batch span several compression blocks. */
+const PADDING = Array.from({ length: 9_000 }, (_, at) => at.toString(36)).join("");
 
 withBothClients(
   broker,
-  "batches of Java's client are read with every codec, on one of three partitions",
+  "a worker reads the Java client's batches in every codec, mixed on one of three partitions",
   { ignore },
   async (group, java) => {
     const queue = await group.newQueue(3);
     await java.send({ topic: queue, partition: 0, values: bodiesOf(1, 5) });
-    let last = 5;
+    let lastId = 5;
     for (const codec of CODECS) {
-      const values = [...bodiesOf(last + 1, last + 3), ...bodiesOf(last + 4, last + 23, LONG)];
+      // Each codec gets 3 small records and 20 large ones.
+      const values = [
+        ...bodiesOf(lastId + 1, lastId + 3),
+        ...bodiesOf(lastId + 4, lastId + 23, PADDING),
+      ];
       await java.send({ topic: queue, partition: 1, codec, values });
-      last += 23;
+      lastId += 23;
     }
-    await java.send({ topic: queue, partition: 2, values: bodiesOf(last + 1, last + 5) });
+    await java.send({ topic: queue, partition: 2, values: bodiesOf(lastId + 1, lastId + 5) });
+
     const worker = startCollectingWorker(group, queue);
-    await eventually(() => worker.numbers.length >= last + 5);
+    await eventually(() => worker.numbers.length >= lastId + 5);
     await untilCommitted(group, queue);
     await worker.stop();
-    assert.deepEqual(worker.numbers.toSorted((a, b) => a - b), numbersOf(1, last + 5));
+    assert.deepEqual(worker.numbers.toSorted((a, b) => a - b), numbersOf(1, lastId + 5));
     assert.deepEqual(undecodableOf(worker.seen), []);
   },
 );
 
 withBothClients(
   broker,
-  "Java's client reads what is published with every codec, and so does a worker",
+  "the Java client and a worker both read messages published with each codec",
   { ignore },
   async (group, java) => {
     for (const compression of CODECS) {
@@ -59,12 +65,12 @@ withBothClients(
       const { bq } = group.client(queue, {}, group.transport({ compression }));
       const items = numbersOf(1, 40).map((id) => ({
         message: SAMPLE_URN,
-        data: { id, pad: LONG },
+        data: { id, pad: PADDING },
       }));
       await bq.publishMany(items);
       const bodies = await java.read(queue);
       assert.deepEqual(bodies.map((text) => JSON.parse(text).data.id), numbersOf(1, 40));
-      assert.equal(JSON.parse(bodies[0]!).data.pad, LONG);
+      assert.equal(JSON.parse(bodies[0]!).data.pad, PADDING);
       const worker = startCollectingWorker(group, queue);
       await eventually(() => worker.numbers.length >= 40);
       await worker.stop();

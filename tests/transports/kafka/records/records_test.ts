@@ -1,5 +1,10 @@
 /**
- * Records as anybody may have written them: what a worker makes of bad ones, and what stays of good ones.
+ * Tests the conversion between messages and Kafka records (`transports/kafka/message.ts`),
+ * including unusual and malformed records from other producers.
+ *
+ * _Contract headers_, such as `bq-attempts`, have a meaning for this library. All others are
+ * _foreign headers_. A retry waits on a _tier_, a topic with a fixed delay, and then returns to the
+ * queue's _work topic_.
  *
  * @module
  * @level short
@@ -21,7 +26,7 @@ import { headersOf, uniqueName } from "../fixture.ts";
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
 
-const record = (headers: readonly (readonly [string, Uint8Array | null])[]) => ({
+const recordWithHeaders = (headers: readonly (readonly [string, Uint8Array | null])[]) => ({
   topic: "shop",
   partition: 0,
   offset: 0n,
@@ -32,10 +37,10 @@ const record = (headers: readonly (readonly [string, Uint8Array | null])[]) => (
 });
 
 // Contract: K62.
-test("a delivery has foreign headers alone, the first of each, without those that say nothing", () => {
+test("deliveryOf() keeps only the first value of each foreign header, and drops empty or nameless ones", () => {
   const { headers, counting } = deliveryOf(
     "shop",
-    record([
+    recordWithHeaders([
       ["bq-attempts", bytes("many")],
       ["x", bytes("1")],
       ["x", bytes("2")],
@@ -54,27 +59,35 @@ test("a delivery has foreign headers alone, the first of each, without those tha
 });
 
 // Contract: C75.
-test("a version header without a value is not a version", () => {
-  assert.equal(deliveryOf("shop", record([["bq-schema-version", null]])).schemaVersion, undefined);
-  const first = record([["bq-schema-version", bytes("2")], ["bq-schema-version", bytes("1")]]);
-  assert.equal(deliveryOf("shop", first).schemaVersion, "2");
+test("deliveryOf() ignores a null bq-schema-version header, and uses the first of two", () => {
+  assert.equal(
+    deliveryOf("shop", recordWithHeaders([["bq-schema-version", null]])).schemaVersion,
+    undefined,
+  );
+  const twoVersions = recordWithHeaders([["bq-schema-version", bytes("2")], [
+    "bq-schema-version",
+    bytes("1"),
+  ]]);
+  assert.equal(deliveryOf("shop", twoVersions).schemaVersion, "2");
 });
 
-test("a message's own headers never take the place of a slot", () => {
+test("buildPublishRecord() does not let a message's headers set a contract header", () => {
   const headers = { "bq-job": "evil", "bq-delay": "1", traceparent: "t" };
-  const place = { topic: "shop", tiersMs: [], nowMs: 1 };
+  const target = { topic: "shop", tiersMs: [], nowMs: 1 };
   const written = new Map(
-    headersOf(buildPublishRecord({ body: bytes(SAMPLE_BODY), headers }, undefined, place)),
+    headersOf(buildPublishRecord({ body: bytes(SAMPLE_BODY), headers }, undefined, target)),
   );
-  assert.deepEqual([written.get("bq-job"), written.get("bq-delay")], [SAMPLE_URN, undefined]);
+  assert.equal(written.get("bq-job"), SAMPLE_URN);
+  assert.equal(written.get("bq-delay"), undefined);
   assert.equal(written.get("traceparent"), "t");
 });
 
 // Contract: G5.
-test("a body that cannot be read has no slots at all", () => {
-  const place = { topic: "shop", tiersMs: [], nowMs: 7 };
-  const { headers, timestampMs } = buildPublishRecord({ body: bytes("no") }, undefined, place);
-  assert.deepEqual([headers, timestampMs], [[], 7]);
+test("buildPublishRecord() gives an unparsable body no headers, and the current time", () => {
+  const target = { topic: "shop", tiersMs: [], nowMs: 7 };
+  const { headers, timestampMs } = buildPublishRecord({ body: bytes("no") }, undefined, target);
+  assert.deepEqual(headers, []);
+  assert.equal(timestampMs, 7);
 });
 
 // Contract: K10.
@@ -96,12 +109,13 @@ test("an offset beyond 2^53 is committed exactly", async () => {
   });
   const [delivery] = await subscription.receive(1, 30_000);
   assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "settled");
+  // A commit names the offset after the record, which is at 9007199254740993.
   assert.deepEqual(commits, ["9007199254740994"]);
   await transport.close();
 });
 
 test(
-  "a record without a value, and one that cannot be read, do not keep good ones",
+  "a tombstone and a non-UTF-8 record are dead-lettered, and the next record is handled",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -114,26 +128,31 @@ test(
         },
       ]);
       const { bq, seen } = group.client(queue, { deadLetter: true });
-      const headers: unknown[] = [];
+      const handled: unknown[] = [];
       bq.handle(SAMPLE_URN, (_, ctx) => {
-        headers.push({ ...ctx.headers }, ctx.attempt);
+        handled.push({ headers: { ...ctx.headers }, attempt: ctx.attempt });
       });
       const stop = group.startWorker(bq);
       await seen.waitFor("handled");
       await stop();
-      assert.deepEqual(headers, [{ constructor: "mine", toString: "too" }, 1]);
+      assert.deepEqual(handled, [{
+        headers: { constructor: "mine", toString: "too" },
+        attempt: 1,
+      }]);
+
       const records = await group.fixture.read(`${queue}.dlq`);
-      const raw = new Map(
+      const deadLetters = new Map(
         records.map(({ key, value }) => [fieldText(key), JSON.parse(fieldText(value))]),
       );
-      assert.equal(raw.get("tombstone").raw, "");
-      assert.deepEqual([raw.get("bytes").raw, raw.get("bytes").raw_encoding], ["//4=", "base64"]);
+      assert.equal(deadLetters.get("tombstone").raw, "");
+      assert.equal(deadLetters.get("bytes").raw, "//4=");
+      assert.equal(deadLetters.get("bytes").raw_encoding, "base64");
     }),
   { ignore },
 );
 
 test(
-  "a gated record without a value stays one",
+  "a tombstone with an unsupported schema version is dead-lettered with its null value",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -147,7 +166,7 @@ test(
 );
 
 test(
-  "five hops through the tiers leave our headers once, and foreign ones as they came",
+  "each of five retries has every contract header once, and the original key and foreign headers",
   () =>
     withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
       const queue = await group.newQueue(1);
@@ -163,12 +182,20 @@ test(
       const stop = group.startWorker(bq);
       await seen.waitFor("deadLettered");
       await stop();
-      const hops = (await group.fixture.read(queue)).slice(1);
-      assert.equal(hops.length, 5);
-      for (const [index, hop] of hops.entries()) {
-        const headers = headersOf(hop);
-        const ours = headers.filter(([name]) => name.startsWith("bq-")).map(([name]) => name);
-        assert.equal(new Set(ours).size, ours.length, "each of ours once");
+
+      // The first record is the original.
+      const retries = (await group.fixture.read(queue)).slice(1);
+      assert.equal(retries.length, 5);
+      for (const [index, retry] of retries.entries()) {
+        const headers = headersOf(retry);
+        const contractNames = headers.filter(([name]) => name.startsWith("bq-")).map(([name]) =>
+          name
+        );
+        assert.equal(
+          new Set(contractNames).size,
+          contractNames.length,
+          `retry ${index + 1} repeats a header: ${contractNames}`,
+        );
         assert.equal(new Map(headers).get("bq-attempts"), `${index + 1}`);
         assert.deepEqual(headers.filter(([name]) => !name.startsWith("bq-")), [
           ["x-one", "1"],
@@ -177,7 +204,7 @@ test(
           ["x-two", "a"],
           ["traceparent", "t"],
         ]);
-        assert.equal(fieldText(hop.key), "k");
+        assert.equal(fieldText(retry.key), "k");
       }
     }),
   { ignore },
@@ -185,7 +212,7 @@ test(
 
 // Contract: K43.
 test(
-  "a record that waits and does not say for what goes to the topic that its tier is named for",
+  "a record on a tier without bq-original-topic goes to the work topic in the tier's name",
   () =>
     withGroupFixture(broker(), { retryTiersMs: [50], reinject: true }, async (group) => {
       const queue = await group.newQueue(1);
@@ -212,6 +239,7 @@ test(
       const stop = group.startWorker(bq);
       const { error } = await seen.waitFor("receiveFailed");
       assert.match(error.message, new RegExp(`'${queue}'.* does not exist`));
+
       await group.fixture.createQueueTopics([queue]);
       await eventually(() => bq.publishRaw(queue, bytes(SAMPLE_BODY)));
       await seen.waitFor("handled");
@@ -220,9 +248,9 @@ test(
   { ignore },
 );
 
-/** As much of kafkajs as one record takes; its offset is the last one that a number can hold. */
+/** A fake kafkajs that delivers one record at offset 2^53 + 1, which a `number` cannot hold. */
 function fakeKafkajs(commits: string[]): KafkajsLike {
-  const joined: ((event: { payload: unknown }) => void)[] = [];
+  const joinListeners: ((event: { payload: unknown }) => void)[] = [];
   const none = (): Promise<void> => Promise.resolve();
   const consumer = {
     connect: none,
@@ -232,12 +260,12 @@ function fakeKafkajs(commits: string[]): KafkajsLike {
     pause: () => {},
     resume: () => {},
     on(event: string, listener: (event: { payload: unknown }) => void) {
-      if (event === "consumer.group_join") joined.push(listener);
+      if (event === "consumer.group_join") joinListeners.push(listener);
       return () => {};
     },
     async run({ eachBatch }: { eachBatch(payload: unknown): Promise<void> }) {
       const payload = { memberId: "m", memberAssignment: { shop: [0] } };
-      for (const listener of joined) listener({ payload });
+      for (const listener of joinListeners) listener({ payload });
       const offset = "9007199254740993";
       await eachBatch({
         batch: {

@@ -1,5 +1,7 @@
 /**
- * A re-injector enters a rebalance without uncommitted writes, which the next owner would repeat.
+ * Tests that the _re-injector_ (`transports/kafka/tiers/reinjector.ts`), which moves due retries
+ * back to their queue, commits its writes before it joins a rebalance. The partition's next owner
+ * would otherwise repeat them.
  *
  * @module
  * @level unit
@@ -75,6 +77,7 @@ for (
     await reinjector.clock.advance(TIER_MS);
 
     void reinjector.beginJoin();
+    // A join waits for writes for a sixth of the default session timeout of 30 s.
     await reinjector.clock.advance(5_000);
 
     assert.deepEqual(reinjector.steps, steps);

@@ -1,5 +1,8 @@
 /**
- * The re-injector: alone, beside a worker, with others, and in trouble.
+ * Tests the _re-injector_ (`transports/kafka/tiers/reinjector.ts`), standalone and inside a worker.
+ *
+ * Kafka cannot delay a record, so a retry waits on a _tier_: a topic with one fixed delay. When the
+ * record is due, the re-injector _forwards_ it to the queue's own _work topic_.
  *
  * @module
  * @level short
@@ -19,14 +22,16 @@ import { CLIENTS } from "../foreign.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
-const TIERS = [400, 1_500];
+const TIERS_MS = [400, 1_500];
+/** Kafka's default `max.message.bytes`. The tests lower that limit to make writes fail. */
+const DEFAULT_MAX_MESSAGE_BYTES = "1048588";
 
 /** Runs a re-injector in the fixture's group until the work is done. */
-async function reinjecting(
+async function withReinjector(
   group: GroupFixture,
   queues: readonly string[],
   work: (events: TransportEvent[]) => Promise<void>,
-  tiersMs: readonly number[] = TIERS,
+  tiersMs: readonly number[] = TIERS_MS,
 ): Promise<void> {
   const events: TransportEvent[] = [];
   const stopping = new AbortController();
@@ -50,32 +55,32 @@ async function reinjecting(
 }
 
 /** The `bq-delay` is an hour: a re-injector that obeys it instead of its tier forwards nothing. */
-function waitingHeaders(queue: string): Record<string, string> {
+function tierHeaders(queue: string): Record<string, string> {
   return { "bq-delay": "3600000", "bq-original-topic": queue };
 }
 
 // Contract: K40–K42.
 test(
-  "a record waits on its tier, then is on the work topic byte for byte",
+  "a record is forwarded after its tier's delay, unchanged except for the tier headers",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue();
       const value = Uint8Array.of(0x7b, 0xff, 0x00);
       const headers = {
-        ...waitingHeaders(queue),
+        ...tierHeaders(queue),
         traceparent: SAMPLE_TRACEPARENT,
         "bq-attempts": "1",
         "x-a": ["1", "2"],
       };
       const startMs = performance.now();
       await group.fixture.write(retryTopic(queue, 1), [{ value, key: "", headers, timestamp: 1 }]);
-      await reinjecting(group, [queue], async () => {
-        await eventually(async () => (await group.fixture.read(queue)).length === 1);
+      await withReinjector(group, [queue], async () => {
+        await eventually(async () => assert.equal((await group.fixture.read(queue)).length, 1));
       });
-      assert.ok(
-        performance.now() - startMs >= 400,
-        "the broker's own time counts, not the writer's",
-      );
+
+      // The delay counts from the broker's append time, not from the producer's timestamp of 1.
+      const elapsedMs = performance.now() - startMs;
+      assert.ok(elapsedMs >= 400, `the record left the 400 ms tier after ${elapsedMs} ms`);
       const [written] = await group.fixture.read(queue);
       assert.deepEqual(new Uint8Array(written!.value!), value);
       assert.equal(fieldText(written!.key), "");
@@ -91,19 +96,19 @@ test(
 );
 
 test(
-  "the producer's timestamp counts on a topic that keeps it, within one tier from now",
+  "on a CreateTime tier, the producer's timestamp applies, but delays a record by at most one tier",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       const settings = { "message.timestamp.type": "CreateTime", "retention.ms": "-1" };
       await group.fixture.configure([topic], settings);
       const future = Date.now() + 600_000;
-      const headers = waitingHeaders(queue);
+      const headers = tierHeaders(queue);
       await group.fixture.write(topic, [{ value: "old", headers, timestamp: 1 }]);
       await group.fixture.write(topic, [{ value: "future", headers, timestamp: future }]);
-      await reinjecting(group, [queue], async () => {
-        await eventually(async () => (await group.fixture.read(queue)).length === 2);
+      await withReinjector(group, [queue], async () => {
+        await eventually(async () => assert.equal((await group.fixture.read(queue)).length, 2));
       });
       const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
       assert.deepEqual(values, ["old", "future"]);
@@ -113,19 +118,22 @@ test(
 
 // Contract: K44.
 test(
-  "nothing overtakes on a tier, and a long run goes at once when its time is over",
+  "a backlog of 500 due records is forwarded in order, without a delay for each",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue(1);
       const records = Array.from({ length: 500 }, (_, n) => ({
         value: `${n}`,
         key: "k",
-        headers: waitingHeaders(queue),
+        headers: tierHeaders(queue),
       }));
       await group.fixture.write(retryTopic(queue, 1), records);
-      await reinjecting(group, [queue], async () => {
+      await withReinjector(group, [queue], async () => {
         await eventually(async () =>
-          await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 500n
+          assert.equal(
+            await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)),
+            500n,
+          )
         );
       });
       const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
@@ -136,15 +144,15 @@ test(
 
 // Contract: K44.
 test(
-  "a record that cannot be written stays, blocks what is behind it, and goes when it can",
+  "a record that the work topic rejects blocks its tier with a warning, until it can be written",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       await group.fixture.configure([queue], { "max.message.bytes": "1" });
-      const headers = waitingHeaders(queue);
+      const headers = tierHeaders(queue);
       await group.fixture.write(topic, ["a", "b"].map((value) => ({ value, key: "k", headers })));
-      await reinjecting(group, [queue], async (events) => {
+      await withReinjector(group, [queue], async (events) => {
         await eventually(() => events.some(({ type }) => type === "warning"));
         const [warning] = events.filter((event) => event.type === "warning");
         assert.match(
@@ -152,9 +160,10 @@ test(
           /Cannot finish re-injecting the record at offset 0 of partition 0 of '.*': .*; the re-injector will retry/,
         );
         assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 0n);
-        await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
+
+        await group.fixture.configure([queue], { "max.message.bytes": DEFAULT_MAX_MESSAGE_BYTES });
         await eventually(async () =>
-          await group.fixture.committed(group.reinjectGroupId, topic) === 2n
+          assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 2n)
         );
       });
       const values = (await group.fixture.read(queue)).map(({ value }) => fieldText(value));
@@ -166,55 +175,57 @@ test(
 test(
   "records before an unwritable one are forwarded once, and later ones wait",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue(1);
       const topic = retryTopic(queue, 1);
       await group.fixture.configure([queue], { "max.message.bytes": "2000" });
-      const headers = waitingHeaders(queue);
+      const headers = tierHeaders(queue);
+      // The second value is random, so that it exceeds the limit even when compressed.
       const values = ["a", `B${Array.from({ length: 200 }, () => crypto.randomUUID())}`, "c"];
       await group.fixture.write(topic, values.map((value) => ({ value, key: "k", headers })));
-      const initials = async (): Promise<string> =>
+      const forwardedInitials = async (): Promise<string> =>
         (await group.fixture.read(queue)).map(({ value }) => fieldText(value)[0]).join("");
-      await reinjecting(group, [queue], async (events) => {
-        // It is tried again, and more than once.
+      await withReinjector(group, [queue], async (events) => {
+        // Each failed write emits a warning, so this waits for several retries.
         await eventually(() => events.filter(({ type }) => type === "warning").length >= 4);
-        assert.equal(await initials(), "a");
+        assert.equal(await forwardedInitials(), "a");
         assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 1n);
-        await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
+
+        await group.fixture.configure([queue], { "max.message.bytes": DEFAULT_MAX_MESSAGE_BYTES });
         await eventually(async () =>
-          await group.fixture.committed(group.reinjectGroupId, topic) === 3n
+          assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 3n)
         );
       });
-      assert.equal(await initials(), "aBc");
+      assert.equal(await forwardedInitials(), "aBc");
     }),
   { ignore },
 );
 
 test(
-  "an onEvent that throws does not end the work",
+  "a re-injector keeps forwarding after its onEvent throws",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue(1);
       await group.fixture.configure([queue], { "max.message.bytes": "1" });
-      const headers = waitingHeaders(queue);
+      const headers = tierHeaders(queue);
       await group.fixture.write(retryTopic(queue, 1), [{ value: "a", key: "k", headers }]);
       const stopping = new AbortController();
-      let reported = 0;
+      let eventCount = 0;
       const reinjector = new RetryReinjector({
         url: broker().url,
         queues: [queue],
-        retryTiersMs: TIERS,
+        retryTiersMs: TIERS_MS,
         reinjectGroupId: group.reinjectGroupId,
         onEvent() {
-          reported++;
+          eventCount++;
           throw new Error("the logger is broken");
         },
         ...FAST_REBALANCE,
       });
       const running = reinjector.run({ signal: stopping.signal });
-      await eventually(() => reported > 0);
-      await group.fixture.configure([queue], { "max.message.bytes": "1048588" });
-      await eventually(async () => (await group.fixture.read(queue)).length === 1);
+      await eventually(() => eventCount > 0);
+      await group.fixture.configure([queue], { "max.message.bytes": DEFAULT_MAX_MESSAGE_BYTES });
+      await eventually(async () => assert.equal((await group.fixture.read(queue)).length, 1));
       stopping.abort();
       await running;
     }),
@@ -224,18 +235,21 @@ test(
 test(
   "two re-injectors in one group share the work, and nothing is forwarded twice",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
       const queue = await group.newQueue();
-      await reinjecting(group, [queue], () =>
-        reinjecting(group, [queue], async () => {
+      await withReinjector(group, [queue], () =>
+        withReinjector(group, [queue], async () => {
           const records = Array.from({ length: 60 }, (_, n) => ({
             value: `${n}`,
             key: `${n}`,
-            headers: waitingHeaders(queue),
+            headers: tierHeaders(queue),
           }));
           await group.fixture.write(retryTopic(queue, 1), records);
           await eventually(async () =>
-            await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)) === 60n
+            assert.equal(
+              await group.fixture.committed(group.reinjectGroupId, retryTopic(queue, 1)),
+              60n,
+            )
           );
         }));
       const values = (await group.fixture.read(queue)).map(({ value }) => Number(fieldText(value)));
@@ -245,7 +259,7 @@ test(
 );
 
 test(
-  "a wait that is longer than the session keeps its place in the group",
+  "a re-injector stays in its group during a delay longer than the session timeout",
   () =>
     withGroupFixture(
       broker(),
@@ -267,14 +281,15 @@ test(
 );
 
 test(
-  "a re-injector beside the worker ends with it",
+  "a worker's re-injector leaves its group when the worker shuts down",
   () =>
-    withGroupFixture(broker(), { retryTiersMs: TIERS, reinject: true }, async (group) => {
+    withGroupFixture(broker(), { retryTiersMs: TIERS_MS, reinject: true }, async (group) => {
       const queue = await group.newQueue();
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
-      let failed = 0;
+      let attempts = 0;
       bq.handle(SAMPLE_URN, () => {
-        if (failed++ === 0) throw new Error("fails once");
+        attempts++;
+        if (attempts === 1) throw new Error("fails once");
       });
       const stop = group.startWorker(bq);
       await bq.publishRaw(queue, bytes(SAMPLE_BODY));
@@ -284,20 +299,23 @@ test(
       await stop();
       await bq.close();
       await eventually(async () => assert.deepEqual(await reinjectors(), []));
+      // The work topic has the original and one retry.
       assert.equal((await group.fixture.read(queue)).length, 2);
     }),
   { ignore },
 );
 
-test("a re-injector reads the options in its URL", () => {
-  const make = (query: string) =>
+test("new RetryReinjector() accepts valid options in its URL, and throws for invalid ones", () => {
+  const createWithQuery = (query: string) =>
     new RetryReinjector({ queues: ["a"], url: `kafka://127.0.0.1:1?${query}` });
-  assert.doesNotThrow(() => make("tiers=1000,5000&group=g&reinject_group=r&prefix=p.&ssl=true"));
-  assert.throws(() => make("tiers=5000,1000"), /retryTiersMs/);
-  assert.throws(() => make("tiers=1000&grup=g"), /grup/);
+  assert.doesNotThrow(() =>
+    createWithQuery("tiers=1000,5000&group=g&reinject_group=r&prefix=p.&ssl=true")
+  );
+  assert.throws(() => createWithQuery("tiers=5000,1000"), /retryTiersMs/);
+  assert.throws(() => createWithQuery("tiers=1000&grup=g"), /grup/);
 });
 
-test("a re-injector without tiers or queues is refused", () => {
+test("new RetryReinjector() throws without queues or tiers, and for an invalid queue name or client", () => {
   const retryTiersMs = [1];
   assert.throws(() => new RetryReinjector({ queues: [], retryTiersMs }), BabelQueueError);
   assert.throws(() => new RetryReinjector({ queues: ["a"] }), /'retryTiersMs'/);
@@ -310,14 +328,15 @@ for (const [name, client] of Object.entries(CLIENTS)) {
   test(
     `a worker with 'reinject: false' warns only while no re-injector serves its queue, with ${name}`,
     () =>
-      withGroupFixture(broker(), { retryTiersMs: TIERS }, async (group) => {
-        const [served, unserved] = [await group.newQueue(1), await group.newQueue(1)];
-        const warned = (queue: string): number =>
+      withGroupFixture(broker(), { retryTiersMs: TIERS_MS }, async (group) => {
+        const served = await group.newQueue(1);
+        const unserved = await group.newQueue(1);
+        const warningCount = (queue: string): number =>
           group.events.filter((event) =>
             event.type === "warning" && event.code === "noReinjector" &&
             event.message.includes(queue)
           ).length;
-        await reinjecting(group, [served], async () => {
+        await withReinjector(group, [served], async () => {
           await eventually(async () =>
             (await group.fixture.client.members!(group.reinjectGroupId)).flat().length > 0
           );
@@ -325,15 +344,18 @@ for (const [name, client] of Object.entries(CLIENTS)) {
             const transport = await group.open({
               ...client(broker()),
               groupId: queue,
+              // The worker checks for a re-injector once per session timeout.
               sessionTimeoutMs: 3_000,
             });
             await group.subscribeTo(queue, { transport });
           }
-          await eventually(() => warned(unserved) > 0);
-          assert.equal(warned(served), 0);
+          await eventually(() => warningCount(unserved) > 0);
+          assert.equal(warningCount(served), 0);
         });
-        await eventually(() => warned(served) > 0);
-        assert.equal(warned(unserved), 1);
+
+        // The re-injector has stopped, so neither queue is served now.
+        await eventually(() => warningCount(served) > 0);
+        assert.equal(warningCount(unserved), 1);
       }),
     { ignore, sanitize: name === "kafkajs" },
   );

@@ -1,5 +1,7 @@
 /**
- * A failing message is counted alike whatever its size, through the retry tiers.
+ * Tests that large messages are retried and dead-lettered like small ones
+ * (`transports/kafka/tiers/` and `transports/kafka/publisher.ts`). By default, Kafka accepts a
+ * batch of about 1 MB after compression.
  *
  * @module
  * @level short
@@ -19,7 +21,7 @@ const broker = brokerOfFile(ignore, () => startKafka());
 
 for (const size of [1_000, 200_000, 900_000]) {
   test(
-    `a message of ${size} bytes that fails has attempts 1, 2, 3 and a record`,
+    `a failing message of ${size} bytes is retried on both tiers, and dead-lettered after 3 attempts`,
     () =>
       withGroupFixture(broker(), { retryTiersMs: [50, 60], reinject: true }, async (group) => {
         const queue = await group.newQueue(1);
@@ -36,10 +38,11 @@ for (const size of [1_000, 200_000, 900_000]) {
         assert.deepEqual(attempts, [1, 2, 3]);
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [50, 60]);
         const [record] = await group.fixture.read(`${queue}.dlq`);
-        const { attempts: counted, dead_letter } = JSON.parse(
+        const deadLetter = JSON.parse(
           text(record!.value ?? new Uint8Array()),
         );
-        assert.deepEqual([counted, dead_letter.attempts], [3, 3]);
+        assert.equal(deadLetter.attempts, 3);
+        assert.equal(deadLetter.dead_letter.attempts, 3);
       }),
     { ignore },
   );
@@ -58,12 +61,15 @@ test(
       const { bq, seen } = group.client(queue, { deadLetter: true, maxAttempts: 2 });
       const attempts: number[] = [];
       bq.handle(SAMPLE_URN, (_, ctx) => {
-        if (attempts.push(ctx.attempt) <= 2) throw new Error("fails");
+        attempts.push(ctx.attempt);
+        if (attempts.length <= 2) throw new Error("fails");
       });
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
+
+      // The redriven message starts again at attempt 1, and succeeds.
       assert.equal((await redrive(bq, `${queue}.dlq`)).redriven, 1);
-      await eventually(() => attempts.length === 3);
+      await eventually(() => assert.equal(attempts.length, 3));
       await stop();
       assert.deepEqual(attempts, [1, 2, 1]);
       assert.deepEqual(seen.of("writeFailed"), []);
@@ -72,7 +78,7 @@ test(
 );
 
 test(
-  "a record beyond the limit of its topic leaves the unchanged bytes there",
+  "if a dead-letter record is too large for its topic, the original body is written instead",
   () =>
     withGroupFixture(broker(), {}, async (group) => {
       const queue = await group.newQueue(1);
@@ -84,6 +90,8 @@ test(
       await eventually(async () =>
         isTooLargeError(Object((await transport.publish(`${queue}.dlq`, [probe]))[0]).error)
       );
+
+      // The long, random error makes the dead-letter record too large even when compressed.
       bq.handle(SAMPLE_URN, () => {
         throw new Error(Array.from({ length: 100 }, () => crypto.randomUUID()).join());
       });
@@ -91,8 +99,11 @@ test(
       const stop = group.startWorker(bq);
       await seen.waitFor(() => seen.of("deadLettered").length === 1);
       await stop();
+
+      // Any earlier records are probes that the broker accepted.
       const { value, headers } = (await group.fixture.read(`${queue}.dlq`)).at(-1)!;
-      assert.deepEqual([text(value!), headers], [SAMPLE_BODY, []]);
+      assert.equal(text(value!), SAMPLE_BODY);
+      assert.deepEqual(headers, []);
       assert.equal(await group.fixture.committed(group.groupId, queue), 1n);
     }),
   { ignore },

@@ -8,6 +8,7 @@
  */
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import type { Compression } from "@bq/kafka";
 import { SAMPLE_URN } from "../../../contract/vectors.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
@@ -20,6 +21,7 @@ import {
   untilCommitted,
   withBothClients,
 } from "../foreign.ts";
+import { FIELDS } from "../segment.ts";
 
 const ignore = await absentKafka();
 const broker = brokerOfFile(ignore, () => startKafka());
@@ -71,6 +73,16 @@ withBothClients(
       const bodies = await java.read(queue);
       assert.deepEqual(bodies.map((text) => JSON.parse(text).data.id), numbersOf(1, 40));
       assert.equal(JSON.parse(bodies[0]!).data.pad, PADDING);
+
+      // An external broker has no folder whose log could be read.
+      const folder = await broker().folder;
+      if (folder !== undefined) {
+        const log = readFileSync(`${folder}/data/${queue}-0/00000000000000000000.log`);
+        // The low three bits of a batch's attributes give its codec.
+        const codecId = log.readInt16BE(FIELDS.attributes) & 0b111;
+        assert.equal(["none", "gzip", "snappy", "lz4", "zstd"][codecId], compression);
+      }
+
       const worker = startCollectingWorker(group, queue);
       await eventually(() => worker.numbers.length >= 40);
       await worker.stop();

@@ -9,6 +9,7 @@
  */
 
 import assert from "node:assert/strict";
+import kafkajs from "kafkajs";
 import { BabelQueueError } from "@bq/core";
 import type { TransportEvent } from "@bq/core/transport";
 import { type KafkaClient, RetryReinjector, retryTopic } from "@bq/kafka";
@@ -59,6 +60,24 @@ function tierHeaders(queue: string): Record<string, string> {
   return { "bq-delay": "3600000", "bq-original-topic": queue };
 }
 
+/** Waits until the re-injectors' group is stable with `count` members, and returns them. */
+async function waitForReinjectors(
+  group: GroupFixture,
+  count: number,
+): Promise<kafkajs.MemberDescription[]> {
+  const admin = (group.fixture.kafka as unknown as kafkajs.Kafka).admin();
+  await admin.connect();
+  try {
+    return await eventually(async () => {
+      const { state, members } = (await admin.describeGroups([group.reinjectGroupId])).groups[0]!;
+      assert.deepEqual({ state, count: members.length }, { state: "Stable", count });
+      return members;
+    });
+  } finally {
+    await admin.disconnect();
+  }
+}
+
 // Contract: K40–K42.
 test(
   "a record is forwarded after its tier's delay, unchanged except for the tier headers",
@@ -73,6 +92,7 @@ test(
         "x-a": ["1", "2"],
       };
       const startMs = performance.now();
+      const sentAtMs = Date.now();
       await group.fixture.write(retryTopic(queue, 1), [{ value, key: "", headers, timestamp: 1 }]);
       await withReinjector(group, [queue], async () => {
         await eventually(async () => assert.equal((await group.fixture.read(queue)).length, 1));
@@ -82,6 +102,9 @@ test(
       const elapsedMs = performance.now() - startMs;
       assert.ok(elapsedMs >= 400, `the record left the 400 ms tier after ${elapsedMs} ms`);
       const [written] = await group.fixture.read(queue);
+      // The new timestamp is the time of the forward, so it excludes the re-injector's shutdown.
+      const waitedMs = written!.timestampMs - sentAtMs;
+      assert.ok(waitedMs >= 400, `the record was forwarded after ${waitedMs} ms`);
       assert.deepEqual(new Uint8Array(written!.value!), value);
       assert.equal(fieldText(written!.key), "");
       assert.deepEqual(headersOf(written!), [
@@ -107,6 +130,15 @@ test(
       const headers = tierHeaders(queue);
       await group.fixture.write(topic, [{ value: "old", headers, timestamp: 1 }]);
       await group.fixture.write(topic, [{ value: "future", headers, timestamp: future }]);
+
+      // With a delay of an hour, only the record with the old timestamp is due.
+      await withReinjector(group, [queue], async () => {
+        await eventually(async () =>
+          assert.equal(await group.fixture.committed(group.reinjectGroupId, topic), 1n)
+        );
+      }, [3_600_000]);
+
+      // With a delay of 400 ms, the other record does not wait ten minutes for its timestamp.
       await withReinjector(group, [queue], async () => {
         await eventually(async () => assert.equal((await group.fixture.read(queue)).length, 2));
       });
@@ -128,6 +160,7 @@ test(
         headers: tierHeaders(queue),
       }));
       await group.fixture.write(retryTopic(queue, 1), records);
+      // A delay of 400 ms for each would take 200 s, but `eventually` waits only 30 s.
       await withReinjector(group, [queue], async () => {
         await eventually(async () =>
           assert.equal(
@@ -251,6 +284,15 @@ test(
               60n,
             )
           );
+          for (const { memberId, memberAssignment } of await waitForReinjectors(group, 2)) {
+            const { assignment } = kafkajs.AssignerProtocol.MemberAssignment.decode(
+              memberAssignment,
+            )!;
+            assert.ok(
+              assignment[retryTopic(queue, 1)]?.length,
+              `${memberId} has no partition of the tier`,
+            );
+          }
         }));
       const values = (await group.fixture.read(queue)).map(({ value }) => Number(fieldText(value)));
       assert.deepEqual(values.sort((a, b) => a - b), Array.from({ length: 60 }, (_, n) => n));
@@ -271,7 +313,11 @@ test(
         const stop = group.startWorker(bq);
         await seen.waitFor("started");
         await bq.publish(SAMPLE_URN, {}, { delayMs: 8_000 });
+        const [before] = await waitForReinjectors(group, 1);
         await seen.waitFor("handled");
+        // A member whose session has expired rejoins under a new id.
+        const [after] = await waitForReinjectors(group, 1);
+        assert.equal(after!.memberId, before!.memberId);
         await stop();
         assert.deepEqual(seen.of("warning"), []);
         assert.equal((await group.fixture.read(queue)).length, 1);

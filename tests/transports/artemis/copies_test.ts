@@ -10,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { RetryAfterError } from "@bq/core";
 import { settleOne } from "@bq/core/testing";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import {
@@ -161,6 +162,20 @@ brokerTest(
     assert.deepEqual(attempts, [3, 4, 5, 6, 7]);
   },
 );
+
+brokerTest("a delayed retry's copy also counts an earlier requeued attempt", async (fixture) => {
+  const { bq } = fixture.client({ maxAttempts: 7, retry: { baseMs: 0 } });
+  // Attempt 1 is requeued, so only the broker counts it. The delay after attempt 2 needs a copy.
+  bq.handle(SAMPLE_URN, (_, { attempt }) => {
+    throw attempt === 1 ? new Error("fails") : new RetryAfterError(50);
+  });
+  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
+  assert.equal((await bq.consume({ maxMessages: 2, waitMs: 30_000 })).retried, 2);
+  await bq.close();
+  const [copy = {}] = await fixture.peer.receive(fixture.queue);
+  assert.equal(copy.body, sampleBodyWith({ attempts: '"attempts":2' }));
+  assert.equal(copy.delivery_count ?? 0, 0);
+});
 
 brokerTest(
   "a dead letter keeps the original's metadata, except the replay marker and the delay",

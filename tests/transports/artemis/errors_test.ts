@@ -118,31 +118,33 @@ test("open() rejects with a non-fatal error if the broker's open and close frame
   });
 });
 
-test("a supplied connection is used again after the broker forces it closed, whatever the reason", async () => {
-  const opened = Promise.withResolvers<void>();
-  await withForceClosingServer(opened.promise, "the broker is going down", async (port) => {
-    const connection = rhea.create_container().connect({
-      host: "127.0.0.1",
-      port,
-      username: "anonymous",
-      reconnect: 20,
-    } as never);
-    const events: string[] = [];
-    const transport = artemis({ client: connection });
-    await transport.open(context({ emit: ({ type }) => void events.push(type) }));
-    opened.resolve();
-    await eventually(() =>
-      assert.ok(
-        events.filter((type) => type === "connected").length > 1,
-        `the events are ${events}`,
-      )
-    );
-    await transport.close();
-    const closed = new Promise((resolve) => connection.on("connection_close", resolve));
-    connection.close();
-    await closed;
+for (const reason of ["the broker is going down", "Failed to authenticate"]) {
+  test(`a supplied connection is used again after a forced close with the reason '${reason}'`, async () => {
+    const opened = Promise.withResolvers<void>();
+    await withForceClosingServer(opened.promise, reason, async (port) => {
+      const connection = rhea.create_container().connect({
+        host: "127.0.0.1",
+        port,
+        username: "anonymous",
+        reconnect: 20,
+      } as never);
+      const events: string[] = [];
+      const transport = artemis({ client: connection });
+      await transport.open(context({ emit: ({ type }) => void events.push(type) }));
+      opened.resolve();
+      await eventually(() =>
+        assert.ok(
+          events.filter((type) => type === "connected").length > 1,
+          `the events are ${events}`,
+        )
+      );
+      await transport.close();
+      const closed = new Promise((resolve) => connection.on("connection_close", resolve));
+      connection.close();
+      await closed;
+    });
   });
-});
+}
 
 test(
   "receive() rejects with a fatal error once a supplied connection reaches its reconnect_limit",
@@ -182,8 +184,12 @@ test(
       receiving: signal,
       lost: () => {},
     });
-    proxy.cutAnswer({ request: (chunk: Uint8Array) => Buffer.from(chunk).includes(END_FRAME) });
+    const cut = proxy.cutAnswer({
+      request: (chunk: Uint8Array) => Buffer.from(chunk).includes(END_FRAME),
+    });
     await subscription.close();
+    // This resolves only if close() sent an `end` frame and the proxy cut the connection.
+    await cut;
     await transport.close();
     await proxy.close();
   },

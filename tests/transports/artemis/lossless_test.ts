@@ -25,14 +25,14 @@ test(
       const publisher = fixture.client().bq;
       const timesFinished: Map<number, number> = new Map();
       const lastAttempts: Map<number, number> = new Map();
+      const miscounts: string[] = [];
       bq.handle(SAMPLE_URN, async ({ n }, ctx) => {
         const roll = Math.random();
         const previousAttempt = lastAttempts.get(Number(n)) ?? 0;
-        assert.equal(
-          ctx.attempt,
-          previousAttempt + 1,
-          `message ${n} had attempt ${ctx.attempt} after attempt ${previousAttempt}`,
-        );
+        // An assertion that failed here would only count as another failed attempt.
+        if (ctx.attempt !== previousAttempt + 1) {
+          miscounts.push(`message ${n} had attempt ${ctx.attempt} after ${previousAttempt}`);
+        }
         lastAttempts.set(Number(n), ctx.attempt);
         // 20% of attempts fail after an await, 10% fail immediately, and 10% request a delay.
         if (roll < 0.2) await Promise.resolve();
@@ -60,6 +60,7 @@ test(
       }, { timeoutMs: 180_000 });
       await bq.close();
       await run;
+      assert.deepEqual(miscounts, []);
 
       // Every message that was not handled must be a dead letter.
       const { ready: deadLetterCount } = await transport.size(fixture.dead);

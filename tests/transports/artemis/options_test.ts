@@ -181,11 +181,25 @@ for (const port of ["80", "080"]) {
   });
 }
 
-test("with 'scheduler: false', a delayed publish is refused, and retries are delayed locally", async () => {
-  const transport = artemis({ scheduler: false });
-  assert.equal(transport.capabilities.publishDelay.kind, "none");
-  assert.deepEqual(transport.policy.retryDelay, { kind: "local" });
-  await transport.close();
+test("with 'scheduler: false', a delayed publish is refused, and the policy delays retries locally", async () => {
+  const peer = rhea.create_container();
+  peer.on("disconnected", () => {});
+  const server = peer.listen({ host: "127.0.0.1", port: 0 });
+  await once(server, "listening");
+  const url = `artemis://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const transport = artemis({ url, scheduler: false });
+  try {
+    assert.equal(transport.capabilities.publishDelay.kind, "none");
+    assert.deepEqual(transport.policy.retryDelay, { kind: "local" });
+    await transport.open(context());
+    await assert.rejects(transport.publish("q", [{ body: new Uint8Array(1), delayMs: 1_000 }]), {
+      code: "unsupported",
+      message: /'scheduler: false'/,
+    });
+  } finally {
+    await transport.close();
+    await once(server.close(), "close");
+  }
 });
 
 test("by default, the policy lets the broker delay retries", () => {

@@ -328,6 +328,14 @@ brokerTest(
     assert.equal(record["group_id"], "g-1");
     assert.deepEqual({ ...record.message_annotations }, { "x-opt-jms-type": SAMPLE_URN });
     assert.deepEqual({ ...record.application_properties }, properties);
+
+    // The peer moves the dead letter back to the queue.
+    await fixture.peer.send(fixture.queue, {
+      body: record.body,
+      application_properties: { ...record.application_properties },
+    });
+    const delivery = await receiveOne(fixture);
+    assert.equal(versionGate(delivery.schemaVersion), "gated");
   },
 );
 

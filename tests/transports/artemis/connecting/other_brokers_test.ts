@@ -1,5 +1,9 @@
 /**
- * The transport on AMQP 1.0 brokers that are not Artemis: all that works there, and what differs.
+ * Tests the Artemis transport (`transports/artemis/`) on ActiveMQ Classic and Qpid Broker-J, which
+ * also speak AMQP 1.0. Both run the shared suites, and `OTHER_BROKERS` lists how they differ.
+ *
+ * A _link_ is one AMQP sender or receiver. A message's _delivery count_ is the number of earlier
+ * deliveries that the broker has counted.
  *
  * @module
  * @level long
@@ -24,28 +28,29 @@ import { testDecisionTable } from "../decision_table.ts";
 import { artemisHarness, FEATURES } from "../harness.ts";
 import { type Fixture, withFixture } from "../fixture.ts";
 
-const NO_SIZE = "only Artemis counts its queues";
+const NO_SIZE_REASON = "only Artemis reports queue sizes";
 
-/** Each broker with what docs/brokers/artemis.md says of it. */
-const OTHERS = [
+/** The expected behaviour of each broker. See also `docs/brokers/artemis.md`. */
+const OTHER_BROKERS = [
   {
     name: "activemq",
     absent: absentActivemq,
     start: startActivemq,
-    /** True when the suite delays by the broker. */
+    /** The transport's `scheduler` option in the shared suite. */
     scheduler: true,
-    /** True when it says that it can delay. */
+    /** True if the broker announces that it can delay messages. */
     offersDelays: true,
-    /** True when every queue can delay a message until its time. */
+    /** True if every queue can delay messages. */
     delaysAnywhere: true,
-    /** A queue that can. */
-    delaying: freshQueue,
+    /** Returns the name of a new queue that can delay messages. */
+    freshDelayQueue: freshQueue,
+    /** True if the delivery count of a retried message survives the closing of its link. */
     keepsCount: false,
-    /** Deliveries of a message that was unsettled when its link closed. */
+    /** The delivery count of a message that was unsettled when its link closed. */
     countOfLeft: 0,
-    /** Deliveries of a rejected message; undefined where the broker removes it from its queue. */
+    /** The delivery count of a rejected message, or undefined if the broker removes the message. */
     countOfRejected: undefined,
-    /** True when what was returned waits for the link that returned it, as long as that is open. */
+    /** True if a returned message is reserved for the same link until that link closes. */
     returnsToLink: true,
   },
   {
@@ -55,7 +60,7 @@ const OTHERS = [
     scheduler: false,
     offersDelays: false,
     delaysAnywhere: false,
-    delaying: () => `delayed.${freshQueue()}`,
+    freshDelayQueue: () => `delayed.${freshQueue()}`,
     keepsCount: true,
     countOfLeft: 1,
     countOfRejected: 1,
@@ -63,16 +68,17 @@ const OTHERS = [
   },
 ];
 
-for (const other of OTHERS) {
+for (const other of OTHER_BROKERS) {
   const { name, scheduler } = other;
   const ignore = await other.absent({ own: true });
   const broker = brokerOfFile(ignore, () => other.start({ own: true }));
-  const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
-  const live = (title: string, work: (fixture: Fixture) => Promise<void>): void =>
-    run(`${name}: ${title}`, () => withFixture(broker().url, work));
+  const testIfAvailable: typeof test = (name, fn, options) =>
+    test(name, fn, { ...options, ignore });
+  const brokerTest = (title: string, work: (fixture: Fixture) => Promise<void>): void =>
+    testIfAvailable(`${name}: ${title}`, () => withFixture(broker().url, work));
 
   testTransport(
-    run,
+    testIfAvailable,
     name,
     () => artemisHarness(broker(), () => artemis({ url: broker().url, scheduler })),
     {
@@ -80,44 +86,52 @@ for (const other of OTHERS) {
       failWrites: false,
       skip: {
         "size() counts what waits, what is delayed and what is in flight, where it is offered":
-          NO_SIZE,
-        "a snapshot ends with what was there, whatever is published meanwhile": NO_SIZE,
+          NO_SIZE_REASON,
+        "a snapshot ends with what was there, whatever is published meanwhile": NO_SIZE_REASON,
       },
     },
   );
 
-  testDecisionTable(run, {
+  testDecisionTable(testIfAvailable, {
     name,
     url: () => broker().url,
     keepsCount: other.keepsCount,
     count: async (transport, queue) => (await Array.fromAsync(transport.peek(queue))).length,
   });
 
-  live("counts and snapshots are refused at once, and nothing is asked", async (fixture) => {
-    const transport = await fixture.transport();
-    await assert.rejects(transport.size(fixture.queue), { code: "unsupported" });
-    const options = {
-      prefetch: 1,
-      receiving: new AbortController().signal,
-      lost: () => {},
-      snapshot: true,
-    };
-    await assert.rejects(transport.subscribe(fixture.queue, options), { code: "unsupported" });
-    await fixture.peer.send("activemq.management", { body: "the first" });
-    const [first = {}] = await fixture.peer.receive("activemq.management");
-    assert.equal(first.body, "the first");
-  });
+  brokerTest(
+    "size() and snapshots are unsupported, and send no management query",
+    async (fixture) => {
+      const transport = await fixture.transport();
+      await assert.rejects(transport.size(fixture.queue), { code: "unsupported" });
+      const options = {
+        prefetch: 1,
+        receiving: new AbortController().signal,
+        lost: () => {},
+        snapshot: true,
+      };
+      await assert.rejects(transport.subscribe(fixture.queue, options), { code: "unsupported" });
 
-  live("a warning tells where the connection does not offer delays", async (fixture) => {
-    const codes: string[] = [];
-    await fixture.transport({}, {
-      emit: (event) => void (event.type === "warning" && codes.push(event.code)),
-    });
-    assert.deepEqual(codes, other.offersDelays ? [] : ["noScheduler"]);
-  });
+      // This address is an ordinary queue here, so any query would be ahead of this message.
+      await fixture.peer.send("activemq.management", { body: "the first" });
+      const [first = {}] = await fixture.peer.receive("activemq.management");
+      assert.equal(first.body, "the first");
+    },
+  );
 
-  live("a delayed publish and a delayed retry come when they are due", async (fixture) => {
-    const queue = other.delaying();
+  brokerTest(
+    "open() warns with noScheduler only if the broker does not announce delays",
+    async (fixture) => {
+      const warningCodes: string[] = [];
+      await fixture.transport({}, {
+        emit: (event) => void (event.type === "warning" && warningCodes.push(event.code)),
+      });
+      assert.deepEqual(warningCodes, other.offersDelays ? [] : ["noScheduler"]);
+    },
+  );
+
+  brokerTest("a delayed publish and a delayed retry both wait for their delay", async (fixture) => {
+    const queue = other.freshDelayQueue();
     const { bq } = fixture.client({ queue, retry: { baseMs: 600 } });
     const timesMs: number[] = [];
     const attempts: number[] = [];
@@ -130,23 +144,30 @@ for (const other of OTHERS) {
     await bq.publish(SAMPLE_URN, {}, { delayMs: 600 });
     await bq.consume({ maxMessages: 2, waitMs: 20_000 });
     assert.deepEqual(attempts, [1, 2]);
-    assert.ok(timesMs[0]! - sentMs >= 400, `it was published for later, and came at ${timesMs[0]}`);
-    assert.ok(timesMs[1]! - timesMs[0]! >= 400, "the retry was for later");
+    // Both delays are configured as 600 ms. The bound of 400 ms leaves a margin.
+    const publishDelayMs = timesMs[0]! - sentMs;
+    const retryDelayMs = timesMs[1]! - timesMs[0]!;
+    assert.ok(publishDelayMs >= 400, `the message arrived after ${publishDelayMs} ms`);
+    assert.ok(retryDelayMs >= 400, `the retry arrived after ${retryDelayMs} ms`);
   });
 
-  live("peek shows more than a session holds, and takes nothing", async (fixture) => {
-    const transport = await fixture.transport();
-    const some = Array.from({ length: 1_500 }, () => ({ body: bytes("x") }));
-    for (let times = 0; times < 6; times++) await transport.publish(fixture.queue, some);
-    for (let times = 0; times < 2; times++) {
-      await eventually(async () => {
-        const shown = await Array.fromAsync(transport.peek(fixture.queue, { max: 10_000 }));
-        assert.equal(shown.length, 9_000);
-      });
-    }
-  });
+  brokerTest(
+    "peek() returns more messages than a session can buffer, and removes none",
+    async (fixture) => {
+      const transport = await fixture.transport();
+      // Six batches are 9,000 messages, and a session buffers 8,192.
+      const batch = Array.from({ length: 1_500 }, () => ({ body: bytes("x") }));
+      for (let times = 0; times < 6; times++) await transport.publish(fixture.queue, batch);
+      for (let times = 0; times < 2; times++) {
+        await eventually(async () => {
+          const peeked = await Array.fromAsync(transport.peek(fixture.queue, { max: 10_000 }));
+          assert.equal(peeked.length, 9_000);
+        });
+      }
+    },
+  );
 
-  live("a worker counts what fails on its link", async (fixture) => {
+  brokerTest("the attempt number rises with each failure on the same link", async (fixture) => {
     const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true });
     const attempts: number[] = [];
     bq.handle(SAMPLE_URN, (_, { attempt }) => {
@@ -158,8 +179,11 @@ for (const other of OTHERS) {
     assert.deepEqual(attempts, [1, 2, 3]);
   });
 
-  /** The count of a message after that, seen by another client; undefined when it does not come. */
-  const countAfter = async (
+  /**
+   * Publishes and receives a message, applies `settlement` if given, and closes the subscription.
+   * Returns the delivery count that another client then sees, or undefined if nothing arrives.
+   */
+  const deliveryCountAfter = async (
     fixture: Fixture,
     settlement: Settlement | undefined,
     waitMs: number = 10_000,
@@ -170,44 +194,55 @@ for (const other of OTHERS) {
     const [delivery] = await subscription.receive(1, 10_000);
     if (settlement !== undefined) await settleOne(subscription, delivery!, settlement);
     await subscription.close();
-    // The transport itself remembers what failed.
-    const again = await fixture.subscribe(await fixture.transport());
-    const [came] = await again.receive(1, waitMs);
-    if (came === undefined) return undefined;
-    await settleOne(again, came, { kind: "ack" });
-    return came.counting.floor ?? 0;
+
+    // Use a new transport, because the first transport remembers which messages failed.
+    const otherSubscription = await fixture.subscribe(await fixture.transport());
+    const [redelivery] = await otherSubscription.receive(1, waitMs);
+    if (redelivery === undefined) return undefined;
+    await settleOne(otherSubscription, redelivery, { kind: "ack" });
+    return redelivery.counting.floor ?? 0;
   };
 
-  live(
-    "a message that is returned, or was unsettled when the link closed, is not counted",
+  brokerTest(
+    "a message returned explicitly or by close() keeps a delivery count of 0",
     async (fixture) => {
-      assert.equal(await countAfter(fixture, { kind: "return" }), 0);
-      assert.equal(await countAfter(fixture, undefined), 0);
+      assert.equal(await deliveryCountAfter(fixture, { kind: "return" }), 0);
+      assert.equal(await deliveryCountAfter(fixture, undefined), 0);
     },
   );
 
-  live("a count outlives its link on some brokers", async (fixture) => {
-    const settlement: Settlement = {
-      kind: "retry",
-      body: bytes(SAMPLE_BODY),
-      attempts: 1,
-      delayMs: 0,
-    };
-    assert.equal(await countAfter(fixture, settlement), other.keepsCount ? 1 : 0);
-  });
+  brokerTest(
+    `a retry's delivery count is ${other.keepsCount ? "kept" : "lost"} when its link closes`,
+    async (fixture) => {
+      const settlement: Settlement = {
+        kind: "retry",
+        body: bytes(SAMPLE_BODY),
+        attempts: 1,
+        delayMs: 0,
+      };
+      assert.equal(await deliveryCountAfter(fixture, settlement), other.keepsCount ? 1 : 0);
+    },
+  );
 
-  live("what is left unsettled is counted by some brokers", async (fixture) => {
-    assert.equal(await countAfter(fixture, { kind: "leave" }), other.countOfLeft);
-  });
+  brokerTest(
+    `after 'leave', a message has a delivery count of ${other.countOfLeft}`,
+    async (fixture) => {
+      assert.equal(await deliveryCountAfter(fixture, { kind: "leave" }), other.countOfLeft);
+    },
+  );
 
-  live("what is rejected goes to a place of the broker's own, or comes again", async (fixture) => {
-    const settlement: Settlement = { kind: "deadLetterNatively", reason: "failed" };
-    const { countOfRejected } = other;
-    const waitMs = countOfRejected === undefined ? 500 : 10_000;
-    assert.equal(await countAfter(fixture, settlement, waitMs), countOfRejected);
-  });
+  const rejectionResult = other.countOfRejected === undefined ? "removes" : "redelivers";
+  brokerTest(
+    `after 'deadLetterNatively', the broker ${rejectionResult} the message`,
+    async (fixture) => {
+      const settlement: Settlement = { kind: "deadLetterNatively", reason: "failed" };
+      const { countOfRejected } = other;
+      const waitMs = countOfRejected === undefined ? 500 : 10_000;
+      assert.equal(await deliveryCountAfter(fixture, settlement, waitMs), countOfRejected);
+    },
+  );
 
-  live(
+  brokerTest(
     "a returned message goes to another worker, at the latest when its link closes",
     async (fixture) => {
       const transport = await fixture.transport();
@@ -216,21 +251,26 @@ for (const other of OTHERS) {
       const second = await fixture.subscribe(transport);
       const [delivery] = await first.receive(1, 10_000);
       await settleOne(first, delivery!, { kind: "return" });
-      const early = await second.receive(1, other.returnsToLink ? 500 : 10_000);
-      assert.equal(early.length, other.returnsToLink ? 0 : 1);
+      const beforeClose = await second.receive(1, other.returnsToLink ? 500 : 10_000);
+      assert.equal(beforeClose.length, other.returnsToLink ? 0 : 1);
       await first.close();
-      const late = early.length > 0 ? early : await second.receive(1, 10_000);
-      assert.equal(await settleOne(second, late[0]!, { kind: "ack" }), "settled");
+      const redelivered = beforeClose.length > 0 ? beforeClose : await second.receive(1, 10_000);
+      assert.equal(await settleOne(second, redelivered[0]!, { kind: "ack" }), "settled");
     },
   );
 
-  live("a queue that cannot delay a message refuses it alone", async (fixture) => {
-    const transport = await fixture.transport();
-    const messages = [{ body: bytes(SAMPLE_BODY) }, { body: bytes(SAMPLE_BODY), delayMs: 600 }, {
-      body: bytes(SAMPLE_BODY),
-    }];
-    const outcomes = await transport.publish(fixture.queue, messages);
-    const wanted = ["confirmed", other.delaysAnywhere ? "confirmed" : "failed", "confirmed"];
-    assert.deepEqual(outcomes.map(({ status }) => status), wanted);
-  });
+  brokerTest(
+    "a delayed message fails only if its queue cannot delay, and the rest of its batch is confirmed",
+    async (fixture) => {
+      const transport = await fixture.transport();
+      const messages = [
+        { body: bytes(SAMPLE_BODY) },
+        { body: bytes(SAMPLE_BODY), delayMs: 600 },
+        { body: bytes(SAMPLE_BODY) },
+      ];
+      const outcomes = await transport.publish(fixture.queue, messages);
+      const expected = ["confirmed", other.delaysAnywhere ? "confirmed" : "failed", "confirmed"];
+      assert.deepEqual(outcomes.map(({ status }) => status), expected);
+    },
+  );
 }

@@ -1,5 +1,6 @@
 /**
- * Each kind of client works with the permissions that the guide lists for it, and no others.
+ * Tests that publishing, consuming and peeking (`transports/artemis/`) each need only the one
+ * permission on the queue that `docs/brokers/artemis.md` lists.
  *
  * @module
  * @level short
@@ -14,7 +15,7 @@ import { type Fixture, withFixture } from "../fixture.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-/** The parameters of `addSecuritySettings`, in their order. */
+/** The permissions, in the order in which `addSecuritySettings` takes their roles. */
 const PERMISSIONS = [
   "send",
   "consume",
@@ -26,29 +27,40 @@ const PERMISSIONS = [
   "browse",
 ];
 
-function withOnly(who: string, right: string, work: (fixture: Fixture) => Promise<void>): void {
-  test(`${who} needs only '${right}'`, () =>
-    withFixture(broker().url, async (fixture) => {
-      await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
-      const roles = PERMISSIONS.map((name) => name === right ? "amq" : "none");
-      await fixture.peer.manage("broker", "addSecuritySettings", fixture.queue, ...roles);
-      await work(fixture);
-    }), { ignore });
+/** Registers a test whose queue contains one message, and grants only `permission`. */
+function testWithOnlyPermission(
+  who: string,
+  permission: string,
+  work: (fixture: Fixture) => Promise<void>,
+): void {
+  test(
+    `${who} works with only the permission '${permission}'`,
+    () =>
+      withFixture(broker().url, async (fixture) => {
+        await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
+        // The test user has the role `amq`, and nobody has the role `none`.
+        const roles = PERMISSIONS.map((name) => name === permission ? "amq" : "none");
+        await fixture.peer.manage("broker", "addSecuritySettings", fixture.queue, ...roles);
+        await work(fixture);
+      }),
+    { ignore },
+  );
 }
 
-withOnly("a publisher", "send", async (fixture) => {
+testWithOnlyPermission("a publisher", "send", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publish(SAMPLE_URN, {});
+  // The message from the setup, and the new message.
   assert.equal((await bq.size()).ready, 2);
 });
 
-withOnly("a worker", "consume", async (fixture) => {
+testWithOnlyPermission("a worker", "consume", async (fixture) => {
   const { bq } = fixture.client();
   bq.handle(SAMPLE_URN, () => {});
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 10_000 })).handled, 1);
 });
 
-withOnly("a peek", "browse", async (fixture) => {
+testWithOnlyPermission("peek()", "browse", async (fixture) => {
   const { bq } = fixture.client();
   assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
 });

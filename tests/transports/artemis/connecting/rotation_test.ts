@@ -1,5 +1,6 @@
 /**
- * A password that is rotated while a worker and a publisher are busy.
+ * Tests a function as the `credentials` option (`transports/artemis/connecting/dial.ts`). The
+ * transport calls it for every connection attempt, so a password can be rotated while clients run.
  *
  * @module
  * @level long
@@ -25,142 +26,181 @@ const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
 const ROTATIONS = 2;
 
-/** A store of secrets that hears of a new password after the broker. */
+/** A fake secret store. During a rotation, the test updates it later than the broker. */
 class SecretStore {
   password = "";
-  asked = 0;
+  readCount = 0;
   readonly #secrets: string[] = [];
 
-  /** A password that no event or error may show. */
-  next(): string {
+  /** Generates a password, and remembers it for `secretsIn`. Does not change `password`. */
+  generate(): string {
     const secret = `secret-${crypto.randomUUID()}`;
     this.#secrets.push(secret);
     return secret;
   }
 
-  /** The secrets that a text shows. */
-  shownIn(text: string): readonly string[] {
+  /** Returns the generated passwords that appear in `text`. */
+  secretsIn(text: string): readonly string[] {
     return this.#secrets.filter((secret) => text.includes(secret));
   }
 }
 
-test("a rotated password: worker and publisher ask again, continue, and lose nothing", async () => {
-  const { usersUrl = "", setPassword } = broker();
-  const port = Number(new URL(usersUrl.replace("artemis:", "http:")).port);
-  const proxy = await startProxy(port);
-  const store = new SecretStore();
-  const said: string[] = [];
-  const events: BabelQueueEvent[] = [];
-  const say = (error: unknown): void => {
-    for (let one = error; one instanceof Error; one = one.cause) {
-      said.push(`${one.message} ${one.stack} ${JSON.stringify(one)}`);
-    }
-  };
-  const onEvent = (event: BabelQueueEvent): void => {
-    events.push(event);
-    said.push(JSON.stringify(event));
-    if ("error" in event) say(event.error);
-  };
-  const options: ArtemisOptions = {
-    url: `artemis://127.0.0.1:${proxy.port}`,
-    credentials: async () => {
-      store.asked++;
-      // A secret store answers in a later turn.
-      await systemClock.sleep(0);
-      return { username: "test", password: store.password };
-    },
-  };
-  const queue = freshQueue();
-  await setPassword!(store.password = store.next());
-  const worker = new BabelQueue(artemis(options), { queue, onEvent });
-  const publisher = new BabelQueue(artemis(options), { queue, onEvent });
-  const handled = new Set<unknown>();
-  worker.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
-  const run = worker.run({ concurrency: 10 });
-  run.catch(say);
-  const confirmed = new Set<number>();
-  let busy = true;
-  const publish = async (): Promise<void> => {
-    for (let n = 0; busy; n++) {
-      try {
-        await publisher.publish(SAMPLE_URN, { n }, { timeoutMs: 5_000 });
-        confirmed.add(n);
-      } catch (error) {
-        say(error);
+test(
+  "after a password rotation, busy clients reconnect, lose no message and leak no password",
+  async () => {
+    const { usersUrl = "", setPassword } = broker();
+    const port = Number(new URL(usersUrl.replace("artemis:", "http:")).port);
+    const proxy = await startProxy(port);
+    const store = new SecretStore();
+    const log: string[] = [];
+    const events: BabelQueueEvent[] = [];
+    const logError = (error: unknown): void => {
+      for (let cause = error; cause instanceof Error; cause = cause.cause) {
+        log.push(`${cause.message} ${cause.stack} ${JSON.stringify(cause)}`);
       }
-      // The pace of the load.
-      await systemClock.sleep(2);
-    }
-  };
-  const publishing = publish();
-  const lost = (): number => [...confirmed].filter((n) => !handled.has(n)).length;
-  for (let rotation = 0; rotation < ROTATIONS; rotation++) {
-    const [before, wasConfirmed] = [store.password, confirmed.size];
-    await eventually(() => confirmed.size > wasConfirmed + 50 && handled.size > wasConfirmed);
-    const after = store.next();
-    await setPassword!(after);
-    // The broker remembers a login for 10 s: from here on the old password is refused.
-    const stale = {
-      url: usersUrl.replace("test:test@", ""),
-      credentials: { username: "test", password: before },
     };
-    await eventually(async () => {
-      const transport = await openTransport(stale).catch((error) => void say(error));
-      await transport?.close();
-      assert.equal(transport, undefined);
-    }, { timeoutMs: 30_000 });
-    const wasAsked = store.asked;
-    proxy.cut();
-    // Both are refused with the old password at least once, and ask again.
-    await eventually(() => store.asked >= wasAsked + 4, { timeoutMs: 30_000 });
-    const [isConfirmed, isHandled] = [confirmed.size, handled.size];
-    store.password = after;
-    await eventually(
-      () => confirmed.size > isConfirmed + 50 && handled.size > isHandled + 50,
-      { timeoutMs: 30_000 },
-    );
-  }
-  busy = false;
-  await publishing;
-  await eventually(() => lost() === 0, { timeoutMs: 30_000 });
-  assert.equal(lost(), 0);
-  await publisher.close();
-  await worker.close();
-  await run;
-  await proxy.close();
-  assert.ok(events.filter(({ type }) => type === "disconnected").length >= 2 * ROTATIONS);
-  assert.ok(said.some((text) => text.includes("unauthorized-access")), "no refusal was seen");
-  assert.deepEqual(store.shownIn(said.join("\n")), []);
-}, { ignore, timeoutMs: 180_000 });
+    const onEvent = (event: BabelQueueEvent): void => {
+      events.push(event);
+      log.push(JSON.stringify(event));
+      if ("error" in event) logError(event.error);
+    };
+    const options: ArtemisOptions = {
+      url: `artemis://127.0.0.1:${proxy.port}`,
+      credentials: async () => {
+        store.readCount++;
+        // A secret store responds asynchronously.
+        await systemClock.sleep(0);
+        return { username: "test", password: store.password };
+      },
+    };
+    const queue = freshQueue();
+    store.password = store.generate();
+    await setPassword!(store.password);
 
-test("a first login that a function's credentials do not pass is fatal after 10 s", async () => {
-  const url = broker().usersUrl!.replace("test:test@", "");
-  let asked = 0;
-  const bq = new BabelQueue(
-    artemis({ url, credentials: () => ({ username: "test", password: `secret-${asked++}` }) }),
-    { queue: freshQueue(), onEvent: () => {} },
-  );
-  await assert.rejects(bq.run(), (error: Error & { fatal?: boolean }) => {
-    assert.equal(error.fatal, true, `${error}`);
-    assert.match(
-      error.message,
-      /put the percent-encoded username and password in the URL .* option 'credentials'/,
-    );
-    assert.doesNotMatch(error.message, /secret/);
-    return true;
-  });
-  assert.ok(asked > 1, "each dial asks");
-  await bq.close();
-}, { ignore, timeoutMs: 60_000 });
+    // A worker and a publisher stay busy throughout the rotations.
+    const worker = new BabelQueue(artemis(options), { queue, onEvent });
+    const publisher = new BabelQueue(artemis(options), { queue, onEvent });
+    const handled = new Set<unknown>();
+    worker.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
+    const running = worker.run({ concurrency: 10 });
+    running.catch(logError);
+    const confirmed = new Set<number>();
+    let isPublishing = true;
+    const publishUntilStopped = async (): Promise<void> => {
+      for (let n = 0; isPublishing; n++) {
+        try {
+          await publisher.publish(SAMPLE_URN, { n }, { timeoutMs: 5_000 });
+          confirmed.add(n);
+        } catch (error) {
+          logError(error);
+        }
+        // Limits the publish rate.
+        await systemClock.sleep(2);
+      }
+    };
+    const publishing = publishUntilStopped();
+    const countUnhandled = (): number => [...confirmed].filter((n) => !handled.has(n)).length;
 
-test("credentials that cannot be had are an error that says so, and is not fatal", async () => {
-  const url = broker().usersUrl!.replace("test:test@", "");
-  const credentials = (): never => {
-    throw new Error("the store is down");
-  };
-  await assert.rejects(openTransport({ url, credentials }), {
-    code: "connection",
-    fatal: false,
-    message: "Cannot connect: the 'credentials' function failed: the store is down",
-  });
-}, { ignore });
+    for (let rotation = 0; rotation < ROTATIONS; rotation++) {
+      const oldPassword = store.password;
+      const confirmedAtStart = confirmed.size;
+      await eventually(() =>
+        confirmed.size > confirmedAtStart + 50 && handled.size > confirmedAtStart
+      );
+
+      // Change the password on the broker only.
+      const newPassword = store.generate();
+      await setPassword!(newPassword);
+      // The broker caches a login for 10 s, so wait until it refuses the old password.
+      const staleOptions = {
+        url: usersUrl.replace("test:test@", ""),
+        credentials: { username: "test", password: oldPassword },
+      };
+      await eventually(async () => {
+        const transport = await openTransport(staleOptions).catch((error) => void logError(error));
+        await transport?.close();
+        assert.equal(transport, undefined);
+      }, { timeoutMs: 30_000 });
+
+      const readsBeforeCut = store.readCount;
+      proxy.cut();
+      // A client that is refused with the old password reads the store again. Wait for four reads
+      // in total, which is normally two per client.
+      await eventually(() => store.readCount >= readsBeforeCut + 4, { timeoutMs: 30_000 });
+
+      // The store gets the new password, and both clients resume.
+      const confirmedAtOutage = confirmed.size;
+      const handledAtOutage = handled.size;
+      store.password = newPassword;
+      await eventually(
+        () => confirmed.size > confirmedAtOutage + 50 && handled.size > handledAtOutage + 50,
+        { timeoutMs: 30_000 },
+      );
+    }
+
+    isPublishing = false;
+    await publishing;
+    await eventually(() => countUnhandled() === 0, { timeoutMs: 30_000 });
+    assert.equal(countUnhandled(), 0);
+    await publisher.close();
+    await worker.close();
+    await running;
+    await proxy.close();
+
+    // Each rotation disconnects both clients.
+    const disconnects = events.filter(({ type }) => type === "disconnected").length;
+    assert.ok(disconnects >= 2 * ROTATIONS, `there were only ${disconnects} disconnects`);
+    assert.ok(
+      log.some((text) => text.includes("unauthorized-access")),
+      "no event or error mentions 'unauthorized-access'",
+    );
+    assert.deepEqual(store.secretsIn(log.join("\n")), []);
+  },
+  { ignore, timeoutMs: 180_000 },
+);
+
+test(
+  "if the credentials function never returns a valid password, run() fails fatally after 10 s",
+  async () => {
+    const url = broker().usersUrl!.replace("test:test@", "");
+    let readCount = 0;
+    const bq = new BabelQueue(
+      artemis({
+        url,
+        credentials: () => ({ username: "test", password: `secret-${readCount++}` }),
+      }),
+      { queue: freshQueue(), onEvent: () => {} },
+    );
+    await assert.rejects(bq.run(), (error: Error & { fatal?: boolean }) => {
+      assert.equal(error.fatal, true, `${error}`);
+      assert.match(
+        error.message,
+        /put the percent-encoded username and password in the URL .* option 'credentials'/,
+      );
+      assert.doesNotMatch(error.message, /secret/);
+      return true;
+    });
+    assert.ok(
+      readCount > 1,
+      `the credentials were read ${readCount} times, but every dial should read them`,
+    );
+    await bq.close();
+  },
+  { ignore, timeoutMs: 60_000 },
+);
+
+test(
+  "if the credentials function throws, open() rejects with a non-fatal error that gives the cause",
+  async () => {
+    const url = broker().usersUrl!.replace("test:test@", "");
+    const credentials = (): never => {
+      throw new Error("the store is down");
+    };
+    await assert.rejects(openTransport({ url, credentials }), {
+      code: "connection",
+      fatal: false,
+      message: "Cannot connect: the 'credentials' function failed: the store is down",
+    });
+  },
+  { ignore },
+);

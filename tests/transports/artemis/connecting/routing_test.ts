@@ -1,5 +1,9 @@
 /**
- * Addresses that would be topics by the broker's own settings: what is sent and received asks for queues.
+ * Tests the routing type that the transport's links request (`transports/artemis/publisher.ts` and
+ * `receiving/receiver.ts`), on a broker that creates multicast addresses by default.
+ *
+ * An _anycast_ address behaves like a queue. A _multicast_ address is a topic, which copies each
+ * message to all of its queues. `address::queue` names one queue of an address.
  *
  * @module
  * @level short
@@ -17,8 +21,8 @@ import { type Fixture, withFixture } from "../fixture.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-/** Runs a test whose addresses are topics unless the one who makes them asks for a queue. */
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+/** Registers a test whose addresses become multicast unless their creator requests anycast. */
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () =>
     withFixture(broker().url, async (fixture) => {
       const settings = JSON.stringify({
@@ -32,95 +36,113 @@ function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
     }), { ignore });
 }
 
-/** The answer of the management about a resource, for an operation that takes nothing. */
-async function ask(fixture: Fixture, resource: string, operation: string): Promise<unknown> {
+/** Calls a management operation that has no parameters, and returns its result. */
+async function queryManagement(
+  fixture: Fixture,
+  resource: string,
+  operation: string,
+): Promise<unknown> {
   const [answer] = JSON.parse(String(await fixture.peer.manage(resource, operation)));
   return answer;
 }
 
-/** The routing types of its address. */
-async function routingOf(fixture: Fixture): Promise<unknown> {
+/** Returns the routing types of the fixture's address. */
+async function routingTypesOf(fixture: Fixture): Promise<unknown> {
   return JSON.parse(
-    String(await ask(fixture, `address.${fixture.queue}`, "getRoutingTypesAsJSON")),
+    String(await queryManagement(fixture, `address.${fixture.queue}`, "getRoutingTypesAsJSON")),
   );
 }
 
-/** The number of consumers of its queue; a topic has none of that name. */
-function consumersOf(fixture: Fixture): Promise<unknown> {
-  return ask(fixture, `queue.${fixture.queue}`, "getConsumerCount");
+/** Counts the consumers of the fixture's queue. A topic would have no queue of that name. */
+function countConsumers(fixture: Fixture): Promise<unknown> {
+  return queryManagement(fixture, `queue.${fixture.queue}`, "getConsumerCount");
 }
 
-/** A client whose handler writes down the numbers that came. */
-function counting(fixture: Fixture): RecordedClient & { readonly came: unknown[] } {
-  const came: unknown[] = [];
+/** Returns a client whose handler appends each message's `n` to `handled`. */
+function recordingClient(fixture: Fixture): RecordedClient & { readonly handled: unknown[] } {
+  const handled: unknown[] = [];
   const client = fixture.client();
   client.bq.handle(SAMPLE_URN, ({ n }) => {
-    came.push(n);
+    handled.push(n);
   });
-  return { ...client, came };
+  return { ...client, handled };
 }
 
 // Contract: X17.
-live("what is published before any worker is there waits for one", async (fixture) => {
-  const { bq, came } = counting(fixture);
-  await bq.publish(SAMPLE_URN, { n: 1 });
-  assert.deepEqual(await routingOf(fixture), ["ANYCAST"]);
-  await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-  assert.deepEqual(came, [1]);
-});
+brokerTest(
+  "a publish creates an anycast address, so the message waits for a later worker",
+  async (fixture) => {
+    const { bq, handled } = recordingClient(fixture);
+    await bq.publish(SAMPLE_URN, { n: 1 });
+    assert.deepEqual(await routingTypesOf(fixture), ["ANYCAST"]);
+    await bq.consume({ maxMessages: 1, waitMs: 10_000 });
+    assert.deepEqual(handled, [1]);
+  },
+);
 
-live("of two workers that are there before anything is published one gets it", async (fixture) => {
-  const [first, second] = [counting(fixture), counting(fixture)];
-  const ended = [first, second].map(({ bq }) => bq.run());
-  await eventually(async () => await consumersOf(fixture) === 2);
-  assert.deepEqual(await routingOf(fixture), ["ANYCAST"]);
-  for (let n = 0; n < 10; n++) await first.bq.publish(SAMPLE_URN, { n });
-  await eventually(() => first.came.length + second.came.length >= 10);
-  for (const { bq } of [first, second]) await bq.stop();
-  await Promise.all(ended);
-  const all = [...first.came, ...second.came] as number[];
-  assert.deepEqual(all.sort((a, b) => a - b), [...Array(10).keys()]);
-});
+brokerTest(
+  "two workers create an anycast address, so each message reaches only one worker",
+  async (fixture) => {
+    const first = recordingClient(fixture);
+    const second = recordingClient(fixture);
+    const runs = [first, second].map(({ bq }) => bq.run());
+    await eventually(async () => await countConsumers(fixture) === 2);
+    assert.deepEqual(await routingTypesOf(fixture), ["ANYCAST"]);
 
-live("an event names an address that others made multicast, and the remedy", async (fixture) => {
-  const { bq, seen } = fixture.client();
-  bq.handle(SAMPLE_URN, () => {});
-  await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY }, []);
-  const run = bq.run();
-  await eventually(() => seen.of("receiveFailed").length > 0);
-  const { message } = seen.of("receiveFailed")[0]!.error;
-  assert.match(message, /not configured for queue support; .* Declare the address as anycast/);
-  // What the guide says: it is declared as anycast.
-  await fixture.peer.manage("broker", "deleteAddress", fixture.queue, true);
-  await fixture.peer.manage(
-    "broker",
-    "createQueue",
-    JSON.stringify({
-      name: fixture.queue,
-      address: fixture.queue,
-      "routing-type": "ANYCAST",
-    }),
-  ).catch((error) => {
-    // The worker's next attempt can fall between the two steps, and then it has made the anycast queue.
-    assert.match(error.message, /AMQ229019/);
-  });
-  const came = Promise.withResolvers<void>();
-  bq.handle("urn:babel:shop:later", () => came.resolve());
-  await fixture.peer.send(fixture.queue, {
-    body: SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:shop:later"),
-  }, []);
-  await came.promise;
-  await bq.close();
-  await run;
-});
+    for (let n = 0; n < 10; n++) await first.bq.publish(SAMPLE_URN, { n });
+    await eventually(() => first.handled.length + second.handled.length >= 10);
+    for (const { bq } of [first, second]) await bq.stop();
+    await Promise.all(runs);
+    const all = [...first.handled, ...second.handled] as number[];
+    assert.deepEqual(all.sort((a, b) => a - b), [...Array(10).keys()]);
+  },
+);
+
+brokerTest(
+  "a worker on a multicast address reports the fix, and recovers once it is applied",
+  async (fixture) => {
+    const { bq, seen } = fixture.client();
+    bq.handle(SAMPLE_URN, () => {});
+    // This sender requests no routing type, so the broker creates a multicast address.
+    await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY }, []);
+    const running = bq.run();
+    await eventually(() => seen.of("receiveFailed").length > 0);
+    const { message } = seen.of("receiveFailed")[0]!.error;
+    assert.match(message, /not configured for queue support; .* Declare the address as anycast/);
+
+    // Apply the fix: recreate the address as anycast.
+    await fixture.peer.manage("broker", "deleteAddress", fixture.queue, true);
+    await fixture.peer.manage(
+      "broker",
+      "createQueue",
+      JSON.stringify({
+        name: fixture.queue,
+        address: fixture.queue,
+        "routing-type": "ANYCAST",
+      }),
+    ).catch((error) => {
+      // The queue already exists (AMQ229019) if the worker retried between the two steps.
+      assert.match(error.message, /AMQ229019/);
+    });
+    const recovered = Promise.withResolvers<void>();
+    bq.handle("urn:babel:shop:later", () => recovered.resolve());
+    await fixture.peer.send(fixture.queue, {
+      body: SAMPLE_BODY.replace(SAMPLE_URN, "urn:babel:shop:later"),
+    }, []);
+    await recovered.promise;
+    await bq.close();
+    await running;
+  },
+);
 
 for (const hasCompanion of [false, true]) {
   const how = hasCompanion ? "with" : "without";
-  live(
-    `a queue of a multicast address gets its retries alone, ${how} a companion`,
+  brokerTest(
+    `retries and publishes to 'address::queue' reach no other queue of the address, ${how} a companion`,
     async (fixture) => {
       const { peer, queue: address } = fixture;
-      const [billing, mail] = [`billing.${address}`, `mail.${address}`];
+      const billing = `billing.${address}`;
+      const mail = `mail.${address}`;
       for (const name of [billing, mail]) {
         const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
         await peer.manage("broker", "createQueue", settings);
@@ -145,39 +167,47 @@ for (const hasCompanion of [false, true]) {
       await eventually(() => handled.length === 3);
       await bq.stop();
       await running;
-      assert.deepEqual({
-        handled: handled.sort(),
-        inMail: await ask(fixture, `queue.${mail}`, "countMessages"),
-        routing: await routingOf(fixture),
-      }, { handled: ["of the topic", "own", "own"], inMail: 1, routing: ["MULTICAST"] });
+
+      assert.deepEqual(handled.sort(), ["of the topic", "own", "own"]);
+      // The other queue has only the message that was sent to the whole topic.
+      assert.equal(await queryManagement(fixture, `queue.${mail}`, "countMessages"), 1);
+      assert.deepEqual(await routingTypesOf(fixture), ["MULTICAST"]);
     },
   );
 }
 
-live("a publish creates a missing queue of an address with both routing types", async (fixture) => {
-  const { peer, queue: address } = fixture;
-  await peer.manage("broker", "createAddress", address, "ANYCAST,MULTICAST");
-  await fixture.client().bq.publish(SAMPLE_URN, {}, { queue: `${address}::new.${address}` });
-  assert.equal(await ask(fixture, `queue.new.${address}`, "countMessages"), 1);
-});
+brokerTest(
+  "a publish creates a missing queue of an address with both routing types",
+  async (fixture) => {
+    const { peer, queue: address } = fixture;
+    await peer.manage("broker", "createAddress", address, "ANYCAST,MULTICAST");
+    await fixture.client().bq.publish(SAMPLE_URN, {}, { queue: `${address}::new.${address}` });
+    assert.equal(await queryManagement(fixture, `queue.new.${address}`, "countMessages"), 1);
+  },
+);
 
-live("a message that was sent as anycast is redriven to a multicast queue", async (fixture) => {
-  const { peer, queue: address, dead } = fixture;
-  const name = `billing.${address}`;
-  const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
-  await peer.manage("broker", "createQueue", settings);
-  await peer.send(dead, { body: SAMPLE_BODY, message_annotations: { "x-opt-routing-type": 1 } });
-  await redrive(fixture.client().bq, dead, { toQueue: `${address}::${name}` });
-  assert.equal(await ask(fixture, `queue.${name}`, "countMessages"), 1);
-});
+brokerTest(
+  "a message that was sent as anycast is redriven to a multicast queue",
+  async (fixture) => {
+    const { peer, queue: address, dead } = fixture;
+    const name = `billing.${address}`;
+    const settings = JSON.stringify({ name, address, "routing-type": "MULTICAST" });
+    await peer.manage("broker", "createQueue", settings);
+    // Routing type 1 is anycast.
+    await peer.send(dead, { body: SAMPLE_BODY, message_annotations: { "x-opt-routing-type": 1 } });
+    await redrive(fixture.client().bq, dead, { toQueue: `${address}::${name}` });
+    assert.equal(await queryManagement(fixture, `queue.${name}`, "countMessages"), 1);
+  },
+);
 
-live("a dead letter arrives after its queue was deleted", async (fixture) => {
+brokerTest("a dead letter recreates its queue after the address was deleted", async (fixture) => {
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 1 });
   bq.handle(SAMPLE_URN, () => Promise.reject(new Error("fails")));
   for (let round = 0; round < 2; round++) {
     await bq.publish(SAMPLE_URN, {});
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-    assert.equal(await ask(fixture, `queue.${fixture.dead}`, "countMessages"), 1);
+    const deadLetters = await queryManagement(fixture, `queue.${fixture.dead}`, "countMessages");
+    assert.equal(deadLetters, 1, `found ${deadLetters} dead letters in round ${round}`);
     await fixture.peer.manage("broker", "deleteAddress", fixture.dead, true);
   }
 });

@@ -1,5 +1,9 @@
 /**
- * A peer that accepts connections and says nothing: each attempt to connect has one timeout.
+ * Tests the connect timeout (`transports/artemis/connection.ts` and `connecting/dial.ts`) against a
+ * _silent_ server, which accepts connections and never responds.
+ *
+ * The _front_ is a TCP proxy that either forwards to the broker or is silent. `front.came` counts
+ * the connections that it has accepted.
  *
  * @module
  * @level short
@@ -20,7 +24,7 @@ import { runningMs } from "../../../fixtures/timers.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-test("a worker outlives connections that are accepted and never answered", async () => {
+test("a worker recovers after a reconnect attempt reaches a silent server", async () => {
   await withFront(broker().port, async (front) => {
     const queue = freshQueue();
     const seen = recorder();
@@ -28,33 +32,35 @@ test("a worker outlives connections that are accepted and never answered", async
       queue,
       onEvent: seen,
     });
-    const came = new Set<unknown>();
+    const handled = new Set<unknown>();
     bq.handle(SAMPLE_URN, ({ n }) => {
-      came.add(n);
+      handled.add(n);
     });
-    const run = bq.run();
+    const running = bq.run();
     await bq.publish(SAMPLE_URN, { n: -1 });
-    await eventually(() => came.size === 1);
+    await eventually(() => handled.size === 1);
+
+    // The worker is cut off, while another client publishes 10 more messages.
     front.to = "silence";
     front.cut();
     await eventually(() => seen.of("disconnected").length > 0);
-    const beside = new BabelQueue(artemis(broker().url), { queue });
-    for (let n = 0; n < 10; n++) await beside.publish(SAMPLE_URN, { n });
-    await beside.close();
-    const before = front.came;
-    await eventually(() => front.came > before);
-    // What was accepted meanwhile stays open, and without an answer.
+    const directPublisher = new BabelQueue(artemis(broker().url), { queue });
+    for (let n = 0; n < 10; n++) await directPublisher.publish(SAMPLE_URN, { n });
+    await directPublisher.close();
+    const connectionsBefore = front.came;
+    await eventually(() => front.came > connectionsBefore);
+
+    // New connections reach the broker again. The pending attempt stays silent, and times out.
     front.to = broker().port;
-    await eventually(() => came.size === 11, { timeoutMs: 60_000 });
-    const published = bq.publish(SAMPLE_URN, { n: 10 });
-    await published;
+    await eventually(() => handled.size === 11, { timeoutMs: 60_000 });
+    await bq.publish(SAMPLE_URN, { n: 10 });
     await bq.close();
-    await run;
+    await running;
   });
 }, { ignore, timeoutMs: 120_000 });
 
 for (const scheme of ["artemis", "artemis+ssl"]) {
-  test(`an attempt over ${scheme}: that gets no answer ends, and is not fatal`, async () => {
+  test(`open() over ${scheme}:// times out on a silent server with a non-fatal error`, async () => {
     await withFront("silence", async (front) => {
       const opening = openTransport(`${scheme}://127.0.0.1:${front.port}`);
       const hint = scheme === "artemis" ? "; the broker may require TLS (artemis+ssl://)" : "";
@@ -68,14 +74,16 @@ for (const scheme of ["artemis", "artemis+ssl"]) {
   });
 }
 
-test("closing while connecting to a silent peer takes no time of its own", async () => {
+test("close() aborts a connect to a silent server, without waiting for its timeout", async () => {
   await withFront("silence", async (front) => {
     const bq = new BabelQueue(artemis(`artemis://127.0.0.1:${front.port}`), {
       shutdownTimeoutMs: 30_000,
     });
-    const connecting = bq.connect().then(() => null, (error) => error);
+    const connectError = bq.connect().then(() => null, (error) => error);
     await eventually(() => front.came === 1);
-    assert.ok(await runningMs(() => bq.close()) < 8_000, "the attempt was waited for");
-    assert.equal((await connecting)?.code, "closed");
+    // The attempt would time out after 10 s. The bound only needs to be clearly below that.
+    const closeMs = await runningMs(() => bq.close());
+    assert.ok(closeMs < 8_000, `close() took ${closeMs} ms`);
+    assert.equal((await connectError)?.code, "closed");
   });
 });

@@ -1,5 +1,7 @@
 /**
- * Other brokers that speak AMQP 1.0: the transport refuses them, or uses only what they confirm.
+ * Tests the transport on AMQP 1.0 brokers that it was not written for. It refuses RabbitMQ and
+ * Azure Service Bus (`transports/artemis/connecting/brokers.ts`). On an unknown broker, it uses
+ * only the features that the broker confirms.
  *
  * @module
  * @level long
@@ -20,51 +22,60 @@ import { disconnect } from "../peer.ts";
 
 const ignore = await absentRabbitmq();
 const rabbit = brokerOfFile(ignore, () => startRabbitmq());
-const IS_RABBITMQ = {
+const RABBITMQ_REFUSAL = {
   code: "connection",
   fatal: true,
   message: /the broker is RabbitMQ.*@bq\/rabbitmq/,
 };
 
 test(
-  "RabbitMQ 4 is refused at connect, and the error names its transport",
+  "open() refuses RabbitMQ 4 by URL or supplied connection, and recommends @bq/rabbitmq",
   () =>
     new QueueFixture().run(async (fixture) => {
       const url = new URL(rabbit().url.replace(/^amqp:/, "artemis:"));
       url.pathname = "";
-      await assert.rejects(fixture.opened(artemis(url.href)), IS_RABBITMQ);
+      await assert.rejects(fixture.opened(artemis(url.href)), RABBITMQ_REFUSAL);
+
       const { hostname: host, port, username, password } = url;
       const client = rhea.create_container()
         .connect({ host, port: Number(port), username, password, reconnect: false });
       fixture.onClose(() => disconnect(client));
-      await assert.rejects(fixture.opened(artemis({ client })), IS_RABBITMQ);
+      await assert.rejects(fixture.opened(artemis({ client })), RABBITMQ_REFUSAL);
     }),
   { ignore },
 );
 
-test("Service Bus is known by its host", () => {
-  const refusal = (host: string) =>
+test("a host is refused as Azure Service Bus only if it ends in that service's domain", () => {
+  const refusalFor = (host: string) =>
     unsupportedBrokerError("connect", { options: { host } })?.message;
-  assert.match(refusal("shop.servicebus.windows.net")!, /@bq\/azure-service-bus/);
-  assert.equal(refusal("servicebus.windows.net.example"), undefined);
+  assert.match(refusalFor("shop.servicebus.windows.net")!, /@bq\/azure-service-bus/);
+  assert.equal(refusalFor("servicebus.windows.net.example"), undefined);
 });
 
-/** Runs a broker without a name that ignores the distribution mode, and takes 1,000 bytes a message. */
-function withPlainBroker(
-  use: (fixture: QueueFixture, url: string, stored: [string, string][]) => Promise<void>,
+interface StoredMessage {
+  readonly queue: string;
+  readonly body: string;
+}
+
+/**
+ * Runs a fake broker that reports no product name, ignores a request to browse (the distribution
+ * mode), and limits a message to 1,000 bytes. A test can read and change its `stored` messages.
+ */
+function withUnknownBroker(
+  use: (fixture: QueueFixture, url: string, stored: StoredMessage[]) => Promise<void>,
 ): Promise<void> {
   return new QueueFixture().run(async (fixture) => {
     const container = rhea.create_container();
-    const stored: [queue: string, body: string][] = [];
+    const stored: StoredMessage[] = [];
     container.on("disconnected", () => {});
     container.on(
       "sender_open",
       ({ sender }) => sender.set_source({ address: sender.source.address }),
     );
     container.on("sendable", ({ sender }) => {
-      const at = stored.findIndex(([queue]) => queue === sender.source.address);
-      if (at < 0) return;
-      const [[, body]] = stored.splice(at, 1) as [[string, string]];
+      const index = stored.findIndex(({ queue }) => queue === sender.source.address);
+      if (index < 0) return;
+      const { body } = stored.splice(index, 1)[0]!;
       sender.send({ body });
     });
     container.on(
@@ -72,7 +83,10 @@ function withPlainBroker(
       ({ receiver }) => receiver.set_target({ address: receiver.target.address }),
     );
     container.on("message", ({ receiver, message: { body } }) => {
-      stored.push([receiver.target.address, typeof body === "string" ? body : text(body.content)]);
+      stored.push({
+        queue: receiver.target.address,
+        body: typeof body === "string" ? body : text(body.content),
+      });
     });
     const options = { port: 0, host: "127.0.0.1", receiver_options: { max_message_size: 1_000 } };
     const server = container.listen(options) as unknown as Server;
@@ -82,8 +96,8 @@ function withPlainBroker(
   });
 }
 
-test("a broker that confirms neither copies nor its product is not peeked at or counted", () =>
-  withPlainBroker(async (fixture, url, stored) => {
+test("peek() and size() are unsupported if the broker reports neither browsing nor a product name", () =>
+  withUnknownBroker(async (fixture, url, stored) => {
     const { bq } = fixture.clientOn(artemis(url));
     await bq.publish(SAMPLE_URN, {});
     await assert.rejects(Array.fromAsync(bq.peek(fixture.queue)), {
@@ -94,36 +108,43 @@ test("a broker that confirms neither copies nor its product is not peeked at or 
       code: "unsupported",
       message: /did not report a product name/,
     });
-    assert.deepEqual(stored.map(([queue]) => queue), [fixture.queue]);
+    // The peek did not consume the message, and no management query was sent.
+    assert.deepEqual(stored.map(({ queue }) => queue), [fixture.queue]);
   }));
 
-test("a message beyond the limit of the link fails alone, and its record ends as unchanged bytes", () =>
-  withPlainBroker(async (fixture, url, stored) => {
+test("an oversized message fails without its batch, and an oversized dead letter falls back to the original body", () =>
+  withUnknownBroker(async (fixture, url, stored) => {
     const transport = await fixture.opened(artemis(url));
-    const sizes = [10, 1_000, 10].map((size) => ({ body: new Uint8Array(size).fill(0x61) }));
-    const outcomes = await transport.publish("other", sizes);
+    // With its metadata, the second message exceeds the limit of 1,000 bytes.
+    const messages = [10, 1_000, 10].map((size) => ({ body: new Uint8Array(size).fill(0x61) }));
+    const outcomes = await transport.publish("other", messages);
     assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
-    assert.ok(isTooLargeError((outcomes[1] as { error: Error }).error));
-    stored.splice(0, 2, [fixture.queue, SAMPLE_BODY]);
+    const { error } = outcomes[1] as { error: Error };
+    assert.ok(isTooLargeError(error), `the publish failed with ${error}`);
+
+    // Replace the two stored messages with an envelope. Its long error makes its dead letter too
+    // large.
+    stored.splice(0, 2, { queue: fixture.queue, body: SAMPLE_BODY });
     const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
     bq.handle(SAMPLE_URN, () => {
       throw new Error("x".repeat(900));
     });
     assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);
-    assert.deepEqual(stored, [[fixture.dead, SAMPLE_BODY]]);
+    assert.deepEqual(stored, [{ queue: fixture.dead, body: SAMPLE_BODY }]);
   }));
 
 test("a foreign message that fits only without the contract's properties is dead-lettered", () =>
-  withPlainBroker(async (fixture, url, stored) => {
+  withUnknownBroker(async (fixture, url, stored) => {
+    // A body of about 930 bytes leaves little of the 1,000 for metadata.
     const nearlyFull = SAMPLE_BODY.replace(
       '"id":7',
       `"id":"${"x".repeat(930 - SAMPLE_BODY.length)}"`,
     );
-    stored.push([fixture.queue, nearlyFull]);
+    stored.push({ queue: fixture.queue, body: nearlyFull });
     const { bq } = fixture.clientOn(artemis(url), { deadLetter: true, maxAttempts: 1 });
     bq.handle(SAMPLE_URN, () => {
       throw new Error("boom");
     });
     assert.equal((await bq.consume({ maxMessages: 1 })).deadLettered, 1);
-    assert.deepEqual(stored, [[fixture.dead, nearlyFull]]);
+    assert.deepEqual(stored, [{ queue: fixture.dead, body: nearlyFull }]);
   }));

@@ -1,5 +1,8 @@
 /**
- * A plain JMS client as a child process.
+ * Runs a plain JMS client (`JmsPeer.java`) as a child process, for interoperability tests.
+ *
+ * Each command is one line on the child's stdin, and each reply one line on its stdout. A message's
+ * values are in Base64, so that they can contain spaces and line breaks.
  *
  * @module
  */
@@ -14,7 +17,7 @@ const PROGRAM = fileURLToPath(new URL("JmsPeer.java", import.meta.url));
 /** A message as a JMS consumer sees it. */
 export type JmsMessage = Readonly<Record<string, string>>;
 
-/** A message of a JMS producer. */
+/** A text message for the JMS producer to send. */
 export interface JmsText {
   readonly type: string;
   readonly correlation: string;
@@ -22,16 +25,16 @@ export interface JmsText {
   readonly properties?: Readonly<Record<string, string>>;
 }
 
-const encode = (text: string): string => Buffer.from(text).toString("base64");
+const toBase64 = (text: string): string => Buffer.from(text).toString("base64");
 
-/** A running client. */
+/** A running JMS client. */
 export class Jms {
   readonly #child: ChildProcess;
   readonly #closed: Promise<void>;
   readonly #lines: string[] = [];
-  #wake: () => void = () => {};
-  #ended = false;
-  #errors = "";
+  #wakeReader: () => void = () => {};
+  #hasExited = false;
+  #stderr = "";
 
   private constructor(jars: string, port: number) {
     const args = ["-XX:TieredStopAtLevel=1", "-cp", `${jars}/*`, PROGRAM];
@@ -40,68 +43,73 @@ export class Jms {
       stdio: "pipe",
     });
     this.#closed = new Promise((resolve) => {
-      const over = (): void => {
-        this.#ended = true;
-        this.#wake();
+      const onExit = (): void => {
+        this.#hasExited = true;
+        this.#wakeReader();
         resolve();
       };
-      this.#child.on("error", over);
-      this.#child.on("close", over);
+      this.#child.on("error", onExit);
+      this.#child.on("close", onExit);
     });
-    this.#child.stderr?.setEncoding("utf8").on("data", (text: string) => this.#errors += text);
-    let rest = "";
+    this.#child.stderr?.setEncoding("utf8").on("data", (text: string) => this.#stderr += text);
+    let partialLine = "";
     this.#child.stdout?.setEncoding("utf8").on("data", (text: string) => {
-      const lines = (rest + text).split("\n");
-      rest = lines.pop() ?? "";
+      const lines = (partialLine + text).split("\n");
+      partialLine = lines.pop() ?? "";
       this.#lines.push(...lines);
-      this.#wake();
+      this.#wakeReader();
     });
   }
 
-  /** Starts one on a broker; resolves when it is connected. */
+  /** Starts a client for the broker on `port`, and resolves once it is connected. */
   static async start(port: number): Promise<Jms> {
     const jms = new Jms(await artemisJars(), port);
-    await jms.#answer();
+    await jms.#readReply();
     return jms;
   }
 
   /** Takes the next message off a queue. */
   async receive(queue: string): Promise<JmsMessage> {
-    const answer = await this.#ask(`receive ${queue}`);
-    if (answer === "nothing") throw new Error(`Cannot receive from '${queue}': nothing came`);
-    const entries = answer.split(" ").map((word): [string, string] => {
-      const at = word.indexOf("=");
-      return [word.slice(0, at), Buffer.from(word.slice(at + 1), "base64").toString()];
+    const reply = await this.#sendCommand(`receive ${queue}`);
+    if (reply === "nothing") throw new Error(`Cannot receive from '${queue}': no message arrived`);
+    const entries = reply.split(" ").map((word): [string, string] => {
+      const separatorIndex = word.indexOf("=");
+      return [
+        word.slice(0, separatorIndex),
+        Buffer.from(word.slice(separatorIndex + 1), "base64").toString(),
+      ];
     });
     return Object.fromEntries(entries);
   }
 
   /** Sends a text message. */
   async send(queue: string, { type, correlation, text, properties = {} }: JmsText): Promise<void> {
-    const words = [queue, encode(type), encode(correlation), encode(text)];
-    const pairs = Object.entries(properties).map(([name, value]) => `${name}=${encode(value)}`);
-    await this.#ask(["send", ...words, ...pairs].join(" "));
+    const words = [queue, toBase64(type), toBase64(correlation), toBase64(text)];
+    const pairs = Object.entries(properties).map(([name, value]) => `${name}=${toBase64(value)}`);
+    await this.#sendCommand(["send", ...words, ...pairs].join(" "));
   }
 
-  /** Ends it and waits for its end. */
+  /** Closes the client's stdin, and waits for the process to exit. */
   async close(): Promise<void> {
     this.#child.stdin?.end();
     await this.#closed;
   }
 
-  async #ask(line: string): Promise<string> {
+  async #sendCommand(line: string): Promise<string> {
     this.#child.stdin?.write(`${line}\n`);
-    return await this.#answer();
+    return await this.#readReply();
   }
 
-  async #answer(): Promise<string> {
+  async #readReply(): Promise<string> {
     for (;;) {
       const line = this.#lines.shift();
       if (line !== undefined) return line;
-      if (this.#ended) {
-        throw new Error(`Cannot go on: the JMS client ended and wrote ${this.#errors}`);
+      if (this.#hasExited) {
+        throw new Error(
+          `Cannot read a reply: the JMS client exited with this stderr: ${this.#stderr}`,
+        );
       }
-      await new Promise<void>((resolve) => this.#wake = resolve);
+      await new Promise<void>((resolve) => this.#wakeReader = resolve);
     }
   }
 }

@@ -1,7 +1,9 @@
 /**
- * A process that is to exit by itself after `close()`, whatever became of its connections. It takes a
- * `LeavePlan` as JSON; when the broker is to be in trouble it says so on the control port, and goes on when
- * it is answered.
+ * A child process for `exit_test.ts`. It must exit by itself after `close()`, whatever has happened
+ * to its connections. Its argument is a `LeavePlan` as JSON.
+ *
+ * It reports each stage on the control port, and waits for the test's reply. At `trouble`, the test
+ * freezes the broker or stalls the connection. At `lost`, the test lets traffic through again.
  *
  * @module
  */
@@ -17,22 +19,24 @@ const URN = "urn:babel:shop:paid";
 const plan: LeavePlan = JSON.parse(process.argv[2] ?? "{}");
 const { url, queue, how, idleTimeoutMs, shutdownTimeoutMs } = plan;
 let changed = Promise.withResolvers<void>();
-let [lost, regained, begun] = [false, false, false];
+let hasDisconnected = false;
+let hasReconnected = false;
+let hasHandlerStarted = false;
 
-/** Waits until it is so. */
-async function until(is: () => boolean): Promise<void> {
-  while (!is()) await changed.promise;
+/** Waits until `condition` holds, checking it again after each `notifyChange()`. */
+async function waitUntil(condition: () => boolean): Promise<void> {
+  while (!condition()) await changed.promise;
 }
 
-function change(): void {
+function notifyChange(): void {
   changed.resolve();
   changed = Promise.withResolvers();
 }
 
 const control = connect({ port: plan.control, host: "127.0.0.1" });
-/** Says something to the test and waits for its answer. */
-async function ask(what: string): Promise<void> {
-  control.write(`${what}\n`);
+/** Reports a stage to the test, and waits for its reply. */
+async function reportStage(stage: string): Promise<void> {
+  control.write(`${stage}\n`);
   await once(control, "data");
 }
 
@@ -40,37 +44,38 @@ const bq = new BabelQueue(artemis({ url, idleTimeoutMs }), {
   queue,
   shutdownTimeoutMs,
   onEvent: ({ type }) => {
-    if (type === "connected") regained = lost;
-    if (type === "disconnected") lost = true;
-    change();
+    if (type === "connected") hasReconnected = hasDisconnected;
+    if (type === "disconnected") hasDisconnected = true;
+    notifyChange();
   },
 });
 const stop = new AbortController();
-let ran: Promise<unknown> = Promise.resolve();
+let running: Promise<unknown> = Promise.resolve();
 if (how === "connecting") {
   void bq.publish(URN, {}).catch(() => {});
-  await ask("connecting");
+  await reportStage("connecting");
 } else {
   await bq.publish(URN, {});
   if (how === "stopped") {
     bq.handle(URN, () => {
-      begun = true;
-      change();
+      hasHandlerStarted = true;
+      notifyChange();
       return new Promise(() => {});
     });
-    ran = bq.run({ signal: stop.signal });
-    await until(() => begun);
+    running = bq.run({ signal: stop.signal });
+    await waitUntil(() => hasHandlerStarted);
   }
-  await ask("trouble");
-  if (how !== "stopped") await until(() => lost);
+  await reportStage("trouble");
+  if (how !== "stopped") await waitUntil(() => hasDisconnected);
   if (how === "replaced") {
-    await ask("lost");
-    await until(() => regained);
+    await reportStage("lost");
+    await waitUntil(() => hasReconnected);
     await bq.publish(URN, {});
   }
 }
 control.destroy();
+// The test measures the time from here to the exit.
 process.stdout.write(`${Date.now()}\n`);
 stop.abort();
-await ran;
+await running;
 await bq.close();

@@ -1,5 +1,10 @@
 /**
- * The target of a copy while the broker's management does not answer, and after it has recovered.
+ * Tests `CopyTargets` (`transports/artemis/receiving/copy_targets.ts`) while the broker's
+ * management API does not respond, and after it has recovered.
+ *
+ * A _copy_ is a message republished to its own queue, such as a delayed retry. A _lookup_ finds the
+ * name to send it to. Here the queue `invoices` is on the address `shop`, so the right name is
+ * `shop::invoices`. The _startup query_ reads the queue's delivery limit.
  *
  * @module
  * @level unit
@@ -15,8 +20,8 @@ import { DeliveryLimits } from "../../../../transports/artemis/receiving/deliver
 import { context } from "../../../fixtures/context.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-/** A management that answers only when the test calls `answer`. */
-class Management {
+/** A management API that replies only when the test calls `answer`. */
+class FakeManagementApi {
   /** The reply link of each query. */
   readonly queries: EventEmitter[] = [];
   readonly connection = {
@@ -36,27 +41,33 @@ class Management {
   }
 }
 
-for (const first of ["lookup", "startup query"]) {
-  test(`after the ${first} times out, a lookup continues in the background`, async () => {
+for (const firstQuery of ["lookup", "startup query"]) {
+  test(`after a ${firstQuery} times out, targetFor() waits only 250 ms, and its lookup continues in the background`, async () => {
     const clock = fakeClock();
-    const shared = { ...context(), clock };
-    const management = new Management();
-    const limits = new DeliveryLimits(management.connection, shared);
-    const targets = new CopyTargets(management.connection, shared, limits);
-    const timedOut = first === "lookup" ? targets.targetFor("invoices") : limits.load("invoices");
+    const transportContext = { ...context(), clock };
+    const management = new FakeManagementApi();
+    const limits = new DeliveryLimits(management.connection, transportContext);
+    const targets = new CopyTargets(management.connection, transportContext, limits);
+    const timedOut = firstQuery === "lookup"
+      ? targets.targetFor("invoices")
+      : limits.load("invoices");
+    // A management query times out after 10 s.
     await clock.advance(10_000);
     await timedOut;
 
-    const waiting = targets.targetFor("invoices");
+    // Until the new lookup finishes, copies go to the unchanged name.
+    const pendingTarget = targets.targetFor("invoices");
     await clock.advance(250);
-    assert.equal((await waiting).name, "invoices");
+    assert.equal((await pendingTarget).name, "invoices");
     assert.equal((await targets.targetFor("invoices")).name, "invoices");
+    // The query that timed out, and one that both calls share.
     assert.equal(management.queries.length, 2);
 
-    const byAddress = JSON.stringify({ data: [] });
-    const byName = JSON.stringify({ data: [{ name: "invoices", address: "shop" }] });
+    // The API recovers, and replies to the lookup's three queries in turn.
+    const queuesByAddress = JSON.stringify({ data: [] });
+    const queuesByName = JSON.stringify({ data: [{ name: "invoices", address: "shop" }] });
     const diverts: string[] = [];
-    for (const value of [byAddress, byName, diverts]) {
+    for (const value of [queuesByAddress, queuesByName, diverts]) {
       management.answer(value);
       await clock.advance(1);
     }

@@ -1,5 +1,10 @@
 /**
- * Copies that the broker does not take: the original stays, uncounted, and nothing is lost or doubled.
+ * Tests that no message is lost or duplicated if the broker refuses its copy
+ * (`transports/artemis/subscription.ts`).
+ *
+ * To delay or change a message, a worker publishes a _copy_ and acknowledges the original. If that
+ * publish fails, the worker keeps the original and retries the publish. When the worker stops, it
+ * requeues the original _uncounted_: without raising the broker's delivery count.
  *
  * @module
  * @level short
@@ -16,17 +21,17 @@ import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
-const NOTHING = { ready: 0, delayed: 0, inFlight: 0 };
+const EMPTY_QUEUE = { ready: 0, delayed: 0, inFlight: 0 };
 
-/** Why the worker writes a copy: where it comes from decides neither how it fails nor what follows. */
-const COPIES: readonly { title: string; body: string; options: BabelQueueOptions }[] = [
+/** The situations in which a worker publishes a copy. A refusal has the same result in each. */
+const COPY_CASES: readonly { title: string; body: string; options: BabelQueueOptions }[] = [
   { title: "a delayed retry", body: SAMPLE_BODY, options: { retry: { baseMs: 50 } } },
   {
-    title: "a retry of a body that counts more than the broker",
+    title: "a retry whose body has more attempts than the broker counted",
     body: sampleBodyWith({ attempts: '"attempts":1' }),
     options: { retry: { baseMs: 0 } },
   },
@@ -37,42 +42,47 @@ const COPIES: readonly { title: string; body: string; options: BabelQueueOptions
   },
 ];
 
-for (const { title, body, options } of COPIES) {
+for (const { title, body, options } of COPY_CASES) {
   // Contract: X16.
-  live(
-    `${title} whose copy is refused stays with the worker, and returns uncounted`,
+  brokerTest(
+    `${title} stays in the worker if its copy is refused, and close() requeues it uncounted`,
     async (fixture) => {
       await fixture.peer.send(fixture.queue, { body });
       await fixture.forbidSending();
       const { bq, seen } = fixture.client({ maxAttempts: 5, ...options });
-      let runs = 0;
+      let handlerCalls = 0;
       bq.handle(SAMPLE_URN, () => {
-        runs++;
+        handlerCalls++;
         throw new Error("fails");
       });
-      const run = bq.run();
+      const running = bq.run();
       await eventually(() => seen.of("writeFailed").length >= 2);
-      const { message: why } = seen.of("writeFailed")[0]!.error;
-      assert.match(why, /Cannot write a copy of a message.*permission/);
+      const { message: errorMessage } = seen.of("writeFailed")[0]!.error;
+      assert.match(errorMessage, /Cannot write a copy of a message.*permission/);
+
       await bq.close();
-      await run;
-      assert.ok(runs <= 1, "the handler ran again");
+      await running;
+      assert.ok(handlerCalls <= 1, `the handler ran ${handlerCalls} times`);
       assert.equal(seen.of("returned").length, 1);
       const [message = {}] = await fixture.peer.receive(fixture.queue);
-      assert.deepEqual([message.body, message.delivery_count ?? 0], [body, 0]);
+      assert.equal(message.body, body);
+      assert.equal(message.delivery_count ?? 0, 0);
       const transport = await fixture.transport();
-      await eventually(async () => assert.deepEqual(await transport.size(fixture.queue), NOTHING));
+      await eventually(async () =>
+        assert.deepEqual(await transport.size(fixture.queue), EMPTY_QUEUE)
+      );
     },
   );
 }
 
-live(
-  "a delayed retry for which its address has no room stays with the worker, and returns uncounted",
+brokerTest(
+  "a delayed retry stays in the worker if its address is full, and stop() requeues it uncounted",
   async (fixture) => {
+    // On the test broker, an address named `full.*` is full at three messages.
     const queue = `full.${fixture.queue}`;
     const bodies = [1, 2, 3].map((n) => sampleBodyWith({ data: `"data":{"n":${n}}` }));
     for (const body of bodies) await fixture.peer.send(queue, { body });
-    // The wait for credit is the same one, but short: it never comes while the address is full.
+    // A full address gives no send credit, so each write times out. Shorten that 20 s timeout.
     const sleep: typeof systemClock.sleep = (ms, signal) =>
       systemClock.sleep(ms === 20_000 ? 500 : ms, signal);
     const clock = { ...systemClock, sleep };
@@ -80,18 +90,20 @@ live(
     bq.handle(SAMPLE_URN, () => {
       throw new Error("fails");
     });
-    const run = bq.run({ concurrency: 1 });
+    const running = bq.run({ concurrency: 1 });
     await eventually(() => seen.of("writeFailed").length >= 2);
+
     await bq.stop();
-    await run;
-    const back = await fixture.peer.receive(queue, bodies.length);
-    assert.deepEqual(back.map(nativeText).sort(), bodies);
-    assert.deepEqual(back.map((message) => message.delivery_count ?? 0), [0, 0, 0]);
-    // Its link has credit again. What was given up is not sent with what comes after it.
+    await running;
+    const requeued = await fixture.peer.receive(queue, bodies.length);
+    assert.deepEqual(requeued.map(nativeText).sort(), bodies);
+    assert.deepEqual(requeued.map((message) => message.delivery_count ?? 0), [0, 0, 0]);
+
+    // The sender has credit again. The abandoned copies must not go out with the next publish.
     await bq.publish(SAMPLE_URN, {});
     const transport = await fixture.transport();
     await eventually(async () => {
-      assert.deepEqual(await transport.size(queue), { ...NOTHING, ready: 1 });
+      assert.deepEqual(await transport.size(queue), { ...EMPTY_QUEUE, ready: 1 });
     });
   },
 );

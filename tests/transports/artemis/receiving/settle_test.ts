@@ -1,5 +1,9 @@
 /**
- * Settlement of deliveries: many outcomes in one turn, one that stays long, and lost ones.
+ * Tests how a subscription requests and settles messages (`transports/artemis/subscription.ts` and
+ * `receiving/receiver.ts`).
+ *
+ * A subscription receives on an AMQP _link_. The broker sends one message for each unit of _credit_
+ * that the link gives it. `DLA` is the broker's own dead-letter address.
  *
  * @module
  * @level short
@@ -15,66 +19,83 @@ import { SAMPLE_BODY, SAMPLE_URN, sampleBodyWith } from "../../../contract/vecto
 import { eventually, test } from "../../../fixtures/harness.ts";
 import { type Fixture, nativeText, withFixture } from "../fixture.ts";
 
-// A test counts what is in the broker's one DLA, so no other file may use it.
+// One test counts the messages in `DLA`, so this file needs a broker of its own.
 const ignore = await absentArtemis({ own: true });
 const broker = brokerOfFile(ignore, () => startArtemis({ own: true }));
 
-function live(name: string, work: (fixture: Fixture) => Promise<void>): void {
+function brokerTest(name: string, work: (fixture: Fixture) => Promise<void>): void {
   test(name, () => withFixture(broker().url, work), { ignore });
 }
 
-/** The canonical body whose `data` holds that number. */
-const numbered = (n: number): string => sampleBodyWith({ data: `"data":{"n":${n}}` });
+/** Returns the sample envelope with `{ n }` as its data. */
+const numberedBody = (n: number): string => sampleBodyWith({ data: `"data":{"n":${n}}` });
 const numberOf = (body: string): number => JSON.parse(body).data.n;
 
-live("neighbours that are settled in one turn each get their own outcome", async (fixture) => {
-  const transport = await fixture.transport();
-  const count = 24;
-  const messages = Array.from({ length: count }, (_, n) => ({ body: bytes(numbered(n)) }));
-  await transport.publish(fixture.queue, messages);
-  const subscription = await fixture.subscribe(transport);
-  const taken: Delivery[] = [];
-  while (taken.length < count) taken.push(...await subscription.receive(count, 10_000));
-  const settlements: Settlement[] = [
-    { kind: "ack" },
-    { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
-    { kind: "return" },
-    { kind: "ack" },
-    { kind: "ack" },
-    { kind: "return" },
-    { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
-  ];
-  const settlementOf = (n: number): Settlement => settlements[n % settlements.length]!;
-  await Promise.all(taken.map((delivery, n) => settleOne(subscription, delivery, settlementOf(n))));
-  await subscription.close();
-  const numbers = [...Array(count).keys()];
-  const back = numbers.filter((n) => settlementOf(n).kind !== "ack");
-  const found = await fixture.peer.receive(fixture.queue, back.length);
-  const counts = found.map((one) => [numberOf(nativeText(one)), one.delivery_count ?? 0]);
-  const wanted = back.map((n) => [n, settlementOf(n).kind === "retry" ? 1 : 0]);
-  assert.deepEqual(counts.sort(([a], [b]) => a! - b!), wanted);
-  await eventually(async () => assert.equal((await transport.size(fixture.queue)).ready, 0));
-});
-
-live(
-  "one message that stays with its handler blocks none of the thousands behind it",
+brokerTest(
+  "adjacent deliveries settled in one event-loop turn each get their own outcome",
   async (fixture) => {
     const transport = await fixture.transport();
+    const count = 24;
+    const messages = Array.from({ length: count }, (_, n) => ({ body: bytes(numberedBody(n)) }));
+    await transport.publish(fixture.queue, messages);
+    const subscription = await fixture.subscribe(transport);
+    const deliveries: Delivery[] = [];
+    while (deliveries.length < count) deliveries.push(...await subscription.receive(count, 10_000));
+
+    const settlements: Settlement[] = [
+      { kind: "ack" },
+      { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
+      { kind: "return" },
+      { kind: "ack" },
+      { kind: "ack" },
+      { kind: "return" },
+      { kind: "retry", body: bytes(SAMPLE_BODY), attempts: 1, delayMs: 0 },
+    ];
+    const settlementOf = (n: number): Settlement => settlements[n % settlements.length]!;
+    await Promise.all(
+      deliveries.map((delivery, n) => settleOne(subscription, delivery, settlementOf(n))),
+    );
+    await subscription.close();
+
+    // Every message that was not acknowledged is requeued, and only a retry raises its count.
+    const numbers = [...Array(count).keys()];
+    const requeued = numbers.filter((n) => settlementOf(n).kind !== "ack");
+    const found = await fixture.peer.receive(fixture.queue, requeued.length);
+    const counts = found.map((message) => ({
+      n: numberOf(nativeText(message)),
+      deliveryCount: message.delivery_count ?? 0,
+    }));
+    const expected = requeued.map((n) => ({
+      n,
+      deliveryCount: settlementOf(n).kind === "retry" ? 1 : 0,
+    }));
+    assert.deepEqual(counts.sort((a, b) => a.n - b.n), expected);
+    await eventually(async () => assert.equal((await transport.size(fixture.queue)).ready, 0));
+  },
+);
+
+brokerTest(
+  "one unsettled delivery does not block the 9,000 messages after it",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    // A session buffers only 8,192 deliveries, counted from its oldest unsettled delivery.
     const count = 9_000;
     const subscription = await fixture.subscribe(transport);
-    await transport.publish(fixture.queue, [{ body: bytes(numbered(0)) }]);
-    const [slow] = await subscription.receive(1, 10_000);
+    await transport.publish(fixture.queue, [{ body: bytes(numberedBody(0)) }]);
+    const [unsettled] = await subscription.receive(1, 10_000);
     for (let n = 0; n < count; n += 1_000) {
       const messages = Array.from({ length: 1_000 }, () => ({ body: bytes(SAMPLE_BODY) }));
       await transport.publish(fixture.queue, messages);
-      for (let came = 0; came < messages.length;) {
-        const some = await subscription.receive(200, 10_000);
-        assert.ok(some.length > 0, `nothing came after ${n + came}`);
-        await Promise.all(some.map((one) => settleOne(subscription, one, { kind: "ack" })));
-        came += some.length;
+      for (let receivedCount = 0; receivedCount < messages.length;) {
+        const batch = await subscription.receive(200, 10_000);
+        assert.ok(batch.length > 0, `receiving stalled after ${n + receivedCount} messages`);
+        await Promise.all(
+          batch.map((message) => settleOne(subscription, message, { kind: "ack" })),
+        );
+        receivedCount += batch.length;
       }
     }
-    assert.equal(await settleOne(subscription, slow!, { kind: "ack" }), "settled");
+    assert.equal(await settleOne(subscription, unsettled!, { kind: "ack" }), "settled");
     await eventually(async () => {
       assert.deepEqual(await transport.size(fixture.queue), { ready: 0, delayed: 0, inFlight: 0 });
     });
@@ -82,47 +103,59 @@ live(
 );
 
 // Contract: X18.
-live("an unsettled message comes again when its link closes, uncounted", async (fixture) => {
-  const transport = await fixture.transport();
-  const bodies = [1, 2].map(numbered);
-  await transport.publish(fixture.queue, bodies.map((body) => ({ body: bytes(body) })));
-  const subscription = await fixture.subscribe(transport);
-  const taken: Delivery[] = [];
-  while (taken.length < bodies.length) taken.push(...await subscription.receive(2, 10_000));
-  // The one is not settled; the other is released at the end.
-  assert.equal(await settleOne(subscription, taken[0]!, { kind: "leave" }), "settled");
-  await subscription.close();
-  const back = await fixture.peer.receive(fixture.queue, bodies.length);
-  assert.deepEqual(back.map(nativeText).sort(), bodies);
-  assert.deepEqual(back.map((message) => message.delivery_count ?? 0), [0, 0]);
-});
+brokerTest(
+  "close() requeues unsettled messages without raising their delivery count",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    const bodies = [1, 2].map(numberedBody);
+    await transport.publish(fixture.queue, bodies.map((body) => ({ body: bytes(body) })));
+    const subscription = await fixture.subscribe(transport);
+    const deliveries: Delivery[] = [];
+    while (deliveries.length < bodies.length) {
+      deliveries.push(
+        ...await subscription.receive(2, 10_000),
+      );
+    }
+    // The first message stays unsettled until the link closes. `close()` releases the second.
+    assert.equal(await settleOne(subscription, deliveries[0]!, { kind: "leave" }), "settled");
+    await subscription.close();
+    const requeued = await fixture.peer.receive(fixture.queue, bodies.length);
+    assert.deepEqual(requeued.map(nativeText).sort(), bodies);
+    assert.deepEqual(requeued.map((message) => message.delivery_count ?? 0), [0, 0]);
+  },
+);
 
-// The broker counts some of what it takes back by itself, so that nothing is said of counts here.
+// The broker counts only some of the deliveries that it requeues itself, so counts are not checked.
 for (const what of ["session", "connection"] as const) {
-  live(
-    `a delivery that was unsettled when the broker ended the ${what} is lost, and comes again`,
+  brokerTest(
+    `if the broker closes the ${what}, an unsettled delivery is reported as lost and is redelivered`,
     async (fixture) => {
       const events: string[] = [];
       const transport = await fixture.transport({}, { emit: ({ type }) => events.push(type) });
       await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-      const lost: [Delivery, Error][] = [];
-      const subscription = await fixture.subscribe(transport, (...one) => lost.push(one));
+      const lost: Delivery[] = [];
+      const subscription = await fixture.subscribe(transport, (delivery) => lost.push(delivery));
       const [delivery] = await subscription.receive(1, 10_000);
-      const waiting = subscription.receive(1, 600_000).then(() => "came", (error) => error.message);
+      const pendingReceive = subscription.receive(1, 600_000).then(
+        () => "receive() resolved",
+        (error) => error.message,
+      );
+
       await fixture.cutConsumer(what);
       await eventually(() => lost.length === 1);
-      assert.equal(lost[0]![0], delivery);
-      assert.match(await waiting, /Cannot receive from/);
+      assert.equal(lost[0], delivery);
+      assert.match(await pendingReceive, /Cannot receive from/);
       assert.equal(await settleOne(subscription, delivery!, { kind: "ack" }), "expired");
-      const [again] = await eventually(() => subscription.receive(1, 10_000));
-      assert.equal(await settleOne(subscription, again!, { kind: "ack" }), "settled");
-      const wanted = what === "session" ? [] : ["disconnected", "connected"];
-      assert.deepEqual(events, ["connected", ...wanted]);
+
+      const [redelivery] = await eventually(() => subscription.receive(1, 10_000));
+      assert.equal(await settleOne(subscription, redelivery!, { kind: "ack" }), "settled");
+      const reconnectEvents = what === "session" ? [] : ["disconnected", "connected"];
+      assert.deepEqual(events, ["connected", ...reconnectEvents]);
     },
   );
 }
 
-live("credit that was not used is taken back at the end of receiving", async (fixture) => {
+brokerTest("aborting the receiving signal cancels the link's unused credit", async (fixture) => {
   const transport = await fixture.transport();
   const receiving = new AbortController();
   const subscription = await transport.subscribe(fixture.queue, {
@@ -130,10 +163,11 @@ live("credit that was not used is taken back at the end of receiving", async (fi
     receiving: receiving.signal,
     lost: () => {},
   });
-  const waiting = subscription.receive(10, 600_000);
+  const pendingReceive = subscription.receive(10, 600_000);
   receiving.abort();
-  assert.deepEqual(await waiting, []);
-  // The subscription is open still; what comes now is for another consumer.
+  assert.deepEqual(await pendingReceive, []);
+
+  // The subscription is still open, but a new message must stay available to other consumers.
   await fixture.peer.send(fixture.queue, { body: SAMPLE_BODY });
   await eventually(async () => {
     assert.deepEqual(await transport.size(fixture.queue), { ready: 1, delayed: 0, inFlight: 0 });
@@ -141,25 +175,28 @@ live("credit that was not used is taken back at the end of receiving", async (fi
   await subscription.close();
 });
 
-live("a message that the worker gives to the broker's own place is in the DLA", async (fixture) => {
-  const transport = await fixture.transport();
-  const before = (await transport.size("DLA")).ready;
-  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-  const subscription = await fixture.subscribe(transport);
-  const [delivery] = await subscription.receive(1, 10_000);
-  const settlement = { kind: "deadLetterNatively", reason: "why" } as const;
-  assert.equal(await settleOne(subscription, delivery!, settlement), "settled");
-  await eventually(async () => (await transport.size("DLA")).ready === before + 1);
-});
+brokerTest(
+  "'deadLetterNatively' moves a message to the broker's dead-letter address",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    const before = (await transport.size("DLA")).ready;
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+    const subscription = await fixture.subscribe(transport);
+    const [delivery] = await subscription.receive(1, 10_000);
+    const settlement = { kind: "deadLetterNatively", reason: "why" } as const;
+    assert.equal(await settleOne(subscription, delivery!, settlement), "settled");
+    await eventually(async () => assert.equal((await transport.size("DLA")).ready, before + 1));
+  },
+);
 
-live(
-  "the queue is asked for as many messages as handlers are free, and no more",
+brokerTest(
+  "a worker requests only as many messages as it has free handler slots",
   async (fixture) => {
     const { bq } = fixture.client();
     const release = Promise.withResolvers<void>();
-    let begun = 0;
+    let started = 0;
     bq.handle(SAMPLE_URN, async () => {
-      begun++;
+      started++;
       await release.promise;
     });
     const transport = await fixture.transport();
@@ -167,42 +204,46 @@ live(
       fixture.queue,
       Array.from({ length: 20 }, () => ({ body: bytes(SAMPLE_BODY) })),
     );
-    const run = bq.run({ concurrency: 7 });
-    await eventually(() => begun === 7);
+    const running = bq.run({ concurrency: 7 });
+    await eventually(() => started === 7);
     assert.deepEqual(await transport.size(fixture.queue), { ready: 13, delayed: 0, inFlight: 7 });
     release.resolve();
-    await eventually(() => begun === 20);
+    await eventually(() => started === 20);
     await bq.close();
-    await run;
+    await running;
   },
 );
 
-live("a slot that is free gets its message though all other handlers stay", async (fixture) => {
-  const transport = await fixture.transport();
-  const { bq } = fixture.client({ pollTimeoutMs: 600_000 });
-  const release = Promise.withResolvers<void>();
-  let begun = 0;
-  bq.handle(SAMPLE_URN, async () => {
-    begun++;
-    await release.promise;
-  });
-  const run = bq.run({ concurrency: 9 });
-  for (const count of [1, 3, 1, 2, 1, 1]) {
-    const before = begun;
-    await transport.publish(
-      fixture.queue,
-      Array.from({ length: count }, () => ({ body: bytes(SAMPLE_BODY) })),
-    );
-    await eventually(() => begun === before + count);
-  }
-  assert.equal(begun, 9);
-  release.resolve();
-  await bq.close();
-  await run;
-});
+brokerTest(
+  "a free handler slot gets a new message while all other handlers are busy",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    const { bq } = fixture.client({ pollTimeoutMs: 600_000 });
+    const release = Promise.withResolvers<void>();
+    let started = 0;
+    bq.handle(SAMPLE_URN, async () => {
+      started++;
+      await release.promise;
+    });
+    const running = bq.run({ concurrency: 9 });
+    // These batches add up to the nine slots.
+    for (const count of [1, 3, 1, 2, 1, 1]) {
+      const before = started;
+      await transport.publish(
+        fixture.queue,
+        Array.from({ length: count }, () => ({ body: bytes(SAMPLE_BODY) })),
+      );
+      await eventually(() => started === before + count);
+    }
+    assert.equal(started, 9);
+    release.resolve();
+    await bq.close();
+    await running;
+  },
+);
 
-live(
-  "a receive that waits for little gets it when others have used up the credit",
+brokerTest(
+  "a small receive() gets messages even if a concurrent larger one uses up the credit",
   async (fixture) => {
     const transport = await fixture.transport();
     await transport.publish(
@@ -210,60 +251,71 @@ live(
       Array.from({ length: 10 }, () => ({ body: bytes(SAMPLE_BODY) })),
     );
     const subscription = await fixture.subscribe(transport);
-    const [many, few] = [subscription.receive(8, 30_000), subscription.receive(2, 30_000)];
-    assert.ok((await many).length > 0);
-    assert.ok((await few).length > 0);
+    const largeReceive = subscription.receive(8, 30_000);
+    const smallReceive = subscription.receive(2, 30_000);
+    assert.ok((await largeReceive).length > 0, "receive(8) returned no messages");
+    assert.ok((await smallReceive).length > 0, "receive(2) returned no messages");
     await subscription.close();
   },
 );
 
 for (const prefetch of [undefined, 5]) {
-  live(
-    `a busy handler with the prefetch ${prefetch} holds that many, and a stop counts none`,
+  brokerTest(
+    `with prefetch ${prefetch ?? "unset"}, a busy worker has ${
+      prefetch ?? 1
+    } in flight, and stop() uses up no attempts`,
     async (fixture) => {
       const { bq } = fixture.client({ deadLetter: true, ...(prefetch && { prefetch }) });
       for (let n = 0; n < 10; n++) await bq.publish(SAMPLE_URN, { n });
       const busy = Promise.withResolvers<void>();
       bq.handle(SAMPLE_URN, () => busy.promise);
-      const run = bq.run();
+      const running = bq.run();
       await eventually(async () => (await bq.size()).inFlight === (prefetch ?? 1));
       const stopped = bq.stop();
-      // A stop would still run what waits, if the handler ended at once.
+      // Keep the handler busy until the prefetched messages are requeued, or they would still run.
       await eventually(async () => (await bq.size()).inFlight === 1);
       busy.resolve();
-      await Promise.all([stopped, run]);
-      const other = fixture.client({ deadLetter: true }).bq;
+      await Promise.all([stopped, running]);
+
+      // One of the 10 messages was handled. The other nine are still on their first attempt.
+      const nextWorker = fixture.client({ deadLetter: true }).bq;
       const attempts: number[] = [];
-      other.handle(SAMPLE_URN, (_, ctx) => void attempts.push(ctx.attempt));
-      await other.consume({ maxMessages: 9 });
+      nextWorker.handle(SAMPLE_URN, (_, ctx) => void attempts.push(ctx.attempt));
+      await nextWorker.consume({ maxMessages: 9 });
       assert.deepEqual(attempts, Array(9).fill(1));
     },
   );
 }
 
-live("a stopped link requeues its messages only when it has no credit left", async (fixture) => {
-  const transport = await fixture.transport();
-  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
-    body: bytes(SAMPLE_BODY),
-  }]);
-  const stop = new AbortController();
-  const options = { prefetch: 50, receiving: stop.signal, lost: () => {} };
-  const subscription = await transport.subscribe(fixture.queue, options);
-  const taken: Delivery[] = [];
-  while (taken.length < 2) taken.push(...await subscription.receive(50, 10_000));
-  const credits: number[] = [];
-  const { settle } = Receiver.prototype;
-  Receiver.prototype.settle = function (...args) {
-    credits.push(this.credit);
-    settle.apply(this, args);
-  };
-  try {
-    stop.abort();
-    assert.equal(await settleOne(subscription, taken[1]!, { kind: "return" }), "settled");
-  } finally {
-    Receiver.prototype.settle = settle;
-  }
-  assert.deepEqual(credits, [0]);
-  assert.equal((await fixture.peer.receive(fixture.queue, 1)).length, 1);
-  await subscription.close();
-});
+brokerTest(
+  "after receiving stops, a returned message is requeued only once the link has no credit",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }, {
+      body: bytes(SAMPLE_BODY),
+    }]);
+    const stop = new AbortController();
+    const options = { prefetch: 50, receiving: stop.signal, lost: () => {} };
+    const subscription = await transport.subscribe(fixture.queue, options);
+    const deliveries: Delivery[] = [];
+    while (deliveries.length < 2) deliveries.push(...await subscription.receive(50, 10_000));
+
+    // Record the link's credit at each settlement. With credit left, Artemis would assign the
+    // requeued message to this link again.
+    const creditAtSettlement: number[] = [];
+    const { settle } = Receiver.prototype;
+    Receiver.prototype.settle = function (...args) {
+      creditAtSettlement.push(this.credit);
+      settle.apply(this, args);
+    };
+    try {
+      stop.abort();
+      assert.equal(await settleOne(subscription, deliveries[1]!, { kind: "return" }), "settled");
+    } finally {
+      Receiver.prototype.settle = settle;
+    }
+    assert.deepEqual(creditAtSettlement, [0]);
+    assert.equal((await fixture.peer.receive(fixture.queue, 1)).length, 1);
+    await subscription.close();
+  },
+);

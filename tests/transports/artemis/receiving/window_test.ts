@@ -1,5 +1,6 @@
 /**
- * The window of a worker on Artemis.
+ * Runs the shared tests of a worker's _window_ on Artemis (`transports/artemis/subscription.ts`).
+ * The window is the messages that a worker has received, whether running or still waiting.
  *
  * @module
  * @level short
@@ -13,7 +14,7 @@ import { lookAheadTests, returnTests } from "../../../fixtures/window_suite.ts";
 const ignore = await absentArtemis();
 const broker = brokerOfFile(ignore, () => startArtemis());
 
-const make = (): Transport => artemis(broker().url);
+const createTransport = (): Transport => artemis(broker().url);
 
-returnTests("Artemis", ignore, make);
-lookAheadTests("Artemis", ignore, make);
+returnTests("Artemis", ignore, createTransport);
+lookAheadTests("Artemis", ignore, createTransport);

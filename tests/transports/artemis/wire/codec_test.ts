@@ -1,5 +1,10 @@
 /**
- * Messages of Artemis as bytes: the transport reads and writes the same as rhea, and keeps bytes that rhea cannot read.
+ * Tests the transport's AMQP encoder and decoder (`transports/artemis/wire/`) against those of
+ * rhea, the AMQP client. They must agree, except that the transport keeps bytes that rhea cannot
+ * read.
+ *
+ * `tryEncode` and `skim` are fast paths for writing and reading. Each returns undefined for a
+ * message that it leaves to rhea.
  *
  * @module
  * @level short
@@ -21,7 +26,7 @@ import { SAMPLE_BODY } from "../../../contract/vectors.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 const codec = rhea as unknown as Codec;
-const encode = rhea.message.encode as unknown as (message: object) => Buffer;
+const rheaEncode = rhea.message.encode as unknown as (message: object) => Buffer;
 const { types } = rhea as unknown as { types: Record<string, (value: unknown) => unknown> };
 
 const anyText = fc.oneof(
@@ -29,14 +34,16 @@ const anyText = fc.oneof(
   { weight: 1, arbitrary: fc.string({ minLength: 120, maxLength: 300 }) },
   { weight: 1, arbitrary: fc.string({ unit: "grapheme", maxLength: 9 }) },
 );
-const texts = fc.dictionary(fc.string({ minLength: 1, maxLength: 9 }), anyText, { maxKeys: 5 });
+const anyTextMap = fc.dictionary(fc.string({ minLength: 1, maxLength: 9 }), anyText, {
+  maxKeys: 5,
+});
 
-/** A message as plain values, the dates and buffers too. */
-function plainOf(message: AmqpMessage): object {
+/** Converts a message to JSON values for comparison, including its dates and buffers. */
+function toJsonValues(message: AmqpMessage): object {
   return JSON.parse(JSON.stringify(message)) as object;
 }
 
-const plainMessage: fc.Arbitrary<PlainMessage> = fc.record({
+const anyPlainMessage: fc.Arbitrary<PlainMessage> = fc.record({
   durable: fc.constant(true as const),
   subject: anyText,
   correlation_id: anyText,
@@ -44,81 +51,105 @@ const plainMessage: fc.Arbitrary<PlainMessage> = fc.record({
     fc.integer({ min: 0, max: Number.MAX_SAFE_INTEGER }),
     fc.constantFrom(0, 1, -1, 2 ** 32 - 1, 2 ** 32, 1_760_000_000_123),
   ),
-  message_annotations: texts,
-  application_properties: texts,
+  message_annotations: anyTextMap,
+  application_properties: anyTextMap,
 }, {
   requiredKeys: ["durable", "subject", "message_annotations", "application_properties"],
 });
 
-test("the encoder's bytes decode to the same message as rhea's", () => {
-  let written = 0;
+test("the bytes from tryEncode() decode to the same message as the bytes from rhea", () => {
+  let encodedCount = 0;
   fc.assert(
-    fc.property(plainMessage, anyText, (message, body) => {
+    fc.property(anyPlainMessage, anyText, (message, body) => {
       const ours = tryEncode(message, bytes(body));
       if (ours === undefined) return;
-      written++;
-      const theirs = codec.message.decode(encode({ ...message, body }));
-      assert.deepEqual(plainOf(codec.message.decode(ours)), plainOf(theirs));
+      encodedCount++;
+      const theirs = codec.message.decode(rheaEncode({ ...message, body }));
+      assert.deepEqual(toJsonValues(codec.message.decode(ours)), toJsonValues(theirs));
     }),
     { numRuns: 1_000 },
   );
-  assert.ok(written > 100, `${written} were encoded`);
+  // The comparison would prove little if the fast path declined nearly every message.
+  assert.ok(encodedCount > 100, `tryEncode() accepted only ${encodedCount} messages`);
 });
 
-test("rhea encodes a message that does not fit the short form", () => {
-  const message = (own: object): PlainMessage => ({
-    durable: true,
-    subject: "urn:babel:a:b",
-    message_annotations: {},
-    application_properties: {},
-    ...own,
+const MINIMAL_MESSAGE: PlainMessage = {
+  durable: true,
+  subject: "urn:babel:a:b",
+  message_annotations: {},
+  application_properties: {},
+};
+
+// The fast path needs printable ASCII metadata, in strings, lists and maps of up to 255 bytes.
+const UNENCODABLE_CASES: readonly { what: string; fields: object }[] = [
+  { what: "a non-ASCII subject", fields: { subject: "ü" } },
+  { what: "a correlation id of 256 bytes", fields: { correlation_id: "x".repeat(256) } },
+  {
+    what: "fields that fit separately but not together",
+    fields: { subject: "x".repeat(150), correlation_id: "x".repeat(100) },
+  },
+  {
+    what: "a property map that encodes to more than 255 bytes",
+    fields: { application_properties: { a: "x".repeat(252) } },
+  },
+  { what: "a negative creation time", fields: { creation_time: -1 } },
+];
+
+for (const { what, fields } of UNENCODABLE_CASES) {
+  test(`tryEncode() returns undefined for ${what}`, () => {
+    assert.equal(tryEncode({ ...MINIMAL_MESSAGE, ...fields }, bytes("{}")), undefined);
   });
-  const body = bytes("{}");
-  for (
-    const own of [
-      { subject: "ü" },
-      { correlation_id: "x".repeat(256) },
-      { subject: "x".repeat(150), correlation_id: "x".repeat(100) },
-      { application_properties: { a: "x".repeat(252) } },
-      { creation_time: -1 },
-    ]
-  ) assert.equal(tryEncode(message(own), body), undefined, JSON.stringify(own));
-  assert.ok(tryEncode(message({ correlation_id: "x".repeat(200) }), body) !== undefined);
+}
+
+test("tryEncode() encodes a message with a correlation id of 200 bytes", () => {
+  const message = { ...MINIMAL_MESSAGE, correlation_id: "x".repeat(200) };
+  assert.notEqual(tryEncode(message, bytes("{}")), undefined);
 });
 
-test("a publish is the same message with both encoders", () => {
-  const long = SAMPLE_BODY.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
-  const foreign: Delivery = {
-    queue: "elsewhere",
-    body: bytes(SAMPLE_BODY),
-    headers: { tenant: "7", "bq-replay-bypass": "1" },
-    schemaVersion: undefined,
-    counting: {},
-  };
-  for (const outgoing of [{}, { headers: { traceparent: "00-1" } }, { from: foreign }]) {
-    for (const body of [SAMPLE_BODY, long]) {
+const LONG_BODY = SAMPLE_BODY.replace('"id":7', `"id":"${"x".repeat(70_000)}"`);
+const FOREIGN_DELIVERY: Delivery = {
+  queue: "elsewhere",
+  body: bytes(SAMPLE_BODY),
+  headers: { tenant: "7", "bq-replay-bypass": "1" },
+  schemaVersion: undefined,
+  counting: {},
+};
+const PUBLISH_CASES = [
+  { what: "without headers", outgoing: {} },
+  { what: "with a header", outgoing: { headers: { traceparent: "00-1" } } },
+  { what: "from another transport's delivery", outgoing: { from: FOREIGN_DELIVERY } },
+];
+
+for (const { what, outgoing } of PUBLISH_CASES) {
+  for (const body of [SAMPLE_BODY, LONG_BODY]) {
+    test(`both encoders produce the same message for a ${body.length}-byte body ${what}`, () => {
       const ours = toMessage({ body: bytes(body), ...outgoing }, 0);
-      assert.ok(ours instanceof Uint8Array);
-      const read = codec.message.decode(ours);
-      assert.equal(read.body, body);
-      // rhea encodes a delayed message.
+      assert.ok(ours instanceof Uint8Array, "toMessage() did not use the fast path");
+      const decoded = codec.message.decode(ours);
+      assert.equal(decoded.body, body);
+
+      // A delayed message is left to rhea. Remove the two fields that the delay adds, then compare.
       const theirs = toMessage({ body: bytes(body), ...outgoing, delayMs: 1 }, 0);
-      assert.ok(!(theirs instanceof Uint8Array));
+      assert.ok(!(theirs instanceof Uint8Array), "toMessage() used the fast path despite a delay");
       const { bq_delay, ...properties } = theirs.application_properties!;
-      const { "x-opt-delivery-time": time, ...annotations } = theirs.message_annotations!;
-      assert.deepEqual([bq_delay, time], ["1", 1]);
-      const same = {
+      const { "x-opt-delivery-time": deliveryTime, ...annotations } = theirs.message_annotations!;
+      assert.equal(bq_delay, "1");
+      assert.equal(deliveryTime, 1);
+      const withoutDelay = {
         ...theirs,
         application_properties: properties,
         message_annotations: annotations,
       };
-      assert.deepEqual(plainOf(read), plainOf(codec.message.decode(encode(same))));
-    }
+      assert.deepEqual(
+        toJsonValues(decoded),
+        toJsonValues(codec.message.decode(rheaEncode(withoutDelay))),
+      );
+    });
   }
-});
+}
 
 /** Values of every type that a peer can put into a map. */
-const value = fc.oneof(
+const anyValue = fc.oneof(
   anyText,
   fc.boolean(),
   fc.constant(null),
@@ -130,7 +161,10 @@ const value = fc.oneof(
   fc.uint8Array({ maxLength: 9 }).map((bytes) => Buffer.from(bytes)),
   anyText.map((symbol) => types["wrap_symbol"]!(symbol)),
 );
-const values = fc.dictionary(fc.constantFrom("a", "bq_attempts", "bq_schema_version", "ü"), value);
+const anyValueMap = fc.dictionary(
+  fc.constantFrom("a", "bq_attempts", "bq_schema_version", "ü"),
+  anyValue,
+);
 
 const anyMessage = fc.record({
   durable: fc.boolean(),
@@ -142,22 +176,22 @@ const anyMessage = fc.record({
   correlation_id: anyText,
   content_type: fc.constant("application/json"),
   group_sequence: fc.nat(),
-  delivery_annotations: values,
-  message_annotations: values,
-  application_properties: fc.oneof(texts, values),
+  delivery_annotations: anyValueMap,
+  message_annotations: anyValueMap,
+  application_properties: fc.oneof(anyTextMap, anyValueMap),
   footer: fc.option(fc.constant({ a: "b" }), { freq: 1, nil: undefined }),
   body: fc.oneof(
     { weight: 9, arbitrary: anyText },
     fc.constant(null),
-    value,
+    anyValue,
     fc.uint8Array({ maxLength: 300 }).map((bytes) => rhea.message.data_section(Buffer.from(bytes))),
     fc.constant(rhea.message.data_sections([Buffer.from("a"), Buffer.from("b")] as never)),
     fc.constant(rhea.message.sequence_section([1, "b"])),
   ),
 }, { requiredKeys: [] });
 
-/** The reading of the client, as a delivery; its way is taken for a message that is handed over decoded. */
-function theirs(bytes: Buffer): object {
+/** Returns the delivery that results if rhea decodes the bytes, which bypasses `skim`. */
+function readWithRhea(bytes: Buffer): object {
   let message: AmqpMessage;
   try {
     message = codec.message.decode(bytes);
@@ -168,17 +202,19 @@ function theirs(bytes: Buffer): object {
   return { ...delivery, undecodable: undecodable || message.undecodable === true };
 }
 
-function ours(bytes: Buffer): object {
-  const { undecodable, ...delivery } = toDelivery(
-    "shop",
-    new Received({ message: bytes as never, format: 1 }, codec),
-  );
+/** Decodes raw bytes as a receiver does. For `Received`, format 1 is the standard AMQP format. */
+function deliveryFromBytes(bytes: Buffer): Delivery {
+  return toDelivery("shop", new Received({ message: bytes as never, format: 1 }, codec));
+}
+
+function readWithTransport(bytes: Buffer): object {
+  const { undecodable, ...delivery } = deliveryFromBytes(bytes);
   return { ...delivery, undecodable: undecodable === true };
 }
 
-function quietly(work: () => void): void {
+function withoutWarnings(work: () => void): void {
   const { warn } = console;
-  // The client warns of sections that it does not know.
+  // rhea warns about sections that it does not know.
   console.warn = () => {};
   try {
     work();
@@ -187,92 +223,130 @@ function quietly(work: () => void): void {
   }
 }
 
-test("skim() reads the same as rhea", () => {
-  let skimmed = 0;
+test("a generated message gives the same delivery with skim() as with rhea", () => {
+  let skimmedCount = 0;
   fc.assert(
     fc.property(anyMessage, (message) => {
-      const bytes = encode(message);
-      if (skim(bytes) !== undefined) skimmed++;
-      assert.deepEqual(ours(bytes), theirs(bytes));
+      const bytes = rheaEncode(message);
+      if (skim(bytes) !== undefined) skimmedCount++;
+      assert.deepEqual(readWithTransport(bytes), readWithRhea(bytes));
     }),
     { numRuns: 2_000 },
   );
-  assert.ok(skimmed > 200, `${skimmed} were skimmed`);
+  // The comparison would prove little if the fast path declined nearly every message.
+  assert.ok(skimmedCount > 200, `skim() accepted only ${skimmedCount} messages`);
 });
 
-test("a message that is cut short, or has a wrong byte, is still what the client makes of it", () =>
-  quietly(() => {
-    const plain = {
+/** Valid messages for the tests below to damage. */
+const SAMPLES = [
+  {
+    what: "a typical message",
+    message: {
       durable: true,
       subject: "urn:babel:a:b",
       correlation_id: "t",
       creation_time: 1_760_000_000_123,
       message_annotations: { "x-opt-jms-type": "urn:babel:a:b" },
       application_properties: { bq_schema_version: "1", bq_attempts: "0" },
-    };
-    const samples = [
-      encode({ ...plain, body: "{}" }),
-      encode({
-        delivery_count: 3,
-        message_id: "m",
-        message_annotations: { a: [1, { b: 2 }] },
-        application_properties: { bq_attempts: "1", tenant: "ü" },
-        body: "{}",
-      }),
-    ];
-    for (const sample of samples) {
+      body: "{}",
+    },
+  },
+  {
+    what: "a redelivery with nested annotations",
+    message: {
+      delivery_count: 3,
+      message_id: "m",
+      message_annotations: { a: [1, { b: 2 }] },
+      application_properties: { bq_attempts: "1", tenant: "ü" },
+      body: "{}",
+    },
+  },
+];
+
+for (const { what, message } of SAMPLES) {
+  test(`${what}, truncated at any length, is read as rhea reads it`, () =>
+    withoutWarnings(() => {
+      const sample = rheaEncode(message);
       for (let length = 0; length < sample.length; length++) {
-        const bytes = sample.subarray(0, length);
-        assert.deepEqual(ours(bytes), theirs(bytes), `cut at ${length}`);
+        const truncated = sample.subarray(0, length);
+        assert.deepEqual({ length, delivery: readWithTransport(truncated) }, {
+          length,
+          delivery: readWithRhea(truncated),
+        });
       }
-      for (let at = 0; at < sample.length; at++) {
+    }));
+
+  test(`${what}, with one corrupt byte, is read as rhea reads it if its body is still UTF-8`, () =>
+    withoutWarnings(() => {
+      const sample = rheaEncode(message);
+      for (let offset = 0; offset < sample.length; offset++) {
         for (const byte of [0x00, 0x40, 0x74, 0xa1, 0xc1, 0xff]) {
-          const bytes = Buffer.from(sample);
-          bytes[at] = byte;
-          const found = skim(bytes);
-          // Text that is no UTF-8 is the one difference: here its bytes stay.
-          if (found !== undefined && typeof toBodySection(found.body) !== "string") continue;
-          assert.deepEqual(ours(bytes), theirs(bytes), `${byte} at ${at}`);
+          const corrupt = Buffer.from(sample);
+          corrupt[offset] = byte;
+          const skimmed = skim(corrupt);
+          // The one intended difference: the transport keeps the bytes of invalid UTF-8 text.
+          if (skimmed !== undefined && typeof toBodySection(skimmed.body) !== "string") continue;
+          assert.deepEqual({ offset, byte, delivery: readWithTransport(corrupt) }, {
+            offset,
+            byte,
+            delivery: readWithRhea(corrupt),
+          });
         }
       }
-    }
-  }));
+    }));
+}
 
-test("a text that is not UTF-8 keeps its bytes", () => {
+test("a text body that is not valid UTF-8 is delivered with its original bytes", () => {
   const encoded = Buffer.from(toMessage({ body: bytes(SAMPLE_BODY) }, 0) as Uint8Array);
   encoded[encoded.length - 3] = 0xff;
-  const { body } = toDelivery(
-    "shop",
-    new Received({ message: encoded as never, format: 1 }, codec),
-  );
+  const { body } = deliveryFromBytes(encoded);
   assert.deepEqual(Buffer.from(body), encoded.subarray(encoded.length - bytes(SAMPLE_BODY).length));
 });
 
-/** A message whose body is one value. */
-function valued(...bytes: readonly number[]): Buffer {
+/** Returns a message with only a value section, which contains these bytes. */
+function messageWithValue(...bytes: readonly number[]): Buffer {
   return Buffer.from([0x00, 0x53, 0x77, ...bytes]);
 }
 
-const MANY = [0x03, 0x93, 0x87, 0x00] as const;
+/** An element count of 60,000,000, as four big-endian bytes. */
+const HUGE_COUNT = [0x03, 0x93, 0x87, 0x00] as const;
 
-test("a count that no message can hold is not believed: its bytes are the body", () => {
-  const rows: Readonly<Record<string, Buffer>> = {
-    "an array of nothing": valued(0xf0, 0, 0, 0, 5, ...MANY, 0x40),
-    "an array of empty lists": valued(0xf0, 0, 0, 0, 5, ...MANY, 0x45),
-    "a list": valued(0xd0, 0, 0, 0, 5, ...MANY, 0x40),
-    "a map in a list": valued(0xc0, 12, 1, 0xd1, 0, 0, 0, 5, ...MANY, 0x40),
-    "more values than are believed": Buffer.concat([
-      valued(0xf0, 0, 2, 0, 5, 0, 2, 0, 0, 0x50),
+// Each value is a type code, a size, a count and the elements. 0xf0 is an array, 0xd0 and 0xc0 are
+// lists, and 0xd1 is a map. The decoder allows at most 100,000 values and 100 levels of nesting.
+const UNSAFE_MESSAGES = [
+  {
+    what: "an array of 60 million nulls",
+    encoded: messageWithValue(0xf0, 0, 0, 0, 5, ...HUGE_COUNT, 0x40),
+  },
+  {
+    what: "an array of 60 million empty lists",
+    encoded: messageWithValue(0xf0, 0, 0, 0, 5, ...HUGE_COUNT, 0x45),
+  },
+  {
+    what: "a list that claims 60 million elements",
+    encoded: messageWithValue(0xd0, 0, 0, 0, 5, ...HUGE_COUNT, 0x40),
+  },
+  {
+    what: "a nested map that claims 60 million elements",
+    encoded: messageWithValue(0xc0, 12, 1, 0xd1, 0, 0, 0, 5, ...HUGE_COUNT, 0x40),
+  },
+  {
+    what: "an array of 131,072 one-byte values",
+    encoded: Buffer.concat([
+      messageWithValue(0xf0, 0, 2, 0, 5, 0, 2, 0, 0, 0x50),
       Buffer.alloc(0x20000),
     ]),
-    "values in each other": valued(...Array.from({ length: 200 }, () => [0xc0, 9, 1]).flat(), 0x40),
-  };
-  for (const [what, bytes] of Object.entries(rows)) {
-    const { undecodable, body } = toDelivery(
-      "shop",
-      new Received({ message: bytes as never, format: 1 }, codec),
-    );
-    assert.equal(undecodable, true, what);
-    assert.deepEqual(Buffer.from(body), bytes, what);
-  }
-});
+  },
+  {
+    what: "200 nested lists",
+    encoded: messageWithValue(...Array.from({ length: 200 }, () => [0xc0, 9, 1]).flat(), 0x40),
+  },
+];
+
+for (const { what, encoded } of UNSAFE_MESSAGES) {
+  test(`a message with ${what} is undecodable, and its bytes become the body`, () => {
+    const { undecodable, body } = deliveryFromBytes(encoded);
+    assert.equal(undecodable, true);
+    assert.deepEqual(Buffer.from(body), encoded);
+  });
+}

@@ -50,6 +50,8 @@ const OTHER_BROKERS = [
     countOfLeft: 0,
     /** The delivery count of a rejected message, or undefined if the broker removes the message. */
     countOfRejected: undefined,
+    /** The queue to which the broker moves a rejected message, if any. */
+    nativeDeadLetterQueue: "ActiveMQ.DLQ",
     /** True if a returned message is reserved for the same link until that link closes. */
     returnsToLink: true,
   },
@@ -64,6 +66,7 @@ const OTHER_BROKERS = [
     keepsCount: true,
     countOfLeft: 1,
     countOfRejected: 1,
+    nativeDeadLetterQueue: undefined,
     returnsToLink: false,
   },
 ];
@@ -231,14 +234,24 @@ for (const other of OTHER_BROKERS) {
     },
   );
 
-  const rejectionResult = other.countOfRejected === undefined ? "removes" : "redelivers";
+  const rejectionResult = other.countOfRejected === undefined ? "dead-letters" : "redelivers";
   brokerTest(
     `after 'deadLetterNatively', the broker ${rejectionResult} the message`,
     async (fixture) => {
       const settlement: Settlement = { kind: "deadLetterNatively", reason: "failed" };
-      const { countOfRejected } = other;
+      const { countOfRejected, nativeDeadLetterQueue } = other;
       const waitMs = countOfRejected === undefined ? 500 : 10_000;
+      const transport = await fixture.transport();
+      const countMessages = async (queue: string): Promise<number> =>
+        (await Array.fromAsync(transport.peek(queue, { max: 10_000 }))).length;
+      // Earlier tests share the broker's dead-letter queue.
+      const countBefore = nativeDeadLetterQueue ? await countMessages(nativeDeadLetterQueue) : 0;
+
       assert.equal(await deliveryCountAfter(fixture, settlement, waitMs), countOfRejected);
+      if (nativeDeadLetterQueue === undefined) return;
+      await eventually(async () =>
+        assert.equal(await countMessages(nativeDeadLetterQueue), countBefore + 1)
+      );
     },
   );
 

@@ -171,6 +171,7 @@ test(
       }),
       { queue: freshQueue(), onEvent: () => {} },
     );
+    const startedMs = performance.now();
     await assert.rejects(bq.run(), (error: Error & { fatal?: boolean }) => {
       assert.equal(error.fatal, true, `${error}`);
       assert.match(
@@ -180,6 +181,8 @@ test(
       assert.doesNotMatch(error.message, /secret/);
       return true;
     });
+    const elapsedMs = performance.now() - startedMs;
+    assert.ok(elapsedMs >= 10_000, `run() failed after only ${elapsedMs} ms`);
     assert.ok(
       readCount > 1,
       `the credentials were read ${readCount} times, but every dial should read them`,

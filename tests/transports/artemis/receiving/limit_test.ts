@@ -116,7 +116,11 @@ brokerTest("a worker warns with promiseLimited if the delivery limit is 1", asyn
   const { bq, seen } = fixture.client({ deadLetter: true });
   bq.handle(SAMPLE_URN, () => {});
   await bq.consume({ waitMs: 0 });
-  await eventually(() => seen.of("warning").some(({ code }) => code === "promiseLimited"));
+  await eventually(() =>
+    seen.of("warning").some(({ code, exception }) =>
+      code === "promiseLimited" && exception === "artemisSingleDelivery"
+    )
+  );
 });
 
 brokerTest(
@@ -147,7 +151,10 @@ brokerTest(
     await transport.publish(fixture.queue, [{ body: uniqueBody() }]);
     const { bq } = fixture.client({ onUnknownUrn: "release" });
     bq.handle("urn:babel:shop:another", () => {});
-    for (let n = 0; n < 5; n++) await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+    for (let n = 0; n < 5; n++) {
+      const { released } = await bq.consume({ maxMessages: 1, waitMs: 30_000 });
+      assert.equal(released, 1, `round ${n} released ${released} messages`);
+    }
     await bq.close();
     await eventually(async () => assert.equal(await countMessages(transport, fixture.queue), 1));
     assert.equal(await countMessages(transport, "DLA"), 0);

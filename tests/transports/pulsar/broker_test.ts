@@ -1,6 +1,6 @@
 /**
- * Every test that needs only a running Pulsar. They share one broker, because its start is slow. Each
- * file in `cases/` also runs alone.
+ * Runs the tests of `transports/pulsar/` that need only a running broker. They share one broker,
+ * because Pulsar is slow to start. Each file in `cases/` can also run on its own.
  *
  * @module
  * @level short

@@ -1,5 +1,6 @@
 /**
- * Killed workers, killed brokers and random failures lose no confirmed message. Contract: P20.
+ * Tests that `transports/pulsar/` loses no confirmed message when workers or the broker are killed,
+ * or when handlers fail at random. Contract: P20.
  *
  * @module
  * @level long
@@ -33,24 +34,31 @@ brokerCrashTests(fixture, {
 
 scenarioTest(
   fixture,
-  "pulsar: waiting retries and delays outlive a killed broker",
+  "pulsar: pending retries and delayed messages are handled after the broker is killed and restarted",
   async (scenario) => {
-    const [messages, delayMs] = [100, 20_000];
+    // The first 100 messages fail once and wait for a retry. The next 100 are delayed.
+    const countPerKind = 100;
+    const delayMs = 20_000;
     const client = scenario.client({ maxAttempts: 3, concurrency: CONCURRENCY });
-    const [failed, handled] = [new Set<unknown>(), new Set<unknown>()];
+    const failed = new Set<unknown>();
+    const handled = new Set<unknown>();
     client.handle(URN, ({ n }, { attempt }) => {
-      if (attempt > 1 || Number(n) >= messages) return void handled.add(n);
+      if (attempt > 1 || Number(n) >= countPerKind) {
+        handled.add(n);
+        return;
+      }
       failed.add(n);
       throw new RetryAfterError(delayMs);
     });
-    for (let n = 0; n < 2 * messages; n++) {
-      await client.publish(URN, { n }, n < messages ? {} : { delayMs });
+    for (let n = 0; n < 2 * countPerKind; n++) {
+      await client.publish(URN, { n }, n < countPerKind ? {} : { delayMs });
     }
     const run = client.run();
-    await eventually(() => failed.size === messages);
+    await eventually(() => assert.equal(failed.size, countPerKind));
+
     await broker().kill();
     await broker().restart();
-    await eventually(() => handled.size === 2 * messages, { timeoutMs: 180_000 });
+    await eventually(() => assert.equal(handled.size, 2 * countPerKind), { timeoutMs: 180_000 });
     await client.stop();
     await run;
   },
@@ -58,14 +66,18 @@ scenarioTest(
 
 scenarioTest(
   fixture,
-  "pulsar: ten thousand messages that fail at random: each is handled once, or has one record",
+  "pulsar: each of 10,000 messages that fail at random either succeeds once or is dead-lettered once",
   async (scenario) => {
     const messages = 10_000;
     const client = scenario.client({ deadLetter: true, maxAttempts: 3, concurrency: 32 });
     const failures = new Map<number, number>();
     const handled = new Map<number, number>();
+    // A seeded generator of numbers between 0 and 1.
     let seed = 7;
-    const random = (): number => (seed = (seed * 48_271) % 2_147_483_647) / 2_147_483_647;
+    const random = (): number => {
+      seed = (seed * 48_271) % 2_147_483_647;
+      return seed / 2_147_483_647;
+    };
     client.handle(URN, ({ n }, { attempt }) => {
       const serial = Number(n);
       if (random() < 0.2) {
@@ -75,18 +87,24 @@ scenarioTest(
       }
       handled.set(serial, (handled.get(serial) ?? 0) + 1);
     });
+
     await scenario.publish(0, messages);
     const run = client.run();
     await scenario.drained(200_000);
     await client.stop();
     await run;
+
+    // The dead letters are exactly the messages that failed all three attempts.
     const records = (await scenario.deadRecords()).map((record) => JSON.parse(record));
     const dead = records.map(({ data }) => Number(data.n));
     const exhausted = [...failures].filter(([, count]) => count === 3).map(([serial]) => serial);
     assert.deepEqual(dead.sort((a, b) => a - b), exhausted.sort((a, b) => a - b));
-    assert.ok(dead.length > 0, "none failed three times");
-    for (const { attempts } of records) assert.equal(attempts, 3);
+    assert.ok(dead.length > 0, "no message failed three times");
+    for (const { attempts, data } of records) {
+      assert.equal(attempts, 3, `message ${data.n} was dead-lettered after ${attempts} attempts`);
+    }
     assert.equal(handled.size + dead.length, messages);
-    assert.deepEqual([...handled.values()].filter((times) => times > 1), []);
+    const duplicates = [...handled].filter(([, times]) => times > 1);
+    assert.deepEqual(duplicates, []);
   },
 );

@@ -1,5 +1,8 @@
 /**
- * The checks of `diagnose`.
+ * Tests `transports/pulsar/admin/diagnose.ts` on a real broker.
+ *
+ * A _fault_ is a warning or an error from `diagnose()`. Without a pattern, `assertFaults` asserts
+ * that there are no faults.
  *
  * @module
  * @level short
@@ -15,25 +18,32 @@ const ignore = await absentPulsar();
 const broker = brokerOfFile(ignore, () => startPulsar());
 
 test(
-  "diagnose() names a missing topic, one that keeps nothing, and another subscription",
+  "diagnose() reports a missing topic, a topic that discards messages, and a wrong subscription name",
   withTransports(async (open) => {
     const queue = `q-${crypto.randomUUID()}`;
     const transport = await open(transportFromUrl(broker().url));
     assertFaults(await faultsOf(transport, queue), /^warning subscription: .*does not exist/);
+
+    // A publish creates the topic, but no subscription that would keep the message.
     await transport.publish(queue, [{ body: bytes("waits") }]);
     assertFaults(
       await faultsOf(transport, queue),
       /^error subscription: .*no retention policy.*starting a worker/,
     );
+
+    // Subscribing once creates the subscription.
     const { signal: receiving } = new AbortController();
     await (await transport.subscribe(queue, { prefetch: 1, receiving, lost: () => {} })).close();
     assertFaults(await faultsOf(transport, queue));
+
+    // This client uses another subscription name, and its clock is a minute ahead.
     const other = await open(transportFromUrl(`${broker().url}?subscription=other`), 60_000);
     assertFaults(
       await faultsOf(other, queue),
       MINUTE_AHEAD,
       /no subscription 'other' \(existing subscriptions: babelqueue\)/,
     );
+
     // Another SDK writes a dead letter, and creates no subscription for it.
     await transport.publish(`${queue}.dlq`, [{ body: bytes("failed") }]);
     assertFaults(

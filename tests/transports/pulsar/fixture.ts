@@ -1,5 +1,6 @@
 /**
- * One queue of one test, seen from both sides: transports and clients of ours, and another client.
+ * Gives a Pulsar test its own queue. The test can use the queue through this library's transports
+ * and clients, or through the _peer_, an independent client (`peer.ts`).
  *
  * @module
  */
@@ -23,27 +24,27 @@ import {
 
 /** The queue, transports and clients of one test. */
 export class Fixture extends QueueFixture {
-  /** Selects the client. The program for the native client replaces it. */
+  /** Selects the WebSocket client. `programs/native.ts` replaces this to use the native client. */
   static address = ({ url }: PulsarPlace): PulsarOptions => ({ url });
   readonly place: PulsarPlace;
 
-  /** @param url The WebSocket service of a broker. */
+  /** @param url The URL of the broker's WebSocket service. */
   constructor(url: string) {
     super();
     this.place = { url, adminUrl: url.replace(/^ws/, "http") };
   }
 
-  /** The options that select its client. */
+  /** The transport options that select the broker, and the WebSocket or native client. */
   get address(): PulsarOptions {
     return Fixture.address(this.place);
   }
 
-  /** Creates a subscription of its queue. */
+  /** Creates a subscription on the test's queue. */
   async createSubscription(name: string = "babelqueue"): Promise<void> {
     await callAdminApi(this.place, "PUT", `${topicPath(this.queue)}/subscription/${name}`);
   }
 
-  /** An open transport. */
+  /** Opens a transport. */
   async transport(
     options: PulsarOptions = {},
     context: Partial<TransportContext> = {},
@@ -51,27 +52,27 @@ export class Fixture extends QueueFixture {
     return await this.opened(pulsar({ ...Fixture.address(this.place), ...options }), context);
   }
 
-  /** A client on its queue. */
+  /** Creates a client for the test's queue, and records its events. */
   client(
     options: BabelQueueOptions = {},
     transport: PulsarTransport | PulsarOptions = {},
   ): RecordedClient {
-    const on = "policy" in transport
+    const clientTransport = "policy" in transport
       ? transport
       : pulsar({ ...Fixture.address(this.place), ...transport });
-    return this.clientOn(on, options);
+    return this.clientOn(clientTransport, options);
   }
 
-  /** Another client sends a body to its queue. */
+  /** Publishes a message as the peer. */
   send(
     body: string,
-    more: { readonly properties?: Record<string, string>; readonly key?: string } = {},
+    metadata: { readonly properties?: Record<string, string>; readonly key?: string } = {},
     queue: string = this.queue,
   ): Promise<void> {
-    return sendFrame(this.place, queue, { payload: payload(body), ...more });
+    return sendFrame(this.place, queue, { payload: payload(body), ...metadata });
   }
 
-  /** Another client takes messages. */
+  /** Receives and acknowledges `count` messages as the peer. */
   take(queue: string = this.queue, count: number = 1): Promise<NativeMessage[]> {
     return takeFrames(this.place, queue, count);
   }
@@ -84,9 +85,12 @@ export class Fixture extends QueueFixture {
     return ready + delayed + inFlight;
   }
 
-  /** Waits until a queue has `count` messages. The broker gets acknowledgements a moment late. */
+  /** Waits until a queue has `count` messages. Acknowledgements reach the broker after a delay. */
   holds(queue: string, count: number): Promise<void> {
-    return eventually(async () => assert.equal(await this.size(queue), count, queue));
+    return eventually(async () => {
+      const size = await this.size(queue);
+      assert.equal(size, count, `'${queue}' has ${size} messages, expected ${count}`);
+    });
   }
 
   /** Makes writes to the dead-letter queue fail. */

@@ -1,5 +1,9 @@
 /**
- * The permits of a consumer. These tests need no broker.
+ * Tests a consumer's flow control (`transports/pulsar/receiving/flow.ts`).
+ *
+ * A _permit_ requests one message, and is _outstanding_ until that message arrives. A buffered
+ * message is _blocked_ while it waits for an earlier message with its key. The _look-ahead_ limits
+ * the blocked messages in whose place the consumer requests others.
  *
  * @module
  * @level unit
@@ -9,34 +13,68 @@ import assert from "node:assert/strict";
 import { defaultReceiverQueueSize, Flow } from "../../../transports/pulsar/receiving/flow.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("the receiver queue follows the prefetch, within the limit of the service", () => {
-  assert.deepEqual([1, 2, 50, 5_000].map(defaultReceiverQueueSize), [0, 2, 50, 1_000]);
+const RECEIVER_QUEUE_SIZES = [
+  // With a prefetch of 1, no message may wait for a busy worker.
+  { prefetch: 1, size: 0 },
+  { prefetch: 2, size: 2 },
+  { prefetch: 50, size: 50 },
+  // The WebSocket service allows at most 1,000.
+  { prefetch: 5_000, size: 1_000 },
+];
+
+for (const { prefetch, size } of RECEIVER_QUEUE_SIZES) {
+  test(`the default receiverQueueSize is ${size} for a prefetch of ${prefetch}`, () => {
+    assert.equal(defaultReceiverQueueSize(prefetch), size);
+  });
+}
+
+const PERMIT_CASES = [
+  { wanted: 4, outstanding: 0, permits: 4 },
+  { wanted: 4, outstanding: 3, permits: 1 },
+  { wanted: 4, outstanding: 9, permits: 0 },
+  // To save frames, nothing is sent until the shortfall exceeds 1/8 of the outstanding permits.
+  { wanted: 400, outstanding: 390, permits: 0 },
+  { wanted: 400, outstanding: 300, permits: 100 },
+];
+
+for (const { wanted, outstanding, permits } of PERMIT_CASES) {
+  test(`permitsToSend() returns ${permits} with ${wanted} messages wanted and ${outstanding} permits outstanding`, () => {
+    assert.equal(new Flow().permitsToSend({ wanted, length: 0 }, outstanding, Infinity), permits);
+  });
+}
+
+test("permitsToSend() requests no more messages than remain in a snapshot", () => {
+  const snapshotLimit = 6;
+  assert.equal(new Flow().permitsToSend({ wanted: 400, length: 0 }, 0, snapshotLimit), 6);
 });
 
-test("the permits are what the receives ask for, in few frames", () => {
-  const missing = (wanted: number, permits: number, left = Infinity): number =>
-    new Flow().permitsToSend({ wanted, length: 0 }, permits, left);
-  assert.deepEqual([missing(4, 0), missing(4, 3), missing(4, 9), missing(400, 0, 6)], [4, 1, 0, 6]);
-  assert.deepEqual([missing(400, 390), missing(400, 300)], [0, 100]);
-});
-
-test("messages of busy keys use no permits, up to a bound that large messages lower", () => {
+test("blocked messages reduce the permits only beyond the look-ahead of 1,000", () => {
   const flow = new Flow();
-  const missing = (length: number): number =>
+  const permitsWithBlocked = (length: number): number =>
     flow.permitsToSend({ wanted: 4, length }, 0, Infinity);
-  assert.deepEqual([30, 1_002, 1_004].map(missing), [4, 2, 0]);
+  assert.equal(permitsWithBlocked(30), 4);
+  assert.equal(permitsWithBlocked(1_002), 2);
+  assert.equal(permitsWithBlocked(1_004), 0);
+});
+
+test("a message of 1 MiB lowers the look-ahead to the number that fit in 64 MiB", () => {
+  const flow = new Flow();
   flow.arrived(1_024 * 1_024);
   assert.equal(flow.lookAhead, 64);
 });
 
-test("a fair worker earns permits with each arrival, up to a bound, and loses them at once", () => {
-  const flow = new Flow(13);
+test("a fair worker's permit limit doubles with each round trip up to a maximum, until it is reset", () => {
+  const baseLimit = 13;
+  const flow = new Flow(baseLimit);
+  /** Simulates one arrival for each permit that is sent, and returns the number of permits. */
   const roundTrip = (): number => {
     const permits = flow.permitsToSend({ wanted: 250, length: 0 }, 0, Infinity);
     for (let n = 0; n < permits; n++) flow.raisePermitLimit();
     return permits;
   };
+  // Arrivals add at most 128 permits, so the limit stops at 13 + 128 = 141.
   assert.deepEqual(Array.from({ length: 6 }, roundTrip), [13, 26, 52, 104, 141, 141]);
+
   flow.resetPermitLimit();
-  assert.equal(roundTrip(), 13);
+  assert.equal(roundTrip(), baseLimit);
 });

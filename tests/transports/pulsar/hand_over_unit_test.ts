@@ -1,5 +1,9 @@
 /**
- * When copies replace the messages that wait in a consumer.
+ * Tests `transports/pulsar/receiving/hand_over.ts`.
+ *
+ * A consumer has a _surplus_ if it buffers more than `maxKept` messages, which is 2 here. It then
+ * _hands over_ the buffered messages to other workers: it publishes a copy of each message, and
+ * acknowledges the original.
  *
  * @module
  * @level unit
@@ -19,13 +23,17 @@ import { test } from "../../fixtures/harness.ts";
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** Returns the numbers of acknowledged and of waiting messages, in a consumer that may keep two. */
-async function outcomeOf(
+/** Buffers `count` messages, runs the checks for 5 s, and counts what became of the originals. */
+async function runHandOver(
   count: number,
-  setupOf: (buffer: ReceiveBuffer) => Partial<HandOverSetup> = () => ({}),
-): Promise<[number, number]> {
+  overrides: (buffer: ReceiveBuffer) => Partial<HandOverSetup> = () => ({}),
+): Promise<{ acknowledged: number; buffered: number }> {
   const clock = fakeClock();
-  const buffer = new ReceiveBuffer(clock, "nobody", () => assert.fail("nothing is delivered"));
+  const buffer = new ReceiveBuffer(
+    clock,
+    "nobody",
+    () => assert.fail("no message should be delivered"),
+  );
   let acknowledged = 0;
   const handOver = new HandOver({
     clock,
@@ -37,7 +45,7 @@ async function outcomeOf(
     countReady: () => Promise.resolve(0),
     copy: (messages) => Promise.resolve(messages.map(() => CONFIRMED)),
     acknowledge: () => void acknowledged++,
-    ...setupOf(buffer),
+    ...overrides(buffer),
   });
   for (let id = 0; id < count; id++) {
     buffer.push({ id } as PulsarReceived);
@@ -45,47 +53,63 @@ async function outcomeOf(
   }
   await clock.advance(5_000);
   await handOver.close();
-  return [acknowledged, buffer.length];
+  return { acknowledged, buffered: buffer.length };
 }
 
-test("only a surplus is passed on, also where the broker cannot count", async () => {
-  assert.deepEqual(await outcomeOf(2), [0, 2]);
-  assert.deepEqual(await outcomeOf(3), [3, 0]);
+test("a consumer without a surplus keeps its buffered messages", async () => {
+  assert.deepEqual(await runHandOver(2), { acknowledged: 0, buffered: 2 });
+});
+
+test("a consumer with a surplus hands over all its buffered messages", async () => {
+  assert.deepEqual(await runHandOver(3), { acknowledged: 3, buffered: 0 });
+});
+
+test("a surplus is handed over even if counting the backlog fails", async () => {
   const countReady = (): Promise<number> => Promise.reject(new Error("forbidden"));
-  assert.deepEqual(await outcomeOf(3, () => ({ countReady })), [3, 0]);
+  const outcome = await runHandOver(3, () => ({ countReady }));
+  assert.deepEqual(outcome, { acknowledged: 3, buffered: 0 });
 });
 
-test("a surplus keeps its place ahead of a long backlog", async () => {
+test("a surplus stays buffered if the backlog is over the limit of 1,000 messages", async () => {
   const countReady = (): Promise<number> => Promise.resolve(5_000);
-  assert.deepEqual(await outcomeOf(3, () => ({ countReady })), [0, 3]);
+  const outcome = await runHandOver(3, () => ({ countReady }));
+  assert.deepEqual(outcome, { acknowledged: 0, buffered: 3 });
 });
 
-test("an original cannot be received while it is copied, and comes back if that fails", async () => {
-  const waiting: number[] = [];
-  const outcome = await outcomeOf(3, (buffer) => ({
+test("originals leave the buffer while they are copied, and return to it if the copy fails", async () => {
+  const bufferSizesDuringCopy: number[] = [];
+  const outcome = await runHandOver(3, (buffer) => ({
     copy(): Promise<PublishOutcome[]> {
-      waiting.push(buffer.length);
+      bufferSizesDuringCopy.push(buffer.length);
       return Promise.reject(new Error("refused"));
     },
   }));
-  assert.deepEqual({ waiting, outcome }, { waiting: [0], outcome: [0, 3] });
+  assert.deepEqual(bufferSizesDuringCopy, [0]);
+  assert.deepEqual(outcome, { acknowledged: 0, buffered: 3 });
 });
 
-test("the originals of a consumer that is lost meanwhile are left to the broker", async () => {
+test("originals are neither acknowledged nor buffered if the consumer is lost during the copy", async () => {
+  // The broker redelivers the messages of a lost consumer.
   const connection = { current: "first" };
   const copy = (): Promise<PublishOutcome[]> => {
     connection.current = "second";
     return Promise.resolve([CONFIRMED]);
   };
-  assert.deepEqual(await outcomeOf(3, () => ({ connection, copy })), [0, 0]);
+  const outcome = await runHandOver(3, () => ({ connection, copy }));
+  assert.deepEqual(outcome, { acknowledged: 0, buffered: 0 });
 });
 
-test("the copy of a message whose delay is over is ready, and keeps everything else", () => {
+test("toUndelayedCopy() removes the delay, and keeps the payload, key and other properties", () => {
   const payload = Uint8Array.of(1);
-  const kept = { "bq-attempts": "2", tenant: "acme" };
-  const properties = { ...kept, "bq-delay": "60000" };
+  const otherProperties = { "bq-attempts": "2", tenant: "acme" };
+  const properties = { ...otherProperties, "bq-delay": "60000" };
   const original: PulsarReceived = { id: 1, redeliveryCount: 0, payload, properties, key: "k" };
   const copy = toUndelayedCopy(original);
-  assert.deepEqual(copy, { payload, properties: kept, key: "k", deliverAfterMs: undefined });
+  assert.deepEqual(copy, {
+    payload,
+    properties: otherProperties,
+    key: "k",
+    deliverAfterMs: undefined,
+  });
   assert.equal(toPeeked({ ...original, ...copy }, 0).state, "ready");
 });

@@ -1,5 +1,6 @@
 /**
- * Pulsar as the transport suite and the tests beside it use it.
+ * Adapts Pulsar to the shared transport suite. Also has helpers that open a transport and run a
+ * test program.
  *
  * @module
  */
@@ -25,24 +26,24 @@ export const FEATURES: SuiteFeatures = {
   bodyBytes: 780_000,
 };
 
-/** An open transport. */
+/** Opens a transport, which the caller must close. */
 export async function openTransport(
   options: string | PulsarOptions,
-  more: Partial<TransportContext> = {},
+  contextOverrides: Partial<TransportContext> = {},
 ): Promise<PulsarTransport> {
   const transport = pulsar(options);
-  await transport.open(context(more));
+  await transport.open(context(contextOverrides));
   return transport;
 }
 
 /** Prepares Pulsar for one test of the suite. */
 export function pulsarHarness(
   broker: RunningPulsar,
-  make: () => PulsarTransport = () => pulsar(broker.url),
+  createTransport: () => PulsarTransport = () => pulsar(broker.url),
 ): TransportHarness {
   const queues: string[] = [];
   return {
-    transport: make,
+    transport: createTransport,
     queue() {
       const queue = freshQueue();
       queues.push(queue);
@@ -61,16 +62,16 @@ export function pulsarHarness(
   };
 }
 
-/** Runs a file of `programs/`, which has to exit by itself, and returns its output. */
+/** Runs a file in `programs/`, asserts that it exits with code 0, and returns its output. */
 export async function runProgram(
   platform: Platform,
   name: string,
   args: readonly string[],
   env: Readonly<Record<string, string>> = {},
 ): Promise<string> {
-  const start = platform === "deno" ? ["run", "--allow-net=127.0.0.1"] : [];
+  const runtimeArgs = platform === "deno" ? ["run", "--allow-net=127.0.0.1"] : [];
   const program = `tests/transports/pulsar/programs/${name}`;
-  const { code, stdout, stderr } = await child(platform, [...start, program, ...args], {
+  const { code, stdout, stderr } = await child(platform, [...runtimeArgs, program, ...args], {
     env,
     timeoutMs: 90_000,
   });

@@ -1,5 +1,9 @@
 /**
- * Each setting with which Pulsar loses confirmed messages: the loss, and the finding of `diagnose`.
+ * Tests the Pulsar policies that can lose confirmed messages
+ * (`transports/pulsar/admin/policy_faults.ts`).
+ *
+ * Each policy is set on its own namespace. The tests check both that `diagnose()` reports the
+ * policy as a _fault_ (a warning or an error), and that the broker really behaves as reported.
  *
  * @module
  * @level long
@@ -35,7 +39,7 @@ const settings = {
 const ignore = await absentPulsar({ settings });
 const broker = brokerOfFile(ignore, () => startPulsar({ settings }));
 
-async function call(method: string, path: string, body?: unknown): Promise<Response> {
+async function adminRequest(method: string, path: string, body?: unknown): Promise<Response> {
   const response = await fetch(`http://127.0.0.1:${broker().port}/admin/v2/${path}`, {
     method,
     headers: { "content-type": "application/json", connection: "close" },
@@ -45,30 +49,40 @@ async function call(method: string, path: string, body?: unknown): Promise<Respo
   return response;
 }
 
-/** Makes a namespace with the queue `q` and its subscription, and returns a transport on it. */
-async function space(open: Open, name: string): Promise<Transport> {
-  assert.ok((await call("PUT", `namespaces/public/${name}`)).ok);
-  assert.ok((await call("PUT", `persistent/public/${name}/q/subscription/babelqueue`)).ok);
+/** Creates a namespace with the queue `q` and its subscription, and returns a transport on it. */
+async function createNamespace(open: Open, name: string): Promise<Transport> {
+  const namespace = await adminRequest("PUT", `namespaces/public/${name}`);
+  assert.ok(namespace.ok, `creating the namespace '${name}' returned ${namespace.status}`);
+  const subscription = await adminRequest(
+    "PUT",
+    `persistent/public/${name}/q/subscription/babelqueue`,
+  );
+  assert.ok(
+    subscription.ok,
+    `creating a subscription in '${name}' returned ${subscription.status}`,
+  );
   return await open(transportFromUrl(`${broker().url}?namespace=${name}`));
 }
 
-async function set(name: string, policy: string, value: unknown): Promise<void> {
-  assert.equal((await call("POST", `namespaces/public/${name}/${policy}`, value)).status, 204);
+async function setPolicy(namespace: string, policy: string, value: unknown): Promise<void> {
+  const { status } = await adminRequest("POST", `namespaces/public/${namespace}/${policy}`, value);
+  assert.equal(status, 204, `setting '${policy}' returned ${status}`);
 }
 
 test(
-  "a TTL, a backlog quota and the expiry of a subscription delete messages",
+  "a TTL, a backlog quota and subscription expiry each delete messages, and diagnose() reports them",
   withTransports(async (open) => {
-    const [ttl, quota, expiry] = [
-      await space(open, "ttl"),
-      await space(open, "quota"),
-      await space(open, "expiry"),
-    ];
+    const ttl = await createNamespace(open, "ttl");
+    const quota = await createNamespace(open, "quota");
+    const expiry = await createNamespace(open, "expiry");
+    // With the default policies, every check runs and finds no fault.
     assertFaults([...await faultsOf(ttl, "q"), ...await uncheckedOf(ttl, "q")]);
     for (const transport of [expiry, ttl, quota]) await publishConfirmed(transport, "q", 10);
-    await set("expiry", "subscriptionExpirationTime", 1);
-    await set("ttl", "messageTTL", 1);
-    await set("quota", "backlogQuota", {
+
+    // The expiry is in minutes and the TTL in seconds. Ten messages of 200 bytes exceed the quota.
+    await setPolicy("expiry", "subscriptionExpirationTime", 1);
+    await setPolicy("ttl", "messageTTL", 1);
+    await setPolicy("quota", "backlogQuota", {
       limitSize: 300,
       limitTime: -1,
       policy: "consumer_backlog_eviction",
@@ -76,10 +90,12 @@ test(
     await waitForFault(expiry, "q", /^error policies: .*after 1 min without a consumer/m);
     await waitForFault(ttl, "q", /^warning policies: .*have waited 1 s/m);
     await waitForFault(quota, "q", /^warning policies: .*backlog quota/m);
+
+    // The broker deletes messages although nobody has consumed them.
     await waitForLoss(quota, "q", 10);
     await waitForLoss(ttl, "q", 10);
     await eventually(
-      async () => (await faultsOf(expiry, "q")).some((fault) => /has no subscription/.test(fault)),
+      async () => assert.match((await faultsOf(expiry, "q")).join("\n"), /has no subscription/),
       { timeoutMs: 180_000 },
     );
   }),
@@ -87,14 +103,15 @@ test(
 );
 
 test(
-  "an inactive topic is deleted with its subscription",
+  "an inactive topic policy deletes a topic that has a subscription, and diagnose() warns of it",
   withTransports(async (open) => {
-    const transport = await space(open, "inactive");
+    const transport = await createNamespace(open, "inactive");
     const policy = {
       inactiveTopicDeleteMode: "delete_when_subscriptions_caught_up",
       deleteWhileInactive: true,
     };
-    await set("inactive", "inactiveTopicPolicies", {
+    // With a limit of an hour, the topic still exists when it is diagnosed.
+    await setPolicy("inactive", "inactiveTopicPolicies", {
       ...policy,
       maxInactiveDurationSeconds: 3_600,
     });
@@ -103,35 +120,47 @@ test(
       "q",
       /^warning policies: .*when the topic is empty and inactive/m,
     );
-    await set("inactive", "inactiveTopicPolicies", { ...policy, maxInactiveDurationSeconds: 1 });
-    await eventually(async () => (await transport.size!("q", { gaps: true })).missing === true);
+
+    // With a limit of a second, the broker deletes the topic.
+    await setPolicy("inactive", "inactiveTopicPolicies", {
+      ...policy,
+      maxInactiveDurationSeconds: 1,
+    });
+    await eventually(async () => {
+      const { missing } = await transport.size!("q", { gaps: true });
+      assert.equal(missing, true);
+    });
   }),
   { ignore },
 );
 
 test(
-  "three policies keep a dead-letter queue from being made",
+  "diagnose() reports each policy that prevents the creation of a dead-letter queue",
   withTransports(async (open) => {
-    const cases: [string, unknown, RegExp][] = [
-      [
-        "autoTopicCreation",
-        { allowAutoTopicCreation: false },
-        /automatic topic creation is disabled/,
-      ],
-      [
-        "autoSubscriptionCreation",
-        { allowAutoSubscriptionCreation: false },
-        /automatic subscription creation is disabled/,
-      ],
-      ["maxTopicsPerNamespace", 1, /has reached its topic limit of 1/],
+    const cases = [
+      {
+        policy: "autoTopicCreation",
+        value: { allowAutoTopicCreation: false },
+        fault: /automatic topic creation is disabled/,
+      },
+      {
+        policy: "autoSubscriptionCreation",
+        value: { allowAutoSubscriptionCreation: false },
+        fault: /automatic subscription creation is disabled/,
+      },
+      { policy: "maxTopicsPerNamespace", value: 1, fault: /has reached its topic limit of 1/ },
     ];
-    for (const [policy, value, fault] of cases) {
-      const transport = await space(open, policy);
-      await set(policy, policy, value);
+    for (const { policy, value, fault } of cases) {
+      const namespace = policy;
+      const transport = await createNamespace(open, namespace);
+      await setPolicy(namespace, policy, value);
       await waitForFault(transport, "q", fault);
       const { signal: receiving } = new AbortController();
-      const dead = transport.policy.deadLetterQueue("q");
-      await assert.rejects(transport.subscribe(dead, { prefetch: 1, receiving, lost: () => {} }));
+      const deadLetterQueue = transport.policy.deadLetterQueue("q");
+      await assert.rejects(
+        transport.subscribe(deadLetterQueue, { prefetch: 1, receiving, lost: () => {} }),
+        `subscribe() succeeded despite the policy '${policy}'`,
+      );
     }
   }),
   { ignore },

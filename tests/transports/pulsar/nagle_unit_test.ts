@@ -1,6 +1,10 @@
 /**
- * The frames of a WebSocket consumer: Deno adds pings to its acknowledgements, and Bun and Node add none.
- * A close waits for a ping of its own.
+ * Tests the pings that a WebSocket consumer sends (`transports/pulsar/clients/nagle.ts` and
+ * `websocket.ts`).
+ *
+ * A _burst_ is the acknowledgements of one event-loop turn. Deno cannot turn off Nagle's algorithm,
+ * so there the consumer sends a ping before and after each burst. Bun and Node add no such pings.
+ * On every platform, `roundTrip()` and `close()` wait for the answer to their own ping.
  *
  * @module
  * @level unit
@@ -87,35 +91,44 @@ const BURSTS = [
 
 for (const { calls, onDeno } of BURSTS) {
   const expected = IS_DENO ? onDeno : calls;
-  consumerTest(`each turn with '${calls}' sends '${expected}'`, async (consumer, { sent }) => {
-    for (let turn = 0; turn < 2; turn++) {
-      for (const call of calls.split(" ")) {
-        if (call === "permit") consumer.permit(1);
-        else if (call === "ack") consumer.acknowledge(MESSAGE);
-        else consumer.negativeAcknowledge(MESSAGE);
-        // Microtasks run between two handlers that end in the same turn.
-        await Promise.resolve();
+  consumerTest(
+    `each event-loop turn that calls '${calls}' sends '${expected}'`,
+    async (consumer, { sent }) => {
+      for (let turn = 0; turn < 2; turn++) {
+        for (const call of calls.split(" ")) {
+          if (call === "permit") consumer.permit(1);
+          else if (call === "ack") consumer.acknowledge(MESSAGE);
+          else consumer.negativeAcknowledge(MESSAGE);
+          // Microtasks run between two handlers that finish in the same turn.
+          await Promise.resolve();
+        }
+        await nextTurn();
       }
-      await nextTurn();
-    }
-    assert.equal(sent.join(" "), `${expected} ${expected}`);
-  });
+      assert.equal(sent.join(" "), `${expected} ${expected}`);
+    },
+  );
 }
 
-consumerTest("a round trip ends only with the answer to its own ping", async (consumer, socket) => {
-  consumer.acknowledge(MESSAGE);
-  await nextTurn();
-  let hasEnded = false;
-  void consumer.roundTrip().then(() => hasEnded = true);
-  for (const _ping of socket.sent.filter((type) => type === "ping")) {
-    assert.equal(hasEnded, false);
-    socket.answerPing();
+consumerTest(
+  "roundTrip() resolves only when its own ping is answered",
+  async (consumer, socket) => {
+    consumer.acknowledge(MESSAGE);
     await nextTurn();
-  }
-  assert.equal(hasEnded, true);
-});
+    let hasResolved = false;
+    void consumer.roundTrip().then(() => hasResolved = true);
 
-consumerTest("no ping follows the end of the consumer", async (consumer, { sent }) => {
+    // On Deno, the burst's two pings precede the ping of `roundTrip()`.
+    const pingCount = socket.sent.filter((type) => type === "ping").length;
+    for (let answered = 0; answered < pingCount; answered++) {
+      assert.equal(hasResolved, false, `resolved after ${answered} of ${pingCount} answers`);
+      socket.answerPing();
+      await nextTurn();
+    }
+    assert.equal(hasResolved, true);
+  },
+);
+
+consumerTest("a consumer sends no ping after destroy()", async (consumer, { sent }) => {
   consumer.acknowledge(MESSAGE);
   consumer.destroy();
   await nextTurn();
@@ -123,22 +136,28 @@ consumerTest("no ping follows the end of the consumer", async (consumer, { sent 
 });
 
 consumerTest(
-  "a close outwaits a pause that delays the service's send",
+  "close() keeps the socket open until a paused WebSocket service has had time to flush",
   async (consumer, socket, clock) => {
     const countPings = () => socket.sent.filter((type) => type === "ping").length;
     consumer.acknowledge(MESSAGE);
     void consumer.close();
     await nextTurn();
+
+    // The service flushes acknowledgements every 100 ms, and `close()` pings once that is due.
+    // So at 99 ms, only the burst's pings can be answered.
     await clock.advance(99);
     for (let n = 0; n < countPings(); n++) socket.answerPing();
 
-    // The service pauses just before it would send the acknowledgement.
+    // The service pauses just before it would flush the acknowledgement.
     await clock.advance(400);
     socket.answerPing();
+
+    // After the answer to its ping, `close()` allows 150 ms for the flush.
     await clock.advance(149);
     assert.equal(socket.isClosed, false);
     await clock.advance(1);
     assert.equal(socket.isClosed, true);
+    // One ping is from `close()`, and Deno adds two for the burst.
     assert.equal(countPings(), IS_DENO ? 3 : 1);
   },
 );

@@ -1,5 +1,10 @@
 /**
- * Which disconnections of the native client count as an outage. `native_outage_test.ts` has the real addon.
+ * Tests which disconnections of the native client count as an outage
+ * (`transports/pulsar/clients/native_outages.ts`). `native_outage_test.ts` uses the real addon.
+ *
+ * Every 5 s, a _check_ calls the consumer's `isConnected()`. Three failed checks in a row are an
+ * _outage_, and the consumer is reported as lost. But if a _lookup_ shows that the topic has
+ * several partitions, some of them may still deliver, so there is only a warning.
  *
  * @module
  * @level unit
@@ -13,7 +18,7 @@ import type { ConsumerSetup } from "../../../transports/pulsar/client.ts";
 import { NativeAdapter } from "../../../transports/pulsar/clients/native.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** The answer to a lookup: a number of partitions, an error, or none. */
+/** A lookup's result. A number is the partition count, which is 0 for an unpartitioned topic. */
 type Lookup = number | "fails" | "hangs";
 
 interface Reports {
@@ -28,18 +33,21 @@ function partitionNames(lookup: Lookup): Promise<string[]> {
   return Promise.resolve(Array.from({ length: lookup }, (_, n) => `orders-partition-${n}`));
 }
 
-function away(checks: number): boolean[] {
-  return Array(checks).fill(false);
+function failedChecks(count: number): boolean[] {
+  return Array(count).fill(false);
 }
 
-/** Returns the reports of a consumer whose `isConnected` gives these answers, and which is then closed. */
-async function reportsOf(
+/**
+ * Runs one check for each of `isConnected()`'s `answers`, closes the consumer, and waits a minute
+ * for late reports. If `answers` is undefined, the consumer has no `isConnected` method.
+ */
+async function runChecks(
   answers: boolean[] | undefined,
   lookUp: (nowMs: number) => Lookup = () => 0,
 ): Promise<Reports> {
   const clock = fakeClock();
-  const sinceMs = clock.elapsed();
-  const nowMs = (): number => clock.elapsed() - sinceMs;
+  const startMs = clock.elapsed();
+  const nowMs = (): number => clock.elapsed() - startMs;
   const native = {
     close: () => Promise.resolve(),
     ...(answers && { isConnected: () => answers.shift() ?? false }),
@@ -63,42 +71,57 @@ async function reportsOf(
   return reports;
 }
 
-const NOTHING: Reports = { lostAtMs: [], warnedAtMs: [] };
+const NO_REPORTS: Reports = { lostAtMs: [], warnedAtMs: [] };
 
-test("the third failed check in a row is an outage, unless a lookup shows several partitions", async () => {
-  for (const lookup of [0, 1, "fails", "hangs"] as const) {
-    const reports = await reportsOf([true, ...away(4)], () => lookup);
-    assert.deepEqual({ lookup, ...reports }, { lookup, lostAtMs: [20_000], warnedAtMs: [] });
-  }
-});
+const OUTAGE_LOOKUPS: readonly { what: string; lookup: Lookup }[] = [
+  { what: "shows an unpartitioned topic", lookup: 0 },
+  { what: "shows one partition", lookup: 1 },
+  { what: "fails", lookup: "fails" },
+  { what: "hangs", lookup: "hangs" },
+];
 
-test("short disconnections do not add up, and a close is no outage", async () => {
-  for (const partitions of [0, 4]) {
-    assert.deepEqual(await reportsOf([...away(2), true, ...away(2)], () => partitions), NOTHING);
-  }
-});
+for (const { what, lookup } of OUTAGE_LOOKUPS) {
+  test(`the third failed check in a row is an outage if the lookup ${what}`, async () => {
+    const reports = await runChecks([true, ...failedChecks(4)], () => lookup);
+    // The check at 5 s succeeds, and those at 10, 15 and 20 s fail.
+    assert.deepEqual(reports, { lostAtMs: [20_000], warnedAtMs: [] });
+  });
+}
+
+for (const partitions of [0, 4]) {
+  test(`two short disconnections and a close() are not reported, with ${partitions} partitions`, async () => {
+    const reports = await runChecks(
+      [...failedChecks(2), true, ...failedChecks(2)],
+      () => partitions,
+    );
+    assert.deepEqual(reports, NO_REPORTS);
+  });
+}
 
 test("a consumer without 'isConnected' counts as connected", async () => {
-  assert.deepEqual(await reportsOf(undefined), NOTHING);
+  assert.deepEqual(await runChecks(undefined), NO_REPORTS);
 });
 
 test("a connected consumer makes no lookup", async () => {
   let lookups = 0;
-  await reportsOf([true, true, true, true], () => lookups++);
+  await runChecks([true, true, true, true], () => lookups++);
   assert.equal(lookups, 0);
 });
 
-test("an absent partition keeps the consumer, with one warning for each absence", async () => {
-  const reports = await reportsOf([...away(9), true, ...away(9)], () => 2);
+test("an unreachable partition causes one warning per disconnection, and no outage", async () => {
+  const reports = await runChecks([...failedChecks(9), true, ...failedChecks(9)], () => 2);
+  // Each warning comes at the third failed check: 15 s after the start, and 15 s after the
+  // successful check at 50 s.
   assert.deepEqual(reports, { lostAtMs: [], warnedAtMs: [15_000, 65_000] });
 });
 
-test("one lost lookup beside an absent partition is no outage", async () => {
-  const reports = await reportsOf(away(12), (nowMs) => nowMs === 25_000 ? "hangs" : 4);
+test("a single lookup that hangs while a partition is unreachable is not an outage", async () => {
+  const reports = await runChecks(failedChecks(12), (nowMs) => nowMs === 25_000 ? "hangs" : 4);
   assert.deepEqual(reports, { lostAtMs: [], warnedAtMs: [15_000] });
 });
 
-test("a cluster that goes silent after one of its partitions is an outage", async () => {
-  const reports = await reportsOf(away(12), (nowMs) => nowMs > 25_000 ? "hangs" : 4);
+test("an unreachable partition becomes an outage when the cluster stops answering lookups", async () => {
+  const reports = await runChecks(failedChecks(12), (nowMs) => nowMs > 25_000 ? "hangs" : 4);
+  // The last lookup is answered at 25 s. The checks at 30, 35 and 40 s then fail.
   assert.deepEqual(reports, { lostAtMs: [40_000], warnedAtMs: [15_000] });
 });

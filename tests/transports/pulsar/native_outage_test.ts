@@ -1,5 +1,8 @@
 /**
- * Workers on the real addon of `pulsar-client`, whose topics move and whose broker dies.
+ * Tests `transports/pulsar/clients/native_outages.ts` with the real `pulsar-client` addon.
+ *
+ * The steps and their assertions are in `programs/native_outage.ts`, which runs on Node. It unloads
+ * two workers' topics, as in a move to another broker, and then kills and restarts the broker.
  *
  * @module
  * @level long
@@ -12,7 +15,7 @@ import { pulsarAddon } from "../../fixtures/brokers/pulsar_addon.ts";
 import { child, test } from "../../fixtures/harness.ts";
 
 test(
-  "the native client reports an outage and resumes, and a topic that moves is none",
+  "a native worker reports an outage for a killed broker but not for a moved topic, and resumes",
   async () => {
     const addon = await pulsarAddon();
     const { code, stdout, stderr } = await child(

@@ -1,5 +1,6 @@
 /**
- * Every operation on Pulsar.
+ * Runs the shared tests of `features/operations/` on a real Pulsar, and tests what is specific to
+ * Pulsar in redrives, `size()` and `peek()`.
  *
  * @module
  * @level long
@@ -32,77 +33,92 @@ test("pulsar: a redrive runs only in the subscription that failed", async () => 
     (subscription) => pulsar(broker().url, subscription ? { subscription } : {}),
   );
 }, { ignore, sanitize: false, timeoutMs: 300_000 });
+
 testBesideOthers("pulsar", () => pulsarHarness(broker()), { messages: 240, rounds: 6, ignore });
 
 test(
-  "pulsar: a message of a client's dead-letter policy keeps its source and its route in an undo",
+  "pulsar: a message from Pulsar's dead-letter policy keeps its source and 'bq-job' through a drop, import and redrive",
   () =>
     withFixture(broker().url, async (fixture) => {
-      const { queue } = fixture;
-      const source = `${queue}-source`;
+      const deadLetterQueue = fixture.queue;
+      const source = `${deadLetterQueue}-source`;
       const transport = await fixture.transport();
-      await (await transport.subscribe(source, {
+      // Subscribing once creates the subscription that keeps the redriven message.
+      const subscription = await transport.subscribe(source, {
         prefetch: 1,
         receiving: new AbortController().signal,
         lost() {},
-      })).close();
+      });
+      await subscription.close();
       await fixture.createSubscription();
+
+      // A Pulsar client's dead-letter policy records the source topic in this property.
       const REAL_TOPIC = `persistent://public/default/${source}-partition-0`;
       await fixture.send(redrivenBody("a"), {
         properties: { REAL_TOPIC, "bq-job": "urn:babel:other:route" },
       });
-      await undoAndRedrive(pulsar(fixture.address), queue, source, "maxRedeliverCount");
-      assert.equal((await fixture.take(source))[0]!.properties["bq-job"], "urn:babel:other:route");
+      await undoAndRedrive(pulsar(fixture.address), deadLetterQueue, source, "maxRedeliverCount");
+      const [redriven] = await fixture.take(source);
+      assert.equal(redriven!.properties["bq-job"], "urn:babel:other:route");
     }),
   { ignore },
 );
 
 test(
-  "pulsar: a tool counts the messages of a batch, and warns where they are too many to read",
+  "pulsar: size() with 'gaps' counts each message of a batch, and warns if there are too many to read",
   () =>
     withFixture(broker().url, async (fixture) => {
       const { bq, seen } = fixture.client();
-      const ready = async (): Promise<number> =>
+      const countReady = async (): Promise<number> =>
         (await bq.size(fixture.queue, { gaps: true })).ready;
       const bodies = (count: number): string[] => Array.from({ length: count }, (_, n) => `m${n}`);
       await fixture.createSubscription();
       await sendBatch(fixture.place, fixture.queue, bodies(5));
-      await eventually(async () => assert.equal(await ready(), 5));
+      await eventually(async () => assert.equal(await countReady(), 5));
       assert.deepEqual(seen.of("warning"), []);
+
+      // `size()` reads at most 1,000 messages per partition, and the topic will have 1,005.
       await sendBatch(fixture.place, fixture.queue, bodies(1_000));
-      await eventually(async () => await ready() >= 1_000);
-      await ready();
+      await eventually(async () => {
+        const ready = await countReady();
+        assert.ok(ready >= 1_000, `only ${ready} messages are ready`);
+      });
+      // A further call must not repeat the warning.
+      await countReady();
       assertFaults(seen.of("warning").map(({ message }) => message), /counts a batch as one/);
     }),
   { ignore },
 );
 
 test(
-  "pulsar: a look that does not reach the last entry warns",
+  "pulsar: peek() warns if it does not reach the topic's last entry",
   () =>
     withFixture(broker().url, async (fixture) => {
       await fixture.createSubscription();
       await fixture.send(redrivenBody("a"));
-      let isAhead = false;
-      // The statistics name an entry that the reader never gets.
+      let reportsLaterEntry = false;
+      // This proxy for the admin API can report a last entry that the reader never receives.
       const server = createServer(async ({ url }, response) => {
         const answer = await fetch(`http://127.0.0.1:${broker().port}${url}`, {
           headers: { connection: "close" },
         });
         const text = await answer.text();
-        const later = text.replace(/("lastConfirmedEntry" ?: ?"\d+):\d+/, "$1:99");
-        response.writeHead(answer.status).end(isAhead ? later : text);
+        const withLaterEntry = text.replace(/("lastConfirmedEntry" ?: ?"\d+):\d+/, "$1:99");
+        response.writeHead(answer.status).end(reportsLaterEntry ? withLaterEntry : text);
       });
       await once(server.listen(0, "127.0.0.1"), "listening");
       fixture.onClose(() => new Promise((closed) => server.close(closed).closeAllConnections()));
       const adminUrl = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
       const { bq, seen } = fixture.client({}, { adminUrl });
-      for (const wanted of [[], [/stopped before the topic's last entry/]]) {
-        assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
-        const warnings = seen.of("warning").filter(({ code }) => code === "transport");
-        assertFaults(warnings.map(({ message }) => message), ...wanted);
-        isAhead = true;
-      }
+      const transportWarnings = (): string[] =>
+        seen.of("warning").filter(({ code }) => code === "transport").map(({ message }) => message);
+
+      assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
+      assert.deepEqual(transportWarnings(), []);
+
+      reportsLaterEntry = true;
+      assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
+      assertFaults(transportWarnings(), /stopped before the topic's last entry/);
     }),
   { ignore },
 );

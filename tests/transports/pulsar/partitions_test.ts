@@ -1,5 +1,8 @@
 /**
- * When a confirmation waits for a look at the partitions.
+ * Tests `transports/pulsar/connecting/partitions.ts`, on a fake clock.
+ *
+ * A confirmation with a new _ledger_ (Pulsar's segment of storage) may mean that the topic was
+ * deleted. So `verify()` waits up to 2 s for a _lookup_ of the topic's partition count.
  *
  * @module
  * @level short
@@ -10,14 +13,15 @@ import { fakeClock } from "@bq/core/testing";
 import { Partitions } from "../../../transports/pulsar/connecting/partitions.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("a silent admin API holds back one confirmation, and others only after it has answered", async () => {
+test("after a lookup times out, verify() does not wait again until the admin API has answered", async () => {
   const clock = fakeClock();
-  const looks: PromiseWithResolvers<number>[] = [];
+  const lookups: PromiseWithResolvers<number>[] = [];
   const partitions = new Partitions(() => {
-    looks.push(Promise.withResolvers());
-    return looks.at(-1)!.promise;
+    lookups.push(Promise.withResolvers());
+    return lookups.at(-1)!.promise;
   }, clock);
-  const waits = async (ledger: number): Promise<boolean> => {
+  /** Returns whether `verify()` waits, and advances the clock past the lookup's timeout. */
+  const waitsForLedger = async (ledger: number): Promise<boolean> => {
     let isWaiting = true;
     void Promise.resolve(partitions.verify(0, ledger)).then(() => isWaiting = false);
     await clock.advance(1);
@@ -25,18 +29,20 @@ test("a silent admin API holds back one confirmation, and others only after it h
     await clock.advance(2_000);
     return hasWaited;
   };
-  const first = await waits(1);
-  const nextLedger = await waits(2);
-  assert.equal(looks.length, 1);
-  looks[0]!.reject(new Error("no answer in time"));
+
+  // The first lookup times out. The next ledger then neither waits nor starts a lookup.
+  assert.equal(await waitsForLedger(1), true);
+  assert.equal(await waitsForLedger(2), false);
+  assert.equal(lookups.length, 1);
+
+  // A failed lookup may be retried after 10 s, but `verify()` does not wait for the retry.
+  lookups[0]!.reject(new Error("no answer in time"));
   await clock.advance(1);
   await clock.advance(10_000);
-  const nextTry = await waits(2);
-  looks.at(-1)!.resolve(3);
+  assert.equal(await waitsForLedger(2), false);
+
+  // The admin API answers the retry, so a new ledger waits again.
+  lookups.at(-1)!.resolve(3);
   await clock.advance(1);
-  const afterAnswer = await waits(3);
-  assert.deepEqual(
-    { first, nextLedger, nextTry, afterAnswer },
-    { first: true, nextLedger: false, nextTry: false, afterAnswer: true },
-  );
+  assert.equal(await waitsForLedger(3), true);
 });

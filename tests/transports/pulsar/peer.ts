@@ -1,5 +1,6 @@
 /**
- * Another client of Pulsar: bare frames on the WebSocket service, and the HTTP interface.
+ * An independent Pulsar client, with which tests prepare and inspect topics without using the
+ * transport. It sends raw frames to the WebSocket service, and calls the admin API.
  *
  * @module
  */
@@ -10,13 +11,13 @@ import { eventually } from "../../fixtures/harness.ts";
 export interface PulsarPlace {
   /** The WebSocket service. */
   readonly url: string;
-  /** The HTTP interface. */
+  /** The admin API. */
   readonly adminUrl: string;
-  /** The token for the HTTP interface. */
+  /** The token for the admin API. */
   readonly adminToken?: string;
 }
 
-/** A message in a frame of the service. */
+/** A message as the WebSocket service delivers it. */
 export interface NativeMessage {
   readonly messageId: string;
   readonly payload: string;
@@ -25,18 +26,19 @@ export interface NativeMessage {
   readonly key?: string;
 }
 
-/** The body of a message, one character a byte. */
+/** Returns a message's body, with one character per byte. */
 export function nativeText({ payload }: NativeMessage): string {
   return atob(payload);
 }
 
-/** A text as a payload. */
+/** Encodes text as a frame's Base64 payload. */
 export function payload(text: string): string {
   return btoa(text);
 }
 
 /**
- * Receives messages as another member of the subscription. With `look` it does not acknowledge them.
+ * Receives `count` messages as another consumer of the subscription, or rejects after 30 s.
+ * Acknowledges the messages unless `settling` is `"look"`.
  */
 export function takeFrames(
   { url }: PulsarPlace,
@@ -55,7 +57,7 @@ export function takeFrames(
     });
     const socket = new WebSocket(`${url}/ws/v2/consumer/${topicPath(queue)}/babelqueue?${query}`);
     const received: NativeMessage[] = [];
-    const late = setTimeout(() => socket.close(), 30_000);
+    const timeout = setTimeout(() => socket.close(), 30_000);
     socket.onopen = (): void => {
       socket.send(JSON.stringify({ type: "permit", permitMessages: count }));
     };
@@ -69,16 +71,14 @@ export function takeFrames(
       if (received.length === count) setTimeout(() => socket.close(), 250);
     };
     socket.onclose = (): void => {
-      clearTimeout(late);
-      if (received.length === count) resolve(received);
-      else {reject(
-          new Error(`Cannot take ${count} messages of '${queue}': ${received.length} received`),
-        );}
+      clearTimeout(timeout);
+      if (received.length === count) return resolve(received);
+      reject(new Error(`Cannot take ${count} messages of '${queue}': ${received.length} received`));
     };
   });
 }
 
-/** Asks the broker's HTTP interface; fails on an error. */
+/** Calls the admin API and returns the response body. Rejects on an error status. */
 export async function callAdminApi(
   broker: PulsarPlace,
   method: string,
@@ -98,12 +98,15 @@ export async function callAdminApi(
   return text;
 }
 
-/** The path of a queue's topic in the HTTP interface. */
+/** The path of a queue's topic in the admin API. */
 export function topicPath(queue: string): string {
   return `persistent/public/default/${queue}`;
 }
 
-/** The backlog of a queue; undefined without a subscription. It costs the broker far less than `size()`. */
+/**
+ * Returns a subscription's backlog, or undefined if the subscription is missing or the request
+ * fails. This costs the broker far less than `size()`.
+ */
 export async function backlog(
   broker: PulsarPlace,
   queue: string,
@@ -152,7 +155,8 @@ export function sendBatch(
     };
     socket.onerror = (): void => reject(new Error(`Cannot send to '${queue}'`));
     socket.onmessage = ({ data }): void => {
-      if (answers.push(JSON.parse(data).result) === bodies.length) socket.close();
+      answers.push(JSON.parse(data).result);
+      if (answers.length === bodies.length) socket.close();
     };
     socket.onclose = (): void => {
       if (answers.filter((answer) => answer === "ok").length === bodies.length) resolve();
@@ -161,22 +165,22 @@ export function sendBatch(
   });
 }
 
-/** Lets the broker refuse every message to a topic, or take them again. */
+/** Makes a topic refuse messages by limiting their size to one byte, or removes that limit. */
 export async function failSending(
   broker: PulsarPlace,
   queue: string,
-  on: boolean,
+  shouldFail: boolean,
 ): Promise<void> {
   const path = topicPath(queue);
   const existing = await fetch(`${broker.adminUrl}/admin/v2/${path}/stats`);
   await existing.body?.cancel();
   if (!existing.ok) await callAdminApi(broker, "PUT", path);
-  if (on) await callAdminApi(broker, "POST", `${path}/maxMessageSize`, 1);
+  if (shouldFail) await callAdminApi(broker, "POST", `${path}/maxMessageSize`, 1);
   else await callAdminApi(broker, "DELETE", `${path}/maxMessageSize`);
   // The broker applies the policy a moment later. The probe is never due, so no worker receives it.
   const probe = { payload: btoa("xx"), deliverAfterMs: 3_600_000 };
-  await eventually(() => sendFrame(broker, queue, probe).then(() => !on, () => on));
-  if (!on) {
+  await eventually(() => sendFrame(broker, queue, probe).then(() => !shouldFail, () => shouldFail));
+  if (!shouldFail) {
     await callAdminApi(broker, "POST", `${path}/subscription/babelqueue/skip_all`).catch(() => {});
   }
 }

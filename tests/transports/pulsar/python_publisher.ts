@@ -38,22 +38,19 @@ export function publishNullValues(url: string, queue: string, count: number): Pr
 }
 
 /**
- * The native client publishes.
+ * Publishes the same body `count` times with the Python client.
  *
  * @param url The URL of the binary protocol.
- * @param queue The queue.
- * @param count The number of messages.
- * @param more Options of its producer, in Python.
- * @param body The body of each.
+ * @param producerOptions The keyword arguments of `create_producer`, as a Python dictionary.
  */
 export function publishWithPython(
   url: string,
   queue: string,
   count: number,
-  more: string,
+  producerOptions: string,
   body: string = SAMPLE_BODY,
 ): Promise<void> {
-  return runPython([PUBLISH, url, queue, `${count}`, more], body);
+  return runPython([PUBLISH, url, queue, `${count}`, producerOptions], body);
 }
 
 async function runPython(program: readonly string[], input: string): Promise<void> {

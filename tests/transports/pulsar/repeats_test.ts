@@ -1,5 +1,6 @@
 /**
- * Which arrivals count as repeats.
+ * Tests `DuplicateDetector` (`transports/pulsar/receiving/repeats.ts`). Its `arrived()` returns
+ * true for a _duplicate_: a redelivery that the worker did not request.
  *
  * @module
  * @level short
@@ -10,7 +11,8 @@ import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
 import { DuplicateDetector } from "../../../transports/pulsar/receiving/repeats.ts";
 import { test } from "../../fixtures/harness.ts";
 
-function at(entry: number, redeliveryCount: number = 0): PulsarReceived {
+/** Creates a delivery of the message that is stored at position `entry` in the topic. */
+function deliveryOf(entry: number, redeliveryCount: number = 0): PulsarReceived {
   const stored = {
     partition: 0n,
     position: [1n, BigInt(entry)],
@@ -27,18 +29,22 @@ function at(entry: number, redeliveryCount: number = 0): PulsarReceived {
   };
 }
 
-test("the redelivery after a negative acknowledgement is no repeat", () => {
-  const repeats = new DuplicateDetector();
-  assert.deepEqual([at(1), at(1, 1), at(1)].map((one) => repeats.arrived(one)), [
-    false,
-    false,
-    true,
-  ]);
+test("a redelivery is a duplicate only if its redelivery count has been seen before", () => {
+  const detector = new DuplicateDetector();
+  assert.equal(detector.arrived(deliveryOf(1)), false);
+  // A negative acknowledgement raises the count.
+  assert.equal(detector.arrived(deliveryOf(1, /* redeliveryCount */ 1)), false);
+  assert.equal(detector.arrived(deliveryOf(1)), true);
 });
 
-test("a replay is noticed that begins far behind the latest arrivals", () => {
-  const repeats = new DuplicateDetector();
-  const all = Array.from({ length: 50_000 }, (_, entry) => at(entry));
-  assert.ok(!all.some((one) => repeats.arrived(one)));
-  assert.ok(all.slice(10_001, 10_201).some((one) => repeats.arrived(one)));
+test("a replay that starts about 40,000 messages back is detected within 200 messages", () => {
+  const detector = new DuplicateDetector();
+  const deliveries = Array.from({ length: 50_000 }, (_, entry) => deliveryOf(entry));
+  const falseDuplicate = deliveries.find((delivery) => detector.arrived(delivery));
+  assert.equal(falseDuplicate, undefined);
+
+  // This far back, the detector remembers only every 100th message.
+  const replayed = deliveries.slice(10_001, 10_201);
+  const isDetected = replayed.some((delivery) => detector.arrived(delivery));
+  assert.ok(isDetected, `none of the ${replayed.length} replayed messages counted as a duplicate`);
 });

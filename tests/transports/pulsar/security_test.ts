@@ -1,6 +1,9 @@
 /**
- * A broker with token authentication and TLS: logins, rotation, permissions, and a publish from workerd.
- * Contract: P19.
+ * Tests `transports/pulsar/` on a broker with token authentication and TLS: logins, token rotation,
+ * permissions, and a publish from workerd. Contract: P19.
+ *
+ * A token identifies a _role_. The role `admin` has every permission. Other roles, such as `guest`,
+ * have none unless a test grants them.
  *
  * @module
  * @level short
@@ -44,17 +47,18 @@ const broker = brokerOfFile(
       own: true,
       login: true,
       certificates,
-      // A change of permissions disconnects the producers of the WebSocket service, which then sends again.
+      // A change of permissions disconnects the WebSocket service's producers, which then resend
+      // their messages. Deduplication discards those duplicates.
       settings: { authenticationRefreshCheckSeconds: "1", brokerDeduplicationEnabled: "true" },
     }),
 );
-const ONE = { maxMessages: 1, waitMs: 30_000 } as const;
+const ONE_MESSAGE = { maxMessages: 1, waitMs: 30_000 } as const;
 
 function it(title: string, work: (fixture: Fixture) => Promise<void>, skip = false): void {
   test(title, () => withFixture(broker().url, work), { ignore: ignore || skip });
 }
 
-const login = (role: string): PulsarOptions => ({
+const loginAs = (role: string): PulsarOptions => ({
   credentials: { password: broker().token(role) },
 });
 const tlsUrl = (): string => `wss://127.0.0.1:${broker().port + PULSAR_TLS_OFFSET}`;
@@ -75,27 +79,30 @@ for (const tokenIn of ["header", "query"] as const) {
     assert.equal((await bq.size(fixture.queue)).ready, 1);
     assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
     bq.handle(SAMPLE_URN, () => {});
-    assert.equal((await bq.consume(ONE)).handled, 1);
+    assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
   });
 }
 
-it("a wrong or missing token is fatal at the first connect", async (fixture) => {
+it("the first connect() rejects with a fatal error if the token is wrong or missing", async (fixture) => {
   const credentials = { password: broker().token("admin").replace(/\.[^.]*$/, ".AAAA") };
-  for (
-    const options of [{}, { credentials }, {
-      credentials: () => credentials,
-      tokenIn: "query",
-    }] as const
-  ) {
+  const cases: readonly { what: string; options: PulsarOptions }[] = [
+    { what: "no token", options: {} },
+    { what: "a wrongly signed token in the header", options: { credentials } },
+    {
+      what: "a wrongly signed token in the query",
+      options: { credentials: () => credentials, tokenIn: "query" },
+    },
+  ];
+  for (const { what, options } of cases) {
     await assert.rejects(fixture.client({}, options).bq.connect(), {
       code: "connection",
       fatal: true,
       message: "Cannot connect to Pulsar: the broker answered 401: it does not accept the token",
-    });
+    }, `connect() with ${what} must reject with a fatal 401`);
   }
 });
 
-it("a token is rotated under load: no message is lost, and no event contains a token", async (fixture) => {
+it("rotating the token under load loses no message, and reveals no token in events or errors", async (fixture) => {
   const proxy = await startProxy(broker().port);
   fixture.onClose(() => proxy.close());
   const tokens = [broker().token("admin")];
@@ -104,49 +111,75 @@ it("a token is rotated under load: no message is lost, and no event contains a t
     tokenIn: "query",
     credentials: () => ({ password: tokens.at(-1)! }),
   });
-  const [handled, confirmed] = [new Set<unknown>(), new Set<unknown>()];
+  const handled = new Set<unknown>();
+  const confirmed = new Set<unknown>();
   bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
   const run = bq.run();
+
+  // Publish continuously until the last rotation is over.
   const errors: { code: string }[] = [];
-  let rotating = true;
-  fixture.onClose(() => rotating = false);
+  let isRotating = true;
+  fixture.onClose(() => isRotating = false);
   const publishing = (async () => {
-    for (let n = 0; rotating; n++) {
+    for (let n = 0; isRotating; n++) {
       await bq.publish(SAMPLE_URN, { n }, { timeoutMs: 120_000 }).then(
         () => confirmed.add(n),
         (error) => errors.push(error),
       );
     }
   })();
-  const refusals = (): number =>
+  const countRefusals = (): number =>
     seen.of("receiveFailed").filter(({ error }) => /answered 401/.test(error.message)).length;
-  await eventually(() => handled.size > 20);
+  await eventually(() => assert.ok(handled.size > 20, `only ${handled.size} messages handled`));
+
   for (let rotation = 1; rotation <= 3; rotation++) {
-    // The function returns an expired token first, as when the new one is late.
-    const before = refusals();
+    // `credentials` returns an expired token first, as when the new one is late.
+    const refusalsBefore = countRefusals();
     tokens.push(broker().token("admin", Date.now() - 3_600_000));
     proxy.cut();
-    await eventually(() => refusals() > before);
+    await eventually(() =>
+      assert.ok(
+        countRefusals() > refusalsBefore,
+        `rotation ${rotation}: no receive failed with 401`,
+      )
+    );
+
+    // With a valid token, publishing and handling both resume.
     const goal = confirmed.size + 20;
     tokens.push(broker().token("admin", Date.now() + rotation * 3_600_000));
-    await eventually(() => handled.size > goal);
+    await eventually(() =>
+      assert.ok(
+        handled.size > goal,
+        `rotation ${rotation}: ${handled.size} messages handled, expected more than ${goal}`,
+      )
+    );
   }
-  rotating = false;
+
+  isRotating = false;
   await publishing;
-  await eventually(() => [...confirmed].every((n) => handled.has(n)));
+  await eventually(() => {
+    const unhandled = [...confirmed].filter((n) => !handled.has(n));
+    assert.deepEqual(unhandled, []);
+  });
   await bq.close();
   await run;
+
+  // A publish that is in flight when the connection is cut may be uncertain.
   assert.deepEqual(errors.filter(({ code }) => code !== "publish_uncertain"), []);
-  const texts = inspect([seen.events, errors], { depth: 9, maxArrayLength: null });
-  assert.ok(tokens.every((token) => !texts.includes(token)));
+  const reportedText = inspect([seen.events, errors], { depth: 9, maxArrayLength: null });
+  const leakedTokens = tokens.filter((token) => reportedText.includes(token));
+  assert.deepEqual(leakedTokens, []);
 });
 
-it("a missing permission and a missing namespace become fatal, with their reasons", async (fixture) => {
-  const rows = [
-    [login("guest"), /answered 403: the token's role may not do that/],
-    [{ ...login("admin"), namespace: "nowhere" }, /answered 404: the namespace or topic does not/],
+it("run() and publish() reject with a fatal error that explains a missing permission or namespace", async (fixture) => {
+  const cases = [
+    { options: loginAs("guest"), message: /answered 403: the token's role may not do that/ },
+    {
+      options: { ...loginAs("admin"), namespace: "nowhere" },
+      message: /answered 404: the namespace or topic does not/,
+    },
   ] as const;
-  await Promise.all(rows.flatMap(([options, message]) => {
+  await Promise.all(cases.flatMap(({ options, message }) => {
     const { bq } = fixture.client({}, options);
     return [bq.run(), bq.publish(SAMPLE_URN, {}, { timeoutMs: 90_000 })].map((call) =>
       assert.rejects(call, { code: "connection", fatal: true, message })
@@ -154,51 +187,56 @@ it("a missing permission and a missing namespace become fatal, with their reason
   }));
 });
 
-it("a role that may only write to the dead-letter queue writes the record, with a warning", async (fixture) => {
+it("a worker with only 'produce' on the dead-letter queue still dead-letters a message, and warns", async (fixture) => {
   const place = { ...fixture.place, adminToken: broker().token("admin") };
-  for (
-    const [queue, actions] of [[fixture.queue, ["produce", "consume"]], [fixture.dead, [
-      "produce",
-    ]]] as const
-  ) {
+  const grants = [
+    { queue: fixture.queue, actions: ["produce", "consume"] },
+    { queue: fixture.dead, actions: ["produce"] },
+  ];
+  for (const { queue, actions } of grants) {
     await callAdminApi(place, "PUT", topicPath(queue));
     await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/worker`, actions);
   }
-  const { bq, seen } = fixture.client({ deadLetter: true }, login("worker"));
+
+  const { bq, seen } = fixture.client({ deadLetter: true }, loginAs("worker"));
   await bq.publishRaw(fixture.queue, bytes("not json"));
-  assert.equal((await bq.consume(ONE)).deadLettered, 1);
+  assert.equal((await bq.consume(ONE_MESSAGE)).deadLettered, 1);
   const warning = seen.of("warning").find(({ code }) => code === "retention");
   assert.match(`${warning?.message}`, /does not have permission to subscribe to '.*\.dlq'/);
 });
 
-it("a publisher needs 'produce', and a worker and a tool 'consume'", async (fixture) => {
+it("publish() needs 'produce', and size(), peek() and consume() need 'consume'", async (fixture) => {
   const { queue } = fixture;
   const place = { ...fixture.place, adminToken: broker().token("admin") };
   await callAdminApi(place, "PUT", topicPath(queue));
   await callAdminApi(place, "PUT", `${topicPath(queue)}/subscription/babelqueue`);
   await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/writer`, ["produce"]);
   await callAdminApi(place, "POST", `${topicPath(queue)}/permissions/reader`, ["consume"]);
-  await fixture.client({}, login("writer")).bq.publish(SAMPLE_URN, {});
-  await assert.rejects(fixture.client({}, login("guest")).bq.size(queue), /answered 403/);
-  const { bq } = fixture.client({}, login("reader"));
+
+  await fixture.client({}, loginAs("writer")).bq.publish(SAMPLE_URN, {});
+  await assert.rejects(fixture.client({}, loginAs("guest")).bq.size(queue), /answered 403/);
+
+  // The reader may inspect and consume this topic, but may not list the namespace's topics.
+  const { bq } = fixture.client({}, loginAs("reader"));
   assert.equal((await bq.size(queue)).ready, 1);
   assert.equal((await Array.fromAsync(bq.peek(queue))).length, 1);
   await assert.rejects(
-    Array.fromAsync((await fixture.transport(login("reader"))).queues!()),
+    Array.fromAsync((await fixture.transport(loginAs("reader"))).queues!()),
     /answered 40[13]/,
   );
   bq.handle(SAMPLE_URN, () => {});
-  assert.equal((await bq.consume(ONE)).handled, 1);
+  assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
 });
 
 it(
-  "the native client renews a token that expires, and warns that the process stays",
+  "the native client renews a token that expires, and warns that the process will not exit by itself",
   async ({ queue }) => {
     const addon = await pulsarAddon();
     const expiresAtMs = Date.now() + 20_000;
     const tokens = [broker().token("admin", expiresAtMs), broker().token("admin")];
     const args = [addon, broker().binaryUrl, queue, `${expiresAtMs}`, ...tokens];
     const env = { LD_LIBRARY_PATH: `${addon}/../../lib` };
+    // The program handles one message before the first token expires, and one after.
     assert.match(
       await runProgram("node24", "native_token.ts", args, env),
       /the process will not exit by itself.*^handled 2$/ms,
@@ -207,39 +245,38 @@ it(
   ignore || await absent("pulsar-client", pulsarAddon),
 );
 
-it("the token follows a redirect to the broker that owns the topic", async (fixture) => {
+it("an admin API request keeps its token when it is redirected to the broker that owns the topic", async (fixture) => {
   const adminUrl = await serve(
     fixture,
     ({ url }, response) => response.writeHead(307, { location: broker().adminUrl + url }).end(),
   );
-  const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
+  const { bq } = fixture.client({}, { ...loginAs("admin"), adminUrl });
   await bq.publish(SAMPLE_URN, {});
   assert.equal((await bq.size(fixture.queue)).ready, 1);
 });
 
-for (
-  const [fault, status, code] of [["refuses requests", 403, "unsupported"], [
-    "redirects to an unreachable broker",
-    307,
-    "connection",
-  ]] as const
-) {
-  it(`a worker runs when the HTTP interface ${fault}, and size fails`, async (fixture) => {
+const ADMIN_API_FAULTS = [
+  { fault: "refuses requests", status: 403, code: "unsupported" },
+  { fault: "redirects to an unreachable broker", status: 307, code: "connection" },
+] as const;
+
+for (const { fault, status, code } of ADMIN_API_FAULTS) {
+  it(`if the admin API ${fault}, a worker still runs but size() rejects with '${code}'`, async (fixture) => {
     const adminUrl = await serve(
       fixture,
       (_, response) => response.writeHead(status, { location: "http://127.0.0.1:2" }).end(),
     );
-    const { bq } = fixture.client({}, { ...login("admin"), adminUrl });
+    const { bq } = fixture.client({}, { ...loginAs("admin"), adminUrl });
     bq.handle(SAMPLE_URN, () => {});
     await bq.publish(SAMPLE_URN, {});
-    assert.equal((await bq.consume(ONE)).handled, 1);
+    assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
     await assert.rejects(bq.size(fixture.queue), { code });
   });
 }
 
 for (const platform of ["deno", "bun", "node22", "node24"] as const) {
   it(
-    `${platform}: half a megabyte travels over TLS, and a refused handshake has its status`,
+    `${platform}: a message of 512 KiB is delivered over TLS, and a refused handshake reports its HTTP status`,
     async ({ queue }) => {
       const folder = fileURLToPath(new URL("../../../.out/pulsar-tls/", import.meta.url));
       mkdirSync(folder, { recursive: true });
@@ -252,13 +289,14 @@ for (const platform of ["deno", "bun", "node22", "node24"] as const) {
         certificates.ca,
       ];
       const env = platform.startsWith("node") ? { NODE_EXTRA_CA_CERTS: folder + queue } : {};
+      // The program prints the length of the text that it received, and then the guest's error.
       assert.match(await runProgram(platform, "tls.ts", args, env), /^524288\n.*answered 403: /);
     },
     absentPlatforms(platform),
   );
 }
 
-it("an unknown certificate authority is an error that names the certificate", async (fixture) => {
+it("open() rejects with a certificate error if the certificate authority is unknown", async (fixture) => {
   await assert.rejects(fixture.transport({ url: tlsUrl() }), {
     code: "connection",
     message: /certificate/i,
@@ -277,5 +315,7 @@ it("the edge example publishes from workerd", async (fixture) => {
   const { id } = await response.json();
   const [message] = await takeFrames(broker(), "orders", 1, "acknowledge", token);
   const { job, data, meta } = JSON.parse(nativeText(message!));
-  assert.deepEqual([job, data, meta.id], ["urn:babel:orders:created", { order_id: 1042 }, id]);
+  assert.equal(job, "urn:babel:orders:created");
+  assert.deepEqual(data, { order_id: 1042 });
+  assert.equal(meta.id, id);
 }, absentWorkerd());

@@ -1,5 +1,6 @@
 /**
- * The transport suite over WebSocket.
+ * Runs the shared transport suite on `transports/pulsar/`, over WebSocket. The whole suite runs on
+ * a Shared subscription, and its `flow:` cases also run on the ordered subscription types.
  *
  * @module
  * @level short
@@ -17,20 +18,25 @@ import { FEATURES, pulsarHarness } from "./harness.ts";
 const own = !IS_SHORT_RUN;
 const ignore = await absentPulsar({ own });
 const broker = brokerOfFile(ignore, () => startPulsar({ own }));
-// A restart of Pulsar, and the time until it serves its topics again.
-const run: typeof test = (name, fn, options) =>
+/** The timeout allows for Pulsar to restart and to serve its topics again. */
+const brokerTest: typeof test = (name, fn, options) =>
   test(name, fn, { timeoutMs: 300_000, ...options, ignore });
 
-testTransport(run, "pulsar", () => pulsarHarness(broker()), { ...FEATURES, restartBroker: own });
+testTransport(brokerTest, "pulsar", () => pulsarHarness(broker()), {
+  ...FEATURES,
+  restartBroker: own,
+});
 
-/** The types that keep an order share their code, so the short run takes one of them. */
-const ORDERED = IS_SHORT_RUN
+/** The ordered subscription types share their code, so the short run tests only one of them. */
+const ORDERED_TYPES = IS_SHORT_RUN
   ? ["KeyShared"] as const
   : ["KeyShared", "Exclusive", "Failover"] as const;
 
-for (const subscriptionType of ORDERED) {
+for (const subscriptionType of ORDERED_TYPES) {
   testTransport(
-    (name, fn) => name.includes("flow:") && run(name, fn),
+    (name, fn) => {
+      if (name.includes("flow:")) brokerTest(name, fn);
+    },
     `pulsar, ${subscriptionType}`,
     () => pulsarHarness(broker(), () => pulsar({ url: broker().url, subscriptionType })),
     FEATURES,

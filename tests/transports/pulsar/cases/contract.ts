@@ -1,5 +1,10 @@
 /**
- * The worked cases and every row of the decision table, as another client sees them on the broker.
+ * Tests `transports/pulsar/` against the rules and the decision table in `docs/contract/pulsar.md`.
+ * `fixture.send` and `fixture.take` use an independent client, so they show what is on the broker.
+ *
+ * A worker retries a message by publishing a _copy_, and dead-letters it by publishing a _record_.
+ * A _poison_ message is not a valid envelope. A _gated_ message has an unsupported schema version.
+ *
  * Contract: P1, P3, P4, P5, P10, P11, P12, P12a, P13, P14, P15, P16, P18, P20.
  *
  * @module
@@ -23,8 +28,9 @@ import type { Fixture } from "../fixture.ts";
 import { nativeText } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
-const ONE = { maxMessages: 1, waitMs: 30_000 } as const;
-const PROPERTIES = {
+const ONE_MESSAGE = { maxMessages: 1, waitMs: 30_000 } as const;
+/** The properties that the contract requires for `SAMPLE_BODY`. */
+const SAMPLE_PROPERTIES = {
   "bq-job": SAMPLE_URN,
   "bq-trace-id": SAMPLE_TRACE_ID,
   "bq-message-id": SAMPLE_MESSAGE_ID,
@@ -50,53 +56,69 @@ async function redeliver(fixture: Fixture, times: number): Promise<void> {
 it("a publish writes the body and six properties, and no key or event time", async (fixture) => {
   await fixture.client().bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
   const [message] = await fixture.take();
-  assert.deepEqual([nativeText(message!), message!.properties], [SAMPLE_BODY, PROPERTIES]);
-  assert.ok(!("key" in message!) && !("eventTime" in message!));
+  assert.equal(nativeText(message!), SAMPLE_BODY);
+  assert.deepEqual(message!.properties, SAMPLE_PROPERTIES);
+  assert.ok(!("key" in message!), `unexpected key in ${JSON.stringify(message)}`);
+  assert.ok(!("eventTime" in message!), `unexpected event time in ${JSON.stringify(message)}`);
 });
 
-it("the broker delays a message, and 'bq-delay' repeats the delay", async (fixture) => {
+it("a message with 'delayMs' arrives after the delay, and has the delay in 'bq-delay'", async (fixture) => {
   const startMs = Date.now();
   await fixture.client().bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY), { delayMs: 1_500 });
   const [message] = await fixture.take();
-  // The broker rounds the due time down to its tick.
-  assert.ok(Date.now() - startMs >= 1_400);
-  assert.deepEqual(message!.properties, { ...PROPERTIES, "bq-delay": "1500" });
+  // The broker rounds the due time down to its tick, so allow a margin of 100 ms.
+  const elapsedMs = Date.now() - startMs;
+  assert.ok(elapsedMs >= 1_400, `the message arrived after ${elapsedMs} ms`);
+  assert.deepEqual(message!.properties, { ...SAMPLE_PROPERTIES, "bq-delay": "1500" });
 });
 
 it("headers become properties, and never replace a property of the contract", async (fixture) => {
-  const foreign = JSON.parse('{"__proto__":"x","é":"\\"ü\\n"}');
-  const headers = { ...foreign, "bq-job": "urn:other", "bq-attempts": "9", "bq-delay": "9" };
+  // Unlike an object literal, `JSON.parse` creates `__proto__` as an ordinary property.
+  const customHeaders = JSON.parse('{"__proto__":"x","é":"\\"ü\\n"}');
+  const headers = { ...customHeaders, "bq-job": "urn:other", "bq-attempts": "9", "bq-delay": "9" };
   await (await fixture.transport()).publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), headers }]);
-  assert.deepEqual((await fixture.take())[0]!.properties, { ...foreign, ...PROPERTIES });
+  assert.deepEqual((await fixture.take())[0]!.properties, {
+    ...customHeaders,
+    ...SAMPLE_PROPERTIES,
+  });
 });
 
-it("a valid 'bq-attempts' replaces the count of the body", async (fixture) => {
-  const rows = [[4, "1", 1], [5, "0", 0], [0, "6", 6], [2, "x", 2], [2, " 1", 2], [2, "-1", 2], [
-    2,
-    "2147483648",
-    2,
-  ], [4, undefined, 4]] as const;
-  for (const [body, property] of rows) {
+it("a valid 'bq-attempts' overrides the body's attempt count, and an invalid one is ignored", async (fixture) => {
+  const rows = [
+    { inBody: 4, property: "1", earlierAttempts: 1 },
+    { inBody: 5, property: "0", earlierAttempts: 0 },
+    { inBody: 0, property: "6", earlierAttempts: 6 },
+    // A valid property has only decimal digits, and is at most 2147483647.
+    { inBody: 2, property: "x", earlierAttempts: 2 },
+    { inBody: 2, property: " 1", earlierAttempts: 2 },
+    { inBody: 2, property: "-1", earlierAttempts: 2 },
+    { inBody: 2, property: "2147483648", earlierAttempts: 2 },
+    { inBody: 4, property: undefined, earlierAttempts: 4 },
+  ] as const;
+  for (const { inBody, property } of rows) {
     const properties = property === undefined ? {} : { "bq-attempts": property };
-    await fixture.send(sampleBodyWith({ attempts: `"attempts":${body}` }), { properties });
+    await fixture.send(sampleBodyWith({ attempts: `"attempts":${inBody}` }), { properties });
   }
   const { bq } = fixture.client({ maxAttempts: 99, concurrency: 1 });
-  const earlier: number[] = [];
-  bq.handle(SAMPLE_URN, (_, { attempt }) => void earlier.push(attempt - 1));
-  await bq.consume({ ...ONE, maxMessages: rows.length });
-  assert.deepEqual(earlier, rows.map((row) => row[2]));
+  const counts: number[] = [];
+  bq.handle(SAMPLE_URN, (_, { attempt }) => void counts.push(attempt - 1));
+  await bq.consume({ ...ONE_MESSAGE, maxMessages: rows.length });
+  const observed = counts.map((earlierAttempts, index) => ({ ...rows[index], earlierAttempts }));
+  assert.deepEqual(observed, rows);
 });
 
-it("two negative acknowledgements count as two attempts, a closed consumer as none", async (fixture) => {
-  // The broker forgets its counts when the last consumer leaves.
+it("two negative acknowledgements count as two attempts, and closing a consumer does not count", async (fixture) => {
+  // The broker forgets redelivery counts when the last consumer leaves, so keep an idle one open.
   await fixture.subscribe(
     await fixture.opened(pulsar({ url: fixture.place.url, receiverQueueSize: 0 })),
   );
-  await fixture.send(SAMPLE_BODY, { properties: PROPERTIES });
+  await fixture.send(SAMPLE_BODY, { properties: SAMPLE_PROPERTIES });
   await redeliver(fixture, 2);
+
+  // The handler's first failure is attempt 3, the last one.
   const { bq } = fixture.client({ deadLetter: true, maxAttempts: 3 });
   bq.handle(SAMPLE_URN, fail);
-  assert.equal((await bq.consume(ONE)).deadLettered, 1);
+  assert.equal((await bq.consume(ONE_MESSAGE)).deadLettered, 1);
   const [record] = await fixture.take(fixture.dead);
   assert.equal(JSON.parse(nativeText(record!)).dead_letter.attempts, 3);
 });
@@ -109,108 +131,171 @@ it("'bq-job' routes a message unless it is blank, and copies and records keep it
     fail();
   });
   bq.handle(SAMPLE_URN, () => void routes.push("body"));
+
+  // With a blank property, the body's URN selects the handler.
   await fixture.send(SAMPLE_BODY, { properties: { "bq-job": " " } });
-  await bq.consume(ONE);
+  await bq.consume(ONE_MESSAGE);
+
+  // Otherwise the trimmed property selects the handler.
   await fixture.send(SAMPLE_BODY, { properties: { "bq-job": " urn:babel:alias:x " }, key: "k" });
-  await bq.consume(ONE);
+  await bq.consume(ONE_MESSAGE);
   assert.equal(seen.of("warning").filter(({ code }) => code === "routeMismatch").length, 1);
-  await bq.consume(ONE);
+
+  // The copy reaches the same handler, fails again, and is dead-lettered.
+  await bq.consume(ONE_MESSAGE);
   assert.deepEqual(routes, ["body", "alias", "alias"]);
   const [record] = await fixture.take(fixture.dead);
-  assert.deepEqual([record!.properties["bq-job"], record!.key], [" urn:babel:alias:x ", "k"]);
+  assert.equal(record!.properties["bq-job"], " urn:babel:alias:x ");
+  assert.equal(record!.key, "k");
   assert.equal(JSON.parse(nativeText(record!)).job, SAMPLE_URN);
 });
 
-/** The messages of the table: a body, and the properties beside `bq-attempts`. */
+/** The kinds of message in the decision table. The test adds `tenant` and `bq-attempts`. */
 const MESSAGES = {
-  ok: [SAMPLE_BODY, {}],
-  failing: [SAMPLE_BODY, {}],
-  unknown: [SAMPLE_BODY, {}],
-  poison: ["not json \xff", {}],
-  "poison with a count": ['{"x":1,"attempts":9}', { "bq-job": SAMPLE_URN }],
-  gated: [SAMPLE_BODY, { "bq-schema-version": "2" }],
+  ok: { what: "a message whose handler succeeds", body: SAMPLE_BODY, properties: {} },
+  failing: { what: "a message whose handler throws", body: SAMPLE_BODY, properties: {} },
+  unknown: { what: "a message without a handler", body: SAMPLE_BODY, properties: {} },
+  poison: { what: "a poison message", body: "not json \xff", properties: {} },
+  "poison with a count": {
+    what: "a poison message with 'attempts' in its body",
+    body: '{"x":1,"attempts":9}',
+    properties: { "bq-job": SAMPLE_URN },
+  },
+  gated: { what: "a gated message", body: SAMPLE_BODY, properties: { "bq-schema-version": "2" } },
 } as const;
 
-type Row = readonly [
-  message: keyof typeof MESSAGES,
-  earlierAttempts: number,
-  options: BabelQueueOptions,
-  result: "handled" | "dropped" | "copy" | "raw record" | `${string} record`,
-];
+/** How each result reads in a test's title. */
+const RESULT_LABELS = {
+  handled: "is acknowledged",
+  dropped: "is dropped",
+  copy: "is retried as a copy",
+  "raw record": "is dead-lettered unchanged",
+  "failed record": "is dead-lettered as 'failed'",
+  "unknown_urn record": "is dead-lettered as 'unknown_urn'",
+  "poison record": "is dead-lettered as 'poison'",
+} as const;
 
-const ON = { deadLetter: true } as const;
-const OFF = { deadLetter: false } as const;
+interface Row {
+  readonly kind: keyof typeof MESSAGES;
+  /** The attempts before this delivery. `maxAttempts` is 3 unless `options` overrides it. */
+  readonly earlierAttempts: number;
+  readonly options: BabelQueueOptions;
+  readonly result: keyof typeof RESULT_LABELS;
+}
+
+const DLQ_ON = { deadLetter: true } as const;
+const DLQ_OFF = { deadLetter: false } as const;
 const DELETE = { onUnknownUrn: "delete" } as const;
 const RELEASE = { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 1 } as const;
 const DEAD_LETTER = { onUnknownUrn: "dead_letter" } as const;
 
 const ROWS: readonly Row[] = [
-  ...[ON, OFF, DELETE].flatMap((
-    options,
-  ): Row[] => [["ok", 0, options, "handled"], ["failing", 0, options, "copy"]]),
-  ["failing", 2, ON, "failed record"],
-  ["failing", 2, { ...ON, ...DELETE }, "failed record"],
-  ["failing", 2, OFF, "dropped"],
-  ["failing", 0, { ...ON, maxAttempts: 1 }, "failed record"],
-  ...[{}, RELEASE].flatMap((strategy): Row[] => [
-    ["unknown", 0, { ...ON, ...strategy }, "copy"],
-    ["unknown", 1, { ...OFF, ...strategy }, "copy"],
-    ["unknown", 2, { ...ON, ...strategy }, "unknown_urn record"],
-    ["unknown", 2, { ...OFF, ...strategy }, "dropped"],
+  ...[DLQ_ON, DLQ_OFF, DELETE].flatMap((options): Row[] => [
+    { kind: "ok", earlierAttempts: 0, options, result: "handled" },
+    { kind: "failing", earlierAttempts: 0, options, result: "copy" },
   ]),
-  ["unknown", 0, { ...ON, ...DELETE }, "dropped"],
-  ["unknown", 0, { ...OFF, ...DELETE }, "dropped"],
-  ["unknown", 0, DEAD_LETTER, "unknown_urn record"],
-  ["unknown", 0, { deadLetter: { queue: null }, ...DEAD_LETTER }, "dropped"],
-  ["poison", 0, ON, "poison record"],
-  ["poison", 0, OFF, "copy"],
-  ["poison", 1, RELEASE, "copy"],
-  ["poison", 2, OFF, "dropped"],
-  ["poison", 0, { ...ON, ...DELETE }, "dropped"],
-  ["poison", 1, DEAD_LETTER, "poison record"],
-  ["poison with a count", 0, OFF, "copy"],
-  ["gated", 0, ON, "raw record"],
-  ["gated", 9, DEAD_LETTER, "raw record"],
-  ["gated", 0, OFF, "dropped"],
-  ["gated", 0, { ...ON, ...DELETE }, "dropped"],
+  { kind: "failing", earlierAttempts: 2, options: DLQ_ON, result: "failed record" },
+  {
+    kind: "failing",
+    earlierAttempts: 2,
+    options: { ...DLQ_ON, ...DELETE },
+    result: "failed record",
+  },
+  { kind: "failing", earlierAttempts: 2, options: DLQ_OFF, result: "dropped" },
+  {
+    kind: "failing",
+    earlierAttempts: 0,
+    options: { ...DLQ_ON, maxAttempts: 1 },
+    result: "failed record",
+  },
+  ...[{}, RELEASE].flatMap((strategy): Row[] => [
+    { kind: "unknown", earlierAttempts: 0, options: { ...DLQ_ON, ...strategy }, result: "copy" },
+    { kind: "unknown", earlierAttempts: 1, options: { ...DLQ_OFF, ...strategy }, result: "copy" },
+    {
+      kind: "unknown",
+      earlierAttempts: 2,
+      options: { ...DLQ_ON, ...strategy },
+      result: "unknown_urn record",
+    },
+    {
+      kind: "unknown",
+      earlierAttempts: 2,
+      options: { ...DLQ_OFF, ...strategy },
+      result: "dropped",
+    },
+  ]),
+  { kind: "unknown", earlierAttempts: 0, options: { ...DLQ_ON, ...DELETE }, result: "dropped" },
+  { kind: "unknown", earlierAttempts: 0, options: { ...DLQ_OFF, ...DELETE }, result: "dropped" },
+  { kind: "unknown", earlierAttempts: 0, options: DEAD_LETTER, result: "unknown_urn record" },
+  {
+    kind: "unknown",
+    earlierAttempts: 0,
+    options: { deadLetter: { queue: null }, ...DEAD_LETTER },
+    result: "dropped",
+  },
+  { kind: "poison", earlierAttempts: 0, options: DLQ_ON, result: "poison record" },
+  { kind: "poison", earlierAttempts: 0, options: DLQ_OFF, result: "copy" },
+  { kind: "poison", earlierAttempts: 1, options: RELEASE, result: "copy" },
+  { kind: "poison", earlierAttempts: 2, options: DLQ_OFF, result: "dropped" },
+  { kind: "poison", earlierAttempts: 0, options: { ...DLQ_ON, ...DELETE }, result: "dropped" },
+  { kind: "poison", earlierAttempts: 1, options: DEAD_LETTER, result: "poison record" },
+  { kind: "poison with a count", earlierAttempts: 0, options: DLQ_OFF, result: "copy" },
+  { kind: "gated", earlierAttempts: 0, options: DLQ_ON, result: "raw record" },
+  { kind: "gated", earlierAttempts: 9, options: DEAD_LETTER, result: "raw record" },
+  { kind: "gated", earlierAttempts: 0, options: DLQ_OFF, result: "dropped" },
+  { kind: "gated", earlierAttempts: 0, options: { ...DLQ_ON, ...DELETE }, result: "dropped" },
 ];
 
-for (const [message, earlier, options, result] of ROWS) {
-  it(`${message}, attempt ${earlier + 1}, ${JSON.stringify(options)}: ${result}`, async (fixture) => {
-    const [body, more] = MESSAGES[message];
+for (const { kind, earlierAttempts, options, result } of ROWS) {
+  const { what, body } = MESSAGES[kind];
+  const attempt = earlierAttempts + 1;
+  const title = `${what} ${RESULT_LABELS[result]} on attempt ${attempt} with ${
+    JSON.stringify(options)
+  }`;
+  it(title, async (fixture) => {
     const properties = {
       tenant: "7",
-      ...more,
-      ...(earlier > 0 && { "bq-attempts": `${earlier}` }),
+      ...MESSAGES[kind].properties,
+      ...(earlierAttempts > 0 && { "bq-attempts": `${earlierAttempts}` }),
     };
     await fixture.send(body, { properties, key: "k" });
     const { bq, seen } = fixture.client({ maxAttempts: 3, ...options });
-    if (message !== "unknown") bq.handle(SAMPLE_URN, message === "failing" ? fail : () => {});
-    const counts = await bq.consume(ONE);
-    assert.deepEqual([...seen.of("writeFailed"), ...seen.of("disconnected")], []);
+    if (kind !== "unknown") bq.handle(SAMPLE_URN, kind === "failing" ? fail : () => {});
+    const counts = await bq.consume(ONE_MESSAGE);
+
+    assert.deepEqual(seen.of("writeFailed"), []);
+    assert.deepEqual(seen.of("disconnected"), []);
     await fixture.holds(fixture.queue, result === "copy" ? 1 : 0);
     await fixture.holds(fixture.dead, result.endsWith("record") ? 1 : 0);
     if (result === "handled" || result === "dropped") return assert.equal(counts[result], 1);
+
+    // A copy or record is a new message that keeps the original's key and custom properties.
     const written = (await fixture.take(result === "copy" ? fixture.queue : fixture.dead))[0]!;
-    const { "bq-delay": _, ...kept } = written.properties;
-    assert.deepEqual([written.key, kept["tenant"], written.redeliveryCount], ["k", "7", 0]);
+    const { "bq-delay": _, ...writtenProperties } = written.properties;
+    assert.equal(written.key, "k");
+    assert.equal(writtenProperties["tenant"], "7");
+    assert.equal(written.redeliveryCount, 0);
     if (result === "copy") {
+      // A valid envelope gets the new attempt count in its body. A poison body is unchanged.
       assert.equal(
         nativeText(written),
-        body === SAMPLE_BODY ? [BODY_AFTER_ONE_ATTEMPT, BODY_AFTER_TWO_ATTEMPTS][earlier] : body,
+        body === SAMPLE_BODY
+          ? [BODY_AFTER_ONE_ATTEMPT, BODY_AFTER_TWO_ATTEMPTS][earlierAttempts]
+          : body,
       );
-      assert.deepEqual(kept, {
-        ...(body === SAMPLE_BODY && PROPERTIES),
+      assert.deepEqual(writtenProperties, {
+        ...(body === SAMPLE_BODY && SAMPLE_PROPERTIES),
         ...properties,
-        "bq-attempts": `${earlier + 1}`,
+        "bq-attempts": `${attempt}`,
         "bq-copy-for": `persistent://public/default/${fixture.queue}/babelqueue`,
       });
     } else if (result === "raw record") {
-      assert.deepEqual([nativeText(written), kept], [body, properties]);
+      assert.equal(nativeText(written), body);
+      assert.deepEqual(writtenProperties, properties);
     } else {
       const { reason, attempts } = JSON.parse(nativeText(written)).dead_letter;
       assert.equal(`${reason} record`, result);
-      if (reason === "failed") assert.equal(attempts, earlier + 1);
+      if (reason === "failed") assert.equal(attempts, attempt);
     }
   });
 }

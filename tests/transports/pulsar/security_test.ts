@@ -80,6 +80,24 @@ for (const tokenIn of ["header", "query"] as const) {
     assert.equal((await Array.fromAsync(bq.peek(fixture.queue))).length, 1);
     bq.handle(SAMPLE_URN, () => {});
     assert.equal((await bq.consume(ONE_MESSAGE)).handled, 1);
+
+    // A proxy records a second client's handshakes. It cuts nothing, because no request matches.
+    const proxy = await startProxy(broker().port);
+    fixture.onClose(() => proxy.close());
+    const requests: string[] = [];
+    void proxy.cutAnswer({
+      request(chunk): boolean {
+        requests.push(new TextDecoder().decode(chunk));
+        return false;
+      },
+    });
+    const url = `ws://127.0.0.1:${proxy.port}`;
+    await fixture.client({}, { url, credentials, tokenIn }).bq.publish(SAMPLE_URN, {});
+    const handshake = requests.find((request) => request.includes("/ws/v2/producer/")) ?? "";
+    assert.deepEqual(
+      { header: /^authorization: Bearer /im.test(handshake), query: /[?&]token=/.test(handshake) },
+      { header: tokenIn === "header", query: tokenIn === "query" },
+    );
   });
 }
 
@@ -215,6 +233,16 @@ it("publish() needs 'produce', and size(), peek() and consume() need 'consume'",
 
   await fixture.client({}, loginAs("writer")).bq.publish(SAMPLE_URN, {});
   await assert.rejects(fixture.client({}, loginAs("guest")).bq.size(queue), /answered 403/);
+
+  // With only 'produce', the writer can neither peek nor subscribe.
+  await assert.rejects(
+    Array.fromAsync(fixture.client({}, loginAs("writer")).bq.peek(queue)),
+    /answered 40[13]/,
+  );
+  await assert.rejects(
+    fixture.subscribe(await fixture.transport(loginAs("writer"))),
+    /answered 403/,
+  );
 
   // The reader may inspect and consume this topic, but may not list the namespace's topics.
   const { bq } = fixture.client({}, loginAs("reader"));

@@ -1,5 +1,6 @@
 /**
- * The warning about expired messages, which needs only the statistics of a topic.
+ * Tests the warning about expired messages (`transports/pulsar/clients/expiry_warnings.ts`), which
+ * needs only the topic's statistics. `babelqueue` is the default subscription.
  *
  * @module
  */

@@ -1,5 +1,7 @@
 /**
- * Two services read one topic, each with its own subscription, and share its dead-letter topic.
+ * Tests two services that read one topic through their own subscriptions, and share its dead-letter
+ * topic (`transports/pulsar/subscription.ts`). Pulsar delivers a retried or redriven message to
+ * every subscription, so the service that did not fail has to skip it.
  *
  * @module
  */

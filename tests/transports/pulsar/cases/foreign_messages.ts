@@ -1,5 +1,12 @@
 /**
- * Null values and batches of other publishers, with both clients. Contract: P20a, P22.
+ * Tests receiving the null values and batches that other publishers send (`clients/stalls.ts`,
+ * `receiving/batches.ts` and `receiving/batch_finisher.ts` in `transports/pulsar`).
+ *
+ * A message with a _null value_ is poison (P22), and stalls a consumer in Pulsar's WebSocket
+ * service. A _batch_ is several messages stored as one entry, which Pulsar redelivers whole unless
+ * one consumer acknowledges all of it. Its settled messages must not run again (P20a).
+ *
+ * `programs/native.ts` also runs these tests with the native client.
  *
  * @module
  */
@@ -20,9 +27,13 @@ const noPython = ignore || await absentPython("pulsar");
 const IDS = [0, 1, 2, 3, 4, 5];
 const BODIES = IDS.map((id) => SAMPLE_BODY.replace('"id":7', `"id":${id}`));
 
+function usesNativeClient(fixture: Fixture): boolean {
+  return "client" in fixture.address;
+}
+
 for (const receiverQueueSize of [0, 10]) {
   it(
-    `null values are poison and stop nothing, receiver queue ${receiverQueueSize}`,
+    `null values are dead-lettered as poison, and the next message is handled (receiverQueueSize ${receiverQueueSize})`,
     async (fixture) => {
       await fixture.createSubscription();
       await publishNullValues(broker().binaryUrl, fixture.queue, 2);
@@ -33,19 +44,22 @@ for (const receiverQueueSize of [0, 10]) {
       });
       bq.handle(SAMPLE_URN, () => {});
       const counts = await bq.consume({ maxMessages: 3, waitMs: 30_000 });
-      assert.deepEqual([counts.handled, counts.deadLettered], [1, 2]);
+      assert.equal(counts.handled, 1);
+      assert.equal(counts.deadLettered, 2);
       assert.deepEqual(seen.of("disconnected"), []);
       await fixture.holds(fixture.queue, 0);
       const [record] = await fixture.take(fixture.dead);
       assert.equal(JSON.parse(nativeText(record!)).dead_letter.reason, "poison");
-      assert.deepEqual([record!.key, record!.properties["tenant"]], ["k", "7"]);
+      // The dead letter keeps the key and the property that `publishNullValues` sets.
+      assert.equal(record!.key, "k");
+      assert.equal(record!.properties["tenant"], "7");
     },
     noPython,
   );
 }
 
 it(
-  "a null value in a partition stops nothing; where it stays, a warning names the cure",
+  "a null value does not block its partition: the native client dead-letters it, and the WebSocket client warns with a remedy",
   async (fixture) => {
     await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 2);
     await fixture.createSubscription();
@@ -59,8 +73,10 @@ it(
     await bq.close();
     await run;
     const warnings = seen.of("warning").filter(({ code }) => code === "nullValue");
-    if ("client" in fixture.address) {
-      return assert.deepEqual([warnings.length, seen.of("deadLettered").length], [0, 1]);
+    if (usesNativeClient(fixture)) {
+      assert.equal(warnings.length, 0);
+      assert.equal(seen.of("deadLettered").length, 1);
+      return;
     }
     assert.equal(warnings.length, 1);
     assert.match(
@@ -71,27 +87,34 @@ it(
   noPython,
 );
 
-it("without statistics, a null value blocks no consumer silently", async (fixture) => {
-  const refusing = createServer((_, response) => void response.writeHead(403).end());
-  await once(refusing.listen(0, "127.0.0.1"), "listening");
-  fixture.onClose(() => new Promise<void>((resolve) => refusing.close(() => resolve())));
-  const adminUrl = `http://127.0.0.1:${(refusing.address() as { port: number }).port}`;
-  await fixture.createSubscription();
-  await publishNullValues(broker().binaryUrl, fixture.queue, 1);
-  const { bq, seen } = fixture.client({ deadLetter: true }, { adminUrl, keepAliveMs: 2_000 });
-  bq.handle(SAMPLE_URN, () => {});
-  const run = bq.run();
-  await eventually(() => {
-    if ("client" in fixture.address) return assert.equal(seen.of("deadLettered").length, 1);
-    const warning = seen.of("warning").find(({ exception }) => exception === "pulsarNullValue");
-    assert.match(`${warning?.message}`, /null value is blocking the consumer.*403/);
-  });
-  await bq.close();
-  await run;
-}, noPython);
+it(
+  "if the statistics are unreadable, the WebSocket client warns about a blocking null value, and the native client dead-letters it",
+  async (fixture) => {
+    const refusingServer = createServer((_, response) => void response.writeHead(403).end());
+    await once(refusingServer.listen(0, "127.0.0.1"), "listening");
+    fixture.onClose(() => new Promise<void>((resolve) => refusingServer.close(() => resolve())));
+    const adminUrl = `http://127.0.0.1:${(refusingServer.address() as { port: number }).port}`;
+    await fixture.createSubscription();
+    await publishNullValues(broker().binaryUrl, fixture.queue, 1);
+    const { bq, seen } = fixture.client({ deadLetter: true }, { adminUrl, keepAliveMs: 2_000 });
+    bq.handle(SAMPLE_URN, () => {});
+    const run = bq.run();
+    await eventually(() => {
+      if (usesNativeClient(fixture)) return assert.equal(seen.of("deadLettered").length, 1);
+      const warning = seen.of("warning").find(({ exception }) => exception === "pulsarNullValue");
+      assert.match(`${warning?.message}`, /null value is blocking the consumer.*403/);
+    });
+    await bq.close();
+    await run;
+  },
+  noPython,
+);
 
-/** Returns a function that consumes two messages with one client. */
-function twoAtATime(
+/**
+ * Creates a client that appends the id of each handled message to `ids`. The returned function
+ * calls `consume()`, and asserts that two messages were handled.
+ */
+function createPairConsumer(
   fixture: Fixture,
   ids: unknown[],
   prefetch: number,
@@ -103,21 +126,27 @@ function twoAtATime(
     assert.equal((await bq.consume({ maxMessages: 2, waitMs: 30_000 })).handled, 2);
 }
 
-for (const subscriptionType of ["Shared", "Failover"] as const) {
-  it(`only an ordered type warns of batches, once: ${subscriptionType}`, async (fixture) => {
+const BATCH_WARNINGS = [
+  { subscriptionType: "Shared", result: "does not warn", warningCount: 0 },
+  { subscriptionType: "Failover", result: "warns once", warningCount: 1 },
+] as const;
+
+for (const { subscriptionType, result, warningCount } of BATCH_WARNINGS) {
+  it(`${subscriptionType}: a worker that receives a batch ${result}`, async (fixture) => {
     await fixture.createSubscription();
     await sendBatch(fixture.place, fixture.queue, BODIES);
     const { bq, seen } = fixture.client({}, { subscriptionType, receiverQueueSize: 10 });
     await bq.handle(SAMPLE_URN, () => {}).consume({ maxMessages: IDS.length, waitMs: 30_000 });
     const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited");
-    assert.equal(warnings.length, subscriptionType === "Shared" ? 0 : 1);
+    assert.equal(warnings.length, warningCount);
   });
 }
 
-it("consume() does not take a batch for an empty queue", async (fixture) => {
+it("consume() does not mistake a queue that contains a batch for an empty queue", async (fixture) => {
   await fixture.createSubscription();
   await sendBatch(fixture.place, fixture.queue, BODIES);
-  // No periodic check comes in time, and each call has a new consumer.
+  // A batch closes a WebSocket consumer that has no receiver queue. With this `keepAliveMs`, no
+  // periodic check notices that in time, and each `consume()` opens a new consumer.
   const { bq } = fixture.client({}, { keepAliveMs: 3_600_000 });
   let runs = 0;
   bq.handle(SAMPLE_URN, () => void runs++);
@@ -128,14 +157,20 @@ it("consume() does not take a batch for an empty queue", async (fixture) => {
 });
 
 for (const prefetch of [1, 10]) {
-  it(`small consume() calls of different clients handle each message of a batch once, prefetch ${prefetch}`, async (fixture) => {
+  it(`three clients that each consume part of a batch handle every message once (prefetch ${prefetch})`, async (fixture) => {
     await fixture.createSubscription();
     await fixture.createSubscription("other");
     await sendBatch(fixture.place, fixture.queue, BODIES);
     const ids: unknown[] = [];
-    for (let call = 0; call < 3; call++) await twoAtATime(fixture, ids, prefetch)();
+    for (let call = 0; call < 3; call++) {
+      const assertConsumesTwo = createPairConsumer(fixture, ids, prefetch);
+      await assertConsumesTwo();
+    }
     assert.deepEqual(ids, IDS);
     await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
+
+    // Stopping inside the batch republished its remaining messages. Another subscription must skip
+    // those copies.
     const { bq } = fixture.client({}, { subscription: "other", receiverQueueSize: 1 });
     let runs = 0;
     bq.handle(SAMPLE_URN, () => void runs++);
@@ -146,12 +181,14 @@ for (const prefetch of [1, 10]) {
     assert.equal(runs, IDS.length);
   });
 
-  it(`on an ordered subscription one client goes on inside a batch, in order and without copies, prefetch ${prefetch}`, async (fixture) => {
+  it(`Failover: successive consume() calls of one client resume a batch in order, and publish no copies (prefetch ${prefetch})`, async (fixture) => {
     await fixture.createSubscription();
     await sendBatch(fixture.place, fixture.queue, BODIES);
     const ids: unknown[] = [];
-    const consume = twoAtATime(fixture, ids, prefetch, { subscriptionType: "Failover" });
-    for (let call = 0; call < 3; call++) await consume();
+    const assertConsumesTwo = createPairConsumer(fixture, ids, prefetch, {
+      subscriptionType: "Failover",
+    });
+    for (let call = 0; call < 3; call++) await assertConsumesTwo();
     assert.deepEqual(ids, IDS);
     await eventually(async () => await backlog(fixture.place, fixture.queue) === 0);
     const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);

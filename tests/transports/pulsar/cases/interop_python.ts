@@ -1,5 +1,9 @@
 /**
- * Our worker over WebSocket and the Python SDK over its native client share one subscription.
+ * Tests that `transports/pulsar` can share a subscription with the _peer_, which is the Python SDK.
+ * We connect over WebSocket, and the peer uses its native client.
+ *
+ * `pythonTests` registers the tests that all brokers share. An _exchange_ gives one test its queue
+ * and access to both sides.
  *
  * @module
  */
@@ -25,15 +29,15 @@ interface PulsarExchange extends Exchange {
   readonly fixture: Fixture;
 }
 
-async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange> {
+async function createExchange(fixture: Fixture, peer: Peer): Promise<PulsarExchange> {
   const { place, queue, dead } = fixture;
-  // The peer's subscription would start at the latest message.
+  // Create the subscriptions first, because the peer would start them at the latest message.
   for (const name of [queue, dead]) {
     await callAdminApi(place, "PUT", topicPath(name));
     await callAdminApi(place, "PUT", `${topicPath(name)}/subscription/babelqueue`);
   }
   const transport = await fixture.transport();
-  const next = async (name: string, settling: "acknowledge" | "look"): Promise<string> =>
+  const readNextBody = async (name: string, settling: "acknowledge" | "look"): Promise<string> =>
     nativeText((await takeFrames(place, name, 1, settling))[0]!);
   return {
     fixture,
@@ -44,62 +48,86 @@ async function exchangeOf(fixture: Fixture, peer: Peer): Promise<PulsarExchange>
     ready: async (name) => (await transport.size(name)).ready,
     size: async (name) => (await backlog(place, name))!,
     holds: (name, count) => fixture.holds(name, count),
-    take: (name) => next(name, "acknowledge"),
-    look: (name) => next(name, "look"),
+    take: (name) => readNextBody(name, "acknowledge"),
+    look: (name) => readNextBody(name, "look"),
   };
 }
 
-const exchange = pythonTests<RunningPulsar, PulsarExchange>({
+const exchangeTest = pythonTests<RunningPulsar, PulsarExchange>({
   name: "Pulsar",
   client: "pulsar",
   ignore: ignore || await absentPython("pulsar"),
   // The peer uses the binary protocol, and the shared broker outlives these tests.
   start: () => Promise.resolve({ ...broker(), url: broker().binaryUrl, stop: async () => {} }),
   enter: (_, peer, act) =>
-    withFixture(broker().url, async (fixture) => act(await exchangeOf(fixture, peer))),
+    withFixture(broker().url, async (fixture) => act(await createExchange(fixture, peer))),
 });
 
-exchange("the peer handles what we publish, with headers or without", async (x) => {
-  for (const headers of [{}, { tenant: "7", "bq-replay-bypass": "1" }]) {
-    const id = await wePublish(x, headers);
-    const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1 });
-    const [{ headers: _, ...message } = { headers: {} }] = handled;
-    assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
-  }
-  await x.holds(x.queue, 0);
-});
+exchangeTest(
+  "the peer handles a message that we publish, with or without headers",
+  async (exchange) => {
+    for (const headers of [{}, { tenant: "7", "bq-replay-bypass": "1" }]) {
+      const id = await wePublish(exchange, headers);
+      const { handled } = await exchange.peer.work({
+        queue: exchange.queue,
+        urns: [URN],
+        count: 1,
+      });
+      assert.ok(handled[0], `the peer handled nothing with the headers ${JSON.stringify(headers)}`);
+      const { headers: _, ...message } = handled[0];
+      assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
+    }
+    await exchange.holds(exchange.queue, 0);
+  },
+);
 
-exchange("both sides write the same properties beside the same body", async (x) => {
-  const { fixture, peer, queue } = x;
+exchangeTest("we write the same properties as the peer for the same body", async (exchange) => {
+  const { fixture, peer, queue } = exchange;
   await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
   const [theirs] = await fixture.take();
   const transport = await fixture.transport();
   await transport.publish(queue, [{ body: Buffer.from(theirs!.payload, "base64") }]);
-  const [mine] = await fixture.take();
-  assert.equal(nativeText(mine!), nativeText(theirs!));
-  assert.deepEqual(mine!.properties, theirs!.properties);
+  const [ours] = await fixture.take();
+  assert.equal(nativeText(ours!), nativeText(theirs!));
+  assert.deepEqual(ours!.properties, theirs!.properties);
 });
 
-exchange("the other way round: the peer fails, we fail, the peer handles", async (x) => {
-  const id = await wePublish(x);
-  await peerFails(x, 5);
-  await weWork(x, { fail: true, maxAttempts: 5 });
-  const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1, tries: 5 });
-  assert.deepEqual(handled.map((one) => [one.id, one.attempts, one.data]), [[id, 2, DATA]]);
-  await x.holds(x.queue, 0);
-});
+exchangeTest(
+  "a message that fails in the peer and then in our worker returns to the peer with 2 attempts",
+  async (exchange) => {
+    const id = await wePublish(exchange);
+    await peerFails(exchange, 5);
+    await weWork(exchange, { fail: true, maxAttempts: 5 });
+    const { handled } = await exchange.peer.work({
+      queue: exchange.queue,
+      urns: [URN],
+      count: 1,
+      tries: 5,
+    });
+    assert.deepEqual(handled.map(({ id, attempts, data }) => ({ id, attempts, data })), [{
+      id,
+      attempts: 2,
+      data: DATA,
+    }]);
+    await exchange.holds(exchange.queue, 0);
+  },
+);
 
-exchange("a copy of ours and one of the peer's are the same message", async (x) => {
-  const copies: unknown[] = [];
-  for (const side of ["ours", "theirs"]) {
-    await x.peer.publish({ queue: x.queue, job: URN, data: DATA, traceId: TRACE });
-    if (side === "ours") await weWork(x, { fail: true });
-    else await peerFails(x, 3);
-    const [copy] = await x.fixture.take();
-    const { attempts } = JSON.parse(nativeText(copy!));
-    const { "bq-attempts": property, "bq-job": job } = copy!.properties;
-    copies.push({ attempts, property, job });
-  }
-  assert.deepEqual(copies[0], { attempts: 1, property: "1", job: URN });
-  assert.deepEqual(copies[1], copies[0]);
-});
+exchangeTest(
+  "our retry copy has the same attempt count and URN as the peer's",
+  async (exchange) => {
+    const copies: unknown[] = [];
+    for (const side of ["ours", "theirs"]) {
+      await exchange.peer.publish({ queue: exchange.queue, job: URN, data: DATA, traceId: TRACE });
+      if (side === "ours") await weWork(exchange, { fail: true });
+      else await peerFails(exchange, 3);
+      const [copy] = await exchange.fixture.take();
+      const { attempts } = JSON.parse(nativeText(copy!));
+      const { "bq-attempts": property, "bq-job": job } = copy!.properties;
+      copies.push({ attempts, property, job });
+    }
+    const [ourCopy, theirCopy] = copies;
+    assert.deepEqual(ourCopy, { attempts: 1, property: "1", job: URN });
+    assert.deepEqual(theirCopy, ourCopy);
+  },
+);

@@ -1,6 +1,11 @@
 /**
- * A `Key_Shared` subscription on which the broker stops delivering, or delivers twice. Both take a race inside the broker.
- * So these tests add the symptoms of a stop to the statistics of a healthy subscription, and reset its cursor for a repeat.
+ * Tests a `Key_Shared` subscription on which the broker stops delivering (it is _stuck_), or
+ * delivers twice (`stuck_keys.ts` and `repeats.ts` in `transports/pulsar/receiving`).
+ *
+ * Both faults need a race inside the broker. So these tests alter the statistics of a healthy
+ * subscription to make it look stuck, and reset its cursor to cause duplicates.
+ *
+ * `programs/native.ts` also runs these tests with the native client.
  *
  * @module
  */
@@ -14,10 +19,11 @@ import type { Fixture } from "../fixture.ts";
 import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
-const STUCK = { msgBacklog: 113, msgInReplay: 113 };
+/** The whole backlog waits in the broker's replay queue. */
+const STUCK_STATS = { msgBacklog: 113, msgInReplay: 113 };
 
-/** Starts a server in the place of the admin API, and returns its URL. */
-async function serve(
+/** Starts a server that stands in for the admin API, and returns its URL. */
+async function startFakeAdminApi(
   fixture: Fixture,
   answer: (request: IncomingMessage, response: ServerResponse) => unknown,
 ): Promise<string> {
@@ -31,39 +37,46 @@ async function serve(
   return `http://127.0.0.1:${(server.address() as { port: number }).port}`;
 }
 
-/** Runs a worker that reads changed statistics. `change` gets the number of the reading. */
-async function watching(fixture: Fixture, change: (reading: number) => object) {
-  const read = { times: 0, consumers: new Set<string>() };
+/**
+ * Starts a worker whose subscription statistics are overridden by `change`, which gets the number
+ * of the reading. The overrides stop when a second consumer shows that the worker has resubscribed.
+ */
+async function startWorkerWithStats(fixture: Fixture, change: (reading: number) => object) {
+  const observed = { readings: 0, consumers: new Set<string>() };
   const forward = async (request: IncomingMessage, response: ServerResponse) => {
     const answer = await fetch(fixture.place.adminUrl + request.url);
     const body = await answer.json().catch(() => ({}));
-    const own = body?.subscriptions?.babelqueue;
-    for (const { consumerName } of own?.consumers ?? []) read.consumers.add(consumerName);
-    if (own && read.consumers.size < 2) Object.assign(own, change(++read.times));
+    const stats = body?.subscriptions?.babelqueue;
+    for (const { consumerName } of stats?.consumers ?? []) observed.consumers.add(consumerName);
+    if (stats && observed.consumers.size < 2) {
+      observed.readings++;
+      Object.assign(stats, change(observed.readings));
+    }
     response.writeHead(answer.status).end(JSON.stringify(body));
   };
   const { bq, seen } = fixture.client({ deadLetter: false, prefetch: 2 }, {
-    adminUrl: await serve(fixture, forward),
+    adminUrl: await startFakeAdminApi(fixture, forward),
     subscriptionType: "KeyShared",
     keepAliveMs: 2_000,
   });
   void bq.handle(SAMPLE_URN, () => {}).run();
   const warnings = () =>
     seen.of("warning").filter(({ message }) => message.includes("has stopped delivering"));
-  return { seen, read, warnings };
+  return { seen, observed, warnings };
 }
 
-it("a worker subscribes again when the broker holds messages back", async (fixture) => {
-  const { seen, read, warnings } = await watching(fixture, () => STUCK);
-  await eventually(() => read.consumers.size === 2);
+it("a worker on a stuck subscription warns once and resubscribes, without reporting a disconnect", async (fixture) => {
+  const { seen, observed, warnings } = await startWorkerWithStats(fixture, () => STUCK_STATS);
+  await eventually(() => observed.consumers.size === 2);
   await fixture.send(SAMPLE_BODY, { key: "one" });
   await seen.waitFor("handled");
-  assert.deepEqual([warnings().length, seen.of("disconnected")], [1, []]);
+  assert.equal(warnings().length, 1);
+  assert.deepEqual(seen.of("disconnected"), []);
 });
 
-it("a worker that may not read the statistics warns once that it would miss a stop", async (fixture) => {
+it("a worker that may not read the statistics warns once that it cannot detect a stuck subscription", async (fixture) => {
   let refusals = 0;
-  const adminUrl = await serve(fixture, (_, response) => {
+  const adminUrl = await startFakeAdminApi(fixture, (_, response) => {
     refusals++;
     response.writeHead(403).end();
   });
@@ -76,30 +89,37 @@ it("a worker that may not read the statistics warns once that it would miss a st
   const warnings = () =>
     seen.of("warning").filter(({ exception }) => exception === "pulsarStuckKeys");
   await eventually(() => warnings().length > 0);
-  const before = refusals;
-  await eventually(() => refusals > before + 3);
+
+  // Further refusals neither repeat the warning nor stop the worker.
+  const refusalsAtWarning = refusals;
+  await eventually(() => refusals > refusalsAtWarning + 3);
   await fixture.send(SAMPLE_BODY, { key: "one" });
   await seen.waitFor("handled");
   assert.equal(warnings().length, 1);
   assert.match(warnings()[0]!.message, /until the next publish.*403/);
 });
 
-const HEALTHY: Record<string, (reading: number) => object> = {
-  "a running handler": () => ({ unackedMessages: 1 }),
-  "a consumer without permits": () => ({ consumers: [{ availablePermits: 0 }] }),
-  "their turn in a slow delivery": (reading) => ({ msgOutCounter: reading }),
-};
+/** Statistics that explain why messages wait although the broker is healthy. */
+const HEALTHY_WAITS: readonly { cause: string; change: (reading: number) => object }[] = [
+  { cause: "a handler is running", change: () => ({ unackedMessages: 1 }) },
+  { cause: "a consumer has no permits", change: () => ({ consumers: [{ availablePermits: 0 }] }) },
+  { cause: "the broker delivers slowly", change: (reading) => ({ msgOutCounter: reading }) },
+];
 
-for (const [cause, change] of Object.entries(HEALTHY)) {
-  it(`messages that wait for ${cause} are not stuck`, async (fixture) => {
-    const { read, warnings } = await watching(fixture, (at) => ({ ...STUCK, ...change(at) }));
-    await eventually(() => read.times >= 10 || warnings().length > 0);
+for (const { cause, change } of HEALTHY_WAITS) {
+  it(`a worker does not report a stuck subscription while ${cause}`, async (fixture) => {
+    const { observed, warnings } = await startWorkerWithStats(
+      fixture,
+      (reading) => ({ ...STUCK_STATS, ...change(reading) }),
+    );
+    // Two consecutive checks are enough for a warning, so ten readings leave a margin.
+    await eventually(() => observed.readings >= 10 || warnings().length > 0);
     assert.deepEqual(warnings(), []);
   }, IS_SHORT_RUN);
 }
 
 it("a message that the broker sends twice runs twice, with a warning", async (fixture) => {
-  // It keeps the acknowledged messages on the topic.
+  // A second subscription keeps the acknowledged messages on the topic.
   await fixture.createSubscription("other");
   const { bq, seen } = fixture.client({ prefetch: 2 }, { subscriptionType: "KeyShared" });
   const warnings = () =>
@@ -109,6 +129,8 @@ it("a message that the broker sends twice runs twice, with a warning", async (fi
   await eventually(() => seen.of("handled").length === 3);
   await fixture.holds(fixture.queue, 0);
   assert.deepEqual(warnings(), []);
+
+  // Rewind the cursor, so that the broker sends all three messages again.
   const subscription = `${topicPath(fixture.queue)}/subscription/babelqueue`;
   await callAdminApi(fixture.place, "POST", `${subscription}/resetcursor/1`);
   await eventually(() => seen.of("handled").length === 6);

@@ -1,5 +1,9 @@
 /**
- * Changes that an operator makes to a topic, and the checks at the start of a worker. Contract: P11, P17.
+ * Tests `transports/pulsar` in operation: an operator's changes to a topic, the policy warnings
+ * when a worker starts, closing connections, refused writes and the cost of a metrics scrape.
+ *
+ * If the broker refuses a retry copy or a dead letter, the original is redelivered (P11, P17). A
+ * _snapshot_ subscription receives only as many messages as were ready when it began.
  *
  * @module
  */
@@ -14,14 +18,13 @@ import { backlog, callAdminApi, failSending, nativeText, topicPath } from "../pe
 import { it } from "../shared_broker.ts";
 import { assertScrapeCost, withCountingProxy } from "../../../fixtures/scrapes.ts";
 
-for (
-  const [change, method, resource] of [["unloaded, as a load balancer does", "PUT", "/unload"], [
-    "deleted",
-    "DELETE",
-    "?force=true",
-  ]] as const
-) {
-  it(`worker and publisher continue after the topic is ${change}`, async (fixture) => {
+const TOPIC_CHANGES = [
+  { change: "unloaded, as a load balancer does", method: "PUT", resource: "/unload" },
+  { change: "deleted", method: "DELETE", resource: "?force=true" },
+];
+
+for (const { change, method, resource } of TOPIC_CHANGES) {
+  it(`a worker and a publisher continue after the topic is ${change}`, async (fixture) => {
     const { bq } = fixture.client({}, { keepAliveMs: 2_000 });
     const handled = new Set<unknown>();
     bq.handle(SAMPLE_URN, ({ n }) => void handled.add(n));
@@ -50,32 +53,38 @@ it("a publish to a terminated topic fails, and succeeds when the topic is replac
   await bq.publish(SAMPLE_URN, {});
 });
 
-it("a worker warns of a TTL, a quota that evicts, and compaction", async (fixture) => {
-  const warnings = async (): Promise<string> => {
+it("a worker warns once each about a message TTL, a backlog quota that evicts, and compaction", async (fixture) => {
+  const warningsOfNewWorker = async (): Promise<string> => {
     const { bq, seen } = fixture.client();
     await bq.consume({ waitMs: 1 });
     return seen.of("warning").filter(({ code }) => code === "retention").map(({ message }) =>
       message
     ).join("\n");
   };
-  assert.equal(await warnings(), "");
+  assert.equal(await warningsOfNewWorker(), "");
+
   const quota = { limitSize: 1_000_000, limitTime: -1, policy: "consumer_backlog_eviction" };
-  for (
-    const [policy, value, warning] of [
-      ["messageTTL?messageTTL=600", undefined, /have waited 600 s \(message TTL\)/],
-      ["backlogQuota", quota, /when the backlog quota is reached/],
-      ["compactionThreshold", 1_000_000, /is compacted/],
-    ] as const
-  ) {
+  const policies = [
+    {
+      policy: "messageTTL?messageTTL=600",
+      value: undefined,
+      warning: /have waited 600 s \(message TTL\)/,
+    },
+    { policy: "backlogQuota", value: quota, warning: /when the backlog quota is reached/ },
+    { policy: "compactionThreshold", value: 1_000_000, warning: /is compacted/ },
+  ];
+  for (const { policy, value, warning } of policies) {
     await callAdminApi(fixture.place, "POST", `${topicPath(fixture.queue)}/${policy}`, value);
-    await eventually(async () => assert.match(await warnings(), warning));
+    await eventually(async () => assert.match(await warningsOfNewWorker(), warning));
   }
+
+  // A client that subscribes a second time, as after a pause, does not repeat the three warnings.
   const { bq, seen } = fixture.client();
-  for (const _ of ["first", "as after a pause"]) await bq.consume({ waitMs: 1 });
+  for (let call = 0; call < 2; call++) await bq.consume({ waitMs: 1 });
   assert.equal(seen.of("warning").filter(({ code }) => code === "retention").length, 3);
 });
 
-it("a worker warns that its subscription can expire", async (fixture) => {
+it("a worker warns if its namespace expires inactive subscriptions", async (fixture) => {
   const namespace = `expiry-${crypto.randomUUID()}`;
   const path = `namespaces/public/${namespace}`;
   await callAdminApi(fixture.place, "PUT", path);
@@ -88,7 +97,7 @@ it("a worker warns that its subscription can expire", async (fixture) => {
   });
 });
 
-it("a dead-letter queue has its subscription before the first record", async (fixture) => {
+it("a worker creates the dead-letter topic's subscription before it writes the first dead letter", async (fixture) => {
   await fixture.send("not json");
   await fixture.client({ deadLetter: true }).bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const names = await callAdminApi(
@@ -99,7 +108,7 @@ it("a dead-letter queue has its subscription before the first record", async (fi
   assert.deepEqual(JSON.parse(names), ["babelqueue"]);
 });
 
-it("with a receiver queue of 0 a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {
+it("with receiverQueueSize 0, a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {
   const busy = await fixture.subscribe(await fixture.transport({ receiverQueueSize: 0 }));
   for (const body of ["1", "2"]) await fixture.send(body);
   assert.deepEqual((await busy.receive(1, 30_000)).map(bodyText), ["1"]);
@@ -107,7 +116,7 @@ it("with a receiver queue of 0 a busy worker prefetches nothing, so another work
   assert.deepEqual((await other.receive(1, 30_000)).map(bodyText), ["2"]);
 });
 
-it("peek skips acknowledged messages, also on a subscription with an unusual name", async (fixture) => {
+it("peek() skips acknowledged messages, even if the subscription's name needs URL encoding", async (fixture) => {
   const transport = await fixture.transport({ subscription: "a b:é" });
   const subscription = await fixture.subscribe(transport);
   const bodies = Array.from({ length: 300 }, (_, n) => `${n}`);
@@ -123,7 +132,7 @@ it("peek skips acknowledged messages, also on a subscription with an unusual nam
   });
 });
 
-it("a consumer stays open until the service has had time to send its acknowledgements", async (fixture) => {
+it("close() keeps the consumer open until the WebSocket service has had time to flush its acknowledgements", async (fixture) => {
   await fixture.send(SAMPLE_BODY);
   const clock = fakeClock();
   const subscription = await fixture.subscribe(await fixture.transport({}, { clock }));
@@ -136,7 +145,8 @@ it("a consumer stays open until the service has had time to send its acknowledge
     const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
     assert.equal(JSON.parse(stats).subscriptions.babelqueue.consumers.length, 1);
   } finally {
-    // Between its two waits the close needs an answer of the real service.
+    // `close()` allows 150 ms for a flush. It needs an answer from the real service between its two
+    // waits, so advance the clock repeatedly.
     await eventually(async () => {
       await clock.advance(150);
       return isClosed;
@@ -145,7 +155,7 @@ it("a consumer stays open until the service has had time to send its acknowledge
   }
 });
 
-it("a snapshot ends when another worker has taken its messages", async (fixture) => {
+it("a snapshot's receive() returns nothing, without waiting out its timeout, if another worker has taken the messages", async (fixture) => {
   await fixture.send(SAMPLE_BODY);
   const transport = await fixture.transport();
   const subscription = await snapshotOf(transport, fixture.queue);
@@ -164,29 +174,35 @@ it("an idle producer closes without a 'disconnected' event, and the next publish
   assert.deepEqual(seen.of("disconnected"), []);
 });
 
-for (const write of ["retry copy", "record"]) {
+const REFUSED_WRITES = [
+  { write: "retry copy", maxAttempts: 99 },
+  { write: "dead letter", maxAttempts: 1 },
+];
+
+for (const { write, maxAttempts } of REFUSED_WRITES) {
   it(`a refused ${write} is reported, and the broker redelivers the original`, async (fixture) => {
     await fixture.send(SAMPLE_BODY);
-    // The refusal is one of size, after which the worker tries the dead-letter queue.
+    // The broker refuses a copy as too large, after which the worker tries the dead-letter queue.
+    // So that queue has to refuse writes in both cases.
     await fixture.forbidDead();
     if (write === "retry copy") await failSending(fixture.place, fixture.queue, true);
-    const { bq, seen } = fixture.client({
-      deadLetter: true,
-      maxAttempts: write === "record" ? 1 : 99,
-    });
+    const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts });
     bq.handle(SAMPLE_URN, () => Promise.reject(new Error("boom")));
     const run = bq.run();
+    // The second failure shows that the original was redelivered.
     await seen.waitFor(() => seen.of("writeFailed").length >= 2);
     await bq.close();
     await run;
-    assert.deepEqual([seen.of("retried"), seen.of("deadLettered")], [[], []]);
+    assert.deepEqual(seen.of("retried"), []);
+    assert.deepEqual(seen.of("deadLettered"), []);
     assert.equal(nativeText((await fixture.take())[0]!), SAMPLE_BODY);
   });
 }
 
 for (const partitions of [0, 3]) {
   for (const subscribed of [true, false]) {
-    it(`a scrape reads no message: ${partitions} partitions, subscribed: ${subscribed}`, (fixture) =>
+    const topic = `${partitions} partitions and ${subscribed ? "a" : "no"} subscription`;
+    it(`a metrics scrape reads no message from a topic with ${topic}`, (fixture) =>
       withCountingProxy(fixture.place.adminUrl, /GET \//g, async (adminUrl, count) => {
         const { place, queue } = fixture;
         if (partitions > 0) {
@@ -194,8 +210,10 @@ for (const partitions of [0, 3]) {
         }
         if (subscribed) await fixture.createSubscription();
         const { bq, seen } = fixture.client({}, { adminUrl });
+        // The number of admin API requests is a budget, which must not grow with the backlog.
         await assertScrapeCost(bq, queue, { count, requests: subscribed ? 4 : 5 });
-        assert.ok(seen.of("warning").some(({ code }) => code === "depthLimited"));
+        const codes = seen.of("warning").map(({ code }) => code);
+        assert.ok(codes.includes("depthLimited"), `the warnings are [${codes}]`);
       }));
   }
 }

@@ -1,5 +1,6 @@
 /**
- * Programs in their own processes: the examples, the exit beside a silent broker, and the native client.
+ * Tests `transports/pulsar` in child processes: the examples, exiting while the broker does not
+ * respond, a missing Deno permission, and the native client (the npm addon `pulsar-client`).
  *
  * @module
  */
@@ -33,9 +34,13 @@ it(
     const exits = Promise.all(
       platforms.map((platform) => runProgram(platform, "silent.ts", [url, fixture.queue])),
     );
+    // Each process publishes one message to this queue when it is ready for the stall.
     await fixture.holds(fixture.queue, platforms.length);
     proxy.stall();
-    assert.deepEqual(await exits, platforms.map(() => "closed"));
+    const outputs = await exits;
+    for (const [index, platform] of platforms.entries()) {
+      assert.equal(outputs[index], "closed", `${platform} printed: ${outputs[index]}`);
+    }
   },
   absentPlatforms("bun", "node22", "node24"),
 );
@@ -50,10 +55,10 @@ it("Deno without --allow-net gets a fatal error that names the flag", async () =
   assert.match(stderr, /Cannot connect to Pulsar: .*run Deno with --allow-net/);
 });
 
-// It takes minutes, so the short run leaves it out.
+// This test takes minutes, so the short run leaves it out.
 test("the native client passes the transport suite and the contract's cases, on Node", async () => {
   const addon = await pulsarAddon();
-  // libpulsar needs the C++ library of conda-forge, and Node would load the older one of the system.
+  // libpulsar needs conda-forge's C++ library, but Node would load the system's older one.
   const env = {
     BQ_TEST_PULSAR_URL: broker().url,
     BQ_TEST_PULSAR_BINARY_URL: broker().binaryUrl,
@@ -67,7 +72,9 @@ test("the native client passes the transport suite and the contract's cases, on 
     "--parent-broker",
   ], { env, timeoutMs: 600_000 });
   assert.equal(code, 0, stdout + stderr);
-  assert.ok(Number(/^# pass (\d+)/m.exec(stdout)?.[1]) > 60, stdout);
+  // The lower bound catches a run that succeeds because it skips its tests.
+  const passed = Number(/^# pass (\d+)/m.exec(stdout)?.[1]);
+  assert.ok(passed > 60, `only ${passed} tests passed:\n${stdout}`);
 }, {
   ignore: ignore || IS_SHORT_RUN || await absent("pulsar-client", pulsarAddon),
   timeoutMs: 620_000,

@@ -1,5 +1,9 @@
 /**
- * The four subscription types: retries, order, delays and conflicts. Contract: P3, P11, P13.
+ * Tests retries, ordering, delays and competing consumers on Pulsar's four subscription types
+ * (`subscription.ts` and `policy.ts` in `transports/pulsar`).
+ *
+ * Every type except `Shared` keeps the order of a key. Only `Shared` and `KeyShared` can delay a
+ * message (P3). On every type, a retry is a copy on the same topic (P11, P13).
  *
  * @module
  */
@@ -39,51 +43,50 @@ for (const subscriptionType of TYPES) {
     assert.equal(await fixture.size(fixture.dead), 1);
   });
 
-  it(
-    `${subscriptionType}: ${
-      subscriptionType === "Shared"
-        ? "handlers overlap"
-        : "the order of a key is kept, and keys overlap"
-    }`,
-    async (fixture) => {
-      const { bq } = fixture.client({}, { subscriptionType });
-      const order = new Map<string, number[]>();
-      const working = new Map<string, number>();
-      let most = 0;
-      let mostOfKey = 0;
-      bq.handle(SAMPLE_URN, async ({ key, n }) => {
-        const name = String(key);
-        working.set(name, (working.get(name) ?? 0) + 1);
-        mostOfKey = Math.max(mostOfKey, working.get(name)!);
-        most = Math.max(most, [...working.values()].reduce((sum, one) => sum + one, 0));
-        await eventually(() => most > 1);
-        // The work of the handler, during which another one of its key would be seen.
-        await systemClock.sleep(5);
-        working.set(name, working.get(name)! - 1);
-        order.set(name, [...order.get(name) ?? [], Number(n)]);
-      });
-      await bq.publishMany(
-        Array.from({ length: 60 }, (_, n) => {
-          const key = `key-${n % 3}`;
-          return { message: SAMPLE_URN, data: { key, n }, key };
-        }),
+  const concurrencyRule = subscriptionType === "Shared"
+    ? "handlers run concurrently"
+    : "different keys run concurrently, and the messages of a key run one at a time, in order";
+  it(`${subscriptionType}: ${concurrencyRule}`, async (fixture) => {
+    const { bq } = fixture.client({}, { subscriptionType });
+    const handledByKey = new Map<string, number[]>();
+    const runningByKey = new Map<string, number>();
+    let maxRunning = 0;
+    let maxRunningPerKey = 0;
+    bq.handle(SAMPLE_URN, async ({ key, n }) => {
+      const name = String(key);
+      runningByKey.set(name, (runningByKey.get(name) ?? 0) + 1);
+      maxRunningPerKey = Math.max(maxRunningPerKey, runningByKey.get(name)!);
+      maxRunning = Math.max(
+        maxRunning,
+        [...runningByKey.values()].reduce((sum, count) => sum + count, 0),
       );
-      const run = bq.run({ concurrency: 6 });
-      await eventually(() => assert.equal([...order.values()].flat().length, 60));
-      await bq.close();
-      await run;
-      assert.ok(most > 1, "no two handlers at a time");
-      if (subscriptionType === "Shared") return;
-      assert.equal(mostOfKey, 1, "two handlers on a key");
-      for (const numbers of order.values()) {
-        assert.deepEqual(numbers, [...numbers].sort((a, b) => a - b));
-      }
-    },
-  );
+      await eventually(() => maxRunning > 1);
+      // Simulate work, so that a second handler of the same key would overlap this one.
+      await systemClock.sleep(5);
+      runningByKey.set(name, runningByKey.get(name)! - 1);
+      handledByKey.set(name, [...handledByKey.get(name) ?? [], Number(n)]);
+    });
+    await bq.publishMany(
+      Array.from({ length: 60 }, (_, n) => {
+        const key = `key-${n % 3}`;
+        return { message: SAMPLE_URN, data: { key, n }, key };
+      }),
+    );
+    const run = bq.run({ concurrency: 6 });
+    await eventually(() => assert.equal([...handledByKey.values()].flat().length, 60));
+    await bq.close();
+    await run;
+    assert.ok(maxRunning > 1, `at most ${maxRunning} handler ran at a time`);
+    if (subscriptionType === "Shared") return;
+    assert.equal(maxRunningPerKey, 1, `${maxRunningPerKey} handlers of one key ran at a time`);
+    for (const [key, numbers] of handledByKey) {
+      assert.deepEqual(numbers, [...numbers].sort((a, b) => a - b), `${key} ran as ${numbers}`);
+    }
+  });
 }
 
 for (const subscriptionType of ["Exclusive", "Failover"] as const) {
-  it(`${subscriptionType}: a delayed publish is refused, and says which type delays`, async (fixture) => {
+  it(`${subscriptionType}: publish() rejects a delay, and names the types that support delays`, async (fixture) => {
     const { bq } = fixture.client({}, { subscriptionType });
     await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 1_000 }), {
       code: "unsupported",
@@ -92,7 +95,7 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     });
   });
 
-  it(`${subscriptionType}: a failed write redelivers only its own message`, async (fixture) => {
+  it(`${subscriptionType}: if a dead letter cannot be written, only its own message is redelivered`, async (fixture) => {
     await fixture.forbidDead();
     const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 }, {
       subscriptionType,
@@ -104,7 +107,11 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
     });
     for (let n = 0; n < 4; n++) await bq.publish(SAMPLE_URN, { n }, { key: `k${n}` });
     const run = bq.run({ concurrency: 4 });
-    await eventually(() => assert.ok(seen.of("writeFailed").length >= 2));
+    // The second failure shows that message 0 was redelivered.
+    await eventually(() => {
+      const failures = seen.of("writeFailed").length;
+      assert.ok(failures >= 2, `only ${failures} writes failed`);
+    });
     await eventually(() => handled.length >= 3);
     await bq.close();
     await run;
@@ -113,20 +120,22 @@ for (const subscriptionType of ["Exclusive", "Failover"] as const) {
   });
 }
 
-it("a second Exclusive worker waits for its turn, and takes over", async (fixture) => {
+it("Exclusive: a second worker waits, and takes over when the first closes", async (fixture) => {
   const handled: string[] = [];
-  const worker = (name: string) => {
+  const createWorker = (name: string) => {
     const client = fixture.client({}, { subscriptionType: "Exclusive" });
     client.bq.handle(SAMPLE_URN, () => void handled.push(name));
     return client;
   };
-  const first = worker("first");
+  const first = createWorker("first");
   await first.bq.publish(SAMPLE_URN, {});
   const run = first.bq.run();
   await eventually(() => assert.deepEqual(handled, ["first"]));
-  const second = worker("second");
+
+  const second = createWorker("second");
   const waiting = second.bq.run();
   await second.seen.waitFor("receiveFailed");
+
   await first.bq.close();
   await run;
   await second.bq.publish(SAMPLE_URN, {});
@@ -135,7 +144,7 @@ it("a second Exclusive worker waits for its turn, and takes over", async (fixtur
   await waiting;
 });
 
-it("a worker beside consumers of another type ends with an error that names both", async (fixture) => {
+it("subscribe() rejects with a fatal error that names both types if the existing consumers have another type", async (fixture) => {
   const first = await fixture.subscribe(await fixture.transport());
   const other = await fixture.transport({ subscriptionType: "KeyShared" });
   await assert.rejects(fixture.subscribe(other), {
@@ -146,7 +155,7 @@ it("a worker beside consumers of another type ends with an error that names both
   await first.close();
 });
 
-it("Failover: a second worker gets the unsettled message of the first when that one closes", async (fixture) => {
+it("Failover: when the first worker closes, a second worker gets its unsettled message", async (fixture) => {
   const subscribe = async () =>
     await fixture.subscribe(await fixture.transport({ subscriptionType: "Failover" }));
   const first = await subscribe();

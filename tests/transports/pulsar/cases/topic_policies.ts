@@ -1,5 +1,11 @@
 /**
- * Subscriptions, partitions, limits and policies of a topic, with both clients. Contract: P11a.
+ * Tests how a topic's subscriptions, partitions, limits and policies affect publishing and
+ * receiving (`publisher.ts` and `subscription.ts` in `transports/pulsar`).
+ *
+ * A retry is a _copy_ on the same topic, which every subscription receives. Its property
+ * `bq-copy-for` names the topic and subscription that it is for, so that others skip it (P11a).
+ *
+ * `programs/native.ts` also runs these tests with the native client.
  *
  * @module
  */
@@ -17,10 +23,11 @@ import type { Fixture } from "../fixture.ts";
 import { backlog, callAdminApi, nativeText, sendFrame, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
-const fail = (): Promise<never> => Promise.reject(new Error("x".repeat(900)));
+/** The long message makes a dead-letter record much larger than the original body. */
+const failWithLongError = (): Promise<never> => Promise.reject(new Error("x".repeat(900)));
 
-/** Makes a namespace with one policy, and returns the full name and the path of a topic in it. */
-async function inNamespace(
+/** Creates a topic in a new namespace, and returns the topic's full name and admin API path. */
+async function createTopicWithPolicies(
   { place, queue: namespace }: Fixture,
   policies: Readonly<Record<string, unknown>>,
 ): Promise<{ queue: string; path: string }> {
@@ -29,6 +36,14 @@ async function inNamespace(
   await callAdminApi(place, "PUT", path);
   await callAdminApi(place, "PUT", `${path}/subscription/babelqueue`);
   return { queue: `persistent://public/${namespace}/orders`, path };
+}
+
+/** The broker applies a backlog quota a moment late, and checks it only for a new producer. */
+async function waitUntilPublishFails(fixture: Fixture, queue: string): Promise<void> {
+  await eventually(() => {
+    const probe = fixture.client({ queue }).bq;
+    return probe.publish(SAMPLE_URN, {}).then(() => false, () => true).finally(() => probe.close());
+  });
 }
 
 it("a retry runs only in the subscription that failed", async (fixture) => {
@@ -40,7 +55,7 @@ it("a retry runs only in the subscription that failed", async (fixture) => {
     const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true }, { subscription });
     bq.handle(SAMPLE_URN, async () => {
       runs[subscription]++;
-      if (subscription !== "healthy") await fail();
+      if (subscription !== "healthy") await failWithLongError();
     });
     return { bq, run: bq.run() };
   });
@@ -54,7 +69,7 @@ it("a retry runs only in the subscription that failed", async (fixture) => {
   assert.match(record!.properties["bq-copy-for"]!, new RegExp(`/${fixture.queue}/[ab]$`));
 });
 
-it("a mark that another client has carried from another topic hides nothing", async (fixture) => {
+it("a message whose bq-copy-for names another topic is delivered", async (fixture) => {
   await fixture.send(SAMPLE_BODY, {
     properties: { "bq-copy-for": "persistent://public/default/x/other" },
   });
@@ -62,7 +77,7 @@ it("a mark that another client has carried from another topic hides nothing", as
   assert.deepEqual((await subscription.receive(1, 30_000)).map(bodyText), [SAMPLE_BODY]);
 });
 
-it("messages without a key spread over the partitions", async (fixture) => {
+it("messages without a key are spread evenly over the partitions", async (fixture) => {
   await callAdminApi(fixture.place, "PUT", `${topicPath(fixture.queue)}/partitions`, 3);
   await fixture.createSubscription();
   await (await fixture.transport()).publish(
@@ -70,28 +85,30 @@ it("messages without a key spread over the partitions", async (fixture) => {
     Array(9).fill({ body: bytes(SAMPLE_BODY) }),
   );
   for (const index of [0, 1, 2]) {
-    assert.equal(await backlog(fixture.place, `${fixture.queue}-partition-${index}`), 3);
+    const count = await backlog(fixture.place, `${fixture.queue}-partition-${index}`);
+    assert.equal(count, 3, `partition ${index} has ${count} of the 9 messages`);
   }
 });
 
 it("a publish to a topic without a subscription warns once", async (fixture) => {
-  const warnings = async (wait: boolean): Promise<number> => {
+  /** Publishes twice with a new client, and returns the number of warnings. */
+  const countWarnings = async ({ awaitsWarning }: { awaitsWarning: boolean }): Promise<number> => {
     const { bq, seen } = fixture.client();
     const count = (): number =>
       seen.of("warning").filter(({ code }) => code === "noSubscription").length;
     await bq.publish(SAMPLE_URN, {});
-    if (wait) await eventually(() => count() > 0);
+    if (awaitsWarning) await eventually(() => count() > 0);
     await bq.publish(SAMPLE_URN, {});
     await bq.close();
     return count();
   };
-  assert.equal(await warnings(true), 1);
+  assert.equal(await countWarnings({ awaitsWarning: true }), 1);
   await fixture.createSubscription();
-  assert.equal(await warnings(false), 0);
+  assert.equal(await countWarnings({ awaitsWarning: false }), 0);
 });
 
-it("a publish that a schema refuses says so", async (fixture) => {
-  const { queue } = await inNamespace(fixture, { schema_validation_enforced: true });
+it("publish() rejects with the reason if the topic requires a schema", async (fixture) => {
+  const { queue } = await createTopicWithPolicies(fixture, { schema_validation_enforced: true });
   const schema = { type: "STRING", schema: "", properties: {} };
   await callAdminApi(
     fixture.place,
@@ -103,30 +120,27 @@ it("a publish that a schema refuses says so", async (fixture) => {
   await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), /requires a schema/);
 });
 
-it("a publish over the backlog quota says so, and succeeds when the quota is lifted", async (fixture) => {
-  const { queue } = await inNamespace(fixture, {});
+it("publish() rejects with the reason while the backlog quota is exceeded, and succeeds once it is lifted", async (fixture) => {
+  const { queue } = await createTopicWithPolicies(fixture, {});
   const filler = fixture.client({ queue }).bq;
   for (let n = 0; n < 3; n++) await filler.publish(SAMPLE_URN, { text: "x".repeat(1_000) });
   await filler.close();
   const quota = `namespaces/public/${fixture.queue}/backlogQuota`;
   const policy = { limitSize: 1_000, limitTime: -1, policy: "producer_exception" };
   await callAdminApi(fixture.place, "POST", quota, policy);
-  // The broker applies the policy a moment later, and checks it only for a new producer.
-  await eventually(() => {
-    const probe = fixture.client({ queue }).bq;
-    return probe.publish(SAMPLE_URN, {}).then(() => false, () => true).finally(() => probe.close());
-  });
+  await waitUntilPublishFails(fixture, queue);
   const { bq } = fixture.client({ queue });
   await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 600_000 }), {
     message: /backlog quota .* exceeded/,
     refusesForNow: true,
   });
+
   await callAdminApi(fixture.place, "DELETE", quota);
   await eventually(() => bq.publish(SAMPLE_URN, {}), { timeoutMs: 60_000 });
 });
 
-it("a message that keeps its topic over the backlog quota gets its attempts in the worker", async (fixture) => {
-  const { queue } = await inNamespace(fixture, {});
+it("a message is retried inside the worker if it keeps its own topic over the backlog quota", async (fixture) => {
+  const { queue } = await createTopicWithPolicies(fixture, {});
   const filler = fixture.client({ queue }).bq;
   await filler.publish(SAMPLE_URN, { text: "x".repeat(3_000) }).finally(() => filler.close());
   const policy = { limitSize: 1_000, limitTime: -1, policy: "producer_exception" };
@@ -136,14 +150,11 @@ it("a message that keeps its topic over the backlog quota gets its attempts in t
     `namespaces/public/${fixture.queue}/backlogQuota`,
     policy,
   );
-  await eventually(() => {
-    const probe = fixture.client({ queue }).bq;
-    return probe.publish(SAMPLE_URN, {}).then(() => false, () => true).finally(() => probe.close());
-  });
+  await waitUntilPublishFails(fixture, queue);
   await assertRetriesInWorker(pulsar(fixture.address), queue, /backlog quota/);
 });
 
-it("a new publisher on a terminated topic says so", async (fixture) => {
+it("a new client's publish() rejects with the reason if the topic is terminated", async (fixture) => {
   await fixture.send(SAMPLE_BODY);
   await callAdminApi(fixture.place, "POST", `${topicPath(fixture.queue)}/terminate`);
   await assert.rejects(
@@ -152,7 +163,7 @@ it("a new publisher on a terminated topic says so", async (fixture) => {
   );
 });
 
-it("a record above the topic's limit becomes the unchanged body", async (fixture) => {
+it("if a dead-letter record exceeds the topic's maxMessageSize, the original body is dead-lettered instead", async (fixture) => {
   await callAdminApi(fixture.place, "PUT", topicPath(fixture.dead));
   await callAdminApi(fixture.place, "POST", `${topicPath(fixture.dead)}/maxMessageSize`, 900);
   // The broker applies the policy a moment later. The probe is never due.
@@ -160,39 +171,53 @@ it("a record above the topic's limit becomes the unchanged body", async (fixture
   await eventually(() =>
     sendFrame(fixture.place, fixture.dead, probe).then(() => false, () => true)
   );
+
   await fixture.send(SAMPLE_BODY, { key: "k" });
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(SAMPLE_URN, fail);
+  bq.handle(SAMPLE_URN, failWithLongError);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).deadLettered, 1);
   assert.equal(seen.of("warning").filter(({ code }) => code === "tooLarge").length, 1);
   const [record] = await fixture.take(fixture.dead);
-  assert.deepEqual([nativeText(record!), record!.key], [SAMPLE_BODY, "k"]);
-  // Further properties would make it larger than it arrived.
+  assert.equal(nativeText(record!), SAMPLE_BODY);
+  assert.equal(record!.key, "k");
+  // Further properties would make the dead letter larger than the original message.
   assert.equal(record!.properties["bq-trace-id"], undefined);
   await fixture.holds(fixture.queue, 0);
 });
 
-it("a record above the client's limit becomes the unchanged body", async (fixture) => {
+it("if a dead-letter record exceeds the client's size limit, the original body is dead-lettered instead", async (fixture) => {
   const transport = await fixture.transport();
-  // The largest body that fits, to 256 bytes: the frame limits one client, the broker the other.
+  // Publish the largest body that fits, to within 256 bytes. The broker limits the native client to
+  // 1 MiB. A WebSocket frame of 1 MiB carries only three quarters of that, because of Base64.
   const bodyOf = (length: number): string =>
     SAMPLE_BODY.replace('"id":7', `"id":"${"x".repeat(length)}"`);
   let length = "client" in fixture.address ? 1_048_576 : 786_432;
   const publish = () => transport.publish(fixture.queue, [{ body: bytes(bodyOf(length)) }]);
-  while ((await publish())[0]!.status === "failed") length -= 256;
+  let outcomes = await publish();
+  while (outcomes[0]!.status === "failed") {
+    length -= 256;
+    outcomes = await publish();
+  }
+
   const { bq, seen } = fixture.client({ deadLetter: true, maxAttempts: 1 });
-  bq.handle(SAMPLE_URN, fail);
+  bq.handle(SAMPLE_URN, failWithLongError);
   assert.equal((await bq.consume({ maxMessages: 1, waitMs: 30_000 })).deadLettered, 1);
   assert.equal(seen.of("warning").filter(({ code }) => code === "tooLarge").length, 1);
-  assert.ok(nativeText((await fixture.take(fixture.dead))[0]!) === bodyOf(length));
+  const deadBody = nativeText((await fixture.take(fixture.dead))[0]!);
+  // `assert.equal` would print both bodies on failure.
+  assert.ok(
+    deadBody === bodyOf(length),
+    `the body differs: sent ${bodyOf(length).length} bytes, dead-lettered ${deadBody.length}`,
+  );
 });
 
-it("de-duplication swallows no copy and no record, and a redrive keeps each key", async (fixture) => {
-  const { queue, path } = await inNamespace(fixture, { deduplicationEnabled: true });
+it("the broker's deduplication drops no retry copy or dead letter, and redrive() keeps each key", async (fixture) => {
+  const { queue, path } = await createTopicWithPolicies(fixture, { deduplicationEnabled: true });
   const { bq } = fixture.client({ queue, deadLetter: true, maxAttempts: 2 });
   const transport = await fixture.transport();
   await transport.publish(queue, ["a", "b"].map((key) => ({ body: bytes(SAMPLE_BODY), key })));
-  bq.handle(SAMPLE_URN, fail);
+  bq.handle(SAMPLE_URN, failWithLongError);
+  // Each of the two messages is delivered twice.
   assert.equal((await bq.consume({ maxMessages: 4, waitMs: 30_000 })).deadLettered, 2);
   await fixture.createSubscription();
   await redrive(bq, `${queue}.dlq`, { toQueue: fixture.queue });
@@ -204,7 +229,9 @@ it("de-duplication swallows no copy and no record, and a redrive keeps each key"
 });
 
 it("a consumer at its limit of unacknowledged messages keeps its connection", async (fixture) => {
-  const { queue, path } = await inNamespace(fixture, { max_unacked_messages_per_consumer: 2 });
+  const { queue, path } = await createTopicWithPolicies(fixture, {
+    max_unacked_messages_per_consumer: 2,
+  });
   const transport = await fixture.transport({ keepAliveMs: 1_500 });
   await transport.publish(queue, Array(6).fill({ body: bytes(SAMPLE_BODY) }));
   const lost: Error[] = [];
@@ -213,21 +240,22 @@ it("a consumer at its limit of unacknowledged messages keeps its connection", as
     receiving: new AbortController().signal,
     lost: (_, cause) => void lost.push(cause),
   });
-  const held = [...await subscription.receive(1, 30_000)];
-  // The consumer is checked twice a second, so these waits see four checks.
-  for (let n = 0; n < 8; n++) held.push(...await subscription.receive(1, 300));
+  const unsettled = [...await subscription.receive(1, 30_000)];
+  // The stall check runs three times per `keepAliveMs`, so these 2.4 s cover four checks.
+  for (let n = 0; n < 8; n++) unsettled.push(...await subscription.receive(1, 300));
   const { subscriptions } = JSON.parse(await callAdminApi(fixture.place, "GET", `${path}/stats`));
   assert.equal(subscriptions.babelqueue.consumers[0].blockedConsumerOnUnackedMsgs, true);
+
   for (let settled = 0; settled < 6; settled++) {
-    const delivery = held.shift() ?? (await subscription.receive(1, 30_000))[0]!;
+    const delivery = unsettled.shift() ?? (await subscription.receive(1, 30_000))[0]!;
     assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
   }
   assert.deepEqual(lost, []);
 });
 
-it("a topic that has worked may be missing for any time", async (fixture) => {
+it("a missing topic never becomes a fatal error if subscribe() has succeeded on it before", async (fixture) => {
   const autoTopicCreationOverride = { allowAutoTopicCreation: false };
-  const { queue, path } = await inNamespace(fixture, { autoTopicCreationOverride });
+  const { queue, path } = await createTopicWithPolicies(fixture, { autoTopicCreationOverride });
   const { clock } = context();
   let aheadMs = 0;
   const transport = await fixture.transport({}, {
@@ -239,7 +267,16 @@ it("a topic that has worked may be missing for any time", async (fixture) => {
   };
   await subscribe();
   await callAdminApi(fixture.place, "DELETE", `${path}?force=true`);
-  for (aheadMs of [0, 30_000]) await assert.rejects(subscribe(), { fatal: false, message: /404/ });
+  // Without the earlier success, a refusal would be fatal after 10 s.
+  for (const missingForMs of [0, 30_000]) {
+    aheadMs = missingForMs;
+    await assert.rejects(
+      subscribe(),
+      { fatal: false, message: /404/ },
+      `subscribe() must reject with a non-fatal 404 after ${missingForMs} ms`,
+    );
+  }
+
   await callAdminApi(fixture.place, "PUT", path);
   await subscribe();
 });

@@ -1,5 +1,13 @@
 /**
- * The open window: what it takes ahead goes back uncounted and in order, and reaches other workers.
+ * Tests how a subscription follows its worker's window (`consumer_size.ts`, `flow.ts` and
+ * `hand_over.ts` in `transports/pulsar/receiving`).
+ *
+ * The _window_ is the number of unsettled messages that a worker wants, and grows while handlers
+ * are quick. A _permit_ requests one message and cannot be withdrawn, so a window that shrinks
+ * leaves a _surplus_. The subscription republishes that for other workers, or calls `recall` to
+ * have its consumer replaced. A _fair_ worker shares its handlers evenly among tenants.
+ *
+ * `programs/native.ts` also runs these tests with the native client.
  *
  * @module
  */
@@ -10,86 +18,109 @@ import { eventually } from "../../../fixtures/harness.ts";
 import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
-const [QUICK, SLOW] = [200, 100];
+/** The number of messages that are handled immediately, so that the window grows. */
+const QUICK_COUNT = 200;
+/** The number of messages that follow, at which the worker blocks or pauses. */
+const SLOW_COUNT = 100;
+/** A fair worker has 4 permits for its prefetch, 8 spare permits, and a receiver queue of 4. */
+const MAX_KEPT_BY_FAIR_WORKER = 16;
 
-function numbered(count: number, keys?: number): { message: string; data: object; key?: string }[] {
+function numberedMessages(
+  count: number,
+  keyCount?: number,
+): { message: string; data: object; key?: string }[] {
   return Array.from(
     { length: count },
-    (_, n) => ({ message: SAMPLE_URN, data: { n }, ...(keys && { key: `${n % keys}` }) }),
+    (_, n) => ({ message: SAMPLE_URN, data: { n }, ...(keyCount && { key: `${n % keyCount}` }) }),
   );
 }
 
-it("the window opens for quick handlers, and its surplus reaches another worker while slow ones still run", async (fixture) => {
+it("the window grows for quick handlers, and another worker gets the surplus while slow handlers still run", async (fixture) => {
   const latch = Promise.withResolvers<void>();
   fixture.onClose(() => Promise.resolve(latch.resolve()));
   await fixture.createSubscription();
-  const [first, second] = [fixture.client(), fixture.client()];
+  const first = fixture.client();
+  const second = fixture.client();
   const runs: string[] = [];
-  let [widest, taken] = [0, 0];
+  let widestWindow = 0;
+  let handledBySecond = 0;
   first.bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
-    runs.push(`${n} ${attempt}`);
-    widest = Math.max(widest, first.bq.health().queues[0]!.window ?? 0);
-    return (n as number) < QUICK ? undefined : latch.promise;
+    runs.push(`message ${n}, attempt ${attempt}`);
+    widestWindow = Math.max(widestWindow, first.bq.health().queues[0]!.window ?? 0);
+    return (n as number) < QUICK_COUNT ? undefined : latch.promise;
   });
-  second.bq.handle(
-    SAMPLE_URN,
-    ({ n }, { attempt }) => void (taken++, runs.push(`${n} ${attempt}`)),
-  );
-  await first.bq.publishMany(numbered(QUICK + SLOW));
+  second.bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
+    handledBySecond++;
+    runs.push(`message ${n}, attempt ${attempt}`);
+  });
+
+  // The first worker handles the quick messages, and then both of its handlers block.
+  await first.bq.publishMany(numberedMessages(QUICK_COUNT + SLOW_COUNT));
   void first.bq.run({ concurrency: 2 });
-  await eventually(() => runs.length === QUICK + 2);
-  assert.ok(widest > 10, `the window was ${widest}`);
+  await eventually(() => runs.length === QUICK_COUNT + 2);
+  assert.ok(widestWindow > 10, `the window was ${widestWindow}`);
+
   void second.bq.run({ concurrency: 2 });
-  // Two run, and the receiver queue of the first worker has a few.
+  // The first worker keeps its two running messages and its receiver queue, which takes up to 64
+  // messages on the native client. Both bounds include a margin.
+  const maxKeptByFirst = fixture.address.url?.startsWith("ws") ? 6 : 70;
   await eventually(() =>
     assert.ok(
-      taken >= SLOW - (fixture.address.url?.startsWith("ws") ? 6 : 70),
-      `${taken} were passed on`,
+      handledBySecond >= SLOW_COUNT - maxKeptByFirst,
+      `${handledBySecond} were passed on`,
     )
   );
   latch.resolve();
   await fixture.holds(fixture.queue, 0);
   assert.deepEqual(
     runs.toSorted(),
-    Array.from({ length: QUICK + SLOW }, (_, n) => `${n} 1`).sort(),
+    Array.from({ length: QUICK_COUNT + SLOW_COUNT }, (_, n) => `message ${n}, attempt 1`).sort(),
   );
 });
 
-for (
-  const [subscriptionType, concurrency] of [["KeyShared", 3], ["Shared", { max: 3, perKey: 1 }], [
-    "Shared",
-    1,
-  ]] as const
-) {
-  it(`${subscriptionType}, concurrency ${JSON.stringify(concurrency)}: a pause with an open window keeps order and count`, async (fixture) => {
-    const keys = concurrency === 1 ? 1 : 7;
+const ORDERED_WORKERS = [
+  { subscriptionType: "KeyShared", concurrency: 3 },
+  { subscriptionType: "Shared", concurrency: { max: 3, perKey: 1 } },
+  { subscriptionType: "Shared", concurrency: 1 },
+] as const;
+
+for (const { subscriptionType, concurrency } of ORDERED_WORKERS) {
+  it(`${subscriptionType}, concurrency ${JSON.stringify(concurrency)}: pause() with a grown window keeps each key's order, and costs no attempt`, async (fixture) => {
+    const keyCount = concurrency === 1 ? 1 : 7;
     const { bq } = fixture.client({ concurrency }, { subscriptionType });
     const latch = Promise.withResolvers<void>();
-    const runs: (readonly [number, number])[] = [];
+    const runs: { n: number; attempt: number }[] = [];
     bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
-      runs.push([n as number, attempt]);
-      if (n !== QUICK) return;
+      runs.push({ n: n as number, attempt });
+      if (n !== QUICK_COUNT) return;
       bq.pause();
       return latch.promise;
     });
     await fixture.createSubscription();
-    await bq.publishMany(numbered(QUICK + SLOW, keys));
+    await bq.publishMany(numberedMessages(QUICK_COUNT + SLOW_COUNT, keyCount));
     void bq.run();
-    const hasOnly = (count: number) => () =>
-      runs.some(([n]) => n === QUICK) && bq.health().queues[0]!.inFlight === count;
-    // With several slots, a pause keeps its messages until the ordered handlers have ended.
+    const isPausedWithInFlight = (count: number) => () =>
+      runs.some(({ n }) => n === QUICK_COUNT) && bq.health().queues[0]!.inFlight === count;
+    // With several slots, a pause keeps its messages until the ordered handlers have finished.
     if (concurrency !== 1) latch.resolve();
-    await eventually(hasOnly(concurrency === 1 ? 1 : 0))
-      .finally(() => (bq.resume(), latch.resolve()));
-    await eventually(() => runs.length >= QUICK + SLOW);
+    await eventually(isPausedWithInFlight(concurrency === 1 ? 1 : 0))
+      .finally(() => {
+        bq.resume();
+        latch.resolve();
+      });
+
+    await eventually(() => runs.length >= QUICK_COUNT + SLOW_COUNT);
     await fixture.holds(fixture.queue, 0);
-    const byKey = (all: typeof runs): typeof runs =>
-      all.toSorted(([a], [b]) => a % keys - b % keys);
-    assert.deepEqual(byKey(runs), byKey(Array.from({ length: QUICK + SLOW }, (_, n) => [n, 1])));
+    const sortByKey = (all: typeof runs): typeof runs =>
+      all.toSorted((a, b) => a.n % keyCount - b.n % keyCount);
+    assert.deepEqual(
+      sortByKey(runs),
+      sortByKey(Array.from({ length: QUICK_COUNT + SLOW_COUNT }, (_, n) => ({ n, attempt: 1 }))),
+    );
   });
 }
 
-it("permits that a smaller window no longer covers end with their consumer", async (fixture) => {
+it("resize() calls recall only if the outstanding permits far exceed the new window", async (fixture) => {
   let recalls = 0;
   const subscription = await (await fixture.transport()).subscribe(fixture.queue, {
     prefetch: 1,
@@ -99,6 +130,7 @@ it("permits that a smaller window no longer covers end with their consumer", asy
     lost: () => {},
     recall: () => void recalls++,
   });
+  // This leaves 100 permits outstanding. A consumer may have up to 2 * window + 8.
   assert.deepEqual(await subscription.receive(100, 1), []);
   subscription.resize!(60);
   assert.equal(recalls, 0);
@@ -106,12 +138,13 @@ it("permits that a smaller window no longer covers end with their consumer", asy
   assert.equal(recalls, 1);
 });
 
-it("one handler keeps the order of a key through bursts of frames and many pauses", async (fixture) => {
+it("a worker with concurrency 1 keeps a key's order through bursts of messages and repeated pauses", async (fixture) => {
   const { bq } = fixture.client({ concurrency: 1 }, { subscriptionType: "KeyShared" });
   const runs: number[] = [];
-  const all = numbered(10 * QUICK, 1);
+  const all = numberedMessages(10 * QUICK_COUNT, 1);
   bq.handle(SAMPLE_URN, ({ n }) => {
-    if (runs.push(n as number) % (2 * QUICK) > 0) return;
+    runs.push(n as number);
+    if (runs.length % (2 * QUICK_COUNT) > 0) return;
     bq.pause();
     bq.resume();
   });
@@ -122,7 +155,7 @@ it("one handler keeps the order of a key through bursts of frames and many pause
   assert.deepEqual(runs, all.map((_, n) => n));
 });
 
-it("a fair worker that stops receiving a backlog leaves the rest to others", async (fixture) => {
+it("a fair worker that stops calling receive() leaves most of a backlog to other workers", async (fixture) => {
   const transport = await fixture.transport();
   const { signal: receiving } = new AbortController();
   let recalls = 0;
@@ -130,18 +163,25 @@ it("a fair worker that stops receiving a backlog leaves the rest to others", asy
   const fair = await transport.subscribe(fixture.queue, { ...options, receiving, lost() {} });
   fair.resize!(504);
   assert.deepEqual(await fair.receive(250, 1), []);
-  await fixture.client().bq.publishMany(numbered(100));
+  await fixture.client().bq.publishMany(numberedMessages(100));
   fair.resize!(1);
   assert.equal(recalls, 0);
 
   const other = await fixture.subscribe(transport);
   let count = 0;
-  // The first has twelve permits, and a receiver queue of four.
-  await eventually(async () => (count += (await other.receive(100, 250)).length) >= 100 - 16);
+  await eventually(async () => {
+    count += (await other.receive(100, 250)).length;
+    assert.ok(count >= 100 - MAX_KEPT_BY_FAIR_WORKER, `the other worker got ${count} messages`);
+  });
 });
 
-for (const state of ["is busy", "has stopped receiving"]) {
-  it(`a fair worker fetches a backlog in large parts, and passes on the surplus when it ${state}`, async (fixture) => {
+const FAIR_WORKER_STATES = [
+  { state: "is busy", stopsReceiving: false },
+  { state: "has stopped receiving", stopsReceiving: true },
+];
+
+for (const { state, stopsReceiving } of FAIR_WORKER_STATES) {
+  it(`a fair worker sends more permits during a backlog, and republishes the surplus when it ${state}`, async (fixture) => {
     const transport = await fixture.transport();
     const { bq } = fixture.client();
     const stopping = new AbortController();
@@ -156,22 +196,25 @@ for (const state of ["is busy", "has stopped receiving"]) {
       lost() {},
     });
     fair.resize!(504);
-    await bq.publishMany(numbered(150));
+    // Each arrival raises the permit limit by one, up to 128 extra permits.
+    await bq.publishMany(numberedMessages(150));
     let count = 0;
     while (count < 150) count += (await fair.receive(250, 30_000)).length;
-    // This receive leaves all permits open, as when another worker has taken the rest.
+    // This leaves all permits outstanding, as when another worker has taken the rest.
     assert.deepEqual(await fair.receive(250, 1), []);
     fair.resize!(1);
     assert.equal(recalls, 0);
-    if (state !== "is busy") stopping.abort();
+    if (stopsReceiving) stopping.abort();
 
-    await bq.publishMany(numbered(100));
+    await bq.publishMany(numberedMessages(100));
     await eventually(async () => {
       const { ready, inFlight } = await transport.size(fixture.queue, { cheap: true });
       assert.equal(ready + inFlight, 250);
-      assert.ok(ready >= 100 - 16, `${ready} messages are ready`);
+      assert.ok(ready >= 100 - MAX_KEPT_BY_FAIR_WORKER, `${ready} messages are ready`);
       const stats = await callAdminApi(fixture.place, "GET", `${topicPath(fixture.queue)}/stats`);
-      assert.ok(JSON.parse(stats).msgInCounter > 250, "the permits have brought no surplus");
+      // The test has published 150 + 100 messages, so any further ones are republished copies.
+      const { msgInCounter } = JSON.parse(stats);
+      assert.ok(msgInCounter > 250, `the topic got ${msgInCounter} messages, so none was a copy`);
     });
   });
 }

@@ -1,5 +1,8 @@
 /**
- * A worker that the message with `n: 3` kills. It prints each other `n`. Arguments: URL, queue, subscription type.
+ * A worker for `cases/crashes.ts` that kills its own process on the message with `n: 3`, and prints
+ * every other `n`. It shuts down cleanly when its standard input closes.
+ *
+ * Arguments: the broker's URL, the queue and the subscription type.
  *
  * @module
  */

@@ -1,5 +1,8 @@
 /**
- * Publishes on two connections, waits until one notices that the broker is silent, and closes both.
+ * Connects a worker and a publisher, waits until the worker notices that the broker has stopped
+ * responding, and closes both. `cases/programs.ts` checks that the process then exits by itself.
+ *
+ * Arguments: the URL of a proxy to the broker, and the queue that the test watches.
  *
  * @module
  */

@@ -114,7 +114,7 @@ exchangeTest(
 );
 
 exchangeTest(
-  "our retry copy has the same attempt count and URN as the peer's",
+  "our retry copy has the same attempt count, URN, data and trace id as the peer's",
   async (exchange) => {
     const copies: unknown[] = [];
     for (const side of ["ours", "theirs"]) {
@@ -122,12 +122,13 @@ exchangeTest(
       if (side === "ours") await weWork(exchange, { fail: true });
       else await peerFails(exchange, 3);
       const [copy] = await exchange.fixture.take();
-      const { attempts } = JSON.parse(nativeText(copy!));
+      const body = Buffer.from(copy!.payload, "base64").toString("utf8");
+      const { attempts, data, trace_id: traceId } = JSON.parse(body);
       const { "bq-attempts": property, "bq-job": job } = copy!.properties;
-      copies.push({ attempts, property, job });
+      copies.push({ attempts, property, job, data, traceId });
     }
     const [ourCopy, theirCopy] = copies;
-    assert.deepEqual(ourCopy, { attempts: 1, property: "1", job: URN });
+    assert.deepEqual(ourCopy, { attempts: 1, property: "1", job: URN, data: DATA, traceId: TRACE });
     assert.deepEqual(theirCopy, ourCopy);
   },
 );

@@ -99,13 +99,16 @@ it("a worker warns if its namespace expires inactive subscriptions", async (fixt
 
 it("a worker creates the dead-letter topic's subscription before it writes the first dead letter", async (fixture) => {
   await fixture.send("not json");
-  await fixture.client({ deadLetter: true }).bq.consume({ maxMessages: 1, waitMs: 30_000 });
+  const { bq, seen } = fixture.client({ deadLetter: true });
+  await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const names = await callAdminApi(
     fixture.place,
     "GET",
     `${topicPath(fixture.dead)}/subscriptions`,
   );
   assert.deepEqual(JSON.parse(names), ["babelqueue"]);
+  // A worker that finds no subscription after the write also creates it, but with a warning.
+  assert.deepEqual(seen.of("warning").filter(({ code }) => code === "noSubscription"), []);
 });
 
 it("with receiverQueueSize 0, a busy worker prefetches nothing, so another worker gets the next message", async (fixture) => {

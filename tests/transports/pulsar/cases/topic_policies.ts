@@ -268,7 +268,7 @@ it("a missing topic never becomes a fatal error if subscribe() has succeeded on 
   await subscribe();
   await callAdminApi(fixture.place, "DELETE", `${path}?force=true`);
   // Without the earlier success, a refusal would be fatal after 10 s.
-  for (const missingForMs of [0, 30_000]) {
+  for (const missingForMs of [0, 30_000, 86_400_000]) {
     aheadMs = missingForMs;
     await assert.rejects(
       subscribe(),

@@ -30,8 +30,12 @@ it("a partitioned topic acts as one queue for publishing, retries, dead letters,
 
   // Message 7 always fails, and the other 29 succeed.
   const handled = new Set<unknown>();
-  bq.handle(SAMPLE_URN, ({ n }) => {
-    if (n === 7) throw new Error("fails");
+  const failedAttempts: number[] = [];
+  bq.handle(SAMPLE_URN, ({ n }, { attempt }) => {
+    if (n === 7) {
+      failedAttempts.push(attempt);
+      throw new Error("fails");
+    }
     handled.add(n);
   });
   const run = bq.run({ concurrency: 4 });
@@ -40,6 +44,7 @@ it("a partitioned topic acts as one queue for publishing, retries, dead letters,
   await bq.close();
   await run;
   assert.equal(handled.size, 29);
+  assert.deepEqual(failedAttempts, [1, 2]);
   const [record] = await fixture.take(fixture.dead);
   assert.equal(JSON.parse(nativeText(record!)).data.n, 7);
 });

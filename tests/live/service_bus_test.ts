@@ -1,7 +1,8 @@
 /**
- * The transport suite on a real namespace of Azure Service Bus. It registers no test unless
- * `BQ_LIVE_SERVICE_BUS` has a connection string with the Manage right (standard tier or higher).
- * It creates and deletes queues named `q-<uuid>`. Run it with `deno task test:live`.
+ * Runs the shared transport suite against `transports/azure-service-bus/` on a real namespace. It
+ * registers no test unless `BQ_LIVE_SERVICE_BUS` has a connection string with the Manage right
+ * (standard tier or higher). It creates and deletes queues named `q-<uuid>`.
+ * Run it with `deno task test:live`.
  *
  * @module
  * @level live
@@ -72,23 +73,28 @@ if (url) {
     );
   }
 
-  test("live service bus: both REST requests keep the body and the typed properties", async () => {
-    const harness = await liveHarness(url, false);
-    await new QueueFixture(await harness.queue()).run(async (fixture) => {
-      fixture.onClose(() => harness.close?.());
-      const rest = await fixture.opened(serviceBusRest(url));
-      const message = { body: bytes(SAMPLE_BODY), headers: { traceparent: SAMPLE_TRACEPARENT } };
-      await rest.publish(fixture.queue, [message]);
-      await rest.publish(fixture.queue, [message, message]);
-      const subscription = await fixture.subscribe(await fixture.opened(harness.transport()));
-      for (let n = 0; n < 3; n++) {
-        const delivery = (await subscription.receive(1, 30_000))[0]!;
-        assert.deepEqual([
-          bodyText(delivery),
-          delivery.schemaVersion,
-          delivery.headers["traceparent"],
-        ], [SAMPLE_BODY, 1, SAMPLE_TRACEPARENT]);
-      }
-    });
-  }, OPTIONS);
+  test(
+    "live service bus: single and batch REST publishes preserve the body and the typed properties",
+    async () => {
+      const harness = await liveHarness(url, false);
+      await new QueueFixture(await harness.queue()).run(async (fixture) => {
+        fixture.onClose(() => harness.close?.());
+        const rest = await fixture.opened(serviceBusRest(url));
+        const message = { body: bytes(SAMPLE_BODY), headers: { traceparent: SAMPLE_TRACEPARENT } };
+        await rest.publish(fixture.queue, [message]);
+        await rest.publish(fixture.queue, [message, message]);
+        const subscription = await fixture.subscribe(await fixture.opened(harness.transport()));
+        for (let n = 0; n < 3; n++) {
+          const delivery = (await subscription.receive(1, 30_000))[0]!;
+          assert.deepEqual({
+            n,
+            body: bodyText(delivery),
+            schemaVersion: delivery.schemaVersion,
+            traceparent: delivery.headers["traceparent"],
+          }, { n, body: SAMPLE_BODY, schemaVersion: 1, traceparent: SAMPLE_TRACEPARENT });
+        }
+      });
+    },
+    OPTIONS,
+  );
 }

@@ -1,5 +1,5 @@
 /**
- * Counts the messages of each queue from a test's own requests, because the counts of AWS lag.
+ * Counts each queue's messages from a test's own requests, because the counts that AWS reports lag.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import { FetchHandler } from "../../transports/sqs/connecting/fetch_handler.ts";
 import { text } from "../fixtures/bytes.ts";
 
 /** The change in a queue's count for each message of a request. */
-const CHANGES: Readonly<Record<string, number>> = {
+const COUNT_CHANGE_BY_ACTION: Readonly<Record<string, number>> = {
   "AmazonSQS.SendMessage": 1,
   "AmazonSQS.SendMessageBatch": 1,
   "AmazonSQS.DeleteMessage": -1,
@@ -28,17 +28,17 @@ export class CountingHandler extends FetchHandler {
     request: Parameters<FetchHandler["handle"]>[0],
     options: Parameters<FetchHandler["handle"]>[1],
   ): ReturnType<FetchHandler["handle"]> {
-    const answer = await super.handle(request, options);
+    const result = await super.handle(request, options);
     const action = new Headers(request.headers).get("x-amz-target") ?? "";
-    const change = CHANGES[action];
-    if (change === undefined || answer.response.statusCode !== 200) return answer;
+    const change = COUNT_CHANGE_BY_ACTION[action];
+    if (change === undefined || result.response.statusCode !== 200) return result;
 
     const { QueueUrl } = await new Response(request.body).json();
     const queue = QueueUrl.split("/").at(-1);
     const messages = action.endsWith("Batch")
-      ? JSON.parse(text(answer.response.body)).Successful?.length ?? 0
+      ? JSON.parse(text(result.response.body)).Successful?.length ?? 0
       : 1;
     this.#counts.set(queue, this.countOf(queue) + change * messages);
-    return answer;
+    return result;
   }
 }

@@ -19,7 +19,7 @@ import { CountingHandler } from "./sqs_counting_handler.ts";
 /** On AWS, counts and the list of queues lag by up to a minute. The rest is a margin. */
 export const LAG_TIMEOUT_MS = 90_000;
 /** AWS requires this wait between the creation of a queue and its first use. */
-const NEW_QUEUE_MS = 1_000;
+const NEW_QUEUE_WAIT_MS = 1_000;
 /** An aborted poll can hide a message for one lease, and the suite waits 30 s for a message. */
 const LEASE_MS = 10_000;
 
@@ -43,7 +43,7 @@ export class LiveSqsHarness implements TransportHarness {
     });
   }
 
-  /** Makes a transport that lets SQS catch up before it takes a snapshot or lists the queues. */
+  /** Creates a transport that lets SQS catch up before it takes a snapshot or lists the queues. */
   transport({ leaseMs = LEASE_MS }: HarnessTransportOptions = {}): Transport {
     const inner = sqs(this.#url, {
       fifo: this.#fifo,
@@ -63,7 +63,7 @@ export class LiveSqsHarness implements TransportHarness {
   async queue(): Promise<string> {
     const queue = `bq-live-${crypto.randomUUID()}${this.#fifo ? ".fifo" : ""}`;
     for (const QueueName of [queue, sqsPolicy().deadLetterQueue(queue)]) {
-      // If the answer is lost, the queue may exist all the same, so record its name first.
+      // If the response is lost, the queue may still exist, so record its name first.
       this.#created.set(QueueName, undefined);
       const { QueueUrl } = await this.#admin.createQueue({
         QueueName,
@@ -71,7 +71,7 @@ export class LiveSqsHarness implements TransportHarness {
       });
       this.#created.set(QueueName, QueueUrl);
     }
-    await systemClock.sleep(NEW_QUEUE_MS);
+    await systemClock.sleep(NEW_QUEUE_WAIT_MS);
     return queue;
   }
 
@@ -84,7 +84,7 @@ export class LiveSqsHarness implements TransportHarness {
     });
   }
 
-  /** Deletes the queues of this test. Returns a message for each one that may be left. */
+  /** Deletes the queues of this test. Returns an error message for each queue that may remain. */
   async deleteQueues(): Promise<string[]> {
     const failures: string[] = [];
     for (const [QueueName, url] of this.#created) {
@@ -100,7 +100,7 @@ export class LiveSqsHarness implements TransportHarness {
     return failures;
   }
 
-  /** A snapshot ends at the queue's count, so it would miss the messages that are not counted yet. */
+  /** A snapshot ends at the queue's count, so it would miss messages that are not counted yet. */
   #waitForCount(transport: Transport, queue: string): Promise<void> {
     return eventually(`SQS counts every message of '${queue}'`, async () => {
       const { ready } = await transport.size!(queue);

@@ -1,6 +1,7 @@
 /**
- * The transport suite on a real SQS account, with standard and FIFO queues. It registers no test
- * unless `BQ_LIVE_SQS` has a URL such as `sqs://eu-central-1`. Run it with `deno task test:live`.
+ * Runs the shared transport suite against `transports/sqs/` on a real account, with standard and
+ * FIFO queues. It registers no test unless `BQ_LIVE_SQS` has a URL such as `sqs://eu-central-1`.
+ * Run it with `deno task test:live`.
  *
  * The SDK finds the credentials. They need `sqs:CreateQueue`, `sqs:DeleteQueue` and the transport's
  * permissions, on queues named `bq-live-*`. Each test deletes its own queues, unless the process is
@@ -22,7 +23,7 @@ import { QueueFixture } from "../fixtures/queue_fixture.ts";
 import { LAG_TIMEOUT_MS, LiveSqsHarness } from "./sqs_harness.ts";
 
 const TEST_TIMEOUT_MS = 600_000;
-/** The SDK keeps its connections open. The extra time is for deleting the queues of a test that hangs. */
+/** The SDK keeps its connections open. The extra time is for deleting a hung test's queues. */
 const OPTIONS = { sanitize: false, timeoutMs: TEST_TIMEOUT_MS + 60_000 };
 const FEATURES: SuiteFeatures = {
   versionGate: true,
@@ -33,7 +34,7 @@ const FEATURES: SuiteFeatures = {
 };
 const SKIP = {
   "size() counts what waits, what is delayed and what is in flight, where it is offered":
-    "it waits only 30 s for a count, so `checkSize` replaces it",
+    "it waits only 30 s for a count, so `assertSizeCatchesUp` replaces it",
 };
 const SKIP_ON_FIFO = {
   ...SKIP,
@@ -41,11 +42,11 @@ const SKIP_ON_FIFO = {
     "a message that is left to the RedrivePolicy blocks the others of its group",
 };
 
-async function checkSize(harness: LiveSqsHarness): Promise<void> {
+async function assertSizeCatchesUp(harness: LiveSqsHarness): Promise<void> {
   const queue = await harness.queue();
   await new QueueFixture(queue).run(async (fixture) => {
     const transport = await fixture.opened(harness.transport({ leaseMs: TEST_TIMEOUT_MS }));
-    const sizeBecomes = (expected: QueueSize): Promise<void> =>
+    const waitForSize = (expected: QueueSize): Promise<void> =>
       eventually(
         async () => assert.deepEqual(await transport.size!(queue), expected),
         { timeoutMs: LAG_TIMEOUT_MS },
@@ -54,15 +55,16 @@ async function checkSize(harness: LiveSqsHarness): Promise<void> {
       queue,
       ["a", "b"].map((key) => ({ body: bytes(envelope(queue)), key })),
     );
+    // A FIFO queue cannot delay an individual message.
     const delayed = transport.capabilities.publishDelay.kind === "native" ? 1 : 0;
     if (delayed > 0) {
       await transport.publish(queue, [{ body: bytes(envelope(queue)), delayMs: TEST_TIMEOUT_MS }]);
     }
     const subscription = await fixture.subscribe(transport);
     const [delivery] = await subscription.receive(1, 30_000);
-    await sizeBecomes({ ready: 1, delayed, inFlight: 1 });
+    await waitForSize({ ready: 1, delayed, inFlight: 1 });
     await settleOne(subscription, delivery!, { kind: "ack" });
-    await sizeBecomes({ ready: 1, delayed, inFlight: 0 });
+    await waitForSize({ ready: 1, delayed, inFlight: 0 });
   });
 }
 
@@ -85,7 +87,10 @@ function registerSuite(url: string, fifo: boolean): void {
 
   const skip = fifo ? SKIP_ON_FIFO : SKIP;
   testTransport(testAndCleanUp, name, () => harness, { ...FEATURES, skip });
-  testAndCleanUp(`${name}: size() catches up with the queue`, () => checkSize(harness));
+  testAndCleanUp(
+    `${name}: size() eventually counts ready, delayed and in-flight messages`,
+    () => assertSizeCatchesUp(harness),
+  );
 }
 
 const url = environment("BQ_LIVE_SQS");

@@ -1,5 +1,6 @@
 /**
- * Kills workers and fails at random on ElasticMQ, and accounts for every message.
+ * Tests that `transports/sqs/` loses no message on ElasticMQ when workers are killed, or when
+ * handlers and requests fail.
  *
  * @module
  * @level long
@@ -27,14 +28,13 @@ scenarioTest(
     const killed = await scenario.worker({ concurrency: 10, hangFrom: 0 });
     await eventually(() => killed.begun.size >= 10);
     await killed.kill();
+
     const next = await scenario.worker({ concurrency: 10 });
     await scenario.drained();
     scenario.assertInOrder(await next.stop());
-    assert.deepEqual([killed.done.size, next.done.size, (await scenario.outcome()).dead], [
-      0,
-      30,
-      [],
-    ]);
+    assert.equal(killed.done.size, 0);
+    assert.equal(next.done.size, 30);
+    assert.deepEqual((await scenario.outcome()).dead, []);
   },
 );
 
@@ -45,45 +45,65 @@ scenarioTest(
   (scenario) => failAndKill(scenario),
 );
 
-test("SQS: the ledger of 10,000 messages is exact while handlers and requests fail", async () => {
-  // The number of failures of each message. The third failure writes a dead-letter record.
-  const failures = fc.sample(fc.noBias(fc.nat(39)), { seed: 17, numRuns: 10_000 })
-    .map((draw) => [3, 2, 1, 1, 1][draw] ?? 0);
-  const ledger: number[][] = failures.map(() => []);
-  await withFaultProxy(broker().url, async (fixture, proxy) => {
-    const faults = [awsError(400, "RequestThrottled"), awsError(500, "InternalFailure")];
-    let requests = 0;
-    proxy.fault = (request) => {
-      const turn = ++requests % 90;
-      const partial = turn === 60 && request.action.endsWith("Batch");
-      return (partial ? refuseFirst("InternalError", false) : faults[turn / 30])?.(request);
-    };
-    const clients = [1, 2].map(() => {
-      const transport = fixture.makeWithOwnClient({
-        ...proxy.options,
-        visibilityTimeoutMs: 600_000,
+test(
+  "SQS: each of 10,000 messages gets exactly its planned attempts while handlers and requests fail",
+  async () => {
+    // How often the handler fails for each message. The third failure dead-letters the message.
+    const failures = fc.sample(fc.noBias(fc.nat(39)), { seed: 17, numRuns: 10_000 })
+      .map((draw) => [3, 2, 1, 1, 1][draw] ?? 0);
+    // The attempt numbers that the handler has seen for each message.
+    const ledger: number[][] = failures.map(() => []);
+    await withFaultProxy(broker().url, async (fixture, proxy) => {
+      // Of every 90 requests, one is throttled, one gets a server error, and one has its first
+      // entry refused if it is a batch.
+      const faults = [awsError(400, "RequestThrottled"), awsError(500, "InternalFailure")];
+      let requests = 0;
+      proxy.fault = (request) => {
+        const position = ++requests % 90;
+        const failsPartly = position === 60 && request.action.endsWith("Batch");
+        return (failsPartly ? refuseFirst("InternalError", false) : faults[position / 30])?.(
+          request,
+        );
+      };
+      const clients = [1, 2].map(() => {
+        const transport = fixture.makeWithOwnClient({
+          ...proxy.options,
+          visibilityTimeoutMs: 600_000,
+        });
+        const { bq } = fixture.client(
+          { maxAttempts: 3, deadLetter: true, onEvent() {} },
+          transport,
+        );
+        return bq.handle(URN, ({ n }, { attempt }) => {
+          ledger[Number(n)]!.push(attempt);
+          if (attempt <= failures[Number(n)]!) throw new Error("planned failure");
+        });
       });
-      const { bq } = fixture.client({ maxAttempts: 3, deadLetter: true, onEvent() {} }, transport);
-      return bq.handle(URN, ({ n }, { attempt }) => {
-        ledger[Number(n)]!.push(attempt);
-        if (attempt <= failures[Number(n)]!) throw new Error("planned failure");
-      });
+
+      const items = failures.map((_, n) => ({ message: URN, data: { n } }));
+      await clients[0]!.publishMany(items, { timeoutMs: TIMEOUT_MS });
+      const runs = clients.map((bq) => bq.run({ concurrency: 100 }));
+      await eventually(() => ledger.every(({ length }) => length > 0), { timeoutMs: TIMEOUT_MS });
+      await eventually(
+        async () =>
+          assert.deepEqual(await fixture.peer.size(fixture.queue), {
+            ready: 0,
+            delayed: 0,
+            inFlight: 0,
+          }),
+        { timeoutMs: TIMEOUT_MS },
+      );
+      await Promise.all([...runs, ...clients.map((bq) => bq.stop())]);
+
+      assert.deepEqual(ledger, failures.map((count) => [1, 2, 3].slice(0, count + 1)));
+      const dead = (await fixture.peer.bodies(fixture.dead)).map((body) => JSON.parse(body).data.n);
+      assert.deepEqual(
+        dead.sort((a, b) => a - b),
+        [...failures.keys()].filter((n) => failures[n] === 3),
+      );
+      // One message in 40 fails three times, so about 250 are expected.
+      assert.ok(dead.length > 100, `only ${dead.length} messages were dead-lettered`);
     });
-    const items = failures.map((_, n) => ({ message: URN, data: { n } }));
-    await clients[0]!.publishMany(items, { timeoutMs: TIMEOUT_MS });
-    const runs = clients.map((bq) => bq.run({ concurrency: 100 }));
-    await eventually(() => ledger.every(({ length }) => length > 0), { timeoutMs: TIMEOUT_MS });
-    await eventually(
-      async () => assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]),
-      { timeoutMs: TIMEOUT_MS },
-    );
-    await Promise.all([...runs, ...clients.map((bq) => bq.stop())]);
-    assert.deepEqual(ledger, failures.map((count) => [1, 2, 3].slice(0, count + 1)));
-    const dead = (await fixture.peer.bodies(fixture.dead)).map((body) => JSON.parse(body).data.n);
-    assert.deepEqual(
-      dead.sort((a, b) => a - b),
-      [...failures.keys()].filter((n) => failures[n] === 3),
-    );
-    assert.ok(dead.length > 100, `${dead.length} records`);
-  });
-}, { ignore, timeoutMs: 2 * TIMEOUT_MS });
+  },
+  { ignore, timeoutMs: 2 * TIMEOUT_MS },
+);

@@ -1,5 +1,6 @@
 /**
- * The checks of `diagnose`.
+ * Tests `transports/sqs/admin/diagnose.ts` on ElasticMQ. A _fault_ is a warning or an error among
+ * the findings, formatted as `level check: message; cure`.
  *
  * @module
  * @level short
@@ -15,23 +16,29 @@ const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
 test(
-  "diagnose() names a missing queue, a missing RedrivePolicy and a strict one",
+  "diagnose() reports a missing queue, and a RedrivePolicy that is missing or too strict",
   withTransports(async (open) => {
     const transport = await open(sqs(optionsFor(broker().url)));
     const queue = freshQueue();
+
+    // Neither the queue nor its dead-letter queue exists yet.
     assertFaults(
       await faultsOf(transport, queue),
       /^error redrivePolicy: .*create the queue/,
       /^error deadLetterQueue: /,
     );
+
+    // A `maxReceiveCount` of 5 is enough for 4 attempts, but not for 5.
     await transport.createQueues([queue], { maxReceiveCount: 5 });
-    // Not every server has a retention.
+    // Not every server supports a retention period, so ignore the faults about it.
     const faults = async (name: string, maxAttempts: number): Promise<string[]> =>
       (await faultsOf(transport, name, maxAttempts)).filter((fault) =>
         !fault.includes("MessageRetentionPeriod")
       );
     assertFaults(await faults(queue, 4));
     assertFaults(await faults(queue, 5), /^warning redrivePolicy: .*maxReceiveCount above 5$/);
+
+    // The dead-letter queue has no RedrivePolicy or dead-letter queue of its own.
     assertFaults(
       await faults(transport.policy.deadLetterQueue(queue), 3),
       /has no RedrivePolicy/,

@@ -1,5 +1,6 @@
 /**
- * Runs the examples for SQS and for the edge as their users do.
+ * Runs `examples/sqs_*.ts` and the applications in `examples/edge/` as a user would. The _bridge_
+ * is an HTTP server in front of Redis, through which the edge examples publish.
  *
  * @module
  * @level short
@@ -24,7 +25,7 @@ import { type Bridge, withBridge } from "../redis/http_bridge.ts";
 import { freshQueue } from "./harness.ts";
 import { Peer } from "./peer.ts";
 
-const HONO = "examples/edge/hono.ts";
+const HONO_APP = "examples/edge/hono.ts";
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const secret = btoa("the secret of the example");
 
@@ -43,12 +44,13 @@ exampleTests({
   prints: [/order 1042, attempt 2/, /reminded of order 1042/],
 });
 
+/** Returns the response's status together with the fields of its JSON body. */
 async function post(url: string, body: string, headers: Record<string, string> = {}) {
   const response = await fetch(url, { method: "POST", body, headers });
   return { status: response.status, ...await response.json() };
 }
 
-async function pop(bridge: Bridge, key: string) {
+async function popEnvelope(bridge: Bridge, key: string) {
   return JSON.parse(await bridge.redis.text("LPOP", key));
 }
 
@@ -65,13 +67,16 @@ test("the edge worker publishes from workerd to SQS and to Redis", async () => {
     });
     try {
       assert.equal((await post(worker.url, "no order")).status, 400);
+
+      // The first Redis request is throttled, which must not fail the order.
       bridge.faults.push(new Response("", { status: 429 }));
       for (const order of [{ order_id: 1 }, { order_id: 2 }]) {
-        const answer = await post(worker.url, JSON.stringify(order));
+        const response = await post(worker.url, JSON.stringify(order));
         const created = JSON.parse((await peer.receive("orders", 1, 600))[0]!.Body);
-        const mail = await pop(bridge, "queues:mail");
-        assert.deepEqual(answer, { status: 202, ids: [created.meta.id, mail.meta.id] });
-        assert.deepEqual([created.data, mail.data], [order, order]);
+        const mail = await popEnvelope(bridge, "queues:mail");
+        assert.deepEqual(response, { status: 202, ids: [created.meta.id, mail.meta.id] });
+        assert.deepEqual(created.data, order);
+        assert.deepEqual(mail.data, order);
       }
     } finally {
       await worker.stop();
@@ -79,9 +84,9 @@ test("the edge worker publishes from workerd to SQS and to Redis", async () => {
   });
 }, { ignore });
 
-async function serve(platform: "deno" | "bun" | "workerd", env: Record<string, string>) {
-  if (platform === "workerd") return await startWorkerd(HONO, env);
-  const start = (port: number): string[] =>
+async function startHonoApp(platform: "deno" | "bun" | "workerd", env: Record<string, string>) {
+  if (platform === "workerd") return await startWorkerd(HONO_APP, env);
+  const argsFor = (port: number): string[] =>
     platform === "deno"
       ? [
         "serve",
@@ -89,26 +94,24 @@ async function serve(platform: "deno" | "bun" | "workerd", env: Record<string, s
         "--allow-env",
         "--host=127.0.0.1",
         `--port=${port}`,
-        HONO,
+        HONO_APP,
       ]
       // `bun hono.ts` does the same, but it listens on every address.
       : [
         "-e",
-        `import app from "./${HONO}"; Bun.serve({ fetch: app.fetch, hostname: "127.0.0.1", port: ${port} })`,
+        `import app from "./${HONO_APP}"; Bun.serve({ fetch: app.fetch, hostname: "127.0.0.1", port: ${port} })`,
       ];
   const variables = Object.entries(env).map((entry) => entry.join("="));
   const server = await Server.start({
     name: `Hono on ${platform}`,
-    command: (
-      port,
-    ) => [
+    command: (port) => [
       "sh",
       "-c",
       'cd "$0" && exec env "$@"',
       ROOT,
       ...variables,
       platformPath(platform)!,
-      ...start(port),
+      ...argsFor(port),
     ],
     answers: (port) => post(`http://127.0.0.1:${port}/orders`, "").then(() => true, () => false),
   });
@@ -118,7 +121,7 @@ async function serve(platform: "deno" | "bun" | "workerd", env: Record<string, s
 for (const platform of ["deno", "bun", "workerd"] as const) {
   test(`the Hono application publishes and receives webhooks on ${platform}`, async () => {
     await withBridge(redis().port, async (bridge) => {
-      const app = await serve(platform, {
+      const app = await startHonoApp(platform, {
         REDIS_URL: bridge.url,
         REDIS_TOKEN: bridge.token,
         WEBHOOK_SECRET: secret,
@@ -126,22 +129,32 @@ for (const platform of ["deno", "bun", "workerd"] as const) {
       try {
         assert.equal((await post(`${app.url}/orders`, "{}")).status, 400);
         const published = await post(`${app.url}/orders`, '{"order_id":7}');
-        assert.deepEqual(published, { status: 202, id: (await pop(bridge, "orders")).meta.id });
+        assert.deepEqual(published, {
+          status: 202,
+          id: (await popEnvelope(bridge, "orders")).meta.id,
+        });
 
         const paid = sampleBodyWith({
           job: '"job":"urn:babel:orders:paid"',
           data: '"data":{"order_id":7}',
         });
-        const [hook, batch] = [`${app.url}/webhook`, `[${paid},{}]`];
+        const hook = `${app.url}/webhook`;
+        // The second message is not an envelope, and so is poison.
+        const batch = `[${paid},{}]`;
         const headers = await signWebhook(batch, { secret });
+        // The signature is valid only for the batch.
         assert.equal((await post(hook, paid, headers)).status, 401);
         const results = [{ status: "done" }, { status: "deadLettered" }];
         assert.deepEqual(await post(hook, batch, headers), { status: 200, results });
+        // A replay of the same request is refused.
         assert.equal((await post(hook, batch, headers)).status, 409);
-        const { data, trace_id } = await pop(bridge, "shipping");
-        assert.deepEqual([data, trace_id], [{ order_id: 7 }, SAMPLE_TRACE_ID]);
-        assert.equal(await pop(bridge, "shipping"), null);
-        assert.equal((await pop(bridge, "orders.dlq")).dead_letter.reason, "poison");
+
+        // The handler has published exactly one message.
+        const { data, trace_id } = await popEnvelope(bridge, "shipping");
+        assert.deepEqual(data, { order_id: 7 });
+        assert.equal(trace_id, SAMPLE_TRACE_ID);
+        assert.equal(await popEnvelope(bridge, "shipping"), null);
+        assert.equal((await popEnvelope(bridge, "orders.dlq")).dead_letter.reason, "poison");
       } finally {
         await app.stop();
       }

@@ -1,5 +1,7 @@
 /**
- * Keys on standard queues, which SQS takes as the tenants of a fair queue.
+ * Tests message keys on standard queues (`transports/sqs/publisher.ts`). A key is sent as the
+ * `MessageGroupId`, which SQS treats as a _tenant_: a fair queue shares deliveries among tenants,
+ * but does not order them.
  *
  * @module
  * @level short
@@ -12,12 +14,12 @@ import { type FaultProxy, faultTests, refuseFirst } from "./fault_proxy.ts";
 const faultTest = await faultTests();
 
 const SEND = "SendMessageBatch";
-const groups = (proxy: FaultProxy) =>
+const sentGroupIds = (proxy: FaultProxy) =>
   proxy.of(SEND).flatMap(({ input }) => input.Entries)
     .map((entry) => (entry as { MessageGroupId?: string }).MessageGroupId);
 
 faultTest(
-  "a key is the group on a standard queue, and the record keeps it",
+  "on a standard queue, a key becomes the group id of the message and of its dead letter",
   async (fixture, proxy) => {
     const { bq, seen } = fixture.client(
       { deadLetter: true, maxAttempts: 1 },
@@ -30,48 +32,56 @@ faultTest(
     });
     await bq.publish(SAMPLE_URN, {}, { key: "tenant-7" });
     await bq.consume({ maxMessages: 1, waitMs: 10_000 });
-    assert.deepEqual([keys, groups(proxy)], [["tenant-7"], ["tenant-7", "tenant-7"]]);
+    assert.deepEqual(keys, ["tenant-7"]);
+    // The first send is the message, and the second is its dead letter.
+    assert.deepEqual(sentGroupIds(proxy), ["tenant-7", "tenant-7"]);
     assert.deepEqual(seen.of("warning").filter(({ code }) => code === "keyDropped"), []);
   },
 );
 
-faultTest("perKey limits the messages of a tenant", async (fixture, proxy) => {
+faultTest("with perKey: 1, a tenant's messages run one at a time", async (fixture, proxy) => {
   const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   await bq.publishMany(
     [0, 1, 2].map((n) => ({ message: SAMPLE_URN, data: { n }, key: "tenant-7" })),
   );
-  const beside: number[] = [];
+  const othersRunningAtStart: number[] = [];
   let running = 0;
   bq.handle(SAMPLE_URN, async () => {
-    beside.push(running++);
+    othersRunningAtStart.push(running++);
+    // A round trip to the server gives other handlers time to start.
     await bq.size();
     running--;
   });
   await bq.consume({ concurrency: { max: 3, perKey: 1 }, maxMessages: 3, waitMs: 30_000 });
-  assert.deepEqual(beside, [0, 0, 0]);
+  assert.deepEqual(othersRunningAtStart, [0, 0, 0]);
 });
 
-faultTest("a key that can be no group is dropped with one warning", async (fixture, proxy) => {
-  const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
-  for (const key of ["Zoë Smith", "x".repeat(129)]) await bq.publish(SAMPLE_URN, {}, { key });
-  assert.deepEqual(groups(proxy), [undefined, undefined]);
-  assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
-});
+faultTest(
+  "keys that are invalid as group ids are dropped, with one warning",
+  async (fixture, proxy) => {
+    const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
+    // A group id is 1 to 128 ASCII letters, digits or punctuation marks.
+    for (const key of ["Zoë Smith", "x".repeat(129)]) await bq.publish(SAMPLE_URN, {}, { key });
+    assert.deepEqual(sentGroupIds(proxy), [undefined, undefined]);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
+  },
+);
 
 faultTest(
   "a server without fair queues gets the message without its key",
   async (fixture, proxy) => {
     const { bq, seen } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
-    const why = "Value t for parameter MessageGroupId is invalid for this queue type";
-    proxy.next(SEND, refuseFirst("InvalidParameterValue", true, why));
+    const refusal = "Value t for parameter MessageGroupId is invalid for this queue type";
+    proxy.next(SEND, refuseFirst("InvalidParameterValue", true, refusal));
     for (const key of ["t", "u"]) await bq.publish(SAMPLE_URN, {}, { key });
-    assert.deepEqual(groups(proxy), ["t", undefined, undefined]);
+    // The first message is resent without its key, and the second key is never sent.
+    assert.deepEqual(sentGroupIds(proxy), ["t", undefined, undefined]);
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["keyDropped"]);
     assert.equal((await bq.size()).ready, 2);
   },
 );
 
-faultTest("an answer without counts is an error, not an empty queue", async (fixture, proxy) => {
+faultTest("size() rejects if the response has no message counts", async (fixture, proxy) => {
   const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
   proxy.next("GetQueueAttributes", () => Response.json({}));
   await assert.rejects(

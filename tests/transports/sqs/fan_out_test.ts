@@ -1,6 +1,10 @@
 /**
- * SQS queues that someone else set up: behind an SNS topic, or with a dead-letter queue that has a
- * name of its own. The server is moto, because it also implements SNS.
+ * Tests dead letters and redrives on SQS queues that subscribe to an SNS topic, or whose
+ * dead-letter queue has a custom name (`transports/sqs/`,
+ * `features/operations/changing/fan_out_warning.ts`). The server is moto, because it also
+ * implements SNS.
+ *
+ * The _owner_ of the dead-letter queue `x-dlq` is the queue `x`.
  *
  * @module
  * @level short
@@ -37,51 +41,64 @@ async function callSns(Action: string, fields: Record<string, string>): Promise<
   return text;
 }
 
-motoTest("behind SNS, a redrive returns to the service that failed", async (fixture) => {
-  const orders = freshQueue();
-  const billing = fixture.queue;
-  await fixture.peer.create(orders);
-  const TopicArn = /<TopicArn>([^<]+)/.exec(await callSns("CreateTopic", { Name: orders }))![1]!;
-  for (const queue of [orders, billing]) {
-    await callSns("Subscribe", {
-      TopicArn,
-      Protocol: "sqs",
-      Endpoint: arnOf(queue),
-      "Attributes.entry.1.key": "RawMessageDelivery",
-      "Attributes.entry.1.value": "true",
+motoTest(
+  "after an SNS fan-out, a redrive reaches only the service that failed",
+  async (fixture) => {
+    const orders = freshQueue();
+    const billing = fixture.queue;
+    await fixture.peer.create(orders);
+    const TopicArn = /<TopicArn>([^<]+)/.exec(await callSns("CreateTopic", { Name: orders }))![1]!;
+    for (const queue of [orders, billing]) {
+      await callSns("Subscribe", {
+        TopicArn,
+        Protocol: "sqs",
+        Endpoint: arnOf(queue),
+        "Attributes.entry.1.key": "RawMessageDelivery",
+        "Attributes.entry.1.value": "true",
+      });
+    }
+
+    // The event names `orders` as its queue, but fails both of its attempts on `billing`.
+    const result = await runTwoServices({
+      client: (options) => fixture.client(options).bq,
+      publish: () =>
+        callSns("Publish", { TopicArn, Message: EnvelopeCodec.encode(eventFor(orders)) }),
+      healthyQueue: orders,
+      failingQueue: billing,
     });
-  }
-  const result = await runTwoServices({
-    client: (options) => fixture.client(options).bq,
-    publish: () =>
-      callSns("Publish", { TopicArn, Message: EnvelopeCodec.encode(eventFor(orders)) }),
-    healthyQueue: orders,
-    failingQueue: billing,
-  });
-  assert.deepEqual(result, {
-    targets: [billing],
-    healthySuccesses: 1,
-    failures: 2,
-    successesAfterRedrive: 1,
-  });
-});
+    assert.deepEqual(result, {
+      targets: [billing],
+      healthySuccesses: 1,
+      failures: 2,
+      successesAfterRedrive: 1,
+    });
+  },
+);
 
-motoTest("a Lambda function records its source queue, but not a mere label", async (fixture) => {
-  const { bq } = fixture.client({ deadLetter: fixture.dead, maxAttempts: 1 });
-  bq.handle(EVENT, () => Promise.reject(new Error("down")));
-  const body = EnvelopeCodec.encode(eventFor("orders"));
-  const record = { messageId: "1", receiptHandle: "1", body, eventSourceARN: arnOf(fixture.queue) };
-  const originalQueueWith = async (options: { queue?: string }) => {
-    await sqsLambda(bq, options)({ Records: [record] });
-    return JSON.parse((await fixture.take(fixture.dead)).Body).dead_letter.original_queue;
-  };
-  assert.deepEqual({
-    fromArn: await originalQueueWith({}),
-    withLabel: await originalQueueWith({ queue: "label" }),
-  }, { fromArn: fixture.queue, withLabel: "orders" });
-});
+motoTest(
+  "sqsLambda() takes original_queue from the ARN, or from the envelope if the queue option is a label",
+  async (fixture) => {
+    const { bq } = fixture.client({ deadLetter: fixture.dead, maxAttempts: 1 });
+    bq.handle(EVENT, () => Promise.reject(new Error("down")));
+    const body = EnvelopeCodec.encode(eventFor("orders"));
+    const record = {
+      messageId: "1",
+      receiptHandle: "1",
+      body,
+      eventSourceARN: arnOf(fixture.queue),
+    };
+    const originalQueueWith = async (options: { queue?: string }) => {
+      await sqsLambda(bq, options)({ Records: [record] });
+      return JSON.parse((await fixture.take(fixture.dead)).Body).dead_letter.original_queue;
+    };
+    assert.deepEqual({
+      fromArn: await originalQueueWith({}),
+      withLabel: await originalQueueWith({ queue: "label" }),
+    }, { fromArn: fixture.queue, withLabel: "orders" });
+  },
+);
 
-motoTest("a plan warns if it bypasses the owner of the dead-letter queue", async (fixture) => {
+motoTest("planRedrive() warns if it bypasses the dead-letter queue's owner", async (fixture) => {
   const orders = freshQueue();
   const shared = `${freshQueue()}-dlq`;
   await fixture.peer.create(orders);
@@ -91,7 +108,10 @@ motoTest("a plan warns if it bypasses the owner of the dead-letter queue", async
   for (const queue of [fixture.dead, shared, `${orders}-dlq`]) {
     await fixture.peer.send(queue, letter);
   }
-  const warns = async (source: string, toQueue?: string, deadLetter: true | string = true) => {
+  const warns = async (
+    source: string,
+    { toQueue, deadLetter = true }: { toQueue?: string; deadLetter?: true | string } = {},
+  ) => {
     const { bq } = fixture.client({ deadLetter });
     const plan = await planRedrive(bq, source, { receive: true, toQueue });
     assert.deepEqual(plan.targets, { [orders]: 1 });
@@ -99,8 +119,8 @@ motoTest("a plan warns if it bypasses the owner of the dead-letter queue", async
   };
   assert.deepEqual({
     otherOwner: await warns(fixture.dead),
-    namedTarget: await warns(fixture.dead, orders),
-    sharedByOption: await warns(fixture.dead, undefined, fixture.dead),
+    namedTarget: await warns(fixture.dead, { toQueue: orders }),
+    sharedByOption: await warns(fixture.dead, { deadLetter: fixture.dead }),
     noOwner: await warns(shared),
     ownTarget: await warns(`${orders}-dlq`),
   }, {
@@ -112,19 +132,22 @@ motoTest("a plan warns if it bypasses the owner of the dead-letter queue", async
   });
 });
 
-motoTest("a missing dead-letter queue gets the RedrivePolicy's as advice", async (fixture) => {
-  const queue = freshQueue();
-  const deadLetterTargetArn = arnOf(fixture.dead);
-  const RedrivePolicy = JSON.stringify({ deadLetterTargetArn, maxReceiveCount: 10 });
-  await fixture.peer.call("CreateQueue", { QueueName: queue, Attributes: { RedrivePolicy } });
-  const { bq, seen } = fixture.client({ queue, deadLetter: true });
-  await bq.handle(EVENT, () => {}).consume({ waitMs: 0 });
-  const queues = [{ queue, deadLetterQueue: `${queue}-dlq` }];
-  const findings = await bq.transport.diagnose!({ queues, maxAttempts: 3 });
-  const advice = new RegExp(`set deadLetter: "${fixture.dead}".*sqs:SendMessage`);
-  assert.match(
-    seen.of("warning").find(({ code }) => code === "noDeadLetterQueue")!.message,
-    advice,
-  );
-  assert.match(findings.find(({ check }) => check === "deadLetterQueue")!.cure!, advice);
-});
+motoTest(
+  "if the dead-letter queue is missing, the worker and diagnose() suggest the RedrivePolicy's target",
+  async (fixture) => {
+    const queue = freshQueue();
+    const deadLetterTargetArn = arnOf(fixture.dead);
+    const RedrivePolicy = JSON.stringify({ deadLetterTargetArn, maxReceiveCount: 10 });
+    await fixture.peer.call("CreateQueue", { QueueName: queue, Attributes: { RedrivePolicy } });
+    const { bq, seen } = fixture.client({ queue, deadLetter: true });
+    await bq.handle(EVENT, () => {}).consume({ waitMs: 0 });
+    const queues = [{ queue, deadLetterQueue: `${queue}-dlq` }];
+    const findings = await bq.transport.diagnose!({ queues, maxAttempts: 3 });
+    const advice = new RegExp(`set deadLetter: "${fixture.dead}".*sqs:SendMessage`);
+    assert.match(
+      seen.of("warning").find(({ code }) => code === "noDeadLetterQueue")!.message,
+      advice,
+    );
+    assert.match(findings.find(({ check }) => check === "deadLetterQueue")!.cure!, advice);
+  },
+);

@@ -1,5 +1,5 @@
 /**
- * An HTTP proxy in front of an SQS server. It records requests and injects the errors of AWS.
+ * An HTTP proxy in front of an SQS server, which records requests and injects AWS errors.
  *
  * @module
  */
@@ -14,27 +14,28 @@ export interface ProxiedRequest {
   readonly action: string;
   readonly headers: Headers;
   readonly input: { readonly Entries: readonly { readonly Id: string }[] };
-  /** Sends the request to the server, with some fields replaced, and returns its answer. */
+  /** Sends the request to the server, with some fields replaced, and returns its response. */
   forward(changed?: object): Promise<Response>;
 }
 
-/** Answers in place of the server. Without a response, the proxy forwards the request. */
+/** Responds in place of the server. If it returns undefined, the proxy forwards the request. */
 export type Fault = (
   request: ProxiedRequest,
 ) => Response | undefined | Promise<Response | undefined>;
 
 /** A running proxy. */
 export interface FaultProxy {
-  /** The options that lead a transport through it. */
+  /** The transport options that route requests through the proxy. */
   options: { readonly endpoint: string; readonly prefix: string };
+  /** Runs for every request. Replacing it disables `next`. */
   fault: Fault;
-  /** Applies one fault to each of the next requests of an action. */
+  /** Applies the faults in order to an action's next requests. Replaces its unused faults. */
   next(action: string, ...faults: Fault[]): void;
-  /** Returns the requests of an action. */
+  /** Returns an action's requests so far, in order. */
   of(action: string): ProxiedRequest[];
 }
 
-/** Answers with an error of AWS. */
+/** Responds with an AWS error, without forwarding the request. */
 export function awsError(status: number, type: string): Fault {
   return () =>
     Response.json({ __type: `com.amazonaws.sqs#${type}`, message: "injected" }, { status });
@@ -47,9 +48,9 @@ export function refuseFirst(
   Message: string = "injected",
 ): Fault {
   return async ({ input: { Entries: [first, ...Entries] }, forward }) => {
-    const answer = Entries.length > 0 ? await (await forward({ Entries })).json() : {};
-    const Failed = [...answer.Failed ?? [], { Id: first!.Id, Code, SenderFault, Message }];
-    return Response.json({ Successful: [], ...answer, Failed });
+    const response = Entries.length > 0 ? await (await forward({ Entries })).json() : {};
+    const Failed = [...response.Failed ?? [], { Id: first!.Id, Code, SenderFault, Message }];
+    return Response.json({ Successful: [], ...response, Failed });
   };
 }
 
@@ -60,10 +61,10 @@ export async function withFaultProxy(
   options?: FixtureOptions,
 ): Promise<void> {
   const requests: ProxiedRequest[] = [];
-  const planned = new Map<string, Fault[]>();
+  const faultsByAction = new Map<string, Fault[]>();
   const proxy: Omit<FaultProxy, "options"> = {
-    fault: ({ action, ...rest }) => planned.get(action)?.shift()?.({ action, ...rest }),
-    next: (action, ...faults) => planned.set(action, faults),
+    fault: ({ action, ...rest }) => faultsByAction.get(action)?.shift()?.({ action, ...rest }),
+    next: (action, ...faults) => faultsByAction.set(action, faults),
     of: (action) => requests.filter((request) => request.action === action),
   };
   await withHttp(async (incoming) => {
@@ -72,8 +73,8 @@ export async function withFaultProxy(
     const input = await incoming.json();
     const forward = async (changed = {}): Promise<Response> => {
       const body = JSON.stringify({ ...input, ...changed });
-      const answer = await fetch(url, { method: "POST", headers, body });
-      return new Response(await answer.text(), { status: answer.status });
+      const response = await fetch(url, { method: "POST", headers, body });
+      return new Response(await response.text(), { status: response.status });
     };
     const request = {
       action: headers.get("x-amz-target")!.split(".")[1]!,
@@ -91,7 +92,7 @@ export async function withFaultProxy(
   });
 }
 
-/** Starts one SQS for a test file. Returns the function that registers a test behind a fault proxy. */
+/** Starts an SQS server for a file. Returns a function that registers a test with a proxy. */
 export async function faultTests(): Promise<
   (
     title: string,

@@ -1,5 +1,6 @@
 /**
- * Compares `sqsFetch()` with `sqs()`: the same messages, refusals and outcomes.
+ * Tests `sqsFetch()` (`transports/sqs/fetch/`), which publishes without the AWS SDK. It must write
+ * the same messages and report the same errors as `sqs()`.
  *
  * @module
  * @level short
@@ -22,13 +23,13 @@ import { CREDENTIALS } from "./harness.ts";
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
-const optionsOf = (url: string, more: Partial<SqsFetchOptions> = {}): SqsFetchOptions => ({
+const optionsOf = (url: string, overrides: Partial<SqsFetchOptions> = {}): SqsFetchOptions => ({
   url: `sqs://us-east-1?endpoint=${encodeURIComponent(url)}`,
   credentials: CREDENTIALS,
-  ...more,
+  ...overrides,
 });
 
-async function using(
+async function withFetchTransport(
   options: SqsFetchOptions,
   work: (transport: Transport, events: readonly TransportEvent[]) => Promise<void>,
 ): Promise<void> {
@@ -43,7 +44,7 @@ async function using(
 }
 
 /** Describes an outcome without its causes. */
-function said(outcome: PublishOutcome | undefined): unknown {
+function summarize(outcome: PublishOutcome | undefined): unknown {
   if (outcome === undefined || outcome.status === "confirmed") return outcome;
   const { name, message, code, fatal } = outcome.error as Error & {
     code?: string;
@@ -60,39 +61,51 @@ const MESSAGES: readonly Outgoing[] = [
 
 for (const fifo of [false, true]) {
   const kind = fifo ? "FIFO" : "standard";
-  test(`SQS over fetch: a ${kind} queue gets what the transport on the SDK writes`, async () => {
-    await withFixture(broker().url, async (fixture) => {
-      const both: unknown[][] = [];
-      const messages = fifo ? MESSAGES.map((message) => ({ ...message, key: "a" })) : MESSAGES;
-      const write = async (transport: Transport): Promise<void> => {
-        const written: unknown[] = [];
-        for (const [index, message] of messages.entries()) {
-          // A FIFO queue drops a second message with the same id.
-          const body = text(message.body)
-            .replace(/"id":"[^"]+"/, `"id":"${kind}-${index}"`);
-          const sent = { ...message, body: bytes(body) };
-          const outcomes = await transport.publish(fixture.queue, [sent]);
-          assert.deepEqual(outcomes, [{ status: "confirmed" }]);
-          const { Body, MessageAttributes, Attributes } = await fixture.take();
-          written.push([Body, MessageAttributes, Attributes?.["MessageGroupId"]]);
-        }
-        both.push(written);
-      };
-      await write(await fixture.transport());
-      await fixture.peer.deleteQueue(fixture.queue);
-      await fixture.peer.create(fixture.queue);
-      await using(optionsOf(broker().url), write);
-      assert.deepEqual(both[1], both[0]);
-      assert.equal(both[0]!.length, 3);
-    }, { fifo });
-  }, { ignore });
+  test(
+    `SQS over fetch: a ${kind} queue gets the same bodies, attributes and group ids as from sqs()`,
+    async () => {
+      await withFixture(broker().url, async (fixture) => {
+        const messages = fifo ? MESSAGES.map((message) => ({ ...message, key: "a" })) : MESSAGES;
+        const writtenBySdk: unknown[] = [];
+        const writtenByFetch: unknown[] = [];
+        const publishAndCollect = async (
+          transport: Transport,
+          written: unknown[],
+        ): Promise<void> => {
+          for (const [index, message] of messages.entries()) {
+            // A FIFO queue drops a second message with the same id.
+            const body = text(message.body)
+              .replace(/"id":"[^"]+"/, `"id":"${kind}-${index}"`);
+            const sent = { ...message, body: bytes(body) };
+            const outcomes = await transport.publish(fixture.queue, [sent]);
+            assert.deepEqual(outcomes, [{ status: "confirmed" }]);
+            const { Body, MessageAttributes, Attributes } = await fixture.take();
+            written.push({ Body, MessageAttributes, groupId: Attributes?.["MessageGroupId"] });
+          }
+        };
+        await publishAndCollect(await fixture.transport(), writtenBySdk);
+
+        // Recreate the queue, so that a FIFO queue accepts the same ids again.
+        await fixture.peer.deleteQueue(fixture.queue);
+        await fixture.peer.create(fixture.queue);
+        await withFetchTransport(
+          optionsOf(broker().url),
+          (transport) => publishAndCollect(transport, writtenByFetch),
+        );
+        assert.deepEqual(writtenByFetch, writtenBySdk);
+        assert.equal(writtenBySdk.length, 3);
+      }, { fifo });
+    },
+    { ignore },
+  );
 }
 
 test(
   "SQS over fetch: one invalid message of 25 fails alone",
   async () => {
     await withFixture(broker().url, async (fixture) => {
-      await using(optionsOf(broker().url), async (transport) => {
+      await withFetchTransport(optionsOf(broker().url), async (transport) => {
+        // SQS forbids the character U+0001.
         const bodies = Array.from(
           { length: 25 },
           (_, n) => bytes(n === 7 ? "a\u0001" : SAMPLE_BODY),
@@ -102,84 +115,104 @@ test(
           outcomes.map(({ status }) => status === "confirmed"),
           bodies.map((_, n) => n !== 7),
         );
-        assert.equal((await fixture.peer.count(fixture.queue))[0], 24);
+        assert.equal((await fixture.peer.size(fixture.queue)).ready, 24);
       });
     });
   },
   { ignore },
 );
 
-/** Publishes one message by both transports and compares the outcomes. */
-async function alike(
+/** Asserts that a publish has the same outcome on both transports, and returns that outcome. */
+async function assertSameOutcome(
   fixture: Fixture,
   message: Outgoing,
   queue: string = fixture.queue,
-  more: Partial<SqsFetchOptions> = {},
+  overrides: Partial<SqsFetchOptions> = {},
 ): Promise<unknown> {
-  const big = await fixture.transport(fixture.make(more as object));
+  const sdkTransport = await fixture.transport(fixture.make(overrides as object));
   const attempt = async (transport: Transport): Promise<unknown> => {
     try {
-      return said((await transport.publish(queue, [message]))[0]);
+      return summarize((await transport.publish(queue, [message]))[0]);
     } catch (error) {
-      return said({ status: "failed", error: error as Error });
+      return summarize({ status: "failed", error: error as Error });
     }
   };
-  const theirs = await attempt(big);
-  await using(optionsOf(fixture.url, more), async (transport) => {
-    assert.deepEqual(await attempt(transport), theirs);
+  const sdkOutcome = await attempt(sdkTransport);
+  await withFetchTransport(optionsOf(fixture.url, overrides), async (transport) => {
+    assert.deepEqual(await attempt(transport), sdkOutcome);
   });
-  return theirs;
+  return sdkOutcome;
 }
 
-test("SQS over fetch: refusals have the same errors", async () => {
+test("SQS over fetch: an invalid publish fails with the same error as on sqs()", async () => {
   await withFixture(broker().url, async (fixture) => {
-    const refusals = [
-      await alike(fixture, { body: bytes(SAMPLE_BODY), delayMs: 900_001 }),
-      await alike(fixture, { body: bytes("\u0001") }),
-      await alike(fixture, { body: new Uint8Array() }),
-      await alike(fixture, { body: bytes("x".repeat(2_000)) }, fixture.queue, {
-        maxMessageBytes: 1_024,
-      }),
-      await alike(fixture, { body: bytes(SAMPLE_BODY) }, "no-such-queue"),
-      await alike(fixture, { body: bytes(SAMPLE_BODY) }, ""),
-    ] as { code: string; fatal?: boolean; message: string }[];
-    assert.deepEqual(refusals.map(({ code }) => code), [
-      "unsupported",
-      "publish_failed",
-      "publish_failed",
-      "publish_failed",
-      "connection",
-      "invalid_option",
-    ]);
-    assert.equal(refusals[4]!.fatal, true);
-    assert.match(refusals[4]!.message, /no-such-queue.*does not exist in this region/s);
+    const refusalOf = async (
+      message: Outgoing,
+      queue?: string,
+      overrides?: Partial<SqsFetchOptions>,
+    ) =>
+      await assertSameOutcome(fixture, message, queue, overrides) as {
+        code: string;
+        fatal?: boolean;
+        message: string;
+      };
+
+    // SQS delays a message by at most 900 s.
+    const longDelay = await refusalOf({ body: bytes(SAMPLE_BODY), delayMs: 900_001 });
+    const forbiddenCharacter = await refusalOf({ body: bytes("\u0001") });
+    const emptyBody = await refusalOf({ body: new Uint8Array() });
+    const tooLarge = await refusalOf({ body: bytes("x".repeat(2_000)) }, fixture.queue, {
+      maxMessageBytes: 1_024,
+    });
+    const missingQueue = await refusalOf({ body: bytes(SAMPLE_BODY) }, "no-such-queue");
+    const emptyQueueName = await refusalOf({ body: bytes(SAMPLE_BODY) }, "");
+
+    assert.equal(longDelay.code, "unsupported");
+    assert.equal(forbiddenCharacter.code, "publish_failed");
+    assert.equal(emptyBody.code, "publish_failed");
+    assert.equal(tooLarge.code, "publish_failed");
+    assert.equal(emptyQueueName.code, "invalid_option");
+    assert.equal(missingQueue.code, "connection");
+    assert.equal(missingQueue.fatal, true);
+    assert.match(missingQueue.message, /no-such-queue.*does not exist in this region/s);
   });
 }, { ignore });
 
-test("SQS over fetch: a delay is kept", async () => {
+test("SQS over fetch: a message published with delayMs is delayed", async () => {
   await withFixture(broker().url, async (fixture) => {
-    await using(optionsOf(broker().url), async (transport) => {
+    await withFetchTransport(optionsOf(broker().url), async (transport) => {
       await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY), delayMs: 600_000 }]);
-      assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 1, 0]);
+      assert.deepEqual(await fixture.peer.size(fixture.queue), {
+        ready: 0,
+        delayed: 1,
+        inFlight: 0,
+      });
     });
   });
 }, { ignore });
 
 test(
-  "SQS over fetch: a cut answer leaves it uncertain, and the next publish is confirmed",
+  "SQS over fetch: a publish whose response is cut off is uncertain, and the next publish is confirmed",
   async () => {
     await withFixture(broker().url, async (fixture) => {
       const proxy = await startProxy(broker().port);
       try {
         const url = `http://127.0.0.1:${proxy.port}`;
-        await using(optionsOf(url, { prefix: `${url}/000000000000` }), async (transport) => {
-          const cut = proxy.cutAnswer();
-          const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-          await cut;
-          assert.equal(outcome?.status, "uncertain");
-          const again = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-          assert.deepEqual(again, [{ status: "confirmed" }]);
-        });
+        await withFetchTransport(
+          optionsOf(url, { prefix: `${url}/000000000000` }),
+          async (transport) => {
+            const cut = proxy.cutAnswer();
+            const [outcome] = await transport.publish(fixture.queue, [{
+              body: bytes(SAMPLE_BODY),
+            }]);
+            await cut;
+            assert.equal(outcome?.status, "uncertain");
+            const nextOutcomes = await transport.publish(fixture.queue, [{
+              body: bytes(SAMPLE_BODY),
+            }]);
+            assert.deepEqual(nextOutcomes, [{ status: "confirmed" }]);
+          },
+        );
       } finally {
         await proxy.close();
       }
@@ -189,51 +222,62 @@ test(
 );
 
 test(
-  "SQS over fetch: credentials that fail once are asked again; unusable ones end the publish",
+  "SQS over fetch: a credentials function is retried if it throws, but an invalid result fails the publish",
   async () => {
     await withFixture(broker().url, async (fixture) => {
       let calls = 0;
       const flaky = (): typeof CREDENTIALS => {
-        if (++calls === 1) throw new Error("the role cannot be reached");
+        calls++;
+        if (calls === 1) throw new Error("the role cannot be reached");
         return CREDENTIALS;
       };
-      await using(optionsOf(broker().url, { credentials: flaky }), async (transport) => {
-        const outcomes = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-        assert.deepEqual(outcomes, [{ status: "confirmed" }]);
-      });
-      const wrong = (): never => ({ accessKeyId: "a" }) as never;
-      await using(optionsOf(broker().url, { credentials: wrong }), async (transport) => {
-        const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
-        assert.match(JSON.stringify(said(outcome)), /'secretAccessKey' has to be a string/);
-      });
+      await withFetchTransport(
+        optionsOf(broker().url, { credentials: flaky }),
+        async (transport) => {
+          const outcomes = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+          assert.deepEqual(outcomes, [{ status: "confirmed" }]);
+        },
+      );
+
+      const withoutSecret = (): never => ({ accessKeyId: "a" }) as never;
+      await withFetchTransport(
+        optionsOf(broker().url, { credentials: withoutSecret }),
+        async (transport) => {
+          const [outcome] = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+          assert.match(JSON.stringify(summarize(outcome)), /'secretAccessKey' has to be a string/);
+        },
+      );
     });
   },
   { ignore },
 );
 
-test("SQS over fetch: options say what is missing, and name no secret", () => {
+test("SQS over fetch: an invalid option throws an error that names the option, but no secret", () => {
   const secret = "very-secret";
-  const make = (options: object): () => void => () => sqsFetch(options as SqsFetchOptions);
+  const creatingWith = (options: object): () => void => () => sqsFetch(options as SqsFetchOptions);
   const credentials = CREDENTIALS;
-  assert.throws(make({ url: "sqs://", credentials }), /'url': the URL must specify the region/);
   assert.throws(
-    make({ url: "sqs://r" }),
+    creatingWith({ url: "sqs://", credentials }),
+    /'url': the URL must specify the region/,
+  );
+  assert.throws(
+    creatingWith({ url: "sqs://r" }),
     /'credentials': this transport does not read environment variables/,
   );
-  assert.throws(make({ url: "sqs://r", credentials, waitTimeMs: 1 }), /'waitTimeMs'/);
+  assert.throws(creatingWith({ url: "sqs://r", credentials, waitTimeMs: 1 }), /'waitTimeMs'/);
   for (const name of ["accessKeyId", "secretAccessKey", "sessionToken"]) {
     assert.throws(
-      make({ url: "sqs://r", credentials: { ...credentials, [name]: `${secret}\n` } }),
+      creatingWith({ url: "sqs://r", credentials: { ...credentials, [name]: `${secret}\n` } }),
       { message: new RegExp(`^(?!.*${secret}).*'${name}'.*line break`) },
     );
   }
   assert.throws(
-    make({ url: "sqs://r", credentials: { accessKeyId: secret, secretAccessKey: 7 } }),
+    creatingWith({ url: "sqs://r", credentials: { accessKeyId: secret, secretAccessKey: 7 } }),
     (error: Error) => /'secretAccessKey'/.test(error.message) && !error.message.includes(secret),
   );
 });
 
-test("SQS over fetch: a worker on it ends at once and says which package works", async () => {
+test("SQS over fetch: run() rejects immediately, and says which package can consume", async () => {
   const bq = new BabelQueue(sqsFetch(optionsOf("http://127.0.0.1:1")), { onEvent() {} });
   bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(bq.run(), {
@@ -243,57 +287,69 @@ test("SQS over fetch: a worker on it ends at once and says which package works",
   await bq.close();
 });
 
-test("SQS over fetch: inside workerd it publishes, refuses and says why", async () => {
-  await withFixture(broker().url, async (fixture) => {
-    await inWorkerd(async (order) => {
-      const options = optionsOf(broker().url);
-      const { queue } = fixture;
-      const messages = Array.from(
-        { length: 12 },
-        () => ({ body: SAMPLE_BODY, headers: { tenant: "7" } }),
-      );
-      assert.deepEqual(
-        await order({ transport: "sqs", options, queue, messages }),
-        messages.map(() => null),
-      );
-      const { Body, MessageAttributes } = await fixture.take();
-      await (await fixture.transport()).publish(queue, [{
-        body: bytes(SAMPLE_BODY),
-        headers: { tenant: "7" },
-      }]);
-      assert.equal(Body, SAMPLE_BODY);
-      assert.deepEqual(MessageAttributes, (await fixture.take()).MessageAttributes);
-      assert.equal((await fixture.peer.count(queue))[0], 11);
-      const body = SAMPLE_BODY;
-      const [missing] = await order({
-        transport: "sqs",
-        options,
-        queue: "none",
-        messages: [{ body }],
-      });
-      assert.match(missing!.message, /does not exist in this region/);
-      const [late] = await order({
-        transport: "sqs",
-        options,
-        queue,
-        messages: [{ body, delayMs: 1e9 }],
-      });
-      assert.equal(late!.code, "unsupported");
-      const unreachable = optionsOf("http://127.0.0.1:1");
-      const [lost] = await order({
-        transport: "sqs",
-        options: unreachable,
-        queue,
-        timeoutMs: 2_000,
-        messages: [{ body }],
-      });
-      assert.ok(["connection", "publish_failed"].includes(lost!.code), JSON.stringify(lost));
-    });
-  });
-}, { ignore: ignore || absentWorkerd(), timeoutMs: 120_000 });
+test(
+  "SQS over fetch: in workerd, valid messages are published and failures report their cause",
+  async () => {
+    await withFixture(broker().url, async (fixture) => {
+      await inWorkerd(async (publish) => {
+        const options = optionsOf(broker().url);
+        const { queue } = fixture;
+        const messages = Array.from(
+          { length: 12 },
+          () => ({ body: SAMPLE_BODY, headers: { tenant: "7" } }),
+        );
+        assert.deepEqual(
+          await publish({ transport: "sqs", options, queue, messages }),
+          messages.map(() => null),
+        );
+        const { Body, MessageAttributes } = await fixture.take();
+        await (await fixture.transport()).publish(queue, [{
+          body: bytes(SAMPLE_BODY),
+          headers: { tenant: "7" },
+        }]);
+        assert.equal(Body, SAMPLE_BODY);
+        assert.deepEqual(MessageAttributes, (await fixture.take()).MessageAttributes);
+        // Workerd has published 12 messages and `sqs()` one, and two were taken.
+        assert.equal((await fixture.peer.size(queue)).ready, 11);
 
+        const body = SAMPLE_BODY;
+        const [missingQueue] = await publish({
+          transport: "sqs",
+          options,
+          queue: "none",
+          messages: [{ body }],
+        });
+        assert.match(missingQueue!.message, /does not exist in this region/);
+
+        const [longDelay] = await publish({
+          transport: "sqs",
+          options,
+          queue,
+          messages: [{ body, delayMs: 1e9 }],
+        });
+        assert.equal(longDelay!.code, "unsupported");
+
+        const unreachable = optionsOf("http://127.0.0.1:1");
+        const [noConnection] = await publish({
+          transport: "sqs",
+          options: unreachable,
+          queue,
+          timeoutMs: 2_000,
+          messages: [{ body }],
+        });
+        assert.ok(
+          ["connection", "publish_failed"].includes(noConnection!.code),
+          JSON.stringify(noConnection),
+        );
+      });
+    });
+  },
+  { ignore: ignore || absentWorkerd(), timeoutMs: 120_000 },
+);
+
+/** Gives `work` a function that publishes from workerd. Each result is an error or null. */
 async function inWorkerd(
-  work: (order: (order: EdgeOrder) => Promise<EdgeResult[]>) => Promise<void>,
+  work: (publish: (order: EdgeOrder) => Promise<EdgeResult[]>) => Promise<void>,
 ): Promise<void> {
   const worker = await startWorkerd("tests/platforms/programs/edge_publish.ts");
   try {

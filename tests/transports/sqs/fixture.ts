@@ -1,5 +1,6 @@
 /**
- * One queue of one test, with our transports and a bare client. It records our requests.
+ * Gives a test its own SQS queue and dead-letter queue, with transports, clients and a `Peer` to
+ * inspect the queues. It records the requests of the transports that `make` creates.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import { QueueFixture, type RecordedClient } from "../../fixtures/queue_fixture.
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 import { Peer, type WireMessage } from "./peer.ts";
 
-/** A request of our transport. */
+/** A request that a transport has sent. */
 export interface RecordedCall {
   readonly name: string;
   readonly input: Readonly<Record<string, unknown>>;
@@ -28,9 +29,9 @@ export interface FixtureOptions {
 export class Fixture extends QueueFixture {
   readonly url: string;
   readonly peer: Peer;
-  /** Our requests, in order. */
+  /** The requests sent through `sdk`, in order. */
   readonly calls: RecordedCall[] = [];
-  /** A client of the SDK that records. */
+  /** An AWS SDK client that records its requests in `calls`. */
   readonly sdk: SqsClient;
 
   private constructor(url: string, { fifo }: FixtureOptions) {
@@ -49,47 +50,47 @@ export class Fixture extends QueueFixture {
     this.onClose(() => bare.destroy());
   }
 
-  /** Opens one and creates its queues. */
+  /** Creates a fixture and its queues. */
   static async open(url: string, options: FixtureOptions = {}): Promise<Fixture> {
     const fixture = new Fixture(url, options);
     await fixture.peer.create(fixture.queue, options.attributes);
     return fixture;
   }
 
-  /** The dead-letter queue of its queue. */
+  /** The dead-letter queue's name. */
   override get dead(): string {
     return this.queue.replace(/(\.fifo)?$/, "-dlq$1");
   }
 
-  /** The inputs of our calls of a name. */
+  /** Returns the inputs of the recorded requests for one action, such as `ReceiveMessage`. */
   inputsOf(name: string): RecordedCall["input"][] {
     return this.calls.filter((call) => call.name === name).map(({ input }) => input);
   }
 
-  /** A transport on the recording client, not yet open. */
+  /** Creates an unopened transport whose requests are recorded. */
   make(options: SqsOptions = {}): SqsTransport {
     return sqs({ client: this.sdk, waitTimeMs: 1_000, ...options });
   }
 
-  /** A transport on a client of its own, not yet open. */
+  /** Creates an unopened transport with its own SDK client, whose requests are not recorded. */
   makeWithOwnClient(options: SqsOptions = {}): SqsTransport {
     return sqs(optionsFor(this.url, options));
   }
 
-  /** An open transport. */
+  /** Opens a transport. */
   async transport(
     transport: SqsTransport = this.make(),
-    more: Partial<TransportContext> = {},
+    overrides: Partial<TransportContext> = {},
   ): Promise<SqsTransport> {
-    return await this.opened(transport, more);
+    return await this.opened(transport, overrides);
   }
 
-  /** A client on its queue. */
+  /** Creates a `BabelQueue` client for the fixture's queue. */
   client(options: BabelQueueOptions = {}, transport: SqsTransport = this.make()): RecordedClient {
     return this.clientOn(transport, options);
   }
 
-  /** Takes one message off a queue, as a bare client. */
+  /** Receives and deletes one message through the peer. Rejects if the queue is empty. */
   async take(queue: string = this.queue): Promise<WireMessage> {
     const [message] = await this.peer.receive(queue, 1);
     if (message === undefined) throw new Error(`Cannot take a message: '${queue}' is empty`);

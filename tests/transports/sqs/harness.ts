@@ -1,5 +1,5 @@
 /**
- * SQS as the transport suite and the tests beside it use it.
+ * Connects the shared transport suite and the SQS tests to an emulator (ElasticMQ or moto).
  *
  * @module
  */
@@ -23,77 +23,77 @@ export const FEATURES: SuiteFeatures = {
   quietMs: 300,
 };
 
-/** A lease that a test can wait for, in milliseconds. */
+/** A visibility timeout that is short enough for a test to wait for. */
 const SHORT_LEASE_MS = 5_000;
 
-/** Credentials that a stand-in takes. */
+/** Credentials that the emulators accept. */
 export const CREDENTIALS = { accessKeyId: "test", secretAccessKey: "test" };
 
-/** Options for a stand-in. */
-export function optionsFor(url: string, more: SqsOptions = {}): SqsOptions {
+/** Returns the transport options for the emulator at `url`. */
+export function optionsFor(url: string, overrides: SqsOptions = {}): SqsOptions {
   return {
     url: `sqs://us-east-1?endpoint=${encodeURIComponent(url)}`,
     credentials: CREDENTIALS,
     waitTimeMs: 1_000,
-    ...more,
+    ...overrides,
   };
 }
 
-/** A name that no test has used before. */
+/** Returns a unique queue name. */
 export function freshQueue(fifo: boolean = false): string {
   return `q-${crypto.randomUUID()}${fifo ? ".fifo" : ""}`;
 }
 
-/** A client of the SDK itself, which needs no permission for the system's name on Deno. */
-export function bareClient(url: string, more: object = {}): SQSClient {
+/** Creates a plain AWS SDK client. Its fixed user agent needs no Deno permission to read the OS. */
+export function bareClient(url: string, overrides: object = {}): SQSClient {
   return new SQSClient({
     endpoint: url,
     region: "us-east-1",
     credentials: CREDENTIALS,
     requestHandler: new FetchHandler() as never,
     defaultUserAgentProvider: () => Promise.resolve([["test"]]),
-    ...more,
+    ...overrides,
   });
 }
 
-/** Keeps the receipt handles that pass, so that a test can end leases from outside. */
-class Listening extends FetchHandler {
+/** Records receipt handles, so that a test can expire leases without the transport knowing. */
+class ReceiptRecorder extends FetchHandler {
   readonly handles: [queueUrl: string, handle: string][] = [];
 
   override async handle(
     request: Parameters<FetchHandler["handle"]>[0],
     options: Parameters<FetchHandler["handle"]>[1],
   ): ReturnType<FetchHandler["handle"]> {
-    const answer = await super.handle(request, options);
+    const result = await super.handle(request, options);
     const target = new Headers(request.headers).get("x-amz-target");
-    if (target !== "AmazonSQS.ReceiveMessage") return answer;
+    if (target !== "AmazonSQS.ReceiveMessage") return result;
     const decode = (body: string | Uint8Array): Record<string, unknown> =>
       JSON.parse(typeof body === "string" ? body : text(body));
-    const { Messages = [] } = decode(answer.response.body);
+    const { Messages = [] } = decode(result.response.body);
     for (const { ReceiptHandle } of Messages as { ReceiptHandle: string }[]) {
       this.handles.push([String(decode(request.body!)["QueueUrl"]), ReceiptHandle]);
     }
-    return answer;
+    return result;
   }
 }
 
-/** Prepares a stand-in for one test of the suite. */
+/** Creates the harness for one test of the suite. */
 export function sqsHarness(
   broker: RunningBroker,
-  more: SqsOptions = {},
+  overrides: SqsOptions = {},
 ): TransportHarness {
   const queues: string[] = [];
   const peer = new Peer(broker.url);
-  const listening = new Listening();
+  const receipts = new ReceiptRecorder();
   return {
     transport: ({ leaseMs = SHORT_LEASE_MS } = {}) =>
       sqs(optionsFor(broker.url, {
-        clientOptions: { requestHandler: listening },
+        clientOptions: { requestHandler: receipts },
         visibilityTimeoutMs: leaseMs,
-        ...more,
+        ...overrides,
       })),
     async queue() {
-      const queue = freshQueue(more.fifo);
+      const queue = freshQueue(overrides.fifo);
       queues.push(queue);
       await peer.create(queue);
       return queue;
@@ -107,13 +107,13 @@ export function sqsHarness(
       for (const queue of queues) await peer.forbidDead(queue, on);
     },
     async expireLease() {
-      for (const [QueueUrl, ReceiptHandle] of listening.handles.splice(0)) {
+      for (const [QueueUrl, ReceiptHandle] of receipts.handles.splice(0)) {
         const input = { QueueUrl, ReceiptHandle, VisibilityTimeout: 0 };
         // The handle of a deleted message is invalid.
         await peer.call("ChangeMessageVisibility", input).catch(() => {});
         // Only another receive makes the first handle invalid.
-        const again = { QueueUrl, MaxNumberOfMessages: 10, VisibilityTimeout: 0 };
-        await peer.call("ReceiveMessage", again);
+        const receiveInput = { QueueUrl, MaxNumberOfMessages: 10, VisibilityTimeout: 0 };
+        await peer.call("ReceiveMessage", receiveInput);
       }
     },
     ...(broker.owned ? { restartBroker: () => broker.restart() } : {}),

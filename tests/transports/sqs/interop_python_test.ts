@@ -1,5 +1,6 @@
 /**
- * Exchanges messages with the published Python SDK on ElasticMQ.
+ * Tests that `transports/sqs/` exchanges messages with the published Python SDK on ElasticMQ. An
+ * exchange's `peer` is the Python process, whereas `fixture.peer` is a plain SQS client.
  *
  * @module
  * @level long
@@ -15,7 +16,7 @@ import { absentPython } from "../../fixtures/interop/python.ts";
 import { type Exchange, pythonTests, wePublish } from "../../fixtures/interop/python_suite.ts";
 import { type Fixture, withFixture } from "./fixture.ts";
 
-/** An exchange, with a bare client at hand. */
+/** An exchange that also exposes its SQS fixture. */
 interface SqsExchange extends Exchange {
   readonly fixture: Fixture;
 }
@@ -29,7 +30,7 @@ function exchangeOf(fixture: Fixture, peer: Peer): SqsExchange {
     queue: fixture.queue,
     dead: fixture.dead,
     client: (options) => fixture.client(options),
-    ready: async (queue) => (await fixture.peer.count(queue))[0],
+    ready: async (queue) => (await fixture.peer.size(queue)).ready,
     size,
     holds: (queue, count) => eventually(async () => assert.equal(await size(queue), count, queue)),
     take: async (queue) => (await fixture.take(queue)).Body,
@@ -42,29 +43,29 @@ function exchangeOf(fixture: Fixture, peer: Peer): SqsExchange {
 
 const address = (broker: RunningBroker): string => `http://127.0.0.1:${broker.port}`;
 
-const exchange = pythonTests<RunningBroker, SqsExchange>({
+const exchangeTest = pythonTests<RunningBroker, SqsExchange>({
   name: "SQS",
   client: "sqs",
   ignore: await absentSqs({ own: true }) || await absentPython("sqs"),
   headers: { tenant: "7" },
   async start() {
     const broker = await startSqs({ own: true, stores: false });
-    // As the SDK takes it.
+    // The Python SDK takes the endpoint as part of an `sqs://` URL.
     return { ...broker, url: `sqs://us-east-1?endpoint=${encodeURIComponent(broker.url)}` };
   },
   enter: (broker, peer, act) =>
     withFixture(address(broker), (fixture) => act(exchangeOf(fixture, peer))),
 });
 
-exchange("the peer handles what we publish", async (x) => {
-  const id = await wePublish(x);
-  const { handled } = await x.peer.work({ queue: x.queue, urns: [URN], count: 1 });
+exchangeTest("a Python worker handles a message that this library publishes", async (exchange) => {
+  const id = await wePublish(exchange);
+  const { handled } = await exchange.peer.work({ queue: exchange.queue, urns: [URN], count: 1 });
   const [{ headers: _, ...message } = { headers: {} }] = handled;
   assert.deepEqual(message, { id, urn: URN, data: DATA, attempts: 0, traceId: TRACE });
-  await x.holds(x.queue, 0);
+  await exchange.holds(exchange.queue, 0);
 });
 
-exchange("both sides write the same attributes beside the same body", async ({ fixture, peer }) => {
+exchangeTest("both SDKs write the same attributes for the same body", async ({ fixture, peer }) => {
   await peer.publish({ queue: fixture.queue, job: URN, data: DATA, traceId: TRACE });
   const theirs = await fixture.take();
   const transport = await fixture.transport();

@@ -1,5 +1,10 @@
 /**
- * `sqsLambda`, on events in the shape that AWS documents. Dead letters and delays go to ElasticMQ.
+ * Tests `sqsLambda()` (`transports/sqs/lambda/`) on events in the shape that AWS documents. The
+ * last tests send their dead letters and delays to ElasticMQ.
+ *
+ * A _record_ is one message of an event. Lambda deletes every record unless the function _reports_
+ * it in `batchItemFailures`. A _follower_ is a FIFO record that is not the first of its group in
+ * the event. `maxAttempts` is 3 unless a test sets it.
  *
  * @module
  * @level short
@@ -18,9 +23,9 @@ import { withFixture } from "./fixture.ts";
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
-interface Parts {
+interface RecordOptions {
   readonly queue?: string;
-  readonly count?: number;
+  readonly receiveCount?: number;
   readonly group?: string;
   readonly attributes?: Record<string, string>;
 }
@@ -28,14 +33,14 @@ interface Parts {
 /** A record whose `messageId` is its `data.n`. */
 function record(
   n: number,
-  { queue = "orders", count = 1, group, attributes = {} }: Parts = {},
+  { queue = "orders", receiveCount = 1, group, attributes = {} }: RecordOptions = {},
 ): SQSRecord {
   return {
     messageId: `${n}`,
     receiptHandle: `receipt-${n}`,
     body: envelope({ data: `{"n":${n}}` }),
     attributes: {
-      ApproximateReceiveCount: `${count}`,
+      ApproximateReceiveCount: `${receiveCount}`,
       SentTimestamp: "1760000000123",
       SenderId: "AIDAEXAMPLE",
       ApproximateFirstReceiveTimestamp: "1760000000125",
@@ -54,143 +59,192 @@ function record(
   };
 }
 
-const failures = ({ batchItemFailures }: SqsBatchResponse): string =>
-  batchItemFailures.map(({ itemIdentifier }) => itemIdentifier).join("");
+const reportedIds = ({ batchItemFailures }: SqsBatchResponse): string[] =>
+  batchItemFailures.map(({ itemIdentifier }) => itemIdentifier);
 
 test("sqsLambda() reports the failed records, and gives handlers attempt, queue, key and headers", () =>
   withClient({}, async ({ bq }) => {
-    const seen: unknown[] = [];
+    const calls: unknown[] = [];
     bq.handle(URN, ({ n }, { attempt, queue, key, headers, replay }) => {
-      seen.push([n, attempt, queue, key, { ...headers }, replay]);
+      calls.push({ n, attempt, queue, key, headers: { ...headers }, replay });
       if (n === 1) throw new Error("no");
     });
     const handler = sqsLambda(bq) satisfies SQSHandler;
     const attributes = { "bq-job": URN, "bq-schema-version": "1", "bq-replay-bypass": "1" };
-    const Records = [record(1, { group: "t" }), record(2, { count: 2, group: "t", attributes })];
+    const Records = [
+      record(1, { group: "t" }),
+      record(2, { receiveCount: 2, group: "t", attributes }),
+    ];
     assert.deepEqual(await handler({ Records }), { batchItemFailures: [{ itemIdentifier: "1" }] });
-    assert.deepEqual(seen, [
-      [1, 1, "orders", "t", {}, false],
-      [2, 2, "orders", "t", { "bq-replay-bypass": "1" }, true],
+    assert.deepEqual(calls, [
+      { n: 1, attempt: 1, queue: "orders", key: "t", headers: {}, replay: false },
+      {
+        n: 2,
+        attempt: 2,
+        queue: "orders",
+        key: "t",
+        headers: { "bq-replay-bypass": "1" },
+        replay: true,
+      },
     ]);
     assert.deepEqual(await handler({ Records: [] }), { batchItemFailures: [] });
   }));
 
-test("without dead letters, poison, another version and a last attempt are left to the RedrivePolicy", () =>
+test("with deadLetter off, sqsLambda() reports poison, an unsupported version and a failed last attempt", () =>
   withClient({}, async ({ bq }) => {
     const ran: unknown[] = [];
-    bq.handle(URN, ({ n }) => (ran.push(n), Promise.reject(new Error("no"))));
+    bq.handle(URN, ({ n }) => {
+      ran.push(n);
+      return Promise.reject(new Error("no"));
+    });
     const Records = [
       { ...record(1), body: "not JSON" },
       record(2, { attributes: { "bq-schema-version": "2" } }),
-      record(3, { count: 3 }),
+      record(3, { receiveCount: 3 }),
     ];
-    assert.deepEqual([failures(await sqsLambda(bq)({ Records })), ran], ["123", [3]]);
+    // Reporting the records leaves them to the queue's RedrivePolicy.
+    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "2", "3"]);
+    assert.deepEqual(ran, [3]);
   }));
 
 for (const deadLetter of [true, false]) {
   test(`sqsLambda() awaits onFinalFailure at the last attempt, with deadLetter ${deadLetter}`, () =>
     withClient({ maxAttempts: 3, deadLetter }, async ({ bq, seen }) => {
-      const heard: unknown[] = [];
+      const hookCalls: unknown[] = [];
       bq.handle(URN, () => Promise.reject(new Error("no")), {
         async onFinalFailure(error, { data, attempt }) {
           await new Promise((resolve) => setTimeout(resolve));
-          const written = seen.of("deadLettered").length;
-          heard.push({ data, attempt, why: (error as Error).message, written });
+          const deadLettersSoFar = seen.of("deadLettered").length;
+          hookCalls.push({ data, attempt, error: (error as Error).message, deadLettersSoFar });
         },
       });
-      const left = failures(await sqsLambda(bq)({ Records: [record(1), record(2, { count: 3 })] }));
-      assert.deepEqual({ left, heard }, {
-        left: deadLetter ? "1" : "12",
-        heard: [{ data: { n: 2 }, attempt: 3, why: "no", written: 0 }],
+      const response = await sqsLambda(bq)({
+        Records: [record(1), record(2, { receiveCount: 3 })],
       });
+      assert.deepEqual(reportedIds(response), deadLetter ? ["1"] : ["1", "2"]);
+      assert.deepEqual(hookCalls, [{
+        data: { n: 2 },
+        attempt: 3,
+        error: "no",
+        deadLettersSoFar: 0,
+      }]);
     }));
 }
 
-test("on a FIFO queue a group stops at its first failure, also in a batch, and other groups go on", async () => {
+test("a FIFO group stops at its first failure while other groups continue, with handle() and handleBatch()", async () => {
+  // Record 1 fails, which blocks records 3 and 4 of group "a". Records 2 and 5 are in group "b".
   const Records = [..."aabaab"].map((group, n) => record(n, { queue: "orders.fifo", group }));
   await withClient({ concurrency: 10 }, async ({ bq }) => {
     const ran: unknown[] = [];
-    bq.handle(URN, ({ n }) => (ran.push(n), n === 1 && Promise.reject(new Error("no"))));
-    assert.deepEqual([failures(await sqsLambda(bq)({ Records })), ran.sort()], ["134", [
-      0,
-      1,
-      2,
-      5,
-    ]]);
+    bq.handle(URN, ({ n }) => {
+      ran.push(n);
+      return n === 1 ? Promise.reject(new Error("no")) : undefined;
+    });
+    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "3", "4"]);
+    assert.deepEqual(ran.sort(), [0, 1, 2, 5]);
   });
   await withClient({}, async ({ bq }) => {
     bq.handleBatch(URN, (items) => items.find(({ data }) => data.n === 1)?.fail(new Error("no")));
-    assert.equal(failures(await sqsLambda(bq)({ Records })), "134");
+    assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), ["1", "3", "4"]);
   });
 });
 
-/** The messages of one FIFO group at the same receive. */
-const groupAt = (count: number, ...ns: number[]): SQSRecord[] =>
-  ns.map((n) => record(n, { queue: "orders.fifo", group: "a", count }));
+/** Creates records that share one FIFO group and one receive count. */
+const fifoGroup = (ids: number[], { receiveCount }: { receiveCount: number }): SQSRecord[] =>
+  ids.map((n) => record(n, { queue: "orders.fifo", group: "a", receiveCount }));
 
-for (const [failing, runsOfEach, deadLettered] of [[1, 2, 0], [2, 3, 0], [9, 3, 10]] as const) {
-  test(`ten FIFO messages that each fail ${failing} times run ${runsOfEach} times within ten receives`, () =>
+const FAILING_GROUPS = [
+  { failuresOfEach: 1, runsOfEach: 2, deadLettered: 0 },
+  { failuresOfEach: 2, runsOfEach: 3, deadLettered: 0 },
+  { failuresOfEach: 9, runsOfEach: 3, deadLettered: 10 },
+];
+
+for (const { failuresOfEach, runsOfEach, deadLettered } of FAILING_GROUPS) {
+  test(`ten FIFO messages that each fail ${failuresOfEach} times run ${runsOfEach} times within ten receives`, () =>
     withClient({ maxAttempts: 3, deadLetter: true }, async ({ bq, seen }) => {
       const runs: number[] = [];
       bq.handle(URN, ({ n }) => {
         runs.push(n as number);
-        if (runs.filter((other) => other === n).length <= failing) throw new Error("no");
+        if (runs.filter((other) => other === n).length <= failuresOfEach) throw new Error("no");
       });
       const all = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
-      let left = all;
-      for (let count = 1; count <= 10; count++) {
-        left = [...failures(await sqsLambda(bq)({ Records: groupAt(count, ...left) }))].map(Number);
+      let remaining = all;
+      for (let receiveCount = 1; receiveCount <= 10; receiveCount++) {
+        const response = await sqsLambda(bq)({ Records: fifoGroup(remaining, { receiveCount }) });
+        remaining = reportedIds(response).map(Number);
       }
-      assert.deepEqual({ left, runs, deadLettered: seen.of("deadLettered").length }, {
-        left: [],
+      assert.deepEqual({ remaining, runs, deadLettered: seen.of("deadLettered").length }, {
+        remaining: [],
         runs: all.flatMap((n) => Array(runsOfEach).fill(n)),
         deadLettered,
       });
     }));
 }
 
-test("a FIFO message that has waited is retried in the invocation after its delay, if that fits", () =>
+test("a failed follower is retried within the invocation if its delay fits in the remaining time", () =>
   withClient({}, async ({ bq, clock }) => {
-    const runs: string[] = [];
+    const runs: unknown[] = [];
     bq.handle(URN, ({ n }, { attempt }) => {
-      runs.push(`${n}/${attempt}`);
+      runs.push({ n, attempt });
       if (n === 2 && attempt === 1) throw new RetryAfterError(5_000);
       if (n === 3) throw new RetryAfterError(60_000);
     });
-    const answer = sqsLambda(bq)({ Records: groupAt(3, 1, 2, 3, 4) }, {
+    const response = sqsLambda(bq)({ Records: fifoGroup([1, 2, 3, 4], { receiveCount: 3 }) }, {
       getRemainingTimeInMillis: () => 30_000,
     });
+
+    // A follower starts at attempt 1, regardless of its receive count.
     await clock.advance(4_999);
-    assert.deepEqual(runs, ["1/3", "2/1"]);
-    assert.equal(failures(await advanceUntilSettled(answer, clock)), "34");
-    assert.deepEqual(runs, ["1/3", "2/1", "2/2", "3/1"]);
+    assert.deepEqual(runs, [{ n: 1, attempt: 3 }, { n: 2, attempt: 1 }]);
+
+    // Record 2 is retried after 5 s. Record 3's delay of 60 s exceeds the function's 30 s.
+    assert.deepEqual(reportedIds(await advanceUntilSettled(response, clock)), ["3", "4"]);
+    assert.deepEqual(runs, [
+      { n: 1, attempt: 3 },
+      { n: 2, attempt: 1 },
+      { n: 2, attempt: 2 },
+      { n: 3, attempt: 1 },
+    ]);
   }));
 
 test("a deferred FIFO message is reported, and not retried in the invocation", () =>
   withClient({}, async ({ bq }) => {
     const runs: unknown[] = [];
-    bq.handle(URN, ({ n }) => (runs.push(n), n === 2 && Promise.reject(new DeferError(1_000))));
-    assert.equal(failures(await sqsLambda(bq)({ Records: groupAt(3, 1, 2, 3) })), "23");
+    bq.handle(URN, ({ n }) => {
+      runs.push(n);
+      return n === 2 ? Promise.reject(new DeferError(1_000)) : undefined;
+    });
+    assert.deepEqual(
+      reportedIds(await sqsLambda(bq)({ Records: fifoGroup([1, 2, 3], { receiveCount: 3 }) })),
+      ["2", "3"],
+    );
     assert.deepEqual(runs, [1, 2]);
   }));
 
-test("unfinished work is reported before the function's time ends, and the next invocation works", () =>
+test("sqsLambda() reports unfinished records before the function times out, and the next invocation succeeds", () =>
   withClient({}, async ({ bq, clock }) => {
     const signals: AbortSignal[] = [];
-    bq.handle(URN, ({ n }, { signal }) => (signals.push(signal), n === 2 && new Promise(() => {})));
+    bq.handle(URN, ({ n }, { signal }) => {
+      signals.push(signal);
+      return n === 2 ? new Promise(() => {}) : undefined;
+    });
     const handler = sqsLambda(bq);
-    let answer = "";
+    let reported: string[] = [];
     const context = { getRemainingTimeInMillis: () => 3_000 };
     void handler({ Records: [1, 2, 3].map((n) => record(n)) }, context)
-      .then((response) => answer = failures(response));
+      .then((response) => reported = reportedIds(response));
+
+    // The function reserves 20% of its 3 s, so it aborts the hanging handler of record 2 at 2.4 s.
     await clock.advance(2_000);
-    assert.equal(answer, "");
+    assert.deepEqual(reported, []);
     await clock.advance(500);
-    assert.deepEqual([answer, signals.map(({ aborted }) => aborted)], ["23", [false, true]]);
-    assert.equal(failures(await handler({ Records: [record(3)] }, context)), "");
+    assert.deepEqual(reported, ["2", "3"]);
+    assert.deepEqual(signals.map(({ aborted }) => aborted), [false, true]);
+
+    assert.deepEqual(reportedIds(await handler({ Records: [record(3)] }, context)), []);
   }));
 
-test("handlers that compute, and so let no timer fire, stop before the function's time ends", async () => {
+test("sqsLambda() stops before the timeout even if CPU-bound handlers let no timer fire", async () => {
   for (const concurrency of [1, { max: 10, perKey: 1, key: () => "one tenant" }]) {
     await withClient({ concurrency, deadLetter: true }, async ({ bq, clock }) => {
       let spentMs = 0;
@@ -200,25 +254,34 @@ test("handlers that compute, and so let no timer fire, stop before the function'
         if (n === 4) throw new NonRetriableError("no");
       });
       const Records = [1, 2, 3, 4, 5, 6, 7].map((n) => record(n));
-      const answer = await sqsLambda(bq)({ Records }, { getRemainingTimeInMillis: () => 3_000 });
-      assert.deepEqual([failures(answer), spentMs], ["567", 2_400]);
+      const response = await sqsLambda(bq)({ Records }, { getRemainingTimeInMillis: () => 3_000 });
+      // The function reserves 20% of its 3 s, which leaves time for four handlers of 600 ms.
+      const actual = { reported: reportedIds(response), spentMs };
+      assert.deepEqual(
+        actual,
+        { reported: ["5", "6", "7"], spentMs: 2_400 },
+        `concurrency ${JSON.stringify(concurrency)} gave ${JSON.stringify(actual)}`,
+      );
     });
   }
 });
 
-test("a paused function reports its records without running them, and limits hold across invocations", () =>
+test("after a RateLimitError, records are reported without running, and rateLimit applies across invocations", () =>
   withClient({ rateLimit: { max: 2, perMs: 60_000 } }, async ({ bq, clock }) => {
     bq.handle(URN, ({ n }) => n === 1 && Promise.reject(new RateLimitError(5_000)));
     const handler = sqsLambda(bq);
-    assert.equal(failures(await handler({ Records: [record(1), record(2)] })), "12");
+    assert.deepEqual(reportedIds(await handler({ Records: [record(1), record(2)] })), ["1", "2"]);
+
+    // The pause is over. Record 1 has used one of this minute's two runs, and record 2 uses the
+    // other.
     await clock.advance(5_000);
-    assert.equal(
-      failures(await advanceUntilSettled(handler({ Records: [record(2), record(3)] }), clock)),
-      "3",
+    assert.deepEqual(
+      reportedIds(await advanceUntilSettled(handler({ Records: [record(2), record(3)] }), clock)),
+      ["3"],
     );
   }));
 
-test("an event of another source is refused, so that Lambda deletes nothing", () =>
+test("sqsLambda() rejects a non-SQS event so that Lambda deletes nothing, and throws for invalid arguments", () =>
   withClient({}, async ({ bq }) => {
     const handler = sqsLambda(bq);
     await assert.rejects(
@@ -233,28 +296,31 @@ test("an event of another source is refused, so that Lambda deletes nothing", ()
     assert.throws(() => sqsLambda({} as never), /it must be a BabelQueue/);
   }));
 
-test("messages that come together beyond their attempts are warned of once, before they run", () =>
+test("sqsLambda() warns once, before any handler runs, if several records of an event exceed maxAttempts", () =>
   withClient({ deadLetter: true }, async ({ bq, seen }) => {
-    const warned: number[] = [];
-    bq.handle(URN, () => void warned.push(seen.of("warning").length));
+    const warningsAtEachRun: number[] = [];
+    bq.handle(URN, () => void warningsAtEachRun.push(seen.of("warning").length));
     const handler = sqsLambda(bq);
     for (const counts of [[3, 3], [4, 1], [4, 4], [5, 5]]) {
-      await handler({ Records: counts.map((count, n) => record(n, { count })) });
+      await handler({ Records: counts.map((receiveCount, n) => record(n, { receiveCount })) });
     }
-    assert.deepEqual(warned, [0, 0, 0, 0, 1, 1, 1, 1]);
+    // Each event runs two handlers. The third event is the first with two counts above 3.
+    assert.deepEqual(warningsAtEachRun, [0, 0, 0, 0, 1, 1, 1, 1]);
     assert.equal(seen.of("warning")[0]!.code, "promiseLimited");
   }));
 
-test("a delay that the transport cannot make is said once", () =>
+test("sqsLambda() warns once if its transport cannot delay retries", () =>
   withClient({ retry: { baseMs: 1_000 } }, async ({ bq, seen }) => {
     bq.handle(URN, () => Promise.reject(new Error("no")));
     const handler = sqsLambda(bq);
-    for (const n of [1, 2]) assert.equal(failures(await handler({ Records: [record(n)] })), `${n}`);
+    for (const n of [1, 2]) {
+      assert.deepEqual(reportedIds(await handler({ Records: [record(n)] })), [`${n}`]);
+    }
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["delayCut"]);
   }));
 
 test(
-  "on SQS a retry comes after its own delay, and the last attempt leaves a record",
+  "on SQS, a failed record is redelivered after its retry delay, and dead-lettered on its last attempt",
   () =>
     withFixture(broker().url, async (fixture) => {
       const { peer, queue } = fixture;
@@ -262,26 +328,28 @@ test(
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
       const handler = sqsLambda(bq);
       /** Polls as Lambda does, with a visibility timeout that outlasts the test. */
-      const invoke = async (): Promise<string> => {
+      const invoke = async (): Promise<string[]> => {
         const message = await eventually(async () => (await peer.receive(queue, 1, 3_600))[0]);
-        const count = Number(message!.Attributes!["ApproximateReceiveCount"]);
-        const one = {
-          ...record(1, { queue, count }),
+        const receiveCount = Number(message!.Attributes!["ApproximateReceiveCount"]);
+        const received = {
+          ...record(1, { queue, receiveCount }),
           body: message!.Body,
           receiptHandle: message!.ReceiptHandle,
         };
-        return failures(await handler({ Records: [one] }));
+        return reportedIds(await handler({ Records: [received] }));
       };
       await bq.publish(URN, {});
-      assert.deepEqual([await invoke(), await invoke()], ["1", ""]);
+      assert.deepEqual(await invoke(), ["1"]);
+      assert.deepEqual(await invoke(), []);
       const { attempts, dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
-      assert.deepEqual([attempts, dead_letter.reason], [2, "failed"]);
+      assert.equal(attempts, 2);
+      assert.equal(dead_letter.reason, "failed");
     }),
   { ignore },
 );
 
 test(
-  "a record keeps binary and number attributes",
+  "a dead letter keeps the record's binary and number attributes",
   () =>
     withFixture(broker().url, async (fixture) => {
       const { bq } = fixture.client({ maxAttempts: 1, deadLetter: true });
@@ -291,23 +359,25 @@ test(
         seal: { dataType: "Binary.gzip", binaryValue: "AP+A", stringValue: null as never },
       };
       const Records = [{ ...record(1, { queue: fixture.queue }), messageAttributes }];
-      assert.equal(failures(await sqsLambda(bq)({ Records })), "");
+      assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), []);
       const { count, seal } = (await fixture.take(fixture.dead)).MessageAttributes!;
-      assert.deepEqual([count!.DataType, count!.StringValue], ["Number", "12"]);
-      assert.deepEqual([seal!.DataType, seal!.BinaryValue], ["Binary.gzip", "AP+A"]);
+      assert.equal(count!.DataType, "Number");
+      assert.equal(count!.StringValue, "12");
+      assert.equal(seal!.DataType, "Binary.gzip");
+      assert.equal(seal!.BinaryValue, "AP+A");
     }),
   { ignore },
 );
 
 test(
-  "delays and records go to the account of the queue's ARN",
+  "retry delays go to the account in the queue's ARN, and so do dead letters unless prefix is set",
   () =>
     withFaultProxy(broker().url, async (fixture, proxy) => {
       const { endpoint, prefix } = proxy.options;
       const { queue, dead } = fixture;
       const urls = (action: string) =>
         proxy.of(action).map(({ input }) => (input as { QueueUrl?: string }).QueueUrl);
-      // The server has one account, so the proxy answers for the other one.
+      // The server has one account, so the proxy responds for the other one.
       proxy.fault = ({ action, input }) => {
         const { QueueName, QueueOwnerAWSAccountId: owner } = input as never;
         if (action === "GetQueueUrl") {
@@ -322,17 +392,22 @@ test(
           fixture.makeWithOwnClient(options),
         );
         bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
-        await sqsLambda(bq)({ Records: [record(1, { queue }), record(2, { queue, count: 2 })] });
+        await sqsLambda(bq)({
+          Records: [record(1, { queue }), record(2, { queue, receiveCount: 2 })],
+        });
       }
-      const other = `${endpoint}/123456789012`;
-      assert.deepEqual(urls("ChangeMessageVisibilityBatch"), Array(2).fill(`${other}/${queue}`));
-      assert.deepEqual(urls("SendMessageBatch"), [`${other}/${dead}`, `${prefix}/${dead}`]);
+      const arnPrefix = `${endpoint}/123456789012`;
+      assert.deepEqual(
+        urls("ChangeMessageVisibilityBatch"),
+        Array(2).fill(`${arnPrefix}/${queue}`),
+      );
+      assert.deepEqual(urls("SendMessageBatch"), [`${arnPrefix}/${dead}`, `${prefix}/${dead}`]);
     }),
   { ignore },
 );
 
 test(
-  "a copy has the trace header of its original or a new one, and a handler's publish keeps that of the SDK",
+  "a deferred record's copy has the original's trace header or a new one, but ctx.publish() sets none",
   () =>
     withFaultProxy(broker().url, async (fixture, proxy) => {
       const { bq } = fixture.client({ maxAttempts: 9 }, fixture.makeWithOwnClient(proxy.options));
@@ -344,17 +419,20 @@ test(
         }
         throw new DeferError(1_000);
       });
+      // On the third of four receives, a deferred record is replaced with a copy to reset its
+      // count.
       const header = "Root=1-67891233-abcdef012345678912345678;Sampled=0;Lineage=a87bd80c:3";
       const Records = [1, 2].map((n) =>
-        record(n, { queue: fixture.queue, count: 3 })
+        record(n, { queue: fixture.queue, receiveCount: 3 })
       );
       Records[0]!.attributes.AWSTraceHeader = header;
-      assert.equal(failures(await sqsLambda(bq)({ Records })), "");
+      assert.deepEqual(reportedIds(await sqsLambda(bq)({ Records })), []);
       type Sent = { MessageSystemAttributes?: { AWSTraceHeader: { StringValue: string } } };
       const [published, ...copies] = proxy.of("SendMessageBatch").flatMap(({ input }) =>
         input.Entries
       )
         .map((entry) => (entry as Sent).MessageSystemAttributes?.AWSTraceHeader.StringValue);
+      // Without this attribute, SQS uses the trace header that the SDK puts on the request.
       assert.equal(published, undefined);
       assert.equal(copies[0], header);
       assert.match(copies[1]!, /^Root=1-[0-9a-f]{8}-[0-9a-f]{24}$/);
@@ -363,7 +441,7 @@ test(
 );
 
 test(
-  "a function that may look up no URL delays its retries and writes its records",
+  "without permission for GetQueueUrl, sqsLambda() still delays retries and sends dead letters",
   () =>
     withFaultProxy(broker().url, async (fixture, proxy) => {
       const { endpoint } = proxy.options;
@@ -382,15 +460,19 @@ test(
         fixture.makeWithOwnClient({ endpoint }),
       );
       bq.handle(URN, () => Promise.reject(new RetryAfterError(1_000)));
-      const Records = [record(1, { queue }), record(2, { queue, count: 2 })];
-      const failed = failures(await sqsLambda(bq)({ Records }));
+      const Records = [record(1, { queue }), record(2, { queue, receiveCount: 2 })];
+      const reported = reportedIds(await sqsLambda(bq)({ Records }));
       const urlOf = (action: string): unknown => Object(proxy.of(action)[0]?.input).QueueUrl;
       assert.deepEqual(
-        { failed, delay: urlOf("ChangeMessageVisibilityBatch"), record: urlOf("SendMessageBatch") },
         {
-          failed: "1",
-          delay: `${endpoint}/123456789012/${queue}`,
-          record: `${endpoint}/123456789012/${dead}`,
+          reported,
+          delayUrl: urlOf("ChangeMessageVisibilityBatch"),
+          deadLetterUrl: urlOf("SendMessageBatch"),
+        },
+        {
+          reported: ["1"],
+          delayUrl: `${endpoint}/123456789012/${queue}`,
+          deadLetterUrl: `${endpoint}/123456789012/${dead}`,
         },
       );
     }),

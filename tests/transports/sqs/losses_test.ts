@@ -1,5 +1,6 @@
 /**
- * Each setting with which SQS loses confirmed messages: the loss, and the finding of `diagnose`.
+ * Tests that `diagnose()` (`transports/sqs/admin/diagnose.ts`) warns about the settings with which
+ * SQS loses confirmed messages. The test first shows the loss, and then checks the warning.
  *
  * @module
  * @level long
@@ -13,12 +14,12 @@ import { eventually, test } from "../../fixtures/harness.ts";
 import { publishConfirmed, waitForFault, withTransports } from "../findings.ts";
 import { bareClient, freshQueue, optionsFor } from "./harness.ts";
 
-// ElasticMQ has no retention.
+// ElasticMQ does not implement the retention period.
 const ignore = await absentSqs({ kind: "moto" });
 const broker = brokerOfFile(ignore, () => startSqs({ kind: "moto" }));
 
 test(
-  "the retention deletes messages of a queue, of its dead letters, and of its redrive target",
+  "diagnose() warns when a short retention period deletes messages from a queue, its dead-letter queue and its redrive target",
   withTransports(async (open) => {
     const client = bareClient(broker().url);
     const create = async (QueueName: string, more: object = {}): Promise<string | undefined> => {
@@ -27,25 +28,30 @@ test(
     };
     try {
       const transport = await open(sqs(optionsFor(broker().url)));
-      const [queue, target] = [freshQueue(), freshQueue()];
+      const queue = freshQueue();
+      const target = freshQueue();
       const dead = transport.policy.deadLetterQueue(queue);
       const urls = new Map([[dead, await create(dead)], [target, await create(target)]]);
       const account = urls.get(target)!.split("/").at(-2);
-      const deadLetterTargetArn = `arn:aws:sqs:${await client.config
-        .region()}:${account}:${target}`;
+      const region = await client.config.region();
+      const deadLetterTargetArn = `arn:aws:sqs:${region}:${account}:${target}`;
       const RedrivePolicy = JSON.stringify({ deadLetterTargetArn, maxReceiveCount: 1_000 });
       urls.set(queue, await create(queue, { RedrivePolicy }));
+
+      // Each queue loses a confirmed message, although nothing deletes or hides it.
       for (const [name, QueueUrl] of urls) {
         await publishConfirmed(transport, name, 1);
         await eventually(async () => {
-          const look = new ReceiveMessageCommand({
+          const peek = new ReceiveMessageCommand({
             QueueUrl,
             VisibilityTimeout: 0,
             WaitTimeSeconds: 0,
           });
-          assert.deepEqual((await client.send(look)).Messages ?? [], []);
+          const messages = (await client.send(peek)).Messages ?? [];
+          assert.deepEqual(messages, [], `'${name}' still has its message`);
         });
       }
+
       await waitForFault(transport, queue, /^warning retention: .*deletes messages after 1 s/m);
       await waitForFault(transport, queue, /^warning deadLetterQueue: .*dead letters after 1 s/m);
       await waitForFault(transport, queue, /^warning redriveTarget: .*dead letters after 1 s/m);

@@ -1,5 +1,6 @@
 /**
- * Runs the suite, the settle table and the size limit of 1 MiB on moto, a second implementation of SQS.
+ * Tests `transports/sqs/` on moto, a second SQS emulator: the shared transport suite, the decision
+ * table in `table.ts`, and the size limit of 1 MiB.
  *
  * @module
  * @level long
@@ -28,7 +29,7 @@ testTransport(
   (name, fn) => test(name, fn, { ignore }),
   "moto",
   () => sqsHarness(moto()),
-  // moto accepts a stale receipt handle, so the test cannot end a lease from outside.
+  // moto accepts a stale receipt handle, so the test cannot force a lease to expire.
   { ...FEATURES, expireLease: false, bodyBytes: 1_000_000, skip },
 );
 tableTests("moto", () => moto().url, ignore);
@@ -38,6 +39,8 @@ test(
   "moto: batches are split at 1 MiB, and a larger message is refused before the request",
   async () => {
     await withFixture(moto().url, async (fixture) => {
+      // The first two messages fill one batch exactly, so the third starts another. The fourth is
+      // one byte too large, and the fifth needs a whole batch.
       const sizes = [524_288, 524_288, 1, 1_048_577, 1_048_576];
       const messages = sizes.map((size) => ({ body: new Uint8Array(size).fill(0x61) }));
       const outcomes = await (await fixture.transport()).publish(fixture.queue, messages);
@@ -47,7 +50,11 @@ test(
         fixture.inputsOf("SendMessageBatch").map(({ Entries }) => (Entries as []).length),
         [2, 1, 1],
       );
-      assert.deepEqual(await fixture.peer.count(fixture.queue), [4, 0, 0]);
+      assert.deepEqual(await fixture.peer.size(fixture.queue), {
+        ready: 4,
+        delayed: 0,
+        inFlight: 0,
+      });
     });
   },
   { ignore },

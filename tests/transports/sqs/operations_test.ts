@@ -1,5 +1,5 @@
 /**
- * Every operation on SQS.
+ * Tests the queue operations in `features/operations/`, such as search, export and redrive, on SQS.
  *
  * @module
  * @level long
@@ -26,41 +26,49 @@ testBesideOthers("sqs, FIFO", () => sqsHarness(broker(), { fifo: true }), {
 });
 
 test(
-  "sqs: the source and the typed attributes of a dead letter outlast a look and an undo",
+  "sqs: a dead letter keeps its source queue and attribute types through a search, drop, import and redrive",
   async () => {
     const peer = new Peer(broker().url);
     const queue = `q-${crypto.randomUUID()}`;
     const dlq = `${queue}-moved`;
     await peer.call("CreateQueue", { QueueName: dlq });
-    const asked = { QueueUrl: await peer.urlOf(dlq), AttributeNames: ["QueueArn"] };
-    const { QueueArn } = (await peer.call("GetQueueAttributes", asked))["Attributes"] as {
+    const arnRequest = { QueueUrl: await peer.urlOf(dlq), AttributeNames: ["QueueArn"] };
+    const { QueueArn } = (await peer.call("GetQueueAttributes", arnRequest))["Attributes"] as {
       QueueArn: string;
     };
     const RedrivePolicy = JSON.stringify({ deadLetterTargetArn: QueueArn, maxReceiveCount: 1 });
     await peer.call("CreateQueue", { QueueName: queue, Attributes: { RedrivePolicy } });
-    const typed = {
+
+    // SQS itself dead-letters the message. The body names another queue, so only SQS knows the
+    // source.
+    const typedAttributes = {
       shard: { DataType: "Number", StringValue: "7" },
       blob: { DataType: "Binary", BinaryValue: "/wA=" },
     };
     const sent = {
       MessageBody: redrivenBody("a", { queue: "elsewhere" }),
-      MessageAttributes: typed,
+      MessageAttributes: typedAttributes,
     };
     await peer.call("SendMessage", { QueueUrl: await peer.urlOf(queue), ...sent });
     await eventually(async () => {
       await peer.receive(queue, 1, 0, 0);
-      assert.equal((await peer.count(dlq))[0], 1);
+      assert.equal((await peer.size(dlq)).ready, 1);
     });
+
     await undoAndRedrive(
       sqsHarness(broker()).transport({ leaseMs: 60_000 }),
       dlq,
       queue,
       "maxReceiveCount",
     );
-    const [back] = await peer.receive(queue);
-    const { shard, blob, ...others } = back!.MessageAttributes!;
-    assert.deepEqual([shard?.DataType, blob?.BinaryValue], ["Number", "/wA="]);
-    assert.ok(!("bq-dead-letter-source" in others));
+    const [redriven] = await peer.receive(queue);
+    const { shard, blob, ...others } = redriven!.MessageAttributes!;
+    assert.equal(shard?.DataType, "Number");
+    assert.equal(blob?.BinaryValue, "/wA=");
+    assert.ok(
+      !("bq-dead-letter-source" in others),
+      `the redriven message has the attributes ${Object.keys(others)}`,
+    );
   },
   { ignore },
 );

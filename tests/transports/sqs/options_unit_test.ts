@@ -1,5 +1,6 @@
 /**
- * The type of the option `clientOptions`.
+ * Tests the type of `clientOptions` (`transports/sqs/options.ts`). The type checker makes the
+ * assertions.
  *
  * @module
  * @level unit
@@ -9,7 +10,7 @@ import type { SQSClientConfig } from "@aws-sdk/client-sqs";
 import { sqs } from "@bq/sqs";
 import { test } from "../../fixtures/harness.ts";
 
-test("sqs: `clientOptions` takes the SDK's own type, and no unknown name", () => {
+test("sqs: the type of clientOptions accepts SQSClientConfig, but no unknown option", () => {
   const url = "sqs://us-east-1";
   const clientOptions: SQSClientConfig = { profile: "shop", retryMode: "standard" };
   sqs({ url, clientOptions });

@@ -1,12 +1,13 @@
 /**
- * Another client on the same queues: a bare one, of plain HTTP, which knows nothing of the contract.
+ * A minimal SQS client on plain HTTP, with which tests set up and inspect queues independently of
+ * the transport. It knows nothing about envelopes.
  *
  * @module
  */
 
 import { sqsPolicy } from "@bq/sqs";
 
-/** An attribute as it is on the wire; bytes in base64. */
+/** An attribute as it is on the wire. `BinaryValue` is in base64. */
 export interface WireAttribute {
   readonly DataType: string;
   readonly StringValue?: string;
@@ -24,17 +25,17 @@ export interface WireMessage {
 
 type Json = Readonly<Record<string, unknown>>;
 
-/** A bare client. */
+/** A client for one SQS emulator. */
 export class Peer {
   readonly #url: string;
   readonly #urls: Map<string, string> = new Map();
 
-  /** @param url Where the stand-in listens. */
+  /** @param url The emulator's endpoint. */
   constructor(url: string) {
     this.#url = url;
   }
 
-  /** Makes a call of the service. */
+  /** Sends one request, and rejects unless the status is 200. */
   async call(action: string, input: Json): Promise<Json> {
     const response = await fetch(this.#url, {
       method: "POST",
@@ -81,7 +82,7 @@ export class Peer {
     queue: string,
     body: string,
     attributes: Readonly<Record<string, WireAttribute>> = {},
-    more: Json = {},
+    overrides: Json = {},
   ): Promise<void> {
     const fifo = queue.endsWith(".fifo")
       ? { MessageGroupId: "peer", MessageDeduplicationId: crypto.randomUUID() }
@@ -91,17 +92,22 @@ export class Peer {
       MessageBody: body,
       MessageAttributes: attributes,
       ...fifo,
-      ...more,
+      ...overrides,
     });
   }
 
-  /** Receives up to ten messages and leaves them in flight for so many seconds. */
-  async receive(queue: string, max = 1, visibility = 30, wait = 5): Promise<WireMessage[]> {
+  /** Receives up to `max` messages, and leaves them in flight for `visibilitySeconds`. */
+  async receive(
+    queue: string,
+    max = 1,
+    visibilitySeconds = 30,
+    waitSeconds = 5,
+  ): Promise<WireMessage[]> {
     const { Messages = [] } = await this.call("ReceiveMessage", {
       QueueUrl: await this.urlOf(queue),
       MaxNumberOfMessages: max,
-      WaitTimeSeconds: wait,
-      VisibilityTimeout: visibility,
+      WaitTimeSeconds: waitSeconds,
+      VisibilityTimeout: visibilitySeconds,
       MessageAttributeNames: ["All"],
       AttributeNames: ["All"],
     });
@@ -119,21 +125,28 @@ export class Peer {
     await this.call("DeleteMessage", { QueueUrl: await this.urlOf(queue), ReceiptHandle });
   }
 
-  /** Visible, delayed and in flight. */
+  /** Returns a queue's message counts by state. */
+  async size(queue: string): Promise<{ ready: number; delayed: number; inFlight: number }> {
+    const [ready, delayed, inFlight] = await this.count(queue);
+    return { ready, delayed, inFlight };
+  }
+
+  /** Returns a queue's message counts as `[ready, delayed, inFlight]`. */
   async count(queue: string): Promise<readonly [number, number, number]> {
     const { Attributes } = await this.call("GetQueueAttributes", {
       QueueUrl: await this.urlOf(queue),
       AttributeNames: ["All"],
     });
     const attributes = Attributes as Record<string, string>;
-    const of = (name: string): number => Number(attributes[`ApproximateNumberOfMessages${name}`]);
-    return [of(""), of("Delayed"), of("NotVisible")];
+    const countOf = (name: string): number =>
+      Number(attributes[`ApproximateNumberOfMessages${name}`]);
+    return [countOf(""), countOf("Delayed"), countOf("NotVisible")];
   }
 
   /** Deletes the dead-letter queue of a queue, so that writes to it fail, or creates it again. */
-  async forbidDead(queue: string, on: boolean): Promise<void> {
+  async forbidDead(queue: string, isForbidden: boolean): Promise<void> {
     const dead = sqsPolicy().deadLetterQueue(queue);
-    if (on) {
+    if (isForbidden) {
       await this.deleteQueue(dead);
     } else {
       await this.#createOne(dead, dead.endsWith(".fifo") ? { FifoQueue: "true" } : {});

@@ -1,5 +1,6 @@
 /**
- * Cuts the connections of a worker on ElasticMQ, and accounts for every message.
+ * Tests that a worker reconnects to ElasticMQ (`transports/sqs/connection.ts`) and loses no
+ * message.
  *
  * @module
  * @level short
@@ -15,6 +16,6 @@ const chaos = sqsFixture(ignore, brokerOfFile(ignore, () => startSqs()));
 
 proxyTest(
   chaos,
-  "cut connections lose no message",
+  "no message is lost when a worker's connections are cut repeatedly",
   (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
 );

@@ -1,5 +1,5 @@
 /**
- * One SQS queue for the chaos tests.
+ * Adapts an SQS queue to the chaos scenarios in `tests/fixtures/chaos/`.
  *
  * @module
  */
@@ -32,7 +32,7 @@ class SqsScenario extends BrokerScenario {
   }
 }
 
-/** Makes the chaos fixture of an SQS server. */
+/** Creates the chaos fixture for an SQS server. */
 export function sqsFixture(ignore: boolean, broker: () => RunningBroker): ChaosFixture {
   return {
     name: "SQS",

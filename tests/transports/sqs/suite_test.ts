@@ -1,5 +1,5 @@
 /**
- * Runs the transport suite on ElasticMQ.
+ * Runs the shared transport suite against `transports/sqs/` on ElasticMQ.
  *
  * @module
  * @level short
@@ -14,25 +14,26 @@ import { FEATURES, sqsHarness } from "./harness.ts";
 
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const brokerTest: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-testTransport(run, "sqs", () => sqsHarness(broker()), FEATURES);
+testTransport(brokerTest, "sqs", () => sqsHarness(broker()), FEATURES);
 
 testTransport(
-  (name, fn) => name.includes("flow:") && run(name, fn),
+  (name, fn) => name.includes("flow:") && brokerTest(name, fn),
   "sqs, FIFO",
   () => sqsHarness(broker(), { fifo: true }),
   FEATURES,
 );
 
-// A server that stores its messages at times leaves a request unanswered, so only the restarts get one.
+// A server that persists its messages sometimes fails to respond to a request, so only the restart
+// tests use such a server.
 if (!IS_SHORT_RUN) {
   const ignore = await absentSqs({ own: true });
-  const storing = brokerOfFile(ignore, () => startSqs({ own: true }));
+  const persistentBroker = brokerOfFile(ignore, () => startSqs({ own: true }));
   testTransport(
     (name, fn) => name.includes("the broker was restarted") && test(name, fn, { ignore }),
     "sqs",
-    () => sqsHarness(storing()),
+    () => sqsHarness(persistentBroker()),
     { ...FEATURES, restartBroker: true },
   );
 }

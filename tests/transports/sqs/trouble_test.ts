@@ -1,6 +1,7 @@
 /**
- * Troubles of SQS that must cost no message and no worker: credentials, clocks, lost answers, and
- * records that SQS would refuse.
+ * Tests that `transports/sqs/` loses no message and keeps running despite failing credentials,
+ * clock skew, lost responses, and dead letters that SQS would refuse. A proxy in front of ElasticMQ
+ * injects the faults.
  *
  * @module
  * @level short
@@ -24,77 +25,101 @@ import { awsError, type FaultProxy, faultTests, refuseFirst } from "./fault_prox
 import type { Fixture } from "./fixture.ts";
 import { CREDENTIALS } from "./harness.ts";
 
-const troubleTest = await faultTests();
+const faultTest = await faultTests();
 const SEND = "SendMessageBatch";
-const ONE = { maxMessages: 1, waitMs: 30_000 };
+const ONE_MESSAGE = { maxMessages: 1, waitMs: 30_000 };
 
-function fail(text: string = "broken"): () => never {
+function failingHandler(text: string = "broken"): () => never {
   return () => {
     throw new NonRetriableError(text);
   };
 }
 
-for (const by of ["sqs()", "sqsFetch()"]) {
-  const make = (
+for (const factory of ["sqs()", "sqsFetch()"]) {
+  const createTransport = (
     fixture: Fixture,
     proxy: Pick<FaultProxy, "options">,
-    more: Pick<SqsOptions, "credentials" | "maxMessageBytes"> = {},
+    overrides: Pick<SqsOptions, "credentials" | "maxMessageBytes"> = {},
   ) => {
-    const options = { url: "sqs://us-east-1", ...proxy.options, credentials: CREDENTIALS, ...more };
-    return by === "sqs()" ? fixture.makeWithOwnClient(options) : sqsFetch(options);
+    const options = {
+      url: "sqs://us-east-1",
+      ...proxy.options,
+      credentials: CREDENTIALS,
+      ...overrides,
+    };
+    return factory === "sqs()" ? fixture.makeWithOwnClient(options) : sqsFetch(options);
   };
 
-  troubleTest(`${by} corrects a clock that is an hour off`, async (fixture, proxy) => {
-    proxy.fault = ({ headers }) => {
-      const now = new Date(Date.now() + 3_600_000);
-      const signed = headers.get("x-amz-date")!
-        .replace(/(....)(..)(..T..)(..)/, "$1-$2-$3:$4:");
-      if (Math.abs(Date.parse(signed) - now.getTime()) < 300_000) return undefined;
-      const body = { __type: "InvalidSignatureException", message: "Signature expired" };
-      return Response.json(body, { status: 403, headers: { date: now.toUTCString() } });
-    };
-    await fixture.clientOn(make(fixture, proxy)).bq.publish(SAMPLE_URN, {});
-    assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
-  });
+  faultTest(
+    `${factory} publishes although the local clock is an hour behind`,
+    async (fixture, proxy) => {
+      // The proxy refuses a signature whose time differs from its own by five minutes or more.
+      proxy.fault = ({ headers }) => {
+        const serverNow = new Date(Date.now() + 3_600_000);
+        const signedAt = headers.get("x-amz-date")!
+          .replace(/(....)(..)(..T..)(..)/, "$1-$2-$3:$4:");
+        if (Math.abs(Date.parse(signedAt) - serverNow.getTime()) < 300_000) return undefined;
+        const body = { __type: "InvalidSignatureException", message: "Signature expired" };
+        return Response.json(body, { status: 403, headers: { date: serverNow.toUTCString() } });
+      };
+      await fixture.clientOn(createTransport(fixture, proxy)).bq.publish(SAMPLE_URN, {});
+      assert.deepEqual(await fixture.peer.size(fixture.queue), {
+        ready: 1,
+        delayed: 0,
+        inFlight: 0,
+      });
+    },
+  );
 
-  troubleTest(`${by} calls an expired token fatal only if it is fixed`, async (fixture, proxy) => {
-    for (const credentials of [CREDENTIALS, () => CREDENTIALS]) {
-      proxy.next(SEND, awsError(403, "ExpiredToken"));
-      const { bq } = fixture.clientOn(make(fixture, proxy, { credentials }));
-      await assert.rejects(bq.publish(SAMPLE_URN, {}), { fatal: credentials === CREDENTIALS });
-    }
-  });
+  faultTest(
+    `${factory} treats an expired token as fatal only if the credentials are static`,
+    async (fixture, proxy) => {
+      for (const credentials of [CREDENTIALS, () => CREDENTIALS]) {
+        proxy.next(SEND, awsError(403, "ExpiredToken"));
+        const { bq } = fixture.clientOn(createTransport(fixture, proxy, { credentials }));
+        await assert.rejects(bq.publish(SAMPLE_URN, {}), { fatal: credentials === CREDENTIALS });
+      }
+    },
+  );
 
-  troubleTest(
-    `${by} fails a publish that ends before its credentials come`,
+  faultTest(
+    `${factory} fails a publish that is aborted while it waits for credentials, and never sends it`,
     async (fixture, proxy) => {
       const deadline = new AbortController();
       const { opened, open } = latch();
-      let slow = false;
+      let areCredentialsSlow = false;
       const credentials = async () => {
-        if (slow) await (deadline.abort(), opened);
+        if (areCredentialsSlow) {
+          deadline.abort();
+          await opened;
+        }
         return CREDENTIALS;
       };
-      const transport = await fixture.opened(make(fixture, proxy, { credentials }));
-      slow = true;
+      const transport = await fixture.opened(createTransport(fixture, proxy, { credentials }));
+      areCredentialsSlow = true;
       const [late] = await transport.publish(fixture.queue, [{ body: bytes("late") }], deadline);
       assert.equal(late!.status, "failed");
+
+      // The credentials arrive, but only the next message may be sent.
       open();
       await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
       assert.deepEqual(await fixture.peer.bodies(fixture.queue), [SAMPLE_BODY]);
     },
   );
 
-  troubleTest(`${by} fails a publish whose connection is refused`, async (fixture, proxy) => {
+  faultTest(`${factory} fails a publish whose connection is refused`, async (fixture, proxy) => {
     const tcp = await startProxy(Number(new URL(proxy.options.endpoint).port));
     const options = { ...proxy.options, endpoint: `http://127.0.0.1:${tcp.port}` };
-    // Without a kept connection, the publish has to make a new one.
+    // Disable keep-alive, so that the publish has to open a new connection.
     proxy.next("ListQueues", () => Response.json({}, { headers: { connection: "close" } }));
     const deadline = new AbortController();
     // The transport draws the jitter when its backoff begins.
     let timer: unknown;
-    const random = (): number => (timer ??= setTimeout(() => deadline.abort()), 0);
-    const transport = await fixture.opened(make(fixture, { options }), { random });
+    const random = (): number => {
+      timer ??= setTimeout(() => deadline.abort());
+      return 0;
+    };
+    const transport = await fixture.opened(createTransport(fixture, { options }), { random });
     await tcp.close();
     const [outcome] = await transport.publish(
       fixture.queue,
@@ -104,40 +129,55 @@ for (const by of ["sqs()", "sqsFetch()"]) {
     assert.equal(outcome!.status, "failed");
   });
 
-  troubleTest(`${by} keeps every record of a pushed FIFO message (S25)`, async (fixture, proxy) => {
-    const { bq } = fixture.clientOn(make(fixture, proxy, { maxMessageBytes: 1_024 }), {
-      deadLetter: true,
-    });
-    bq.handle(SAMPLE_URN, fail("too long for a record ".repeat(50)));
-    const pushed = { body: SAMPLE_BODY, key: "seven" };
-    await receiveMessages(bq, [pushed, pushed]);
-    const records = await fixture.peer.receive(fixture.dead, 10);
-    assert.deepEqual(
-      records.map(({ Body, Attributes }) => [Body, Attributes?.["MessageGroupId"]]),
-      [[SAMPLE_BODY, "seven"], [SAMPLE_BODY, "seven"]],
-    );
-  }, { fifo: true });
+  faultTest(
+    `${factory} keeps both dead letters if a pushed FIFO message fails twice (S25)`,
+    async (fixture, proxy) => {
+      const { bq } = fixture.clientOn(createTransport(fixture, proxy, { maxMessageBytes: 1_024 }), {
+        deadLetter: true,
+      });
+      // The error exceeds `maxMessageBytes`, so both dead letters are the same unchanged body.
+      bq.handle(SAMPLE_URN, failingHandler("too long for a record ".repeat(50)));
+      const pushed = { body: SAMPLE_BODY, key: "seven" };
+      await receiveMessages(bq, [pushed, pushed]);
+      const records = await fixture.peer.receive(fixture.dead, 10);
+      assert.deepEqual(
+        records.map(({ Body, Attributes }) => ({
+          body: Body,
+          group: Attributes?.["MessageGroupId"],
+        })),
+        [{ body: SAMPLE_BODY, group: "seven" }, { body: SAMPLE_BODY, group: "seven" }],
+      );
+    },
+    { fifo: true },
+  );
 }
 
-troubleTest(
-  "a provider that fails to refresh is asked again, and ends no relay",
+faultTest(
+  "a credentials provider that fails to refresh is retried, and does not stop an outbox relay",
   async (fixture, proxy) => {
-    let failures = 0;
-    const credentials = () =>
-      failures-- > 0
+    // Every call decrements this count, so it is negative once a call has succeeded.
+    let remainingFailures = 0;
+    const credentials = () => {
+      const shouldFail = remainingFailures > 0;
+      remainingFailures--;
+      return shouldFail
         ? Promise.reject(Object.assign(new Error("none"), { name: "CredentialsProviderError" }))
         : Promise.resolve({ ...CREDENTIALS, expiration: new Date(0) });
+    };
     const { endpoint, prefix } = proxy.options;
     const client = new SQSClient({ region: "us-east-1", endpoint, credentials });
     fixture.onClose(() => client.destroy());
     const { bq } = fixture.client({}, fixture.make({ client, prefix }));
     await bq.connect();
-    failures = 2;
+    remainingFailures = 2;
     await bq.publish(SAMPLE_URN, {});
-    assert.deepEqual(await fixture.peer.count(fixture.queue), [1, 0, 0]);
+    assert.deepEqual(await fixture.peer.size(fixture.queue), { ready: 1, delayed: 0, inFlight: 0 });
 
-    // An answer that is no answer of SQS makes the transport dial again, and that dial meets the failures.
-    proxy.next("SendMessageBatch", () => (failures = 3, new Response("<html>")));
+    // An unreadable response makes the transport reconnect, and the provider fails meanwhile.
+    proxy.next("SendMessageBatch", () => {
+      remainingFailures = 3;
+      return new Response("<html>");
+    });
     const store = new InMemoryOutboxStore();
     const stop = new AbortController();
     await new Outbox(bq, store).publish(null, SAMPLE_URN, {});
@@ -145,64 +185,94 @@ troubleTest(
     await Promise.race([relay, eventually(() => store.pendingCount() === 0)]);
     stop.abort();
     await relay;
-    assert.ok(failures < 0);
-    assert.deepEqual(await fixture.peer.count(fixture.queue), [2, 0, 0]);
+    assert.ok(
+      remainingFailures < 0,
+      `the provider has not recovered: its count is ${remainingFailures}`,
+    );
+    // The request with the unreadable response never reached the server.
+    assert.deepEqual(await fixture.peer.size(fixture.queue), { ready: 2, delayed: 0, inFlight: 0 });
   },
 );
 
-troubleTest(
-  "a key that is refused at each redial is fatal after two minutes",
+faultTest(
+  "an access key that is refused at every reconnect becomes fatal after two minutes",
   async (fixture, proxy) => {
-    let aheadMs = 0;
-    const clock = { ...systemClock, elapsed: () => aheadMs };
+    let elapsedMs = 0;
+    const clock = { ...systemClock, elapsed: () => elapsedMs };
     const transport = await fixture.opened(fixture.makeWithOwnClient(proxy.options), {
       clock,
       random: () => 0,
     });
     const subscription = await fixture.subscribe(transport);
     await subscription.receive(1, 0);
-    const dialsAtMs = [0, 40_000, 80_000, 120_000];
+
+    // An unreadable response drops the connection. Each reconnect then sends `ListQueues`, which
+    // moves the clock and is refused.
+    const reconnectTimesMs = [0, 40_000, 80_000, 120_000];
     proxy.fault = (request) => {
       if (request.action !== "ListQueues") return new Response("<html>");
-      aheadMs = dialsAtMs.shift() ?? aheadMs;
+      elapsedMs = reconnectTimesMs.shift() ?? elapsedMs;
       return awsError(403, "InvalidClientTokenId")(request);
     };
     await assert.rejects(subscription.receive(1, 0), { fatal: false });
     await eventually(() => assert.rejects(subscription.receive(1, 0), { fatal: true }));
-    assert.equal(aheadMs, 120_000);
+    assert.equal(elapsedMs, 120_000);
   },
 );
 
-troubleTest("a FIFO receive whose answer is lost is repeated (S10)", async (fixture, proxy) => {
-  await fixture.peer.send(fixture.queue, SAMPLE_BODY);
-  proxy.next("ReceiveMessage", ({ forward }) => forward().then(() => new Response("<html>")));
-  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
-  assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume(ONE)).handled, 1);
-  const ids = proxy.of("ReceiveMessage").map(({ input }) => Object(input).ReceiveRequestAttemptId);
-  assert.deepEqual(ids, [String(ids[0]), ids[0]]);
-}, { fifo: true, attributes: { VisibilityTimeout: "600" } });
+faultTest(
+  "a FIFO receive whose response is lost is repeated with the same attempt id (S10)",
+  async (fixture, proxy) => {
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
+    proxy.next("ReceiveMessage", ({ forward }) => forward().then(() => new Response("<html>")));
+    const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
+    assert.equal((await bq.handle(SAMPLE_URN, () => {}).consume(ONE_MESSAGE)).handled, 1);
+    const ids = proxy.of("ReceiveMessage").map(({ input }) =>
+      Object(input).ReceiveRequestAttemptId
+    );
+    // `String` makes the comparison fail if both requests have no id.
+    assert.deepEqual(ids, [String(ids[0]), ids[0]]);
+  },
+  { fifo: true, attributes: { VisibilityTimeout: "600" } },
+);
 
-troubleTest("a record and its redrive keep the group of the message (S25)", async (fixture) => {
-  const { bq } = fixture.client({ deadLetter: true });
-  for (const key of ["a", "b"]) await bq.publish(SAMPLE_URN, { key }, { key });
-  await bq.handle(SAMPLE_URN, fail()).consume({ ...ONE, maxMessages: 2 });
-  assert.equal((await redrive(bq, fixture.dead)).redriven, 2);
-  const groups = (await fixture.peer.receive(fixture.queue, 10))
-    .map(({ Body, Attributes }) => JSON.parse(Body).data.key + Attributes?.["MessageGroupId"]);
-  assert.deepEqual(groups.sort(), ["aa", "bb"]);
-}, { fifo: true });
+faultTest(
+  "a FIFO message keeps its group when it is dead-lettered and redriven (S25)",
+  async (fixture) => {
+    const { bq } = fixture.client({ deadLetter: true });
+    for (const key of ["a", "b"]) await bq.publish(SAMPLE_URN, { key }, { key });
+    await bq.handle(SAMPLE_URN, failingHandler()).consume({ ...ONE_MESSAGE, maxMessages: 2 });
+    assert.equal((await redrive(bq, fixture.dead)).redriven, 2);
+    const groups = (await fixture.peer.receive(fixture.queue, 10))
+      .map(({ Body, Attributes }) => ({
+        key: JSON.parse(Body).data.key,
+        group: Attributes?.["MessageGroupId"],
+      }));
+    groups.sort((a, b) => a.key.localeCompare(b.key));
+    assert.deepEqual(groups, [{ key: "a", group: "a" }, { key: "b", group: "b" }]);
+  },
+  { fifo: true },
+);
 
-troubleTest("a record carries an error text with characters that SQS forbids", async (fixture) => {
-  const text = "a\u0000\ufffe\uffffz";
-  await fixture.peer.send(fixture.queue, SAMPLE_BODY);
-  await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, fail(text)).consume(ONE);
-  assert.equal(JSON.parse((await fixture.take(fixture.dead)).Body).dead_letter.error, text);
-});
+faultTest(
+  "a dead letter preserves an error message with characters that SQS forbids",
+  async (fixture) => {
+    const text = "a\u0000\ufffe\uffffz";
+    await fixture.peer.send(fixture.queue, SAMPLE_BODY);
+    await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, failingHandler(text)).consume(
+      ONE_MESSAGE,
+    );
+    assert.equal(JSON.parse((await fixture.take(fixture.dead)).Body).dead_letter.error, text);
+  },
+);
 
-troubleTest("a record that is too large becomes the unchanged bytes", async (fixture, proxy) => {
-  // First our own check refuses the record, then SQS does.
-  for (const maxMessageBytes of [1_024, 1_048_576]) {
-    if (maxMessageBytes > 1_024) {
+faultTest("an oversized dead letter is replaced with the original body", async (fixture, proxy) => {
+  const cases = [
+    { refusedBy: "the transport", maxMessageBytes: 1_024 },
+    { refusedBy: "SQS", maxMessageBytes: 1_048_576 },
+  ];
+  for (const { refusedBy, maxMessageBytes } of cases) {
+    if (refusedBy === "SQS") {
       proxy.next(
         SEND,
         refuseFirst("InvalidParameterValue", true, "Message must be shorter than 1024 bytes"),
@@ -211,35 +281,48 @@ troubleTest("a record that is too large becomes the unchanged bytes", async (fix
     await fixture.peer.send(fixture.queue, SAMPLE_BODY);
     const transport = fixture.makeWithOwnClient({ ...proxy.options, maxMessageBytes });
     const { bq } = fixture.client({ deadLetter: true }, transport);
-    await bq.handle(SAMPLE_URN, fail("long ".repeat(300))).consume(ONE);
-    assert.equal((await fixture.take(fixture.dead)).Body, SAMPLE_BODY);
-    assert.deepEqual(await fixture.peer.count(fixture.queue), [0, 0, 0]);
+    await bq.handle(SAMPLE_URN, failingHandler("long ".repeat(300))).consume(ONE_MESSAGE);
+    const { Body } = await fixture.take(fixture.dead);
+    assert.equal(Body, SAMPLE_BODY, `after a refusal by ${refusedBy}, the body is ${Body}`);
+    const size = await fixture.peer.size(fixture.queue);
+    assert.deepEqual(
+      size,
+      { ready: 0, delayed: 0, inFlight: 0 },
+      `after a refusal by ${refusedBy}, the queue has ${JSON.stringify(size)}`,
+    );
   }
 });
 
-troubleTest("a batch that SQS finds too long is sent one by one", async (fixture, proxy) => {
-  proxy.next(SEND, awsError(400, "BatchRequestTooLong"));
-  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
-  await bq.publishMany([{ message: SAMPLE_URN, data: {} }, { message: SAMPLE_URN, data: {} }]);
-  assert.deepEqual(proxy.of(SEND).map(({ input }) => input.Entries.length), [2, 1, 1]);
-});
+faultTest(
+  "after BatchRequestTooLong, the messages are resent one by one",
+  async (fixture, proxy) => {
+    proxy.next(SEND, awsError(400, "BatchRequestTooLong"));
+    const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
+    await bq.publishMany([{ message: SAMPLE_URN, data: {} }, { message: SAMPLE_URN, data: {} }]);
+    assert.deepEqual(proxy.of(SEND).map(({ input }) => input.Entries.length), [2, 1, 1]);
+  },
+);
 
-troubleTest("the record of an SNS notification names raw delivery", async (fixture) => {
-  const body = {
-    Type: "Notification",
-    MessageId: "1",
-    TopicArn: "arn:aws:sns:r:0:t",
-    Message: SAMPLE_BODY,
-  };
-  await fixture.peer.send(fixture.queue, JSON.stringify(body, null, 2));
-  await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, () => {}).consume(ONE);
-  const { dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
-  assert.match(dead_letter.error, /SNS: turn on raw message delivery/);
-});
+faultTest(
+  "the dead letter of an SNS notification suggests raw message delivery",
+  async (fixture) => {
+    const body = {
+      Type: "Notification",
+      MessageId: "1",
+      TopicArn: "arn:aws:sns:r:0:t",
+      Message: SAMPLE_BODY,
+    };
+    await fixture.peer.send(fixture.queue, JSON.stringify(body, null, 2));
+    await fixture.client({ deadLetter: true }).bq.handle(SAMPLE_URN, () => {}).consume(ONE_MESSAGE);
+    const { dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
+    assert.match(dead_letter.error, /SNS: turn on raw message delivery/);
+  },
+);
 
-troubleTest("a worker warns at its start of a missing dead-letter queue", async (fixture) => {
+faultTest("a worker warns at startup if its dead-letter queue is missing", async (fixture) => {
   await fixture.peer.forbidDead(fixture.queue, true);
   const { bq, seen } = fixture.client({ deadLetter: true });
   await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
-  assert.ok(seen.of("warning").some(({ code }) => code === "noDeadLetterQueue"));
+  const codes = seen.of("warning").map(({ code }) => code);
+  assert.ok(codes.includes("noDeadLetterQueue"), `the warnings are [${codes}]`);
 });

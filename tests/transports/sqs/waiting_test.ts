@@ -1,5 +1,12 @@
 /**
- * Waiting and crashes under a RedrivePolicy, and the requests of a worker that looks ahead.
+ * Tests that messages which wait in a worker do not use up a queue's `maxReceiveCount`
+ * (`receiving/copies.ts` and `lambda/waiting.ts` in `transports/sqs/`), and the cost of
+ * prefetching.
+ *
+ * SQS counts every receive, and dead-letters a message beyond that limit even if it never failed.
+ * So when a waiting message has at most two receives left, the transport replaces it with a _copy_,
+ * whose count starts from scratch. A FIFO message is not copied, because that would break the
+ * order. A _lease_ is a message's visibility timeout.
  *
  * @module
  * @level short
@@ -27,7 +34,8 @@ import { type Fixture, withFixture } from "./fixture.ts";
 const ignore = await absentSqs();
 const broker = brokerOfFile(ignore, () => startSqs());
 
-function it(
+/** Registers a test on a queue that has a RedrivePolicy. */
+function redrivePolicyTest(
   name: string,
   { maxReceiveCount = 4, leaseSeconds = 30, fifo = false },
   work: (queue: CountingQueue & { readonly fixture: Fixture }) => Promise<void>,
@@ -52,8 +60,8 @@ function it(
     }, { fifo }), { ignore, timeoutMs: 240_000 });
 }
 
-/** Makes a transport that may not send the commands which begin with `action`. */
-function denied(fixture: Fixture, action: string): SqsTransport {
+/** Creates a transport that gets `AccessDenied` for commands whose name starts with `action`. */
+function transportDeniedTo(fixture: Fixture, action: string): SqsTransport {
   const refusal = { name: "AccessDenied", $metadata: { httpStatusCode: 403 } };
   const send: typeof fixture.sdk.send = (command, options) =>
     command.constructor.name.startsWith(action)
@@ -62,19 +70,19 @@ function denied(fixture: Fixture, action: string): SqsTransport {
   return fixture.make({ client: { send } });
 }
 
-/** Makes a message of a Lambda event, at its third receive. */
-function lateRecord(queue: string, more: Partial<SqsRecord> = {}): SqsRecord {
+/** Creates a Lambda record on its third receive, one below these tests' default limit. */
+function recordNearLimit(queue: string, overrides: Partial<SqsRecord> = {}): SqsRecord {
   return {
     messageId: "late",
     receiptHandle: "receipt",
     body: envelope({}),
     attributes: { ApproximateReceiveCount: "3", MessageGroupId: "one" },
     eventSourceARN: `arn:aws:sqs:us-east-1:000000000000:${queue}`,
-    ...more,
+    ...overrides,
   };
 }
 
-/** Calls a paused function twice with one message. Returns its warnings, each with its code. */
+/** Invokes a paused function twice with one record. Returns its warnings as `code: message`. */
 async function lambdaWarnings(
   fixture: Fixture,
   record: SqsRecord,
@@ -88,34 +96,35 @@ async function lambdaWarnings(
 }
 
 // Contract: S26.
-it(
-  "messages that only wait outlast more pauses than maxReceiveCount",
+redrivePolicyTest(
+  "waiting messages survive more pauses than maxReceiveCount",
   {},
   (queue) => assertOutlastsPauses(queue, 6),
 );
-it(
-  "a message is deferred more often than maxReceiveCount",
+redrivePolicyTest(
+  "a message survives more deferrals than maxReceiveCount",
   {},
   (queue) => assertOutlastsDeferrals(queue, 6),
 );
-it("the lease of a message that waits for a limit is extended", {
+redrivePolicyTest("the lease of a message that waits for a rate limit is extended", {
   maxReceiveCount: 3,
   leaseSeconds: 2,
 }, assertKeepsLeases);
-it(
-  "a message that ends its workers is moved alone",
+redrivePolicyTest(
+  "SQS dead-letters a message that crashes its workers, but not the messages received with it",
   { leaseSeconds: 1 },
   assertOnlyCrashingMessageIsMoved,
 );
-it(
-  "a message that ends its workers gets its record, though it is deferred in between",
+redrivePolicyTest(
+  "a message that crashes its workers is dead-lettered, even if it is deferred between crashes",
   { maxReceiveCount: 5, leaseSeconds: 1 },
   assertDeferredCrasherIsDeadLettered,
 );
 
 for (const fifo of [false, true]) {
-  it(
-    `a ${fifo ? "FIFO" : "standard"} queue warns only a worker whose promise it limits`,
+  const kind = fifo ? "FIFO" : "standard";
+  redrivePolicyTest(
+    `a ${kind} queue causes a promiseLimited warning only for options whose guarantee it limits`,
     { fifo },
     async ({ fixture }) => {
       const warningsOf = async (options: object): Promise<string[]> => {
@@ -124,7 +133,10 @@ for (const fifo of [false, true]) {
         return seen.of("warning").map(({ code }) => code);
       };
       assert.deepEqual(await warningsOf({}), []);
+      // A circuit breaker makes messages wait, which uses up the receives of a FIFO queue.
       assert.deepEqual(await warningsOf({ circuitBreaker: true }), fifo ? ["promiseLimited"] : []);
+      // `perKey` makes messages wait too, and promises an order that a standard queue does not
+      // keep.
       assert.deepEqual(await warningsOf({ concurrency: { max: 2, perKey: 1 } }), [
         "promiseLimited",
       ]);
@@ -132,81 +144,100 @@ for (const fifo of [false, true]) {
   );
 }
 
-it(
-  "a FIFO message that is requeued with one receive left is warned of",
+redrivePolicyTest(
+  "requeuing a FIFO message with one receive left emits a warning",
   { fifo: true },
   async ({ fixture }) => {
     await fixture.client().bq.publish(SAMPLE_URN, {});
     const warnings: string[] = [];
     const transport = await fixture.transport(fixture.make(), {
-      emit: (event) => void (event.type === "warning" && warnings.push(event.message)),
+      emit: (event) => {
+        if (event.type === "warning") warnings.push(event.message);
+      },
     });
     const subscription = await fixture.subscribe(transport);
-    const counts: number[] = [];
+    const warningCounts: number[] = [];
     for (let receives = 1; receives <= 3; receives++) {
       const [delivery] = await subscription.receive(1, 30_000);
       await settleOne(subscription, delivery!, { kind: "return", unstarted: true });
-      counts.push(warnings.length);
+      warningCounts.push(warnings.length);
     }
     await subscription.close();
-    assert.deepEqual(counts, [0, 0, 1]);
+    // `maxReceiveCount` is 4, so one receive is left after the third.
+    assert.deepEqual(warningCounts, [0, 0, 1]);
     assert.match(warnings[0]!, /is being requeued with only one receive left/);
   },
 );
 
-it(
-  "a copy that SQS refuses is reported, and its message is returned",
+redrivePolicyTest(
+  "if SQS refuses a copy, the worker warns and requeues the original",
   { maxReceiveCount: 2 },
   async ({ fixture }) => {
     await fixture.peer.send(fixture.queue, envelope({}));
-    const { bq, seen } = fixture.client({ maxAttempts: 1 }, denied(fixture, "SendMessage"));
+    const { bq, seen } = fixture.client(
+      { maxAttempts: 1 },
+      transportDeniedTo(fixture, "SendMessage"),
+    );
+    // The message waits for its batch to fill, until the pause requeues it.
     bq.handleBatch(URN, () => {}, { maxSize: 2, maxWaitMs: 600_000 });
     void bq.run();
     await eventually(() => bq.health().queues[0]?.inFlight === 1);
     bq.pause();
     await seen.waitFor("returned");
-    assert.ok(seen.of("warning").some(({ code }) => code === "returnRefused"));
+    const codes = seen.of("warning").map(({ code }) => code);
+    assert.ok(codes.includes("returnRefused"), `the warnings are [${codes}]`);
   },
 );
 
-it(
-  "a worker whose messages may wait warns when it may not read the RedrivePolicy",
+redrivePolicyTest(
+  "a worker that cannot read the RedrivePolicy warns only if its messages may have to wait",
   {},
   async ({ fixture }) => {
     for (const circuitBreaker of [false, true]) {
-      const transport = denied(fixture, "GetQueueAttributes");
+      const transport = transportDeniedTo(fixture, "GetQueueAttributes");
       const { bq, seen } = fixture.client({ deadLetter: true, circuitBreaker }, transport);
       await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
-      const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited");
+      const warnings = seen.of("warning").filter(({ code }) => code === "promiseLimited")
+        .map(({ message }) => message);
       assert.deepEqual(
-        warnings.map(({ message }) => /Allow sqs:GetQueueAttributes/.test(message)),
+        warnings.map((message) => /Allow sqs:GetQueueAttributes/.test(message)),
         circuitBreaker ? [true] : [],
+        `with circuitBreaker ${circuitBreaker}, the warnings are [${warnings}]`,
       );
     }
   },
 );
 
-it("the copy of a message with ten attributes is warned of, once", {}, async ({ fixture }) => {
-  for (const count of [9, 10]) {
-    const messageAttributes = Object.fromEntries(
-      Array.from({ length: count }, (_, n) => [`h${n}`, { dataType: "String", stringValue: "x" }]),
-    );
-    const warnings = await lambdaWarnings(
-      fixture,
-      lateRecord(fixture.queue, { messageAttributes }),
-    );
-    assert.deepEqual(
-      warnings.map((text) => /^promiseLimited: .*has the maximum of 10 attributes/.test(text)),
-      count === 10 ? [true] : [],
-    );
-  }
-});
+redrivePolicyTest(
+  "copying a message warns once if it has ten attributes, but not if it has nine",
+  {},
+  async ({ fixture }) => {
+    // SQS allows ten attributes, and a copy needs one for its crash count.
+    for (const count of [9, 10]) {
+      const messageAttributes = Object.fromEntries(
+        Array.from(
+          { length: count },
+          (_, n) => [`h${n}`, { dataType: "String", stringValue: "x" }],
+        ),
+      );
+      const warnings = await lambdaWarnings(
+        fixture,
+        recordNearLimit(fixture.queue, { messageAttributes }),
+      );
+      assert.deepEqual(
+        warnings.map((text) => /^promiseLimited: .*has the maximum of 10 attributes/.test(text)),
+        count === 10 ? [true] : [],
+        `with ${count} attributes, the warnings are [${warnings}]`,
+      );
+    }
+  },
+);
 
-it(
-  "sqsLambda() warns once that waiting uses the receives of a FIFO queue",
+redrivePolicyTest(
+  "sqsLambda() warns once that waiting uses up the receives of a FIFO queue",
   { fifo: true },
   async ({ fixture }) => {
-    const warnings = await lambdaWarnings(fixture, lateRecord(fixture.queue));
+    const warnings = await lambdaWarnings(fixture, recordNearLimit(fixture.queue));
     assert.equal(warnings.length, 1);
     assert.match(warnings[0]!, /^promiseLimited: .*After 4 receives, SQS moves such messages/);
     assert.match(warnings[0]!, /On a FIFO queue, keep maxReceiveCount/);
@@ -219,46 +250,55 @@ const NO_COPY_WARNINGS = {
 };
 
 for (const [action, expected] of Object.entries(NO_COPY_WARNINGS)) {
-  it(`sqsLambda() warns once that it makes no copy without ${action}`, {}, async ({ fixture }) => {
-    const record = lateRecord(fixture.queue);
-    const warnings = await lambdaWarnings(fixture, record, denied(fixture, action));
-    assert.equal(warnings.length, 1);
-    assert.match(warnings[0]!, expected);
-  });
+  redrivePolicyTest(
+    `sqsLambda() warns once that it cannot copy a message if ${action} is denied`,
+    {},
+    async ({ fixture }) => {
+      const record = recordNearLimit(fixture.queue);
+      const warnings = await lambdaWarnings(fixture, record, transportDeniedTo(fixture, action));
+      assert.equal(warnings.length, 1);
+      assert.match(warnings[0]!, expected);
+    },
+  );
 }
 
 for (const concurrency of [1, 10]) {
-  it(
-    `${concurrency} handlers look ahead by one receive, for at most two requests a message`,
+  redrivePolicyTest(
+    `with concurrency ${concurrency}, a worker prefetches at most ten messages, and needs at most two requests per message`,
     {},
     async ({ fixture }) => {
       const { bq, seen } = fixture.client({ concurrency });
       await bq.publishMany(
         Array.from({ length: 200 }, (_, n) => ({ message: SAMPLE_URN, data: { n } })),
       );
-      let most = 0;
-      bq.handle(SAMPLE_URN, () => void (most = Math.max(most, bq.health().queues[0]!.inFlight)));
+      let peakInFlight = 0;
+      bq.handle(SAMPLE_URN, () => {
+        peakInFlight = Math.max(peakInFlight, bq.health().queues[0]!.inFlight);
+      });
       void bq.run();
       await seen.waitFor(() => seen.of("handled").length === 200, { timeoutMs: 90_000 });
       const requests = ["ReceiveMessage", "DeleteMessageBatch"].flatMap((name) =>
         fixture.inputsOf(name)
       ).length;
-      assert.ok(most <= concurrency + 10, `${most} in the worker`);
-      // Without look-ahead, each round of the handlers needs a receive and a delete. The last polls find nothing.
-      assert.ok(requests <= 2 * 200 / concurrency + 4, `${requests} requests`);
+      assert.ok(peakInFlight <= concurrency + 10, `${peakInFlight} messages were in flight`);
+      // The budget is the cost without prefetching: a receive and a delete per round of handlers.
+      // The extra four are a margin for the last polls, which find nothing.
+      assert.ok(requests <= 2 * 200 / concurrency + 4, `the worker sent ${requests} requests`);
       assert.deepEqual(fixture.inputsOf("ChangeMessageVisibilityBatch"), []);
     },
   );
 }
 
-it(
-  "sqsLambda() copies what has only waited near the limit, and reports what has failed",
+redrivePolicyTest(
+  "sqsLambda() copies waiting messages near maxReceiveCount, and reports the others as failures",
   {},
   async ({ fixture }) => {
     const { bq } = fixture.client({ maxAttempts: 9, concurrency: 1 });
     bq.handle(URN, ({ n }) => {
       throw n === 0 ? new Error("no") : new RateLimitError(600_000);
     });
+    // Message 0 fails, and the others wait for the rate limit. Messages 1 and 2 are copied, but
+    // message 3 is only on its first receive.
     const Records = [3, 3, 3, 1].map((count, n): SqsRecord => ({
       messageId: `${n}`,
       receiptHandle: `receipt-${n}`,
@@ -272,19 +312,27 @@ it(
   },
 );
 
-for (const [when, passedMs, seconds] of [["in time", 1_000, 2], ["late", 4_000, 1]] as const) {
-  const name =
-    `a worker that stops hides a message from its open polls, which would use up its receives: ${when}`;
-  it(name, { fifo: true }, async ({ fixture }) => {
+// Each poll in flight could receive the message again, and so use up its receives. The polls are
+// due to finish at 3 s, and the message stays hidden until then, but for at least one second.
+const PENDING_POLLS = [
+  { when: "on time", elapsedMs: 1_000, hiddenSeconds: 2 },
+  { when: "overdue", elapsedMs: 4_000, hiddenSeconds: 1 },
+];
+
+for (const { when, elapsedMs, hiddenSeconds } of PENDING_POLLS) {
+  const name = `a stopping worker hides a requeued message from pending polls that are ${when}`;
+  redrivePolicyTest(name, { fifo: true }, async ({ fixture }) => {
     const { peer, queue, sdk } = fixture;
     await fixture.client().bq.publish(SAMPLE_URN, {});
-    // All polls but the first stay open until the test answers them.
-    const answer = Promise.withResolvers<object>();
-    let [polls, nowMs] = [0, 0];
-    const send: typeof sdk.send = (command, options) =>
-      command.constructor.name.startsWith("ReceiveMessage") && ++polls > 1
-        ? answer.promise
-        : sdk.send(command, options);
+    // All polls but the first stay pending until the test resolves this promise.
+    const pollResponse = Promise.withResolvers<object>();
+    let polls = 0;
+    let nowMs = 0;
+    const send: typeof sdk.send = (command, options) => {
+      const isPoll = command.constructor.name.startsWith("ReceiveMessage");
+      if (isPoll) polls++;
+      return isPoll && polls > 1 ? pollResponse.promise : sdk.send(command, options);
+    };
     const transport = await fixture.transport(
       fixture.make({ client: { send }, waitTimeMs: 3_000 }),
       {
@@ -295,24 +343,27 @@ for (const [when, passedMs, seconds] of [["in time", 1_000, 2], ["late", 4_000, 
     const options = { prefetch: 10, receiving: stop.signal, lost() {} };
     const subscription = await transport.subscribe(queue, options);
     const [delivery] = await subscription.receive(1, 10_000);
-    const open = Array.from({ length: 8 }, () => subscription.receive(1, 3_000));
+    const pendingReceives = Array.from({ length: 8 }, () => subscription.receive(1, 3_000));
     await eventually(() => polls === 9);
+
+    // The worker stops, and requeues the message while eight polls are pending.
     stop.abort();
-    await Promise.all(open);
-    nowMs = passedMs;
+    await Promise.all(pendingReceives);
+    nowMs = elapsedMs;
     const settlement = { kind: "return", unstarted: true } as const;
     await Promise.all(subscription.settle([{ delivery: delivery!, settlement }]));
-    answer.resolve({});
+    pollResponse.resolve({});
     await subscription.close();
+
     const changes = fixture.calls.filter(({ name }) => name.startsWith("ChangeMessageVisibility"));
-    assert.match(JSON.stringify(changes), new RegExp(`"VisibilityTimeout":${seconds}\\b`));
+    assert.match(JSON.stringify(changes), new RegExp(`"VisibilityTimeout":${hiddenSeconds}\\b`));
     const [message] = await peer.receive(queue, 1, 30, 15);
     assert.equal(message?.Attributes?.["ApproximateReceiveCount"], "2");
   });
 }
 
 // With a limit of three receives, even the first requeue needs a copy.
-it("a throttled copy is given up when the original's visibility timeout expires", {
+redrivePolicyTest("a throttled copy is given up when the original's visibility timeout expires", {
   maxReceiveCount: 3,
   leaseSeconds: 2,
 }, async ({ fixture }) => {
@@ -328,7 +379,9 @@ it("a throttled copy is given up when the original's visibility timeout expires"
   const [delivery] = await subscription.receive(1, 30_000);
 
   await settleOne(subscription, delivery!, { kind: "return", unstarted: true });
-  assert.ok(Date.now() >= delivery!.leaseUntilMs! - 100, "the copy was given up within the lease");
+  // The 100 ms are a margin.
+  const leaseLeftMs = delivery!.leaseUntilMs! - Date.now();
+  assert.ok(leaseLeftMs <= 100, `the copy was given up ${leaseLeftMs} ms before the lease expired`);
 
   isThrottled = false;
   await transport.close();

@@ -282,7 +282,7 @@ test("SQS over fetch: run() rejects immediately, and says which package can cons
   bq.handle(SAMPLE_URN, () => {});
   await assert.rejects(bq.run(), {
     code: "unsupported",
-    message: /'@bq\/sqs\/fetch' can only publish/,
+    message: /'@bq\/sqs\/fetch' can only publish; to run a worker, use '@bq\/sqs'/,
   });
   await bq.close();
 });

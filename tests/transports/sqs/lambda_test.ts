@@ -229,14 +229,14 @@ test("sqsLambda() reports unfinished records before the function times out, and 
       return n === 2 ? new Promise(() => {}) : undefined;
     });
     const handler = sqsLambda(bq);
-    let reported: string[] = [];
+    let reported: string[] | undefined;
     const context = { getRemainingTimeInMillis: () => 3_000 };
     void handler({ Records: [1, 2, 3].map((n) => record(n)) }, context)
       .then((response) => reported = reportedIds(response));
 
     // The function reserves 20% of its 3 s, so it aborts the hanging handler of record 2 at 2.4 s.
     await clock.advance(2_000);
-    assert.deepEqual(reported, []);
+    assert.equal(reported, undefined);
     await clock.advance(500);
     assert.deepEqual(reported, ["2", "3"]);
     assert.deepEqual(signals.map(({ aborted }) => aborted), [false, true]);
@@ -268,9 +268,14 @@ test("sqsLambda() stops before the timeout even if CPU-bound handlers let no tim
 
 test("after a RateLimitError, records are reported without running, and rateLimit applies across invocations", () =>
   withClient({ rateLimit: { max: 2, perMs: 60_000 } }, async ({ bq, clock }) => {
-    bq.handle(URN, ({ n }) => n === 1 && Promise.reject(new RateLimitError(5_000)));
+    const ran: unknown[] = [];
+    bq.handle(URN, ({ n }) => {
+      ran.push(n);
+      return n === 1 ? Promise.reject(new RateLimitError(5_000)) : undefined;
+    });
     const handler = sqsLambda(bq);
     assert.deepEqual(reportedIds(await handler({ Records: [record(1), record(2)] })), ["1", "2"]);
+    assert.deepEqual(ran, [1]);
 
     // The pause is over. Record 1 has used one of this minute's two runs, and record 2 uses the
     // other.
@@ -279,6 +284,7 @@ test("after a RateLimitError, records are reported without running, and rateLimi
       reportedIds(await advanceUntilSettled(handler({ Records: [record(2), record(3)] }), clock)),
       ["3"],
     );
+    assert.deepEqual(ran, [1, 2]);
   }));
 
 test("sqsLambda() rejects a non-SQS event so that Lambda deletes nothing, and throws for invalid arguments", () =>
@@ -340,6 +346,11 @@ test(
       };
       await bq.publish(URN, {});
       assert.deepEqual(await invoke(), ["1"]);
+      // The retry delay becomes the message's visibility timeout, in seconds.
+      const changes = fixture.inputsOf("ChangeMessageVisibilityBatch")
+        .flatMap(({ Entries }) => Entries as { VisibilityTimeout: number }[]);
+      assert.deepEqual(changes.map((entry) => entry.VisibilityTimeout), [1]);
+
       assert.deepEqual(await invoke(), []);
       const { attempts, dead_letter } = JSON.parse((await fixture.take(fixture.dead)).Body);
       assert.equal(attempts, 2);

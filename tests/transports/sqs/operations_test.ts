@@ -64,6 +64,8 @@ test(
     const [redriven] = await peer.receive(queue);
     const { shard, blob, ...others } = redriven!.MessageAttributes!;
     assert.equal(shard?.DataType, "Number");
+    assert.equal(shard?.StringValue, "7");
+    assert.equal(blob?.DataType, "Binary");
     assert.equal(blob?.BinaryValue, "/wA=");
     assert.ok(
       !("bq-dead-letter-source" in others),

@@ -205,6 +205,7 @@ test("SQS: the URL sets the region, endpoint and options, and an explicit option
   assert.equal(options.prefix, "http://h/1");
   assert.equal(options.fifo, true);
   assert.equal(options.groupId, "g");
+  assert.equal(options.contentBasedDeduplication, true);
   // `waitTimeMs` overrides `wait_time`, and is rounded down to seconds.
   assert.equal(options.waitSeconds, 2);
   assert.equal(options.visibilitySeconds, 60);
@@ -229,7 +230,10 @@ test("SQS: sqs() throws for a visibilityTimeoutMs above 12 hours", () => {
 });
 
 test("SQS: sqs() throws if both client and endpoint are set", () => {
-  assert.throws(() => sqs({ client: { send: () => Promise.resolve() }, endpoint: "http://h" }));
+  assert.throws(() => sqs({ client: { send: () => Promise.resolve() }, endpoint: "http://h" }), {
+    code: "invalid_option",
+    message: /'endpoint' together with 'client'/,
+  });
 });
 
 const sdkError = (name: string, status?: number): Error =>
@@ -269,6 +273,18 @@ test("SQS: connectionError() makes AccessDenied fatal, and names the missing per
 test("SQS: connectionError() explains that a token has expired", () => {
   assert.match(connectionError("x", sdkError("ExpiredToken", 403)).message, /has expired/);
 });
+
+const ERROR_HINTS = [
+  { name: "AWS.SimpleQueueService.NonExistentQueue", hint: /does not exist in this region/ },
+  { name: "QueueDoesNotExist", hint: /does not exist in this region/ },
+  { name: "KMS.DisabledException", hint: /check the permissions for the KMS key/ },
+];
+
+for (const { name, hint } of ERROR_HINTS) {
+  test(`SQS: connectionError() adds a hint to ${name}`, () => {
+    assert.match(connectionError("receive from 'shop'", sdkError(name, 400)).message, hint);
+  });
+}
 
 test("SQS: parseMaxReceiveCount() accepts a string or a number", () => {
   assert.equal(parseMaxReceiveCount('{"maxReceiveCount":"3"}'), 3);

@@ -1,5 +1,7 @@
 /**
- * Killed workers and a killed or frozen peer: no confirmed message is lost.
+ * Tests that the Service Bus transport (`transports/azure-service-bus/`) loses no confirmed message
+ * when a worker is killed, or when the service is killed or frozen. The _peer_ (`peer/`) simulates
+ * the service. The test bodies are in `tests/fixtures/chaos/`.
  *
  * @module
  * @level long
@@ -16,6 +18,7 @@ const chaos = serviceBusFixture();
 
 frozenCloseTest(chaos, "broker");
 brokerCrashTests(chaos, {
+  // Locks last 2 s in these scenarios (`scenario.ts`).
   blows: standardFaultsOf(chaos, { frozen: "frozen until the locks expire", frozenMs: 2_500 }),
   concurrency: CONCURRENCY,
   inFlight: 3 * CONCURRENCY,

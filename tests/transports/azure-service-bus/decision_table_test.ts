@@ -1,5 +1,14 @@
 /**
- * Every row of the decision table of Service Bus, on the peer. Contract: A13–A17, A20.
+ * Tests how a worker settles each kind of message under each dead-letter option
+ * (`transports/azure-service-bus/policy.ts`). Contract: A13–A17, A20.
+ *
+ * A worker with `maxAttempts: 3` settles one delivery from the simulated service. The test then
+ * describes what remains of the message:
+ *
+ * - `abandoned: N`: it is back in the queue, with delivery count N.
+ * - `native: REASON`: it is in the service's built-in dead-letter sub-queue.
+ * - `record: REASON N`: the dead-letter queue has a dead letter that records N attempts.
+ * - `raw: V`: the dead-letter queue has the unchanged body, with schema version V.
  *
  * @module
  * @level short
@@ -20,46 +29,127 @@ const BODIES = {
   gated: "{ }",
 };
 
-const ON = { deadLetter: true };
-const OFF = { deadLetter: false };
-const DELETE = { deadLetter: true, onUnknownUrn: "delete" } as const;
-const EXHAUSTED = "native: max attempts exhausted";
+type MessageKind = keyof typeof BODIES;
 
-/** A message, its earlier deliveries, and what remains of it under some options. */
-const ROWS: readonly [keyof typeof BODIES, number, ...[BabelQueueOptions, string][]][] = [
-  ["ok", 0, [ON, ""], [OFF, ""], [DELETE, ""]],
-  ["fails", 1, [ON, "abandoned: 2"], [OFF, "abandoned: 2"], [DELETE, "abandoned: 2"]],
-  ["fails", 2, [ON, "record: failed 3"], [OFF, EXHAUSTED], [DELETE, "record: failed 3"]],
-  ["unknown", 0, [ON, "abandoned: 1"], [OFF, "abandoned: 1"], [DELETE, ""]],
-  [
-    "unknown",
-    2,
-    [ON, "record: unknown_urn 3"],
-    [OFF, EXHAUSTED],
-    [{ ...ON, onUnknownUrn: "release" }, "abandoned: 3"],
-    [{ ...OFF, onUnknownUrn: "release" }, "abandoned: 3"],
-    [{ ...ON, onUnknownUrn: "dead_letter" }, "record: unknown_urn 2"],
-    [{ deadLetter: { queue: null }, onUnknownUrn: "dead_letter" }, ""],
-  ],
-  ["poison", 0, [ON, "record: poison 0"], [OFF, "native: poison"], [DELETE, ""]],
-  ["gated", 0, [ON, "raw: 2"], [OFF, "native: unsupported schema version"], [DELETE, ""]],
+const LABELS: Record<MessageKind, string> = {
+  ok: "a message whose handler succeeds",
+  fails: "a message whose handler fails",
+  unknown: "a message with an unknown URN",
+  poison: "a poison message",
+  gated: "a message with an unsupported schema version",
+};
+
+const DLQ_ON = { deadLetter: true };
+const DLQ_OFF = { deadLetter: false };
+const DELETE_UNKNOWN = { deadLetter: true, onUnknownUrn: "delete" } as const;
+const EXHAUSTED = "native: max attempts exhausted";
+const NOTHING = "";
+
+interface Row {
+  readonly kind: MessageKind;
+  readonly earlierDeliveries: number;
+  /** Summarizes the cases, for the title. */
+  readonly result: string;
+  readonly cases: readonly { options: BabelQueueOptions; remains: string }[];
+}
+
+const ROWS: readonly Row[] = [
+  {
+    kind: "ok",
+    earlierDeliveries: 0,
+    result: "is removed",
+    cases: [
+      { options: DLQ_ON, remains: NOTHING },
+      { options: DLQ_OFF, remains: NOTHING },
+      { options: DELETE_UNKNOWN, remains: NOTHING },
+    ],
+  },
+  {
+    kind: "fails",
+    earlierDeliveries: 1,
+    result: "is abandoned",
+    cases: [
+      { options: DLQ_ON, remains: "abandoned: 2" },
+      { options: DLQ_OFF, remains: "abandoned: 2" },
+      { options: DELETE_UNKNOWN, remains: "abandoned: 2" },
+    ],
+  },
+  {
+    kind: "fails",
+    earlierDeliveries: 2,
+    result: "is dead-lettered",
+    cases: [
+      { options: DLQ_ON, remains: "record: failed 3" },
+      { options: DLQ_OFF, remains: EXHAUSTED },
+      { options: DELETE_UNKNOWN, remains: "record: failed 3" },
+    ],
+  },
+  {
+    kind: "unknown",
+    earlierDeliveries: 0,
+    result: "is abandoned, unless onUnknownUrn deletes it",
+    cases: [
+      { options: DLQ_ON, remains: "abandoned: 1" },
+      { options: DLQ_OFF, remains: "abandoned: 1" },
+      { options: DELETE_UNKNOWN, remains: NOTHING },
+    ],
+  },
+  {
+    kind: "unknown",
+    earlierDeliveries: 2,
+    result: "leaves the queue, unless onUnknownUrn releases it",
+    cases: [
+      { options: DLQ_ON, remains: "record: unknown_urn 3" },
+      { options: DLQ_OFF, remains: EXHAUSTED },
+      { options: { ...DLQ_ON, onUnknownUrn: "release" }, remains: "abandoned: 3" },
+      { options: { ...DLQ_OFF, onUnknownUrn: "release" }, remains: "abandoned: 3" },
+      { options: { ...DLQ_ON, onUnknownUrn: "dead_letter" }, remains: "record: unknown_urn 2" },
+      { options: { deadLetter: { queue: null }, onUnknownUrn: "dead_letter" }, remains: NOTHING },
+    ],
+  },
+  {
+    kind: "poison",
+    earlierDeliveries: 0,
+    result: "is dead-lettered, unless onUnknownUrn deletes it",
+    cases: [
+      { options: DLQ_ON, remains: "record: poison 0" },
+      { options: DLQ_OFF, remains: "native: poison" },
+      { options: DELETE_UNKNOWN, remains: NOTHING },
+    ],
+  },
+  {
+    kind: "gated",
+    earlierDeliveries: 0,
+    result: "is dead-lettered unchanged, unless onUnknownUrn deletes it",
+    cases: [
+      { options: DLQ_ON, remains: "raw: 2" },
+      { options: DLQ_OFF, remains: "native: unsupported schema version" },
+      { options: DELETE_UNKNOWN, remains: NOTHING },
+    ],
+  },
 ];
 
-/** Lets a worker settle one delivery, and describes all that remains. */
-async function settle(
+/**
+ * Lets a worker settle one delivery, and describes what remains of the message. Also asserts that a
+ * message in the queue or the sub-queue is unchanged and unlocked.
+ */
+async function settleAndDescribe(
   fixture: Fixture,
-  kind: keyof typeof BODIES,
-  earlier: number,
+  kind: MessageKind,
+  earlierDeliveries: number,
   options: BabelQueueOptions,
 ): Promise<string> {
   const application_properties = { "bq-schema-version": kind === "gated" ? 2 : 1 };
-  await fixture.store(BODIES[kind], { application_properties }, earlier);
+  await fixture.store(BODIES[kind], { application_properties }, earlierDeliveries);
   const { bq } = fixture.client({ maxAttempts: 3, ...options });
+  // The handler throws for every kind but "ok".
   bq.handle(SAMPLE_URN, () => assert.equal(kind, "ok"));
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
-  const [waiting, native] = [await fixture.messages(), await fixture.messages(fixture.subQueue)];
+
+  const waiting = await fixture.messages();
+  const native = await fixture.messages(fixture.subQueue);
   for (const { body, locked } of [...waiting, ...native]) {
-    assert.deepEqual([body, locked], [BODIES[kind], false]);
+    assert.deepEqual({ body, locked }, { body: BODIES[kind], locked: false });
   }
   return [
     ...waiting.map(({ count }) => `abandoned: ${count}`),
@@ -72,14 +162,15 @@ async function settle(
   ].join();
 }
 
-for (const [kind, earlier, ...cells] of ROWS) {
-  test(`decision table: ${kind} after ${earlier} deliveries`, async ({ url }) => {
-    for (const [options, expected] of cells) {
+for (const { kind, earlierDeliveries, result, cases } of ROWS) {
+  test(`on delivery ${earlierDeliveries + 1} of 3, ${LABELS[kind]} ${result}`, async ({ url }) => {
+    for (const { options, remains } of cases) {
       await withFixture(url, async (fixture) => {
+        const actual = await settleAndDescribe(fixture, kind, earlierDeliveries, options);
         assert.equal(
-          await settle(fixture, kind, earlier, options),
-          expected,
-          JSON.stringify(options),
+          actual,
+          remains,
+          `with ${JSON.stringify(options)}, expected '${remains}' but found '${actual}'`,
         );
       });
     }
@@ -87,7 +178,10 @@ for (const [kind, earlier, ...cells] of ROWS) {
 }
 
 for (const kind of ["fails", "poison", "gated"] as const) {
-  test(`decision table: ${kind} is abandoned when the dead-letter queue is missing`, async (fixture) => {
-    assert.equal(await settle(fixture, kind, 2, { deadLetter: "missing" }), "abandoned: 3");
+  test(`on delivery 3 of 3, ${LABELS[kind]} is abandoned when the dead-letter queue is missing`, async (fixture) => {
+    assert.equal(
+      await settleAndDescribe(fixture, kind, 2, { deadLetter: "missing" }),
+      "abandoned: 3",
+    );
   });
 }

@@ -1,5 +1,10 @@
 /**
- * The checks of `diagnose`, and the list of queues.
+ * Tests `diagnose()` and `queues()` (`transports/azure-service-bus/admin/`). The _peer_ (`peer/`)
+ * simulates the service.
+ *
+ * A _fault_ is a finding that is not `ok`, formatted as `level check: message; cure`. Findings
+ * about settings that could not be read are listed separately, as _unchecked_. `assertFaults`
+ * without a pattern asserts that the list is empty.
  *
  * @module
  * @level short
@@ -17,19 +22,24 @@ const ignore = absentPeer();
 const peer = brokerOfFile(ignore, () => startPeer());
 
 test(
-  "diagnose() names the clock, MaxDeliveryCount and missing queues",
+  "queues() lists a queue, and diagnose() reports clock skew, a low MaxDeliveryCount and missing queues",
   withTransports(async (open) => {
     const harness = peerHarness(peer(), false);
     const queue = await harness.queue();
     const transport = await open(harness.transport());
-    assert.ok((await Array.fromAsync(transport.queues!())).includes(queue));
+    const queues = await Array.fromAsync(transport.queues!());
+    assert.ok(queues.includes(queue), `'${queue}' is not among ${queues}`);
     assertFaults(await faultsOf(transport, queue));
+
+    // The clock is a minute ahead, and `maxAttempts` equals the harness's limit of 2,000.
     const ahead = await open(harness.transport(), 60_000);
     assertFaults(
       await faultsOf(ahead, queue, 2_000),
       MINUTE_AHEAD,
       /^warning maxDeliveryCount: .*above 2000$/,
     );
+
+    // Neither this queue nor its dead-letter queue exists.
     assertFaults(
       await faultsOf(transport, "absent"),
       /^error permissions: /,
@@ -41,13 +51,17 @@ test(
 );
 
 test(
-  "diagnose() names what deletes an entity or its messages, and what the service does not tell",
+  "diagnose() reports entity settings that can lose messages, and settings that it cannot read",
   withTransports(async (open) => {
     const harness = peerHarness(peer(), false);
     const { call, queue, dead } = await new Fixture(peer().url, {}).create();
     const transport = await open(harness.transport());
-    const untold = /expiry: .*DefaultMessageTimeToLive and AutoDeleteOnIdle/;
-    assertFaults(await uncheckedOf(transport, queue), untold, untold);
+
+    // At first, the descriptions of the queue and its dead-letter queue have no expiry settings.
+    const expiryUnchecked = /expiry: .*DefaultMessageTimeToLive and AutoDeleteOnIdle/;
+    assertFaults(await uncheckedOf(transport, queue), expiryUnchecked, expiryUnchecked);
+
+    // The service reports "never" as roughly the longest .NET duration, in several spellings.
     const never = "P10675199DT2H48M5.4775807S";
     const safe = {
       DefaultMessageTimeToLive: never,
@@ -56,21 +70,30 @@ test(
     };
     for (const entity of [queue, dead]) await call("configure", entity, { described: safe });
     assertFaults([...await faultsOf(transport, queue), ...await uncheckedOf(transport, queue)]);
-    const cases: [object, RegExp][] = [
-      [{ DefaultMessageTimeToLive: "P14D" }, /^warning expiry: .*deletes messages.*P14D/],
-      [
-        { DefaultMessageTimeToLive: "PT1M", DeadLetteringOnMessageExpiration: "true" },
-        /moves messages to/,
-      ],
-      [{ AutoDeleteOnIdle: "PT5M" }, /^error expiry: .*idle for PT5M/],
-      [{ EnableExpress: "true" }, /only in memory/],
-      [{ ForwardTo: "other" }, /forwards its messages to 'other'/],
-      [{ Status: "SendDisabled" }, /status SendDisabled/],
+
+    // Each unsafe setting on the dead-letter queue causes exactly one fault.
+    const cases: { setting: object; fault: RegExp }[] = [
+      {
+        setting: { DefaultMessageTimeToLive: "P14D" },
+        fault: /^warning expiry: .*deletes messages.*P14D/,
+      },
+      {
+        setting: { DefaultMessageTimeToLive: "PT1M", DeadLetteringOnMessageExpiration: "true" },
+        fault: /moves messages to/,
+      },
+      { setting: { AutoDeleteOnIdle: "PT5M" }, fault: /^error expiry: .*idle for PT5M/ },
+      { setting: { EnableExpress: "true" }, fault: /only in memory/ },
+      { setting: { ForwardTo: "other" }, fault: /forwards its messages to 'other'/ },
+      { setting: { Status: "SendDisabled" }, fault: /status SendDisabled/ },
     ];
-    for (const [setting, fault] of cases) {
+    for (const { setting, fault } of cases) {
       await call("configure", dead, { described: { ...safe, ...setting } });
-      assertFaults(await faultsOf(transport, queue), fault);
+      const faults = await faultsOf(transport, queue);
+      assert.notEqual(faults.length, 0, `${JSON.stringify(setting)} caused no fault`);
+      assertFaults(faults, fault);
     }
+
+    // A peek does not show locks, so `size()` cannot count the messages in flight.
     assert.deepEqual((await transport.size!(queue, { gaps: true })).unknown, ["inFlight"]);
   }),
   { ignore },

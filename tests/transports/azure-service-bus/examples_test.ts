@@ -1,5 +1,7 @@
 /**
- * Whole programs on every platform: the examples, and TLS with a token credential.
+ * Runs whole programs on every platform: the Service Bus producer and worker in `examples/`, and
+ * `programs/tls.ts`, which connects over TLS with a token credential. The _peer_ (`peer/`)
+ * simulates the service.
  *
  * @module
  * @level long
@@ -14,15 +16,17 @@ import { child, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 import { absentPeer, controlOf, startPeer } from "./peer/mod.ts";
 
-const AUTHORITY = `.out/service-bus-${crypto.randomUUID()}.pem`;
+const CA_FILE = `.out/service-bus-${crypto.randomUUID()}.pem`;
 const ignore = absentPeer();
 const peer = brokerOfFile(ignore, async () => {
   const certificates = await makeCertificates();
   mkdirSync(".out", { recursive: true });
-  writeFileSync(AUTHORITY, certificates.ca);
+  writeFileSync(CA_FILE, certificates.ca);
   const started = await startPeer(certificates);
   const call = controlOf(started.url);
   await call("configure", "orders", {});
+  // The peer accepts the name of a policy without a key as a token. `programs/tls.ts` sends the
+  // requested scope as its token.
   await call("policy", "https://servicebus.azure.net//.default", { rights: ["Send", "Listen"] });
   return started;
 });
@@ -45,14 +49,18 @@ for (const platform of ["deno", "bun", "node22"] as const) {
         const args = [
           ...(platform === "deno" ? ["run", "-A"] : []),
           "tests/transports/azure-service-bus/programs/tls.ts",
+          // The peer serves TLS on the next port.
           `sb://localhost:${peer().port + 1}`,
           queue,
         ];
-        const env = { NODE_EXTRA_CA_CERTS: AUTHORITY, DENO_CERT: AUTHORITY };
+        const env = { NODE_EXTRA_CA_CERTS: CA_FILE, DENO_CERT: CA_FILE };
         const trusted = await child(platform, args, { env, timeoutMs: 60_000 });
-        assert.deepEqual([trusted.stdout, trusted.code], ["handled 2\n", 0], trusted.stderr);
-        const refused = await child(platform, args, { timeoutMs: 60_000 });
-        assert.match(refused.stderr, /Cannot connect to Service Bus: .*(certificate|issuer)/i);
+        assert.equal(trusted.code, 0, `exit code ${trusted.code}: ${trusted.stderr}`);
+        assert.equal(trusted.stdout, "handled 2\n");
+
+        // Without `env`, the program does not trust the peer's certificate.
+        const untrusted = await child(platform, args, { timeoutMs: 60_000 });
+        assert.match(untrusted.stderr, /Cannot connect to Service Bus: .*(certificate|issuer)/i);
       }),
     { ignore },
   );

@@ -1,5 +1,9 @@
 /**
- * Messages that reach a worker through a topic, or by forwarding from another entity.
+ * Tests where a dead letter is redriven to, if its message was published to a topic
+ * (`originalQueueOf` in `transports/azure-service-bus/policy.ts`).
+ *
+ * A worker consumes either one of the topic's subscriptions, or a queue to which a subscription
+ * _forwards_ its messages. A subscription accepts no publishes, so it cannot be a redrive's target.
  *
  * @module
  * @level short
@@ -11,7 +15,7 @@ import { peerTests } from "./fixture.ts";
 
 const test = peerTests();
 
-test("after forwarding, a redrive returns to the queue that failed", async (fixture) => {
+test("a forwarded message is redriven only to the queue in which it failed", async (fixture) => {
   const topic = `${fixture.queue}-events`;
   const orders = `${fixture.queue}-orders`;
   const billing = fixture.queue;
@@ -20,12 +24,15 @@ test("after forwarding, a redrive returns to the queue that failed", async (fixt
   for (const forwardTo of [orders, billing]) {
     await fixture.call("configure", `${topic}/Subscriptions/${forwardTo}`, { forwardTo });
   }
+
   const result = await runTwoServices({
     client: (options) => fixture.client(options).bq,
     publish: () => fixture.client().bq.publish(EVENT, {}, { queue: topic }),
     healthyQueue: orders,
     failingQueue: billing,
   });
+
+  // Billing fails both of its attempts. The redrive must not run the orders handler again.
   assert.deepEqual(result, {
     targets: [billing],
     healthySuccesses: 1,
@@ -34,7 +41,7 @@ test("after forwarding, a redrive returns to the queue that failed", async (fixt
   });
 });
 
-test("the dead letter of a subscription names its topic, which accepts a redrive", async (fixture) => {
+test("a subscription's dead letter names the topic as original_queue, so that it can be redriven", async (fixture) => {
   const topic = `${fixture.queue}-events`;
   const queue = `${topic}/Subscriptions/billing`;
   await fixture.call("configure", topic, { topic: true });
@@ -43,6 +50,6 @@ test("the dead letter of a subscription names its topic, which accepts a redrive
   bq.handle(EVENT, () => Promise.reject(new Error("down")));
   await bq.publish(EVENT, {}, { queue: topic });
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
-  const [letter] = await fixture.bodies(fixture.dead);
-  assert.equal(JSON.parse(letter!).dead_letter.original_queue, topic);
+  const [deadLetter] = await fixture.bodies(fixture.dead);
+  assert.equal(JSON.parse(deadLetter!).dead_letter.original_queue, topic);
 });

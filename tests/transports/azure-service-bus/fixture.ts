@@ -1,5 +1,7 @@
 /**
- * One queue of one test on the Service Bus peer, with its dead-letter queue.
+ * Gives each test its own queue and dead-letter queue on the _peer_, the simulated Service Bus in
+ * `peer/`. Unless a test sets other values, a lock lasts 60 s, `MaxDeliveryCount` is 10, and a
+ * message may have 256 KB.
  *
  * @module
  */
@@ -26,9 +28,10 @@ import {
 } from "./peer/mod.ts";
 import { withSignatures } from "./signatures.ts";
 
-/** The queue, our clients on it, and the view of the peer. */
+/** Creates clients for one queue, and inspects the queue directly on the peer. */
 export class Fixture extends QueueFixture {
   readonly url: string;
+  /** Calls a method of `peer/control.ts`, to configure the peer, inject a fault or read state. */
   readonly call: Call;
   readonly #settings: EntitySettings;
 
@@ -39,7 +42,7 @@ export class Fixture extends QueueFixture {
     this.#settings = settings;
   }
 
-  /** The native dead-letter sub-queue. */
+  /** The service's built-in dead-letter sub-queue. In contrast, `dead` is an ordinary queue. */
   get subQueue(): string {
     return `${this.queue}/$deadletterqueue`;
   }
@@ -50,7 +53,7 @@ export class Fixture extends QueueFixture {
     return this;
   }
 
-  /** Makes a transport that is not open yet. */
+  /** Creates a transport that is not open yet. */
   make(options: ServiceBusOptions = {}): ServiceBusTransport {
     return serviceBus({ url: this.url, sessions: this.#settings.sessions ?? false, ...options });
   }
@@ -63,7 +66,7 @@ export class Fixture extends QueueFixture {
     return this.clientOn(this.make(transport), options);
   }
 
-  /** Stores a message of another client, which had `count` deliveries. */
+  /** Stores a message directly on the peer, as if it had already been delivered `count` times. */
   async store(body: string, fields: Partial<Message> = {}, count: number = 0): Promise<void> {
     const message = { body: rhea.message.data_section(Buffer.from(body)), ...fields };
     await this.call("store", this.queue, rhea.message.encode(message).toString("base64"), count);
@@ -78,7 +81,7 @@ export class Fixture extends QueueFixture {
   }
 }
 
-/** Runs a test in a fixture of its own. */
+/** Runs `work` with a new fixture, and cleans up afterwards. */
 export async function withFixture(
   url: string,
   work: (fixture: Fixture) => Promise<void>,
@@ -88,7 +91,10 @@ export async function withFixture(
   await withSignatures(() => fixture.run(work));
 }
 
-/** Starts one peer for a test file. Returns the function that registers a test with a fixture. */
+/**
+ * Starts one peer for a test file. Returns a `test` function that gives each test a new fixture.
+ * Its last argument configures both the queue and the dead-letter queue.
+ */
 export function peerTests(): (
   title: string,
   work: (fixture: Fixture) => Promise<void>,
@@ -100,7 +106,10 @@ export function peerTests(): (
     test(`service bus: ${title}`, () => withFixture(peer().url, work, settings), { ignore });
 }
 
-/** Returns messages for `publishMany` with the numbers from 0, spread over some keys. */
+/**
+ * Returns messages for `publishMany` whose `data.n` counts from 0. If `keys` is set, the messages
+ * cycle through that many keys: `key-0`, `key-1` and so on.
+ */
 export function numberedMessages(
   count: number,
   keys?: number,

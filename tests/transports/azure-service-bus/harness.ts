@@ -1,5 +1,5 @@
 /**
- * The Service Bus peer as a harness of the transport suite.
+ * Adapts the _peer_, the simulated Service Bus in `peer/`, to the shared transport test suite.
  *
  * @module
  */
@@ -11,7 +11,7 @@ import { text } from "../../fixtures/bytes.ts";
 import { Fixture } from "./fixture.ts";
 import { ROOT } from "./peer/mod.ts";
 
-/** The features of the peer. Its queues have the size limit of the premium tier. */
+/** The suite features that the peer supports. Its queues have the premium tier's size limit. */
 export const FEATURES: SuiteFeatures = {
   restartBroker: true,
   versionGate: true,
@@ -22,7 +22,10 @@ export const FEATURES: SuiteFeatures = {
   quietMs: 200,
 };
 
-/** Prepares the peer for one test. Duplicate detection is on, so a reused message id loses a message. */
+/**
+ * Creates the harness for one test. Duplicate detection is on, so that a transport that reuses a
+ * message id loses the message.
+ */
 export function peerHarness(peer: RunningBroker, sessions: boolean): TransportHarness {
   const fixtures = new Map<string, Fixture>();
   const settings = {
@@ -35,7 +38,8 @@ export function peerHarness(peer: RunningBroker, sessions: boolean): TransportHa
   return {
     transport({ leaseMs } = {}) {
       let lockMs = leaseMs;
-      // The lock duration belongs to the queue. The first login sets it, because only a login can wait.
+      // The lock duration is a setting of the queue. `transport()` is synchronous and cannot wait
+      // for the peer, so the first login applies the setting.
       const credentials = async (): Promise<typeof ROOT> => {
         for (const { call, queue } of fixtures.values()) {
           if (lockMs !== undefined) await call("configure", queue, { lockMs });

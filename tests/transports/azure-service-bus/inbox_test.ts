@@ -1,5 +1,11 @@
 /**
- * Messages that arrive between two receives, on the credit that the first one has left.
+ * Tests the buffer for messages that arrive between two receives
+ * (`transports/azure-service-bus/receiving/inbox.ts`). The _peer_ (`peer/`) simulates the service.
+ *
+ * A receive grants _credit_ for several messages, but returns as soon as the first arrives. A
+ * _late_ message arrives afterwards on the unused credit. A _suspect_ is a message that may have
+ * crashed workers. `MaxDeliveryCount` is 10, and a stored message's `count` is its number of
+ * earlier deliveries.
  *
  * @module
  * @level short
@@ -16,8 +22,8 @@ import { type Fixture, peerTests } from "./fixture.ts";
 
 const test = peerTests();
 
-/** Returns a subscription that has not handed out its only message, which had `count` deliveries. */
-async function withLateMessage(
+/** Returns a subscription that has buffered one late message, with `count` earlier deliveries. */
+async function subscribeWithLateMessage(
   fixture: Fixture,
   { count = 0, clock = systemClock } = {},
 ): Promise<Subscription> {
@@ -26,7 +32,8 @@ async function withLateMessage(
   const [first] = await subscription.receive(2, 30_000);
   await fixture.store(SAMPLE_BODY, { group_id: "two" }, count);
   await eventually(async () => (await fixture.messages())[1]!.locked);
-  // Its answer follows the late message on the connection.
+  // The reply to this ack follows the late message on the connection, so once the ack resolves, the
+  // late message has arrived.
   await settleOne(subscription, first!, { kind: "ack" });
   return subscription;
 }
@@ -35,11 +42,12 @@ for (const sessions of [false, true]) {
   test(
     `a late message keeps its lock until the next receive, sessions: ${sessions}`,
     async (fixture) => {
-      const subscription = await withLateMessage(fixture);
-      // Each renewal comes after half a lock period, so the first lock has ended by the third.
+      const subscription = await subscribeWithLateMessage(fixture);
+      // A lock is renewed halfway through, so the original lock has run out by the third renewal.
       await eventually(async () => (await fixture.call("state", fixture.queue)).renewals >= 3);
       const [late] = await subscription.receive(1, 30_000);
-      assert.ok(late!.leaseUntilMs! > Date.now());
+      const remainingMs = late!.leaseUntilMs! - Date.now();
+      assert.ok(remainingMs > 0, `the lease expired ${-remainingMs} ms ago`);
       assert.deepEqual((await fixture.messages()).map(({ count }) => count), [0]);
       assert.equal(await settleOne(subscription, late!, { kind: "ack" }), "settled");
     },
@@ -47,35 +55,44 @@ for (const sessions of [false, true]) {
   );
 }
 
-test("a late message has no lease when the process has slept through its lock", async (fixture) => {
-  let sleptMs = 0;
-  const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + sleptMs };
-  const subscription = await withLateMessage(fixture, { clock });
-  sleptMs = 301_000;
-  const [late] = await subscription.receive(1, 30_000);
-  assert.ok(late!.leaseUntilMs! <= Date.now());
-}, { lockMs: 300_000 });
+test(
+  "a late message has an expired lease if the process was suspended for longer than the lock",
+  async (fixture) => {
+    let sleptMs = 0;
+    const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + sleptMs };
+    const subscription = await subscribeWithLateMessage(fixture, { clock });
+    sleptMs = 301_000;
+    const [late] = await subscription.receive(1, 30_000);
+    const remainingMs = late!.leaseUntilMs! - Date.now();
+    assert.ok(remainingMs <= 0, `the lease is valid for another ${remainingMs} ms`);
+  },
+  { lockMs: 300_000 },
+);
 
 for (const isReceived of [false, true]) {
-  test(`a close does not copy a message whose lock is lost, received: ${isReceived}`, async (fixture) => {
-    const subscription = await withLateMessage(fixture, { count: 7 });
+  test(`close() does not copy a ${isReceived ? "received" : "buffered"} message whose lock has expired`, async (fixture) => {
+    // With only two deliveries left after this one, a requeue normally publishes a copy.
+    const subscription = await subscribeWithLateMessage(fixture, { count: 7 });
     if (isReceived) await subscription.receive(1, 30_000);
     await fixture.call("expireLocks", fixture.queue);
     await subscription.close();
+    // The expiry counts as the eighth delivery. A copy would appear with a count of 0.
     assert.deepEqual((await fixture.messages()).map(({ count }) => count), [8]);
   });
 }
 
-test("a message near its limit is received together with those on their way", async (fixture) => {
+test("if a message is near MaxDeliveryCount, receive() also waits for the messages in transit", async (fixture) => {
+  // The peer sends this message just as the transport cancels its unused credit.
   const crossing = rhea.message.encode({ body: "on its way" }).toString("base64");
   await fixture.call("configure", fixture.queue, { crossing });
+  // After eight deliveries, the message is on one of its last two.
   await fixture.store("suspect", {}, 8);
   const subscription = await fixture.subscribe(await fixture.transport());
   const received = await subscription.receive(2, 30_000);
   assert.deepEqual(received.map(bodyText), ["suspect", "on its way"]);
 });
 
-test("a late message is back in the queue before a suspect runs alone", async (fixture) => {
+test("runsAlone() waits until a late message is requeued, so that only the suspect is locked", async (fixture) => {
   const receiving = new AbortController();
   const options = { prefetch: 5, receiving: receiving.signal, lost: () => {} };
   const subscription = await (await fixture.transport()).subscribe(fixture.queue, options);
@@ -83,6 +100,7 @@ test("a late message is back in the queue before a suspect runs alone", async (f
   const [suspect] = await subscription.receive(5, 30_000);
   await fixture.store(SAMPLE_BODY, {}, 9);
   await eventually(async () => (await fixture.messages())[1]!.locked);
+
   receiving.abort();
   await subscription.runsAlone!(suspect!);
   const { size, locked, credit } = await fixture.call("state", fixture.queue);

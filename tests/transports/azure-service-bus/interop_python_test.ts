@@ -1,5 +1,7 @@
 /**
- * Our worker and the published Python SDK on one Service Bus peer.
+ * Tests that `transports/azure-service-bus/` exchanges messages with the published BabelQueue SDK
+ * for Python, on the simulated service in `peer/`. The shared tests are in
+ * `tests/fixtures/interop/python_suite.ts`, whose `peer` argument is the Python side.
  *
  * @module
  * @level short
@@ -15,7 +17,7 @@ import { type Exchange, pythonTests } from "../../fixtures/interop/python_suite.
 import { type Fixture, withFixture } from "./fixture.ts";
 import { absentPeer, startPeer } from "./peer/mod.ts";
 
-const exchange = pythonTests<RunningBroker, Exchange & { readonly fixture: Fixture }>({
+const interopTest = pythonTests<RunningBroker, Exchange & { readonly fixture: Fixture }>({
   name: "Service Bus",
   client: "asb",
   ignore: absentPeer() || await absentPython("asb"),
@@ -29,7 +31,8 @@ const exchange = pythonTests<RunningBroker, Exchange & { readonly fixture: Fixtu
         peer,
         queue,
         dead,
-        // Version 1.24 takes the AMQP header field, which starts at 0, for the DeliveryCount of A11.
+        // Python SDK 1.24 undercounts deliveries by one. It treats the AMQP header field, which
+        // starts at 0, as `DeliveryCount`, which starts at 1 (A11).
         missesFirstRetry: true,
         client: (options) => fixture.client(options),
         ready: (name) => call("state", name).then(({ size, locked }) => size - locked),
@@ -41,10 +44,14 @@ const exchange = pythonTests<RunningBroker, Exchange & { readonly fixture: Fixtu
     }),
 });
 
-exchange("both sides write the same fields and properties", async ({ fixture, peer, queue }) => {
-  await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
-  const theirs = await fixture.call("take", queue);
-  await fixture.client().bq.publishRaw(queue, bytes(theirs.body));
-  const ours = await fixture.call("take", queue);
-  assert.deepEqual([ours.fields, ours.properties], [theirs.fields, theirs.properties]);
-});
+interopTest(
+  "for the same body, this library writes the same AMQP fields and properties as Python",
+  async ({ fixture, peer, queue }) => {
+    await peer.publish({ queue, job: URN, data: DATA, traceId: TRACE });
+    const theirs = await fixture.call("take", queue);
+    await fixture.client().bq.publishRaw(queue, bytes(theirs.body));
+    const ours = await fixture.call("take", queue);
+    assert.deepEqual(ours.fields, theirs.fields);
+    assert.deepEqual(ours.properties, theirs.properties);
+  },
+);

@@ -1,5 +1,9 @@
 /**
- * Every operation on the Service Bus peer.
+ * Tests `@bq/core/operations` (search, export, import, drop and redrive) on Service Bus. Most tests
+ * are shared, and are in `tests/features/operations/`.
+ *
+ * The _peer_ (`peer/`) simulates the service. The _sub-queue_ is the service's built-in dead-letter
+ * queue.
  *
  * @module
  * @level long
@@ -29,23 +33,24 @@ testBesideOthers("service bus", () => peerHarness(peer(), false), {
 });
 
 test(
-  "service bus: an undo keeps typed properties, and the sub-queue tells cause and source",
+  "service bus: a dropped message is reimported with its typed properties, and in the sub-queue shows its reason and source queue",
   () =>
     withFixture(peer().url, async (fixture) => {
       const { queue, subQueue } = fixture;
       const fields = { reply_to: "answers", application_properties: { shard: 7, urgent: true } };
       await fixture.store(redrivenBody("a", { queue: "elsewhere" }), fields);
       const { bq } = fixture.client();
+
+      // Drop the message, and undo the drop by importing the lines that it saved.
       const kept: string[] = [];
       await (await planDrop(bq, queue, { keep: (lines) => kept.push(...lines) })).apply();
       await (await planImport(bq, () => kept)).apply();
       assert.deepEqual(await Array.fromAsync(exportMessages(bq, queue)), kept);
       const { replyTo, applicationProperties } = JSON.parse(kept[0]!).native.value;
-      assert.deepEqual([replyTo, applicationProperties], [
-        "answers",
-        fields.application_properties,
-      ]);
+      assert.equal(replyTo, "answers");
+      assert.deepEqual(applicationProperties, fields.application_properties);
 
+      // Move the message to the sub-queue, and search for it there.
       const receiving = new AbortController().signal;
       const subscription = await bq.transport.subscribe(queue, {
         prefetch: 1,
@@ -61,18 +66,19 @@ test(
       await subscription.settle([{ delivery: delivery!, settlement }])[0];
       await subscription.close();
       const [found] = await Array.fromAsync(search(bq, subQueue));
-      assert.deepEqual([found!.deadLetter?.reason, found!.deadLetter?.error], [
-        "Refused",
-        "no stock",
-      ]);
+      assert.equal(found!.deadLetter?.reason, "Refused");
+      assert.equal(found!.deadLetter?.error, "no stock");
+
+      // The redrive targets the sub-queue's parent, although the body names the queue "elsewhere".
       const plan = await planRedrive(bq, subQueue);
-      assert.deepEqual([plan.targets, (await plan.apply()).done], [{ [queue]: 1 }, 1]);
+      assert.deepEqual(plan.targets, { [queue]: 1 });
+      assert.equal((await plan.apply()).done, 1);
     }),
   { ignore },
 );
 
 test(
-  "service bus: a look at a partitioned entity warns once, and a plan names the reach of a topic",
+  "service bus: a plan notes that a topic reaches all subscriptions, and exporting a partitioned queue warns once",
   () =>
     withFixture(peer().url, async (fixture) => {
       const { bq, seen } = fixture.client();
@@ -83,6 +89,7 @@ test(
         /all the topic's subscriptions/,
       );
       assert.deepEqual(warnings(), []);
+
       await fixture.call("configure", fixture.queue, { partitioned: true });
       for (const id of ["b", "c"]) await fixture.store(redrivenBody(id));
       assert.equal((await Array.fromAsync(exportMessages(bq, fixture.queue))).length, 3);
@@ -92,19 +99,19 @@ test(
 );
 
 test(
-  "service bus: a redrive that ends before its last message says so",
+  "service bus: redrive() warns how many messages it missed if another receiver has one locked",
   () =>
     withFixture(peer().url, async (fixture) => {
       for (const id of ["a", "b"]) await fixture.store(redrivenBody(id));
       const other = await fixture.transport();
       const options = { prefetch: 1, receiving: new AbortController().signal, lost(): void {} };
-      const holder = await other.subscribe(fixture.queue, options);
-      assert.equal((await holder.receive(1, 60_000)).length, 1);
+      const otherReceiver = await other.subscribe(fixture.queue, options);
+      assert.equal((await otherReceiver.receive(1, 60_000)).length, 1);
       const { bq, seen } = fixture.client();
       const { redriven } = await redrive(bq, fixture.queue, { toQueue: fixture.dead });
       const [warning] = seen.of("warning");
       assert.match(warning!.message, new RegExp(`missed ${2 - redriven} of the messages`));
-      await holder.close();
+      await otherReceiver.close();
     }),
   { ignore },
 );

@@ -1,5 +1,8 @@
 /**
- * Cut and stalled sockets: the worker reconnects, and no confirmed message is lost.
+ * Tests reconnecting (`transports/azure-service-bus/connection.ts`). A proxy in front of the
+ * simulated service _cuts_ (closes) connections or _stalls_ (stops forwarding) them. The worker
+ * must reconnect, and lose no confirmed message. The test bodies are in
+ * `tests/fixtures/chaos/socket_suite.ts`.
  *
  * @module
  * @level short
@@ -19,7 +22,7 @@ const chaos = serviceBusFixture();
 uncertainPublishTest(chaos, (text) => text.includes(`"job":"${URN}"`));
 proxyTest(
   chaos,
-  "repeated cuts lose no message",
+  "no message is lost if the connection is cut repeatedly",
   (scenario, proxy) => cutOverAndOver(scenario, 100, () => proxy.cut()),
 );
 socketTests(chaos, {

@@ -1,5 +1,9 @@
 /**
- * The REST producer against the peer, here and inside workerd. Contract: A1, A3, A5.
+ * Tests the publish-only HTTP transport (`transports/azure-service-bus/rest/`), in this process and
+ * inside workerd. Contract: A1, A3, A5.
+ *
+ * The _peer_ (`peer/`) simulates the service. Its `sends` lists the number of messages in each
+ * request that it accepted. Its default size limit is 262,144 bytes.
  *
  * @module
  * @level short
@@ -26,65 +30,84 @@ test("REST stores the same message as AMQP", async (fixture) => {
   assert.deepEqual(rest, amqp);
 }, { sessions: true });
 
-test("REST reads Sessions= of a connection string", async (fixture) => {
-  const { bq } = fixture.clientOn(
-    serviceBusRest(`${fixture.url};Sessions=other, ${fixture.queue}`),
-  );
-  await bq.publish(SAMPLE_URN, {});
-  const [stored] = await fixture.messages();
-  assert.equal(stored!.fields.group_id, fixture.queue);
-  assert.doesNotThrow(() => serviceBusRest(`${fixture.url};Sessions=`));
-}, { sessions: true });
+test(
+  "REST sets a session id for a queue that the connection string lists in Sessions=",
+  async (fixture) => {
+    const { bq } = fixture.clientOn(
+      serviceBusRest(`${fixture.url};Sessions=other, ${fixture.queue}`),
+    );
+    await bq.publish(SAMPLE_URN, {});
+    const [stored] = await fixture.messages();
+    // A message without a key gets the queue's name as its session id.
+    assert.equal(stored!.fields.group_id, fixture.queue);
+    assert.doesNotThrow(() => serviceBusRest(`${fixture.url};Sessions=`));
+  },
+  { sessions: true },
+);
 
-test("REST carries headers that HTTP would change, and rounds a delay up", async (fixture) => {
+test("REST preserves headers that HTTP would change, and rounds a delay up", async (fixture) => {
   const headers = { Tenant: 'größe "7"', authorization: "mine", n: "7" };
+  // The REST API takes whole seconds, and rounding down would deliver the message early.
   const dueMs = Date.now() + 60_001;
   await fixture.clientOn(serviceBusRest(fixture.url)).bq.publishRaw(fixture.queue, bytes("raw"), {
     headers,
     delayMs: 60_001,
   });
   const { body, properties, annotations } = await fixture.call("take", fixture.queue);
-  assert.deepEqual([body, properties], ["raw", headers]);
-  assert.ok(Date.parse(String(annotations["x-opt-scheduled-enqueue-time"])) >= dueMs);
+  assert.equal(body, "raw");
+  assert.deepEqual(properties, headers);
+  const scheduledMs = Date.parse(String(annotations["x-opt-scheduled-enqueue-time"]));
+  assert.ok(scheduledMs >= dueMs, `the message is scheduled ${dueMs - scheduledMs} ms early`);
 });
 
 test(
-  "REST batches by size, repeats when throttled, and fails a bad message alone",
+  "REST splits batches by size, retries when throttled, and fails only the messages that it cannot send",
   async (fixture) => {
     const transport = await fixture.opened(serviceBusRest(fixture.url));
     const outcomes = await transport.publish(fixture.queue, [
+      // Two bodies of 100,000 bytes fit in a batch, and 300,000 bytes exceed the limit.
       ...[100_000, 100_000, 100_000, 300_000].map((size) => ({ body: bytes("x".repeat(size)) })),
+      // Only a JSON batch preserves this header's case, but JSON cannot carry a non-UTF-8 body.
       { body: Uint8Array.of(255), headers: { Tenant: "7" } },
       { body: Uint8Array.of(255) },
     ]);
-    assert.equal(
-      outcomes.map(({ status }) => status).join(),
-      "confirmed,confirmed,confirmed,failed,failed,confirmed",
-    );
+    assert.deepEqual(outcomes.map(({ status }) => status), [
+      "confirmed",
+      "confirmed",
+      "confirmed",
+      "failed",
+      "failed",
+      "confirmed",
+    ]);
     assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [2, 1, 1]);
   },
   { throttle: 2 },
 );
 
-test("REST sends one by one to an entity that refuses a batch", async (fixture) => {
+test("REST sends messages one by one if the queue refuses their batch", async (fixture) => {
+  // With duplicate detection, each message id is a partition key, so the batch spans partitions.
   await fixture.clientOn(serviceBusRest(fixture.url)).bq.publishMany(numberedMessages(2));
   assert.deepEqual((await fixture.call("state", fixture.queue)).sends, [1, 1]);
 }, { partitioned: true, duplicateDetection: true });
 
-test("REST reports a wrong key, a missing queue, a lost answer and a worker", async (fixture) => {
-  const on = (options: object) =>
+test("REST rejects a wrong key, a missing queue and run(), and reports a lost response as uncertain", async (fixture) => {
+  const restClient = (options: object) =>
     fixture.clientOn(serviceBusRest({ url: fixture.url, ...options })).bq;
   await assert.rejects(
-    on({ credentials: { username: "root", password: "wrong" } }).publish(SAMPLE_URN, {}),
+    restClient({ credentials: { username: "root", password: "wrong" } }).publish(SAMPLE_URN, {}),
     /401.*invalid signature/,
   );
-  await assert.rejects(on({}).publish(SAMPLE_URN, {}, { queue: "missing" }), /status 410/);
-  await assert.rejects(on({}).run(), /can only publish/);
+  await assert.rejects(restClient({}).publish(SAMPLE_URN, {}, { queue: "missing" }), /status 410/);
+  await assert.rejects(restClient({}).run(), /can only publish/);
+
+  // The peer stores this message, but its response is lost.
   const client = async (url: string, init: RequestInit): Promise<never> => {
     await (await fetch(url, init)).text();
     throw new Error("connection reset");
   };
-  await assert.rejects(on({ client }).publish(SAMPLE_URN, {}), { code: "publish_uncertain" });
+  await assert.rejects(restClient({ client }).publish(SAMPLE_URN, {}), {
+    code: "publish_uncertain",
+  });
   assert.equal((await fixture.messages()).length, 1);
 });
 
@@ -121,19 +144,19 @@ const INTERLEAVED_STEPS = ["a1", "b1", "a2", "b2", "a3", "b3"];
 for (
   const { what, httpStatus, statusesOfA, stored } of [
     {
-      what: "an uncertain message withholds the rest of its session",
+      what: "after an uncertain message, the rest of its session is not sent",
       httpStatus: 500,
       statusesOfA: ["confirmed", "uncertain", "failed"],
       stored: ["a1", "b1", "b2", "b3"],
     },
     {
-      what: "a refused message withholds the rest of its session",
+      what: "after a refused message, the rest of its session is not sent",
       httpStatus: 403,
       statusesOfA: ["confirmed", "failed", "failed"],
       stored: ["a1", "b1", "b2", "b3"],
     },
     {
-      what: "a message that is too large withholds nothing",
+      what: "after an oversized message, the rest of its session is still sent",
       httpStatus: 413,
       statusesOfA: ["confirmed", "failed", "confirmed"],
       stored: ["a1", "b1", "b2", "a3", "b3"],
@@ -158,7 +181,7 @@ for (
   }, { sessions: true });
 }
 
-test("over REST, messages that time out behind a throttled one report that", async (fixture) => {
+test("over REST, a message that times out waiting for a throttled message fails with the same error", async (fixture) => {
   const timeout = new AbortController();
   function throttleUntilTimeout(): Promise<Response> {
     timeout.abort();
@@ -174,7 +197,7 @@ test("over REST, messages that time out behind a throttled one report that", asy
     signal: timeout.signal,
   });
 
-  assert.ok(unsent?.status === "failed");
+  assert.ok(unsent?.status === "failed", `the unsent message is ${unsent?.status}`);
   assert.match(unsent.error.message, /HTTP status 503/);
   assert.deepEqual(unsent, throttled);
 });

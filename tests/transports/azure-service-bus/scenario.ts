@@ -1,5 +1,6 @@
 /**
- * The shared tests of killed workers and cut sockets, on the Service Bus peer.
+ * Adapts the _peer_, the simulated Service Bus in `peer/`, to the shared chaos tests
+ * (`tests/fixtures/chaos/`), which kill processes and cut connections.
  *
  * @module
  */
@@ -10,7 +11,7 @@ import type { ChaosFixture } from "../../fixtures/chaos/fixture.ts";
 import { Fixture } from "./fixture.ts";
 import { absentPeer, connectionString, startPeer } from "./peer/mod.ts";
 
-/** One queue. Workers may connect through a proxy; the counts come from the peer itself. */
+/** One test's queue. Workers may connect through a proxy, but counts are read directly. */
 class Scenario extends BrokerScenario {
   override readonly queue: string;
   readonly #fixture: Fixture;
@@ -36,7 +37,7 @@ class Scenario extends BrokerScenario {
   }
 }
 
-/** Starts a peer for the test file, and plays each scenario on a new queue. */
+/** Starts a peer for the test file, and runs each scenario on a new queue. */
 export function serviceBusFixture(): ChaosFixture {
   const ignore = absentPeer();
   const broker = brokerOfFile(ignore, () => startPeer());

@@ -1,5 +1,6 @@
 /**
- * The transport suite on the Service Bus peer, on queues with sessions.
+ * Runs the shared transport suite against `transports/azure-service-bus/`, on queues with sessions.
+ * The _peer_ (`peer/`) simulates the service.
  *
  * @module
  * @level short

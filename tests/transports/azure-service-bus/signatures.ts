@@ -1,6 +1,7 @@
 /**
- * Waits for the tokens that are being signed when a test ends. A close does not wait for a link that
- * is logging in, and Web Crypto cannot be cancelled, so Deno would report the signature as a leak.
+ * Waits for the tokens that are still being signed when a test finishes. `close()` does not wait
+ * for an AMQP link that is logging in, and Web Crypto cannot be cancelled, so Deno would report the
+ * pending signature as a leak.
  *
  * @module
  */
@@ -19,7 +20,7 @@ export async function withSignatures(work: () => void | Promise<void>): Promise<
     await work();
     do {
       await Promise.allSettled(started.splice(0));
-      // The next link logs in when the one before it has ended.
+      // Links log in one after another, so give the next link a chance to start signing.
       await new Promise((resolve) => setTimeout(resolve, 0));
     } while (started.length > 0);
   } finally {

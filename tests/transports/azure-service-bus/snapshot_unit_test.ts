@@ -1,5 +1,8 @@
 /**
- * The snapshot of an entity whose peek takes too long.
+ * Tests the timeout of `Snapshot.of` (`transports/azure-service-bus/receiving/snapshot.ts`).
+ *
+ * A _snapshot_ limits a redrive to the messages that the queue had at the start. It finds them by
+ * peeking, for at most 45 s.
  *
  * @module
  * @level unit
@@ -12,8 +15,10 @@ import type { ReceivedMessage } from "../../../transports/azure-service-bus/clie
 import { Snapshot } from "../../../transports/azure-service-bus/receiving/snapshot.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** Takes the snapshot of five messages. The peek at each one takes `stepMs`. */
-async function snapshotOf(stepMs: number): Promise<{ left: number; events: TransportEvent[] }> {
+/** Takes a snapshot of five messages. Peeking at each message takes `stepMs`. */
+async function takeSnapshot(
+  stepMs: number,
+): Promise<{ included: number; events: TransportEvent[] }> {
   const clock = fakeClock();
   const events: TransportEvent[] = [];
   const context: TransportContext = {
@@ -28,18 +33,20 @@ async function snapshotOf(stepMs: number): Promise<{ left: number; events: Trans
       yield { state: "active", sequenceNumber } as unknown as ReceivedMessage;
     }
   }
-  return { left: (await Snapshot.of("orders", peeked(), context)).remaining, events };
+  return { included: (await Snapshot.of("orders", peeked(), context)).remaining, events };
 }
 
-test("service bus: a snapshot that takes 45 s has every message, without a warning", async () => {
-  assert.deepEqual(await snapshotOf(9_000), { left: 5, events: [] });
+test("service bus: a snapshot that takes exactly 45 s includes every message, without a warning", async () => {
+  // The fifth message is peeked at 5 × 9 s = 45 s.
+  assert.deepEqual(await takeSnapshot(9_000), { included: 5, events: [] });
 });
 
-test("service bus: a slower snapshot has the first messages, and warns once", async () => {
+test("service bus: a snapshot that times out includes only the first messages, and warns once", async () => {
   const message = "this run reads only the first 2 messages in 'orders', because browsing " +
     "the queue timed out after 45000 ms; run again to read the rest";
-  assert.deepEqual(await snapshotOf(20_000), {
-    left: 2,
+  // Two messages are peeked at 20 s and 40 s. The third, at 60 s, is too late.
+  assert.deepEqual(await takeSnapshot(20_000), {
+    included: 2,
     events: [{ type: "warning", code: "transport", message }],
   });
 });

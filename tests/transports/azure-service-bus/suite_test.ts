@@ -1,5 +1,6 @@
 /**
- * The transport suite on the Service Bus peer, on queues without sessions.
+ * Runs the shared transport suite against `transports/azure-service-bus/`, on queues without
+ * sessions. The _peer_ (`peer/`) simulates the service.
  *
  * @module
  * @level short

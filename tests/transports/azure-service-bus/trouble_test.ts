@@ -1,6 +1,10 @@
 /**
- * Troubles of the service that must cost no message and no handler: size limits, throttling, late
- * answers, refusals that pass, and duplicate detection.
+ * Tests that size limits, throttling, late replies, temporary refusals and duplicate detection
+ * neither lose a message nor interrupt a handler (`transports/azure-service-bus/`).
+ *
+ * The _peer_ (`peer/`) simulates the service. A _pushed_ message reaches the client through
+ * `receiveMessages()`, as from a webhook. A _drain_ asks the service to stop sending the messages
+ * that a receive has requested.
  *
  * @module
  * @level short
@@ -22,99 +26,120 @@ import { connectionString } from "./peer/mod.ts";
 
 const test = peerTests();
 
-function fail(): never {
+/** A handler whose error text of 1,400 characters pushes a dead letter over a 1,024-byte limit. */
+function failWithLongError(): never {
   throw new NonRetriableError("broken ".repeat(200));
 }
 
-async function proxyOf(fixture: Fixture) {
+async function startProxyToPeer(fixture: Fixture) {
   const proxy = await startProxy(Number(/:(\d+)/.exec(fixture.url)![1]));
   fixture.onClose(() => proxy.close());
   return { proxy, url: connectionString(proxy.port) };
 }
 
-for (const by of ["AMQP", "REST"]) {
-  const make = (fixture: Fixture) => by === "REST" ? serviceBusRest(fixture.url) : fixture.make();
-
-  test(`over ${by}, each record of a pushed message has its own id (A4)`, async (fixture) => {
-    const { bq } = fixture.clientOn(make(fixture), { deadLetter: true });
-    await bq.handle(SAMPLE_URN, fail).publish(SAMPLE_URN, {}, { key: "seven" });
-    for (let round = 0; round < 2; round++) {
-      const { body, fields } = await fixture.call("take", fixture.queue);
-      assert.equal(fields["group_id"], "seven");
-      const results = await receiveMessages(bq, [{ body, key: "seven" }]);
-      assert.deepEqual(results, [{ status: "deadLettered" }]);
-      assert.equal((await redrive(fixture.make(), fixture.dead)).redriven, 1);
-    }
-    assert.equal((await fixture.bodies()).length, 1);
-  }, { duplicateDetection: true });
+for (const protocol of ["AMQP", "REST"]) {
+  const createTransport = (fixture: Fixture) =>
+    protocol === "REST" ? serviceBusRest(fixture.url) : fixture.make();
 
   test(
-    `over ${by}, a pushed message with too large a record is kept unchanged`,
+    `over ${protocol}, duplicate detection does not drop a pushed message that is dead-lettered and redriven twice (A4)`,
     async (fixture) => {
-      const { bq } = fixture.clientOn(make(fixture), { deadLetter: true });
-      const huge = sampleBodyWith({ data: `"data":{"pad":"${"x".repeat(2_000)}"}` });
-      const results = await receiveMessages(bq.handle(SAMPLE_URN, fail), [{ body: SAMPLE_BODY }, {
-        body: huge,
-      }]);
+      const { bq } = fixture.clientOn(createTransport(fixture), { deadLetter: true });
+      await bq.handle(SAMPLE_URN, failWithLongError).publish(SAMPLE_URN, {}, { key: "seven" });
+      // Each dead letter needs its own message id, or the second round would lose the message.
+      for (let round = 0; round < 2; round++) {
+        const { body, fields } = await fixture.call("take", fixture.queue);
+        assert.equal(fields["group_id"], "seven");
+        const results = await receiveMessages(bq, [{ body, key: "seven" }]);
+        assert.deepEqual(results, [{ status: "deadLettered" }]);
+        assert.equal((await redrive(fixture.make(), fixture.dead)).redriven, 1);
+      }
+      assert.equal((await fixture.bodies()).length, 1);
+    },
+    { duplicateDetection: true },
+  );
+
+  test(
+    `over ${protocol}, a pushed message whose dead letter is too large is dead-lettered unchanged, if its body fits`,
+    async (fixture) => {
+      const { bq } = fixture.clientOn(createTransport(fixture), { deadLetter: true });
+      const oversizedBody = sampleBodyWith({ data: `"data":{"pad":"${"x".repeat(2_000)}"}` });
+      bq.handle(SAMPLE_URN, failWithLongError);
+
+      const results = await receiveMessages(bq, [{ body: SAMPLE_BODY }, { body: oversizedBody }]);
+
       assert.deepEqual(results.map(({ status }) => status), ["deadLettered", "rejected"]);
       assert.deepEqual(await fixture.bodies(fixture.dead), [SAMPLE_BODY]);
     },
     { maxBytes: 1_024 },
   );
 
-  test(`over ${by}, a key reaches a subscription as the session`, async (fixture) => {
-    const billing = `${fixture.queue}/Subscriptions/billing`;
-    await fixture.call("configure", billing, { sessions: true });
-    await fixture.clientOn(make(fixture)).bq.publish(SAMPLE_URN, {}, { key: "seven" });
-    assert.equal((await fixture.call("take", billing)).fields["group_id"], "seven");
-  }, { topic: true });
+  test(
+    `over ${protocol}, a key published to a topic becomes the session id in its subscription`,
+    async (fixture) => {
+      const billing = `${fixture.queue}/Subscriptions/billing`;
+      await fixture.call("configure", billing, { sessions: true });
+      await fixture.clientOn(createTransport(fixture)).bq.publish(SAMPLE_URN, {}, { key: "seven" });
+      assert.equal((await fixture.call("take", billing)).fields["group_id"], "seven");
+    },
+    { topic: true },
+  );
 }
 
-test("a message that its properties make too large fails alone", async (fixture) => {
-  const transport = await fixture.transport();
-  const sizes = Array.from({ length: 60 }, (_, n) => 1_024 - 5 * n);
-  const outcomes = await transport.publish(
-    fixture.queue,
-    sizes.map((size) => ({ body: new Uint8Array(size), key: `key-${size}` })),
-  );
-  const failed = outcomes.filter(({ status }) => status === "failed").length;
-  assert.ok(failed > 1 && failed < 40, `${failed} failed`);
-  assert.deepEqual(
-    outcomes.map(({ status }) => status),
-    sizes.map((_, n) => n < failed ? "failed" : "confirmed"),
-  );
-}, { maxBytes: 1_024 });
+test(
+  "publish() fails only the messages that exceed the size limit together with their properties",
+  async (fixture) => {
+    const transport = await fixture.transport();
+    // The bodies shrink from exactly the limit to 729 bytes, so each would fit without properties.
+    const sizes = Array.from({ length: 60 }, (_, n) => 1_024 - 5 * n);
+    const outcomes = await transport.publish(
+      fixture.queue,
+      sizes.map((size) => ({ body: new Uint8Array(size), key: `key-${size}` })),
+    );
+    const failed = outcomes.filter(({ status }) => status === "failed").length;
+    // The bounds are loose, because the exact number depends on the encoded size of the properties.
+    assert.ok(failed > 1 && failed < 40, `${failed} of the 60 messages failed`);
+    assert.deepEqual(
+      outcomes.map(({ status }) => status),
+      sizes.map((_, n) => n < failed ? "failed" : "confirmed"),
+    );
+  },
+  { maxBytes: 1_024 },
+);
 
-test("a transfer that a lowered limit rejects fails as too large, and alone", async (fixture) => {
+test("if the size limit is lowered on an open link, only the oversized message fails, as too large", async (fixture) => {
   const transport = await fixture.transport();
   await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   // The open link still announces the old limit.
   await fixture.call("configure", fixture.queue, { maxBytes: 1_024 });
   const messages = [10, 2_000, 10].map((size) => ({ body: new Uint8Array(size) }));
   const outcomes = await transport.publish(fixture.queue, messages);
-  assert.deepEqual(
-    outcomes.map((one) => "error" in one ? [one.status, isTooLargeError(one.error)] : one.status),
-    ["confirmed", ["failed", true], "confirmed"],
-  );
+  assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
+  const errors = outcomes.flatMap((outcome) => "error" in outcome ? [outcome.error] : []);
+  assert.equal(errors.length, 1);
+  assert.equal(isTooLargeError(errors[0]!), true, `the message failed with ${errors[0]}`);
 });
 
-test("a record that is too large becomes the unchanged bytes", async (fixture) => {
-  await fixture.store(SAMPLE_BODY);
-  const { bq, seen } = fixture.client({ deadLetter: true });
-  await bq.handle(SAMPLE_URN, fail).consume({ maxMessages: 1, waitMs: 30_000 });
-  assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.dead)], [[], [
-    SAMPLE_BODY,
-  ]]);
-  assert.deepEqual(seen.of("warning").map(({ code }) => code), ["tooLarge"]);
-}, { maxBytes: 1_024 });
+test(
+  "if a dead letter is too large, the worker dead-letters the unchanged body and warns",
+  async (fixture) => {
+    await fixture.store(SAMPLE_BODY);
+    const { bq, seen } = fixture.client({ deadLetter: true });
+    await bq.handle(SAMPLE_URN, failWithLongError).consume({ maxMessages: 1, waitMs: 30_000 });
+    assert.deepEqual(await fixture.bodies(), []);
+    assert.deepEqual(await fixture.bodies(fixture.dead), [SAMPLE_BODY]);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), ["tooLarge"]);
+  },
+  { maxBytes: 1_024 },
+);
 
-test("a worker warns at its start of a missing dead-letter queue", async (fixture) => {
+test("a worker warns at startup if its dead-letter queue does not exist", async (fixture) => {
   const { bq, seen } = fixture.client({ deadLetter: { queue: "missing" } });
   void bq.handle(SAMPLE_URN, () => {}).run();
   await eventually(() => seen.of("warning").some(({ code }) => code === "noDeadLetterQueue"));
 });
 
-test("a worker warns at its start if it may not send to its dead-letter queue", async (fixture) => {
+test("a worker warns at startup if it may not send to its dead-letter queue", async (fixture) => {
   const { queue, url } = fixture;
   const deadLetter = `failed-${queue}`;
   await fixture.call("configure", deadLetter, {});
@@ -130,49 +155,64 @@ test("a worker warns at its start if it may not send to its dead-letter queue", 
 });
 
 test("a worker without deadLetter does not warn that messages are dropped", async (fixture) => {
+  // Nothing is dropped, because failed messages go to the service's built-in dead-letter queue.
   const { bq, seen } = fixture.client({ deadLetter: undefined as never });
   await bq.handle(SAMPLE_URN, () => {}).consume({ waitMs: 0 });
   assert.deepEqual(seen.of("warning").map(({ code }) => code), []);
 });
 
 for (const sessions of [false, true]) {
-  test(`a throttled settle is repeated, sessions: ${sessions}`, async (fixture) => {
-    const subscription = await fixture.subscribe(await fixture.transport());
-    for (
-      const settlement of [{ kind: "ack" }, { kind: "deadLetterNatively", reason: "x" }] as const
-    ) {
-      await fixture.store(SAMPLE_BODY, { group_id: "one" });
-      const [delivery] = await subscription.receive(1, 30_000);
-      assert.equal(delivery!.key, "one");
-      await fixture.call("configure", fixture.queue, { throttleSettles: 2 });
-      assert.equal(await settleOne(subscription, delivery!, settlement), "settled");
-    }
-    assert.deepEqual([await fixture.bodies(), await fixture.bodies(fixture.subQueue)], [[], [
-      SAMPLE_BODY,
-    ]]);
-  }, { sessions });
+  test(
+    `a throttled ack or deadLetterNatively is retried until it succeeds, sessions: ${sessions}`,
+    async (fixture) => {
+      const subscription = await fixture.subscribe(await fixture.transport());
+      for (
+        const settlement of [{ kind: "ack" }, { kind: "deadLetterNatively", reason: "x" }] as const
+      ) {
+        await fixture.store(SAMPLE_BODY, { group_id: "one" });
+        const [delivery] = await subscription.receive(1, 30_000);
+        assert.equal(delivery!.key, "one");
+        await fixture.call("configure", fixture.queue, { throttleSettles: 2 });
+        const result = await settleOne(subscription, delivery!, settlement);
+        assert.equal(result, "settled", `a throttled '${settlement.kind}' was ${result}`);
+      }
+      assert.deepEqual(await fixture.bodies(), []);
+      assert.deepEqual(await fixture.bodies(fixture.subQueue), [SAMPLE_BODY]);
+    },
+    { sessions },
+  );
 }
 
-test("a session is kept while it has messages, at a slow round trip", async (fixture) => {
-  await fixture.client().bq.publishMany(numberedMessages(6, 1));
-  const { proxy, url } = await proxyOf(fixture);
-  const { bq } = fixture.client({}, { url });
-  const requests = new Set<number>();
-  bq.handle(SAMPLE_URN, async () => {
-    proxy.delay(20, 20);
-    requests.add((await fixture.call("state", fixture.queue)).sessionRequests);
-  });
-  assert.equal((await bq.consume({ maxMessages: 6, waitMs: 30_000 })).handled, 6);
-  assert.equal(requests.size, 1);
-}, { sessions: true });
+test(
+  "a worker keeps a session that still has messages, even if round trips are slow",
+  async (fixture) => {
+    await fixture.client().bq.publishMany(numberedMessages(6, 1));
+    const { proxy, url } = await startProxyToPeer(fixture);
+    const { bq } = fixture.client({}, { url });
+    const sessionRequestCounts = new Set<number>();
+    bq.handle(SAMPLE_URN, async () => {
+      // The added latency exceeds the 25 ms idle timeout in `receiving/sessions.ts`.
+      proxy.delay(20, 20);
+      sessionRequestCounts.add((await fixture.call("state", fixture.queue)).sessionRequests);
+    });
+    assert.equal((await bq.consume({ maxMessages: 6, waitMs: 30_000 })).handled, 6);
+    // The count would rise between handlers if the worker had to request the session again.
+    assert.equal(
+      sessionRequestCounts.size,
+      1,
+      `the handlers saw the request counts ${[...sessionRequestCounts]}`,
+    );
+  },
+  { sessions: true },
+);
 
-test("an overdue answer to a drain ends no lock", async (fixture) => {
+test("a drain that times out loses neither the locks nor the connection", async (fixture) => {
   const events: string[] = [];
-  // The wait for an answer of the service ends at once while `hurry` is set.
-  let hurry = false;
+  // While `skipsReplyWait` is set, the 20 s timeout for the service's reply expires immediately.
+  let skipsReplyWait = false;
   const clock: Clock = {
     ...systemClock,
-    sleep: (ms, signal) => systemClock.sleep(hurry && ms === 20_000 ? 0 : ms, signal),
+    sleep: (ms, signal) => systemClock.sleep(skipsReplyWait && ms === 20_000 ? 0 : ms, signal),
   };
   const emit = ({ type }: TransportEvent) => void events.push(type);
   const subscription = await fixture.subscribe(
@@ -180,7 +220,9 @@ test("an overdue answer to a drain ends no lock", async (fixture) => {
   );
   await fixture.store(SAMPLE_BODY);
   const [first] = await subscription.receive(1, 30_000);
-  hurry = true;
+
+  // An empty receive finishes with a drain, to which the peer never replies.
+  skipsReplyWait = true;
   assert.deepEqual(await subscription.receive(1, 0), []);
   await fixture.store(SAMPLE_BODY);
   const [second] = await subscription.receive(1, 30_000);
@@ -190,23 +232,32 @@ test("an overdue answer to a drain ends no lock", async (fixture) => {
   assert.deepEqual(events, ["connected"]);
 }, { lateDrains: true });
 
-test("a refused login that worked before is fatal after two minutes", async (fixture) => {
+test("if the Listen right is revoked, receive() errors become fatal only after two minutes", async (fixture) => {
   let aheadMs = 0;
   const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
-  const allow = (rights: "Listen"[]) => fixture.call("policy", fixture.queue, { key: "k", rights });
-  await allow(["Listen"]);
+  const setRights = (rights: "Listen"[]) =>
+    fixture.call("policy", fixture.queue, { key: "k", rights });
+  await setRights(["Listen"]);
   const transport = fixture.make({ credentials: { username: fixture.queue, password: "k" } });
   const subscription = await fixture.subscribe(await fixture.opened(transport, { clock }));
-  await allow([]);
+
+  await setRights([]);
   const detached = assert.rejects(subscription.receive(1, 30_000), { fatal: false });
   await fixture.call("detach", fixture.queue, "amqp:unauthorized-access");
   await detached;
-  for (aheadMs of [0, 40_000, 80_000, 120_000]) {
-    await assert.rejects(subscription.receive(1, 0), { fatal: aheadMs === 120_000 });
+
+  for (const elapsedMs of [0, 40_000, 80_000, 120_000]) {
+    aheadMs = elapsedMs;
+    const fatal = elapsedMs === 120_000;
+    await assert.rejects(
+      subscription.receive(1, 0),
+      { fatal },
+      `after ${elapsedMs} ms, expected an error with fatal: ${fatal}`,
+    );
   }
 });
 
-test("a key that is refused at each redial is fatal after two minutes", async (fixture) => {
+test("if every reconnect is refused for its key, receive() errors become fatal only after two minutes", async (fixture) => {
   let aheadMs = 0;
   const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
   const setKey = (key: string) =>
@@ -214,41 +265,57 @@ test("a key that is refused at each redial is fatal after two minutes", async (f
   await setKey("k");
   const transport = fixture.make({ credentials: { username: fixture.queue, password: "k" } });
   const subscription = await fixture.subscribe(await fixture.opened(transport, { clock }));
+
   await setKey("rotated");
   const closed = assert.rejects(subscription.receive(1, 30_000), { fatal: false });
   await fixture.call("closeConnections");
   await closed;
-  for (aheadMs of [0, 40_000, 80_000, 120_000]) {
-    const fatal = aheadMs === 120_000;
-    await assert.rejects(subscription.receive(1, 0), { fatal, message: /Cannot log in/ });
+
+  for (const elapsedMs of [0, 40_000, 80_000, 120_000]) {
+    aheadMs = elapsedMs;
+    const fatal = elapsedMs === 120_000;
+    await assert.rejects(
+      subscription.receive(1, 0),
+      { fatal, message: /Cannot log in/ },
+      `after ${elapsedMs} ms, expected a login error with fatal: ${fatal}`,
+    );
   }
 });
 
-test("REST repeats a request that got no token or no connection", async (fixture) => {
+test("REST retries a publish after getToken() fails, and after the connection is refused", async (fixture) => {
   await fixture.call("policy", "entra", { rights: ["Send"] });
-  const { proxy } = await proxyOf(fixture);
+  // The closed proxy provides a port that refuses connections.
+  const { proxy } = await startProxyToPeer(fixture);
   await proxy.close();
-  let [tokens, requests] = [0, 0];
-  const getToken = () =>
-    tokens++ === 0
-      ? Promise.reject(new Error("the identity service is down"))
-      : Promise.resolve({ token: "entra", expiresOnTimestamp: Infinity });
-  const client = (url: string, init: RequestInit) =>
-    fetch(requests++ === 0 ? `http://127.0.0.1:${proxy.port}` : url, init);
+  let tokenRequests = 0;
+  const getToken = () => {
+    tokenRequests++;
+    if (tokenRequests === 1) return Promise.reject(new Error("the identity service is down"));
+    return Promise.resolve({ token: "entra", expiresOnTimestamp: Infinity });
+  };
+  let httpRequests = 0;
+  const client = (url: string, init: RequestInit) => {
+    httpRequests++;
+    return fetch(httpRequests === 1 ? `http://127.0.0.1:${proxy.port}` : url, init);
+  };
   const transport = await fixture.opened(
     serviceBusRest({ url: fixture.url, credentials: { getToken }, client }),
   );
-  assert.deepEqual(await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]), [{
-    status: "confirmed",
-  }]);
-  assert.deepEqual([requests, await fixture.bodies()], [2, [SAMPLE_BODY]]);
+
+  const outcomes = await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+
+  assert.deepEqual(outcomes, [{ status: "confirmed" }]);
+  assert.equal(httpRequests, 2);
+  assert.deepEqual(await fixture.bodies(), [SAMPLE_BODY]);
 });
 
-test("a worker whose clock is behind does not overrate its lease", async (fixture) => {
+test("a lease is not overestimated if the local clock is 50 minutes behind", async (fixture) => {
   const clock = { ...systemClock, now: () => Date.now() - 3_000_000 };
   const subscription = await fixture.subscribe(await fixture.opened(fixture.make(), { clock }));
   await fixture.store(SAMPLE_BODY, { message_annotations: { "x-opt-enqueued-time": new Date() } });
   const [delivery] = await subscription.receive(1, 30_000);
-  // The lock lasts a minute; the rest is the age of the message.
-  assert.ok(delivery!.leaseUntilMs! - clock.now() < 120_000);
+  // The lock lasts 60 s. The other 60 s are a margin for the message's age, because the transport
+  // estimates the clock's lag from the enqueue time.
+  const leaseMs = delivery!.leaseUntilMs! - clock.now();
+  assert.ok(leaseMs < 120_000, `the lease lasts ${leaseMs} ms`);
 });

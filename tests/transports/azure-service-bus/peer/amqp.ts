@@ -1,5 +1,6 @@
 /**
- * The AMQP 1.0 side of the test peer: one connection with its tokens and links.
+ * Implements AMQP 1.0 for the _peer_, the simulated Service Bus: a client's connection, its tokens
+ * and its links. Marks such as `[sdk]` cite the source of a rule (see README.md).
  *
  * @module
  */
@@ -18,7 +19,7 @@ import { type Consumer, type Entity, type Lock, ServiceError } from "./entity.ts
 import { maxBytesOf, type Namespace, pathOf, type Right } from "./namespace.ts";
 import { annotated, operate } from "./operations.ts";
 
-/** The members of a link that the types of rhea leave out. */
+/** The members of a link that rhea's type declarations omit. */
 interface LinkState {
   credit: number;
   readonly delivery_count: number;
@@ -34,14 +35,15 @@ interface LinkState {
 const SESSION_FILTER = "com.microsoft:session-filter";
 /** [sdk] The format of a batch: each data section is one message. */
 const BATCH_FORMAT = 0x80013700;
-/** Smaller than the frames of the service, so that a message of the standard tier needs several. */
+/** Smaller than the service's frames, so that a standard-tier message can span several frames. */
 const MAX_FRAME_BYTES = 65_536;
 /** [assumed] The service announces an idle timeout, so a client has a timer for heartbeats. */
 const IDLE_TIMEOUT_MS = 240_000;
-/** [live] The answer to a successful settlement repeats its outcome. */
-const ECHOES = { complete: "accepted", abandon: "modified", release: "released" };
+/** [live] The reply to a successful settlement repeats its outcome. */
+const REPLY_OUTCOMES = { complete: "accepted", abandon: "modified", release: "released" };
 
-// rhea returns only the decoded form of a message. The peer stores the bytes.
+// rhea returns only the decoded form of a message. The peer stores the original bytes, so this
+// patch of `decode` remembers them.
 const encodings = new WeakMap<object, Buffer>();
 const { decode } = rhea.message;
 rhea.message.decode = (bytes) => {
@@ -77,7 +79,8 @@ export class AmqpConnection {
     socket.on("close", () => this.#consumers.forEach((_, consumer) => consumer.leave()));
     const options = { max_frame_size: MAX_FRAME_BYTES, idle_time_out: IDLE_TIMEOUT_MS };
     const connection = this.#connection = container.create_connection(options as never);
-    // rhea splits a message only at the limit of the client, and the JavaScript SDK announces none.
+    // rhea splits a message only at the client's frame size limit, and the JavaScript SDK announces
+    // none.
     connection.on(
       "connection_open",
       () => connection["remote"].open.max_frame_size = MAX_FRAME_BYTES,
@@ -103,9 +106,9 @@ export class AmqpConnection {
 
   #openInbound(link: Receiver): void {
     const { address } = link.target;
-    if (isRequestNode(address)) link.on("message", (event) => this.#request(address, event));
+    if (isRequestNode(address)) link.on("message", (event) => this.#handleRequest(address, event));
     else {
-      const entity = this.#entity(address, "Send");
+      const entity = this.#authorizedEntity(address, "Send");
       this.#senders.set(link, entity);
       // [sdk] The SDK reads the size limit from the link.
       const announced = stateOf(link).local.attach["max_message_size"] = maxBytesOf(entity);
@@ -119,7 +122,7 @@ export class AmqpConnection {
           return link.close({ condition: "amqp:link:message-size-exceeded", description });
         }
         const parts = batch ? [decode(bytes)["body"].content].flat() : [bytes];
-        answer(delivery, () => this.#namespace.send(address, parts, bytes.length));
+        runAndReply(delivery, () => this.#namespace.send(address, parts, bytes.length));
       });
     }
     echoTermini(link);
@@ -128,7 +131,7 @@ export class AmqpConnection {
   #openOutbound(link: Sender): void {
     const { address, filter = {} } = link.source;
     if (isRequestNode(address)) return echoTermini(link);
-    const entity = this.#entity(address, "Listen");
+    const entity = this.#authorizedEntity(address, "Listen");
     // [sessions] An entity with sessions serves only session receivers.
     if (SESSION_FILTER in (filter ?? {}) !== (entity.settings.sessions ?? false)) {
       throw new ServiceError(
@@ -140,30 +143,42 @@ export class AmqpConnection {
     this.#consumers.set(new LinkConsumer(link, entity), entity);
   }
 
-  /** [guide: Claims-based authorization] A sender needs the Send right and a receiver the Listen right. */
-  #entity(address: string, right: Right): Entity {
+  /**
+   * [guide: Claims-based authorization] A sender needs the Send right and a receiver the Listen
+   * right.
+   */
+  #authorizedEntity(address: string, right: Right): Entity {
     this.#namespace.authorize(this.#tokens.get(pathOf(address)) ?? "", address, right);
     return this.#namespace.find(address);
   }
 
-  /** [guide: AMQP management] The response has the id of the request, and uses the link of `reply-to`. */
-  #request(node: string, { message, delivery, session }: EventContext): void {
+  /**
+   * [guide: AMQP management] The response has the id of the request, and uses the link of
+   * `reply-to`.
+   */
+  #handleRequest(node: string, { message, delivery, session }: EventContext): void {
     delivery!.accept();
-    // The token of the policy `unanswered` gets a reply only for an entity.
+    // To imitate an emulator, ignore the login check (a token that names no entity) of the policy
+    // `unanswered`.
     if (
       node === "$cbs" && String(message!.body).includes("skn=unanswered") &&
       pathOf(String(message!.application_properties?.["name"])) === ""
     ) return;
     const isRenewal = message!.application_properties?.["operation"] === "com.microsoft:renew-lock";
     if (isRenewal && this.#namespace.entities.get(pathOf(node))?.settings.ignoresRenewals) return;
-    let [status, body, error]: [number, unknown, ServiceError?] = [202, null];
+    let status = 202;
+    let body: unknown = null;
+    let error: ServiceError | undefined;
     try {
       if (node === "$cbs") this.#putToken(message!);
-      else [status, body] = operate(this.#namespace, this.#entity(node, "Listen"), message!);
+      else {
+        const entity = this.#authorizedEntity(node, "Listen");
+        [status, body] = operate(this.#namespace, entity, message!);
+      }
     } catch (thrown) {
       error = serviceError(thrown);
     }
-    const [code, description, condition] = node === "$cbs"
+    const [codeKey, descriptionKey, conditionKey] = node === "$cbs"
       ? ["status-code", "status-description", "error-condition"] as const
       : ["statusCode", "statusDescription", "errorCondition"] as const;
     // [sdk] Both SDKs put the two links of a node on one AMQP session.
@@ -171,9 +186,9 @@ export class AmqpConnection {
       correlation_id: message!.message_id!,
       body,
       application_properties: {
-        [code]: rhea.types.wrap_int(error?.status ?? status),
-        [description]: error?.message ?? "OK",
-        ...(error && { [condition]: error.condition }),
+        [codeKey]: rhea.types.wrap_int(error?.status ?? status),
+        [descriptionKey]: error?.message ?? "OK",
+        ...(error && { [conditionKey]: error.condition }),
       },
     });
   }
@@ -191,26 +206,28 @@ class LinkConsumer implements Consumer {
   readonly #link: Sender;
   readonly #entity: Entity;
   readonly #tokens: WeakMap<Delivery, string> = new WeakMap();
-  #timer: ReturnType<typeof setTimeout> | undefined;
-  #draining = false;
+  #sessionTimeout: ReturnType<typeof setTimeout> | undefined;
+  #isDraining = false;
 
   constructor(link: Sender, entity: Entity) {
     this.#link = link;
     this.#entity = entity;
     stateOf(link).local.attach["rcv_settle_mode"] = 1;
     link.on("sender_flow", () => {
-      // A flow that crosses a transfer can make the credit negative. rhea would drain that in an endless loop.
+      // A flow that crosses a transfer can make the credit negative. rhea would drain that in an
+      // endless loop.
       stateOf(link).credit = Math.max(stateOf(link).credit, 0);
-      this.#draining = false;
+      this.#isDraining = false;
       entity.dispatch();
     });
     link.on("sender_draining", () => {
       if (entity.settings.lateDrains) return;
       if (entity.settings.crossing) this.#crossDrain(entity.settings.crossing);
-      else this.#draining = true;
+      else this.#isDraining = true;
     });
     link.on("sender_close", () => this.leave());
-    // [guide: Flow control] Accepted removes the message. [sdk] Modified abandons it; rejected dead-letters it.
+    // [guide: Flow control] Accepted removes the message. [sdk] Modified abandons it; rejected
+    // dead-letters it.
     link.on("accepted", ({ delivery }) => this.#settle(delivery, "complete"));
     link.on("released", ({ delivery }) => this.#release(delivery));
     link.on("modified", ({ delivery }) => this.#settle(delivery, "abandon"));
@@ -230,7 +247,10 @@ class LinkConsumer implements Consumer {
     return this.#link.sendable() ? credit - queued : 0;
   }
 
-  /** [operations: Message Renew Lock] The delivery tag is the lock token. [sdk] It has the byte order of .NET. */
+  /**
+   * [operations: Message Renew Lock] The delivery tag is the lock token. [sdk] It uses .NET's byte
+   * order for GUIDs.
+   */
   transfer({ token, stored, untilMs }: Lock): void {
     const tag = Buffer.from(token, "hex");
     for (const [from, to] of [[0, 4], [4, 6], [6, 8]]) tag.subarray(from, to).reverse();
@@ -238,13 +258,13 @@ class LinkConsumer implements Consumer {
   }
 
   served(): void {
-    if (!this.#draining) return;
-    this.#draining = false;
+    if (!this.#isDraining) return;
+    this.#isDraining = false;
     this.#link.set_drained(true);
     stateOf(this.#link).connection._register();
   }
 
-  /** [sdk] The attach names the session, and the end of its lock in ticks of .NET. */
+  /** [sdk] The attach names the session, and its lock's expiry in .NET ticks. */
   accepted(): void {
     const { id, untilMs } = this.session!;
     const ticks = Buffer.alloc(8);
@@ -266,17 +286,23 @@ class LinkConsumer implements Consumer {
     this.#entity.leave(this);
   }
 
-  /** [sdk] The service delays its attach until a session is free, or until the timeout of the link. */
+  /**
+   * [sdk] The service delays its attach until a session is free, or until the timeout of the link.
+   */
   #awaitSession(): void {
     this.#entity.sessionRequests++;
     stateOf(this.#link)._process = () => {};
-    this.#timer = setTimeout(
+    this.#sessionTimeout = setTimeout(
       () => this.detach(new ServiceError(408, "com.microsoft:timeout", "No session is free.")),
       this.#link.properties?.["com.microsoft:timeout"] ?? 60_000,
     );
   }
 
-  /** [assumed] A drain gets an answer even when a message took the last credit. Here it is a late one. */
+  /**
+   * Sends a message (`add`, in base64) as if it had been in transit when the drain arrived, and
+   * delays the drain's reply until the next flow frame. [assumed] A drain gets a reply even if a
+   * message took the last credit.
+   */
   #crossDrain(add: string): void {
     this.#entity.change({ settings: { crossing: "" } });
     this.#entity.change({ add, count: 0 });
@@ -287,7 +313,7 @@ class LinkConsumer implements Consumer {
   }
 
   #answerAttach(): void {
-    clearTimeout(this.#timer);
+    clearTimeout(this.#sessionTimeout);
     delete stateOf(this.#link)._process;
     stateOf(this.#link).connection._register();
   }
@@ -303,13 +329,16 @@ class LinkConsumer implements Consumer {
     if (this.#entity.settings.detachesAtSettle) {
       return this.detach(new ServiceError(500, "amqp:link:detach-forced", "The link is detached."));
     }
-    const echo = typeof outcome === "string" ? ECHOES[outcome] : "rejected";
-    answer(delivery, () => this.#entity.settle(this.#tokens.get(delivery)!, outcome), echo);
+    const echo = typeof outcome === "string" ? REPLY_OUTCOMES[outcome] : "rejected";
+    runAndReply(delivery, () => this.#entity.settle(this.#tokens.get(delivery)!, outcome), echo);
   }
 }
 
-/** [guide: Send (success), Send (error)] [locks] A failure is `rejected` with an error. */
-function answer(delivery: Delivery, work: () => void, success: string = "accepted"): void {
+/**
+ * Runs `work`, and reports its outcome to the client. [guide: Send (success), Send (error)] [locks]
+ * A failure is `rejected` with an error.
+ */
+function runAndReply(delivery: Delivery, work: () => void, success: string = "accepted"): void {
   const outcomes = rhea.message as unknown as Record<
     string,
     (fields?: object) => { described(): unknown }
@@ -320,7 +349,7 @@ function answer(delivery: Delivery, work: () => void, success: string = "accepte
   };
   try {
     work();
-    // Every other answer needs a tick of its own, or rhea merges it with the one before.
+    // Any other outcome needs its own event-loop turn, or rhea merges it with the previous reply.
     if (success === "accepted") update(success);
     else setImmediate(() => update(success, {}));
   } catch (error) {
@@ -328,7 +357,10 @@ function answer(delivery: Delivery, work: () => void, success: string = "accepte
   }
 }
 
-/** [guide: Create message sender (error)] A refusal is an attach without termini, then a detach. */
+/**
+ * [guide: Create message sender (error)] A refusal is an attach without termini (source and
+ * target), followed by a detach.
+ */
 function attach(link: Sender | Receiver, open: () => void): void {
   try {
     open();
@@ -355,7 +387,7 @@ function amqpError(error: unknown): { condition: string; description: string } {
   return { condition, description: message };
 }
 
-/** Returns a defect of the peer as an internal error, so that the test shows it. */
+/** Converts an unexpected error (a bug in the peer) to an internal error that the test shows. */
 export function serviceError(error: unknown): ServiceError {
   if (error instanceof ServiceError) return error;
   return new ServiceError(500, "amqp:internal-error", String((error as Error).stack));

@@ -1,5 +1,6 @@
 /**
- * The calls with which a test sets up the peer, causes faults, and looks at the stored messages.
+ * The control API of the _peer_, the simulated Service Bus. Tests use it to configure entities,
+ * inject faults and inspect stored messages.
  *
  * @module
  */
@@ -18,6 +19,7 @@ export interface WireMessage {
   readonly properties: Readonly<Record<string, unknown>>;
   /** The AMQP type of each application property. */
   readonly types: Readonly<Record<string, string>>;
+  /** Number of earlier deliveries that count towards `MaxDeliveryCount`. */
   readonly count: number;
   readonly locked: boolean;
 }
@@ -27,6 +29,7 @@ export interface EntityState {
   readonly size: number;
   readonly locked: number;
   readonly receivers: number;
+  /** Number of messages that receivers have requested but not yet been sent. */
   readonly credit: number;
   /** Number of messages in each accepted send. */
   readonly sends: readonly number[];
@@ -36,7 +39,7 @@ export interface EntityState {
   readonly renewals: number;
 }
 
-/** Each method is one call. */
+/** The methods that a test calls over HTTP, as in `fixture.call("state", queue)`. */
 export class Control {
   readonly #namespace: Namespace;
   readonly #connections: ReadonlySet<AmqpConnection>;
@@ -50,16 +53,17 @@ export class Control {
     return process.pid;
   }
 
-  /** Creates an entity or changes it. */
+  /** Creates an entity or merges `settings` into its existing settings. */
   configure(name: string, settings: EntitySettings): void {
     this.#namespace.create(name).change({ settings });
   }
 
+  /** Creates or replaces a shared access policy. */
   policy(name: string, policy: Policy): void {
     this.#namespace.policies.set(name, policy);
   }
 
-  /** Stores an encoded message, given as base64, that had `count` deliveries. */
+  /** Stores an encoded message, given as base64, with `count` earlier deliveries. */
   store(name: string, add: string, count: number): void {
     this.#namespace.find(name).change({ add, count });
   }
@@ -68,6 +72,7 @@ export class Control {
     this.#namespace.find(name).expire(Infinity);
   }
 
+  /** Closes the entity's sending and receiving links with an AMQP error condition. */
   detach(name: string, condition: string): void {
     const error = new ServiceError(500, condition, "The link is detached.");
     for (const connection of this.#connections) {

@@ -1,6 +1,7 @@
 /**
- * One queue, subscription or dead-letter sub-queue of the test peer: messages, locks and sessions.
- * README.md explains the marks in brackets.
+ * Holds the messages, locks and sessions of one _entity_ (a queue, topic, subscription or
+ * dead-letter sub-queue) in the _peer_, the simulated Service Bus. Marks such as `[locks]` cite the
+ * source of a rule (see README.md).
  *
  * @module
  */
@@ -9,7 +10,7 @@ import { Buffer } from "node:buffer";
 import { randomUUID } from "node:crypto";
 import rhea, { type Message } from "rhea";
 
-/** The description of an entity, and the faults that a test asks for. */
+/** An entity's configuration, and the faults that a test injects. */
 export interface EntitySettings {
   readonly lockMs?: number;
   readonly maxDeliveryCount?: number;
@@ -21,25 +22,31 @@ export interface EntitySettings {
   /** On a subscription: the queue that gets its messages instead. */
   readonly forwardTo?: string;
   readonly sendDisabled?: boolean;
-  /** Further elements of its description, which change nothing here. */
+  /** Extra XML elements for the entity's description. They do not affect the peer's behaviour. */
   readonly described?: Readonly<Record<string, string>>;
-  /** Number of further sends and peeks that are throttled. */
+  /** Number of upcoming sends and peeks that are throttled. */
   readonly throttle?: number;
-  /** Number of further settlements that are throttled. */
+  /** Number of upcoming settlements that are throttled. */
   readonly throttleSettles?: number;
-  /** True begins every peek at the first message. */
+  /** If true, every peek starts at the first message. */
   readonly repeatsPeeks?: boolean;
-  /** True leaves every drain without an answer. */
+  /** If true, a drain (a request to cancel unused credit) gets no reply. */
   readonly lateDrains?: boolean;
-  /** Treats the outcome `released` in another way than Azure's tests show. `unanswered` still frees the message. */
+  /**
+   * Handles the outcome `released` differently from what Azure's tests show. Neither `ignored` nor
+   * `unanswered` replies, but `unanswered` still unlocks the message.
+   */
   readonly releases?: "ignored" | "unanswered" | "refused" | "counted";
-  /** True refuses a lock token once its link has ended. The message stays hidden until the end of its lock. */
+  /**
+   * If true, a lock token is refused once its link has closed. The message stays hidden until the
+   * lock expires.
+   */
   readonly locksNeedLink?: boolean;
-  /** True leaves every request to renew a message's lock without an answer. */
+  /** If true, a request to renew a message's lock gets no reply. */
   readonly ignoresRenewals?: boolean;
-  /** True detaches a link in place of each settlement on it. */
+  /** If true, a settlement on a link is not applied, and the peer detaches the link. */
   readonly detachesAtSettle?: boolean;
-  /** A message, as base64, that is on its way to the client when the next drain arrives. */
+  /** A message, as base64, that is in transit to the client when the next drain arrives. */
   readonly crossing?: string;
 }
 
@@ -79,9 +86,9 @@ export interface Consumer {
   session?: { readonly id: string; untilMs: number };
   credit(): number;
   transfer(lock: Lock): void;
-  /** Called when the entity has no further message for it. */
+  /** Called when the entity has sent this consumer all the messages that it can. */
   served(): void;
-  /** Called when it has got a session. */
+  /** Called when this consumer has been given a session. */
   accepted(): void;
   detach(error: ServiceError): void;
 }
@@ -99,7 +106,7 @@ export class Entity {
   readonly messages: Map<number, Stored> = new Map();
   readonly locks: Map<string, Lock> = new Map();
   readonly consumers: Set<Consumer> = new Set();
-  /** Keys of duplicate detection. */
+  /** The message ids that duplicate detection has seen. */
   readonly seen: Set<string> = new Set();
   /** Number of messages in each accepted send. */
   readonly sends: number[] = [];
@@ -110,23 +117,23 @@ export class Entity {
   readonly #journal: (change: Change) => void;
   readonly #subQueue: Entity | undefined;
   /** Scheduled messages, each with the change that added it. */
-  readonly #waiting: Map<Stored, Change> = new Map();
+  readonly #scheduled: Map<Stored, Change> = new Map();
   #sequence = 0;
-  #dispatching = false;
+  #isDispatchPending = false;
 
   constructor(journal: (change: Change) => void, subQueue?: Entity) {
     this.#journal = journal;
     this.#subQueue = subQueue;
   }
 
-  /** Stores a change and applies it. */
+  /** Writes a change to the journal, and applies it. */
   change(change: Change): void {
     const dated = "add" in change ? { ...change, atMs: Date.now() } : change;
     this.#journal(dated);
     this.apply(dated);
   }
 
-  /** Applies a change, also one from the journal. */
+  /** Applies a change in memory. It is also used to replay the journal. */
   apply(change: Change): void {
     if ("settings" in change) this.settings = { ...this.settings, ...change.settings };
     else if ("remove" in change) this.messages.delete(change.remove);
@@ -143,26 +150,32 @@ export class Entity {
         count: change.count,
       };
       this.messages.set(sequence, stored);
-      if (stored.scheduled) this.#waiting.set(stored, change);
+      if (stored.scheduled) this.#scheduled.set(stored, change);
     }
     this.dispatch();
   }
 
-  /** [operations: Message Renew Lock] The lock lasts for the time in the description of the entity. */
+  /** [operations: Message Renew Lock] The lock lasts for the entity's configured duration. */
   renew(token: string): number {
     this.renewals++;
-    return this.#validLock(token).untilMs = this.#lockEnd();
+    const lock = this.#validLock(token);
+    lock.untilMs = this.#newLockExpiryMs();
+    return lock.untilMs;
   }
 
   /** [operations: Session Renew Lock] */
   renewSession(id: string): number {
     this.renewals++;
-    const { session } = [...this.consumers].find((one) => one.session?.id === id) ?? {};
+    const { session } = [...this.consumers].find((consumer) => consumer.session?.id === id) ?? {};
     if (session === undefined) throw sessionLockLost();
-    return session.untilMs = this.#lockEnd();
+    session.untilMs = this.#newLockExpiryMs();
+    return session.untilMs;
   }
 
-  /** [locks] Complete removes, abandon unlocks, dead-letter moves. Each fails after the lock has ended. */
+  /**
+   * [locks] `complete` removes the message, and `abandon` and `release` unlock it. An object
+   * dead-letters the message with those properties. Every outcome fails once the lock is lost.
+   */
   settle(
     token: string,
     outcome: "complete" | "abandon" | "release" | Record<string, unknown>,
@@ -183,15 +196,18 @@ export class Entity {
 
   /** [assumed] A scheduled message that is due moves to the end, with a new sequence number. */
   activate(): void {
-    for (const [stored, add] of this.#waiting) {
+    for (const [stored, add] of this.#scheduled) {
       if (!isDue(stored.message) || !this.messages.has(stored.sequence)) continue;
-      this.#waiting.delete(stored);
+      this.#scheduled.delete(stored);
       this.change(add);
       this.change({ remove: stored.sequence });
     }
   }
 
-  /** Ends the locks that are over at a time. [sessions] An expired session lock counts as a delivery. */
+  /**
+   * Expires the locks that are due at `nowMs`. [sessions] An expired session lock counts as a
+   * delivery.
+   */
   expire(nowMs: number): void {
     for (const lock of this.locks.values()) {
       if ((lock.consumer.session ?? lock).untilMs <= nowMs) this.#unlock(lock, true);
@@ -215,12 +231,12 @@ export class Entity {
     this.dispatch();
   }
 
-  /** Serves the links after the current frames. */
+  /** Sends messages to the consumers, once the current frames have been processed. */
   dispatch(): void {
-    if (this.#dispatching) return;
-    this.#dispatching = true;
+    if (this.#isDispatchPending) return;
+    this.#isDispatchPending = true;
     setImmediate(() => {
-      this.#dispatching = false;
+      this.#isDispatchPending = false;
       for (const consumer of this.consumers) {
         if (this.settings.sessions && !consumer.session) this.#offerSession(consumer);
         else this.#serve(consumer);
@@ -228,14 +244,16 @@ export class Entity {
     });
   }
 
-  /** [guide: Flow control] Each credit takes the first unlocked message, and its lock starts then. */
+  /**
+   * [guide: Flow control] Each credit takes the first unlocked message, and its lock starts then.
+   */
   #serve(consumer: Consumer): void {
     for (const stored of this.messages.values()) {
       if (consumer.credit() <= 0) break;
       if (stored.lock || stored.scheduled) continue;
       if (consumer.session && stored.message.group_id !== consumer.session.id) continue;
       const token = randomUUID().replaceAll("-", "");
-      stored.lock = { token, stored, consumer, untilMs: this.#lockEnd() };
+      stored.lock = { token, stored, consumer, untilMs: this.#newLockExpiryMs() };
       this.locks.set(token, stored.lock);
       consumer.transfer(stored.lock);
     }
@@ -247,7 +265,7 @@ export class Entity {
     const taken = new Set([...this.consumers].map(({ session }) => session?.id));
     for (const stored of this.messages.values()) {
       if (taken.has(stored.message.group_id) || stored.scheduled) continue;
-      consumer.session = { id: stored.message.group_id!, untilMs: this.#lockEnd() };
+      consumer.session = { id: stored.message.group_id!, untilMs: this.#newLockExpiryMs() };
       return consumer.accepted();
     }
   }
@@ -261,7 +279,10 @@ export class Entity {
     this.#unlock(lock, releases === "counted");
   }
 
-  /** [dead-letter] An abandon and an expiry raise the count. At the limit, 10 by default, the message moves. */
+  /**
+   * [dead-letter] An abandon and an expiry raise the count. At the limit, 10 by default, the
+   * message moves to the sub-queue.
+   */
   #unlock({ token, stored }: Lock, counted: boolean): void {
     this.locks.delete(token);
     stored.lock = undefined;
@@ -289,7 +310,7 @@ export class Entity {
     throw new ServiceError(410, "com.microsoft:message-lock-lost", "The lock is not valid.");
   }
 
-  #lockEnd(): number {
+  #newLockExpiryMs(): number {
     return Date.now() + (this.settings.lockMs ?? 60_000);
   }
 }
@@ -310,9 +331,10 @@ export function decode(encoded: Buffer): Message {
   const { Reader } = rhea.types as unknown as { Reader: new (bytes: Buffer) => SectionReader };
   for (const reader = new Reader(encoded); reader.remaining() > 0;) {
     const { descriptor, value } = reader.read();
+    // 0x74 identifies the application-properties section, in which names and values alternate.
     if (descriptor.value !== 0x74) continue;
-    for (let at = 0; at < value.length; at += 2) {
-      message.application_properties![value[at]!.value] = value[at + 1];
+    for (let index = 0; index < value.length; index += 2) {
+      message.application_properties![value[index]!.value] = value[index + 1];
     }
   }
   return message;

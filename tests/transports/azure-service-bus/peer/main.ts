@@ -1,6 +1,8 @@
 /**
- * The program of the test peer: `main.ts <port> [<certificate> <key>]`. One port serves AMQP and HTTP.
+ * The server process of the _peer_, the simulated Service Bus. One port serves both AMQP and HTTP.
  * With a certificate, the next port serves both over TLS.
+ *
+ * Usage: `main.ts <port> [<certificate> <key>]`
  *
  * @module
  */
@@ -23,14 +25,14 @@ const namespace = new Namespace("journal");
 const connections = new Set<AmqpConnection>();
 const control = new Control(namespace, connections);
 
-function answer(request: http.IncomingMessage, body: Buffer): [number, string] {
+function handleHttp(request: http.IncomingMessage, body: Buffer): [number, string] {
   if (request.url !== "/$control") return rest(namespace, request, body);
   const [name, ...args] = JSON.parse(body.toString()) as [keyof Control, ...unknown[]];
   return [200, JSON.stringify(Reflect.apply(control[name], control, args) ?? null)];
 }
 
-const web = http.createServer(async (request, response) => {
-  const [status, text] = await buffer(request).then((body) => answer(request, body)).catch(
+const httpServer = http.createServer(async (request, response) => {
+  const [status, text] = await buffer(request).then((body) => handleHttp(request, body)).catch(
     (error) => {
       const { status, message } = serviceError(error);
       return [status, `<Error><Code>${status}</Code><Detail>${message}</Detail></Error>`] as const;
@@ -41,13 +43,14 @@ const web = http.createServer(async (request, response) => {
 
 function serve(socket: net.Socket): void {
   socket.setNoDelay(true).on("error", () => socket.destroy());
-  socket.once("data", (first: Buffer) => {
-    socket.pause().unshift(first);
-    if (first.toString("latin1", 0, 1) === "A") {
+  socket.once("data", (firstChunk: Buffer) => {
+    socket.pause().unshift(firstChunk);
+    // An AMQP connection starts with the protocol header "AMQP".
+    if (firstChunk.toString("latin1", 0, 1) === "A") {
       const connection = new AmqpConnection(namespace, socket);
       connections.add(connection);
       socket.on("close", () => connections.delete(connection));
-    } else web.emit("connection", socket);
+    } else httpServer.emit("connection", socket);
     socket.resume();
   });
 }

@@ -1,5 +1,6 @@
 /**
- * Starts the Service Bus test peer as a process, and calls it.
+ * Starts the _peer_, a simulated Service Bus (see README.md), as a child process, and gives tests
+ * access to its control API.
  *
  * @module
  */
@@ -29,7 +30,7 @@ export function connectionString(port: number, { username, password }: typeof RO
     `SharedAccessKey=${password};UseDevelopmentEmulator=true`;
 }
 
-/** Returns the function that calls the peer of a connection string. */
+/** Returns a function that calls the control API of the peer at a connection string. */
 export function controlOf(url: string): Call {
   return async (...call: unknown[]) => {
     const response = await fetch(`http://${/\/\/([^;]*)/.exec(url)![1]}/$control`, {
@@ -41,12 +42,12 @@ export function controlOf(url: string): Call {
   };
 }
 
-/** Returns true when the tests must be skipped: the peer runs on Node. */
+/** Returns true if tests must be skipped because Node 24, which runs the peer, is missing. */
 export function absentPeer(): boolean {
   return requireOrSkip("node24", platformPath("node24") !== null, "run 'npm ci'");
 }
 
-/** Starts a peer. With certificates, the port after its own serves TLS. */
+/** Starts a peer. With certificates, it also serves TLS on `port + 1`. */
 export async function startPeer(tls?: Certificates): Promise<RunningBroker> {
   const program = fileURLToPath(new URL("main.ts", import.meta.url));
   const server = await Server.start({

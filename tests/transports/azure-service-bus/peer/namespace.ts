@@ -1,5 +1,7 @@
 /**
- * The namespace of the test peer: its entities, its keys, its journal, and the rules of a send.
+ * Holds the entities and access keys of the _peer_, the simulated Service Bus, and decides whether
+ * a send is accepted. Changes to entities are appended to a _journal_ file, so that they survive a
+ * kill. Marks such as `[sdk]` cite the source of a rule (see README.md).
  *
  * @module
  */
@@ -17,7 +19,7 @@ export type Right = "Send" | "Listen" | "Manage";
 export interface Policy {
   readonly key?: string;
   readonly rights: readonly Right[];
-  /** The only entity that it is valid for. */
+  /** Restricts the policy to this entity. */
   readonly entity?: string;
 }
 
@@ -39,7 +41,9 @@ export class Namespace {
     }
   }
 
-  /** Returns an entity, and makes it if necessary. [dead-letter] Its sub-queue exists with it. */
+  /**
+   * Returns an entity, and creates it if necessary. [dead-letter] Its sub-queue is created with it.
+   */
   create(name: string): Entity {
     const path = pathOf(name);
     const entity = this.entities.get(path) ?? new Entity(
@@ -50,7 +54,10 @@ export class Namespace {
     return entity;
   }
 
-  /** Returns an existing entity. [sdk] The SDK knows this error by its text. */
+  /**
+   * Returns an existing entity. [sdk] The SDK recognizes the error for a missing entity by its
+   * text.
+   */
   find(address: string): Entity {
     const entity = this.entities.get(pathOf(address));
     if (entity !== undefined) return entity;
@@ -61,7 +68,9 @@ export class Namespace {
     );
   }
 
-  /** [guide: Claims-based authorization] A token has the rights of the policy whose key signed it. */
+  /**
+   * [guide: Claims-based authorization] A token has the rights of the policy whose key signed it.
+   */
   authorize(token: string, address: string, right?: Right): void {
     const policy = this.#policyOf(token, pathOf(address));
     if (policy && (right === undefined || policy.rights.includes(right))) return;
@@ -71,7 +80,10 @@ export class Namespace {
     throw new ServiceError(401, "amqp:unauthorized-access", why);
   }
 
-  /** [throttling] The service does not look at a throttled request. */
+  /**
+   * Throws if the entity is throttled. [throttling] The service does not process a throttled
+   * request.
+   */
   throttle(entity: Entity): void {
     const { throttle = 0 } = entity.settings;
     if (throttle === 0) return;
@@ -103,15 +115,16 @@ export class Namespace {
         `${bytes} bytes exceed the limit of ${maxBytesOf(entity)}.`,
       );
     }
-    const messages = encoded.map((one) => rhea.message.decode(one));
+    const messages = encoded.map((encoding) => rhea.message.decode(encoding));
     // [sessions] Every message must have a session id.
-    if (sessions && messages.some((one) => !one["group_id"])) {
+    if (sessions && messages.some((message) => !message["group_id"])) {
       throw refuse("The SessionId is not set.");
     }
-    // [batches] A batch cannot span partitions. With duplicate detection, the message id is the default key.
-    const keys = messages.map((one) =>
-      one["group_id"] ?? one["message_annotations"]?.["x-opt-partition-key"] ??
-        (duplicateDetection ? one["message_id"] : "")
+    // [batches] A batch cannot span partitions. With duplicate detection, the message id is the
+    // default key.
+    const keys = messages.map((message) =>
+      message["group_id"] ?? message["message_annotations"]?.["x-opt-partition-key"] ??
+        (duplicateDetection ? message["message_id"] : "")
     );
     if (partitioned && new Set(keys).size > 1) {
       throw refuse("The batch has distinct partition keys.");
@@ -125,18 +138,22 @@ export class Namespace {
         return forwardTo === undefined ? subscription : this.entities.get(forwardTo.toLowerCase())!;
       });
     entity.sends.push(messages.length);
-    for (const [at, message] of messages.entries()) {
-      // [duplicates] A known id is accepted and dropped. With partitions, the key is part of the id.
-      const id = `${message["message_id"]} ${partitioned ? keys[at] : ""}`;
+    for (const [index, message] of messages.entries()) {
+      // [duplicates] A known id is accepted and dropped. With partitions, the key is part of the
+      // id.
+      const id = `${message["message_id"]} ${partitioned ? keys[index] : ""}`;
       if (entity.seen.has(id)) continue;
       if (duplicateDetection) entity.seen.add(id);
       for (const target of targets) {
-        target.change({ add: encoded[at]!.toString("base64"), count: 0 });
+        target.change({ add: encoded[index]!.toString("base64"), count: 0 });
       }
     }
   }
 
-  /** [rest] The fields of a signature. [sdk] The text that is signed. */
+  /**
+   * Returns a token's policy, or undefined if the token is not valid for `path`. [rest] defines the
+   * signature's fields, and [sdk] the text that is signed.
+   */
   #policyOf(token: string, path: string): Policy | undefined {
     const fields = new URLSearchParams(/^SharedAccessSignature (.*)/.exec(token)?.[1]);
     const policy = this.policies.get(fields.get("skn") ?? token.replace(/^Bearer /, ""));
@@ -155,7 +172,7 @@ export function maxBytesOf(entity: Entity): number {
   return entity.settings.maxBytes ?? 262_144;
 }
 
-/** Returns the entity of a node name or of a URL. */
+/** Returns the lower-case entity path in an AMQP node name or a URL. */
 export function pathOf(address: string): string {
   return address.toLowerCase().replace(/^\w+:\/\/[^/]*\/?/, "").replace(/\/\$management$/, "");
 }

@@ -1,5 +1,7 @@
 /**
- * The `$management` operations of the test peer, and the form in which a client sees a stored message.
+ * Implements the AMQP `$management` operations of the _peer_, the simulated Service Bus: renewing
+ * locks, settling by lock token, and peeking. Marks such as `[sdk]` cite the source of a rule (see
+ * README.md).
  *
  * @module
  */
@@ -18,8 +20,11 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
   switch (operation) {
     // [operations: Message Renew Lock]
     case "com.microsoft:renew-lock": {
-      const ends = body["lock-tokens"].map((token: Buffer) => entity.renew(token.toString("hex")));
-      return [200, { expirations: rhea.types.wrap_array(ends, 0x83, undefined) }];
+      const expiryTimes = body["lock-tokens"].map((token: Buffer) =>
+        entity.renew(token.toString("hex"))
+      );
+      // 0x83 is the AMQP type code of a timestamp.
+      return [200, { expirations: rhea.types.wrap_array(expiryTimes, 0x83, undefined) }];
     }
     // [operations: Session Renew Lock]
     case "com.microsoft:renew-session-lock":
@@ -34,7 +39,8 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
       for (const token of body["lock-tokens"]) entity.settle(token.toString("hex"), outcome);
       return [200, null];
     }
-    // [operations: Peek Message] [browsing] Locked and scheduled messages too, without their locks.
+    // [operations: Peek Message] [browsing] A peek includes locked and scheduled messages, but does
+    // not show locks.
     case "com.microsoft:peek-message": {
       namespace.throttle(entity);
       const messages = entity.messages.values()
@@ -50,9 +56,12 @@ export function operate(namespace: Namespace, entity: Entity, request: Message):
   }
 }
 
-/** [guide: Message annotations] [count] The header counts earlier deliveries. [sdk] State 2 is scheduled. */
+/**
+ * Returns a stored message as a client sees it. [guide: Message annotations] [count] The header
+ * counts earlier deliveries. [sdk] State 2 is scheduled.
+ */
 export function annotated(stored: Stored, lockedUntilMs?: number): Message {
-  // [state] A message can keep the state after its time has come.
+  // [state] A message can keep the state "scheduled" after it has become due.
   const scheduled = stored.message.message_annotations?.["x-opt-scheduled-enqueue-time"];
   return {
     ...stored.message,

@@ -1,5 +1,7 @@
 /**
- * The REST interface of the test peer: the two sends, and the description of an entity.
+ * Implements the REST API of the _peer_, the simulated Service Bus: sending a message or a batch,
+ * listing queues, and describing an entity. Marks such as `[rest]` cite the source of a rule (see
+ * README.md).
  *
  * @module
  */
@@ -16,6 +18,7 @@ interface Entry {
   readonly UserProperties?: Readonly<Record<string, unknown>>;
 }
 
+/** Matches the request headers that are not custom message properties. */
 const HTTP_HEADERS =
   /^(accept|content-|sec-|cf-|host$|connection$|user-agent$|authorization$|brokerproperties$)/;
 
@@ -29,7 +32,8 @@ export function rest(
   const path = url.slice(1).replace(/(\/messages)?(\?.*)?$/, "");
   namespace.authorize(headers.authorization ?? "", path, method === "GET" ? "Manage" : "Send");
   if (method === "GET" && path === "$Resources/queues") {
-    // [sdk] The administration client pages with these keys, and reads the name from the title of an entry.
+    // [sdk] The administration client pages with these keys, and reads the name from the title of
+    // an entry.
     const query = new URLSearchParams(url.split("?")[1]);
     const names = [...namespace.entities.keys()].filter((name) =>
       !/\/(\$|subscriptions\/)/i.test(name)
@@ -41,11 +45,13 @@ export function rest(
   if (method === "GET") {
     // [sdk] The administration client reads this element of an Atom entry.
     const { maxDeliveryCount = 10, described = {} } = namespace.find(path).settings;
-    const more = Object.entries(described).map(([name, value]) => `<${name}>${value}</${name}>`);
+    const extraElements = Object.entries(described).map(([name, value]) =>
+      `<${name}>${value}</${name}>`
+    );
     return [
       200,
       `<entry><content><QueueDescription><MaxDeliveryCount>${maxDeliveryCount}` +
-      `</MaxDeliveryCount>${more.join("")}</QueueDescription></content></entry>`,
+      `</MaxDeliveryCount>${extraElements.join("")}</QueueDescription></content></entry>`,
     ];
   }
   // [rest] Status 410 means that the entity does not exist, and 201 that the messages are stored.
@@ -57,7 +63,10 @@ export function rest(
   return [201, ""];
 }
 
-/** [rest] Each custom property is an HTTP header. [assumed] A quoted value is a string, digits are an integer. */
+/**
+ * [rest] Each custom property is an HTTP header. [assumed] A quoted value is a string, digits are
+ * an integer.
+ */
 function singleEntry(headers: IncomingHttpHeaders, Body: Buffer): Entry {
   const custom = Object.entries(headers).filter(([name]) => !HTTP_HEADERS.test(name));
   return {
@@ -69,7 +78,10 @@ function singleEntry(headers: IncomingHttpHeaders, Body: Buffer): Entry {
   };
 }
 
-/** [rest] Broker properties that the Introduction does not list are ignored. `ContentType` is not listed. */
+/**
+ * [rest] Broker properties that the REST reference's Introduction does not list are ignored.
+ * `ContentType` is not listed.
+ */
 function encode(
   { Body, BrokerProperties = {}, UserProperties }: Entry,
   contentType?: string,

@@ -154,6 +154,7 @@ test("if peeking times out, a snapshot delivers the first messages and warns wit
 
   let count = 0;
   while ((await subscription.receive(1, 30_000)).length > 0) count++;
+  assert.ok(count > 0 && count < 20, `the snapshot delivered ${count} of the 20 messages`);
   assert.match(JSON.stringify(events), new RegExp(`only the first ${count} messages`));
 });
 

@@ -10,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { redrive } from "@bq/core/redrive";
 import { EVENT, runTwoServices } from "../../fixtures/two_services.ts";
 import { peerTests } from "./fixture.ts";
 
@@ -52,4 +53,7 @@ test("a subscription's dead letter names the topic as original_queue, so that it
   await bq.consume({ maxMessages: 1, waitMs: 30_000 });
   const [deadLetter] = await fixture.bodies(fixture.dead);
   assert.equal(JSON.parse(deadLetter!).dead_letter.original_queue, topic);
+
+  assert.equal((await redrive(bq, fixture.dead)).redriven, 1);
+  assert.equal((await fixture.bodies(queue)).length, 1);
 });

@@ -126,6 +126,11 @@ test(
       bq.publish(SAMPLE_URN, {}, { key: "k".repeat(129) }),
       /129 characters, limit 1 to 128/,
     );
+
+    const longestKey = "k".repeat(128);
+    await bq.publish(SAMPLE_URN, {}, { key: longestKey });
+    const newest = (await fixture.messages()).at(-1)!;
+    assert.equal(newest.annotations["x-opt-partition-key"], longestKey);
   },
   { partitioned: true },
 );
@@ -149,7 +154,10 @@ test(
     assert.deepEqual((await fixture.messages()).map(({ fields }) => fields["message_id"]), ids);
 
     await fixture.call("configure", fixture.queue, { throttle: 1_000 });
-    await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 500 }));
+    // The publish is uncertain if a send is still awaiting its reply at the timeout.
+    await assert.rejects(bq.publish(SAMPLE_URN, {}, { timeoutMs: 500 }), {
+      code: /^publish_(failed|uncertain)$/,
+    });
     assert.equal((await fixture.messages()).length, 250);
   },
   { throttle: 3 },

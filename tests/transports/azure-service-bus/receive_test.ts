@@ -155,10 +155,10 @@ for (const sessions of [false, true]) {
     `if a detach loses the ${lock}, the handler is aborted and the worker receives the message again (A18)`,
     async (fixture) => {
       const { bq, seen } = fixture.client();
-      let deliveries = 0;
+      const signals: AbortSignal[] = [];
       bq.handle(SAMPLE_URN, async (_, { signal }) => {
-        deliveries++;
-        if (deliveries > 1) return;
+        signals.push(signal);
+        if (signals.length > 1) return;
         await fixture.call("detach", fixture.queue, "amqp:link:detach-forced");
         await systemClock.sleep(60_000, signal);
       });
@@ -166,6 +166,8 @@ for (const sessions of [false, true]) {
       void bq.run();
       await seen.waitFor("leaseLost");
       await eventually(async () => assert.deepEqual(await fixture.bodies(), []));
+      assert.ok(signals[0]!.aborted, "the first handler was not aborted");
+      assert.ok(signals.length > 1, "the handler did not run again");
     },
     { sessions, lockMs: 2_000, locksNeedLink: true },
   );

@@ -1,5 +1,6 @@
 /**
- * Tests the errors for reading schemas on a platform without a file system.
+ * Tests the errors for reading schemas on a platform without a file system
+ * (`features/schema/directory.ts`). Removing `process.getBuiltinModule` imitates such a platform.
  *
  * @module
  * @level unit

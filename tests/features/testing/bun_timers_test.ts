@@ -1,5 +1,5 @@
 /**
- * Tests `drain()` under the fake timers of a real test runner.
+ * Tests `drain()` (`features/testing/drain.ts`) under the fake timers of `bun test`.
  *
  * @module
  * @level short

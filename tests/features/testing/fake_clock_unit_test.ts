@@ -1,5 +1,6 @@
 /**
- * Tests `fakeClock()`.
+ * Tests `fakeClock()` (`features/testing/fake_clock.ts`). `clock.pending` is the number of sleeps
+ * that have not resolved yet.
  *
  * @module
  * @level unit
@@ -11,74 +12,98 @@ import { fakeClock } from "@bq/core/testing";
 import { systemClock } from "@bq/core/codec";
 import { test } from "../../fixtures/harness.ts";
 
-test("fakeClock() stands still until it is moved", async () => {
+test("a sleep ignores real time, and resolves when advance() reaches its due time", async () => {
   const clock = fakeClock(1_000);
   assert.equal(clock.now(), 1_000);
-  let over = false;
-  const sleeping = clock.sleep(10).then(() => over = true);
-  // A real timer of 10 ms would end before this one.
+  let hasResolved = false;
+  const sleeping = clock.sleep(10).then(() => hasResolved = true);
+  // A real timer of 10 ms would fire before this one.
   await systemClock.sleep(20);
-  assert.equal(over, false);
+  assert.equal(hasResolved, false);
   assert.equal(clock.pending, 1);
   await clock.advance(9);
-  assert.equal(over, false);
+  assert.equal(hasResolved, false);
   await clock.advance(1);
-  assert.equal(over, true);
+  assert.equal(hasResolved, true);
   await sleeping;
   assert.equal(clock.now(), 1_010);
   assert.equal(clock.pending, 0);
 });
 
-test("fakeClock() ends sleeps in the order of falling due, each at its own time", async () => {
+test("advance() resolves sleeps in order, each with the clock at its due time", async () => {
   const clock = fakeClock(0);
-  const ended: [string, number][] = [];
+  const wakeUps: { name: string; atMs: number }[] = [];
   const sleep = (name: string, ms: number): Promise<unknown> =>
-    clock.sleep(ms).then(() => ended.push([name, clock.now()]));
+    clock.sleep(ms).then(() => wakeUps.push({ name, atMs: clock.now() }));
   void sleep("c", 30);
   void sleep("a", 10);
   void sleep("b", 20);
   void sleep("b2", 20);
   await clock.advance(100);
-  assert.deepEqual(ended, [["a", 10], ["b", 20], ["b2", 20], ["c", 30]]);
+  assert.deepEqual(wakeUps, [
+    { name: "a", atMs: 10 },
+    { name: "b", atMs: 20 },
+    { name: "b2", atMs: 20 },
+    { name: "c", atMs: 30 },
+  ]);
   assert.equal(clock.now(), 100);
 });
 
-test("fakeClock() runs what a sleep sets off before the next one, sleeps included", async () => {
+test("advance() runs the code after a sleep, including new sleeps, before a later sleep", async () => {
   const clock = fakeClock(0);
-  const ended: [string, number][] = [];
+  const wakeUps: { name: string; atMs: number }[] = [];
   const loop = (async () => {
     for (let turn = 1; turn <= 3; turn++) {
       await clock.sleep(10);
-      for (let job = 0; job < 100; job++) await Promise.resolve();
-      ended.push([`turn ${turn}`, clock.now()]);
+      for (let microtask = 0; microtask < 100; microtask++) await Promise.resolve();
+      wakeUps.push({ name: `turn ${turn}`, atMs: clock.now() });
     }
   })();
-  void clock.sleep(25).then(() => ended.push(["between", clock.now()]));
+  void clock.sleep(25).then(() => wakeUps.push({ name: "between", atMs: clock.now() }));
   await clock.advance(30);
   await loop;
-  assert.deepEqual(ended, [["turn 1", 10], ["turn 2", 20], ["between", 25], ["turn 3", 30]]);
+  assert.deepEqual(wakeUps, [
+    { name: "turn 1", atMs: 10 },
+    { name: "turn 2", atMs: 20 },
+    { name: "between", atMs: 25 },
+    { name: "turn 3", atMs: 30 },
+  ]);
 });
 
-test("fakeClock() lets code begin its sleep before the time moves", async () => {
+test("advance() runs pending microtasks before it moves the time", async () => {
   const clock = fakeClock(0);
-  const late = (async () => {
-    for (let job = 0; job < 100; job++) await Promise.resolve();
+  const wokeAtMs = (async () => {
+    for (let microtask = 0; microtask < 100; microtask++) await Promise.resolve();
     await clock.sleep(5);
     return clock.now();
   })();
   await clock.advance(5);
-  assert.equal(await late, 5);
+  assert.equal(await wokeAtMs, 5);
 });
 
-test("fakeClock().sleep() of nothing, and an aborted one, end without an advance", async () => {
+test("sleep(0) resolves asynchronously, without advance()", async () => {
   const clock = fakeClock(0);
-  let sync = true;
-  const ended = clock.sleep(0).then(() => sync);
-  sync = false;
-  assert.equal(await ended, false);
-  await clock.sleep(-5);
-  await clock.sleep(NaN);
+  let isSynchronous = true;
+  const resolvedSynchronously = clock.sleep(0).then(() => isSynchronous);
+  isSynchronous = false;
+  assert.equal(await resolvedSynchronously, false);
+  assert.equal(clock.pending, 0);
+  assert.equal(clock.now(), 0);
+});
+
+for (const durationMs of [-5, NaN]) {
+  test(`sleep(${durationMs}) resolves without advance()`, async () => {
+    const clock = fakeClock(0);
+    await clock.sleep(durationMs);
+    assert.equal(clock.pending, 0);
+    assert.equal(clock.now(), 0);
+  });
+}
+
+test("sleep() resolves without advance() if its signal aborts before or during it", async () => {
+  const clock = fakeClock(0);
   await clock.sleep(10, AbortSignal.abort());
+
   const abort = new AbortController();
   const sleeping = clock.sleep(10, abort.signal);
   assert.equal(clock.pending, 1);
@@ -88,16 +113,16 @@ test("fakeClock().sleep() of nothing, and an aborted one, end without an advance
   assert.equal(clock.now(), 0);
 });
 
-test("fakeClock().advance() refuses an invalid duration", async () => {
+test("advance() rejects a negative or infinite duration, and accepts 0", async () => {
   const clock = fakeClock();
   await assert.rejects(clock.advance(-1), RangeError);
   await assert.rejects(clock.advance(Infinity), /Cannot advance the clock by Infinity ms/);
   await clock.advance(0);
 });
 
-test("fakeClock().advance() ends a sleep that begins after sleeps of 0", async () => {
+test("advance() resolves a sleep that starts after a series of sleep(0) calls", async () => {
   const clock = fakeClock(0);
-  const work = (async () => {
+  const wokeAtMs = (async () => {
     for (let turn = 0; turn < 50; turn++) {
       await clock.sleep(0);
       // Slow turns, as on a busy machine: a real timer of 0 fires before the last of them.
@@ -108,5 +133,5 @@ test("fakeClock().advance() ends a sleep that begins after sleeps of 0", async (
   })();
   await clock.advance(1_000);
   assert.equal(clock.pending, 0);
-  assert.equal(await work, 100);
+  assert.equal(await wokeAtMs, 100);
 });

@@ -1,5 +1,5 @@
 /**
- * Tests `inject()`.
+ * Tests `inject()` (`features/testing/inject.ts`), which publishes a raw body to a queue.
  *
  * @module
  * @level unit
@@ -13,38 +13,51 @@ import { inject } from "@bq/core/testing";
 import { text } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 
-test("inject() puts bytes and texts on a queue as they are, through a client and through a transport", async () => {
+test("inject() publishes bytes and text unchanged, through a client or a transport", async () => {
   const transport = memory();
   const bq = new BabelQueue(transport);
   const bytes = Uint8Array.of(0xff, 0x00, 0x7b);
   await inject(bq, "shop", bytes, { headers: { tenant: "7", empty: "" } });
   await inject(transport, "shop", "größe", { delayMs: 60_000 });
-  const [first, second] = await Array.fromAsync(transport.peek("shop"));
-  assert.deepEqual(first!.body, bytes);
-  assert.deepEqual({ ...first!.headers }, { tenant: "7" });
-  assert.equal(first!.state, "ready");
-  assert.equal(text(second!.body), "größe");
-  assert.equal(second!.state, "delayed");
+  const [viaClient, viaTransport] = await Array.fromAsync(transport.peek("shop"));
+  assert.deepEqual(viaClient!.body, bytes);
+  // The header with an empty value is dropped.
+  assert.deepEqual({ ...viaClient!.headers }, { tenant: "7" });
+  assert.equal(viaClient!.state, "ready");
+  assert.equal(text(viaTransport!.body), "größe");
+  assert.equal(viaTransport!.state, "delayed");
   await bq.close();
 });
 
-test("inject() throws what the transport refuses", async () => {
+test("inject() rejects if the transport is not open", async () => {
+  await assert.rejects(inject(memory(), "shop", "body"), { code: "closed" });
+});
+
+async function openTransport() {
   const transport = memory();
-  await assert.rejects(inject(transport, "shop", "body"), { code: "closed" });
   await transport.open({
     clock: systemClock,
     random: () => 0,
     bytes: (length) => new Uint8Array(length),
     emit: () => {},
   });
+  return transport;
+}
+
+test("inject() rejects with the transport's error if the publish fails", async () => {
+  const transport = await openTransport();
   const refusal = new Error("the broker is full");
   transport.publish = () => Promise.resolve([{ status: "failed", error: refusal }]);
   await assert.rejects(inject(transport, "shop", "body"), refusal);
+});
+
+test("inject() rejects if the transport returns no outcome", async () => {
+  const transport = await openTransport();
   transport.publish = () => Promise.resolve([]);
   await assert.rejects(inject(transport, "shop", "body"), /no outcome/);
 });
 
-test("inject() leaves the headers that it is given to their owner", async () => {
+test("inject() copies the headers, so later changes by the caller do not affect the message", async () => {
   const transport = memory();
   const bq = new BabelQueue(transport);
   await bq.connect();
@@ -52,7 +65,7 @@ test("inject() leaves the headers that it is given to their owner", async () => 
   await inject(transport, "shop", "{}", { headers });
   headers["tenant"] = "8";
   headers["more"] = "9";
-  const [seen] = await Array.fromAsync(transport.peek("shop"));
-  assert.deepEqual({ ...seen!.headers }, { tenant: "7" });
+  const [queued] = await Array.fromAsync(transport.peek("shop"));
+  assert.deepEqual({ ...queued!.headers }, { tenant: "7" });
   await bq.close();
 });

@@ -1,5 +1,5 @@
 /**
- * Tests `recorder()`.
+ * Tests `recorder()` (`features/testing/recorder.ts`), an event listener that stores its events.
  *
  * @module
  * @level unit
@@ -14,7 +14,7 @@ import { test } from "../../fixtures/harness.ts";
 const connected: BabelQueueEvent = { level: "info", type: "connected" };
 const disconnected: BabelQueueEvent = { level: "warn", type: "disconnected" };
 
-test("recorder() keeps events in their order and gives those of one type", () => {
+test("recorder() stores events in order, and of() filters them by type", () => {
   const seen = recorder();
   seen(connected);
   seen(disconnected);
@@ -24,18 +24,18 @@ test("recorder() keeps events in their order and gives those of one type", () =>
   assert.deepEqual(seen.of("handled"), []);
 });
 
-test("recorder().waitFor() gives an event that came before, or the first one that comes", async () => {
+test("waitFor() resolves with the first matching event, even one that was recorded earlier", async () => {
   const seen = recorder();
-  const first = seen.waitFor("connected");
-  const other = seen.waitFor((event) => event.level === "warn");
+  const byType = seen.waitFor("connected");
+  const byPredicate = seen.waitFor((event) => event.level === "warn");
   seen(connected);
-  assert.equal(await first, connected);
+  assert.equal(await byType, connected);
   seen(disconnected);
-  assert.equal(await other, disconnected);
+  assert.equal(await byPredicate, disconnected);
   assert.equal(await seen.waitFor("connected", { timeoutMs: 0 }), connected);
 });
 
-test("recorder().waitFor() gives up with the names of what came instead", async () => {
+test("waitFor() lists the recorded events when it times out", async () => {
   const seen = recorder();
   seen(connected);
   await assert.rejects(
@@ -44,15 +44,15 @@ test("recorder().waitFor() gives up with the names of what came instead", async 
   );
 });
 
-test("recorder().waitFor() passes on what its predicate throws, and the others wait on", async () => {
+test("waitFor() rejects if its predicate throws, and other waits are unaffected", async () => {
   const seen = recorder();
-  const wrong = new TypeError("no error in this event");
-  const broken = seen.waitFor(() => {
-    throw wrong;
+  const predicateError = new TypeError("no error in this event");
+  const failingWait = seen.waitFor(() => {
+    throw predicateError;
   });
-  const other = seen.waitFor("connected");
+  const otherWait = seen.waitFor("connected");
   seen(connected);
-  assert.equal(await other, connected);
-  await assert.rejects(broken, (error) => error === wrong);
+  assert.equal(await otherWait, connected);
+  await assert.rejects(failingWait, (error) => error === predicateError);
   assert.deepEqual(seen.events, [connected]);
 });

@@ -1,5 +1,6 @@
 /**
- * The transport skeleton passes the suite, and what the suite cannot ask of every broker.
+ * Tests the example transport in `examples/transport_skeleton/` against an in-memory broker. Runs
+ * the transport suite, then checks behaviour that the suite cannot require of every broker.
  *
  * @module
  * @level short
@@ -32,34 +33,37 @@ testTransport(
   { restartBroker: true, failWrites: true, clockMs: 20, quietMs: 20 },
 );
 
-test("skeleton: options are checked by name", () => {
+test("skeleton: an invalid option throws an error that names it", () => {
   assert.throws(() => skeleton({} as never), /Cannot set option 'client' to undefined/);
   assert.throws(() => skeleton({ client: {} } as never), { code: "invalid_option" });
   const client = new SkeletonBroker();
   assert.throws(() => skeleton({ client, connectTimeoutMs: 0 }), /'connectTimeoutMs' to 0/);
 });
 
-test("skeleton: a refused login is fatal and a refused write is a failed publish", async () => {
+test("skeleton: connect() rejects with a fatal error if the broker refuses the login", async () => {
   const client = new SkeletonBroker();
   client.refusesLogins = true;
-  const denied = new BabelQueue(skeleton({ client }));
-  await assert.rejects(denied.connect(), { code: "connection", fatal: true });
-  await denied.close();
-  client.refusesLogins = false;
+  const bq = new BabelQueue(skeleton({ client }));
+  await assert.rejects(bq.connect(), { code: "connection", fatal: true });
+  await bq.close();
+});
+
+test("skeleton: publish() rejects with publish_failed if the queue is full", async () => {
+  const client = new SkeletonBroker();
   client.isFull = () => true;
   const bq = new BabelQueue(skeleton({ client }));
   await assert.rejects(bq.publish("urn:babel:orders:created", {}), { code: "publish_failed" });
   await bq.close();
 });
 
-test("skeleton: a cut session aborts the handler, and the message is redelivered", async () => {
+test("skeleton: a broker restart aborts the handler, and the message is redelivered", async () => {
   const client = new SkeletonBroker();
   const seen = recorder();
   const bq = new BabelQueue(skeleton({ client }), { deadLetter: true, onEvent: seen });
-  const aborted: boolean[] = [];
+  const abortedPerDelivery: boolean[] = [];
   bq.handle("urn:babel:orders:created", (_, ctx) => {
-    if (aborted.length === 0) client.restart();
-    aborted.push(ctx.signal.aborted);
+    if (abortedPerDelivery.length === 0) client.restart();
+    abortedPerDelivery.push(ctx.signal.aborted);
   });
   await bq.publish("urn:babel:orders:created", {});
   const stopping = new AbortController();
@@ -68,7 +72,7 @@ test("skeleton: a cut session aborts the handler, and the message is redelivered
   stopping.abort();
   await running;
   await bq.close();
-  assert.deepEqual(aborted, [true, false]);
+  assert.deepEqual(abortedPerDelivery, [true, false]);
   assert.equal(seen.of("leaseLost").length, 1);
   assert.equal(client.sessions, 0);
 });

@@ -1,6 +1,9 @@
 /**
- * Runs the transport suite on memory with the `capabilities` and `policy` of other brokers, so that
- * every branch of the suite runs.
+ * Runs the transport suite (`features/testing/suite/`) on the memory transport with the
+ * `capabilities` and `policy` of other brokers, so that every branch of the suite runs.
+ *
+ * A broker with a _version gate_ carries the schema version outside the body. One with _delay
+ * tiers_ supports only a fixed set of delays.
  *
  * @module
  * @level short
@@ -15,50 +18,52 @@ import { kafkaPolicy } from "../../../transports/kafka/policy.ts";
 import { redisPolicy } from "../../../transports/redis/policy.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** The header that stands for a native slot. */
-const VERSION = "posed-schema-version";
+/** Stands in for the broker's native schema version field. */
+const VERSION_HEADER = "posed-schema-version";
 
-/** Imitates another broker's behaviour on memory. */
-interface Pose {
+/** The behaviour of the broker to imitate. */
+interface BrokerProfile {
   readonly capabilities: Partial<Capabilities>;
   readonly policy: SettlementPolicy;
   readonly leaseMs?: number;
 }
 
-function posed(inner: Transport, { capabilities, policy }: Pose): Transport {
-  const can: Capabilities = { ...inner.capabilities, ...capabilities };
-  const shown = new WeakMap<Delivery, Delivery>();
-  const show = (delivery: Delivery): Delivery => {
+function imitateBroker(inner: Transport, profile: BrokerProfile): Transport {
+  const capabilities: Capabilities = { ...inner.capabilities, ...profile.capabilities };
+  const originals = new WeakMap<Delivery, Delivery>();
+  const adaptDelivery = (delivery: Delivery): Delivery => {
     const { headers, leaseUntilMs, ...rest } = delivery;
-    const { [VERSION]: schemaVersion, ...foreign } = headers;
-    const as: Delivery = {
+    const { [VERSION_HEADER]: schemaVersion, ...otherHeaders } = headers;
+    const adapted: Delivery = {
       ...rest,
-      headers: Object.assign(Object.create(null), foreign),
-      ...(can.leases ? { leaseUntilMs: leaseUntilMs! } : {}),
-      ...(can.versionGate ? { schemaVersion } : {}),
+      headers: Object.assign(Object.create(null), otherHeaders),
+      ...(capabilities.leases ? { leaseUntilMs: leaseUntilMs! } : {}),
+      ...(capabilities.versionGate ? { schemaVersion } : {}),
     };
-    shown.set(as, delivery);
-    return as;
+    originals.set(adapted, delivery);
+    return adapted;
   };
   const peek: NonNullable<Transport["peek"]> = async function* (queue, options) {
     for await (const message of inner.peek!(queue, options)) {
-      yield { ...message, schemaVersion: message.headers[VERSION] };
+      yield { ...message, schemaVersion: message.headers[VERSION_HEADER] };
     }
   };
   return {
     name: inner.name,
-    capabilities: can,
-    policy,
+    capabilities,
+    policy: profile.policy,
     open: (context) => inner.open(context),
     publish: (queue, messages, options) =>
       inner.publish(
         queue,
         messages.map(({ headers = {}, from, ...rest }) => ({
           ...rest,
-          ...(can.headers && from !== undefined ? { from } : {}),
+          ...(capabilities.headers && from !== undefined ? { from } : {}),
           headers: {
-            ...(can.headers ? headers : {}),
-            ...(can.versionGate ? { [VERSION]: headers[VERSION] ?? "1" } : {}),
+            ...(capabilities.headers ? headers : {}),
+            ...(capabilities.versionGate
+              ? { [VERSION_HEADER]: headers[VERSION_HEADER] ?? "1" }
+              : {}),
           },
         })),
         options,
@@ -73,37 +78,39 @@ function posed(inner: Transport, { capabilities, policy }: Pose): Transport {
         }));
       return {
         maxConcurrentReceives: 1,
-        receive: async (max, waitMs) => (await receive(max, waitMs)).map(show),
+        receive: async (max, waitMs) => (await receive(max, waitMs)).map(adaptDelivery),
         settle: (batch) =>
-          settle(batch.map((one) => ({ ...one, delivery: shown.get(one.delivery)! }))),
-        ...(can.leases ? { extend: (delivery: Delivery) => extend(shown.get(delivery)!) } : {}),
+          settle(batch.map((entry) => ({ ...entry, delivery: originals.get(entry.delivery)! }))),
+        ...(capabilities.leases
+          ? { extend: (delivery: Delivery) => extend(originals.get(delivery)!) }
+          : {}),
         close,
       };
     },
-    ...(can.size ? { size: inner.size!.bind(inner) } : {}),
-    ...(can.peek ? { peek } : {}),
+    ...(capabilities.size ? { size: inner.size!.bind(inner) } : {}),
+    ...(capabilities.peek ? { peek } : {}),
     close: () => inner.close(),
     [Symbol.asyncDispose]: () => inner.close(),
   };
 }
 
-function harness(pose: Pose): () => TransportHarness {
+function harnessFor(profile: BrokerProfile): () => TransportHarness {
   return () => {
     const store = new MemoryStore();
     let queues = 0;
     return {
-      transport: ({ leaseMs = pose.leaseMs ?? 30_000 } = {}) =>
-        posed(memory({ store, leaseMs: pose.leaseMs ?? leaseMs }), pose),
+      transport: ({ leaseMs = profile.leaseMs ?? 30_000 } = {}) =>
+        imitateBroker(memory({ store, leaseMs: profile.leaseMs ?? leaseMs }), profile),
       queue: () => `queue-${queues++}`,
       async publishVersion(queue, body, version) {
-        const transport = posed(memory({ store }), pose);
+        const transport = imitateBroker(memory({ store }), profile);
         await transport.open({
           clock: { now: () => 0, elapsed: () => performance.now(), sleep: () => Promise.resolve() },
           random: () => 0,
           bytes: (length) => new Uint8Array(length),
           emit: () => {},
         });
-        await transport.publish(queue, [{ body, headers: { [VERSION]: version } }]);
+        await transport.publish(queue, [{ body, headers: { [VERSION_HEADER]: version } }]);
         await transport.close();
       },
     };
@@ -111,16 +118,17 @@ function harness(pose: Pose): () => TransportHarness {
 }
 
 const FEATURES: SuiteFeatures = { clockMs: 20, quietMs: 20, leaseMs: 2_000 };
-const LEASES = {
-  "a handler that takes longer than the lease keeps its message": "tried on memory itself",
+const SKIPPED_LEASE_TESTS = {
+  "a handler that takes longer than the lease keeps its message":
+    "covered on the plain memory transport",
   "a message whose lease has ended goes to another worker; without leases it stays":
-    "tried on memory itself",
+    "covered on the plain memory transport",
 };
 
 testTransport(
   test,
-  "memory as a broker with a gate and tiers",
-  harness({
+  "memory as a broker with a version gate and delay tiers",
+  harnessFor({
     capabilities: {
       versionGate: true,
       peek: false,
@@ -130,13 +138,13 @@ testTransport(
     },
     policy: artemisPolicy(),
   }),
-  { ...FEATURES, versionGate: true, concurrency: 1, skip: LEASES },
+  { ...FEATURES, versionGate: true, concurrency: 1, skip: SKIPPED_LEASE_TESTS },
 );
 
 testTransport(
   test,
-  "memory as a broker with nothing but queues",
-  harness({
+  "memory as a broker without optional capabilities",
+  harnessFor({
     capabilities: {
       headers: false,
       publishDelay: { kind: "none" },
@@ -154,6 +162,6 @@ testTransport(
 testTransport(
   test,
   "memory as a broker without retries",
-  harness({ capabilities: {}, policy: kafkaPolicy({ tiers: false }) }),
-  { ...FEATURES, skip: LEASES },
+  harnessFor({ capabilities: {}, policy: kafkaPolicy({ tiers: false }) }),
+  { ...FEATURES, skip: SKIPPED_LEASE_TESTS },
 );

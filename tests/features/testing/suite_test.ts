@@ -1,5 +1,8 @@
 /**
- * Tests that the transport suite fails for broken transports.
+ * Tests that the transport suite (`features/testing/suite/`) fails for broken transports.
+ *
+ * Each case adds one defect, a _breakage_, to the memory transport. The suite's test with the title
+ * in `caughtBy` must fail with the defect, and pass without it.
  *
  * @module
  * @level short
@@ -40,11 +43,11 @@ interface Breakage {
   readonly snapshot?: false;
   /** The suite's settings for the broken transport only. */
   readonly features?: SuiteFeatures;
-  /** Members that take the place of the transport's own. */
+  /** Members that replace the transport's own. */
   readonly members?: (transport: Transport) => Partial<Transport>;
 }
 
-function broken(inner: Transport, breakage: Breakage): Transport {
+function withBreakage(inner: Transport, breakage: Breakage): Transport {
   return {
     name: inner.name,
     capabilities: inner.capabilities,
@@ -63,11 +66,11 @@ function broken(inner: Transport, breakage: Breakage): Transport {
       return {
         maxConcurrentReceives: 1,
         async receive(max, waitMs) {
-          const came = breakage.receive
+          const deliveries = breakage.receive
             ? await breakage.receive(subscription, max)
             : await subscription.receive(max, waitMs);
-          if (!breakage.deliver) return came;
-          return came.map((delivery) => {
+          if (!breakage.deliver) return deliveries;
+          return deliveries.map((delivery) => {
             const changed = breakage.deliver!(delivery) as Delivery;
             originals.set(changed, delivery);
             return changed;
@@ -94,112 +97,159 @@ function broken(inner: Transport, breakage: Breakage): Transport {
 }
 
 /** The tests of the suite, by title. */
-function suite(breakage: Breakage, features: SuiteFeatures = {}): Map<string, () => Promise<void>> {
+function collectSuiteTests(
+  breakage: Breakage,
+  features: SuiteFeatures = {},
+): Map<string, () => Promise<void>> {
   const tests = new Map<string, () => Promise<void>>();
   testTransport((name, fn) => tests.set(name.replace("broken: ", ""), fn), "broken", () => {
     const store = new MemoryStore();
     let queues = 0;
     return {
-      transport: (options) => broken(memory({ store, ...options }), breakage),
+      transport: (options) => withBreakage(memory({ store, ...options }), breakage),
       queue: () => `queue-${queues++}`,
     };
   }, { clockMs: 20, quietMs: 20, leaseMs: 2_000, ...features });
   return tests;
 }
 
-const rewritten = ({ body }: Outgoing): Uint8Array => {
+const reserializedBody = ({ body }: Outgoing): Uint8Array => {
   const json = text(body);
   return bytes(JSON.stringify(JSON.parse(json)));
 };
 
-const counted = ({ body }: Delivery): Uint8Array => reemit(body, { attempts: 1 });
+const bodyWithOneAttempt = ({ body }: Delivery): Uint8Array => reemit(body, { attempts: 1 });
 
-const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Breakage])[] = [
-  ["parses and writes bodies", "a body arrives byte for byte", {
-    publish: (transport, queue, messages) =>
-      transport.publish(queue, messages.map((each) => ({ ...each, body: rewritten(each) }))),
-  }],
-  ["opens again after its close", "a closed transport does not open again", {
-    members: (transport) => ({ open: (context) => transport.open(context).catch(() => {}) }),
-  }],
-  ["does not wait in a second close", "a second close() waits for the first", {
-    members(transport) {
-      const third = Promise.withResolvers<void>();
-      let calls = 0;
-      return {
-        async close() {
-          if (++calls === 3) third.resolve();
-          if (calls > 1) return;
-          await transport.close();
-          if (calls > 1) await third.promise;
-        },
-      };
+const BREAKAGES: readonly { what: string; caughtBy: string; breakage: Breakage }[] = [
+  {
+    what: "parses and re-serializes bodies",
+    caughtBy: "a body arrives byte for byte",
+    breakage: {
+      publish: (transport, queue, messages) =>
+        transport.publish(
+          queue,
+          messages.map((each) => ({ ...each, body: reserializedBody(each) })),
+        ),
     },
-  }],
-  ["calls a sent message failed", "a publish that is aborted midway has true outcomes", {
-    members: (transport) => ({
-      publish: async (queue, messages) =>
-        (await transport.publish(queue, messages))
-          .map(() => ({ status: "failed", error: new Error("its time is over") })),
-    }),
-  }],
-  ["turns the order round", "the order of publishing is kept as far as the transport says", {
-    publish: (transport, queue, messages) => transport.publish(queue, messages.toReversed()),
-  }],
-  [
-    "publishes twice",
-    "publishes at the same time are all confirmed and all arrive",
-    { publish: (transport, queue, [first]) => transport.publish(queue, [first!, first!]) },
-  ],
-  [
-    "forgets delays",
-    "a delayed message comes in its time, or is refused where publishes cannot be delayed",
-    {
+  },
+  {
+    what: "accepts open() after close()",
+    caughtBy: "a closed transport does not open again",
+    breakage: {
+      members: (transport) => ({ open: (context) => transport.open(context).catch(() => {}) }),
+    },
+  },
+  {
+    what: "resolves a second close() before the first",
+    caughtBy: "a second close() waits for the first",
+    breakage: {
+      members(transport) {
+        const thirdCall = Promise.withResolvers<void>();
+        let calls = 0;
+        return {
+          async close() {
+            calls++;
+            if (calls === 3) thirdCall.resolve();
+            if (calls > 1) return;
+            await transport.close();
+            // If a second call came meanwhile, keep the first pending until a third call.
+            if (calls > 1) await thirdCall.promise;
+          },
+        };
+      },
+    },
+  },
+  {
+    what: "reports a sent message as failed",
+    caughtBy: "a publish that is aborted midway has true outcomes",
+    breakage: {
+      members: (transport) => ({
+        publish: async (queue, messages) =>
+          (await transport.publish(queue, messages))
+            .map(() => ({ status: "failed", error: new Error("its time is over") })),
+      }),
+    },
+  },
+  {
+    what: "reverses the order of a batch",
+    caughtBy: "the order of publishing is kept as far as the transport says",
+    breakage: {
+      publish: (transport, queue, messages) => transport.publish(queue, messages.toReversed()),
+    },
+  },
+  {
+    what: "publishes twice",
+    caughtBy: "publishes at the same time are all confirmed and all arrive",
+    breakage: {
+      publish: (transport, queue, [first]) => transport.publish(queue, [first!, first!]),
+    },
+  },
+  {
+    what: "ignores delays",
+    caughtBy:
+      "a delayed message comes in its time, or is refused where publishes cannot be delayed",
+    breakage: {
       publish: (transport, queue, messages) =>
         transport.publish(queue, messages.map(({ delayMs: _, ...rest }) => rest)),
     },
-  ],
-  [
-    "loses headers",
-    "headers travel beside the body, or are dropped where there is no place",
-    {
+  },
+  {
+    what: "drops headers",
+    caughtBy: "headers travel beside the body, or are dropped where there is no place",
+    breakage: {
       publish: (transport, queue, messages) =>
         transport.publish(queue, messages.map(({ headers: _, ...rest }) => rest)),
     },
-  ],
-  [
-    "forgets what a message goes on from",
-    "a message that goes on from another broker keeps its headers, under its own",
-    {
+  },
+  {
+    what: "ignores a message's 'from'",
+    caughtBy: "a message that goes on from another broker keeps its headers, under its own",
+    breakage: {
       publish: (transport, queue, messages) =>
         transport.publish(queue, messages.map(({ from: _, ...rest }) => rest)),
     },
-  ],
-  ["gives more than asked for", "receive() never gives more than it was asked for", {
-    receive: (subscription, max) => subscription.receive(max + 1, 500),
-  }],
-  ["settles everything again", "a second settle says expired and touches nothing", {
-    settle: (subscription, delivery, settlement) =>
-      settleOne(subscription, delivery, settlement).then(() => "settled" as const),
-  }],
-  ["answers after its close", "settle() after close() rejects", {
-    settle: (subscription, delivery, settlement) =>
-      settleOne(subscription, delivery, settlement).catch(() => "expired" as const),
-  }],
-  ["retries at once", "the wait before a retry passes", {
-    // The suite then asks for a delay of minutes, so a stall cannot pass for that delay.
-    features: { clockMs: 60_000 },
-    settle: (subscription, delivery, settlement) =>
-      settleOne(
-        subscription,
-        delivery,
-        settlement.kind === "retry" ? { ...settlement, delayMs: 0 } : settlement,
-      ),
-  }],
-  [
-    "writes records and keeps the original",
-    "a record is on the dead-letter queue and the original is gone",
-    {
+  },
+  {
+    what: "receives more messages than requested",
+    caughtBy: "receive() never gives more than it was asked for",
+    breakage: {
+      receive: (subscription, max) => subscription.receive(max + 1, 500),
+    },
+  },
+  {
+    what: "reports a repeated settle() as settled",
+    caughtBy: "a second settle says expired and touches nothing",
+    breakage: {
+      settle: (subscription, delivery, settlement) =>
+        settleOne(subscription, delivery, settlement).then(() => "settled" as const),
+    },
+  },
+  {
+    what: "resolves settle() after close()",
+    caughtBy: "settle() after close() rejects",
+    breakage: {
+      settle: (subscription, delivery, settlement) =>
+        settleOne(subscription, delivery, settlement).catch(() => "expired" as const),
+    },
+  },
+  {
+    what: "retries without the delay",
+    caughtBy: "the wait before a retry passes",
+    breakage: {
+      // The suite then asks for a delay of minutes, so a stall cannot pass for that delay.
+      features: { clockMs: 60_000 },
+      settle: (subscription, delivery, settlement) =>
+        settleOne(
+          subscription,
+          delivery,
+          settlement.kind === "retry" ? { ...settlement, delayMs: 0 } : settlement,
+        ),
+    },
+  },
+  {
+    what: "dead-letters a message and keeps the original",
+    caughtBy: "a record is on the dead-letter queue and the original is gone",
+    breakage: {
       settle: async (subscription, delivery, settlement, transport) => {
         if (settlement.kind !== "deadLetter") {
           return await settleOne(subscription, delivery, settlement);
@@ -208,11 +258,11 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
         return "settled";
       },
     },
-  ],
-  [
-    "copies the replay marker into records",
-    "headers, but not the replay marker, go into the dead-letter record",
-    {
+  },
+  {
+    what: "copies the replay marker into dead-letter records",
+    caughtBy: "headers, but not the replay marker, go into the dead-letter record",
+    breakage: {
       settle: async (subscription, delivery, settlement, transport) => {
         if (settlement.kind !== "deadLetter") {
           return await settleOne(subscription, delivery, settlement);
@@ -221,57 +271,67 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
         return await settleOne(subscription, delivery, { kind: "ack" });
       },
     },
-  ],
-  [
-    "counts deliveries that did not happen",
-    "a failing message gets its deliveries, counted 1, 2, 3, and no more",
-    { deliver: (delivery) => ({ ...delivery, counting: { floor: 1 } }) },
-  ],
-  ["hides its leases", "a delivery says when its lease ends, where there are leases", {
-    deliver: ({ leaseUntilMs: _, ...rest }) => rest,
-  }],
-  [
-    "gives headers a prototype",
-    "a delivery carries headers without a prototype, and a count only where the broker counts",
-    { deliver: (delivery) => ({ ...delivery, headers: { ...delivery.headers } }) },
-  ],
-  [
-    "makes up a native version",
-    "a delivery has a native version only where there is a gate",
-    { deliver: (delivery) => ({ ...delivery, schemaVersion: "1" }) },
-  ],
-  [
-    "re-encodes poison records",
-    "poison is kept whole in a record",
-    {
+  },
+  {
+    what: "counts deliveries that did not happen",
+    caughtBy: "a failing message gets its deliveries, counted 1, 2, 3, and no more",
+    breakage: { deliver: (delivery) => ({ ...delivery, counting: { floor: 1 } }) },
+  },
+  {
+    what: "omits leaseUntilMs",
+    caughtBy: "a delivery says when its lease ends, where there are leases",
+    breakage: {
+      deliver: ({ leaseUntilMs: _, ...rest }) => rest,
+    },
+  },
+  {
+    what: "gives headers a prototype",
+    caughtBy:
+      "a delivery carries headers without a prototype, and a count only where the broker counts",
+    breakage: { deliver: (delivery) => ({ ...delivery, headers: { ...delivery.headers } }) },
+  },
+  {
+    what: "reports a schemaVersion without a version gate",
+    caughtBy: "a delivery has a native version only where there is a gate",
+    breakage: { deliver: (delivery) => ({ ...delivery, schemaVersion: "1" }) },
+  },
+  {
+    what: "re-encodes poison records",
+    caughtBy: "poison is kept whole in a record",
+    breakage: {
       settle: (subscription, delivery, settlement) =>
         settleOne(
           subscription,
           delivery,
           settlement.kind === "deadLetter"
-            ? { ...settlement, record: rewritten({ body: settlement.record }) }
+            ? { ...settlement, record: reserializedBody({ body: settlement.record }) }
             : settlement,
         ),
     },
-  ],
-  [
-    "counts a release",
-    "an unknown URN under 'release' is handled by the worker that knows it",
-    {
+  },
+  {
+    what: "counts a release as an attempt",
+    caughtBy: "an unknown URN under 'release' is handled by the worker that knows it",
+    breakage: {
       settle: (subscription, delivery, settlement) =>
         settleOne(
           subscription,
           delivery,
           settlement.kind === "release"
-            ? { kind: "retry", body: counted(delivery), attempts: 1, delayMs: settlement.delayMs }
+            ? {
+              kind: "retry",
+              body: bodyWithOneAttempt(delivery),
+              attempts: 1,
+              delayMs: settlement.delayMs,
+            }
             : settlement,
         ),
     },
-  ],
-  [
-    "redelivers an acknowledged message",
-    "two workers share a queue, and no message is handled twice",
-    {
+  },
+  {
+    what: "redelivers an acknowledged message",
+    caughtBy: "two workers share a queue, and no message is handled twice",
+    breakage: {
       settle: (subscription, delivery, settlement) =>
         settleOne(
           subscription,
@@ -279,59 +339,65 @@ const BREAKAGES: readonly (readonly [what: string, title: string, breakage: Brea
           settlement.kind === "ack" ? { kind: "release", delayMs: 0 } : settlement,
         ),
     },
-  ],
-  [
-    "says that it extends and does not",
-    "a handler that takes longer than the lease keeps its message",
-    { extend: () => Promise.resolve(Date.now() + 60_000) },
-  ],
-  [
-    "counts what a worker that stops gives back",
-    "past the deadline a message is returned unchanged, and the late result is ignored",
-    {
+  },
+  {
+    what: "reports a new expiry without extending the lease",
+    caughtBy: "a handler that takes longer than the lease keeps its message",
+    breakage: { extend: () => Promise.resolve(Date.now() + 60_000) },
+  },
+  {
+    what: "counts a return at shutdown as an attempt",
+    caughtBy: "past the deadline a message is returned unchanged, and the late result is ignored",
+    breakage: {
       settle: (subscription, delivery, settlement) =>
         settleOne(
           subscription,
           delivery,
           settlement.kind === "return"
-            ? { kind: "retry", body: counted(delivery), attempts: 1, delayMs: 0 }
+            ? { kind: "retry", body: bodyWithOneAttempt(delivery), attempts: 1, delayMs: 0 }
             : settlement,
         ),
     },
-  ],
-  [
-    "never ends a snapshot",
-    "a snapshot ends with what was there, whatever is published meanwhile",
-    { snapshot: false },
-  ],
+  },
+  {
+    what: "ignores the snapshot option",
+    caughtBy: "a snapshot ends with what was there, whatever is published meanwhile",
+    breakage: { snapshot: false },
+  },
 ];
 
-for (const [what, title, breakage] of BREAKAGES) {
-  test(`the transport suite catches one that ${what}`, async () => {
-    const run = suite(breakage, breakage.features).get(title);
-    assert(run, `there is a test '${title}'`);
-    await assert.rejects(run(), { name: "SuiteError" });
-    await suite({}).get(title)!();
+for (const { what, caughtBy, breakage } of BREAKAGES) {
+  test(`the suite fails for a transport that ${what}`, async () => {
+    const runWithDefect = collectSuiteTests(breakage, breakage.features).get(caughtBy);
+    assert.ok(runWithDefect, `the suite has no test '${caughtBy}'`);
+    await assert.rejects(runWithDefect(), { name: "SuiteError" });
+
+    const runWithoutDefect = collectSuiteTests({}).get(caughtBy)!;
+    await runWithoutDefect();
   });
 }
 
-test("the transport suite registers only what its harness can do", () => {
-  const plain = suite({});
-  const all = suite({}, {
+test("testTransport() registers additional tests for the features that a harness declares", () => {
+  const plain = collectSuiteTests({});
+  const all = collectSuiteTests({}, {
     failWrites: true,
     expireLease: true,
     restartBroker: true,
     versionGate: true,
   });
-  assert(all.size > plain.size);
-  for (const title of plain.keys()) assert(all.has(title));
-  const title = "an acknowledged message is gone";
-  assert.equal(suite({}, { skip: { [title]: "cannot be" } }).size, plain.size - 1);
+  assert.ok(all.size > plain.size, `${all.size} tests with the features, ${plain.size} without`);
+  for (const title of plain.keys()) assert.ok(all.has(title), `the features removed '${title}'`);
 });
 
-test("the transport suite refuses to skip what it does not have", () => {
+test("testTransport() omits a test that is listed in 'skip'", () => {
+  const plain = collectSuiteTests({});
+  const title = "an acknowledged message is gone";
+  assert.equal(collectSuiteTests({}, { skip: { [title]: "cannot be" } }).size, plain.size - 1);
+});
+
+test("testTransport() throws if 'skip' names an unknown test", () => {
   assert.throws(
-    () => suite({}, { skip: { "no such test": "none" } }),
+    () => collectSuiteTests({}, { skip: { "no such test": "none" } }),
     /Cannot skip 'no such test' for transport 'broken': the suite has no such test/,
   );
 });

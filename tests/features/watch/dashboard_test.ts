@@ -1,5 +1,6 @@
 /**
- * The queries of the Grafana dashboard, in a real Prometheus that scrapes a worker and a relay.
+ * Tests the queries in `examples/prometheus/grafana_dashboard.json` against a real Prometheus that
+ * scrapes a worker and an outbox relay.
  *
  * @module
  * @level long
@@ -24,7 +25,7 @@ interface Dashboard {
 }
 
 /** Returns the queries of the panels and of the variables, as Grafana would send them. */
-function queriesOfDashboard(): string[] {
+function readDashboardQueries(): string[] {
   const file = new URL("../../../examples/prometheus/grafana_dashboard.json", import.meta.url);
   const { panels, templating }: Dashboard = JSON.parse(readFileSync(file, "utf8"));
   return [
@@ -61,7 +62,7 @@ test(
           relay.run({ signal: stop.signal }),
         ]);
         // Each round has a handled message and a dead letter, and ends in a stall.
-        const round = async (): Promise<void> => {
+        const runRound = async (): Promise<void> => {
           bq.resume();
           database.exec("BEGIN");
           await new Outbox(bq, store).publish(database, URN, { fails: true });
@@ -74,13 +75,18 @@ test(
         await withHttp(fetch, async (url) => {
           const prometheus = await startPrometheus(url);
           try {
-            let empty = queriesOfDashboard();
-            assert.ok(empty.length > 10);
+            let queriesWithoutData = readDashboardQueries();
+            assert.ok(
+              queriesWithoutData.length > 10,
+              `found only ${queriesWithoutData.length} queries`,
+            );
             await eventually(async () => {
-              await round();
-              const found = await Promise.all(empty.map((query) => hasData(prometheus.url, query)));
-              empty = empty.filter((_, at) => !found[at]);
-              assert.deepEqual(empty, []);
+              await runRound();
+              const found = await Promise.all(
+                queriesWithoutData.map((query) => hasData(prometheus.url, query)),
+              );
+              queriesWithoutData = queriesWithoutData.filter((_, index) => !found[index]);
+              assert.deepEqual(queriesWithoutData, []);
             }, { timeoutMs: 60_000 });
           } finally {
             await prometheus.stop();

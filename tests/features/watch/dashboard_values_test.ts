@@ -1,5 +1,9 @@
 /**
- * The values that the dashboard shows for rare and long jobs, as promtool computes them.
+ * Tests the values that `examples/prometheus/grafana_dashboard.json` shows for rare failures and
+ * long jobs, as promtool computes them.
+ *
+ * The series use promtool's notation, with one sample per minute: `1x10` is a 1 and ten more,
+ * `0+600x20` grows by 600 per sample, and `_x10` is ten missing samples.
  *
  * @module
  * @level short
@@ -20,7 +24,7 @@ const FILE = new URL("../../../examples/prometheus/grafana_dashboard.json", impo
 const PANELS: { title: string; targets: { expr: string }[] }[] =
   JSON.parse(readFileSync(FILE, "utf8")).panels;
 
-/** Checks the highest value of a panel for production in the first 20 minutes. `series` has a value a minute. */
+/** Asserts a panel's highest value for the production namespace in the first 20 minutes. */
 async function assertPeak(
   title: string,
   series: Readonly<Record<string, string>>,
@@ -46,32 +50,41 @@ async function assertPeak(
   }
 }
 
-const started = (namespace: string): string => `bq_start_time_seconds{namespace="${namespace}"}`;
-const failed = (namespace: string): string =>
+const startTimeSeries = (namespace: string): string =>
+  `bq_start_time_seconds{namespace="${namespace}"}`;
+const failureSeries = (namespace: string): string =>
   `bq_deliveries_total{namespace="${namespace}",queue="shop",urn="${URN}",outcome="failed"}`;
-/** One failure in four minutes. */
-const ONE = 0.004;
+/** One failure in the rate interval of four minutes: 1 / 240 s, rounded to three decimals. */
+const SINGLE_FAILURE_RATE = 0.004;
 
-test("a single failure shows, also before the first scrape, and staging's do not", async () => {
-  const staging = { [started("staging")]: "0x20", [failed("staging")]: "0+600x20" };
-  for (const start of ["0x20", "_x10 590x10"]) {
-    const series = { [started("production")]: start, [failed("production")]: "_x10 1x10" };
-    await assertPeak("Failures, by URN", { ...staging, ...series }, ONE);
-  }
-}, { ignore });
+const WORKER_STARTS = [
+  { when: "between two scrapes", startTimes: "0x20" },
+  { when: "before a worker's first scrape", startTimes: "_x10 590x10" },
+];
+
+for (const { when, startTimes } of WORKER_STARTS) {
+  test(`the dashboard shows a single failure ${when}, and ignores other namespaces`, async () => {
+    await assertPeak("Failures, by URN", {
+      [startTimeSeries("staging")]: "0x20",
+      [failureSeries("staging")]: "0+600x20",
+      [startTimeSeries("production")]: startTimes,
+      [failureSeries("production")]: "_x10 1x10",
+    }, SINGLE_FAILURE_RATE);
+  }, { ignore });
+}
 
 test(
   "old failures do not show again after a gap in the scrapes",
   () =>
     assertPeak("Failures, by URN", {
-      [started("production")]: "-9000x5 stale _x5 -9000x10",
-      [failed("production")]: "500x5 stale _x5 500x10",
+      [startTimeSeries("production")]: "-9000x5 stale _x5 -9000x10",
+      [failureSeries("production")]: "500x5 stale _x5 500x10",
     }, 0),
   { ignore },
 );
 
 test(
-  "a single job of 20 minutes shows as that",
+  "the dashboard shows a median handler time of 20 minutes for a single 20-minute job",
   () =>
     withClient({ handlerTimeoutMs: 3_600_000 }, async ({ bq, clock }) => {
       const fetch = monitor(bq);
@@ -83,13 +96,14 @@ test(
         text.matchAll(/^(bq_handler_duration_seconds_bucket\{.*)\} (\d+)$/gm),
         ([, name, count]) => [`${name},namespace="production"}`, `_x10 ${count}x10`],
       );
-      const series = { [started("production")]: "0x20", ...Object.fromEntries(buckets) };
+      const series = { [startTimeSeries("production")]: "0x20", ...Object.fromEntries(buckets) };
+      // The job falls in the bucket from 600 s to 1,800 s, whose midpoint is 1,200 s.
       await assertPeak("Handler time, median", series, 1_200);
     }),
   { ignore },
 );
 
-test("the counters of a queue begin at 0 when monitor comes after run", () =>
+test("a queue's counters start at 0 even if monitor() is called after run()", () =>
   withClient({ deadLetter: true }, async ({ bq, clock }) => {
     void bq.handle(URN, () => {}).run();
     await clock.advance(0);

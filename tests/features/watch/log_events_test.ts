@@ -1,5 +1,7 @@
 /**
- * `logEvents` on the console, pino, LogTape and NestJS.
+ * Tests `logEvents()` (`features/watch/log_events.ts`) with the console, pino, LogTape and NestJS.
+ *
+ * A logger receives a _line_ of text, and the event's _fields_ as an object.
  *
  * @module
  * @level short
@@ -18,52 +20,54 @@ import { test } from "../../fixtures/harness.ts";
 const SUBJECT = { queue: "shop", urn: "urn:a:b", messageId: "m1", attempt: 1, durationMs: 3 };
 const cause = Object.assign(new Error("refused"), {
   code: "ECONNREFUSED",
+  // A secret, which must not reach the log.
   command: "AUTH hunter2",
 });
+// `%c` is a placeholder for the console, and `{urn}` is one for LogTape.
 const error = new Error("100%c of {urn} failed", { cause });
 const FAILED: BabelQueueEvent = { level: "warn", type: "failed", error, ...SUBJECT };
 const HANDLED: BabelQueueEvent = { level: "info", type: "handled", ...SUBJECT };
-const LINE = "BabelQueue failed: error=Error: 100%c of {urn} failed queue=shop urn=urn:a:b " +
+const FAILED_LINE =
+  "BabelQueue failed: error=Error: 100%c of {urn} failed queue=shop urn=urn:a:b " +
   "messageId=m1 attempt=1 durationMs=3";
 
-function assertFields(text: string): void {
+function assertFailedEventFields(text: string): void {
   const { type, queue, error } = JSON.parse(text);
-  assert.deepEqual([type, queue, error.name, error.cause.code], [
-    "failed",
-    "shop",
-    "Error",
-    "ECONNREFUSED",
-  ]);
+  assert.deepEqual({ type, queue }, { type: "failed", queue: "shop" });
+  assert.equal(error.name, "Error");
+  assert.equal(error.cause.code, "ECONNREFUSED");
   assert.match(error.stack, /log_events_test/);
   assert.doesNotMatch(text, /hunter2/);
 }
 
-test("pino gets the line and the fields, with an error that serialises", () => {
+test("pino receives a failure's line and fields, with a serializable error", () => {
   const lines: string[] = [];
   const log = logEvents(pino({}, { write: (line) => void lines.push(line) }).child({ app: "a" }));
   log(HANDLED);
   log(FAILED);
+  // `handled` is logged at debug level, which is off by default.
   assert.equal(lines.length, 1);
   const { level, msg } = JSON.parse(lines[0]!);
-  assert.deepEqual([level, msg], [40, LINE]);
-  assertFields(lines[0]!);
+  assert.equal(level, 40); // pino's number for `warn`
+  assert.equal(msg, FAILED_LINE);
+  assertFailedEventFields(lines[0]!);
 });
 
-test("the Logger of NestJS gets the level info as log, and a failure with its cause", () => {
+test("a NestJS Logger receives a failure with its cause, and info events through log()", () => {
   const calls: { level: string; line: string; fields: object; context: string }[] = [];
-  const at = (level: string) => (line: string, fields: object, context: string) =>
+  const recordAt = (level: string) => (line: string, fields: object, context: string) =>
     calls.push({ level, line, fields, context });
-  Logger.overrideLogger({ log: at("log"), warn: at("warn"), error: at("error") });
+  Logger.overrideLogger({ log: recordAt("log"), warn: recordAt("warn"), error: recordAt("error") });
   const log = logEvents(new Logger("queue"));
   log(FAILED);
   log({ level: "info", type: "retried", delayMs: 0, ...SUBJECT });
   assert.deepEqual(calls.map(({ level }) => level), ["warn", "log"]);
   const { line, fields, context } = calls[0]!;
-  assert.deepEqual({ line, context }, { line: LINE, context: "queue" });
-  assertFields(JSON.stringify(fields));
+  assert.deepEqual({ line, context }, { line: FAILED_LINE, context: "queue" });
+  assertFailedEventFields(JSON.stringify(fields));
 });
 
-test("LogTape gets the line as text, not as a template", () => {
+test("LogTape receives the line as literal text, not as a template", () => {
   const records: LogRecord[] = [];
   const loggers = [
     { category: "bq", sinks: ["all"], lowestLevel: "debug" },
@@ -78,44 +82,62 @@ test("LogTape gets the line as text, not as a template", () => {
     log(FAILED);
     log(HANDLED);
     assert.deepEqual(records.map(({ level }) => level), ["warning", "debug"]);
-    assert.equal(records[0]!.message.join(""), LINE);
-    assertFields(JSON.stringify(records[0]!.properties));
+    assert.equal(records[0]!.message.join(""), FAILED_LINE);
+    assertFailedEventFields(JSON.stringify(records[0]!.properties));
   } finally {
     resetSync();
   }
 });
 
-test("the console gets the line, the stack and the causes", () => {
+test("the console prints a failure's line, stack trace and cause, and nothing below 'level'", () => {
   let printed = "";
-  const out = new Writable({ write: (chunk, _, done) => (printed += chunk, done()) });
+  const out = new Writable({
+    write(chunk, _, done) {
+      printed += chunk;
+      done();
+    },
+  });
   const log = logEvents(new Console(out, out), { level: "warn" });
   log({ level: "info", type: "connected" });
   log(FAILED);
-  assert.equal(printed, `${LINE}\n${error.stack}\n    Caused by: Error: refused\n`);
+  assert.equal(printed, `${FAILED_LINE}\n${error.stack}\n    Caused by: Error: refused\n`);
 });
 
-test("control characters stay text on the console, and a stack trace keeps its lines", async () => {
-  const text = "a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&";
-  const shown = String.raw`a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&`;
-  const error = new Error(text, { cause: new Error(text) });
-  const reworded = Object.assign(new Error(), { stack: "Error: a\u001b\nBabelQueue stopped" });
-  for (const options of [{}, { onEvent: logEvents(console) }]) {
-    const bq = new BabelQueue(memory(), options);
-    const [plain, other] = (await captureConsoleWarnings(() => {
+const CONSOLE_LOGGERS = [
+  { name: "the default logger", createOptions: () => ({}) },
+  { name: "logEvents(console)", createOptions: () => ({ onEvent: logEvents(console) }) },
+];
+
+for (const { name, createOptions } of CONSOLE_LOGGERS) {
+  test(`${name} escapes control characters, but keeps a stack trace's line breaks`, async () => {
+    const text = "a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&";
+    const escaped = String.raw`a\u001b[2J\u009b\u202e\r\n    at forged\nBabelQueue stopped $&`;
+    const error = new Error(text, { cause: new Error(text) });
+    const customStackError = Object.assign(new Error(), {
+      stack: "Error: a\u001b\nBabelQueue stopped",
+    });
+    const bq = new BabelQueue(memory(), createOptions());
+    const warnings = await captureConsoleWarnings(() => {
       bq.internals.emit({ ...FAILED, error, urn: text });
-      bq.internals.emit({ ...FAILED, error: reworded });
-    })).map((printed) => printed.replace(/^%s /, "").split("\n"));
+      bq.internals.emit({ ...FAILED, error: customStackError });
+    });
+    const [errorLines, customStackLines] = warnings.map((printed) =>
+      printed.replace(/^%s /, "").split("\n")
+    );
     await bq.close();
-    const [line, head, ...frames] = plain!;
-    assert.ok(line!.includes(`error=Error: ${shown} queue=shop urn=${shown} `), line);
-    assert.equal(head, `Error: ${shown}`);
-    assert.equal(frames.pop(), `    Caused by: Error: ${shown}`);
+    const [line, stackHeader, ...frames] = errorLines!;
+    assert.ok(line!.includes(`error=Error: ${escaped} queue=shop urn=${escaped} `), line);
+    assert.equal(stackHeader, `Error: ${escaped}`);
+    assert.equal(frames.pop(), `    Caused by: Error: ${escaped}`);
     assert.match(frames[0]!, /^ {4}at .*log_events_test/);
-    assert.deepEqual(other!.slice(1), ["Error: a\\u001b", "    BabelQueue stopped"]);
-  }
+    assert.deepEqual(customStackLines!.slice(1), ["Error: a\\u001b", "    BabelQueue stopped"]);
+  });
+}
+
+test("logEvents() refuses a logger that is missing a level's method", () => {
+  assert.throws(() => logEvents({ info() {} } as never), /the logger has no debug\(\)/);
 });
 
-test("a logger without a level, and a level that there is not, are refused", () => {
-  assert.throws(() => logEvents({ info() {} } as never), /the logger has no debug\(\)/);
+test("logEvents() refuses an unknown level", () => {
   assert.throws(() => logEvents(console, { level: "trace" as never }), /'level'/);
 });

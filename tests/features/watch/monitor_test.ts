@@ -1,5 +1,9 @@
 /**
- * The probes and the metrics of a worker.
+ * Tests the probes (`/live` and `/ready`) and the Prometheus metrics that `monitor()` serves
+ * (`features/watch/monitor.ts`, `metrics.ts` and `depths.ts`).
+ *
+ * A _scrape_ is a request for `/metrics`. A queue's _depth_ is its message count, which a scrape
+ * queries from the broker. _Timers_ are delayed messages in the companion store.
  *
  * @module
  * @level short
@@ -8,7 +12,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
-import { ConnectionError, monitor } from "@bq/core";
+import { BabelQueue, ConnectionError, memory, monitor } from "@bq/core";
 import { InMemoryOutboxStore, Outbox, OutboxRelay } from "@bq/core/outbox";
 import { absentPromtool } from "../../fixtures/brokers/promtool.ts";
 import { shell } from "../../fixtures/brokers/shell.ts";
@@ -19,54 +23,74 @@ import { hangForever, ScriptedTransport } from "../../runtime/scripted.ts";
 
 const ignore = await absentPromtool();
 
-async function ask(fetch: (request: Request) => Promise<Response>, path: string, method = "GET") {
+async function sendRequest(
+  fetch: (request: Request) => Promise<Response>,
+  path: string,
+  method = "GET",
+) {
   const response = await fetch(new Request(`http://localhost${path}`, { method }));
-  return [response.status, await response.text()] as const;
+  return { status: response.status, text: await response.text() };
 }
 
-test("a broker that is down fails /ready with the reasons, and not /live", () =>
+async function scrape(fetch: (request: Request) => Promise<Response>): Promise<string> {
+  const response = await sendRequest(fetch, "/metrics");
+  return response.text;
+}
+
+const OK = { status: 200, text: "ok\n" };
+
+test("a broker outage fails only /ready, with the reasons, and a fatal error also fails /live", () =>
   withClient({ transport: new ScriptedTransport(), deadLetter: true }, async (fixture) => {
     const { bq, transport, clock } = fixture;
     const fetch = monitor(bq);
-    const probes = async () => [await ask(fetch, "/live"), await ask(fetch, "/ops/ready")];
-    const OK = [200, "ok\n"];
-    assert.deepEqual(await probes(), [OK, OK]);
+    const probes = async () => ({
+      live: await sendRequest(fetch, "/live"),
+      ready: await sendRequest(fetch, "/ops/ready"),
+    });
+    assert.deepEqual(await probes(), { live: OK, ready: OK });
+
+    // The broker refuses the connection, then recovers.
     transport.script = { open: () => Promise.reject(new ConnectionError("refused")) };
     const run = bq.handle(URN, () => {}).run();
     await clock.advance(0);
-    assert.deepEqual(await probes(), [OK, [
-      503,
-      "the connection to 'scripted' is down: refused\nthe worker for 'shop' has not subscribed yet\n",
-    ]]);
+    assert.deepEqual(await probes(), {
+      live: OK,
+      ready: {
+        status: 503,
+        text:
+          "the connection to 'scripted' is down: refused\nthe worker for 'shop' has not subscribed yet\n",
+      },
+    });
     transport.script = {};
     await clock.advance(1_000);
-    assert.deepEqual(await probes(), [OK, OK]);
+    assert.deepEqual(await probes(), { live: OK, ready: OK });
 
-    // The second receive hangs, so the worker is between two backoffs.
-    const answers = [Promise.reject(new Error("channel gone")), hangForever<never>()];
-    answers[0]!.catch(() => {});
-    transport.script = { receive: () => answers.shift() };
+    // One receive fails and the next hangs, so the worker is between two backoffs.
+    const receives = [Promise.reject(new Error("channel gone")), hangForever<never>()];
+    receives[0]!.catch(() => {});
+    transport.script = { receive: () => receives.shift() };
     await clock.advance(5_000);
-    assert.deepEqual(await probes(), [OK, [
-      503,
-      "the worker for 'shop' is backing off: channel gone\n",
-    ]]);
+    assert.deepEqual(await probes(), {
+      live: OK,
+      ready: { status: 503, text: "the worker for 'shop' is backing off: channel gone\n" },
+    });
     await clock.advance(60_000);
-    assert.deepEqual(await probes(), [OK, OK]);
+    assert.deepEqual(await probes(), { live: OK, ready: OK });
 
+    // A fatal error stops the worker, so both probes fail until run() is called again.
     transport.script = {
       receive: () => Promise.reject(new ConnectionError("denied", { fatal: true })),
     };
     await assert.rejects(advanceUntilSettled(run, clock));
-    const DEAD = [503, "the worker for 'shop' has stopped: denied\n"];
-    assert.deepEqual(await probes(), [DEAD, DEAD]);
+    const stopped = { status: 503, text: "the worker for 'shop' has stopped: denied\n" };
+    assert.deepEqual(await probes(), { live: stopped, ready: stopped });
     transport.script = {};
     void bq.run();
     await clock.advance(0);
-    assert.deepEqual(await probes(), [OK, OK]);
+    assert.deepEqual(await probes(), { live: OK, ready: OK });
   }));
 
-test("a worker that stops is not ready, and stays live until it is closed", () =>
+test("during close(), /ready fails immediately, and /live only once the client is closed", () =>
   withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     const busy = Promise.withResolvers<void>();
@@ -74,21 +98,37 @@ test("a worker that stops is not ready, and stays live until it is closed", () =
     void bq.run();
     await clock.advance(0);
     const closed = bq.close();
-    assert.deepEqual(await ask(fetch, "/ready"), [503, "the client is stopping\n"]);
-    assert.deepEqual(await ask(fetch, "/live"), [200, "ok\n"]);
+    assert.deepEqual(await sendRequest(fetch, "/ready"), {
+      status: 503,
+      text: "the client is stopping\n",
+    });
+    assert.deepEqual(await sendRequest(fetch, "/live"), OK);
     busy.resolve();
     await advanceUntilSettled(closed, clock);
-    assert.deepEqual(await ask(fetch, "/live"), [503, "the client is closed\n"]);
-    assert.equal((await ask(fetch, "/alive"))[0], 404);
-    assert.equal((await ask(fetch, "/live", "POST"))[0], 405);
-    assert.throws(
-      () => monitor(bq, { queues: "shop" as never }),
-      /'queues'.*an array of queue names/,
-    );
+    assert.deepEqual(await sendRequest(fetch, "/live"), {
+      status: 503,
+      text: "the client is closed\n",
+    });
+
+    // An unknown path or method still gets its own status, rather than 503.
+    assert.equal((await sendRequest(fetch, "/alive")).status, 404);
+    assert.equal((await sendRequest(fetch, "/live", "POST")).status, 405);
   }));
 
-/** The metrics after a handled, a failed, a poison and 150 unknown messages, on a queue with an awkward name. */
-async function metricsOfShop(): Promise<string> {
+test("monitor() refuses a 'queues' option that is not an array", async () => {
+  const bq = new BabelQueue(memory());
+  assert.throws(
+    () => monitor(bq, { queues: "shop" as never }),
+    /'queues'.*an array of queue names/,
+  );
+  await bq.close();
+});
+
+/**
+ * Returns the metrics after one handled, one failed and one poison message, and 150 with unknown
+ * URNs. One more message is still delayed. The queue's name needs escaping in a label.
+ */
+async function scrapeMixedWorkload(): Promise<string> {
   let text = "";
   const options = { queue: 'sh"o\\p', deadLetter: true, maxAttempts: 1 };
   await withClient(options, async ({ bq, clock }) => {
@@ -105,13 +145,13 @@ async function metricsOfShop(): Promise<string> {
     await clock.advance(2_000);
     void bq.run();
     await clock.advance(1_000);
-    [, text] = await ask(fetch, "/metrics");
+    text = await scrape(fetch);
   });
   return text;
 }
 
-test("/metrics has outcomes, times and depths, and no URN without a handler", async () => {
-  const text = await metricsOfShop();
+test("/metrics reports outcomes, durations and depths, and omits URNs that have no handler", async () => {
+  const text = await scrapeMixedWorkload();
   const lines = text.replaceAll('queue="sh\\"o\\\\p"', "Q").split("\n");
   const expected = [
     "bq_ok 1",
@@ -119,94 +159,110 @@ test("/metrics has outcomes, times and depths, and no URN without a handler", as
     `bq_deliveries_total{Q,urn="${URN}",outcome="failed"} 1`,
     'bq_deliveries_total{Q,urn="",outcome="poison"} 1',
     'bq_deliveries_total{Q,urn="",outcome="unknown_urn"} 150',
+    // The failed message, the poison message and the 150 with unknown URNs.
     'bq_settlements_total{Q,settlement="deadLettered"} 152',
     'bq_settlements_total{Q,settlement="dropped"} 0',
+    // The failing handler takes no time, and the successful one takes 200 ms.
     `bq_handler_duration_seconds_bucket{Q,urn="${URN}",le="0.1"} 1`,
     `bq_handler_duration_seconds_bucket{Q,urn="${URN}",le="0.25"} 2`,
     `bq_handler_duration_seconds_sum{Q,urn="${URN}"} 0.2`,
+    // Both messages waited about 2 s for the worker to start.
     'bq_queue_time_seconds_bucket{Q,le="1"} 0',
     'bq_queue_time_seconds_bucket{Q,le="5"} 2',
     "bq_in_flight{Q} 0",
     'bq_queue_depth{Q,state="delayed"} 1',
     'bq_queue_depth{Q,state="deadLettered"} 152',
   ];
-  assert.deepEqual(expected.filter((line) => !lines.includes(line)), []);
+  const missingLines = expected.filter((line) => !lines.includes(line));
+  assert.deepEqual(missingLines, []);
   assert.doesNotMatch(text, /made:up/);
 });
 
-test("URNs beyond a hundred share one label", () =>
+test("URNs after the first 100 share the label 'other'", () =>
   withClient({ deadLetter: true }, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     for (let n = 0; n < 105; n++) await bq.handle(`urn:a:${n}`, () => {}).publish(`urn:a:${n}`, {});
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    const [, text] = await ask(fetch, "/metrics");
+    const text = await scrape(fetch);
     assert.equal(text.match(/^bq_deliveries_total/gm)?.length, 101);
     assert.match(text, /urn="other",outcome="handled"\} 5$/m);
   }));
 
-test("a scrape answers without the depth while the broker is silent, and asks it only once", () => {
-  let asked = 0;
+test("while size() hangs, scrapes omit the depth and do not repeat the query", () => {
+  let sizeCalls = 0;
   const transport = Object.assign(new ScriptedTransport(), {
-    size: () => (asked++, hangForever<never>()),
+    size() {
+      sizeCalls++;
+      return hangForever<never>();
+    },
   });
   return withClient({ transport }, async ({ bq, clock }) => {
     const fetch = monitor(bq, { queues: ["shop"] });
-    for (let scrape = 0; scrape < 3; scrape++) {
-      const answer = ask(fetch, "/metrics");
+    for (let round = 0; round < 3; round++) {
+      const scraping = scrape(fetch);
+      // A scrape waits 3 s for the broker.
       await clock.advance(3_000);
-      assert.doesNotMatch((await answer)[1], /^bq_queue_depth/m);
+      assert.doesNotMatch(await scraping, /^bq_queue_depth/m);
     }
-    assert.equal(asked, 2);
+    // One query for the queue, and one for its dead-letter queue.
+    assert.equal(sizeCalls, 2);
   });
 });
 
-test("promtool accepts the metrics, and the alerts fire in their outages", async () => {
-  const guide = ["reference/metrics", "operations/production", "operations/backlog"]
-    .map((page) => readFileSync(new URL(`../../../docs/${page}.md`, import.meta.url), "utf8"))
-    .join("");
-  const folder = fileURLToPath(new URL("../../../examples/prometheus/", import.meta.url));
-  const metrics = await metricsOfShop();
-  for (
-    const { code, stderr } of [
-      await shell('printf %s "$1" | promtool check metrics', metrics),
-      await shell('promtool test rules "$1" >&2', `${folder}alerts_test.yaml`),
-    ]
-  ) assert.equal(code, 0, stderr);
-  const rules = readFileSync(`${folder}alerts.yaml`, "utf8");
-  for (const name of (guide + rules).match(/\bbq_(?!inspector|companion|outbox)\w+/g)!) {
-    assert.ok(metrics.includes(`# TYPE ${name.replace(/_count$/, "")} `), name);
-  }
-}, { ignore });
+test(
+  "promtool accepts the metrics and the alert tests, and each documented metric exists",
+  async () => {
+    const docsText = ["reference/metrics", "operations/production", "operations/backlog"]
+      .map((page) => readFileSync(new URL(`../../../docs/${page}.md`, import.meta.url), "utf8"))
+      .join("");
+    const folder = fileURLToPath(new URL("../../../examples/prometheus/", import.meta.url));
+    const metrics = await scrapeMixedWorkload();
+    const metricsCheck = await shell('printf %s "$1" | promtool check metrics', metrics);
+    const alertTests = await shell('promtool test rules "$1" >&2', `${folder}alerts_test.yaml`);
+    assert.equal(metricsCheck.code, 0, metricsCheck.stderr);
+    assert.equal(alertTests.code, 0, alertTests.stderr);
+
+    // Every worker metric that the docs or the alert rules mention must exist.
+    const rules = readFileSync(`${folder}alerts.yaml`, "utf8");
+    for (const name of (docsText + rules).match(/\bbq_(?!inspector|companion|outbox)\w+/g)!) {
+      assert.ok(
+        metrics.includes(`# TYPE ${name.replace(/_count$/, "")} `),
+        `/metrics has no ${name}`,
+      );
+    }
+  },
+  { ignore },
+);
 
 test("a paused queue stays ready, and shows in the metrics with its reason", () =>
   withClient({}, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     const running = bq.run();
-    const paused = async () => (await ask(fetch, "/metrics"))[1].match(/^bq_paused.*/gm);
+    const scrapePaused = async () => (await scrape(fetch)).match(/^bq_paused.*/gm);
     await clock.advance(0);
-    assert.equal(await paused(), null);
+    assert.equal(await scrapePaused(), null);
     bq.pause();
-    assert.deepEqual(await paused(), ['bq_paused{queue="shop",reason="manual"} 1']);
-    assert.deepEqual(await ask(fetch, "/ready"), [200, "ok\n"]);
+    assert.deepEqual(await scrapePaused(), ['bq_paused{queue="shop",reason="manual"} 1']);
+    assert.deepEqual(await sendRequest(fetch, "/ready"), OK);
     await advanceUntilSettled(bq.stop(), clock);
     await running;
   }));
 
-test("an open breaker shows in the series that keep QueueHasNoWorker quiet", () =>
+test("an open circuit breaker shows in the series that suppress the QueueHasNoWorker alert", () =>
   withClient({ circuitBreaker: true, maxAttempts: 100 }, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     bq.handle(URN, () => Promise.reject(new Error("down")));
     for (let n = 0; n < 20; n++) await bq.publish(URN, {});
     void bq.run();
     await clock.advance(600_000);
-    assert.deepEqual((await ask(fetch, "/metrics"))[1].match(/^bq_(ok|connected|paused).*/gm), [
+    assert.deepEqual((await scrape(fetch)).match(/^bq_(ok|connected|paused).*/gm), [
       "bq_ok 0",
       "bq_connected 1",
       'bq_paused{queue="shop",reason="circuitOpen"} 1',
     ]);
   }));
 
-test("scrapes warn once of a limited depth, and give the timers as a lower bound", () => {
+test("if the depth is inexact, scrapes warn once and report the timers as a lower bound", () => {
   const size = {
     ready: 1,
     delayed: 2,
@@ -218,8 +274,9 @@ test("scrapes warn once of a limited depth, and give the timers as a lower bound
   const transport = Object.assign(new ScriptedTransport(), { size: () => Promise.resolve(size) });
   return withClient({ transport }, async ({ bq, clock, seen }) => {
     const fetch = monitor(bq, { queues: ["shop", "mail"] });
-    for (let scrape = 0; scrape < 2; scrape++) {
-      assert.match((await ask(fetch, "/metrics"))[1], /state="delayed"\} 2$/m);
+    for (let round = 0; round < 2; round++) {
+      assert.match(await scrape(fetch), /state="delayed"\} 2$/m);
+      // Depths are cached for 5 s, so this makes the next scrape query the broker again.
       await clock.advance(5_000);
     }
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["depthLimited"]);
@@ -236,13 +293,13 @@ for (
     const size = { ready: 0, delayed: 0, inFlight: 0, unknown: ["ready"] as const, ...extra };
     const transport = Object.assign(new ScriptedTransport(), { size: () => Promise.resolve(size) });
     return withClient({ transport }, async ({ bq }) => {
-      const [, text] = await ask(monitor(bq, { queues: ["shop"] }), "/metrics");
+      const text = await scrape(monitor(bq, { queues: ["shop"] }));
       assert.equal(text.match(/state="deadLettered"\} (.*)/)?.[1], expected);
     });
   });
 }
 
-test("handlers that hang show in the series that the alerts read", () =>
+test("bq_stalled_seconds reports how long a hanging handler has blocked the queue", () =>
   withClient({ deadLetter: true, concurrency: 1 }, async ({ bq, clock }) => {
     const fetch = monitor(bq);
     const busy = Promise.withResolvers<void>();
@@ -250,8 +307,9 @@ test("handlers that hang show in the series that the alerts read", () =>
     for (let n = 0; n < 2; n++) await bq.publish(URN, {});
     void bq.run();
     await clock.advance(350_000);
-    const [, text] = await ask(fetch, "/metrics");
+    const text = await scrape(fetch);
     busy.resolve();
+    // The stall has lasted about 350 s. Any value from 300 to 399 passes.
     assert.match(text, /^bq_stalled_seconds\{queue="shop",reason="handlersBusy"\} 3\d\d\b/m);
   }));
 
@@ -270,14 +328,18 @@ test("with a monitor, the items of a failed batch still rerun with fresh data", 
     assert.deepEqual(storedCents, [100, 200]);
   }));
 
+/**
+ * `clients` lists the client of each monitor, in order of creation: the relay's own or another one.
+ * `counts` has the number of published rows that each monitor should report.
+ */
 const RELAY_CASES = [
-  { counter: "the first monitor that lists it", clients: ["other", "other"], counts: [1, 0] },
-  { counter: "its client's earlier monitor", clients: ["own", "other"], counts: [1, 0] },
-  { counter: "its client's later monitor", clients: ["other", "own"], counts: [0, 1] },
+  { countedBy: "the first monitor that lists it", clients: ["other", "other"], counts: [1, 0] },
+  { countedBy: "its client's earlier monitor", clients: ["own", "other"], counts: [1, 0] },
+  { countedBy: "its client's later monitor", clients: ["other", "own"], counts: [0, 1] },
 ] as const;
 
-for (const { counter, clients, counts } of RELAY_CASES) {
-  test(`a relay's row is counted only by ${counter}`, () =>
+for (const { countedBy, clients, counts } of RELAY_CASES) {
+  test(`a relay's row is counted only by ${countedBy}`, () =>
     withClient({}, ({ bq: other }) =>
       withClient({}, async ({ bq: own, clock }) => {
         const store = new InMemoryOutboxStore();
@@ -285,8 +347,8 @@ for (const { counter, clients, counts } of RELAY_CASES) {
         const monitors = clients.map((name) => monitor({ own, other }[name], { relays: [relay] }));
         await new Outbox(own, store).publish(null, URN, {});
         await advanceUntilSettled(relay.drain(), clock);
-        const scrapes = await Promise.all(monitors.map((fetch) => ask(fetch, "/metrics")));
-        const published = scrapes.map(([, text]) =>
+        const scrapes = await Promise.all(monitors.map(scrape));
+        const published = scrapes.map((text) =>
           Number(/^bq_outbox_published_total\S* (\d+)/m.exec(text)?.[1] ?? 0)
         );
         assert.deepEqual(published, counts);

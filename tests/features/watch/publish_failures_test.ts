@@ -1,5 +1,6 @@
 /**
- * The counter of failed publishes, for each way to publish.
+ * Tests that `bq_publish_failures_total` (`features/watch/publish_failures.ts`) counts the failures
+ * of every kind of publish.
  *
  * @module
  * @level short
@@ -15,7 +16,7 @@ import { test } from "../../fixtures/harness.ts";
 import { hangForever, ScriptedTransport } from "../../runtime/scripted.ts";
 
 /** Returns a function that scrapes the counter of each queue. */
-function failuresOf(bq: BabelQueue): () => Promise<Record<string, number>> {
+function createFailureScraper(bq: BabelQueue): () => Promise<Record<string, number>> {
   const fetch = monitor(bq, { queues: [] });
   return async () => {
     const text = await (await fetch(new Request("http://localhost/metrics"))).text();
@@ -25,99 +26,116 @@ function failuresOf(bq: BabelQueue): () => Promise<Record<string, number>> {
 }
 
 const refuse = (): Promise<never> => Promise.reject(new Error("refused"));
-const TWO = [{ message: URN, data: {} }, { message: URN, data: {} }];
+const TWO_MESSAGES = [{ message: URN, data: {} }, { message: URN, data: {} }];
 
 test("each refused message counts once, with and without a plugin", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport }) => {
-    const failures = failuresOf(bq);
+    const scrapeFailures = createFailureScraper(bq);
     await bq.publish(URN, {});
-    assert.deepEqual(await failures(), { shop: 0 });
+    assert.deepEqual(await scrapeFailures(), { shop: 0 });
     transport.script = { publish: refuse };
-    for (const expected of [4, 8]) {
+    const assertFourMessagesFail = async () => {
       await assert.rejects(bq.publish(URN, {}));
       await assert.rejects(bq.publishRaw("shop", bytes("raw")));
-      await assert.rejects(bq.publishMany(TWO));
-      assert.deepEqual(await failures(), { shop: expected });
-      bq.use({ name: "passes", publish: (_, next) => next() });
-    }
+      await assert.rejects(bq.publishMany(TWO_MESSAGES));
+    };
+
+    await assertFourMessagesFail();
+    assert.deepEqual(await scrapeFailures(), { shop: 4 });
+
+    bq.use({ name: "passes", publish: (_, next) => next() });
+    await assertFourMessagesFail();
+    assert.deepEqual(await scrapeFailures(), { shop: 8 });
   }));
 
-test("the series of another queue begins at 0 too", () =>
+test("a new queue's counter is 0 in its first scrape, and shows the failure in the next", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport }) => {
-    const failures = failuresOf(bq);
+    const scrapeFailures = createFailureScraper(bq);
     transport.script = { publish: refuse };
     await assert.rejects(bq.publish(URN, {}, { queue: "mail" }));
-    assert.deepEqual(await failures(), { shop: 0, mail: 0 });
-    assert.deepEqual(await failures(), { shop: 0, mail: 1 });
+    // PromQL's `increase()` misses a series' first value, so that value must be 0.
+    assert.deepEqual(await scrapeFailures(), { shop: 0, mail: 0 });
+    assert.deepEqual(await scrapeFailures(), { shop: 0, mail: 1 });
   }));
 
-test("no connection and a timeout count, but not invalid data or a cancel", () =>
+test("connection failures and timeouts are counted, but cancellations and invalid data are not", () =>
   withClient({ transport: new ScriptedTransport() }, async ({ bq, transport, clock }) => {
-    const failures = failuresOf(bq);
+    const scrapeFailures = createFailureScraper(bq);
     transport.script = { open: () => Promise.reject(new ConnectionError("refused")) };
     await assert.rejects(advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
-    assert.deepEqual(await failures(), { shop: 1 });
+    assert.deepEqual(await scrapeFailures(), { shop: 1 });
+
+    // Both the client's timeout and a signal's timeout count.
     transport.script = { publish: () => hangForever() };
     await assert.rejects(advanceUntilSettled(bq.publish(URN, {}), clock));
     const timedOut = AbortSignal.abort(new DOMException("late", "TimeoutError"));
     await assert.rejects(bq.publish(URN, {}, { signal: timedOut }));
-    assert.deepEqual(await failures(), { shop: 3 });
+    assert.deepEqual(await scrapeFailures(), { shop: 3 });
+
+    // A cancellation and invalid data do not count.
     await assert.rejects(bq.publish(URN, {}, { signal: AbortSignal.abort() }));
     await assert.rejects(bq.publish(URN, []));
-    assert.deepEqual(await failures(), { shop: 3 });
+    assert.deepEqual(await scrapeFailures(), { shop: 3 });
   }));
 
-test("a plugin that is slow or lacks its dependency counts once, and its refusal does not", () =>
+test("a plugin's timeout or DependencyError counts once per message, but other errors do not", () =>
   withClient({}, async ({ bq, clock }) => {
-    const failures = failuresOf(bq);
-    let before = (): Promise<unknown> => clock.sleep(1_000);
-    bq.use({ name: "keys", publish: (_, next) => before().then(() => next()) });
+    const scrapeFailures = createFailureScraper(bq);
+    let beforePublish = (): Promise<unknown> => clock.sleep(1_000);
+    bq.use({ name: "keys", publish: (_, next) => beforePublish().then(() => next()) });
     await assert.rejects(advanceUntilSettled(bq.publish(URN, {}, { timeoutMs: 500 }), clock));
     await clock.advance(1_000);
-    assert.deepEqual(await failures(), { shop: 1 });
-    before = () => Promise.reject(new DependencyError("the key service is down"));
-    await assert.rejects(bq.publishMany(TWO));
-    before = refuse;
+    assert.deepEqual(await scrapeFailures(), { shop: 1 });
+
+    // The dependency failure counts for both messages. The ordinary error does not count.
+    beforePublish = () => Promise.reject(new DependencyError("the key service is down"));
+    await assert.rejects(bq.publishMany(TWO_MESSAGES));
+    beforePublish = refuse;
     await assert.rejects(bq.publish(URN, {}));
-    assert.deepEqual(await failures(), { shop: 3 });
+    assert.deepEqual(await scrapeFailures(), { shop: 3 });
   }));
 
-test("delayed messages and jobs count while the companion is down", () => {
+test("delayed messages and jobs are counted if they fail because the companion is down", () => {
   let isDown = false;
-  const failing = new Proxy(new MemoryCompanionStore(), {
+  const unreliableStore = new Proxy(new MemoryCompanionStore(), {
     get(store, name): unknown {
       const member = Reflect.get(store, name);
       if (typeof member !== "function") return member;
-      return (...given: unknown[]) => isDown ? refuse() : member.apply(store, given);
+      return (...args: unknown[]) => isDown ? refuse() : member.apply(store, args);
     },
   });
-  return withClient({ companion: defineCompanion(failing) }, async ({ bq, clock }) => {
-    const [failures, jobs] = [failuresOf(bq), new Jobs(bq)];
+  return withClient({ companion: defineCompanion(unreliableStore) }, async ({ bq, clock }) => {
+    const scrapeFailures = createFailureScraper(bq);
+    const jobs = new Jobs(bq);
     await advanceUntilSettled(jobs.publish(URN, {}), clock);
     isDown = true;
-    const publishes = [
-      () => bq.publish(URN, {}, { delayMs: 60_000, cancelable: true }),
-      () => jobs.publish(URN, {}),
-      () => jobs.publish(URN, {}, { after: TWO }),
-    ];
-    for (const [earlier, publish] of publishes.entries()) {
-      await assert.rejects(advanceUntilSettled(publish(), clock));
-      assert.deepEqual(await failures(), { shop: earlier + 1 });
-    }
+
+    const delayed = bq.publish(URN, {}, { delayMs: 60_000, cancelable: true });
+    await assert.rejects(advanceUntilSettled(delayed, clock));
+    assert.deepEqual(await scrapeFailures(), { shop: 1 });
+
+    await assert.rejects(advanceUntilSettled(jobs.publish(URN, {}), clock));
+    assert.deepEqual(await scrapeFailures(), { shop: 2 });
+
+    await assert.rejects(
+      advanceUntilSettled(jobs.publish(URN, {}, { after: TWO_MESSAGES }), clock),
+    );
+    assert.deepEqual(await scrapeFailures(), { shop: 3 });
     isDown = false;
   });
 });
 
-test("a tick that the broker refuses counts", () =>
+test("a scheduled message is counted if the broker refuses it", () =>
   withClient(
     { transport: new ScriptedTransport(), companion: memoryCompanion() },
     async ({ bq, transport, clock }) => {
-      const failures = failuresOf(bq);
+      const scrapeFailures = createFailureScraper(bq);
       await advanceUntilSettled(bq.schedule("report", { everyMs: 60_000 }, URN, {}), clock);
       void bq.handle(URN, () => {}).run();
-      assert.deepEqual(await failures(), { shop: 0 });
+      assert.deepEqual(await scrapeFailures(), { shop: 0 });
       transport.script = { publish: refuse };
       await clock.advance(65_000);
-      assert.ok((await failures()).shop! > 0);
+      const { shop } = await scrapeFailures();
+      assert.ok(shop! > 0, `the counter is ${shop}`);
     },
   ));

@@ -1,5 +1,6 @@
 /**
- * Tests which request objects `receiveWebhook` and `monitor` accept.
+ * Tests which request objects `receiveWebhook()` and `monitor()` accept, and the error for the
+ * others (`internal/util/fetch_request.ts`).
  *
  * @module
  * @level unit
@@ -29,17 +30,35 @@ async function honoContext(method: string): Promise<{ req: unknown }> {
   return await promise;
 }
 
-test("receiveWebhook says what to pass instead of a framework's request", () =>
-  withClient({}, async ({ bq }) => {
-    const options = { secret, replayCache: new InMemoryStore() };
-    const context = await honoContext("POST");
-    const withParsedBody = { ...EXPRESS_REQUEST, headers: new Headers() };
-    for (const request of [context, context.req, EXPRESS_REQUEST, withParsedBody, undefined]) {
-      await assert.rejects(receiveWebhook(bq, request as Request, options), REFUSAL);
-    }
-  }));
+interface RequestCase {
+  readonly what: string;
+  readonly create: (method: string) => unknown;
+}
 
-test("receiveWebhook accepts an object that has the members of a Request", () =>
+const REFUSED_BY_BOTH: RequestCase[] = [
+  { what: "Hono's context", create: honoContext },
+  { what: "Express's req", create: () => EXPRESS_REQUEST },
+  { what: "undefined", create: () => undefined },
+];
+const REFUSED_BY_WEBHOOK: RequestCase[] = [
+  ...REFUSED_BY_BOTH,
+  { what: "Hono's c.req", create: async (method) => (await honoContext(method)).req },
+  {
+    what: "a request with a parsed body",
+    create: () => ({ ...EXPRESS_REQUEST, headers: new Headers() }),
+  },
+];
+
+for (const { what, create } of REFUSED_BY_WEBHOOK) {
+  test(`receiveWebhook() rejects ${what}, and explains what to pass instead`, () =>
+    withClient({}, async ({ bq }) => {
+      const options = { secret, replayCache: new InMemoryStore() };
+      const request = await create("POST");
+      await assert.rejects(receiveWebhook(bq, request as Request, options), REFUSAL);
+    }));
+}
+
+test("receiveWebhook() accepts an object that has the members of a Request", () =>
   withClient({}, async ({ bq }) => {
     bq.handle(SAMPLE_URN, () => {});
     const headers = new Headers(await signWebhook(SAMPLE_BODY, { secret, nowMs: NOW_MS }));
@@ -49,12 +68,18 @@ test("receiveWebhook accepts an object that has the members of a Request", () =>
     assert.equal((await receiveWebhook(bq, { method: "GET" } as Request, options)).status, 405);
   }));
 
-test("monitor accepts Hono's c.req, and says what to pass instead of a request with no full URL", () =>
+test("monitor() accepts Hono's c.req, which has a full URL", () =>
   withClient({}, async ({ bq }) => {
     const handler = monitor(bq);
     const context = await honoContext("GET");
     assert.equal((await handler(context.req as Request)).status, 200);
-    for (const request of [context, EXPRESS_REQUEST, undefined] as unknown[]) {
-      await assert.rejects(handler(request as Request), REFUSAL);
-    }
   }));
+
+for (const { what, create } of REFUSED_BY_BOTH) {
+  test(`monitor() rejects ${what}, and explains what to pass instead`, () =>
+    withClient({}, async ({ bq }) => {
+      const handler = monitor(bq);
+      const request = await create("GET");
+      await assert.rejects(handler(request as Request), REFUSAL);
+    }));
+}

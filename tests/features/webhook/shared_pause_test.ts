@@ -1,5 +1,9 @@
 /**
- * A pushed batch answers only after its pause has reached the shared store of a rate limit.
+ * Tests that a pushed batch resolves only after its pause has reached the rate limit's shared store
+ * (`features/webhook/messages.ts`, `runtime/flow/gate.ts`).
+ *
+ * A handler starts a _pause_ by throwing `RateLimitError`. It applies to the whole queue or, with
+ * `keyOnly`, to the message's rate limit key.
  *
  * @module
  * @level short
@@ -15,9 +19,9 @@ import { test } from "../../fixtures/harness.ts";
 const LIMITED = envelope({ data: '{"tenant":"limited"}' });
 const HEALTHY = envelope({ data: '{"tenant":"healthy"}' });
 
-/** A client whose handler meets a 429 for one tenant, and the failures of its store. */
-function clientOf(keyOnly: boolean, pause: () => Promise<void>) {
-  const failures: string[] = [];
+/** Creates a client that pauses at the tenant "limited". `pause` is the store's method. */
+function setUp({ keyOnly, pause }: { keyOnly: boolean; pause: () => Promise<void> }) {
+  const storeFailures: string[] = [];
   const bq = new BabelQueue(memory(), {
     rateLimit: {
       max: 100,
@@ -29,13 +33,13 @@ function clientOf(keyOnly: boolean, pause: () => Promise<void>) {
       ...(keyOnly && { key: ({ data }) => String(data.tenant) }),
     },
     onEvent(event) {
-      if (event.type === "rateLimitStoreFailed") failures.push(String(event.error));
+      if (event.type === "rateLimitStoreFailed") storeFailures.push(String(event.error));
     },
   });
   bq.handle(URN, ({ tenant }) => {
     if (tenant === "limited") throw new RateLimitError(600_000, { keyOnly });
   });
-  return { bq, failures };
+  return { bq, storeFailures };
 }
 
 const RECORD = {
@@ -52,32 +56,45 @@ const RECEIVERS = {
 
 for (const [name, receive] of Object.entries(RECEIVERS)) {
   for (const scope of ["queue", "key"]) {
-    test(`${name}() answers after a distant store has taken the pause of a ${scope}`, async () => {
+    test(`${name}() resolves only after a slow store has saved a ${scope}'s pause`, async () => {
       let isStored = false;
-      const { bq, failures } = clientOf(scope === "key", async () => {
-        await new Promise((resolve) => setTimeout(resolve, 50));
-        isStored = true;
+      const { bq, storeFailures } = setUp({
+        keyOnly: scope === "key",
+        async pause() {
+          await new Promise((resolve) => setTimeout(resolve, 50));
+          isStored = true;
+        },
       });
       await receive(bq);
-      assert.deepEqual({ isStored, failures }, { isStored: true, failures: [] });
+      assert.deepEqual({ isStored, storeFailures }, { isStored: true, storeFailures: [] });
       await bq.close();
     });
   }
 }
 
-for (
-  const [fault, pause, cause] of [
-    ["never confirms", () => new Promise<void>(() => {}), /did not confirm a pause/],
-    ["refuses", () => Promise.reject(new Error("out of memory")), /out of memory/],
-  ] as const
-) {
+const STORE_FAULTS = [
+  {
+    fault: "never confirms",
+    pause: () => new Promise<void>(() => {}),
+    cause: /did not confirm a pause/,
+  },
+  {
+    fault: "refuses",
+    pause: () => Promise.reject(new Error("out of memory")),
+    cause: /out of memory/,
+  },
+];
+
+for (const { fault, pause, cause } of STORE_FAULTS) {
   test(`a store that ${fault} a pause is reported once, and the message is retried`, async () => {
-    const { bq, failures } = clientOf(true, pause);
+    const { bq, storeFailures } = setUp({ keyOnly: true, pause });
     const [result] = await receiveMessages(bq, [{ body: LIMITED }]);
     assert.equal(result?.status, "retry");
+
+    // A later batch must not report the same failure again.
     await receiveMessages(bq, [{ body: HEALTHY }]);
-    assert.equal(failures.length, 1);
-    assert.match(failures[0]!, cause);
+    assert.equal(storeFailures.length, 1);
+    assert.match(storeFailures[0]!, cause);
     await bq.close();
   });
 }

@@ -1,6 +1,7 @@
 /**
- * Writes typebox.json. Copy it to an empty folder, and run `npm install typebox @sinclair/typebox`, then
- * `node from_typebox.ts > typebox.json`. The repository does not depend on the two packages.
+ * Writes typebox.json. Copy this file to an empty folder, and run
+ * `npm install typebox @sinclair/typebox`, then `node from_typebox.ts > typebox.json`.
+ * The repository does not depend on the two packages.
  *
  * @module
  */
@@ -9,20 +10,20 @@
 import { readFileSync } from "node:fs";
 
 const PACKAGES = ["typebox", "@sinclair/typebox"];
-const MARK = { "x-gdpr-sensitive": "contact" };
+const SENSITIVE = { "x-gdpr-sensitive": "contact" };
 
-type Make = (self: unknown) => unknown;
+type BuildType = (self: unknown) => unknown;
 
-/** @param recursive Makes a type that holds itself; the two versions differ in it. */
-function messageOf(Type: any, recursive: (make: Make) => unknown) {
-  const email = Type.String(MARK);
+/** @param recursive Creates a recursive type. The two packages have different APIs for this. */
+function buildMessageSchema(Type: any, recursive: (build: BuildType) => unknown) {
+  const email = Type.String(SENSITIVE);
   const person = Type.Intersect([Type.Object({ id: Type.Integer() }), Type.Object({ email })]);
   const nullable = (type: unknown) => Type.Optional(Type.Union([type, Type.Null()]));
   return Type.Object({
     nested: person,
     optional: nullable(email),
     optionalModel: nullable(person),
-    whole: Type.Object({ line: Type.String() }, MARK),
+    whole: Type.Object({ line: Type.String() }, SENSITIVE),
     people: Type.Array(person),
     union: Type.Union([
       Type.Object({ kind: Type.Literal("private"), email }),
@@ -35,14 +36,15 @@ function messageOf(Type: any, recursive: (make: Make) => unknown) {
   });
 }
 
-const [{ Type }, { Type: Old }] = await Promise.all(PACKAGES.map((name) => import(name)));
-const cyclic = (make: Make) => Type.Cyclic({ Employee: make(Type.Ref("Employee")) }, "Employee");
-const modular = (make: Make) =>
-  Old.Module({ Employee: make(Old.Ref("Employee")) }).Import("Employee");
+const [{ Type }, { Type: SinclairType }] = await Promise.all(PACKAGES.map((name) => import(name)));
+const cyclic = (build: BuildType) =>
+  Type.Cyclic({ Employee: build(Type.Ref("Employee")) }, "Employee");
+const modular = (build: BuildType) =>
+  SinclairType.Module({ Employee: build(SinclairType.Ref("Employee")) }).Import("Employee");
 const schemas = {
-  "typebox": messageOf(Type, cyclic),
-  "@sinclair/typebox": messageOf(Old, Old.Recursive),
-  "@sinclair/typebox, module": messageOf(Old, modular),
+  "typebox": buildMessageSchema(Type, cyclic),
+  "@sinclair/typebox": buildMessageSchema(SinclairType, SinclairType.Recursive),
+  "@sinclair/typebox, module": buildMessageSchema(SinclairType, modular),
 };
 const version = PACKAGES
   .map((name) => JSON.parse(readFileSync(`node_modules/${name}/package.json`, "utf8")).version)

@@ -312,6 +312,12 @@ const VALIDATION_CASES: readonly ValidationCase[] = [
     data: "\ud800",
     violation: null,
   },
+  {
+    what: "rejects a lone surrogate for a minLength of 2",
+    schema: { type: "string", minLength: 2 },
+    data: "\ud800",
+    violation: "<root>: below_min_length",
+  },
 ];
 
 for (const { what, schema, data, violation } of VALIDATION_CASES) {
@@ -340,6 +346,10 @@ test("mapProvider() accepts schemas as objects or JSON text, and has none for ot
   assert.equal(await check(schemas, URN, { order_id: 1 }), null);
   assert.equal(await check(schemas, "urn:babel:orders:paid", 5), null);
   assert.equal(await check(schemas, "toString", 5), null);
+
+  const fromObject = mapProvider({ [URN]: { type: "object", required: ["order_id"] } });
+  assert.equal(await check(fromObject, URN, {}), "order_id: missing_required");
+  assert.equal(await check(fromObject, URN, { order_id: 1 }), null);
 });
 
 for (const bad of ["", "[]", "null", "5", "{", []] as unknown[]) {

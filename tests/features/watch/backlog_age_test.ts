@@ -128,7 +128,9 @@ test("an outbox's gauges disappear after five minutes without a report, but its 
       published: await scrape('bq_outbox_published_total{table="t"}'),
     });
     assert.deepEqual(await scrapeOutbox(), { pending: 3, age: 7, published: 2 });
-    await clock.advance(6 * MINUTE_MS);
+    await clock.advance(5 * MINUTE_MS);
+    assert.deepEqual(await scrapeOutbox(), { pending: 3, age: 7, published: 2 });
+    await clock.advance(1);
     assert.deepEqual(await scrapeOutbox(), { pending: undefined, age: undefined, published: 2 });
   }));
 

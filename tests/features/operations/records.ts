@@ -1,5 +1,5 @@
 /**
- * Dead letters for the tests of operations, and ways to put them on a queue and read them back.
+ * Builds dead letters for the tests of `features/operations/`, publishes them, and reads them back.
  *
  * @module
  */
@@ -14,19 +14,19 @@ import { test } from "../../fixtures/harness.ts";
 export const DLQ = "orders.dlq";
 export const URN = "urn:babel:orders:created";
 
-/** The parts of a message that a test chooses. */
+/** The parts of a message that a test can override. */
 export interface Parts {
   readonly queue?: string;
   readonly urn?: string;
   readonly trace?: string;
-  /** The text of `data`. */
+  /** The JSON text of `data`. */
   readonly data?: string;
   readonly createdAtMs?: number;
   /** Members of `dead_letter`. */
   readonly block?: object;
 }
 
-/** An envelope, as it is after a redrive. */
+/** Builds an envelope as a redrive leaves it: with no `dead_letter`, and by default 0 attempts. */
 export function redrivenBody(id: string, parts: Parts = {}, attempts = 0): string {
   const { queue = "orders", urn = URN, trace = `t-${id}`, data = "{}", createdAtMs = 1 } = parts;
   const meta = { id, queue, lang: "php", schema_version: 1, created_at: createdAtMs };
@@ -34,14 +34,14 @@ export function redrivenBody(id: string, parts: Parts = {}, attempts = 0): strin
     `"meta":${JSON.stringify(meta)},"attempts":${attempts}}`;
 }
 
-/** The dead-letter record of {@linkcode redrivenBody}. */
+/** Builds the dead letter that a redrive turns into {@linkcode redrivenBody}. */
 export function deadLetterBody(id: string, parts: Parts = {}): string {
   const { queue: original_queue = "orders" } = parts;
   const block = { reason: "failed", failed_at: 2, original_queue, attempts: 3, ...parts.block };
   return `${redrivenBody(id, parts, 3).slice(0, -1)},"dead_letter":${JSON.stringify(block)}}`;
 }
 
-/** Records `m0`, `m1` and so on, whose `data.shop` is 0 and 1 in turn. */
+/** Builds dead letters `m0`, `m1` and so on. `data.shop` is 0 for even numbers and 1 for odd. */
 export function deadLetterBodies(count: number, queue = "orders"): string[] {
   return Array.from(
     { length: count },
@@ -49,7 +49,7 @@ export function deadLetterBodies(count: number, queue = "orders"): string[] {
   );
 }
 
-/** Publishes bodies as they are. */
+/** Publishes the bodies unchanged, and asserts that the broker confirms them all. */
 export async function publishBodies(
   bq: BabelQueue,
   queue: string,
@@ -61,17 +61,17 @@ export async function publishBodies(
   assert.deepEqual(outcomes.filter(({ status }) => status !== "confirmed"), []);
 }
 
-/** The bodies on a queue, in its order. */
+/** Returns the bodies on a queue, in order. */
 export async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]> {
   return await Array.fromAsync(search(bq, queue, { receive: true }), ({ body }) => text(body));
 }
 
-/** The ids of the matching messages. */
+/** Returns the ids of the queue's messages that match the filter `where`, in order. */
 export async function idsOn(bq: BabelQueue, queue: string, where = ""): Promise<string[]> {
   return await Array.fromAsync(search(bq, queue, { where, receive: true }), ({ id }) => id);
 }
 
-/** Registers a test with a client in memory whose dead-letter queue has these bodies. */
+/** Registers a test whose client has the memory transport, a fake clock, and `bodies` on `DLQ`. */
 export function testWithDeadLetters(
   title: string,
   bodies: readonly (string | Uint8Array)[],
@@ -86,7 +86,7 @@ export function testWithDeadLetters(
   });
 }
 
-/** Takes optional members and capabilities from a client's transport. */
+/** Removes optional methods from a client's transport, and updates `capabilities.peek` to match. */
 export function removeTransportFeatures(
   bq: BabelQueue,
   ...names: ("peek" | "remove" | "queues")[]

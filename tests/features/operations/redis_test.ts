@@ -1,5 +1,9 @@
 /**
- * Operations on Redis and memory, which can remove one message: all of them, one record of many, real kills.
+ * Tests `features/operations/` on Redis and the memory transport, which can both remove a single
+ * message in place. It runs the shared suites, then tests concurrent changes and killed processes.
+ *
+ * A _live_ peek or export reads a queue that changes meanwhile. `deadLetterBodies(n)` builds `m0`,
+ * `m1` and so on, whose `data.shop` alternates between 0 and 1.
  *
  * @module
  * @level short
@@ -22,8 +26,8 @@ import { bodiesOn, deadLetterBodies, idsOn, publishBodies } from "./records.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const PROGRAM = fileURLToPath(new URL("killed_program.ts", import.meta.url));
-const MANY = IS_SHORT_RUN ? 3_000 : 100_000;
+const KILLED_PROGRAM = fileURLToPath(new URL("killed_program.ts", import.meta.url));
+const RECORD_COUNT = IS_SHORT_RUN ? 3_000 : 100_000;
 
 testOperations("memory", () => ({ transport: () => memory(), queue: () => "orders" }));
 for (const layout of ["legacy", "zset"] as const) {
@@ -44,21 +48,21 @@ for (const dropped of ["data.shop:0", "data.shop:1", "-id:m7,m900,m1999"]) {
   test(
     `redis: an export misses and repeats nothing while another client drops ${dropped}`,
     async () => {
-      const [bq, other] = [
-        new BabelQueue(redis(broker().url)),
-        new BabelQueue(redis(broker().url)),
-      ];
+      const bq = new BabelQueue(redis(broker().url));
+      const other = new BabelQueue(redis(broker().url));
       try {
         const dlq = `${crypto.randomUUID()}.dlq`;
         await publishBodies(bq, dlq, deadLetterBodies(2_000));
         const ids: string[] = [];
         for await (const line of exportMessages(bq, dlq)) {
-          if (ids.push(JSON.parse(line).id) !== 300) continue;
+          ids.push(JSON.parse(line).id);
+          if (ids.length !== 300) continue;
           await (await planDrop(other, dlq, { where: dropped })).apply();
         }
         const exported = new Set(ids);
         assert.equal(exported.size, ids.length);
-        assert.deepEqual((await idsOn(bq, dlq)).filter((id) => !exported.has(id)), []);
+        const missedIds = (await idsOn(bq, dlq)).filter((id) => !exported.has(id));
+        assert.deepEqual(missedIds, []);
       } finally {
         await Promise.all([bq.close(), other.close()]);
       }
@@ -69,29 +73,31 @@ for (const dropped of ["data.shop:0", "data.shop:1", "-id:m7,m900,m1999"]) {
 
 for (const name of ["memory", "redis"]) {
   test(
-    `${name}: acting on one of many records leaves the others untouched and in order`,
+    `${name}: redriving or dropping one dead letter of many leaves the others untouched and in order`,
     async () => {
       const bq = new BabelQueue(name === "redis" ? redis(broker().url) : memory());
       try {
         const queue = crypto.randomUUID();
         const dlq = `${queue}.dlq`;
-        const bodies = deadLetterBodies(MANY, queue);
+        const bodies = deadLetterBodies(RECORD_COUNT, queue);
         await publishBodies(bq, dlq, bodies);
         const { transport } = bq;
         const publish = transport.publish.bind(transport);
         transport.publish = (to, ...rest) =>
-          to === dlq ? assert.fail("a rewrite") : publish(to, ...rest);
-        transport.subscribe = () => assert.fail("a receive");
-        await (await planRedrive(bq, dlq, { where: `id:m${MANY - 7}` })).apply();
+          to === dlq ? assert.fail("a dead letter was republished") : publish(to, ...rest);
+        transport.subscribe = () => assert.fail("the operation subscribed instead of peeking");
+
+        await (await planRedrive(bq, dlq, { where: `id:m${RECORD_COUNT - 7}` })).apply();
         await (await planDrop(bq, dlq, { where: "id:m500" })).apply();
         const { redriven, skipped } = await redrive(bq, dlq, {
           select: ({ meta }) => meta.id === "m2000",
         });
-        assert.deepEqual([redriven, skipped], [1, MANY - 3]);
-        assert.deepEqual(await idsOn(bq, queue), [`m${MANY - 7}`, "m2000"]);
+
+        assert.deepEqual({ redriven, skipped }, { redriven: 1, skipped: RECORD_COUNT - 3 });
+        assert.deepEqual(await idsOn(bq, queue), [`m${RECORD_COUNT - 7}`, "m2000"]);
         assert.deepEqual(
           await bodiesOn(bq, dlq),
-          bodies.filter((_, n) => ![500, 2_000, MANY - 7].includes(n)),
+          bodies.filter((_, n) => ![500, 2_000, RECORD_COUNT - 7].includes(n)),
         );
       } finally {
         await bq.close();
@@ -101,58 +107,73 @@ for (const name of ["memory", "redis"]) {
   );
 }
 
-test("nothing is lost when a writer's process is killed, and a second run finishes", async () => {
+test("nothing is lost when a redrive's process is killed, and a second run finishes", async () => {
   const bq = new BabelQueue(redis(broker().url));
   try {
     for (const step of IS_SHORT_RUN ? [5] : [0, 1, 2, 3, 4, 5, 6, 7]) {
       const queue = crypto.randomUUID();
       const dlq = `${queue}.dlq`;
       await publishBodies(bq, dlq, deadLetterBodies(300, queue));
-      const [stay, go] = [await idsOn(bq, dlq, "data.shop:0"), await idsOn(bq, dlq, "data.shop:1")];
+      const unselectedIds = await idsOn(bq, dlq, "data.shop:0");
+      const selectedIds = await idsOn(bq, dlq, "data.shop:1");
+
+      // The program kills itself at `step`, so it has no exit code.
       const { code, stderr } = await child("deno", [
         "run",
         "-A",
-        PROGRAM,
+        KILLED_PROGRAM,
         broker().url,
         dlq,
         `${step}`,
       ]);
-      assert.equal(code, null, stderr);
+      assert.equal(code, null, `step ${step}: exit code ${code}\n${stderr}`);
+
       await (await planRedrive(bq, dlq, { where: "data.shop:1" })).apply();
       const moved = await idsOn(bq, queue);
-      assert.deepEqual([[...new Set(moved)], await idsOn(bq, dlq)], [go, stay]);
-      // Steps 1 and 2 of each four lie between the confirmation of a batch and its removal.
-      assert.equal(moved.length, step % 4 === 1 || step % 4 === 2 ? 200 : 150);
+      assert.deepEqual(
+        { step, moved: [...new Set(moved)], remaining: await idsOn(bq, dlq) },
+        { step, moved: selectedIds, remaining: unselectedIds },
+      );
+      // Each batch has four steps: before and after its publish, and before and after its removal.
+      // A kill between the two calls duplicates the 50 selected messages of a batch of 100.
+      const expectedCount = step % 4 === 1 || step % 4 === 2 ? 200 : 150;
+      assert.equal(moved.length, expectedCount, `step ${step}: ${moved.length} messages moved`);
     }
-  } finally {
-    await bq.close();
-  }
-}, { ignore });
-
-test("redis: an export has the messages that a worker returns meanwhile", async () => {
-  const bq = new BabelQueue(redis(broker().url));
-  try {
-    const queue = crypto.randomUUID();
-    await publishBodies(bq, queue, deadLetterBodies(600, queue));
-    const receiving = new AbortController().signal;
-    const worker = await bq.transport.subscribe(queue, { prefetch: 5, receiving, lost() {} });
-    const held = [];
-    while (held.length < 5) held.push(...await worker.receive(5 - held.length, 500));
-    const ids: string[] = [];
-    for await (const line of exportMessages(bq, queue)) {
-      if (ids.push(JSON.parse(line).id) > 1) continue;
-      const settlement = { kind: "return" } as const;
-      await Promise.all(worker.settle(held.map((delivery) => ({ delivery, settlement }))));
-    }
-    await worker.close();
-    assert.deepEqual([ids.length, new Set(ids).size], [600, 600]);
   } finally {
     await bq.close();
   }
 }, { ignore });
 
 test(
-  "redis: a live peek keeps its place while delayed messages fall due",
+  "redis: an export includes each message once if a worker requeues some during the export",
+  async () => {
+    const bq = new BabelQueue(redis(broker().url));
+    try {
+      const queue = crypto.randomUUID();
+      await publishBodies(bq, queue, deadLetterBodies(600, queue));
+      const receiving = new AbortController().signal;
+      const worker = await bq.transport.subscribe(queue, { prefetch: 5, receiving, lost() {} });
+      const held = [];
+      while (held.length < 5) held.push(...await worker.receive(5 - held.length, 500));
+      const ids: string[] = [];
+      for await (const line of exportMessages(bq, queue)) {
+        ids.push(JSON.parse(line).id);
+        if (ids.length > 1) continue;
+        const settlement = { kind: "return" } as const;
+        await Promise.all(worker.settle(held.map((delivery) => ({ delivery, settlement }))));
+      }
+      await worker.close();
+      assert.equal(ids.length, 600);
+      assert.equal(new Set(ids).size, 600);
+    } finally {
+      await bq.close();
+    }
+  },
+  { ignore },
+);
+
+test(
+  "redis: a live peek skips nothing when delayed messages that it has read become due",
   () =>
     new QueueFixture().run(async (fixture) => {
       const server = await RespClient.connect(broker().port);

@@ -1,5 +1,9 @@
 /**
- * The status of work that takes long, on the fake clock: jobs with progress, and messages that are deferred.
+ * Tests how `statuses()` (`features/operations/status/`) and `health()` report slow work: long
+ * jobs, deferred messages and rate limits. All tests use the fake clock.
+ *
+ * A _problem_ is a status that has a `cure`. It is _planned_ if it is intentional, such as a
+ * backlog that a rate limit causes.
  *
  * @module
  * @level short
@@ -13,23 +17,27 @@ import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, SECOND, start, URN, withFixture } from "../companion/fixture.ts";
 
 const MINUTE = 60 * SECOND;
-const OTHER = "urn:babel:mail:send";
-const QUIET = { pollTimeoutMs: 20 * SECOND, handlerTimeoutMs: HOUR };
+const OTHER_URN = "urn:babel:mail:send";
+const LONG_TIMEOUTS = { pollTimeoutMs: 20 * SECOND, handlerTimeoutMs: HOUR };
 
-/** Runs three jobs of eight minutes, and returns the problems and the stalls of the first twelve minutes. */
-async function longJobs(progressOf: (step: number) => unknown, options: BabelQueueOptions = {}) {
-  const [problems, stalls] = [new Set<string>(), new Set<string>()];
+/** Runs three 8-minute jobs, and returns the problems and stalls seen in the first 12 minutes. */
+async function observeLongJobs(
+  progressOf: (step: number) => unknown,
+  options: BabelQueueOptions = {},
+) {
+  const problems = new Set<string>();
+  const stalls = new Set<string>();
   await withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const { bq } = client({ ...QUIET, concurrency: 2, ...options });
+    const { bq } = client({ ...LONG_TIMEOUTS, concurrency: 2, ...options });
     const jobs = new Jobs(bq);
-    bq.handle(OTHER, () => {});
+    bq.handle(OTHER_URN, () => {});
     jobs.handle(URN, async (_, ctx) => {
       for (let step = 0; step < 48; step++) {
         void ctx.progress(progressOf(step));
         await clock.sleep(10 * SECOND, ctx.signal);
       }
     });
-    await bq.publish(OTHER, {});
+    await bq.publish(OTHER_URN, {});
     for (let n = 0; n < 3; n++) await jobs.publish(URN, { n });
     await start(bq, clock);
     for (let minute = 0; minute < 12; minute++) {
@@ -39,64 +47,72 @@ async function longJobs(progressOf: (step: number) => unknown, options: BabelQue
       const { stalled } = bq.health().queues[0]!;
       if (stalled) stalls.add(stalled.reason);
     }
+    // Let the jobs finish, which takes 24 minutes if they run one at a time.
     await clock.advance(13 * MINUTE);
   });
   return { problems: [...problems], stalls: [...stalls] };
 }
 
-const BY_KEY = { concurrency: { max: 5, perKey: 1, key: () => "one" } };
+const ONE_AT_A_TIME_BY_KEY = { concurrency: { max: 5, perKey: 1, key: () => "one" } };
 
-for (const [name, options] of Object.entries({ slots: {}, key: BY_KEY })) {
-  test(`jobs that report new progress are no problem while others wait for their ${name}`, async () => {
-    assert.deepEqual(await longJobs((step) => ({ step }), options), { problems: [], stalls: [] });
+for (const [name, options] of Object.entries({ slots: {}, key: ONE_AT_A_TIME_BY_KEY })) {
+  test(`jobs that report new progress cause no problem or stall while other jobs wait for their ${name}`, async () => {
+    assert.deepEqual(await observeLongJobs((step) => ({ step }), options), {
+      problems: [],
+      stalls: [],
+    });
   });
 }
 
-test("jobs that repeat their last progress are stalled", async () => {
-  const { problems, stalls } = await longJobs((step) => ({ step: Math.min(step, 10) }));
-  assert.ok(problems.includes("workers stalled"), `${problems}`);
+test("jobs that keep reporting the same progress are reported as stalled", async () => {
+  const { problems, stalls } = await observeLongJobs((step) => ({ step: Math.min(step, 10) }));
+  assert.ok(problems.includes("workers stalled"), `the problems are [${problems}]`);
   assert.deepEqual(stalls, ["handlersBusy"]);
 });
 
-test("the progress of a job does not hide a pause of its queue", () =>
+test("health() reports a RateLimitError's pause even while a job reports progress", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const { bq } = client({ ...QUIET, concurrency: 2 });
+    const { bq } = client({ ...LONG_TIMEOUTS, concurrency: 2 });
     const jobs = new Jobs(bq);
-    bq.handle(OTHER, () => Promise.reject(new RateLimitError(HOUR)));
+    bq.handle(OTHER_URN, () => Promise.reject(new RateLimitError(HOUR)));
     jobs.handle(URN, async (_, ctx) => {
       for (let step = 0; step < 18; step++) {
-        await ctx.progress(step), await clock.sleep(10 * SECOND);
+        await ctx.progress(step);
+        await clock.sleep(10 * SECOND);
       }
     });
     await jobs.publish(URN, {});
-    await bq.publish(OTHER, {});
+    await bq.publish(OTHER_URN, {});
     await start(bq, clock);
     await clock.advance(2 * MINUTE);
     assert.equal(bq.health().queues[0]!.stalled?.reason, "retryAfter");
+
+    // Let the 3-minute job finish.
     await clock.advance(2 * MINUTE);
   }));
 
-interface Deferrals {
+interface DeferralScenario {
   /** The handler of each worker. */
   readonly handlers: readonly ((minute: number, ctx: HandlerContext) => void)[];
-  /** The minutes between two publishes. */
-  readonly every?: number;
+  readonly publishEveryMinutes?: number;
   readonly options?: BabelQueueOptions;
 }
 
-/** Returns the first and the last of 70 minutes in which the status is `only deferring`. */
-async function deferring({ handlers, every = 5, options }: Deferrals) {
+/** Runs for 70 minutes, and returns the first and last minute with the status `only deferring`. */
+async function minutesOnlyDeferring(
+  { handlers, publishEveryMinutes = 5, options }: DeferralScenario,
+) {
   const minutes: number[] = [];
   await withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client();
     let minute = 0;
     for (const handler of handlers) {
-      const worker = client({ ...QUIET, ...options }).bq.handle(OTHER, () => {});
+      const worker = client({ ...LONG_TIMEOUTS, ...options }).bq.handle(OTHER_URN, () => {});
       await start(worker.handle(URN, (_, ctx) => handler(minute, ctx)), clock);
     }
     for (; minute < 70; minute++) {
-      if (minute % every === 0) {
-        await bq.publishMany([URN, OTHER].map((message) => ({ message, data: {} })));
+      if (minute % publishEveryMinutes === 0) {
+        await bq.publishMany([URN, OTHER_URN].map((message) => ({ message, data: {} })));
       }
       await clock.advance(MINUTE);
       const { status, further } = (await statuses(bq, { queues: ["default"] }))[0]!;
@@ -116,55 +132,68 @@ function defer(ms: number = 50 * SECOND): never {
   throw new DeferError(ms);
 }
 
-test("a URN that is only deferred is a problem after half an hour, until one is handled", async () => {
+test("a URN that is always deferred shows 'only deferring' after 30 minutes, until a message succeeds", async () => {
   const handler = (minute: number) => minute < 50 ? defer() : undefined;
-  assert.deepEqual(await deferring({ handlers: [handler, handler] }), { from: 30, to: 49 });
+  assert.deepEqual(await minutesOnlyDeferring({ handlers: [handler, handler] }), {
+    from: 30,
+    to: 49,
+  });
 });
 
-const HEALTHY: Record<string, Deferrals> = {
-  "one message that waits for something": { handlers: [() => defer(), () => defer()], every: 100 },
-  "messages that are put off until the morning": { handlers: [() => defer(8 * HOUR)] },
+const HEALTHY_SCENARIOS: Record<string, DeferralScenario> = {
+  "a single message that is deferred repeatedly": {
+    handlers: [() => defer(), () => defer()],
+    publishEveryMinutes: 100,
+  },
+  "messages that are deferred for 8 hours": { handlers: [() => defer(8 * HOUR)] },
   "a worker that defers what another one handles": {
     handlers: [() => defer(), () => {}],
-    every: 1,
+    publishEveryMinutes: 1,
   },
-  "waits for a partner's 429": {
+  "messages that wait after a RateLimitError": {
     handlers: [() => {
       throw new RateLimitError(50 * SECOND);
     }],
   },
-  "waits for a rate limit": {
+  "messages that wait for a rate limit": {
     handlers: [() => {}],
-    every: 1,
+    publishEveryMinutes: 1,
     options: { rateLimit: { max: 1, perMs: 2 * HOUR, key: ({ urn }) => urn } },
   },
 };
 
-for (const [name, deferrals] of Object.entries(HEALTHY)) {
-  test(`no endless deferral: ${name}`, async () => {
-    assert.equal(await deferring(deferrals), "never");
+for (const [name, scenario] of Object.entries(HEALTHY_SCENARIOS)) {
+  test(`the status is never 'only deferring' for ${name}`, async () => {
+    assert.equal(await minutesOnlyDeferring(scenario), "never");
   });
 }
 
 for (const perMs of [10 * SECOND, HOUR]) {
-  test(`a backlog behind a limit of one message in ${perMs} ms is planned`, () =>
+  test(`a backlog caused by a rate limit of one message per ${perMs} ms is reported as planned`, () =>
     withFixture(BROKERS.redis, async ({ clock, client }) => {
-      const { bq } = client({ ...QUIET, concurrency: 5, rateLimit: { max: 1, perMs } });
+      const { bq } = client({ ...LONG_TIMEOUTS, concurrency: 5, rateLimit: { max: 1, perMs } });
       await bq.publishMany(Array.from({ length: 200 }, () => ({ message: URN, data: {} })));
       await start(bq.handle(URN, () => {}), clock);
       for (let minute = 1; minute <= 20; minute++) {
         await clock.advance(MINUTE);
         const { status, further } = (await statuses(bq))[0]!;
-        const cured = [status, ...further].filter(({ cure }) => cure);
-        assert.ok(cured.every(({ planned, cure }) => planned && /rateLimit/.test(cure!)));
-        if (minute === 20) assert.equal(cured.at(-1)?.state, "fallingBehind");
+        const problems = [status, ...further].filter(({ cure }) => cure);
+        assert.ok(
+          problems.every(({ planned, cure }) => planned && /rateLimit/.test(cure!)),
+          `minute ${minute}: ${JSON.stringify(problems)}`,
+        );
+        if (minute === 20) assert.equal(problems.at(-1)?.state, "fallingBehind");
       }
     }));
 }
 
-test("a backlog beside a limit that is never reached is a problem", () =>
+test("a backlog is not reported as planned if the rate limit is never reached", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const { bq } = client({ ...QUIET, ...BY_KEY, rateLimit: { max: 1_000, perMs: SECOND } });
+    const { bq } = client({
+      ...LONG_TIMEOUTS,
+      ...ONE_AT_A_TIME_BY_KEY,
+      rateLimit: { max: 1_000, perMs: SECOND },
+    });
     await bq.publishMany(Array.from({ length: 200 }, () => ({ message: URN, data: {} })));
     await start(bq.handle(URN, (_, { signal }) => clock.sleep(10 * SECOND, signal)), clock);
     await clock.advance(3 * MINUTE);

@@ -1,5 +1,8 @@
 /**
- * Half an hour of each incident and of healthy systems, on the fake clock. The status is right at every minute.
+ * Tests `statuses()` and `diagnose()` (`features/operations/status/`) on the fake clock.
+ *
+ * A _scenario_ describes the traffic and workers of an incident or of a healthy system. It runs for
+ * 30 minutes, and the queue's status is checked after each minute.
  *
  * @module
  * @level short
@@ -13,30 +16,32 @@ import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, SECOND, start, URN, withFixture } from "../companion/fixture.ts";
 
 const HEALTHY = /^(working|idle)\./;
-const OTHER = "urn:babel:mail:send";
+const OTHER_URN = "urn:babel:mail:send";
 
-interface Scene {
-  wait(seconds: number): Promise<unknown>;
-  /** Starts another worker. The function that it returns ends its reports, as a kill does. */
-  worker(urn: string, options?: BabelQueueOptions): () => void;
+interface ScenarioControls {
+  waitSeconds(seconds: number): Promise<unknown>;
+  /** Starts another worker. Returns a function that stops its reports, as if it were killed. */
+  startWorker(urn: string, options?: BabelQueueOptions): () => void;
 }
 
-interface System {
-  /** The label and the reason, from the minute `from` on. */
-  readonly shows: RegExp;
-  readonly from?: number;
-  /** Seconds between two publishes, and the messages of each. */
-  readonly traffic?: readonly [seconds: number, count: number];
-  /** Returns the seconds that a handler takes, or throws. Without it there is no worker. */
+interface Scenario {
+  /** Must match the status text, which has the label, reason and cure of each status. */
+  readonly expected: RegExp;
+  /** The first minute that is checked. The default is 1. */
+  readonly fromMinute?: number;
+  /** The default is one message every 5 s. At that interval, every fifth has `OTHER_URN`. */
+  readonly traffic?: { readonly everySeconds: number; readonly count: number };
+  /** Returns the seconds that message number `n` takes, or throws. If omitted, no worker starts. */
   work?(n: number, attempt: number): number;
+  /** The URN to publish instead of `URN`. */
   readonly urn?: string;
   readonly options?: BabelQueueOptions;
   /** The worker dies after half a minute. */
   readonly dies?: true;
-  /** The broker cannot tell the age of its first message, as RabbitMQ and SQS cannot. */
+  /** The broker cannot report the age of its first message, like RabbitMQ and SQS. */
   readonly hidesAge?: true;
-  /** Runs beside the traffic. */
-  meanwhile?(scene: Scene): Promise<unknown>;
+  /** Runs concurrently with the traffic. */
+  meanwhile?(scene: ScenarioControls): Promise<unknown>;
   setUp?(bq: BabelQueue): Promise<unknown>;
 }
 
@@ -45,187 +50,193 @@ const fail = (): never => {
 };
 const ALL_FAIL =
   /^failing\. 100 % of the last \d+ attempts failed, most of them for 'urn:babel:orders:remind'/;
-const BEHIND = {
-  shows: /^falling behind.* Add workers/,
-  from: 3,
-  traffic: [10, 20],
+const GROWING_BACKLOG = {
+  expected: /^falling behind.* Add workers/,
+  fromMinute: 3,
+  traffic: { everySeconds: 10, count: 20 },
   work: () => 12,
 } as const;
 const LONG_JOBS = {
-  from: 2,
-  traffic: [100, 2],
+  fromMinute: 2,
+  traffic: { everySeconds: 100, count: 2 },
   work: () => 100,
   options: { concurrency: 2 },
   setUp: (bq: BabelQueue) => bq.publish(URN, {}),
 } as const;
 
-const NEW = "urn:babel:orders:new";
-const RELEASED = {
-  urn: NEW,
-  traffic: [3_600, 3],
+const NEW_URN = "urn:babel:orders:new";
+const RELEASES_UNKNOWN_URN = {
+  urn: NEW_URN,
+  traffic: { everySeconds: 3_600, count: 3 },
   work: () => 0,
   options: { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 30 * SECOND },
 } as const;
 
 /** Kills workers, each a minute after its start. */
-function crashes(times: number, atOnce = 1): NonNullable<System["meanwhile"]> {
-  return async ({ wait, worker }) => {
+function crashes(times: number, workersPerCrash = 1): NonNullable<Scenario["meanwhile"]> {
+  return async ({ waitSeconds, startWorker }) => {
     for (let n = 0; n < times; n++) {
-      const kills = Array.from({ length: atOnce }, () => worker(URN));
-      await wait(60);
+      const kills = Array.from({ length: workersPerCrash }, () => startWorker(URN));
+      await waitSeconds(60);
       for (const kill of kills) kill();
-      await wait(6);
+      await waitSeconds(6);
     }
   };
 }
 
-const SYSTEMS: Record<string, System> = {
+const SCENARIOS: Record<string, Scenario> = {
   "every handler throws, and retries wait": {
-    shows: ALL_FAIL,
+    expected: ALL_FAIL,
     work: fail,
     options: { maxAttempts: 8, retry: { baseMs: 60 * SECOND } },
   },
   "every handler of a quiet queue throws, and messages are dropped": {
-    shows: ALL_FAIL,
-    from: 3,
-    traffic: [100, 1],
+    expected: ALL_FAIL,
+    fromMinute: 3,
+    traffic: { everySeconds: 100, count: 1 },
     work: fail,
     options: { deadLetter: false },
   },
   "one URN fails": {
-    shows: /^failing\. [34]\d %.*mail:send/,
-    from: 2,
+    expected: /^failing\. [34]\d %.*mail:send/,
+    fromMinute: 2,
     work: (n) => n % 5 === 4 ? fail() : 0,
   },
   "no handler has the URN": {
-    shows: /^failing.*orders:new/,
+    expected: /^failing.*orders:new/,
     work: () => 0,
     urn: "urn:babel:orders:new",
   },
   "a URN without a handler is released forever": {
-    ...RELEASED,
-    shows:
+    ...RELEASES_UNKNOWN_URN,
+    expected:
       /^no handler\. The workers have been releasing messages with the URN 'urn:babel:orders:new' for \d+ minutes/,
-    from: 16,
+    // For the first 15 minutes, a rolling deploy could explain the missing handler.
+    fromMinute: 16,
   },
   "healthy: a URN is released until a deploy ends after ten minutes": {
-    ...RELEASED,
-    shows: HEALTHY,
-    meanwhile: ({ wait, worker }) => wait(600).then(() => worker(NEW)),
+    ...RELEASES_UNKNOWN_URN,
+    expected: HEALTHY,
+    meanwhile: ({ waitSeconds, startWorker }) => waitSeconds(600).then(() => startWorker(NEW_URN)),
   },
   "healthy: an old worker releases what a new one handles": {
-    ...RELEASED,
-    shows: /^(?!.*no handler)/,
-    traffic: [20, 5],
-    meanwhile: ({ wait, worker }) => wait(60).then(() => worker(NEW)),
+    ...RELEASES_UNKNOWN_URN,
+    expected: /^(?!.*no handler)/,
+    traffic: { everySeconds: 20, count: 5 },
+    meanwhile: ({ waitSeconds, startWorker }) => waitSeconds(60).then(() => startWorker(NEW_URN)),
   },
   "a worker crashes every minute": {
-    shows: /workers crashing\. \d+ workers ended without a clean stop/,
-    from: 4,
-    traffic: [3_600, 0],
+    expected: /workers crashing\. \d+ workers ended without a clean stop/,
+    fromMinute: 4,
+    traffic: { everySeconds: 3_600, count: 0 },
     meanwhile: crashes(28),
   },
-  "healthy: five workers are killed at once": {
-    shows: HEALTHY,
-    traffic: [3_600, 0],
+  "healthy: five workers are killed simultaneously": {
+    expected: HEALTHY,
+    traffic: { everySeconds: 3_600, count: 0 },
     work: () => 0,
     meanwhile: crashes(1, 5),
   },
   "healthy again after four crashes": {
-    shows: HEALTHY,
-    from: 10,
-    traffic: [3_600, 0],
+    expected: HEALTHY,
+    fromMinute: 10,
+    traffic: { everySeconds: 3_600, count: 0 },
     work: () => 0,
     meanwhile: crashes(4),
   },
-  "the only worker died, and that of another queue starts": {
-    shows: /^workers silent/,
-    traffic: [3_600, 1],
+  "the only worker died, and another queue's worker starts": {
+    expected: /^workers silent/,
+    traffic: { everySeconds: 3_600, count: 1 },
     work: () => 60,
     dies: true,
-    meanwhile: ({ wait, worker }) => wait(120).then(() => worker(URN, { queue: "other" })),
+    meanwhile: ({ waitSeconds, startWorker }) =>
+      waitSeconds(120).then(() => startWorker(URN, { queue: "other" })),
   },
   "healthy: one bad message has many attempts": {
-    shows: HEALTHY,
-    traffic: [300, 1],
+    expected: HEALTHY,
+    traffic: { everySeconds: 300, count: 1 },
     work: (n) => n === 0 ? fail() : 0,
     options: { maxAttempts: 20 },
   },
-  "a backlog grows": BEHIND,
-  "a backlog grows on a broker that hides its age": { ...BEHIND, hidesAge: true },
+  "a backlog grows": GROWING_BACKLOG,
+  "a backlog grows on a broker that hides its age": { ...GROWING_BACKLOG, hidesAge: true },
   "a backlog grows while a handler slot is free": {
-    ...BEHIND,
+    ...GROWING_BACKLOG,
     options: { concurrency: { max: 11, perKey: 10, key: () => "one", lookAhead: 1 } },
   },
   "the only worker died inside a handler": {
-    shows: /^workers silent/,
-    traffic: [3_600, 1],
+    expected: /^workers silent/,
+    traffic: { everySeconds: 3_600, count: 1 },
     work: () => 60,
     dies: true,
   },
   "9 of 10 handlers hang": {
-    shows: /^workers stalled\. 9 of 10 handlers(?!.*Add workers)/,
-    from: 2,
+    expected: /^workers stalled\. 9 of 10 handlers(?!.*Add workers)/,
+    fromMinute: 2,
     work: (n) => n < 9 ? 3_600 : 9,
   },
-  "all handlers hang": { shows: /^workers stalled/, from: 2, work: () => 3_600 },
+  "all handlers hang": { expected: /^workers stalled/, fromMinute: 2, work: () => 3_600 },
   "long jobs begin to hang": {
     ...LONG_JOBS,
-    shows: /^workers stalled/,
-    from: 8,
+    expected: /^workers stalled/,
+    fromMinute: 8,
     work: (n) => n > 2 ? 3_600 : 100,
   },
-  "an operator has paused": {
-    shows: /^paused/,
+  "an operator has paused the queue": {
+    expected: /^paused/,
     work: () => 0,
     setUp: async (bq) => (await companionAdmin(bq)).pause("default"),
   },
-  "no worker runs": { shows: /^no worker/ },
+  "no worker runs": { expected: /^no worker/ },
   "timers are overdue": {
-    shows: /^timers overdue/,
-    from: 2,
-    traffic: [3_600, 0],
+    expected: /^timers overdue/,
+    fromMinute: 2,
+    traffic: { everySeconds: 3_600, count: 0 },
     setUp: (bq) => bq.publish(URN, {}, { delayMs: SECOND }),
   },
-  "healthy: jobs take 100 s": { ...LONG_JOBS, shows: HEALTHY },
+  "healthy: jobs take 100 s": { ...LONG_JOBS, expected: HEALTHY },
   "healthy: a few messages are retried": {
-    shows: HEALTHY,
+    expected: HEALTHY,
     work: (n, attempt) => n % 10 === 0 && attempt === 1 ? fail() : 1,
     options: { retry: { baseMs: 90 * SECOND } },
   },
   "healthy: bursts, and one bad message": {
-    shows: HEALTHY,
-    traffic: [290, 100],
+    expected: HEALTHY,
+    traffic: { everySeconds: 290, count: 100 },
     work: (n) => n === 0 ? fail() : 3,
   },
-  "healthy: nothing comes": { shows: /^idle/, traffic: [3_600, 0], work: () => 0 },
+  "healthy: no messages arrive": {
+    expected: /^idle/,
+    traffic: { everySeconds: 3_600, count: 0 },
+    work: () => 0,
+  },
   "healthy again after five minutes of failures": {
-    shows: HEALTHY,
-    from: 8,
+    expected: HEALTHY,
+    fromMinute: 8,
     work: (n) => n < 60 ? fail() : 0,
   },
 };
 
-/** Returns what an operator reads at each minute. */
-async function play(
-  { traffic: [seconds, length] = [5, 1], work, ...system }: System,
-  minutes: number,
-) {
-  const shown: string[] = [];
+/** Runs a scenario, and returns the status text after each minute. */
+async function runScenario(scenario: Scenario, minutes: number): Promise<string[]> {
+  const { work, traffic = { everySeconds: 5, count: 1 } } = scenario;
+  const statusTexts: string[] = [];
   await withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client(
       {},
-      (transport) => system.hidesAge ? Object.assign(transport, { peek: undefined }) : transport,
+      (transport) => scenario.hidesAge ? Object.assign(transport, { peek: undefined }) : transport,
     );
-    if (system.dies) {
+    if (scenario.dies) {
       // On Redis only a worker recovers an expired lease.
       bq.transport.size = () => Promise.resolve({ ready: 0, delayed: 0, inFlight: 1 });
     }
-    await system.setUp?.(bq);
-    const over = Promise.withResolvers<void>();
+    await scenario.setUp?.(bq);
+
+    // To simulate a dead worker, its sleeps do not return until the scenario has finished.
+    const finished = Promise.withResolvers<void>();
     const sleep: typeof clock.sleep = (ms, signal) =>
       clock.sleep(ms, signal).then(() =>
-        system.dies && clock.elapsed() > 30 * SECOND ? over.promise : undefined
+        scenario.dies && clock.elapsed() > 30 * SECOND ? finished.promise : undefined
       );
     if (work) {
       const worker = client({
@@ -233,120 +244,135 @@ async function play(
         handlerTimeoutMs: HOUR,
         pollTimeoutMs: 20 * SECOND,
         clock: { ...clock, sleep },
-        ...system.options,
+        ...scenario.options,
       }).bq;
-      for (const urn of [URN, OTHER]) {
+      for (const urn of [URN, OTHER_URN]) {
         worker.handle(urn, ({ n }, { attempt }) => sleep(work(Number(n), attempt) * SECOND));
       }
       await start(worker, clock);
     }
-    void system.meanwhile?.({
-      wait: (seconds) => clock.sleep(seconds * SECOND),
-      worker(urn, options) {
+
+    void scenario.meanwhile?.({
+      waitSeconds: (seconds) => clock.sleep(seconds * SECOND),
+      startWorker(urn, options) {
         let isKilled = false;
         const sleep: typeof clock.sleep = (ms, signal) =>
-          clock.sleep(ms, signal).then(() => isKilled ? over.promise : undefined);
+          clock.sleep(ms, signal).then(() => isKilled ? finished.promise : undefined);
         const { bq } = client({
           pollTimeoutMs: 20 * SECOND,
           clock: { ...clock, sleep },
           ...options,
         });
-        if (shown.length < minutes) void bq.handle(urn, () => {}).run();
-        return () => void (isKilled = true);
+        if (statusTexts.length < minutes) void bq.handle(urn, () => {}).run();
+        return () => {
+          isKilled = true;
+        };
       },
     });
-    let n = 0;
-    const next = () => ({
-      message: n % 5 === 4 && seconds === 5 ? OTHER : system.urn ?? URN,
-      data: { n: n++ },
-    });
-    void (async () => {
-      for (; shown.length < minutes; await clock.sleep(seconds * SECOND)) {
-        await bq.publishMany(Array.from({ length }, next));
+
+    let messageCount = 0;
+    const nextMessage = () => {
+      const n = messageCount++;
+      const hasOtherUrn = n % 5 === 4 && traffic.everySeconds === 5;
+      return { message: hasOtherUrn ? OTHER_URN : scenario.urn ?? URN, data: { n } };
+    };
+    const publishTraffic = async (): Promise<void> => {
+      while (statusTexts.length < minutes) {
+        await bq.publishMany(Array.from({ length: traffic.count }, nextMessage));
+        await clock.sleep(traffic.everySeconds * SECOND);
       }
-    })();
-    while (shown.length < minutes) {
+    };
+    void publishTraffic();
+
+    while (statusTexts.length < minutes) {
       await clock.advance(60 * SECOND);
       const { status, further } = (await statuses(bq, { queues: ["default"] }))[0]!;
-      shown.push(
+      statusTexts.push(
         [status, ...further].map(({ label, reason, cure }) => `${label}. ${reason} ${cure}`).join(
           " ",
         ),
       );
     }
-    over.resolve();
+    finished.resolve();
   });
-  return shown;
+  return statusTexts;
 }
 
-for (const [name, system] of Object.entries(SYSTEMS)) {
-  test(`the status for half an hour: ${name}`, async () => {
-    for (const [at, text] of (await play(system, 30)).entries()) {
-      if (at + 1 >= (system.from ?? 1)) {
-        assert.match(text, system.shows, `minute ${at + 1}: ${text}`);
+for (const [name, scenario] of Object.entries(SCENARIOS)) {
+  test(`statuses() reports the expected status each minute for half an hour: ${name}`, async () => {
+    const statusTexts = await runScenario(scenario, 30);
+    for (const [index, text] of statusTexts.entries()) {
+      const minute = index + 1;
+      if (minute >= (scenario.fromMinute ?? 1)) {
+        assert.match(
+          text,
+          scenario.expected,
+          `minute ${minute}: expected ${scenario.expected}, got: ${text}`,
+        );
       }
     }
   });
 }
 
-test("an explicit stallAfterMs holds for jobs that are known to be long", async () => {
-  const shown = await play({
+test("jobs that exceed an explicit stallAfterMs are stalled, even if they usually take that long", async () => {
+  const statusTexts = await runScenario({
     ...LONG_JOBS,
-    shows: HEALTHY,
+    expected: HEALTHY,
     options: { concurrency: 2, stallAfterMs: 60 * SECOND },
   }, 3);
-  assert.match(shown[2]!, /^workers stalled/);
+  assert.match(statusTexts[2]!, /^workers stalled/);
 });
 
-test("a failing queue keeps its state, has its rates, and is a warning of doctor", () =>
+test("a drained queue whose attempts mostly failed is idle and failing, has its rates, and makes diagnose() warn", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
     const { bq } = client({ deadLetter: false });
     await bq.publishMany(Array.from({ length: 10 }, (_, n) => ({ message: URN, data: { n } })));
     await start(bq.handle(URN, ({ n }) => n === 0 || fail()), clock);
+    // Advance to the next full minute.
     await clock.advance(60 * SECOND - clock.now() % (60 * SECOND));
     const { status: { state, condition }, perMinute } = (await statuses(bq))[0]!;
     const level = (await diagnose(bq)).find(({ check }) => check === "failing")?.level;
     assert.deepEqual({ state, condition, perMinute, level }, {
       state: "idle",
       condition: "failing",
+      // Nine messages fail three attempts each.
       perMinute: { handled: 1, failed: 27 },
       level: "warning",
     });
   }));
 
-test("doctor warns of a URN that is released for an hour, and not for five minutes", () =>
+test("diagnose() warns about an unknown URN that has been released for an hour, but not after five minutes", () =>
   withFixture(BROKERS.redis, async ({ clock, client }) => {
-    const { bq } = client({ ...RELEASED.options, pollTimeoutMs: 20 * SECOND });
-    await bq.publish(NEW, {});
+    const { bq } = client({ ...RELEASES_UNKNOWN_URN.options, pollTimeoutMs: 20 * SECOND });
+    await bq.publish(NEW_URN, {});
     await start(bq.handle(URN, () => {}), clock);
     const warningsAfter = async (minutes: number): Promise<string> => {
       await clock.advance(minutes * 60 * SECOND);
-      return (await diagnose(bq)).filter(({ level }) => level !== "ok").map((one) => one.message)
-        .join();
+      const warnings = (await diagnose(bq)).filter(({ level }) => level !== "ok");
+      return warnings.map(({ message }) => message).join();
     };
     assert.equal(await warningsAfter(5), "");
     assert.match(await warningsAfter(55), /^no handler.*orders:new/);
   }));
 
-test("without a companion, doctor calls only an empty queue ok, and says what it has not checked", async () => {
+test("without a companion, diagnose() reports an empty queue as ok, and other queues as unchecked", async () => {
   const bq = new BabelQueue(memory(), { onEvent() {} });
   await bq.publish(URN, {}, { queue: "ready" });
   await bq.publish(URN, {}, { queue: "delayed", delayMs: HOUR });
   const found = await diagnose(bq, { queues: ["empty", "ready", "delayed"] });
   await bq.close();
   const [empty, ready, delayed] = found.filter(({ queue }) => queue);
-  assert.deepEqual({ empty: empty!.level, ready: ready!.unchecked, delayed: delayed!.unchecked }, {
-    empty: "ok",
-    ready: true,
-    delayed: true,
-  });
+  assert.equal(empty!.level, "ok");
+  assert.equal(ready!.unchecked, true);
+  assert.equal(delayed!.unchecked, true);
   assert.match(
     delayed!.message,
     /^Cannot check .*hung or failing.* 1 message is waiting for a retry/,
   );
 });
 
-test("the messages that wait during a short pause are no backlog", async () => {
-  const shown = await play(SYSTEMS["an operator has paused"]!, 14);
-  assert.doesNotMatch(shown.join(), /falling behind/);
+test("a queue that is paused for 14 minutes is not reported as falling behind", async () => {
+  // Waiting messages count as a backlog once the first is 15 minutes old.
+  const statusTexts = await runScenario(SCENARIOS["an operator has paused the queue"]!, 14);
+  assert.doesNotMatch(statusTexts.join(), /falling behind/);
 });

@@ -1,5 +1,8 @@
 /**
- * Tests `shutdownSignal()` with real process signals.
+ * Tests `shutdownSignal()` (`features/process/shutdown_signal.ts`) with real process signals.
+ *
+ * Most tests run a scenario of `tests/platforms/programs/signals.ts`, which signals its own process
+ * and prints whether the `stop` and `force` signals have aborted.
  *
  * @module
  * @level short
@@ -20,16 +23,18 @@ const platform: Platform = deno !== undefined
   : node?.startsWith("22.")
   ? "node22"
   : "node24";
-const before = platform === "deno" ? ["run", "--no-prompt", "--allow-read", "--allow-run"] : [];
+const runtimeArgs = platform === "deno"
+  ? ["run", "--no-prompt", "--allow-read", "--allow-run"]
+  : [];
 
 /** Runs a scenario of the program on this platform. */
-function run(...scenario: readonly string[]): Promise<ChildResult> {
-  return child(platform, [...before, "tests/platforms/programs/signals.ts", ...scenario]);
+function runScenario(...scenario: readonly string[]): Promise<ChildResult> {
+  return child(platform, [...runtimeArgs, "tests/platforms/programs/signals.ts", ...scenario]);
 }
 
 for (const signals of [["SIGTERM", "SIGTERM"], ["SIGINT", "SIGINT"], ["SIGINT", "SIGTERM"]]) {
-  test(`shutdownSignal(): ${signals[0]} is the request to stop, ${signals[1]} after it forces`, async () => {
-    const { stdout, stderr, timedOut } = await run("send", ...signals);
+  test(`shutdownSignal() aborts stop on ${signals[0]}, and force on a later ${signals[1]}`, async () => {
+    const { stdout, stderr, timedOut } = await runScenario("send", ...signals);
     assert.equal(timedOut, false, stderr);
     assert.deepEqual(stdout.trim().split("\n"), [
       "stop=false force=false",
@@ -39,16 +44,17 @@ for (const signals of [["SIGTERM", "SIGTERM"], ["SIGINT", "SIGINT"], ["SIGINT", 
   });
 }
 
-test("shutdownSignal(): a third signal finds no listener and ends the process", async () => {
-  const { stdout, code, timedOut } = await run("send", "SIGTERM", "SIGTERM", "SIGTERM");
+test("shutdownSignal() lets a third signal terminate the process", async () => {
+  const { stdout, code, timedOut } = await runScenario("send", "SIGTERM", "SIGTERM", "SIGTERM");
+  // The program prints its state at the start, and after each signal that it survives.
   assert.equal(stdout.trim().split("\n").length, 3);
   assert.equal(timedOut, false);
-  // Ended by a signal: no exit code, or that of the signal where the platform says it so.
-  assert.ok(code === null || code === 143, String(code));
+  // Depending on the platform, SIGTERM gives no exit code, or 128 + 15.
+  assert.ok(code === null || code === 143, `the exit code is ${code}`);
 });
 
-test("shutdownSignal(): the echo of one Ctrl-C forces nothing, and the stop says what it waits for", async () => {
-  const { stdout, stderr } = await run("echo");
+test("a Ctrl-C that arrives twice does not abort force, and the worker logs what it is waiting for", async () => {
+  const { stdout, stderr } = await runScenario("echo");
   assert.equal(stdout.trim(), "stop=true force=false", stderr);
   assert.match(stderr, /is waiting for messages to finish before it stops: 1 on 'default'/);
 });
@@ -60,14 +66,15 @@ if (platform === "bun") {
   });
 }
 
-test("shutdownSignal(): dispose() ends one listener and leaves the other", async () => {
-  const { stdout, code } = await run("dispose");
+test("a disposed shutdownSignal() ignores a signal that another instance still receives", async () => {
+  const { stdout, code } = await runScenario("dispose");
   assert.deepEqual(stdout.trim().split("\n"), ["stop=false force=false", "stop=true force=false"]);
   assert.equal(code, 0);
 });
 
-test("a worker with both signals finishes on the first and gives back on the second", async () => {
-  const { stdout, stderr, code } = await run("work");
+test("a worker lets handlers finish after the first signal, and requeues unfinished messages on the second", async () => {
+  // Of three messages, one finishes, one hangs, and one never starts.
+  const { stdout, stderr, code } = await runScenario("work");
   assert.deepEqual(stdout.trim().split("\n"), [
     "in flight: 1",
     "ready: 2, in flight: 0, returned: 1",
@@ -76,19 +83,19 @@ test("a worker with both signals finishes on the first and gives back on the sec
 });
 
 if (platform !== "deno") {
-  test("listening alone keeps no process alive", async () => {
-    const { timedOut, code } = await run("listen");
-    assert.deepEqual([timedOut, code], [false, 0]);
+  test("shutdownSignal() does not keep the process alive", async () => {
+    const { timedOut, code } = await runScenario("listen");
+    assert.deepEqual({ timedOut, code }, { timedOut: false, code: 0 });
   });
 }
 
-test("shutdownSignal() says so where a platform has no process signals", () => {
+test("shutdownSignal() throws on a platform without process signals", () => {
   const scope = globalThis as { Deno?: unknown; process?: unknown };
-  const hidden = ["Deno", "process"].map((name) =>
+  const originalGlobals = ["Deno", "process"].map((name) =>
     [name, Object.getOwnPropertyDescriptor(scope, name)] as const
   );
   try {
-    for (const [name, descriptor] of hidden) {
+    for (const [name, descriptor] of originalGlobals) {
       if (descriptor) Object.defineProperty(scope, name, { value: undefined, configurable: true });
     }
     assert.throws(
@@ -96,22 +103,22 @@ test("shutdownSignal() says so where a platform has no process signals", () => {
       /^Error: Cannot listen for process signals: they are not available here$/,
     );
   } finally {
-    for (const [name, descriptor] of hidden) {
+    for (const [name, descriptor] of originalGlobals) {
       if (descriptor) Object.defineProperty(scope, name, descriptor);
     }
   }
 });
 
 if (platform !== "deno") {
-  test("shutdownSignal() says so in a thread, where no signal ever comes", async () => {
+  test("shutdownSignal() throws in a plain worker thread, and suggests runThreads()", async () => {
     const thread = new Worker(
       new URL("../../platforms/programs/signal_thread.ts", import.meta.url),
     );
-    const said = await new Promise((resolve, reject) => {
+    const errorText = await new Promise((resolve, reject) => {
       thread.once("message", resolve);
       thread.once("error", reject);
     });
     await thread.terminate();
-    assert.match(String(said), /^Error: Cannot listen for process signals: .* runThreads\(\)/);
+    assert.match(String(errorText), /^Error: Cannot listen for process signals: .* runThreads\(\)/);
   });
 }

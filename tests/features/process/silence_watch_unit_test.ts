@@ -46,7 +46,7 @@ test("a queue stalls once all its threads are silent, until one reports again", 
   ]);
 });
 
-test("one silent thread beside a working one is not a stall", () => {
+test("a queue does not stall if one thread is silent while another keeps reporting", () => {
   const { threads, events, runSteps } = watchTwoThreads();
   for (let second = 0; second < 60; second++) {
     threads[1]!.report = createReport();

@@ -1,5 +1,6 @@
 /**
- * Tests what the parent of `runThreads` reports about a thread that crashes or is stuck.
+ * Tests what `runThreads()` (`features/process/threads.ts`) reports about a thread that crashes or
+ * is blocked. The query parameter `fault` selects how the thread's module fails.
  *
  * @module
  * @level long
@@ -12,11 +13,11 @@ import { runThreads } from "@bq/core/process";
 import { captureConsoleWarnings, latch } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 
-const MODULE = new URL("../../platforms/programs/faulty_thread.ts", import.meta.url);
+const FAULTY_THREAD = new URL("../../platforms/programs/faulty_thread.ts", import.meta.url);
 
 test("a crash with a database driver's fatal flag is not final, and its stack is logged", async () => {
   const lines = await captureConsoleWarnings(async () => {
-    const threads = runThreads(`${MODULE}?fault=crash`, { threads: 1 });
+    const threads = runThreads(`${FAULTY_THREAD}?fault=crash`, { threads: 1 });
     // The promise rejects if the restarted thread crashes during the stop.
     threads.catch(() => {});
     while (!threads.health().reasons.includes("thread 1: crashed: lost")) {
@@ -29,7 +30,7 @@ test("a crash with a database driver's fatal flag is not final, and its stack is
 
 test("/live fails after maxStallMs if the only thread is blocked", async () => {
   const stalled = latch();
-  const threads = runThreads(`${MODULE}?fault=block`, {
+  const threads = runThreads(`${FAULTY_THREAD}?fault=block`, {
     threads: 1,
     stopTimeoutMs: 1,
     onEvent({ type }) {

@@ -1,5 +1,9 @@
 /**
- * Tests `runThreads()` in a process of this platform.
+ * Tests `runThreads()` (`features/process/threads.ts`) in a child process of the current runtime.
+ *
+ * Each _scenario_ of `tests/platforms/programs/threads.ts` starts threads 1 and 2. Each thread has
+ * its own memory transport with two messages: one fails and is dead-lettered, and the other stays
+ * in flight until shutdown.
  *
  * @module
  * @level short
@@ -19,85 +23,129 @@ const platform: Platform = deno
   : node?.startsWith("22.")
   ? "node22"
   : "node24";
-const before = platform === "deno" ? ["run", "--no-prompt", "--allow-read", "--allow-run"] : [];
+const runtimeArgs = platform === "deno"
+  ? ["run", "--no-prompt", "--allow-read", "--allow-run"]
+  : [];
 
-interface Seen {
+interface ThreadEvent {
+  readonly thread: number;
+  /** The message and code of the event's error. */
+  readonly message?: string;
+  readonly code?: string | null;
+  readonly backOffMs?: number;
+}
+
+interface ScenarioReport {
   readonly okAtFirst: boolean;
   readonly state: string;
   readonly error?: string;
   readonly metrics: readonly string[];
-  /** For an event of a type: its thread, and the message and the code of its error. */
-  of(type: string): unknown[][];
+  /** Returns the events of one type, sorted by thread. */
+  eventsOf(type: string): ThreadEvent[];
 }
 
-/** Runs a scenario, whose process must end by itself. */
-async function run(scenario: string): Promise<Seen> {
+/** Runs a scenario, and asserts that its process exits by itself with code 0. */
+async function runScenario(scenario: string): Promise<ScenarioReport> {
   const { stdout, stderr, code } = await child(platform, [
-    ...before,
+    ...runtimeArgs,
     "tests/platforms/programs/threads.ts",
     scenario,
   ]);
   assert.equal(code, 0, stderr);
-  const seen = JSON.parse(stdout);
-  const events: [number, string, ...unknown[]][] = seen.events;
-  const of = (type: string) =>
-    events.filter((event) => event[1] === type).map(([thread, , ...more]) => [thread, ...more])
-      .sort();
-  return { ...seen, of };
+  const report = JSON.parse(stdout);
+  const events: [
+    thread: number,
+    type: string,
+    message?: string,
+    code?: string | null,
+    backOffMs?: number,
+  ][] = report.events;
+  const eventsOf = (wantedType: string): ThreadEvent[] =>
+    events.filter(([, type]) => type === wantedType).sort().map((
+      [thread, , message, code, backOffMs],
+    ) => ({
+      thread,
+      ...(message !== undefined && { message }),
+      ...(code !== undefined && { code }),
+      ...(backOffMs !== undefined && { backOffMs }),
+    }));
+  return { ...report, eventsOf };
 }
 
-test("threads share one monitor, and a signal lets each finish its handler", async () => {
-  const { okAtFirst, state, error, metrics, of } = await run("works");
-  assert.deepEqual([okAtFirst, state, error], [false, "closed", undefined]);
-  assert.deepEqual(of("failed"), [[1, "no", "E_NO"], [2, "no", "E_NO"]]);
-  assert.deepEqual(of("handled"), [[1], [2]]);
-  for (
-    const line of [
-      "bq_ok 1",
-      'bq_in_flight{queue="orders"} 2',
-      'bq_settlements_total{queue="orders",settlement="deadLettered"} 2',
-      'bq_queue_depth{queue="orders",state="deadLettered"} 1',
-    ]
-  ) assert.ok(metrics.includes(line), `${line}\n${metrics.join("\n")}`);
-  assert.ok(metrics.some((line) => /^bq_queue_time_seconds_count.* [2-4]$/.test(line)));
+const ONCE_PER_THREAD = [{ thread: 1 }, { thread: 2 }];
+
+test("one monitor reports the metrics of all threads, and SIGTERM lets each finish its handler", async () => {
+  const { okAtFirst, state, error, metrics, eventsOf } = await runScenario("works");
+  assert.equal(okAtFirst, false);
+  assert.equal(state, "closed");
+  assert.equal(error, undefined);
+  assert.deepEqual(eventsOf("failed"), [
+    { thread: 1, message: "no", code: "E_NO" },
+    { thread: 2, message: "no", code: "E_NO" },
+  ]);
+  assert.deepEqual(eventsOf("handled"), ONCE_PER_THREAD);
+
+  // The metrics were scraped before the signal. A queue's depth is not summed over the threads.
+  const expectedLines = [
+    "bq_ok 1",
+    'bq_in_flight{queue="orders"} 2',
+    'bq_settlements_total{queue="orders",settlement="deadLettered"} 2',
+    'bq_queue_depth{queue="orders",state="deadLettered"} 1',
+  ];
+  for (const line of expectedLines) {
+    assert.ok(metrics.includes(line), `${line} is missing from:\n${metrics.join("\n")}`);
+  }
+  assert.ok(
+    metrics.some((line) => /^bq_queue_time_seconds_count.* [2-4]$/.test(line)),
+    `expected 2 to 4 queue time samples in:\n${metrics.join("\n")}`,
+  );
 });
 
-test("a stop before the threads listen reaches them", async () => {
-  const { of, error } = await run("early");
-  assert.deepEqual([of("stopped"), of("shutdownTimedOut"), error], [[[1], [2]], [], undefined]);
+test("stop() stops the threads cleanly even if they are not listening yet", async () => {
+  const { eventsOf, error } = await runScenario("early");
+  assert.deepEqual(eventsOf("stopped"), ONCE_PER_THREAD);
+  assert.deepEqual(eventsOf("shutdownTimedOut"), []);
+  assert.equal(error, undefined);
 });
 
-test("a forced stop ends the handlers", async () => {
-  const { of, state } = await run("forced");
-  assert.deepEqual([of("handled"), state], [[], "closed"]);
+test("forceSignal closes the threads without letting their handlers finish", async () => {
+  const { eventsOf, state } = await runScenario("forced");
+  assert.deepEqual(eventsOf("handled"), []);
+  assert.equal(state, "closed");
 });
 
-test("a thread that dies starts again, after a backoff", async () => {
-  const { of } = await run("dies");
-  assert.ok(of("started").length >= 4);
-  const [, message, , backOffMs] = of("threadDied")[0]!;
+test("a thread that crashes is restarted after a backoff", async () => {
+  const { eventsOf } = await runScenario("dies");
+  const startCount = eventsOf("started").length;
+  assert.ok(
+    startCount >= 4,
+    `two threads should each start twice, but there were ${startCount} starts`,
+  );
+  const { message, backOffMs } = eventsOf("threadDied")[0]!;
   assert.match(String(message), /a stray error/);
-  assert.ok(Number(backOffMs) >= 50, String(backOffMs));
+  assert.ok(Number(backOffMs) >= 50, `the backoff is ${backOffMs} ms`);
 });
 
-for (
-  const [scenario, cause] of Object.entries({
-    fatal: "a wrong password",
-    broken: "a slip at the start",
-  })
-) {
-  test(`${cause} ends all threads with its cause`, async () => {
-    const { error, of } = await run(scenario);
-    assert.deepEqual([error, of("threadDied")], [cause, []]);
+const UNRECOVERABLE_ERRORS = [
+  { what: "a fatal ConnectionError", scenario: "fatal", message: "a wrong password" },
+  { what: "an error at startup", scenario: "broken", message: "a slip at the start" },
+];
+
+for (const { what, scenario, message } of UNRECOVERABLE_ERRORS) {
+  test(`${what} stops all threads, and runThreads() rejects with that error`, async () => {
+    const { error, eventsOf } = await runScenario(scenario);
+    assert.equal(error, message);
+    assert.deepEqual(eventsOf("threadDied"), []);
   });
 }
 
-test("a thread that does not end is ended: after its time, or soon after its work", async () => {
-  const [hangs, leaks] = await Promise.all([run("hangs"), run("leaks")]);
-  assert.deepEqual(hangs.of("shutdownTimedOut"), [[1], [2]]);
-  assert.deepEqual([leaks.of("handled"), leaks.of("shutdownTimedOut")], [[[1], [2]], []]);
+test("a thread is terminated at stopTimeoutMs if its handler hangs, and without a timeout if it only leaks a timer", async () => {
+  const [hangs, leaks] = await Promise.all([runScenario("hangs"), runScenario("leaks")]);
+  assert.deepEqual(hangs.eventsOf("shutdownTimedOut"), ONCE_PER_THREAD);
+  assert.deepEqual(leaks.eventsOf("handled"), ONCE_PER_THREAD);
+  assert.deepEqual(leaks.eventsOf("shutdownTimedOut"), []);
 });
 
-test("runThreads() refuses a path, since it cannot know where that starts", () => {
+test("runThreads() throws for a relative path, and shows how to pass a URL", () => {
   assert.throws(() => runThreads("./worker.ts"), /new URL\("\.\/worker\.ts", import\.meta\.url\)/);
 });

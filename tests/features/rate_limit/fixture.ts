@@ -1,5 +1,8 @@
 /**
- * Opens a store of rate limits by its URL, and checks grants against a limit without relying on speed.
+ * Opens the stores of `features/rate_limit/` for tests, and records their grants, so that a test
+ * can check a limit without depending on the machine's speed.
+ *
+ * A _start_ is permission for one message to begin. A _grant_ is the starts that one `take()` gets.
  *
  * @module
  */
@@ -12,21 +15,22 @@ import {
 } from "../../../features/rate_limit/mod.ts";
 import { CLIENT_OPENERS, openSqlite } from "../../fixtures/databases.ts";
 
-/** Where a store is. */
-export interface StorePlace {
+/** Which client to use for a store, and where the store keeps its data. */
+export interface StoreLocation {
   readonly client: "redis" | keyof typeof CLIENT_OPENERS | "sqlite";
-  /** A URL, or the path of a file. */
+  /** A URL, or the path of a SQLite file. */
   readonly url: string;
-  /** The table, or the prefix of the keys. */
+  /** The SQL table, or the Redis key prefix. */
   readonly table: string;
 }
 
-/** Opens a store, and makes its table. */
+/** Opens a store, and creates its table if it uses SQL. */
 export async function openStore(
-  { client, url, table }: StorePlace,
+  { client, url, table }: StoreLocation,
 ): Promise<{ store: RateLimitStore; close(): unknown }> {
   if (client === "redis") {
-    const connection = new Ioredis(url).on("error", () => {}); // a server that is killed
+    // Connection errors are expected, because some tests kill the server.
+    const connection = new Ioredis(url).on("error", () => {});
     const store = redisRateLimitStore(connection, { prefix: `${table}:` });
     return { store, close: () => connection.disconnect() };
   }
@@ -38,15 +42,15 @@ export async function openStore(
   return { store, close };
 }
 
-/** Starts that a store granted at some time between a call and its answer, by the clock of this machine. */
-export interface Granted {
+/** A grant made at some time between `askedAtMs` and `answeredAtMs`, by this machine's clock. */
+export interface RecordedGrant {
   readonly askedAtMs: number;
   readonly answeredAtMs: number;
   readonly taken: number;
 }
 
-/** Returns a store that also writes each grant to `grants`. */
-export function recordingStore(store: RateLimitStore, grants: Granted[]): RateLimitStore {
+/** Wraps a store, and appends each grant of at least one start to `grants`. */
+export function recordingStore(store: RateLimitStore, grants: RecordedGrant[]): RateLimitStore {
   return {
     async take(name, request) {
       const askedAtMs = Date.now();
@@ -57,14 +61,17 @@ export function recordingStore(store: RateLimitStore, grants: Granted[]): RateLi
   };
 }
 
-/** Returns the number of starts of some grants. */
-export function startsOf(grants: readonly Granted[]): number {
+/** Returns the total number of starts in the grants. */
+export function countStarts(grants: readonly RecordedGrant[]): number {
   return grants.reduce((sum, { taken }) => sum + taken, 0);
 }
 
-/** Returns the most starts that were surely granted within one span. A slow machine can only lower it. */
-export function maxStartsWithin(spanMs: number, grants: readonly Granted[]): number {
-  const from = (startMs: number): Granted[] =>
-    grants.filter((one) => one.askedAtMs >= startMs && one.answeredAtMs < startMs + spanMs);
-  return Math.max(0, ...grants.map(({ askedAtMs }) => startsOf(from(askedAtMs))));
+/**
+ * Returns the maximum number of starts granted in any period of `spanMs`. A grant counts only if
+ * its whole call lies within the period, so a slow machine can only lower the result.
+ */
+export function maxStartsWithin(spanMs: number, grants: readonly RecordedGrant[]): number {
+  const grantsInSpanFrom = (startMs: number): RecordedGrant[] =>
+    grants.filter((grant) => grant.askedAtMs >= startMs && grant.answeredAtMs < startMs + spanMs);
+  return Math.max(0, ...grants.map(({ askedAtMs }) => countStarts(grantsInSpanFrom(askedAtMs))));
 }

@@ -1,5 +1,5 @@
 /**
- * Runs several processes that share a rate limit on one queue.
+ * Runs `programs/limited_worker.ts` in several processes, which share one queue and one rate limit.
  *
  * @module
  */
@@ -10,14 +10,16 @@ import { redis } from "@bq/redis";
 import { child, type Platform } from "../../fixtures/child.ts";
 import type { Plan, Report } from "./programs/limited_worker.ts";
 
-/** Fills the queue, and returns the report of each worker when it is empty again. */
+/** Fills the queue, runs the workers until it is empty, and returns each worker's report. */
 export async function runLimitedWorkers(
   platform: Platform,
   plan: Plan,
-  messages: number,
+  messageCount: number,
 ): Promise<Report[]> {
   const bq = new BabelQueue(redis(plan.redisUrl), { queue: plan.queue });
-  await bq.publishMany(Array.from({ length: messages }, () => ({ message: plan.urn, data: {} })));
+  await bq.publishMany(
+    Array.from({ length: messageCount }, () => ({ message: plan.urn, data: {} })),
+  );
   await bq.close();
   const args = [
     ...platform === "deno" ? ["run", "-A", "--no-check"] : [],

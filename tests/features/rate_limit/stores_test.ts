@@ -1,5 +1,9 @@
 /**
- * Tests every store of rate limits, over every client: the window, pauses, names, and the size of what it keeps.
+ * Tests the Redis and SQL stores of `features/rate_limit/`, with every supported client.
+ *
+ * A _start_ is permission for one message to begin. `take()` requests `count` starts from the limit
+ * with a given _name_, and a count of 0 only reads the limit. The limit's sliding _window_ consists
+ * of _entries_, each a group of starts that expire together.
  *
  * @module
  * @level short
@@ -21,86 +25,113 @@ import {
 } from "../../../features/rate_limit/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 import { clientsOfFile, tableName } from "../../fixtures/databases.ts";
-import { type Granted, maxStartsWithin, recordingStore, startsOf } from "./fixture.ts";
+import { countStarts, maxStartsWithin, type RecordedGrant, recordingStore } from "./fixture.ts";
 import { redisClientsOfFile } from "../idempotency/stores.ts";
 
 const URN = "urn:babel:orders:created";
 const HOUR_MS = 3_600_000;
 
-/** An empty store, and a look at what it keeps. */
-interface Opened {
+/** An empty store, with functions that inspect its stored data. */
+interface StoreFixture {
   readonly store: Required<RateLimitStore>;
-  /** Returns the number of entries that the window of a name has. */
-  entries(name: string): Promise<number>;
+  /** Returns the number of entries in a limit's window. */
+  countEntries(name: string): Promise<number>;
   /** Returns the number of keys or rows. */
-  names(): Promise<number>;
+  countNames(): Promise<number>;
 }
 
 /** Declares a test for one kind of store. */
-type On<T> = (behaviour: string, body: (opened: T) => Promise<void>) => void;
+type StoreTest<T> = (behaviour: string, body: (fixture: T) => Promise<void>) => void;
 
-function assertAbout(waitMs: number, expectedMs: number): void {
-  // No test lasts ten minutes.
-  assert.ok(waitMs > expectedMs - 600_000 && waitMs <= expectedMs + 1, `a wait of ${waitMs} ms`);
+function assertWaitIsAbout(waitMs: number, expectedMs: number): void {
+  // The wait shrinks as real time passes, and ten minutes is a margin that no test reaches. The
+  // stores round the current time up, which can add 1 ms.
+  assert.ok(
+    waitMs > expectedMs - 600_000 && waitMs <= expectedMs + 1,
+    `the wait is ${waitMs} ms, expected about ${expectedMs} ms`,
+  );
 }
 
-function everyStore(on: On<Opened>): void {
-  on("grants up to the limit, and says what is left and how long to wait", async ({ store }) => {
-    const take = (count: number) => store.take("a", { count, max: 5, perMs: HOUR_MS });
-    assert.deepEqual(await take(0), { taken: 0, left: 5, waitMs: 0 });
-    assert.deepEqual(await take(2), { taken: 2, left: 3, waitMs: 0 });
-    for (const [count, expected] of [[9, 3], [1, 0], [0, 0]] as const) {
-      const { taken, left, waitMs } = await take(count);
-      assert.deepEqual([taken, left], [expected, 0]);
-      assertAbout(waitMs, HOUR_MS);
-    }
-  });
+function testCommonBehaviour(testStore: StoreTest<StoreFixture>): void {
+  testStore(
+    "take() grants up to max, and returns the starts left and the wait",
+    async ({ store }) => {
+      const take = (count: number) => store.take("a", { count, max: 5, perMs: HOUR_MS });
+      assert.deepEqual(await take(0), { taken: 0, left: 5, waitMs: 0 });
+      assert.deepEqual(await take(2), { taken: 2, left: 3, waitMs: 0 });
+      const requests = [{ count: 9, granted: 3 }, { count: 1, granted: 0 }, {
+        count: 0,
+        granted: 0,
+      }];
+      for (const { count, granted } of requests) {
+        const { taken, left, waitMs } = await take(count);
+        assert.deepEqual({ count, taken, left }, { count, taken: granted, left: 0 });
+        assertWaitIsAbout(waitMs, HOUR_MS);
+      }
+    },
+  );
 
-  on("grants exactly the limit to takes at the same time", async ({ store }) => {
-    const take = () => store.take("a", { count: 3, max: 50, perMs: HOUR_MS });
-    const grants = await Promise.all(Array.from({ length: 30 }, take));
-    assert.equal(grants.reduce((sum, { taken }) => sum + taken, 0), 50);
-  });
+  testStore(
+    "concurrent take() calls are granted exactly max starts in total",
+    async ({ store }) => {
+      const take = () => store.take("a", { count: 3, max: 50, perMs: HOUR_MS });
+      const grants = await Promise.all(Array.from({ length: 30 }, take));
+      assert.equal(grants.reduce((sum, { taken }) => sum + taken, 0), 50);
+    },
+  );
 
-  on("never passes the limit while the window slides", async ({ store }) => {
-    const [max, perMs] = [6, 40];
-    const grants: Granted[] = [];
+  testStore("take() never exceeds the limit in any sliding window", async ({ store }) => {
+    const max = 6;
+    const perMs = 40;
+    const grants: RecordedGrant[] = [];
     const recorded = recordingStore(store, grants);
     // One early start puts the others out of step with any fixed window.
     await recorded.take("a", { count: 1, max, perMs });
     await systemClock.sleep(perMs / 2);
     await Promise.all([1, 2, 3].map(async (count) => {
-      while (startsOf(grants) < 4 * max) {
+      while (countStarts(grants) < 4 * max) {
         await systemClock.sleep((await recorded.take("a", { count, max, perMs })).waitMs);
       }
     }));
-    assert.ok(maxStartsWithin(perMs, grants) <= max, JSON.stringify(grants));
+    const maxStarts = maxStartsWithin(perMs, grants);
+    assert.ok(maxStarts <= max, `${maxStarts} starts in one window: ${JSON.stringify(grants)}`);
   });
 
-  on("frees each start by itself, and follows a limit that is lowered", async ({ store }) => {
-    for (const perMs of [20, HOUR_MS, 2 * HOUR_MS]) {
-      await store.take("a", { count: 2, max: 6, perMs });
-    }
-    const look = (max: number) => store.take("a", { count: 0, max, perMs: HOUR_MS });
-    await eventually(async () => (await look(6)).left === 2);
-    assertAbout((await look(3)).waitMs, HOUR_MS);
-    assertAbout((await look(2)).waitMs, 2 * HOUR_MS);
-  });
+  testStore(
+    "starts expire independently, and a lower max lengthens the wait",
+    async ({ store }) => {
+      for (const perMs of [20, HOUR_MS, 2 * HOUR_MS]) {
+        await store.take("a", { count: 2, max: 6, perMs });
+      }
+      const readLimit = (max: number) => store.take("a", { count: 0, max, perMs: HOUR_MS });
+      await eventually(async () => (await readLimit(6)).left === 2);
+      // Four starts remain. Two expire in an hour, which makes room if `max` is 3, but not 2.
+      assertWaitIsAbout((await readLimit(3)).waitMs, HOUR_MS);
+      assertWaitIsAbout((await readLimit(2)).waitMs, 2 * HOUR_MS);
+    },
+  );
 
-  on("grants nothing in a pause, keeps the longer one, and forgets no start", async ({ store }) => {
-    const take = (name: string) => store.take(name, { count: 1, max: 2, perMs: HOUR_MS });
-    await store.pause("a", 2 * HOUR_MS);
-    await store.pause("a", 1);
-    const { taken, left, waitMs } = await take("a");
-    assert.deepEqual([taken, left], [0, 0]);
-    assertAbout(waitMs, 2 * HOUR_MS);
-    assert.equal((await take("b")).taken, 1);
-    await store.pause("b", 10.5);
-    await eventually(async () => (await take("b")).taken === 1);
-    assertAbout((await take("b")).waitMs, HOUR_MS);
-  });
+  testStore(
+    "pause() blocks grants until the longest pause expires, and keeps earlier starts",
+    async ({ store }) => {
+      const take = (name: string) => store.take(name, { count: 1, max: 2, perMs: HOUR_MS });
+      await store.pause("a", 2 * HOUR_MS);
+      await store.pause("a", 1);
+      const { taken, left, waitMs } = await take("a");
+      assert.deepEqual({ taken, left }, { taken: 0, left: 0 });
+      assertWaitIsAbout(waitMs, 2 * HOUR_MS);
 
-  on("keeps names of any text apart", async ({ store }) => {
+      // One start before a short pause and one after it use up the limit of 2.
+      assert.equal((await take("b")).taken, 1);
+      await store.pause("b", 10.5);
+      await eventually(async () => (await take("b")).taken === 1);
+      assertWaitIsAbout((await take("b")).waitMs, HOUR_MS);
+    },
+  );
+
+  testStore("similar, long and unusual names each have their own limit", async ({ store }) => {
+    // A name over 255 bytes is stored as its digest, so the last name imitates the digest of
+    // `long`. 120 is the character code of "x".
     const long = "x".repeat(70_000);
     const digest = await crypto.subtle.digest("SHA-256", new Uint16Array(long.length).fill(120));
     const hex = Array.from(new Uint8Array(digest), (byte) => byte.toString(16).padStart(2, "0"));
@@ -111,64 +142,82 @@ function everyStore(on: On<Opened>): void {
     for (const expected of [1, 0]) {
       for (const name of names) {
         const { taken } = await store.take(name, { count: 1, max: 1, perMs: HOUR_MS });
-        assert.equal(taken, expected, JSON.stringify(name.slice(0, 20)));
+        assert.equal(
+          taken,
+          expected,
+          `${JSON.stringify(name.slice(0, 20))} was granted ${taken}, expected ${expected}`,
+        );
       }
     }
   });
 
-  on("keeps the starts of a large limit in few entries", async ({ store, entries }) => {
-    const max = 1e15;
-    // A thousandth of the span is an hour, so the starts fall into one entry, or two at the full hour.
-    for (let n = 1; n <= 10; n++) {
-      const { left } = await store.take("a", { count: 1e13 + 1, max, perMs: 1_000 * HOUR_MS });
-      assert.equal(left, max - n * (1e13 + 1));
-      await systemClock.sleep(1);
-    }
-    assert.ok(await entries("a") <= 2);
-  });
+  testStore(
+    "a very large limit merges its starts into at most two entries",
+    async ({ store, countEntries }) => {
+      const max = 1e15;
+      // Start times are rounded up to a thousandth of `perMs`, here an hour. So the starts share
+      // one entry, or two if the test runs across a full hour.
+      for (let n = 1; n <= 10; n++) {
+        const { left } = await store.take("a", { count: 1e13 + 1, max, perMs: 1_000 * HOUR_MS });
+        assert.equal(left, max - n * (1e13 + 1));
+        await systemClock.sleep(1);
+      }
+      const entryCount = await countEntries("a");
+      assert.ok(entryCount <= 2, `the window has ${entryCount} entries`);
+    },
+  );
 
-  on("drops the entries that have ended", async ({ store, entries }) => {
+  testStore("take() deletes expired entries", async ({ store, countEntries }) => {
     for (const perMs of [5, 10, HOUR_MS]) await store.take("a", { count: 1, max: 9, perMs });
     const take = (count: number) => store.take("a", { count, max: 9, perMs: 2 * HOUR_MS });
     await eventually(async () => (await take(0)).left === 8);
     await take(1);
-    assert.equal(await entries("a"), 2);
+    // Only the one-hour entry and the new entry remain.
+    assert.equal(await countEntries("a"), 2);
   });
 
-  on("takes the longest span and pause", async ({ store }) => {
+  testStore("a huge perMs or pause is capped at 1e13 ms", async ({ store }) => {
     const take = (name: string) =>
       store.take(name, { count: 1, max: 1, perMs: Number.MAX_SAFE_INTEGER });
     assert.equal((await take("a")).taken, 1);
     await store.pause("b", 1e300);
-    for (const name of ["a", "b"]) assertAbout((await take(name)).waitMs, 1e13);
+    for (const name of ["a", "b"]) assertWaitIsAbout((await take(name)).waitMs, 1e13);
   });
 
-  on("writes nothing for a look, a wrong request or an aborted one", async ({ store, names }) => {
-    const request = { count: 1, max: 1, perMs: HOUR_MS };
-    await store.take("a", { ...request, count: 0 });
-    for (const [name, value] of [["count", -1], ["max", 0], ["perMs", NaN]] as const) {
-      const refusal = { code: "invalid_option", message: new RegExp(`${name}.*${value}`) };
-      await assert.rejects(store.take("a", { ...request, [name]: value }), refusal);
-    }
-    await assert.rejects(store.pause("a", NaN), { code: "invalid_option" });
-    const signal = AbortSignal.abort(new Error("too late"));
-    await assert.rejects(store.take("a", { ...request, signal }), /too late/);
-    assert.equal(await names(), 0);
-  });
+  testStore(
+    "a count of 0, an invalid request and an aborted request store nothing",
+    async ({ store, countNames }) => {
+      const request = { count: 1, max: 1, perMs: HOUR_MS };
+      await store.take("a", { ...request, count: 0 });
+      for (const [name, value] of Object.entries({ count: -1, max: 0, perMs: NaN })) {
+        const refusal = { code: "invalid_option", message: new RegExp(`${name}.*${value}`) };
+        await assert.rejects(
+          store.take("a", { ...request, [name]: value }),
+          refusal,
+          `take() must reject ${name}: ${value} as an invalid option`,
+        );
+      }
+      await assert.rejects(store.pause("a", NaN), { code: "invalid_option" });
+      const signal = AbortSignal.abort(new Error("too late"));
+      await assert.rejects(store.take("a", { ...request, signal }), /too late/);
+      assert.equal(await countNames(), 0);
+    },
+  );
 
-  on("a RateLimitError in one client pauses another", async ({ store }) => {
+  testStore("a RateLimitError in one client pauses another", async ({ store }) => {
     const limit = { max: 100, perMs: 1_000 };
     const waits: number[] = [];
-    const watched: RateLimitStore = {
+    const watchedStore: RateLimitStore = {
       async take(name, request) {
         const grant = await store.take(name, request);
         waits.push(grant.waitMs);
         return grant;
       },
     };
-    const [first, second] = [store, watched].map((store) =>
-      new BabelQueue(memory(), { queue: "shop", rateLimit: { ...limit, store }, onEvent() {} })
-    ) as [BabelQueue, BabelQueue];
+    const createClient = (store: RateLimitStore): BabelQueue =>
+      new BabelQueue(memory(), { queue: "shop", rateLimit: { ...limit, store }, onEvent() {} });
+    const first = createClient(store);
+    const second = createClient(watchedStore);
     let runs = 0;
     first.handle(URN, () => Promise.reject(new RateLimitError("3600")));
     second.handle(URN, () => void runs++);
@@ -177,13 +226,15 @@ function everyStore(on: On<Opened>): void {
     try {
       await second.publish(URN, {});
       await eventually(() => runs === 1);
+
+      // The first client's handler pauses the limit, named `<queue>/<perMs>`, for 3,600 s.
       await first.publish(URN, {});
       await eventually(async () =>
         (await store.take("shop/1000", { ...limit, count: 0 })).waitMs > 0
       );
       await second.publish(URN, {});
       await eventually(() => waits.at(-1)! > 0);
-      assertAbout(waits.at(-1)!, HOUR_MS);
+      assertWaitIsAbout(waits.at(-1)!, HOUR_MS);
     } finally {
       stop.abort();
       await Promise.all(running);
@@ -192,25 +243,26 @@ function everyStore(on: On<Opened>): void {
     assert.equal(runs, 1);
   });
 
-  on(
+  testStore(
     "a RateLimitError with keyOnly pauses its key in another client, and no other key",
     async ({ store }) => {
       const limit = { max: 100, perMs: 1_000 };
       const refused: string[] = [];
-      const watched: RateLimitStore = {
+      const watchedStore: RateLimitStore = {
         async take(name, request) {
           const grant = await store.take(name, request);
           if (grant.waitMs > limit.perMs) refused.push(name);
           return grant;
         },
       };
-      const [first, second] = [store, watched].map((store) =>
+      const createClient = (store: RateLimitStore): BabelQueue =>
         new BabelQueue(memory(), {
           queue: "shop",
           rateLimit: { ...limit, key: ({ data }) => data.shop, store },
           onEvent() {},
-        })
-      ) as [BabelQueue, BabelQueue];
+        });
+      const first = createClient(store);
+      const second = createClient(watchedStore);
       const served: unknown[] = [];
       first.handle(URN, () => Promise.reject(new RateLimitError("3600", { keyOnly: true })));
       second.handle(URN, ({ shop }) => void served.push(shop));
@@ -233,7 +285,7 @@ function everyStore(on: On<Opened>): void {
   );
 }
 
-/** Writes a name that soon counts no more, and two that count for an hour. */
+/** Writes two limits that last an hour, and one that expires almost immediately. */
 async function writeThreeNames(store: Required<RateLimitStore>): Promise<void> {
   await store.take("used", { count: 1, max: 1, perMs: HOUR_MS });
   await store.take("paused", { count: 1, max: 1, perMs: 1 });
@@ -242,31 +294,38 @@ async function writeThreeNames(store: Required<RateLimitStore>): Promise<void> {
 }
 
 for (const { name, ignore, open } of await redisClientsOfFile()) {
-  const on: On<Opened> = (behaviour, body) =>
+  const testStore: StoreTest<StoreFixture> = (behaviour, body) =>
     test(`redis, ${name}: ${behaviour}`, async () => {
       const [client, close] = await open();
       const [prefix, send] = [`${tableName()}:`, createCommandSender(client)];
       try {
         await body({
           store: redisRateLimitStore(client, { prefix }),
-          entries: async (name) => Number(await send(["HLEN", prefix + name], prefix + name)) - 4,
-          names: async () => (await send(["KEYS", `${prefix}*`], prefix) as unknown[]).length,
+          // Four fields of the hash are not entries: `first`, `last`, `used` and `paused`.
+          countEntries: async (name) =>
+            Number(await send(["HLEN", prefix + name], prefix + name)) - 4,
+          countNames: async () => (await send(["KEYS", `${prefix}*`], prefix) as unknown[]).length,
         });
       } finally {
         await close();
       }
     }, { ignore });
-  everyStore(on);
+  testCommonBehaviour(testStore);
 
-  on("the key of an unused name expires", async ({ store, names }) => {
-    await writeThreeNames(store);
-    await eventually(async () => await names() === 2);
-  });
+  testStore(
+    "an unused limit's key expires, but a used or paused limit's key stays",
+    async ({ store, countNames }) => {
+      await writeThreeNames(store);
+      await eventually(async () => await countNames() === 2);
+    },
+  );
 }
 
 const databases = await clientsOfFile();
 for (const { name, ignore, open } of databases) {
-  const on: On<Opened & { store: SqlRateLimitStore; executor: SqlExecutor; table: string }> = (
+  const testStore: StoreTest<
+    StoreFixture & { store: SqlRateLimitStore; executor: SqlExecutor; table: string }
+  > = (
     behaviour,
     body,
   ) =>
@@ -280,64 +339,86 @@ for (const { name, ignore, open } of databases) {
           store,
           executor,
           table,
-          async entries(name) {
+          async countEntries(name) {
             const [row] = await executor.query(`SELECT starts FROM ${table} WHERE name = ?`, [
               name,
             ]);
             return JSON.parse(String(row!["starts"])).length;
           },
-          names: async () => (await executor.query(`SELECT revision FROM ${table}`)).length,
+          countNames: async () => (await executor.query(`SELECT revision FROM ${table}`)).length,
         });
       } finally {
         await executor.execute(`DROP TABLE IF EXISTS ${table}`);
         await close();
       }
     }, { ignore });
-  everyStore(on);
+  testCommonBehaviour(testStore);
 
-  on("expired rows go by themselves, and purge() takes the rest", async (opened) => {
-    const { store, executor, table, names } = opened;
-    const rows = Array.from({ length: 1_100 }, (_, n) => `('old${n}', '[]', 0, 0, 'r')`);
-    await executor.execute(`INSERT INTO ${table} VALUES ${rows.join(", ")}`);
-    await writeThreeNames(store);
-    assert.equal(await names(), 603);
-    let purged = 0;
-    await eventually(async () => (purged += await store.purge()) === 601);
-    await store.migrate();
-    assert.equal(await names(), 2);
-  });
+  testStore(
+    "some expired rows are deleted automatically, and purge() deletes the rest",
+    async (fixture) => {
+      const { store, executor, table, countNames } = fixture;
+      const rows = Array.from({ length: 1_100 }, (_, n) => `('old${n}', '[]', 0, 0, 'r')`);
+      await executor.execute(`INSERT INTO ${table} VALUES ${rows.join(", ")}`);
+      await writeThreeNames(store);
+      // The automatic purge after the first insert deletes 500 rows, leaving 600 old and 3 new.
+      assert.equal(await countNames(), 603);
+
+      // `purge()` deletes the 600 old rows, and "unused" once it has expired.
+      let purged = 0;
+      await eventually(async () => {
+        purged += await store.purge();
+        return purged === 601;
+      });
+      await store.migrate();
+      assert.equal(await countNames(), 2);
+    },
+  );
 }
 
 const postgresServer = databases.find(({ name }) => name === "postgres")!;
-test("sql, postgres: takes a schema, camelCase columns and serializable transactions", async () => {
-  const sql = postgres(postgresServer.url!(), {
-    onnotice() {},
-    transform: postgres.camel,
-    connection: { default_transaction_isolation: "serializable" },
-  });
-  const [executor, schema] = [postgresExecutor(sql), tableName()];
-  await executor.execute(`CREATE SCHEMA ${schema}`);
-  try {
-    const store = sqlRateLimitStore(executor, { schema });
-    await store.migrate();
-    const take = () => store.take("a", { count: 1, max: 15, perMs: HOUR_MS });
-    const grants = await Promise.all(Array.from({ length: 20 }, take));
-    assert.equal(grants.filter(({ taken }) => taken === 1).length, 15);
-    const rows = await executor.query(`SELECT name FROM ${schema}.babelqueue_rate_limits`);
-    assert.deepEqual(rows, [{ name: "a" }]);
-  } finally {
-    await executor.execute(`DROP SCHEMA ${schema} CASCADE`);
-    await sql.end();
-  }
-}, { ignore: postgresServer.ignore });
+test(
+  "sql, postgres: the limit is enforced with a custom schema, camelCase columns and serializable transactions",
+  async () => {
+    const sql = postgres(postgresServer.url!(), {
+      onnotice() {},
+      transform: postgres.camel,
+      connection: { default_transaction_isolation: "serializable" },
+    });
+    const [executor, schema] = [postgresExecutor(sql), tableName()];
+    await executor.execute(`CREATE SCHEMA ${schema}`);
+    try {
+      const store = sqlRateLimitStore(executor, { schema });
+      await store.migrate();
+      const take = () => store.take("a", { count: 1, max: 15, perMs: HOUR_MS });
+      const grants = await Promise.all(Array.from({ length: 20 }, take));
+      assert.equal(grants.filter(({ taken }) => taken === 1).length, 15);
+      const rows = await executor.query(`SELECT name FROM ${schema}.babelqueue_rate_limits`);
+      assert.deepEqual(rows, [{ name: "a" }]);
+    } finally {
+      await executor.execute(`DROP SCHEMA ${schema} CASCADE`);
+      await sql.end();
+    }
+  },
+  { ignore: postgresServer.ignore },
+);
 
-test("a store refuses a client of another kind and a wrong option", () => {
+test("creating a store throws for an unsupported client or an invalid option", () => {
   const send = (): Promise<unknown> => Promise.resolve();
-  const makers = [
-    () => redisRateLimitStore({} as never),
-    () => redisRateLimitStore(send, { table: "a" } as never),
-    () => sqlRateLimitStore(send as never),
-    () => sqlRateLimitStore({ dialect: "sqlite", transaction: send } as never, { table: "a b" }),
+  const cases = [
+    { what: "an empty object as a Redis client", create: () => redisRateLimitStore({} as never) },
+    {
+      what: "the table option on Redis",
+      create: () => redisRateLimitStore(send, { table: "a" } as never),
+    },
+    { what: "a function as a SQL executor", create: () => sqlRateLimitStore(send as never) },
+    {
+      what: "a table name with a space",
+      create: () =>
+        sqlRateLimitStore({ dialect: "sqlite", transaction: send } as never, { table: "a b" }),
+    },
   ];
-  for (const make of makers) assert.throws(make, { code: "invalid_option" });
+  for (const { what, create } of cases) {
+    assert.throws(create, { code: "invalid_option" }, `${what} must throw invalid_option`);
+  }
 });

@@ -1,5 +1,10 @@
 /**
- * The rules of a redrive, on the memory transport. The transport suite runs it on every broker.
+ * Tests `redrive()` (`features/redrive/`) on the memory transport. The transport suite also runs it
+ * on every broker.
+ *
+ * A redrive moves dead letters in batches of 100. It _restores_ a received message that it does not
+ * move by republishing it to the dead-letter queue. The replay _marker_ is the header
+ * `bq-replay-bypass`, which makes a handler skip its side effects.
  *
  * @module
  * @level unit
@@ -16,17 +21,17 @@ import { test } from "../../fixtures/harness.ts";
 
 const DLQ = "orders.dlq";
 
-function record(id: string, block: object = {}, parts: EnvelopeOverrides = {}): string {
+function deadLetter(id: string, block: object = {}, parts: EnvelopeOverrides = {}): string {
   const extra = `"dead_letter":${JSON.stringify({ reason: "failed", ...block })},`;
   return envelope("orders", { id, attempts: 3, extra, ...parts });
 }
 
-function records(count: number): string[] {
-  return Array.from({ length: count }, (_, index) => record(`m${index}`));
+function deadLetters(count: number): string[] {
+  return Array.from({ length: count }, (_, index) => deadLetter(`m${index}`));
 }
 
 /** Registers a test with a client whose dead-letter queue has these bodies. */
-function testWith(
+function testRedrive(
   title: string,
   bodies: readonly string[],
   run: (bq: BabelQueue, clock: FakeClock) => Promise<void>,
@@ -39,7 +44,7 @@ function testWith(
   });
 }
 
-/** The bodies on a queue; none may be in flight. */
+/** Returns the bodies on a queue, after asserting that no message is in flight. */
 async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]> {
   assert.equal((await bq.size(queue)).inFlight, 0);
   return (await Array.fromAsync(bq.peek(queue, { max: 2_000 }))).map(({ body }) => text(body));
@@ -63,267 +68,358 @@ function refuseSettles({ transport }: BabelQueue): void {
   };
 }
 
-async function failure(run: Promise<unknown>): Promise<RedriveError> {
+async function assertRedriveFails(run: Promise<unknown>): Promise<RedriveError> {
   const error = await run.catch((error) => error);
-  assert.ok(error instanceof RedriveError, String(error));
+  assert.ok(error instanceof RedriveError, `expected a RedriveError, got ${String(error)}`);
   assert.equal(error.code, "redrive_failed");
   return error;
 }
 
-const TARGETS = [
-  record("a", { original_queue: "billing" }),
-  record("b", { original_queue: " " }),
+/** The first two have a target queue. The third names none, and the fourth names `DLQ` itself. */
+const TARGET_CASES = [
+  deadLetter("a", { original_queue: "billing" }),
+  deadLetter("b", { original_queue: " " }),
   '{"job":"u"}',
-  record("d", { original_queue: DLQ }),
+  deadLetter("d", { original_queue: DLQ }),
 ];
 
 // Contract: C103, C182.
-testWith("takes original_queue, else meta.queue, else skips (C186, C197)", TARGETS, async (bq) => {
-  const { items, ...counts } = await redrive(bq, DLQ);
-  assert.deepEqual(counts, { redriven: 2, skipped: 2, unacknowledged: 0 });
-  assert.deepEqual(items[0], {
-    messageId: "a",
-    traceId: JSON.parse(TARGETS[0]!).trace_id,
-    urn: URN,
-    reason: "failed",
-    from: DLQ,
-    to: "billing",
-    redriven: true,
-    bypassed: false,
-  });
-  assert.deepEqual(await bodiesOn(bq, "billing"), [envelope("orders", { id: "a" })]);
-  assert.deepEqual(await bodiesOn(bq, "orders"), [envelope("orders", { id: "b" })]);
-  assert.deepEqual(items.slice(2).map(({ skipped }) => skipped), ["noTarget", "noTarget"]);
-  assert.deepEqual(await bodiesOn(bq, DLQ), TARGETS.slice(2));
-});
+testRedrive(
+  "moves a message to original_queue, or else meta.queue, and skips it without a target (C186, C197)",
+  TARGET_CASES,
+  async (bq) => {
+    const { items, ...counts } = await redrive(bq, DLQ);
+    assert.deepEqual(counts, { redriven: 2, skipped: 2, unacknowledged: 0 });
+    assert.deepEqual(items[0], {
+      messageId: "a",
+      traceId: JSON.parse(TARGET_CASES[0]!).trace_id,
+      urn: URN,
+      reason: "failed",
+      from: DLQ,
+      to: "billing",
+      redriven: true,
+      bypassed: false,
+    });
+    assert.deepEqual(await bodiesOn(bq, "billing"), [envelope("orders", { id: "a" })]);
+    assert.deepEqual(await bodiesOn(bq, "orders"), [envelope("orders", { id: "b" })]);
+    assert.deepEqual(items.slice(2).map(({ skipped }) => skipped), ["noTarget", "noTarget"]);
+    assert.deepEqual(await bodiesOn(bq, DLQ), TARGET_CASES.slice(2));
+  },
+);
 
-testWith("sends all to toQueue, with the marker '1' (C183, C191)", TARGETS, async (bq) => {
-  await redrive(bq, DLQ, { toQueue: "sandbox", bypass: true, max: 0 });
-  const moved = await Array.fromAsync(bq.peek("sandbox"));
-  assert.deepEqual(moved.map(({ headers }) => headers["bq-replay-bypass"]), ["1", "1", "1", "1"]);
-});
+testRedrive(
+  "moves every message to toQueue, and bypass adds the marker '1' (C183, C191)",
+  TARGET_CASES,
+  async (bq) => {
+    await redrive(bq, DLQ, { toQueue: "sandbox", bypass: true, max: 0 });
+    const moved = await Array.fromAsync(bq.peek("sandbox"));
+    assert.deepEqual(moved.map(({ headers }) => headers["bq-replay-bypass"]), ["1", "1", "1", "1"]);
+  },
+);
 
 // Contract: C104.
-testWith("moves a record with a reason that it does not know", [
-  record("a", { reason: "expired" }),
+testRedrive("moves a dead letter that has an unknown reason", [
+  deadLetter("a", { reason: "expired" }),
 ], async (bq) => {
   const { items } = await redrive(bq, DLQ);
-  assert.deepEqual(items.map(({ reason, redriven }) => [reason, redriven]), [["expired", true]]);
+  assert.deepEqual(items.map(({ reason, redriven }) => ({ reason, redriven })), [{
+    reason: "expired",
+    redriven: true,
+  }]);
 });
 
-const ODD = [
-  record("complete", { reason: "poison" }),
+const POISON_AND_UNREADABLE = [
+  deadLetter("complete", { reason: "poison" }),
   '{"job":"u","meta":{"queue":"orders"},"dead_letter":{"reason":"poison"}}',
   '{"raw":"x","dead_letter":{"reason":"poison","original_queue":"orders"}}',
-  record("future", {}, { version: 2 }),
+  deadLetter("future", {}, { version: 2 }),
   " [] ",
 ];
 
 // Contract: C122, C124, G15.
-testWith("moves poison only if it is selected and complete (C192, C193)", ODD, async (bq) => {
-  const { items } = await redrive(bq, DLQ);
-  const reasons = items.map(({ skipped }) => skipped);
-  assert.deepEqual(reasons, ["poison", "poison", "unreadable", "unreadable", "unreadable"]);
-  assert.deepEqual([items[3]!.messageId, items[3]!.urn], ["", ""]);
-  assert.equal((await redrive(bq, DLQ, { select: () => true })).redriven, 1);
-  assert.deepEqual(await bodiesOn(bq, DLQ), ODD.slice(1));
-});
+testRedrive(
+  "moves a poison message only if it is selected and its envelope is complete (C192, C193)",
+  POISON_AND_UNREADABLE,
+  async (bq) => {
+    const { items } = await redrive(bq, DLQ);
+    const reasons = items.map(({ skipped }) => skipped);
+    assert.deepEqual(reasons, ["poison", "poison", "unreadable", "unreadable", "unreadable"]);
+    const unknownVersion = items[3]!;
+    assert.equal(unknownVersion.messageId, "");
+    assert.equal(unknownVersion.urn, "");
 
-testWith("shows select the stored message, and runs no plugin", [
-  record("a", { exception: "TypeError" }, { data: '{"email":"Y2lwaGVy"}' }),
+    assert.equal((await redrive(bq, DLQ, { select: () => true })).redriven, 1);
+    assert.deepEqual(await bodiesOn(bq, DLQ), POISON_AND_UNREADABLE.slice(1));
+  },
+);
+
+testRedrive("passes the stored message to select, and runs no plugin", [
+  deadLetter("a", { exception: "TypeError" }, { data: '{"email":"Y2lwaGVy"}' }),
   '{"job":"u"}',
 ], async (bq) => {
-  bq.use({ name: "decrypt", handle: () => assert.fail(), publish: () => assert.fail() });
+  bq.use({
+    name: "decrypt",
+    handle: () => assert.fail("the plugin's handle hook ran"),
+    publish: () => assert.fail("the plugin's publish hook ran"),
+  });
   const seen: unknown[] = [];
   const { items } = await redrive(bq, DLQ, {
-    select: ({ data }, { exception }) => Promise.resolve(seen.push([data, exception]) === 1),
+    select({ data }, { exception }) {
+      seen.push({ data, exception });
+      return Promise.resolve(seen.length === 1);
+    },
   });
-  assert.deepEqual(seen, [[{ email: "Y2lwaGVy" }, "TypeError"], [{}, undefined]]);
+  assert.deepEqual(seen, [{ data: { email: "Y2lwaGVy" }, exception: "TypeError" }, {
+    data: {},
+    exception: undefined,
+  }]);
   assert.deepEqual(items.map(({ skipped }) => skipped), [undefined, "notSelected"]);
 });
 
-testWith("neither receives nor writes in a dry run", records(150), async (bq) => {
-  bq.transport.subscribe = bq.transport.publish = () => assert.fail();
+testRedrive("neither receives nor writes in a dry run", deadLetters(150), async (bq) => {
+  bq.transport.subscribe = () => assert.fail("the dry run subscribed");
+  bq.transport.publish = () => assert.fail("the dry run published");
   const { skipped, items } = await redrive(bq, DLQ, { dryRun: true });
-  assert.deepEqual([skipped, items[0]!.to, items[0]!.skipped], [150, "orders", "dryRun"]);
+  assert.equal(skipped, 150);
+  assert.equal(items[0]!.to, "orders");
+  assert.equal(items[0]!.skipped, "dryRun");
   assert.equal((await redrive(bq, DLQ, { dryRun: true, max: 7 })).skipped, 7);
 });
 
-testWith("stops at max, keeps 1,000 items and reports all (C185)", records(1_100), async (bq) => {
-  const reported: number[] = [];
-  const { items } = await redrive(bq, DLQ, {
-    max: 1_050,
-    onProgress: ({ redriven }) => reported.push(redriven),
-  });
-  assert.deepEqual(reported, Array.from({ length: 1_050 }, (_, index) => index + 1));
-  assert.equal(items.length, 1_000);
-  assert.deepEqual(await bodiesOn(bq, DLQ), records(1_100).slice(1_050));
-});
+testRedrive(
+  "stops at max, returns at most 1,000 items, and calls onProgress for every message (C185)",
+  deadLetters(1_100),
+  async (bq) => {
+    const reported: number[] = [];
+    const { items } = await redrive(bq, DLQ, {
+      max: 1_050,
+      onProgress: ({ redriven }) => reported.push(redriven),
+    });
+    assert.deepEqual(reported, Array.from({ length: 1_050 }, (_, index) => index + 1));
+    assert.equal(items.length, 1_000);
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetters(1_100).slice(1_050));
+  },
+);
 
-testWith("keeps its rate without a lease, until the signal", records(20), async (bq, clock) => {
-  const stop = new AbortController();
-  const run = redrive(bq, DLQ, { rate: 2, signal: stop.signal });
-  await clock.advance(0);
-  await clock.advance(2_900);
-  assert.equal((await bodiesOn(bq, DLQ)).length, 14);
-  stop.abort();
-  assert.equal((await run).redriven, 6);
-  assert.equal((await redrive(bq, DLQ, { signal: stop.signal })).redriven, 0);
-});
+testRedrive(
+  "obeys its rate with no message in flight while it waits, and stops when its signal aborts",
+  deadLetters(20),
+  async (bq, clock) => {
+    const stop = new AbortController();
+    const run = redrive(bq, DLQ, { rate: 2, signal: stop.signal });
+    await clock.advance(0);
+    await clock.advance(2_900);
+    // One message moves every 500 ms from 0 to 2,500 ms, which is 6 of the 20.
+    assert.equal((await bodiesOn(bq, DLQ)).length, 14);
+    stop.abort();
+    assert.equal((await run).redriven, 6);
+    assert.equal((await redrive(bq, DLQ, { signal: stop.signal })).redriven, 0);
+  },
+);
 
-testWith("returns its batch when the signal interrupts select", records(3), async (bq) => {
+testRedrive("requeues its batch if its signal aborts during select", deadLetters(3), async (bq) => {
   const stop = new AbortController();
   const select = (): Promise<boolean> => new Promise(() => stop.abort());
   assert.deepEqual((await redrive(bq, DLQ, { select, signal: stop.signal })).items, []);
-  assert.deepEqual((await bodiesOn(bq, DLQ)).sort(), records(3));
+  assert.deepEqual((await bodiesOn(bq, DLQ)).sort(), deadLetters(3));
 });
 
-testWith("publishes nothing after the end of a lease", records(1), async (bq, clock) => {
-  const select = (): Promise<boolean> => clock.advance(5_001).then(() => true);
-  assert.match(
-    (await failure(redrive(bq, DLQ, { select, max: 1 }))).message,
-    /its lease expired/,
-  );
-  assert.deepEqual([await bodiesOn(bq, "orders"), await bodiesOn(bq, DLQ)], [[], records(1)]);
-});
+testRedrive(
+  "does not publish a message whose 5 s lease has expired",
+  deadLetters(1),
+  async (bq, clock) => {
+    const select = (): Promise<boolean> => clock.advance(5_001).then(() => true);
+    assert.match(
+      (await assertRedriveFails(redrive(bq, DLQ, { select, max: 1 }))).message,
+      /its lease expired/,
+    );
+    assert.deepEqual(await bodiesOn(bq, "orders"), []);
+    assert.deepEqual(await bodiesOn(bq, DLQ), deadLetters(1));
+  },
+);
 
-testWith("restores and stops when a publish fails (C186, C188)", [
-  TARGETS[0]!,
-  ...records(101),
+testRedrive("restores a message whose publish fails, and stops after that batch (C186, C188)", [
+  TARGET_CASES[0]!,
+  ...deadLetters(101),
 ], async (bq) => {
   refusePublishes(bq, "billing");
-  const { message, result } = await failure(redrive(bq, DLQ));
+  const { message, result } = await assertRedriveFails(redrive(bq, DLQ));
+  // The first batch has the message for "billing" and 99 others.
   assert.match(message, /'orders.dlq' \(99 redriven, 1 skipped\): billing is full$/);
   assert.equal(result.items[0]!.skipped, "publishFailed");
-  assert.deepEqual(await bodiesOn(bq, DLQ), [...records(101).slice(99), TARGETS[0]]);
+  assert.deepEqual(await bodiesOn(bq, DLQ), [...deadLetters(101).slice(99), TARGET_CASES[0]]);
 });
 
-testWith("does not acknowledge when the restore fails (C187)", records(2), async (bq) => {
+testRedrive("does not acknowledge when the restore fails (C187)", deadLetters(2), async (bq) => {
   refusePublishes(bq, "orders", DLQ);
-  assert.equal((await failure(redrive(bq, DLQ))).result.redriven, 0);
-  assert.deepEqual((await bodiesOn(bq, DLQ)).sort(), records(2));
+  assert.equal((await assertRedriveFails(redrive(bq, DLQ))).result.redriven, 0);
+  assert.deepEqual((await bodiesOn(bq, DLQ)).sort(), deadLetters(2));
 });
 
-testWith("reports a failed restore and a failed rewind together (C195)", ["x"], async (bq) => {
+testRedrive("reports a failed restore and a failed requeue together (C195)", ["x"], async (bq) => {
   refusePublishes(bq, DLQ);
   refuseSettles(bq);
-  const { cause } = await failure(redrive(bq, DLQ));
-  assert.ok(cause instanceof AggregateError);
+  const { cause } = await assertRedriveFails(redrive(bq, DLQ));
+  assert.ok(cause instanceof AggregateError, `the cause is ${cause}`);
   assert.deepEqual(cause.errors.map(({ message }) => message), [`${DLQ} is full`, "no return"]);
 });
 
-testWith("counts the messages whose acknowledgement fails", records(2), async (bq) => {
+testRedrive("counts the messages whose acknowledgement fails", deadLetters(2), async (bq) => {
   refuseSettles(bq);
-  const { result } = await failure(redrive(bq, DLQ));
-  assert.deepEqual([result.redriven, result.unacknowledged], [2, 2]);
+  const { result } = await assertRedriveFails(redrive(bq, DLQ));
+  assert.equal(result.redriven, 2);
+  assert.equal(result.unacknowledged, 2);
 });
 
-for (const [name, moved] of [["select", 0], ["onProgress", 100]] as const) {
-  testWith(`stops and loses nothing when ${name} throws`, records(120), async (bq) => {
+// `select` runs before the first batch moves, and `onProgress` runs after it.
+const CALLBACKS = [{ name: "select", moved: 0 }, { name: "onProgress", moved: 100 }];
+
+for (const { name, moved } of CALLBACKS) {
+  testRedrive(`stops and loses nothing when ${name} throws`, deadLetters(120), async (bq) => {
     const thrown = new Error("a bug");
-    const { cause, result } = await failure(
+    const { cause, result } = await assertRedriveFails(
       redrive(bq, DLQ, { [name]: () => Promise.reject(thrown) }),
     );
-    assert.deepEqual([cause, result.redriven], [thrown, moved]);
+    assert.deepEqual(cause, thrown);
+    assert.equal(result.redriven, moved);
     assert.equal((await bodiesOn(bq, DLQ)).length, 120 - moved);
   });
 }
 
-testWith("does not wait forever for a silent broker", records(1), async (bq, clock) => {
+testRedrive("rejects after 90 s if subscribe() hangs", deadLetters(1), async (bq, clock) => {
   bq.transport.subscribe = () => new Promise(() => {});
-  const failed = failure(redrive(bq, DLQ));
+  const failed = assertRedriveFails(redrive(bq, DLQ));
   await clock.advance(0);
   await clock.advance(90_000);
   assert.match((await failed).message, /Cannot subscribe: no response within 90000 ms/);
 });
 
-testWith("closes only a transport that it opened", ["x"], async (bq) => {
+testRedrive("does not close a transport that was already open", ["x"], async (bq) => {
   await redrive(bq.transport, DLQ, { dryRun: true });
   assert.deepEqual(await bodiesOn(bq, DLQ), ["x"]);
+});
+
+test("redrive() closes a transport that it opened", async () => {
   const transport = memory();
   await redrive(transport, DLQ);
   await assert.rejects(transport.size(DLQ), { code: "closed" });
 });
 
-testWith("rejects wrong arguments", [], async (bq) => {
-  const key = new Uint8Array(32);
-  const cases: [object, RegExp][] = [
-    [{ dryrun: true }, /'dryrun'/],
-    [{ max: -1 }, /'max' to -1/],
-    [{ rate: 0 }, /'rate' to 0/],
-    [{ toQueue: DLQ }, /a queue other than/],
-    [{ bypass: "secret" }, /'bypass' to a string:/],
-    [{ bypass: {} }, /at least one id to a key/],
-    [{ bypass: { keys: { a: key, b: key } } }, /'bypass.current'.*one of a, b/],
-  ];
-  const code = "invalid_option";
-  for (const [options, message] of cases) {
-    await assert.rejects(redrive(bq, DLQ, options as RedriveOptions), { code, message });
-  }
-  await assert.rejects(redrive(bq, ""), { code });
-  await assert.rejects(redrive("redis://" as never, DLQ), { code, message: /neither a client/ });
+const KEY = new Uint8Array(32);
+const INVALID_OPTIONS: readonly { what: string; options: object; message: RegExp }[] = [
+  { what: "a misspelled option", options: { dryrun: true }, message: /'dryrun'/ },
+  { what: "a negative max", options: { max: -1 }, message: /'max' to -1/ },
+  { what: "a rate of zero", options: { rate: 0 }, message: /'rate' to 0/ },
+  { what: "its own queue as toQueue", options: { toQueue: DLQ }, message: /a queue other than/ },
+  { what: "a string as bypass", options: { bypass: "secret" }, message: /'bypass' to a string:/ },
+  { what: "bypass without keys", options: { bypass: {} }, message: /at least one id to a key/ },
+  {
+    what: "two bypass keys without current",
+    options: { bypass: { keys: { a: KEY, b: KEY } } },
+    message: /'bypass.current'.*one of a, b/,
+  },
+];
+
+for (const { what, options, message } of INVALID_OPTIONS) {
+  testRedrive(`rejects ${what}`, [], async (bq) => {
+    await assert.rejects(redrive(bq, DLQ, options as RedriveOptions), {
+      code: "invalid_option",
+      message,
+    });
+  });
+}
+
+testRedrive("rejects an empty queue name", [], async (bq) => {
+  await assert.rejects(redrive(bq, ""), { code: "invalid_option" });
 });
 
-testWith("removes an inherited marker, and keeps other headers (C196)", [], async (bq) => {
-  await bq.publishRaw(DLQ, bytes(record("a")), { headers: { "bq-replay-bypass": "1", a: "b" } });
+test("redrive() rejects a URL in place of a client", async () => {
+  await assert.rejects(redrive("redis://" as never, DLQ), {
+    code: "invalid_option",
+    message: /neither a client/,
+  });
+});
+
+testRedrive("removes an inherited marker, and keeps other headers (C196)", [], async (bq) => {
+  await bq.publishRaw(DLQ, bytes(deadLetter("a")), {
+    headers: { "bq-replay-bypass": "1", a: "b" },
+  });
   await redrive(bq, DLQ);
   const [moved] = await Array.fromAsync(bq.peek("orders"));
   assert.deepEqual({ ...moved?.headers }, { a: "b" });
 });
 
-testWith("skips a message whose header names another version (C192)", records(1), async (bq) => {
-  const peek = bq.transport.peek!.bind(bq.transport);
-  bq.transport.peek = async function* (...args) {
-    for await (const message of peek(...args)) yield { ...message, schemaVersion: "2" };
-  };
-  assert.equal((await redrive(bq, DLQ, { dryRun: true })).items[0]?.skipped, "unreadable");
-});
+testRedrive(
+  "skips a message whose header names another version (C192)",
+  deadLetters(1),
+  async (bq) => {
+    const peek = bq.transport.peek!.bind(bq.transport);
+    bq.transport.peek = async function* (...args) {
+      for await (const message of peek(...args)) yield { ...message, schemaVersion: "2" };
+    };
+    assert.equal((await redrive(bq, DLQ, { dryRun: true })).items[0]?.skipped, "unreadable");
+  },
+);
 
-test("redrive() warns when a broker without snapshots falls silent before the last message", async () => {
-  const [clock, transport, warnings] = [fakeClock(), memory(), [] as string[]];
+test("redrive() warns when a broker without snapshots stops delivering before the last message", async () => {
+  const clock = fakeClock();
+  const transport = memory();
+  const warnings: string[] = [];
   const bq = new BabelQueue(transport, {
     clock,
-    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+    onEvent(event) {
+      if (event.type === "warning") warnings.push(event.message);
+    },
   });
   const subscribe = transport.subscribe.bind(transport);
-  let left = 2;
+  let remainingReceives = 2;
   transport.subscribe = async (queue, options) => {
     if (options.snapshot) throw new BabelQueueError("unsupported", "no snapshots");
     const subscription = await subscribe(queue, options);
     const receive = subscription.receive.bind(subscription);
-    subscription.receive = (_, waitMs) => left-- > 0 ? receive(1, waitMs) : Promise.resolve([]);
+    subscription.receive = (_, waitMs) => {
+      if (remainingReceives <= 0) return Promise.resolve([]);
+      remainingReceives--;
+      return receive(1, waitMs);
+    };
     return subscription;
   };
-  for (const body of records(3)) await bq.publishRaw(DLQ, bytes(body));
+  for (const body of deadLetters(3)) await bq.publishRaw(DLQ, bytes(body));
   assert.equal((await redrive(bq, DLQ)).redriven, 2);
-  left = Infinity;
+
+  // The broker recovers, so the second redrive finishes without another warning.
+  remainingReceives = Infinity;
   assert.equal((await redrive(bq, DLQ)).redriven, 1);
   await bq.close();
   assert.equal(warnings.length, 1);
   assert.match(warnings[0]!, /stopped reading 'orders\.dlq' after 2 of 3 messages/);
 });
 
-test("redrive() warns of a message that another run has moved too", async () => {
+test("redrive() warns of a duplicate if a concurrent redrive has moved the same message", async () => {
   const warnings: string[] = [];
   const bq = new BabelQueue(memory(), {
-    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+    onEvent(event) {
+      if (event.type === "warning") warnings.push(event.message);
+    },
   });
-  await bq.publishRaw(DLQ, bytes(record("m")));
+  await bq.publishRaw(DLQ, bytes(deadLetter("m")));
   const select = async (): Promise<boolean> => (await redrive(bq, DLQ)).redriven === 1;
   const { unacknowledged } = await redrive(bq, DLQ, { select });
-  assert.deepEqual([unacknowledged, (await bq.size("orders")).ready, warnings.length], [1, 2, 1]);
+  assert.equal(unacknowledged, 1);
+  assert.equal((await bq.size("orders")).ready, 2);
+  assert.equal(warnings.length, 1);
   assert.match(warnings[0]!, /^1 of the messages .* may have been duplicated/);
   await bq.close();
 });
 
-testWith(
-  "reads the URL that Laravel records on SQS as the name of its queue",
+testRedrive(
+  "extracts the queue name from an SQS URL that Laravel recorded, and leaves other URLs unchanged",
   [
     "https://sqs.eu-central-1.amazonaws.com/123456789012/mail.fifo",
     "http://localhost:9324/queue/mail",
     "https://shop.example/hooks",
   ]
-    .map((url) => record("m", { original_queue: url })),
+    .map((url) => deadLetter("m", { original_queue: url })),
   async (bq) => {
     const { items } = await redrive(bq, DLQ);
     assert.deepEqual(items.map(({ to }) => to), [
@@ -335,6 +431,10 @@ testWith(
 );
 
 const FULL_NAME = "persistent://public/shop/orders";
+/**
+ * Each dead letter is on `<owner>.dlq`, with `recorded` as its `original_queue`. `topics` lists the
+ * topics that exist, and is undefined if the broker refuses the lookup. `to` is the target.
+ */
 const SPELLINGS = [
   { owner: FULL_NAME, recorded: "orders", topics: [FULL_NAME], to: FULL_NAME },
   { owner: "orders", recorded: "shop.orders", topics: ["orders"], to: "orders" },
@@ -344,17 +444,19 @@ const SPELLINGS = [
   { owner: "orders", recorded: "mail", topics: ["orders"], to: "mail" },
 ];
 
-testWith(
-  "respells a topic only if it is missing, and the dead letters' own exists",
-  [],
-  async (bq) => {
-    for (const { owner, recorded, topics, to } of SPELLINGS) {
+// The owner's spelling of a topic is used only if that topic exists and the recorded one does not.
+for (const { owner, recorded, topics, to } of SPELLINGS) {
+  const existing = topics ? `[${topics.join(", ")}]` : "unknown";
+  testRedrive(
+    `moves a message for '${recorded}' from '${owner}.dlq' to '${to}' if the topics are ${existing}`,
+    [],
+    async (bq) => {
       const useOf = (topic: string) =>
         topics ? Promise.resolve({ exists: topics.includes(topic) }) : Promise.reject("forbidden");
       Object.assign(bq.transport, { forTools: { groups: {}, useOf } });
-      await bq.publishRaw(`${owner}.dlq`, bytes(record("a", { original_queue: recorded })));
+      await bq.publishRaw(`${owner}.dlq`, bytes(deadLetter("a", { original_queue: recorded })));
       const { items } = await redrive(bq, `${owner}.dlq`);
-      assert.deepEqual(items.map((item) => item.to), [to], `${recorded} beside ${topics}`);
-    }
-  },
-);
+      assert.deepEqual(items.map((item) => item.to), [to]);
+    },
+  );
+}

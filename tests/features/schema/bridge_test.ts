@@ -1,5 +1,10 @@
 /**
- * The bridge between definitions and registries: `jsonSchemaOf`, `standardSchema`, `registryFiles`, `contractsModule`.
+ * Tests the conversions between message definitions and JSON Schema in `features/schema/`:
+ * `jsonSchemaOf`, `standardSchema`, `registryFiles` and `contractsModule`.
+ *
+ * A _definition_ is the result of `defineMessage`. A _mark_ is the keyword `x-gdpr-sensitive`,
+ * which selects a field for encryption. A _registry_ is a folder of schemas with the index
+ * `registry.json`.
  *
  * @module
  * @level short
@@ -28,20 +33,20 @@ import {
 import { test } from "../../fixtures/harness.ts";
 
 const URN = "urn:babel:users:created";
-const CONTACT = { "x-gdpr-sensitive": "contact" };
+const CONTACT_MARK = { "x-gdpr-sensitive": "contact" };
 const MARK = { "x-gdpr-sensitive": true };
 
-/** A definition whose library exports this schema. */
-function exporting(exported: unknown): MessageDefinition<unknown, unknown> {
+/** Creates a definition whose validator exports the given JSON Schema. */
+function definitionFrom(exported: unknown): MessageDefinition<unknown, unknown> {
   return defineMessage(URN, standardSchema<unknown>(exported as JsonSchema));
 }
 
-test("jsonSchemaOf() gives what a zod definition takes, marks included", () => {
+test("jsonSchemaOf() returns the input schema of a zod definition, including its marks", () => {
   const definition = defineMessage(
     URN,
     z.object({
       id: z.int().min(1),
-      email: z.string().min(3).meta(CONTACT),
+      email: z.string().min(3).meta(CONTACT_MARK),
       currency: z.enum(["EUR", "USD"]).default("EUR"),
       born: z.string().meta(MARK).transform((text) => new Date(text)),
       tags: z.array(z.strictObject({ tag: z.literal("x") })).optional(),
@@ -54,7 +59,7 @@ test("jsonSchemaOf() gives what a zod definition takes, marks included", () => {
     required: ["id", "email", "born"],
     properties: {
       id: { type: "integer", minimum: 1, maximum: Number.MAX_SAFE_INTEGER },
-      email: { type: "string", minLength: 3, ...CONTACT },
+      email: { type: "string", minLength: 3, ...CONTACT_MARK },
       currency: { type: "string", enum: ["EUR", "USD"], default: "EUR" },
       born: { type: "string", ...MARK },
       tags: {
@@ -70,97 +75,116 @@ test("jsonSchemaOf() gives what a zod definition takes, marks included", () => {
   });
 });
 
-test("zod and the exported schema refuse the same values", async () => {
+test("zod and the exported schema accept and reject the same values", async () => {
   const shape = z.strictObject({ id: z.int().min(1), name: z.string().min(2), n: z.number() });
   const exported = jsonSchemaOf(defineMessage(URN, shape));
-  const good = { id: 1, name: "\u{1F600}a", n: 0.5 };
-  const rows: [object, boolean][] = [
-    [good, true],
-    [{ ...good, id: 0 }, false],
-    [{ ...good, id: 1.5 }, false],
-    [{ ...good, name: "a" }, false],
-    [{ ...good, n: "1" }, false],
-    [{ ...good, more: 1 }, false],
-    [{ id: 1, n: 1 }, false],
+  const validData = { id: 1, name: "\u{1F600}a", n: 0.5 };
+  const cases = [
+    { data: validData, isValid: true },
+    { data: { ...validData, id: 0 }, isValid: false },
+    { data: { ...validData, id: 1.5 }, isValid: false },
+    { data: { ...validData, name: "a" }, isValid: false },
+    { data: { ...validData, n: "1" }, isValid: false },
+    { data: { ...validData, more: 1 }, isValid: false },
+    { data: { id: 1, n: 1 }, isValid: false },
   ];
-  for (const [data, accepted] of rows) {
-    assert.equal(shape.safeParse(data).success, accepted, JSON.stringify(data));
-    assert.equal(validateSchema(exported, data) === null, accepted, JSON.stringify(data));
+  for (const { data, isValid } of cases) {
+    const expectation = `must ${isValid ? "accept" : "reject"} ${JSON.stringify(data)}`;
+    assert.equal(shape.safeParse(data).success, isValid, `zod ${expectation}`);
+    assert.equal(validateSchema(exported, data) === null, isValid, `the export ${expectation}`);
   }
-  const result = await shape["~standard"].validate(good);
+  const result = await shape["~standard"].validate(validData);
   assert.equal(result.issues, undefined);
 });
 
-test("references are replaced by what they name, so that marks below them are found", () => {
+test("jsonSchemaOf() inlines references, so that sensitivePaths() finds the marks inside them", () => {
   const address = z.object({ line: z.string().meta(MARK) }).meta({ id: "Address" });
-  const found = jsonSchemaOf(defineMessage(URN, z.object({ home: address, work: address })));
-  assert.deepEqual(sensitivePaths(found).map(({ path }) => path), ["home.line", "work.line"]);
-  assert.equal(found["definitions"], undefined);
-  const escaped = jsonSchemaOf(exporting({
+  const converted = jsonSchemaOf(defineMessage(URN, z.object({ home: address, work: address })));
+  assert.deepEqual(sensitivePaths(converted).map(({ path }) => path), ["home.line", "work.line"]);
+  assert.equal(converted["definitions"], undefined);
+});
+
+test("jsonSchemaOf() resolves escaped and chained references", () => {
+  const escaped = jsonSchemaOf(definitionFrom({
     properties: {
-      a: { $ref: "#/$defs/a~1b~0c", ...CONTACT },
+      a: { $ref: "#/$defs/a~1b~0c", ...CONTACT_MARK },
       b: { allOf: [{ $ref: "#/$defs/d" }] },
     },
     $defs: { "a/b~c": { type: "string" }, d: { $ref: "#/$defs/a~1b~0c" } },
   }));
   assert.deepEqual(escaped, {
-    properties: { a: { type: "string", ...CONTACT }, b: { type: "string" } },
+    properties: { a: { type: "string", ...CONTACT_MARK }, b: { type: "string" } },
   });
 });
 
-test("a recursive schema is cut at the recursion", () => {
+test("jsonSchemaOf() replaces a recursive reference with an empty schema", () => {
   const node: JsonSchema = {
     type: "object",
     properties: { value: { type: "string" }, next: { $ref: "#/definitions/node" } },
   };
-  const found = jsonSchemaOf(exporting({ ...node, definitions: { node } }));
+  const converted = jsonSchemaOf(definitionFrom({ ...node, definitions: { node } }));
   const inner = { type: "object", properties: { value: { type: "string" }, next: {} } };
-  assert.deepEqual(found, {
+  assert.deepEqual(converted, {
     type: "object",
     properties: { value: { type: "string" }, next: inner },
   });
 });
 
-test("a mark on an alternative marks the member itself", () => {
-  const found = jsonSchemaOf(
-    defineMessage(URN, z.object({ phone: z.string().meta(CONTACT).nullable() })),
+test("jsonSchemaOf() applies a mark on one alternative of a nullable field to the whole field", () => {
+  const converted = jsonSchemaOf(
+    defineMessage(URN, z.object({ phone: z.string().meta(CONTACT_MARK).nullable() })),
   );
-  assert.deepEqual(sensitivePaths(found), [{ path: "phone", category: "contact" }]);
+  assert.deepEqual(sensitivePaths(converted), [{ path: "phone", category: "contact" }]);
 });
 
-const NODE = { properties: { secret: MARK, next: { $ref: "#/definitions/node" } } };
-for (
-  const [where, exported] of [
-    ["below an alternative", { properties: { a: { anyOf: [{ properties: { b: MARK } }, {}] } } }],
-    ["in patternProperties", { properties: { a: { patternProperties: { b: MARK } } } }],
-    ["in additionalProperties", { properties: { a: { additionalProperties: MARK } } }],
-    ["in tuple items", { properties: { a: { items: [MARK] } } }],
-    ["in a schema that holds itself", { ...NODE, definitions: { node: NODE } }],
-    ["below a reference in a keyword that no SDK follows", {
+const RECURSIVE_NODE = { properties: { secret: MARK, next: { $ref: "#/definitions/node" } } };
+const INEFFECTIVE_MARKS = [
+  {
+    where: "below an alternative",
+    exported: { properties: { a: { anyOf: [{ properties: { b: MARK } }, {}] } } },
+  },
+  {
+    where: "in patternProperties",
+    exported: { properties: { a: { patternProperties: { b: MARK } } } },
+  },
+  {
+    where: "in additionalProperties",
+    exported: { properties: { a: { additionalProperties: MARK } } },
+  },
+  { where: "in tuple items", exported: { properties: { a: { items: [MARK] } } } },
+  {
+    where: "in a recursive schema",
+    exported: { ...RECURSIVE_NODE, definitions: { node: RECURSIVE_NODE } },
+  },
+  {
+    where: "below a reference in a keyword that no SDK follows",
+    exported: {
       properties: { a: { not: { $ref: "#/definitions/b" } } },
       definitions: { b: { properties: { c: MARK } } },
-    }],
-  ] as const
-) {
+    },
+  },
+];
+
+for (const { where, exported } of INEFFECTIVE_MARKS) {
   test(`jsonSchemaOf() refuses a mark that encrypts nothing: ${where}`, () => {
-    assert.throws(() => jsonSchemaOf(exporting(exported)), {
+    assert.throws(() => jsonSchemaOf(definitionFrom(exported)), {
       code: "invalid_option",
       message: /'urn:babel:users:created': the 'x-gdpr-sensitive' mark at '(a|next)/,
     });
   });
 }
 
-test("a mark in values, and a property that is called like the mark, are no marks", () => {
+test("jsonSchemaOf() does not treat x-gdpr-sensitive as a mark in a literal value or as a property name", () => {
   const exported = {
     properties: {
       a: { enum: [MARK], default: MARK, anyOf: [{ const: MARK }] },
       "x-gdpr-sensitive": { type: "string" },
     },
   };
-  assert.deepEqual(jsonSchemaOf(exporting(exported)), exported);
+  assert.deepEqual(jsonSchemaOf(definitionFrom(exported)), exported);
 });
 
-test("jsonSchemaOf() refuses a schema that offers no JSON Schema, or cannot", () => {
+test("jsonSchemaOf() throws if the validation library does not provide JSON Schema", () => {
   const plain = defineMessage(URN, {
     "~standard": { version: 1, vendor: "plain", validate: (value) => ({ value }) },
   });
@@ -169,45 +193,63 @@ test("jsonSchemaOf() refuses a schema that offers no JSON Schema, or cannot", ()
     message: /'urn:babel:users:created': plain does not provide/,
   };
   assert.throws(() => jsonSchemaOf(plain), expected);
-  const set = defineMessage(URN, z.object({ tags: z.set(z.string()) }));
-  assert.throws(() => jsonSchemaOf(set), { code: "unsupported", message: /'tags'/ });
-  for (const exported of [null, [], "x", 5]) {
-    const odd = exporting({});
-    Object.assign(odd.schema["~standard"], { jsonSchema: { input: () => exported } });
-    assert.throws(() => jsonSchemaOf(odd), { code: "unsupported" });
-  }
 });
 
-test("standardSchema() checks as the contract does and says it in its words", async () => {
-  const exact = { type: "object", required: ["a"], properties: { a: { items: {} } } };
-  const list = standardSchema<object>({
-    ...exact,
+test("jsonSchemaOf() throws for a field that JSON Schema cannot express, and names the field", () => {
+  const set = defineMessage(URN, z.object({ tags: z.set(z.string()) }));
+  assert.throws(() => jsonSchemaOf(set), { code: "unsupported", message: /'tags'/ });
+});
+
+for (const exported of [null, [], "x", 5]) {
+  test(`jsonSchemaOf() throws if the library exports ${JSON.stringify(exported)} as its schema`, () => {
+    const definition = definitionFrom({});
+    Object.assign(definition.schema["~standard"], { jsonSchema: { input: () => exported } });
+    assert.throws(() => jsonSchemaOf(definition), { code: "unsupported" });
+  });
+}
+
+/** Creates a validator that requires `a` to be an array of strings. */
+function stringListSchema() {
+  return standardSchema<object>({
+    type: "object",
+    required: ["a"],
     properties: { a: { type: "array", items: { type: "string" } } },
   });
+}
+
+test("standardSchema() returns a valid value, or an issue with the contract's violation code", () => {
+  const list = stringListSchema();
   const validate = (value: unknown): unknown => list["~standard"].validate(value);
   assert.deepEqual(validate({ a: ["x"] }), { value: { a: ["x"] } });
   assert.deepEqual(validate({ a: ["x", 1] }), {
     issues: [{ message: "not_a_string", path: ["a[1]"] }],
   });
   assert.deepEqual(validate([]), { issues: [{ message: "not_an_object", path: [] }] });
+});
+
+test("publish() rejects data that violates a standardSchema(), with the path and violation code", async () => {
   const bq = new BabelQueue(memory());
-  const definition = defineMessage(URN, list);
+  const definition = defineMessage(URN, stringListSchema());
   await assert.rejects(bq.publish(definition, { a: [1] }), { violation: "a[0]: not_a_string" });
   await assert.rejects(bq.publish(definition, {}), { violation: "a: missing_required" });
   await assert.rejects(bq.publish(definition, [] as object), {
     violation: "<root>: not_an_object",
   });
   await bq.close();
-  const given = jsonSchemaOf(definition) as { properties: object };
-  Object.assign(given.properties, { b: {} });
+});
+
+test("changing the result of jsonSchemaOf() does not change the definition", () => {
+  const definition = defineMessage(URN, stringListSchema());
+  const converted = jsonSchemaOf(definition) as { properties: object };
+  Object.assign(converted.properties, { b: {} });
   assert.deepEqual(Object.keys(jsonSchemaOf(definition)["properties"] as object), ["a"]);
 });
 
-test("registryFiles() writes what directoryProvider() reads", () => {
+test("directoryProvider() reads back the schemas from the files of registryFiles()", () => {
   mkdirSync(".out", { recursive: true });
   const folder = mkdtempSync(join(".out", "registry-"));
   try {
-    const users = defineMessage(URN, z.object({ email: z.string().meta(CONTACT) }));
+    const users = defineMessage(URN, z.object({ email: z.string().meta(CONTACT_MARK) }));
     const orders = defineMessage("urn:babel:orders:created", z.object({ id: z.int() }));
     for (const [name, text] of registryFiles([users, orders])) {
       assert.match(name, /^[\w.-]+\.json$/);
@@ -215,14 +257,17 @@ test("registryFiles() writes what directoryProvider() reads", () => {
     }
     const registry = directoryProvider(join(folder, "registry.json"));
     assert.deepEqual(registry.urns, [URN, "urn:babel:orders:created"]);
-    for (const one of [users, orders]) {
-      assert.deepEqual(registry.schemaFor(one.urn), jsonSchemaOf(one));
+    for (const definition of [users, orders]) {
+      assert.deepEqual(registry.schemaFor(definition.urn), jsonSchemaOf(definition));
     }
   } finally {
     rmSync(folder, { recursive: true });
   }
-  const [a, b] = ["urn:a:b", "urn:a.b"].map((urn) => defineMessage(urn, z.object({})));
-  assert.throws(() => registryFiles([a!, b!]), {
+});
+
+test("registryFiles() refuses two URNs that would have the same file name", () => {
+  const definitions = ["urn:a:b", "urn:a.b"].map((urn) => defineMessage(urn, z.object({})));
+  assert.throws(() => registryFiles(definitions), {
     code: "invalid_option",
     message: /'urn:a\.b'.*'urn\.a\.b\.json'/,
   });
@@ -235,10 +280,10 @@ test("registryFiles() refuses a URN whose file would replace the index", () => {
   });
 });
 
-test("one definition is the source of types, validation and encryption", async () => {
+test("with definitionProvider(), one definition supplies types, validation and encryption", async () => {
   const definition = defineMessage(
     URN,
-    z.object({ id: z.int(), phone: z.string().meta(CONTACT).nullable() }),
+    z.object({ id: z.int(), phone: z.string().meta(CONTACT_MARK).nullable() }),
   );
   const schemas = definitionProvider([definition]);
   const bq = new BabelQueue(memory(), { queue: "users", deadLetter: true });
@@ -248,6 +293,7 @@ test("one definition is the source of types, validation and encryption", async (
   bq.handle(definition, ({ phone }) => void seen.push(phone));
   await bq.publish(definition, { id: 1, phone: "+49" });
   await bq.publish(definition, { id: 1, phone: null });
+  // On the queue, both values are base64 ciphertext.
   for await (const { body } of bq.peek()) {
     const { data } = JSON.parse(text(body));
     assert.match(data.phone, /^[A-Za-z0-9+/]{40,}={0,2}$/);
@@ -260,79 +306,94 @@ test("one definition is the source of types, validation and encryption", async (
   assert.deepEqual(seen, ["+49", null]);
 });
 
-test("a generated contract types what is published and handled, and checks it", async () => {
+test("a generated contract gives publish() and handlers their types, and rejects invalid data", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
-  const seen: [number, "EUR" | "USD", string | undefined][] = [];
+  const seen: { id: number; currency: "EUR" | "USD"; detail: string | undefined }[] = [];
   bq.handle(OrdersCreated, ({ order_id, currency, items }) => {
-    seen.push([order_id, currency, items?.[0]?.sku]);
+    seen.push({ id: order_id, currency, detail: items?.[0]?.sku });
   });
   bq.handle(UsersCreated, (user) => {
     const line: string | undefined = user.address?.line;
-    seen.push([user.user_id, "EUR", line]);
+    seen.push({ id: user.user_id, currency: "EUR", detail: line });
   });
   await bq.publish(OrdersCreated, { order_id: 7, currency: "USD", items: [{ sku: "A" }] });
   await bq.publish(UsersCreated, { user_id: 8, email: "a@b", more: true });
   await bq.consume({ waitMs: 0 });
-  assert.deepEqual(seen, [[7, "USD", "A"], [8, "EUR", undefined]]);
-  const wrong = [
-    // @ts-expect-error a text is no number
+  assert.deepEqual(seen, [{ id: 7, currency: "USD", detail: "A" }, {
+    id: 8,
+    currency: "EUR",
+    detail: undefined,
+  }]);
+
+  const invalidPublishes = [
+    // @ts-expect-error order_id must be a number
     () => bq.publish(OrdersCreated, { order_id: "7", currency: "USD" }),
     // @ts-expect-error no such currency
     () => bq.publish(OrdersCreated, { order_id: 7, currency: "GBP" }),
-    // @ts-expect-error the schema is closed
+    // @ts-expect-error the schema allows no additional properties
     () => bq.publish(OrdersCreated, { order_id: 7, currency: "USD", more: 1 }),
-    // @ts-expect-error a member is missing
+    // @ts-expect-error email is required
     () => bq.publish(UsersCreated, { user_id: 8 }),
   ];
-  for (const publish of wrong) await assert.rejects(publish(), { code: "invalid_payload" });
+  for (const publish of invalidPublishes) {
+    await assert.rejects(
+      publish(),
+      { code: "invalid_payload" },
+      `${publish} must reject with invalid_payload`,
+    );
+  }
   await bq.close();
 });
 
-/** A schema, and the type that is written for it. */
-const TYPES: readonly (readonly [JsonSchema, string])[] = [
-  [{}, "unknown"],
-  [{ type: ["string", "null"] }, "string | null"],
-  [{ type: ["integer", "number"] }, "number"],
-  [
-    { type: "array", items: { type: ["object", "null"] } },
-    "readonly ({\n  readonly [name: string]: unknown;\n} | null)[]",
-  ],
-  [{ anyOf: [{ type: "string" }] }, "unknown"],
-  [{ properties: { a: { type: "string" } } }, "unknown"],
-  [{ type: "null" }, "null"],
-  [{ type: "boolean" }, "boolean"],
-  [{ type: "integer" }, "number"],
-  [{ const: "a" }, '"a"'],
-  [{ const: { a: 1 } }, "unknown"],
-  [{ enum: ["a", 1, null, true], type: "string" }, '"a" | 1 | null | true'],
-  [{ enum: [[1]] }, "unknown"],
-  [{ enum: [] }, "never"],
-  [{ type: "array" }, "readonly unknown[]"],
-  [{ type: "array", items: { enum: ["a", "b"] } }, 'readonly ("a" | "b")[]'],
-  [
-    { type: "array", items: { type: "array", items: { type: "string" } } },
-    "readonly (readonly string[])[]",
-  ],
-  [{ type: "object" }, "{\n  readonly [name: string]: unknown;\n}"],
-  [{ type: "object", additionalProperties: false }, "{ readonly [name: string]: never }"],
-  [
-    {
+const GENERATED_TYPES: readonly { given: JsonSchema; expected: string }[] = [
+  { given: {}, expected: "unknown" },
+  { given: { type: ["string", "null"] }, expected: "string | null" },
+  { given: { type: ["integer", "number"] }, expected: "number" },
+  {
+    given: { type: "array", items: { type: ["object", "null"] } },
+    expected: "readonly ({\n  readonly [name: string]: unknown;\n} | null)[]",
+  },
+  { given: { anyOf: [{ type: "string" }] }, expected: "unknown" },
+  { given: { properties: { a: { type: "string" } } }, expected: "unknown" },
+  { given: { type: "null" }, expected: "null" },
+  { given: { type: "boolean" }, expected: "boolean" },
+  { given: { type: "integer" }, expected: "number" },
+  { given: { const: "a" }, expected: '"a"' },
+  { given: { const: { a: 1 } }, expected: "unknown" },
+  { given: { enum: ["a", 1, null, true], type: "string" }, expected: '"a" | 1 | null | true' },
+  { given: { enum: [[1]] }, expected: "unknown" },
+  { given: { enum: [] }, expected: "never" },
+  { given: { type: "array" }, expected: "readonly unknown[]" },
+  { given: { type: "array", items: { enum: ["a", "b"] } }, expected: 'readonly ("a" | "b")[]' },
+  {
+    given: { type: "array", items: { type: "array", items: { type: "string" } } },
+    expected: "readonly (readonly string[])[]",
+  },
+  { given: { type: "object" }, expected: "{\n  readonly [name: string]: unknown;\n}" },
+  {
+    given: { type: "object", additionalProperties: false },
+    expected: "{ readonly [name: string]: never }",
+  },
+  {
+    given: {
       type: "object",
       required: ["late", "a-b"],
       properties: { "a-b": { type: "string" }, __proto__x: {}, ok: { type: "boolean" } },
       additionalProperties: false,
     },
-    '{\n  readonly "a-b": string;\n  readonly __proto__x?: unknown;\n  readonly ok?: boolean;\n' +
-    "  readonly late: unknown;\n}",
-  ],
+    expected:
+      '{\n  readonly "a-b": string;\n  readonly __proto__x?: unknown;\n  readonly ok?: boolean;\n' +
+      "  readonly late: unknown;\n}",
+  },
 ];
 
-for (const [given, expected] of TYPES) {
-  test(`contractsModule() types ${JSON.stringify(given)}`, () => {
+for (const { given, expected } of GENERATED_TYPES) {
+  test(`contractsModule() generates the TypeScript type for ${JSON.stringify(given)}`, () => {
     const source = contractsModule({ [URN]: given });
-    const from = source.indexOf("export type UsersCreated = ") +
-      "export type UsersCreated = ".length;
-    assert.equal(source.slice(from, source.indexOf(";\n\n/** The message", from)), expected);
+    const prefix = "export type UsersCreated = ";
+    const typeStart = source.indexOf(prefix) + prefix.length;
+    const typeEnd = source.indexOf(";\n\n/** The message", typeStart);
+    assert.equal(source.slice(typeStart, typeEnd), expected);
   });
 }
 
@@ -343,15 +404,21 @@ test("contractsModule() renames its import if a message is called MessageDefinit
   assert.match(source, /export const MessageDefinition: Message_Definition<MessageDefinition> =/);
 });
 
-test("contractsModule() names each message, and says which two have one name", () => {
+test("contractsModule() derives a PascalCase identifier from each URN", () => {
   const source = contractsModule({ "urn:babel:a:b-c_d": {}, "urn:x:2fa": {}, plain: {} });
   for (const name of ["ABCD", "Message2fa", "Plain"]) {
     assert.match(source, new RegExp(`export const ${name}: MessageDefinition<${name}> =`));
   }
+});
+
+test("contractsModule() throws if two URNs give the same identifier, and names both", () => {
   assert.throws(() => contractsModule({ "urn:babel:a:b": {}, "urn:other:a:b": {} }), {
     code: "invalid_option",
     message: /'urn:other:a:b'.*'AB' is already used by 'urn:babel:a:b'/,
   });
+});
+
+test("contractsModule() throws for a URN that gives no identifier", () => {
   assert.throws(() => contractsModule({ "urn:babel:\u{1F600}": {} }), { code: "invalid_option" });
 });
 
@@ -365,22 +432,15 @@ for (const bad of [null, undefined, [], 5, "[]", "{"]) {
 }
 
 for (const bad of [null, undefined, URN, {}, { urn: URN }, { urn: 5, schema: z.object({}) }]) {
-  test(`jsonSchemaOf() and its like refuse ${JSON.stringify(bad)}`, () => {
+  test(`jsonSchemaOf(), definitionProvider() and registryFiles() refuse the definition ${JSON.stringify(bad)}`, () => {
     const given = bad as unknown as MessageDefinition<unknown, unknown>;
-    for (
-      const work of [
-        jsonSchemaOf,
-        ...[definitionProvider, registryFiles].map((many) => {
-          return (one: typeof given) => many([one]);
-        }),
-      ]
-    ) {
-      assert.throws(() => work(given), { code: "invalid_option" });
-    }
+    assert.throws(() => jsonSchemaOf(given), { code: "invalid_option" });
+    assert.throws(() => definitionProvider([given]), { code: "invalid_option" });
+    assert.throws(() => registryFiles([given]), { code: "invalid_option" });
   });
 }
 
-test("no text of a schema leaves its place in the source", () => {
+test("contractsModule() escapes URNs, descriptions and property names, so that they cannot inject code", () => {
   const hostile = {
     type: "object",
     properties: {
@@ -390,10 +450,12 @@ test("no text of a schema leaves its place in the source", () => {
     const: JSON.parse('{"__proto__":{"x":1}}'),
   };
   const source = contractsModule({ "urn:b:*/ alert(1)": hostile });
-  const code = source.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""');
-  assert.ok(!code.includes("*/ alert"), code);
+  const withoutStrings = source.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""');
+  assert.ok(!withoutStrings.includes("*/ alert"), withoutStrings);
   assert.ok(source.includes('["__proto__"]: {'), source);
-  const { const: _, ...typed } = hostile;
-  const types = contractsModule({ [URN]: typed });
+
+  // Without `const`, the generated type lists the property names.
+  const { const: _, ...withoutConst } = hostile;
+  const types = contractsModule({ [URN]: withoutConst });
   assert.ok(types.includes('readonly "\\"]: 1; }; alert(1); type X = { [\\"'), types);
 });

@@ -1,6 +1,7 @@
 /**
- * One of several workers on Redis that share a rate limit. It takes its plan as JSON, works until the queue is
- * empty, and prints its starts.
+ * One of the worker processes that `limited_workers.ts` starts. It takes a `Plan` as a JSON
+ * argument, consumes a Redis queue under a shared rate limit until it is empty, and prints a
+ * `Report` as JSON.
  *
  * @module
  */
@@ -9,32 +10,32 @@ import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis } from "@bq/redis";
-import { type Granted, openStore, recordingStore, type StorePlace } from "../fixture.ts";
+import { openStore, type RecordedGrant, recordingStore, type StoreLocation } from "../fixture.ts";
 
-/** The plan of the program. */
+/** The program's input. */
 export interface Plan {
   readonly redisUrl: string;
   readonly queue: string;
   readonly urn: string;
-  readonly store: StorePlace;
+  readonly store: StoreLocation;
   readonly max: number;
   readonly perMs: number;
-  /** It starts when so many workers are ready. */
+  /** The worker starts consuming once this many workers are ready. */
   readonly workers: number;
 }
 
-/** The output of the program. */
+/** The program's output. */
 export interface Report {
   /** The time at which each handler started, in Unix milliseconds. */
   readonly starts: number[];
-  readonly grants: Granted[];
+  readonly grants: RecordedGrant[];
 }
 
-const { redisUrl, queue, urn, store: place, max, perMs, workers }: Plan = JSON.parse(
+const { redisUrl, queue, urn, store: storeLocation, max, perMs, workers }: Plan = JSON.parse(
   process.argv[2]!,
 );
 const report: Report = { starts: [], grants: [] };
-const { store, close } = await openStore(place);
+const { store, close } = await openStore(storeLocation);
 const bq = new BabelQueue(redis(redisUrl), {
   queue,
   deadLetter: true,
@@ -43,16 +44,18 @@ const bq = new BabelQueue(redis(redisUrl), {
 });
 bq.handle(urn, () => void report.starts.push(Date.now()));
 
-async function sizeOf(name: string): Promise<number> {
+async function countMessages(name: string): Promise<number> {
   const sizes = Object.values(await bq.size(name)).filter((size) => typeof size === "number");
   return sizes.reduce((sum, size) => sum + size, 0);
 }
 
+// Each worker announces itself on a second queue, so that they all start together.
 await bq.publish(urn, {}, { queue: `${queue}-ready` });
-while (await sizeOf(`${queue}-ready`) < workers) await systemClock.sleep(10);
+while (await countMessages(`${queue}-ready`) < workers) await systemClock.sleep(10);
+
 const stop = new AbortController();
 const running = bq.run({ signal: stop.signal });
-while (await sizeOf(queue) > 0) await systemClock.sleep(200);
+while (await countMessages(queue) > 0) await systemClock.sleep(200);
 stop.abort();
 await running;
 await bq.close();

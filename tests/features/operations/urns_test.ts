@@ -63,7 +63,7 @@ test("a worker reports at most 20 URNs, including the failing URN with 300 chara
   }));
 
 test("a URL's credentials in an error do not reach the companion, even if they span the truncation point", () =>
-  withFixture(BROKERS.redis, async ({ clock, client }) => {
+  withFixture(BROKERS.redis, async ({ clock, client, store }) => {
     const { bq } = client(SLOW_RETRIES);
     // The URL starts at index 276, so its password spans the limit of 300 characters.
     const error = new Error(`${"x".repeat(275)} postgres://app:${"hunter2".repeat(200)}@db/shop`);
@@ -72,6 +72,9 @@ test("a URL's credentials in an error do not reach the companion, even if they s
     await clock.advance(4 * SECOND);
     const { message } = (await statuses(bq))[0]!.urns![0]!.lastError!;
     assert.equal(message.slice(276), "postgres://***@db/shop");
+    const storedReports = `${await store.workers(clock.now(), new AbortController().signal)}`;
+    assert.match(storedReports, /postgres:/);
+    assert.doesNotMatch(storedReports, /app:|hunter2/);
   }));
 
 test("a decrypted value that an error quotes does not reach the companion", () =>

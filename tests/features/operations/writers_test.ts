@@ -270,6 +270,8 @@ testWithDeadLetters("export and import keep bytes and headers", [], async (bq) =
   const messagesOn = (queue: string) =>
     Array.fromAsync(search(bq, queue), ({ ref, body }) => ({ ref, body }));
   assert.deepEqual(await messagesOn("copy"), await messagesOn(DLQ));
+  const copies = await Array.fromAsync(search(bq, "copy"));
+  assert.deepEqual({ ...copies.at(-1)?.headers }, { tenant: "é" });
 });
 
 testWithDeadLetters(

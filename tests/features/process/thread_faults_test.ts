@@ -38,8 +38,10 @@ test("/live fails after maxStallMs if the only thread is blocked", async () => {
     },
   });
   const probe = monitor(threads, { maxStallMs: 1_000 });
+  const beforeStall = await probe(new Request("http://localhost/live"));
   await stalled.opened;
   const { status } = await probe(new Request("http://localhost/live"));
   await threads.stop();
+  assert.equal(beforeStall.status, 200);
   assert.equal(status, 503);
 });

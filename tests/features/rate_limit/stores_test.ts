@@ -317,6 +317,9 @@ for (const { name, ignore, open } of await redisClientsOfFile()) {
     async ({ store, countNames }) => {
       await writeThreeNames(store);
       await eventually(async () => await countNames() === 2);
+      const readLimit = (name: string) => store.take(name, { count: 0, max: 1, perMs: HOUR_MS });
+      assertWaitIsAbout((await readLimit("used")).waitMs, HOUR_MS);
+      assertWaitIsAbout((await readLimit("paused")).waitMs, HOUR_MS);
     },
   );
 }

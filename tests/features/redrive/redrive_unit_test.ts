@@ -283,6 +283,7 @@ for (const { name, moved } of CALLBACKS) {
     assert.deepEqual(cause, thrown);
     assert.equal(result.redriven, moved);
     assert.equal((await bodiesOn(bq, DLQ)).length, 120 - moved);
+    assert.equal((await bodiesOn(bq, "orders")).length, moved);
   });
 }
 

@@ -192,6 +192,7 @@ test("replayGuard() accepts both keys during a rotation, each until its ttlMs", 
   });
 });
 
+/** If a row has a secret, its pattern matches the whole message, to prove the secret absent. */
 const INVALID_KEYS = [
   { what: "missing keys", keys: undefined, message: /at least one id to a key/ },
   {
@@ -209,9 +210,14 @@ const INVALID_KEYS = [
   {
     what: "a short key",
     keys: { a: k1.slice(1) },
-    message: /31 bytes long, but the minimum is 32/,
+    message: /^Cannot use the replay key 'a': it is 31 bytes long, but the minimum is 32$/,
   },
-  { what: "a key id with a dot", keys: { "a.b": k1 }, message: /its id must be/ },
+  {
+    what: "a key id with a dot",
+    keys: { "a.b": k1 },
+    message:
+      /^Cannot use the replay key 'a\.b': its id must be 1 to 64 letters, digits, '-' or '_'$/,
+  },
 ];
 
 for (const { what, keys, message } of INVALID_KEYS) {

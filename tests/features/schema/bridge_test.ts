@@ -102,6 +102,7 @@ test("jsonSchemaOf() inlines references, so that sensitivePaths() finds the mark
   const converted = jsonSchemaOf(defineMessage(URN, z.object({ home: address, work: address })));
   assert.deepEqual(sensitivePaths(converted).map(({ path }) => path), ["home.line", "work.line"]);
   assert.equal(converted["definitions"], undefined);
+  assert.doesNotMatch(JSON.stringify(converted), /\$ref/);
 });
 
 test("jsonSchemaOf() resolves escaped and chained references", () => {
@@ -294,7 +295,9 @@ test("with definitionProvider(), one definition supplies types, validation and e
   await bq.publish(definition, { id: 1, phone: "+49" });
   await bq.publish(definition, { id: 1, phone: null });
   // On the queue, both values are base64 ciphertext.
-  for await (const { body } of bq.peek()) {
+  const queued = await Array.fromAsync(bq.peek());
+  assert.equal(queued.length, 2);
+  for (const { body } of queued) {
     const { data } = JSON.parse(text(body));
     assert.match(data.phone, /^[A-Za-z0-9+/]{40,}={0,2}$/);
   }

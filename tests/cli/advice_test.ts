@@ -1,5 +1,6 @@
 /**
- * Tests that every command line in a message, a help text or a page of the manual has a known command and options.
+ * Tests that every `bq` command line in a message, a help text or the manual uses commands and
+ * options that exist. The test learns which exist from the output of `--help` (`cli/run.ts`).
  *
  * @module
  * @level short
@@ -11,7 +12,7 @@ import { join, resolve } from "node:path";
 import { test } from "../fixtures/harness.ts";
 import { assertExitCode, runBq } from "./command.ts";
 
-/** What the help of a command lists. */
+/** The subcommands and options that a command's help lists. */
 interface Grammar {
   readonly commands: ReadonlyMap<string, Grammar>;
   /** True for an option that takes a value. */
@@ -21,10 +22,10 @@ interface Grammar {
 const ROOT = resolve(import.meta.dirname!, "../..");
 const FOLDERS = ["cli", "core", "docs", "examples", "features", "runtime", "transports"];
 
-/** `bq` where a command line can start, and what follows it up to the end of the line or of a code span. */
-const WRITTEN = /(?:^ *|[`"'>]|(?:[|$:&]|npx|bunx|task) )bq (?=([a-z-][^`\n]*))/gm;
+/** Matches `bq` where a command can start, and captures the rest of the line or code span. */
+const LITERAL_COMMAND_LINE = /(?:^ *|[`"'>]|(?:[|$:&]|npx|bunx|task) )bq (?=([a-z-][^`\n]*))/gm;
 /** The same for messages that insert the name under which the program was started. */
-const INSERTED =
+const INTERPOLATED_COMMAND_LINE =
   /(?:\$\{(?:session\.name|command|programName)\}|(?:'| {2})\$\{name\}) (?=([a-z-][^`\n]*))/g;
 
 async function grammarOf(path: readonly string[]): Promise<Grammar> {
@@ -41,7 +42,7 @@ async function grammarOf(path: readonly string[]): Promise<Grammar> {
   return { commands, options };
 }
 
-/** Returns the first word that `bq` would refuse. Advice often leaves out arguments, so those are not checked. */
+/** Returns the first unknown command or option. Ignores arguments, which advice often omits. */
 function unknownWordOf(line: string, grammar: Grammar): string | undefined {
   const plain = line.replace(/\$\{.*?\}|(?<= )(?:'[^']*'|"[^"]*"|<[\w -]+>)/g, "VALUE");
   const words = plain.split(/['"<>|#;&]|[,.](?: |$)/)[0]!.trim().split(/ +/).values();
@@ -67,18 +68,23 @@ function filesIn(folder: string): string[] {
   });
 }
 
-test("every advised command line has a command and options that exist", async () => {
+test("every bq command line in the source and docs uses commands and options that exist", async () => {
   const grammar = await grammarOf([]);
+
+  // First show that a misspelled command and an unknown option are detected.
   assert.equal(unknownWordOf("dlq lst <queue>", grammar), "lst");
   assert.equal(unknownWordOf("--url x jobs list --urn 'a b' --status done", grammar), "--status");
 
   const advice = ["README.md", ...FOLDERS.flatMap(filesIn)].flatMap((file) => {
     const text = readFileSync(join(ROOT, file), "utf8");
-    const patterns = file.startsWith("cli/") ? [WRITTEN, INSERTED] : [WRITTEN];
+    const patterns = file.startsWith("cli/")
+      ? [LITERAL_COMMAND_LINE, INTERPOLATED_COMMAND_LINE]
+      : [LITERAL_COMMAND_LINE];
     return patterns.flatMap((pattern) =>
       Array.from(text.matchAll(pattern), ([, line]) => ({ file, line: line! }))
     );
   });
+  // This bound only guards against patterns that no longer match.
   assert.ok(advice.length > 200, `only ${advice.length} command lines were found`);
   assert.deepEqual(advice.filter(({ line }) => unknownWordOf(line, grammar) !== undefined), []);
 });

@@ -1,6 +1,9 @@
 /**
  * Tests edits that would replace a ciphertext with clear text (`cli/files/clear_text.ts`).
  *
+ * A field is _marked_ if its schema has `x-gdpr-sensitive`. In the dead letters, only `email` is
+ * marked and encrypted. The other fields merely look like ciphertexts.
+ *
  * @module
  * @level short
  */
@@ -38,18 +41,23 @@ const EDITS = [
     warnsOf: ["email"],
   },
   {
-    what: "a possible ciphertext, with a plugin that lacks the schema",
+    what: "a possible ciphertext, with a plugin that does not have the schema",
     config: { plugins: [gdpr({ cipher, schemas: noSchemas })] },
     flags: "--set token=new",
     warnsOf: ["token"],
   },
   { what: "a marked field", config: { cipher, schemas }, flags: "--set email=new" },
-  { what: "a token beside a marked field", config: { cipher, schemas }, flags: "--set token=new" },
-  { what: "a named checksum", flags: "--set digest=new" },
+  {
+    what: "a token alongside a marked field",
+    config: { cipher, schemas },
+    flags: "--set token=new",
+  },
+  { what: "a checksum with a sha256: prefix", flags: "--set digest=new" },
 ];
 
 for (const { what, config, flags, isRefused = false, warnsOf = [] } of EDITS) {
-  const outcome = isRefused ? "is refused" : `warns of ${warnsOf[0] ?? "nothing"}`;
+  const warning = warnsOf.length > 0 ? `warns about ${warnsOf[0]}` : "gives no clear-text warning";
+  const outcome = isRefused ? "is refused" : warning;
   test(`dlq edit of ${what} ${outcome}`, async () => {
     const store = new MemoryStore();
     const visit = new Visit({}, memory({ store }));
@@ -67,6 +75,7 @@ for (const { what, config, flags, isRefused = false, warnsOf = [] } of EDITS) {
     const warnings = stderr.matchAll(/data\.(\w+) looks encrypted/g);
     assert.deepEqual(Array.from(warnings, ([, field]) => field), warnsOf);
     assert.equal(stderr.includes("Cannot change data.email"), isRefused, stderr);
+    // An accepted edit redrives both dead letters.
     assert.equal((await visit.bodies("orders")).length, isRefused ? 0 : 2);
   });
 }

@@ -14,7 +14,7 @@ import { assertExitCode, folderWithConfig, runBq } from "./command.ts";
 
 const PUBLISH = ["publish", URN, "{}"];
 
-test("a warning of the client is printed with one label", async () => {
+test("a client warning is printed with a single 'warning:' prefix", async () => {
   const transport = new ScriptedTransport({
     open: ({ emit }) => void emit({ type: "warning", code: "blocked", message: "low on disk" }),
   });
@@ -25,8 +25,8 @@ test("a warning of the client is printed with one label", async () => {
 test("a command succeeds if the config's onEvent rejects", async () => {
   const onEvent = () => Promise.reject(new Error("down"));
   const cwd = folderWithConfig({ transport: memory(), options: { onEvent } });
-  const lines = await captureConsoleWarnings(async () =>
-    void assertExitCode(await runBq(PUBLISH, { cwd }))
-  );
+  const lines = await captureConsoleWarnings(async () => {
+    assertExitCode(await runBq(PUBLISH, { cwd }));
+  });
   assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: down"]);
 });

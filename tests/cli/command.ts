@@ -1,5 +1,5 @@
 /**
- * Runs `bq`: in this process, as a process with pipes, and on a pseudo-terminal.
+ * Runs `bq` for tests: in this process, as a child process with pipes, or on a pseudo-terminal.
  *
  * @module
  */
@@ -12,14 +12,14 @@ import { mkdirSync, mkdtempSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { environment, eventually, type Platform, platformPath, skip } from "../fixtures/harness.ts";
 
-/** How a command ended, and what it printed. */
+/** A finished command's exit code and output. */
 export interface Ran {
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;
 }
 
-/** The surroundings of a command. */
+/** The environment in which a command runs. */
 export interface Surroundings {
   readonly cwd?: string;
   readonly env?: Readonly<Record<string, string>>;
@@ -27,12 +27,13 @@ export interface Surroundings {
   /** Makes all three streams a terminal of this width. */
   readonly columns?: number;
   readonly signal?: AbortSignal;
+  /** The name under which the program was started, if not `bq`. */
   readonly name?: "babelqueue";
 }
 
 const ROOT = resolve(import.meta.dirname!, "../..");
 
-/** A new folder with these files. */
+/** Creates a folder with these files. */
 export function folderWith(files: Readonly<Record<string, string | Uint8Array>> = {}): string {
   mkdirSync(join(ROOT, ".out/cli"), { recursive: true });
   const folder = mkdtempSync(join(ROOT, ".out/cli/run-"));
@@ -40,15 +41,14 @@ export function folderWith(files: Readonly<Record<string, string | Uint8Array>> 
   return folder;
 }
 
-/** The configs of `folderWithConfig`, which their files import. */
+/** The configs passed to `folderWithConfig`. The generated config files import this array. */
 export const CONFIGS: Config[] = [];
 
-/** A new folder whose `bq.config.js` exports this very object; for commands in this process. */
+/** Creates a folder whose `bq.config.js` exports this same object. Works only with `runBq`. */
 export function folderWithConfig(config: Config): string {
-  const text = `import { CONFIGS } from "${import.meta.url}";\n`;
-  return folderWith({
-    "bq.config.js": `${text}export default CONFIGS[${CONFIGS.push(config) - 1}];`,
-  });
+  const index = CONFIGS.push(config) - 1;
+  const importLine = `import { CONFIGS } from "${import.meta.url}";\n`;
+  return folderWith({ "bq.config.js": `${importLine}export default CONFIGS[${index}];` });
 }
 
 /** Runs a command in this process. */
@@ -69,7 +69,7 @@ export async function runBq(args: readonly string[], given: Surroundings = {}): 
   const code = await run(args, {
     stdin: {
       isTTY,
-      // In pieces that end inside of characters and lines.
+      // Small chunks split lines and multi-byte characters, as a real pipe may.
       async *[Symbol.asyncIterator]() {
         const bytes = Buffer.from(stdin as Uint8Array);
         for (let at = 0; at < bytes.length; at += 7) yield bytes.subarray(at, at + 7);
@@ -85,19 +85,22 @@ export async function runBq(args: readonly string[], given: Surroundings = {}): 
   return { code, ...printed };
 }
 
-/** Asserts the exit code, and shows the output when it differs. */
+/**
+ * Asserts the exit code, and shows the output if it differs. The codes are 0 (done), 1 (failed),
+ * 2 (usage error), 3 (partly done), 4 (broker or companion unreachable) and 130 (interrupted).
+ */
 export function assertExitCode(ran: Ran, code = 0): Ran {
   assert.equal(ran.code, code, `exit code ${ran.code}\n${ran.stdout}\n${ran.stderr}`);
   return ran;
 }
 
-/** The values that a command printed with `--json`. */
+/** Parses the lines that a command printed with `--json`. */
 // deno-lint-ignore no-explicit-any
 export function valuesIn({ stdout }: Pick<Ran, "stdout">): any[] {
   return stdout.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 }
 
-/** The command line that starts `bq` from the source. */
+/** Returns the command line that starts `bq` from the source. */
 export function programOn(platform: Platform): string[] {
   const options = {
     deno: [
@@ -115,7 +118,7 @@ export function programOn(platform: Platform): string[] {
   return [platformPath(platform)!, ...options, join(ROOT, "cli/bin.ts")];
 }
 
-/** A command that runs as a process. */
+/** A command that runs as a child process. */
 export class Running {
   readonly child: ChildProcessWithoutNullStreams;
   readonly ended: Promise<Ran>;
@@ -141,7 +144,7 @@ export class Running {
     spawnSync("sh", ["-c", `kill -INT ${this.child.pid}`]);
   }
 
-  /** Waits until it has printed this. */
+  /** Waits until the output matches `pattern`, and returns stdout so far. */
   async prints(pattern: RegExp): Promise<string> {
     await eventually(
       () => assert.match(this.#printed.stdout + this.#printed.stderr, pattern) ?? true,
@@ -153,7 +156,7 @@ export class Running {
   }
 }
 
-/** True where the `script` of util-linux can make a pseudo-terminal. */
+/** Returns true if util-linux's `script` can create a pseudo-terminal, or else reports a skip. */
 export function hasTerminals(): boolean {
   const found = /util-linux/.test(String(spawnSync("script", ["--version"]).stdout));
   if (!found) skip("a pseudo-terminal", "the tests make it with the `script` of util-linux");

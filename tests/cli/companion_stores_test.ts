@@ -1,5 +1,10 @@
 /**
- * Tests `bq` on the real stores of a companion, and where it waits for workers.
+ * Tests `bq` with companions in Redis and SQL databases (`cli/setup/companions.ts`), and how
+ * `pause` and `resume` wait for workers (`cli/commands/pauses.ts`).
+ *
+ * The _companion_ stores pauses, worker reports and _timers_ (delayed messages). A worker has
+ * _followed_ a pause or resume once its report confirms the change. Exit code 4 means that the
+ * companion is unreachable.
  *
  * @module
  * @level long
@@ -30,55 +35,63 @@ import { ORDER, Shop } from "./shop.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-const onRedis = (line: string, url = broker().url) =>
+const bqOnRedis = (line: string, url = broker().url) =>
   runBq(line.split(" "), { env: { BQ_URL: url } });
 
-crewTest("pause and resume name the workers that have followed", async (crew) => {
-  const [worker, other] = [await crew.worker("web-1"), await crew.worker("web-2", "mail")];
-  const paused = assertExitCode(await crew.bq("pause orders --reason migration --yes"));
-  assert.equal(paused.stdout, "Paused 'orders'.\n  confirmed: web-1 on 'orders'\n");
-  assert.equal(other.health().queues[0]!.paused, undefined);
-  await worker.publish(ORDER, { shop: 7 });
-  assert.match(assertExitCode(await crew.bq("workers orders")).stdout, /paused\b.*: migration/);
-  assert.deepEqual(crew.handled, []);
+crewTest(
+  "pause and resume affect only the queue's workers, and list those that confirm",
+  async (crew) => {
+    const worker = await crew.worker("web-1");
+    const mailWorker = await crew.worker("web-2", "mail");
+    const paused = assertExitCode(await crew.bq("pause orders --reason migration --yes"));
+    assert.equal(paused.stdout, "Paused 'orders'.\n  confirmed: web-1 on 'orders'\n");
+    assert.equal(mailWorker.health().queues[0]!.paused, undefined);
+    await worker.publish(ORDER, { shop: 7 });
+    assert.match(assertExitCode(await crew.bq("workers orders")).stdout, /paused\b.*: migration/);
+    assert.deepEqual(crew.handled, []);
 
-  const [report] = valuesIn(assertExitCode(await crew.bq("resume orders --yes --json")));
-  assert.deepEqual([report.changed, report.followed[0].name, report.pending], [
-    true,
-    "web-1",
-    [],
-  ]);
-  await eventually(() => assert.deepEqual(crew.handled, [7]));
-});
+    const [report] = valuesIn(assertExitCode(await crew.bq("resume orders --yes --json")));
+    assert.equal(report.changed, true);
+    assert.equal(report.followed[0].name, "web-1");
+    assert.deepEqual(report.pending, []);
+    await eventually(() => assert.deepEqual(crew.handled, [7]));
+  },
+);
 
-test("a pause reaches a worker process, and outlasts its kill and restart", async () => {
+test("a paused worker process is still paused after it is killed and restarted", async () => {
   const queue = `q-${crypto.randomUUID()}`;
   const program = [
     ...programOn("deno").slice(0, -1),
     join(import.meta.dirname!, "worker_program.ts"),
   ];
-  const start = (): Running => new Running([...program, broker().url, queue]);
-  const workers = async () =>
-    valuesIn(assertExitCode(await onRedis(`workers ${queue} --json`)))[0].workers;
+  const startWorker = (): Running => new Running([...program, broker().url, queue]);
+  const listWorkers = async () =>
+    valuesIn(assertExitCode(await bqOnRedis(`workers ${queue} --json`)))[0].workers;
   const publish = async (shop: number) =>
-    assertExitCode(await onRedis(`publish ${ORDER} {"shop":${shop}} --queue ${queue}`));
-  let worker = start();
+    assertExitCode(await bqOnRedis(`publish ${ORDER} {"shop":${shop}} --queue ${queue}`));
+  let worker = startWorker();
   try {
     await publish(1);
     await worker.prints(/shop 1/);
-    const [{ followed }] = valuesIn(assertExitCode(await onRedis(`pause ${queue} --yes --json`)));
+
+    // The paused worker is killed without having handled order 2.
+    const [{ followed }] = valuesIn(assertExitCode(await bqOnRedis(`pause ${queue} --yes --json`)));
     assert.equal(followed.length, 1);
     await publish(2);
     worker.child.kill("SIGKILL");
     assert.equal((await worker.ended).stdout, "shop 1\n");
 
-    worker = start();
+    // Its replacement starts paused, and handles order 2 only after the resume.
+    worker = startWorker();
     await eventually(async () => {
-      const [only, ...more] = await workers();
+      const [only, ...more] = await listWorkers();
       return more.length === 0 && only.id !== followed[0].id && only.state === "paused";
     }, { timeoutMs: 60_000 });
-    assert.equal(valuesIn(assertExitCode(await onRedis(`stats ${queue} --json`)))[0].ready, 1);
-    assert.match(assertExitCode(await onRedis(`resume ${queue} --yes`)).stdout, /^ {2}confirmed:/m);
+    assert.equal(valuesIn(assertExitCode(await bqOnRedis(`stats ${queue} --json`)))[0].ready, 1);
+    assert.match(
+      assertExitCode(await bqOnRedis(`resume ${queue} --yes`)).stdout,
+      /^ {2}confirmed:/m,
+    );
     await worker.prints(/shop 2/);
   } finally {
     worker.child.kill("SIGKILL");
@@ -86,39 +99,54 @@ test("a pause reaches a worker process, and outlasts its kill and restart", asyn
   }
 }, { ignore });
 
-test("the broker's own server is only read, and a refusal of that breaks nothing", async () => {
-  const queue = `q-${crypto.randomUUID()}`;
-  const client = new BabelQueue(redis(broker().url), { queue, companion: true });
-  await client.publish(ORDER, { shop: 1 });
-  await client.publish(ORDER, { shop: 2 }, { delayMs: 2.5 * DAY_MS });
-  await client.close();
-  const server = await RespClient.connect(broker().port);
-  const user = async (name: string, ...rules: string[]): Promise<string> => {
-    await server.call("ACL", "SETUSER", name, "reset", "on", ">hunter22", "+@all", ...rules);
-    return broker().url.replace(/\/\/(.*@)?/, `//${name}:hunter22@`);
-  };
-  const reader = await user("reader", "-@write", "~*");
-  const limited = await user("limited", `~${queue}*`);
-  await server.close();
+test(
+  "without --companion, bq only reads timers from Redis, and still works if that is denied",
+  async () => {
+    const queue = `q-${crypto.randomUUID()}`;
+    const client = new BabelQueue(redis(broker().url), { queue, companion: true });
+    await client.publish(ORDER, { shop: 1 });
+    await client.publish(ORDER, { shop: 2 }, { delayMs: 2.5 * DAY_MS });
+    await client.close();
+    const server = await RespClient.connect(broker().port);
+    const createUserUrl = async (name: string, ...rules: string[]): Promise<string> => {
+      await server.call("ACL", "SETUSER", name, "reset", "on", ">hunter22", "+@all", ...rules);
+      return broker().url.replace(/\/\/(.*@)?/, `//${name}:hunter22@`);
+    };
+    const readOnlyUrl = await createUserUrl("reader", "-@write", "~*");
+    const queueKeysOnlyUrl = await createUserUrl("limited", `~${queue}*`);
+    await server.close();
 
-  assert.match(assertExitCode(await onRedis(`stats ${queue}`, reader)).stdout, / 1 +in 2d\n/);
-  const peeked = assertExitCode(await onRedis(`peek ${queue} --json`, reader));
-  assert.deepEqual([valuesIn(peeked).map(({ data }) => data.shop), peeked.stderr], [[1, 2], ""]);
+    // A user who cannot write sees the timer. Its 2.5 days are rounded down.
+    assert.match(
+      assertExitCode(await bqOnRedis(`stats ${queue}`, readOnlyUrl)).stdout,
+      / 1 +in 2d\n/,
+    );
+    const peeked = assertExitCode(await bqOnRedis(`peek ${queue} --json`, readOnlyUrl));
+    assert.deepEqual(valuesIn(peeked).map(({ data }) => data.shop), [1, 2]);
+    assert.equal(peeked.stderr, "");
 
-  const refused = assertExitCode(await onRedis(`stats ${queue} --json`, limited));
-  assert.deepEqual([valuesIn(refused)[0].ready, valuesIn(refused)[0].timers], [1, null]);
-  assert.match(refused.stderr, /^warning: Cannot read the timers\. .*\n$/);
-  assert.equal(valuesIn(assertExitCode(await onRedis(`peek ${queue} --json`, limited))).length, 1);
+    // A user who cannot read the companion's keys still sees the ready message.
+    const refused = assertExitCode(await bqOnRedis(`stats ${queue} --json`, queueKeysOnlyUrl));
+    const [{ ready, timers }] = valuesIn(refused);
+    assert.deepEqual({ ready, timers }, { ready: 1, timers: null });
+    assert.match(refused.stderr, /^warning: Cannot read the timers\. .*\n$/);
+    assert.equal(
+      valuesIn(assertExitCode(await bqOnRedis(`peek ${queue} --json`, queueKeysOnlyUrl))).length,
+      1,
+    );
 
-  // No worker may be there to release a timer, so a publish takes only a companion that was named.
-  const delayed = `publish ${ORDER} {} --queue ${queue} --delay 60`;
-  assert.notEqual((await onRedis(delayed)).code, 0);
-  assertExitCode(await onRedis(`${delayed} --companion ${broker().url}`));
-  assert.equal(valuesIn(assertExitCode(await onRedis(`stats ${queue} --json`)))[0].timers, 2);
-}, { ignore });
+    // The workers may have no companion, and would then never release a timer. So a delayed publish
+    // requires an explicit companion.
+    const delayed = `publish ${ORDER} {} --queue ${queue} --delay 60`;
+    assert.notEqual((await bqOnRedis(delayed)).code, 0);
+    assertExitCode(await bqOnRedis(`${delayed} --companion ${broker().url}`));
+    assert.equal(valuesIn(assertExitCode(await bqOnRedis(`stats ${queue} --json`)))[0].timers, 2);
+  },
+  { ignore },
+);
 
-/** A pause and timers go to the store of a URL, and come back from it. */
-async function keepsState(shop: Shop, url: string): Promise<void> {
+/** Asserts that commands can write, read and remove a pause and timers in the store at `url`. */
+async function assertStoresPausesAndTimers(shop: Shop, url: string): Promise<void> {
   const given = { env: { BQ_COMPANION: url } };
   assertExitCode(await shop.bq("pause orders --reason night --yes", given));
   assert.equal(
@@ -126,6 +154,8 @@ async function keepsState(shop: Shop, url: string): Promise<void> {
     "night",
   );
   assert.match(assertExitCode(await shop.bq("resume orders --yes", given)).stdout, /Resumed/);
+
+  // Import three timers, release one early, and drop the other two.
   const stdin = ["a", "b", "c"].map((body) =>
     JSON.stringify({ queue: "timed", dueAtMs: 4e12, body })
   ).join("\n");
@@ -139,11 +169,15 @@ async function keepsState(shop: Shop, url: string): Promise<void> {
   assert.equal(assertExitCode(await shop.bq("timers export timed", given)).stdout, "");
 }
 
-test("a companion on Redis serves another broker", () => keepsState(new Shop(), broker().url), {
-  ignore,
-});
+test(
+  "a companion on Redis stores pauses and timers for a different broker",
+  () => assertStoresPausesAndTimers(new Shop(), broker().url),
+  {
+    ignore,
+  },
+);
 
-test("a companion in SQLite is used only when it has its tables", async () => {
+test("a SQLite companion is rejected until its tables exist, and then stores pauses and timers", async () => {
   const shop = new Shop();
   const database = new DatabaseSync(join(shop.cwd, "shop.db"));
   try {
@@ -155,27 +189,34 @@ test("a companion in SQLite is used only when it has its tables", async () => {
   } finally {
     database.close();
   }
-  await keepsState(shop, "sqlite:shop.db");
+  await assertStoresPausesAndTimers(shop, "sqlite:shop.db");
 });
 
 for (const kind of ["postgres", "mariadb"] as const) {
-  test(`a companion in ${kind} keeps a pause, and a refused login shows no password`, async () => {
-    const server = await startSql(kind);
-    const { url } = server;
-    const pool = kind === "postgres"
-      ? new pg.Pool({ connectionString: url })
-      : mysql.createPool(url);
-    try {
-      await sqlCompanion(pool instanceof pg.Pool ? pgExecutor(pool) : mysqlExecutor(pool))
-        .migrate();
-      await keepsState(new Shop(), url);
-      const wrong = url.replace(/\/\/(.*@)?/, "//nobody:hunter22@");
-      const { stderr } = assertExitCode(await new Shop().bq(["workers", "--companion", wrong]), 4);
-      assert.match(stderr, /^error: .* in the companion .*nobody/);
-      assert.doesNotMatch(stderr, /hunter22/);
-    } finally {
-      await pool.end();
-      await server.stop();
-    }
-  }, { ignore: await absentSql(kind), sanitize: false });
+  test(
+    `a companion in ${kind} stores pauses and timers, and a login error hides the password`,
+    async () => {
+      const server = await startSql(kind);
+      const { url } = server;
+      const pool = kind === "postgres"
+        ? new pg.Pool({ connectionString: url })
+        : mysql.createPool(url);
+      try {
+        await sqlCompanion(pool instanceof pg.Pool ? pgExecutor(pool) : mysqlExecutor(pool))
+          .migrate();
+        await assertStoresPausesAndTimers(new Shop(), url);
+        const wrongLoginUrl = url.replace(/\/\/(.*@)?/, "//nobody:hunter22@");
+        const { stderr } = assertExitCode(
+          await new Shop().bq(["workers", "--companion", wrongLoginUrl]),
+          4,
+        );
+        assert.match(stderr, /^error: .* in the companion .*nobody/);
+        assert.doesNotMatch(stderr, /hunter22/);
+      } finally {
+        await pool.end();
+        await server.stop();
+      }
+    },
+    { ignore: await absentSql(kind), sanitize: false },
+  );
 }

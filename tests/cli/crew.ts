@@ -1,5 +1,7 @@
 /**
- * A companion in memory that can be down, and workers that report to it.
+ * Provides a _crew_: workers, producers and the `bq` command, which share an in-memory broker and
+ * companion (the store for timers, jobs, pauses and worker reports). A test can make the companion
+ * fail.
  *
  * @module
  */
@@ -12,11 +14,11 @@ import { ORDER } from "./shop.ts";
 
 export const DAY_MS = 86_400_000;
 
-/** Queues, their companion, and a folder whose config leads to both. */
+/** A broker, its companion, and a folder whose `bq.config.js` points to both. */
 export class Crew {
-  /** While it is true, every call of the companion fails. */
+  /** While true, every call to the companion fails. */
   isDown = false;
-  /** The number of those calls. */
+  /** The number of calls that have failed because of `isDown`. */
   refused = 0;
   readonly store: MemoryCompanionStore = new MemoryCompanionStore();
   /** The `shop` of each order that a worker has handled. */
@@ -24,7 +26,7 @@ export class Crew {
   readonly #queues: MemoryStore = new MemoryStore();
   readonly #clients: BabelQueue[] = [];
   readonly #runs: Promise<unknown>[] = [];
-  readonly #ending: PromiseWithResolvers<void> = Promise.withResolvers();
+  readonly #closing: PromiseWithResolvers<void> = Promise.withResolvers();
   readonly #cwd: string = folderWithConfig({
     transport: () => memory({ store: this.#queues }),
     options: { companion: this.companion("tool") },
@@ -35,7 +37,7 @@ export class Crew {
     return runBq(line.split(" "), { cwd: this.#cwd, ...given });
   }
 
-  /** A client whose queue is `orders`. */
+  /** Creates a client whose queue is `orders`. */
   client(name = "producer", options: BabelQueueOptions = {}): BabelQueue {
     const client = new BabelQueue(memory({ store: this.#queues }), {
       ...{ queue: "orders", maxAttempts: 1, deadLetter: true, onEvent(): void {} },
@@ -46,7 +48,10 @@ export class Crew {
     return client;
   }
 
-  /** Starts a worker, and waits for its row. An order may `fail`, or `hang` until the end of the test. */
+  /**
+   * Starts a worker with a concurrency of 2, and waits for its first report. Its handler throws if
+   * an order has `fail: true`, and waits for `close()` if it has `hang: true`.
+   */
   async worker(
     name: string,
     queue = "orders",
@@ -55,7 +60,7 @@ export class Crew {
     const worker = this.client(name, { queue, ...options });
     worker.handle(ORDER, async ({ shop, fail, hang }) => {
       if (fail) throw new Error("no stock");
-      if (hang) await this.#ending.promise;
+      if (hang) await this.#closing.promise;
       this.handled.push(shop);
     });
     this.#runs.push(worker.run({ concurrency: 2 }));
@@ -69,11 +74,11 @@ export class Crew {
   }
 
   async close(): Promise<void> {
-    this.#ending.resolve();
+    this.#closing.resolve();
     await Promise.all([...this.#clients.map((client) => client.close()), ...this.#runs]);
   }
 
-  /** The value of the option `companion` for a process of this name. */
+  /** Returns the `companion` option for a client that reports under this name. */
   companion(name: string): ReturnType<typeof defineCompanion> {
     const store = new Proxy(this.store, {
       get: (target, member) => {
@@ -90,7 +95,7 @@ export class Crew {
   }
 }
 
-/** A test with a crew of its own. */
+/** Registers a test that gets a new crew, and closes the crew afterwards. */
 export function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
   plainTest(name, async () => {
     const crew = new Crew();

@@ -1,5 +1,9 @@
 /**
- * Tests `import` and `check` on files as people save them.
+ * Tests how `import`, `check` and `publish` read files in different encodings and layouts, and how
+ * they report invalid input (`cli/files/`).
+ *
+ * An _envelope_ is a message in the JSON wire format. Each line of an _export_ wraps an envelope
+ * with its queue's name. Exit code 1 means failure, and 2 is a usage error.
  *
  * @module
  * @level short
@@ -13,6 +17,7 @@ import { test } from "../fixtures/harness.ts";
 import { assertExitCode, runBq, valuesIn } from "./command.ts";
 import { ORDER, Shop } from "./shop.ts";
 
+// Three dead letters, with multi-byte characters, JSON punctuation in a string, and nested values.
 const source = await new Shop().fail({ name: 'Zoë 😀 "}]\\' }, { list: [{ a: 1 }, {}] }, { n: 3 });
 const envelopes = await source.bodies("orders.dlq");
 const exported = (await source.bq("export orders.dlq")).stdout.trimEnd().split("\n");
@@ -23,50 +28,88 @@ const utf16 = (text: string): Buffer => Buffer.from(text, "utf16le");
 const FORMS: Readonly<Record<string, (lines: string[]) => string | Uint8Array>> = {
   "no last line break": (lines) => lines.join("\n"),
   "a BOM, CRLF and blank lines": (lines) => `\ufeff\r\n${lines.join("\r\n \r\n")}\r\n\r\n`,
-  "CR alone": (lines) => lines.join("\r"),
-  "joined files with a BOM each": (lines) => lines.map((line) => `\ufeff${line}\n`).join(""),
+  "CR as the line break": (lines) => lines.join("\r"),
+  "concatenated parts that each have a BOM": (lines) =>
+    lines.map((line) => `\ufeff${line}\n`).join(""),
   "UTF-16 with a BOM": (lines) => utf16(`\ufeff${lines.join("\r\n")}`),
   "UTF-16 without a BOM": (lines) => utf16(lines.join("\n")),
   "UTF-16, big-endian": (lines) => utf16(`\ufeff${lines.join("\n")}`).swap16(),
-  "an array in one line": (lines) => `[${lines.join(",")}]`,
+  "an array on one line": (lines) => `[${lines.join(",")}]`,
   "an indented array": (lines) => JSON.stringify(parsed(lines), null, 2),
   "indented values": (lines) =>
-    parsed(lines).map((one) => JSON.stringify(one, null, "\t")).join("\n"),
-  "values at the margin": (lines) => JSON.stringify(parsed(lines), null, 1).replace(/^ +/gm, ""),
+    parsed(lines).map((value) => JSON.stringify(value, null, "\t")).join("\n"),
+  "a multi-line array without indentation": (lines) =>
+    JSON.stringify(parsed(lines), null, 1).replace(/^ +/gm, ""),
 };
 
 for (const [name, form] of Object.entries(FORMS)) {
-  test(`import and check read ${name}`, async () => {
+  test(`import and check read a file with ${name}`, async () => {
     const shop = new Shop();
     writeFileSync(`${shop.cwd}/file`, form(exported));
     assertExitCode(await shop.bq("import file -y"));
     assert.deepEqual(await shop.bodies("orders.dlq"), envelopes);
+
+    // Bare envelopes in the same layout, on standard input.
     const stdin = form(envelopes);
     assertExitCode(await shop.bq("import - -y -q plain", { stdin }));
     assert.deepEqual(parsed(await shop.bodies("plain")), parsed(envelopes));
+
+    // The file and standard input have three envelopes each.
     const { stdout } = assertExitCode(await shop.bq("check file -", { stdin }));
     assert.equal(stdout, "6 envelopes: 6 valid, 0 invalid.\n");
   });
 }
 
-test("import names the line and the cause, and sends nothing", async () => {
-  const [first, second, third] = exported as [string, string, string];
-  const wrong: readonly (readonly [string | Uint8Array, RegExp])[] = [
-    [
-      `${first}\n\n${second.slice(0, 50)}\n${third}`,
-      /line 3: it is not JSON: an unterminated string/,
-    ],
-    [`${first}\n# a note\n${third}`, /line 2: it is not JSON: a comment/],
-    [`${first}\n{\n "a": 1,\n}`, /line 2: it is not JSON: a trailing comma at line 3/],
-    [`[${first},${second},{"a":1}]`, /value 3 of line 1: /],
-    [`[\n${first},\n${second},\n`, /array that starts on line 1 is not closed/],
-    [Buffer.from(`${second}\n${first}`, "latin1"), /line 2 is not UTF-8/],
-    [utf16(first).subarray(0, -1), /neither UTF-8 nor UTF-16/],
-  ];
+const [first, second, third] = exported as [string, string, string];
+
+const INVALID_INPUTS = [
+  {
+    what: "a truncated line",
+    stdin: `${first}\n\n${second.slice(0, 50)}\n${third}`,
+    error: /line 3: it is not JSON: an unterminated string/,
+  },
+  {
+    what: "a comment",
+    stdin: `${first}\n# a note\n${third}`,
+    error: /line 2: it is not JSON: a comment/,
+  },
+  {
+    what: "a trailing comma",
+    stdin: `${first}\n{\n "a": 1,\n}`,
+    error: /line 2: it is not JSON: a trailing comma at line 3/,
+  },
+  {
+    what: "an array element that is not a message",
+    stdin: `[${first},${second},{"a":1}]`,
+    error: /value 3 of line 1: /,
+  },
+  {
+    what: "an unclosed array",
+    stdin: `[\n${first},\n${second},\n`,
+    error: /array that starts on line 1 is not closed/,
+  },
+  {
+    what: "Latin-1 text",
+    stdin: Buffer.from(`${second}\n${first}`, "latin1"),
+    error: /line 2 is not UTF-8/,
+  },
+  {
+    what: "UTF-16 text without its last byte",
+    stdin: utf16(first).subarray(0, -1),
+    error: /neither UTF-8 nor UTF-16/,
+  },
+];
+
+for (const { what, stdin, error } of INVALID_INPUTS) {
+  test(`import reports ${what}, and publishes nothing`, async () => {
+    const shop = new Shop();
+    assert.match(assertExitCode(await shop.bq("import - -y", { stdin }), 1).stderr, error);
+    assert.deepEqual(await shop.bodies("orders.dlq"), []);
+  });
+}
+
+test("import reports a missing file, and publishes nothing", async () => {
   const shop = new Shop();
-  for (const [stdin, why] of wrong) {
-    assert.match(assertExitCode(await shop.bq("import - -y", { stdin }), 1).stderr, why);
-  }
   assert.match(
     assertExitCode(await shop.bq("import gone -y"), 1).stderr,
     /'gone': there is no such file/,
@@ -74,25 +117,37 @@ test("import names the line and the cause, and sends nothing", async () => {
   assert.deepEqual(await shop.bodies("orders.dlq"), []);
 });
 
-test("check judges each line on its own, and names the rule", async () => {
+test("check validates each line separately, and names the rule that an envelope breaks", async () => {
   const [valid] = envelopes as [string];
-  const stdin = [valid, valid.slice(0, 90), valid.replace(ORDER, ""), "", "hello", valid].join(
-    "\n",
-  );
+  const truncated = valid.slice(0, 90);
+  const withoutUrn = valid.replace(ORDER, "");
+  const stdin = [valid, truncated, withoutUrn, "", "hello", valid].join("\n");
   const verdicts = valuesIn(assertExitCode(await runBq(["check", "--json"], { stdin }), 1));
-  const seen = verdicts.map(({ line, valid }) => [line, valid]);
-  assert.deepEqual(seen, [[1, true], [2, false], [3, false], [5, false], [6, true]]);
+  assert.deepEqual(verdicts.map(({ line, valid }) => ({ line, valid })), [
+    { line: 1, valid: true },
+    { line: 2, valid: false },
+    { line: 3, valid: false },
+    // Line 4 is blank.
+    { line: 5, valid: false },
+    { line: 6, valid: true },
+  ]);
   const { stdout } = assertExitCode(await runBq(["check"], { stdin }), 1);
   assert.match(stdout, /^stdin:3: error [A-Z]\d+\w?: .*job/m);
   assert.match(stdout, /5 envelopes: 2 valid, 3 invalid\.\n$/);
+});
+
+test("check fails if its input has no envelopes", async () => {
   assert.match(
     assertExitCode(await runBq(["check"], { stdin: "\n" }), 1).stderr,
     /contains no envelopes/,
   );
+});
+
+test("check without a file is a usage error on a terminal", async () => {
   assertExitCode(await runBq(["check"], { columns: 80 }), 2);
 });
 
-test("publish reads a saved file, and names the place of a fault", async () => {
+test("publish sends the data in a UTF-16 file, but rejects invalid JSON and an array", async () => {
   const shop = new Shop();
   writeFileSync(`${shop.cwd}/good`, utf16('\ufeff{\r\n "name": "Zoë"\r\n}\r\n'));
   writeFileSync(`${shop.cwd}/bad`, '{\n "a": 1,\n}');
@@ -108,7 +163,7 @@ test("publish reads a saved file, and names the place of a fault", async () => {
   assert.deepEqual(await shop.data("orders"), [{ name: "Zoë" }]);
 });
 
-test("the steps of the README lead to one redriven message", async () => {
+test("the commands in the README's 'Operate it' section succeed, and redrive one message", async () => {
   const root = new URL("../../", import.meta.url);
   const [section] = /## Operate it[^]*?\n## /.exec(
     readFileSync(new URL("README.md", root), "utf8"),
@@ -122,7 +177,7 @@ test("the steps of the README lead to one redriven message", async () => {
   assert.deepEqual((await shop.data("orders")).map(({ shop }) => shop), [7]);
 });
 
-test("import points from rows of Laravel's failed_jobs to their column payload", async () => {
+test("import rejects dumps of Laravel's failed_jobs table, and points to the payload column", async () => {
   const payload = '{"uuid":"u","displayName":"Mail","job":"A\\\\B@call","data":{}}';
   const row = { id: 1, uuid: "u", queue: "mail", payload, exception: "E", failed_at: "2026-01-02" };
   const quoted = Object.values(row).map((cell) => `"${`${cell}`.replaceAll('"', '""')}"`);
@@ -138,7 +193,7 @@ test("import points from rows of Laravel's failed_jobs to their column payload",
       { type: "table", name: "failed_jobs", data: [row] },
     ]),
     "CSV": `${names}\r\n${quoted}\r\n`,
-    "CSV without names": `${quoted}\n`,
+    "CSV without a header": `${quoted}\n`,
     "semicolons in UTF-16": utf16(`\ufeff${names.join(";")}\r\n${quoted.join(";")}`),
     "tabs": `${names.join("\t")}\n${Object.values(row).join("\t")}`,
     "an SQL dump": `-- dump\n\nINSERT INTO \`failed_jobs\` VALUES (1,'u','${payload}');`,
@@ -146,9 +201,11 @@ test("import points from rows of Laravel's failed_jobs to their column payload",
   const shop = new Shop();
   for (const [name, stdin] of Object.entries(forms)) {
     const { code, stderr } = await shop.bq("import - -y -q mail", { stdin });
-    assert.notEqual(code, 0, name);
-    assert.match(stderr, /'failed_jobs'.*'payload'\s+column/s, name);
+    assert.notEqual(code, 0, `${name} was imported`);
+    assert.match(stderr, /'failed_jobs'.*'payload'\s+column/s, `${name}: ${stderr}`);
   }
+
+  // An envelope whose data has the same field names is not mistaken for such a dump.
   const stdin = '{"job":"a","data":{"payload":1,"exception":2}}\nbroken';
   assert.doesNotMatch((await shop.bq("import - -y -q mail", { stdin })).stderr, /failed_jobs/);
   assert.deepEqual(await shop.bodies("mail"), []);

@@ -1,5 +1,8 @@
 /**
- * Tests that an empty answer says so if it comes from a companion that `bq` has guessed.
+ * Tests the hint that an empty result may come from the wrong store (`cli/text/companion_hint.ts`).
+ *
+ * The _companion_ stores timers, jobs and worker reports. If the user names none, `bq` _guesses_
+ * that it is on the broker's own server.
  *
  * @module
  * @level short
@@ -16,7 +19,7 @@ import { ORDER, Shop } from "./shop.ts";
 
 const HINT = /No companion store was specified.*--companion or set BQ_COMPANION/;
 
-test("a command that finds nothing doubts a guessed companion, but not a named one", async () => {
+test("a command that finds nothing suggests --companion only if the companion was guessed", async () => {
   const guessed = new Shop();
   const named = new Shop({ options: { queue: "orders", companion: true } });
   const lines = [
@@ -35,11 +38,13 @@ test("a command that finds nothing doubts a guessed companion, but not a named o
     "workers",
   ];
   for (const line of lines) {
-    const expected = await named.bq(line);
-    const { stdout, stderr } = assertExitCode(await guessed.bq(line), expected.code);
-    assert.match(stderr, HINT, line);
-    assert.doesNotMatch(expected.stderr, HINT, line);
-    assert.equal(stdout, expected.stdout, line);
+    const withNamed = await named.bq(line);
+    const withGuessed = await guessed.bq(line);
+    const context = `${line}: ${JSON.stringify({ withNamed, withGuessed }, null, 2)}`;
+    assert.equal(withGuessed.code, withNamed.code, context);
+    assert.match(withGuessed.stderr, HINT, context);
+    assert.doesNotMatch(withNamed.stderr, HINT, context);
+    assert.equal(withGuessed.stdout, withNamed.stdout, context);
   }
 });
 
@@ -53,7 +58,7 @@ test("a command that finds a job in a guessed companion gives no hint", async ()
   }
 });
 
-test("an empty page of the inspector doubts a guessed companion, but not a named one", async () => {
+test("an empty inspector page suggests --companion only if the companion was guessed", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders", companion: true });
   const paths = [
     "jobs",
@@ -67,7 +72,8 @@ test("an empty page of the inspector doubts a guessed companion, but not a named
       const handler = createHandler(new Site(bq, { authorize: () => true }, { guessesCompanion }));
       for (const path of paths) {
         const page = await handler(new Request(`http://localhost/${path}`));
-        assert.equal(HINT.test(await page.text()), guessesCompanion, path);
+        const hasHint = HINT.test(await page.text());
+        assert.equal(hasHint, guessesCompanion, `/${path} has ${hasHint ? "a" : "no"} hint`);
       }
     }
   } finally {

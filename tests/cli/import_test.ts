@@ -1,7 +1,8 @@
 /**
  * Tests how `bq import` treats timers, dropped jobs, and files that are not exports
  * (`features/operations/changing/import.ts`). A `crew` shares one broker and one companion between
- * the command and its clients, whose queue is `orders`. `ended` asserts the exit code.
+ * the command and its clients, whose queue is `orders`. A job is _restored_ if its message is
+ * dropped and then imported again. A _parent_ is a job that waits for other jobs.
  *
  * @module
  * @level short
@@ -32,13 +33,13 @@ async function warningsFor(crew: Crew, line: string): Promise<string> {
 }
 
 crewTest(
-  "a timer whose id is on another queue fails, and later lines are imported",
+  "importing a timer fails if its id exists on another queue, but later lines are imported",
   async (crew) => {
     const client = crew.client();
-    const reminder = await client.publish(ORDER, {}, { delayMs: DAY_MS, cancelable: true });
-    const free = await client.publish(ORDER, {}, { delayMs: 2 * DAY_MS, cancelable: true });
+    const existingId = await client.publish(ORDER, {}, { delayMs: DAY_MS, cancelable: true });
+    const cancelledId = await client.publish(ORDER, {}, { delayMs: 2 * DAY_MS, cancelable: true });
     const lines = assertExitCode(await crew.bq("timers export orders")).stdout.split("\n");
-    await client.cancel(free);
+    await client.cancel(cancelledId);
 
     const plan = await planImport(client, () => lines, { queue: "sandbox" });
     // The low rate puts each line in its own batch.
@@ -47,8 +48,8 @@ crewTest(
     assert.match(String(plan.warnings), /Cannot import 1 of the cancelable timers/);
     assert.match(String(error), /Cannot import 1 of the cancelable timers/);
     assert.deepEqual({ done, failed }, { done: 1, failed: 1 });
-    assert.deepEqual(await timerIdsOn(crew, "sandbox"), [free]);
-    assert.deepEqual(await timerIdsOn(crew, "orders"), [reminder]);
+    assert.deepEqual(await timerIdsOn(crew, "sandbox"), [cancelledId]);
+    assert.deepEqual(await timerIdsOn(crew, "orders"), [existingId]);
   },
 );
 
@@ -83,7 +84,7 @@ crewTest("a restored parent stays failed, and a warning says how to start it", a
   assert.equal((await jobs.status("report"))?.state, "failed");
 });
 
-crewTest("the plan warns if a line has no queue and its body is no envelope", async (crew) => {
+crewTest("the plan warns if a line has no queue and its body is not an envelope", async (crew) => {
   const envelope = JSON.stringify({ job: ORDER, data: {}, meta: { schema_version: 1 } });
   assert.match(await warningsFor(crew, '{"to":"Ada","body":"Hello"}'), /plain data/);
   assert.doesNotMatch(await warningsFor(crew, '{"queue":"orders","body":"Hello"}'), /plain data/);

@@ -1,5 +1,5 @@
 /**
- * Four incidents, each on a queue of its own, and the words that name their causes.
+ * Sets up four incidents, each on its own queue, for tests of how the tools diagnose a queue.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import { assertExitCode } from "./command.ts";
 import type { Crew } from "./crew.ts";
 import { ORDER } from "./shop.ts";
 
-/** The label and the reason of each queue. */
+/** The expected status of each queue. `reason` is the source of a regular expression. */
 export const CAUSES: Readonly<Record<string, readonly [label: string, reason: string]>> = {
   invoices: ["paused", "ada paused this queue \\d+ \\w+ ago: migration"],
   orders: ["workers stalled", "Stalled for .* 1 of 1 worker \\(web-1\\): every handler is busy"],
@@ -18,7 +18,7 @@ export const CAUSES: Readonly<Record<string, readonly [label: string, reason: st
   reports: ["workers silent", "No worker has reported for \\d+ \\w+: web-2"],
 };
 
-/** Leaves the row of a worker that was killed some time ago. */
+/** Stores the last report of a worker that was killed `agoMs` ago. */
 export async function killedWorker(
   crew: Crew,
   name: string,
@@ -52,14 +52,20 @@ export async function causeIncidents(crew: Crew): Promise<void> {
   for (const queue of ["invoices", "orders", "reports"]) {
     for (let n = 0; n < 5; n++) await producer.publish(ORDER, { hang: true }, { queue });
   }
+
+  // `invoices` is paused, and the only worker of `reports` has died.
   assertExitCode(await crew.bq("pause invoices --reason migration -y", { env: { USER: "ada" } }));
   await killedWorker(crew, "web-2", "reports", 30_000);
+
+  // A timer on `reminders` was set an hour ago for 2 minutes, so it is 58 minutes overdue.
   const clock = { ...systemClock, now: (): number => Date.now() - 3_600_000 };
   await crew.client("earlier", { clock }).publish(ORDER, {}, {
     queue: "reminders",
     delayMs: 120_000,
     cancelable: true,
   });
+
+  // Both handlers on `orders` hang.
   await crew.worker("web-1", "orders", { stallAfterMs: 1 });
   await eventually(async () => `${await crew.store.workers(Date.now())}`.includes("handlersBusy"));
 }

@@ -1,5 +1,12 @@
 /**
- * Tests the lists of jobs by state, and jobs that hang.
+ * Tests how `bq jobs` and the inspector find and show jobs (`cli/commands/jobs.ts` and
+ * `features/operations/changing/job_search.ts`).
+ *
+ * Job _records_ are stored in order of expiry: a week after the last change for an unfinished job,
+ * and normally `keepMs` for a finished one. A search stops at its _read limit_ of 25,000 records or
+ * 16 MiB, and returns a cursor. A _parent_ is a job that waits for other jobs, its _parts_.
+ *
+ * Exit code 2 is a usage error, and 3 means that the list is incomplete.
  *
  * @module
  * @level short
@@ -15,6 +22,10 @@ import { Crew, DAY_MS } from "./crew.ts";
 import { linksTo, test, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER } from "./shop.ts";
 
+/** More records than one search reads. */
+const OVER_READ_LIMIT = 26_000;
+
+/** Registers a test with a new crew. The `test` from `site.ts` also closes the inspectors. */
 function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
   test(name, async () => {
     const crew = new Crew();
@@ -22,8 +33,12 @@ function crewTest(name: string, run: (crew: Crew) => Promise<void>): void {
   });
 }
 
-/** Stores records of one millisecond, by default of failed jobs. */
-async function store(
+function openInspector(crew: Crew, options: { readonly write?: boolean } = {}): Visit {
+  return new Visit(options, memory(), { companion: crew.companion("inspector") });
+}
+
+/** Stores job records that all expire in the same millisecond. The default state is `failed`. */
+async function storeJobs(
   crew: Crew,
   ids: readonly string[],
   fields: Partial<JobRecord> = {},
@@ -36,136 +51,176 @@ async function store(
     updatedAtMs: Date.now(),
     ...fields,
   };
-  const [queue, dueAtMs] = ["jobs memory:", expiryOf(record, { keepMs })];
+  const queue = "jobs memory:";
+  const dueAtMs = expiryOf(record, { keepMs });
   const data = encodeRecord({ ...record, expiresAtMs: dueAtMs });
   await crew.store.put(
     ids.map((id) => ({ id: `${queue} ${id}`, version: "1", queue, dueAtMs, data })),
   );
 }
 
-function many(count: number): string[] {
+/** Returns ids from `job-1000000` upwards. They have equal lengths, so they sort numerically. */
+function jobIds(count: number): string[] {
   return Array.from({ length: count }, (_, at) => `job-${1e6 + at}`);
 }
 
-async function failures(
+async function allPagesOfFailedJobs(
   crew: Crew,
   options: Parameters<typeof searchJobs>[2],
 ): Promise<JobSearch[]> {
-  const answers: JobSearch[] = [];
+  const pages: JobSearch[] = [];
   do {
-    answers.push(
-      await searchJobs(crew.client(), "failed", { ...options, after: answers.at(-1)?.next }),
+    pages.push(
+      await searchJobs(crew.client(), "failed", { ...options, after: pages.at(-1)?.next }),
     );
-  } while (answers.at(-1)!.next);
-  return answers;
+  } while (pages.at(-1)!.next);
+  return pages;
 }
 
-function idsOf(answers: readonly JobSearch[]): string[] {
-  return answers.flatMap(({ jobs }) => jobs.map(({ id }) => id));
+function idsOf(pages: readonly JobSearch[]): string[] {
+  return pages.flatMap(({ jobs }) => jobs.map(({ id }) => id));
 }
 
 for (const keepMs of [600_000, DAY_MS, 30 * DAY_MS]) {
   crewTest(
-    `with keepMs ${keepMs}, the newest failure is first, or without listBack the oldest`,
+    `with keepMs ${keepMs}, failed jobs are paged newest first, or oldest first without listBack()`,
     async (crew) => {
-      await store(crew, ["old"], { updatedAtMs: Date.now() - 5_000 }, keepMs);
-      await store(crew, ["a", "Zoë"], {}, keepMs);
-      assert.deepEqual(idsOf(await failures(crew, { max: 1 })), ["a", "Zoë", "old"]);
+      await storeJobs(crew, ["old"], { updatedAtMs: Date.now() - 5_000 }, keepMs);
+      await storeJobs(crew, ["a", "Zoë"], {}, keepMs);
+      assert.deepEqual(idsOf(await allPagesOfFailedJobs(crew, { max: 1 })), ["a", "Zoë", "old"]);
+
+      // A store without the optional `listBack` can only be read forwards.
       Object.assign(crew.store, { listBack: undefined });
-      assert.deepEqual(idsOf(await failures(crew, { max: 1 })), ["old", "Zoë", "a"]);
+      assert.deepEqual(idsOf(await allPagesOfFailedJobs(crew, { max: 1 })), ["old", "Zoë", "a"]);
     },
   );
 }
 
-crewTest("failures that are kept for a week come first on a busy day", async (crew) => {
-  await store(crew, many(26_000), { state: "done" });
-  await store(crew, ["friday"], { updatedAtMs: Date.now() - 3 * DAY_MS }, 7 * DAY_MS);
-  await store(crew, ["monday"], {}, 7 * DAY_MS);
-  assert.deepEqual(idsOf([await searchJobs(crew.client(), "failed")]), ["monday", "friday"]);
-});
-
-crewTest("the tools show a job's cause and earlier progress, but no stale cause", async (crew) => {
-  const updatedAtMs = Date.now();
-  const fields = {
-    error: { name: "TypeError", message: "fetch failed" },
-    cause: { text: "certificate has expired", updatedAtMs },
-    lastProgress: 90,
-  };
-  await store(crew, ["fresh"], { ...fields, updatedAtMs });
-  await store(crew, ["stale"], { ...fields, updatedAtMs: updatedAtMs + 1 });
-  const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
-  const shown = /90 \(in an earlier attempt\).*fetch failed.*certificate has expired/s;
-  assert.match(assertExitCode(await crew.bq("jobs show fresh")).stdout, shown);
-  assert.match(visibleText(await visit.get("/jobs?id=fresh")), shown);
-  const list = assertExitCode(await crew.bq("jobs list --state failed"));
-  assert.match(list.stdout, /fresh .*certificate/);
-  assert.match(list.stderr, /a given cause: bq jobs retry --where 'error~/);
-  assert.doesNotMatch(assertExitCode(await crew.bq("jobs show stale")).stdout, /certificate/);
-});
-
-crewTest("the command says where it has stopped, and goes on there", async (crew) => {
-  await store(crew, many(26_000), { state: "done" });
-  await store(crew, ["part"], {
-    parentId: "p",
-    urn: ORDER,
-    error: { name: "Error", message: "no stock" },
-  });
-  await store(crew, ["other"], { parentId: "p" });
-  const line = `jobs list --state failed --urn ${ORDER}`;
-  const [onward] = /--after \S+/.exec(assertExitCode(await crew.bq(line), 3).stderr)!;
-  const { stdout } = assertExitCode(await crew.bq(`${line} ${onward}`));
-  assert.match(stdout, /part .* Error: no stock/);
-  assert.doesNotMatch(stdout, /other/);
-  for (const wrong of ["--state lost", "--max 1", `--state done ${onward}`]) {
-    assertExitCode(await crew.bq(`jobs list ${wrong}`), 2);
-  }
-});
-
-crewTest("a place names no hidden job, and a search passes any amount of them", async (crew) => {
-  await store(crew, ["mine"], { updatedAtMs: Date.now() - 5_000 });
-  await store(crew, many(600), { queue: "billing", state: "done", result: "x".repeat(60_000) });
-  const answers = await failures(crew, { queues: ["orders"] });
-  assert.deepEqual(idsOf(answers), ["mine"]);
-  assert.ok(answers.some(({ skips }) => skips));
-  for (const { next } of answers.slice(0, -1)) assert.match(next!, /\dx$/);
-});
-
-crewTest("the page links onward, and refuses a wrong state or place", async (crew) => {
-  await store(crew, many(51));
-  const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
-  const onward = linksTo("jobs", await visit.get("/jobs?state=failed")).find((to) =>
-    to.includes("after=")
-  )!;
-  assert.match(visibleText(await visit.get(onward)), /1 failed on this page .* job-1000000/);
-  for (const query of ["state=lost", "state=done&after=x"]) {
-    assert.equal((await visit.get(`/jobs?${query}`)).status, 400);
-  }
-});
-
-crewTest("an empty list for one URN does not deny that other jobs run", async (crew) => {
-  await store(crew, ["other"], { state: "running" });
-  assert.match(
-    assertExitCode(await crew.bq(`jobs list --urn ${ORDER}`)).stderr,
-    /No job with this URN/,
-  );
-});
-
-crewTest("a job that hangs stays in the list, or the list says how to find it", async (crew) => {
-  await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
-  assert.equal(valuesIn(assertExitCode(await crew.bq("jobs list --json")))[0].id, "stuck");
-  await store(crew, many(2_000), { state: "waiting", updatedAtMs: Date.now() - DAY_MS });
-  assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /--state running/);
-  assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
-});
+crewTest(
+  "failed jobs that are kept for a week are found although done jobs exceed the read limit",
+  async (crew) => {
+    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" });
+    await storeJobs(crew, ["friday"], { updatedAtMs: Date.now() - 3 * DAY_MS }, 7 * DAY_MS);
+    await storeJobs(crew, ["monday"], {}, 7 * DAY_MS);
+    assert.deepEqual(idsOf([await searchJobs(crew.client(), "failed")]), ["monday", "friday"]);
+  },
+);
 
 crewTest(
-  "a cancel that would reach a part on another queue is refused before its plan",
+  "the command and the inspector show a job's cause and earlier progress, but no stale cause",
+  async (crew) => {
+    const updatedAtMs = Date.now();
+    const fields = {
+      error: { name: "TypeError", message: "fetch failed" },
+      cause: { text: "certificate has expired", updatedAtMs },
+      lastProgress: 90,
+    };
+    await storeJobs(crew, ["fresh"], { ...fields, updatedAtMs });
+    // A cause is stale if the record was updated after the cause was written.
+    await storeJobs(crew, ["stale"], { ...fields, updatedAtMs: updatedAtMs + 1 });
+    const visit = openInspector(crew);
+    const shown = /90 \(in an earlier attempt\).*fetch failed.*certificate has expired/s;
+    assert.match(assertExitCode(await crew.bq("jobs show fresh")).stdout, shown);
+    assert.match(visibleText(await visit.get("/jobs?id=fresh")), shown);
+    const list = assertExitCode(await crew.bq("jobs list --state failed"));
+    assert.match(list.stdout, /fresh .*certificate/);
+    assert.match(list.stderr, /a given cause: bq jobs retry --where 'error~/);
+    assert.doesNotMatch(assertExitCode(await crew.bq("jobs show stale")).stdout, /certificate/);
+  },
+);
+
+crewTest(
+  "jobs list prints a cursor at the read limit, and --after continues from it",
+  async (crew) => {
+    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" });
+    // Parts are kept for a week, so the search reaches them only after the done jobs.
+    await storeJobs(crew, ["part"], {
+      parentId: "p",
+      urn: ORDER,
+      error: { name: "Error", message: "no stock" },
+    });
+    await storeJobs(crew, ["other"], { parentId: "p" });
+    const line = `jobs list --state failed --urn ${ORDER}`;
+    const [afterOption] = /--after \S+/.exec(assertExitCode(await crew.bq(line), 3).stderr)!;
+    const { stdout } = assertExitCode(await crew.bq(`${line} ${afterOption}`));
+    assert.match(stdout, /part .* Error: no stock/);
+    assert.doesNotMatch(stdout, /other/);
+
+    // Usage errors: an unknown state, --max without --state, and a cursor for a different state.
+    for (const flags of ["--state lost", "--max 1", `--state done ${afterOption}`]) {
+      assertExitCode(await crew.bq(`jobs list ${flags}`), 2);
+    }
+  },
+);
+
+crewTest(
+  "a search limited to one queue gets past other queues' jobs, and its cursors hide their ids",
+  async (crew) => {
+    await storeJobs(crew, ["mine"], { updatedAtMs: Date.now() - 5_000 });
+    // 36 MB expire in one millisecond. That exceeds the read limit, so the search must skip some.
+    await storeJobs(crew, jobIds(600), {
+      queue: "billing",
+      state: "done",
+      result: "x".repeat(60_000),
+    });
+    const pages = await allPagesOfFailedJobs(crew, { queues: ["orders"] });
+    assert.deepEqual(idsOf(pages), ["mine"]);
+    assert.ok(pages.some(({ skips }) => skips), `no page skips records: ${JSON.stringify(pages)}`);
+    // In a cursor, a job's id would follow the `x`.
+    for (const { next } of pages.slice(0, -1)) assert.match(next!, /\dx$/);
+  },
+);
+
+crewTest(
+  "the inspector's job list links to its next page, and rejects an invalid state or cursor",
+  async (crew) => {
+    // A page shows 50 jobs.
+    await storeJobs(crew, jobIds(51));
+    const visit = openInspector(crew);
+    const nextPage = linksTo("jobs", await visit.get("/jobs?state=failed")).find((to) =>
+      to.includes("after=")
+    )!;
+    assert.match(visibleText(await visit.get(nextPage)), /1 failed on this page .* job-1000000/);
+    for (const query of ["state=lost", "state=done&after=x"]) {
+      const { status } = await visit.get(`/jobs?${query}`);
+      assert.equal(status, 400, `?${query} returned ${status}`);
+    }
+  },
+);
+
+crewTest(
+  "if no job matches --urn, the message says that it concerns only that URN",
+  async (crew) => {
+    await storeJobs(crew, ["other"], { state: "running" });
+    assert.match(
+      assertExitCode(await crew.bq(`jobs list --urn ${ORDER}`)).stderr,
+      /No job with this URN/,
+    );
+  },
+);
+
+crewTest(
+  "jobs list shows a job that has been stuck for days, or suggests --state running",
+  async (crew) => {
+    await storeJobs(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
+    assert.equal(valuesIn(assertExitCode(await crew.bq("jobs list --json")))[0].id, "stuck");
+
+    // Without --state, the list checks only 2,000 older records for stuck jobs.
+    await storeJobs(crew, jobIds(2_000), { state: "waiting", updatedAtMs: Date.now() - DAY_MS });
+    assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /--state running/);
+    assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
+  },
+);
+
+crewTest(
+  "cancelling a job with a part outside the allowed queues is refused before a plan is shown",
   async (crew) => {
     const jobs = new Jobs(crew.client());
     const id = await jobs.publish(ORDER, {}, {
       after: [{ message: ORDER, data: {}, queue: "billing" }],
     });
-    const [queues, options] = [["orders"], { companion: crew.companion("tool") }];
+    const queues = ["orders"];
+    const options = { companion: crew.companion("tool") };
     const cwd = folderWithConfig({ transport: () => memory(), options, queues });
     for (const flag of ["--dry-run", "--yes"]) {
       const { stdout, stderr } = assertExitCode(
@@ -183,126 +238,169 @@ crewTest(
   },
 );
 
-function visitOf(crew: Crew, options: { readonly write?: boolean } = {}): Visit {
-  return new Visit(options, memory(), { companion: crew.companion("inspector") });
+const URN_FILTERS = [
+  { what: "matches a shortened URN", urn: "invoices:send", count: 1 },
+  { what: "matches a wildcard", urn: "urn:babel:invoices:*", count: 1 },
+  { what: "does not match a mere prefix", urn: "urn:babel:invoices:se", count: 0 },
+];
+
+for (const { what, urn, count } of URN_FILTERS) {
+  for (const command of ["jobs list", "jobs list --state running"]) {
+    crewTest(`${command} --urn ${what}`, async (crew) => {
+      await storeJobs(crew, ["bill"], { state: "running", urn: "urn:babel:invoices:send" });
+      const ran = assertExitCode(await crew.bq(`${command} --json --urn ${urn}`));
+      assert.equal(valuesIn(ran).length, count);
+    });
+  }
 }
 
-crewTest("both lists match a URN as the filter does", async (crew) => {
-  await store(crew, ["bill"], { state: "running", urn: "urn:babel:invoices:send" });
-  const counts = { "invoices:send": 1, "urn:babel:invoices:*": 1, "urn:babel:invoices:se": 0 };
-  for (const [urn, count] of Object.entries(counts)) {
-    for (const list of ["jobs list", "jobs list --state running"]) {
-      assert.equal(
-        valuesIn(assertExitCode(await crew.bq(`${list} --json --urn ${urn}`))).length,
-        count,
-      );
-    }
-  }
+crewTest("the inspector's job list matches a shortened URN", async (crew) => {
+  await storeJobs(crew, ["bill"], { state: "running", urn: "urn:babel:invoices:send" });
   assert.match(
-    visibleText(await visitOf(crew).get("/jobs?state=running&urn=invoices:send")),
+    visibleText(await openInspector(crew).get("/jobs?state=running&urn=invoices:send")),
     /bill/,
   );
 });
 
-crewTest("only a queue without workers and jobs gets a hint", async (crew) => {
-  await store(crew, ["bill"], { state: "done" });
-  await crew.worker("mailer", "mail");
-  for (const list of ["jobs list", "jobs list --state failed"]) {
-    const { stdout, stderr } = assertExitCode(await crew.bq(`${list} odrers --json`));
-    assert.equal(stdout, "");
-    assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
-    assert.doesNotMatch(
-      assertExitCode(await crew.bq(`${list} orders mail`)).stderr,
-      /name is wrong/,
+crewTest(
+  "jobs list suspects a misspelled queue only if the queue has no workers and no jobs",
+  async (crew) => {
+    await storeJobs(crew, ["bill"], { state: "done" });
+    await crew.worker("mailer", "mail");
+    for (const list of ["jobs list", "jobs list --state failed"]) {
+      const { stdout, stderr } = assertExitCode(await crew.bq(`${list} odrers --json`));
+      assert.equal(stdout, "");
+      assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
+      assert.doesNotMatch(
+        assertExitCode(await crew.bq(`${list} orders mail`)).stderr,
+        /name is wrong/,
+      );
+    }
+    assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /add a state, such as --state/);
+  },
+);
+
+crewTest(
+  "done jobs that are kept for a day do not make a list of unfinished jobs incomplete",
+  async (crew) => {
+    await storeJobs(crew, jobIds(OVER_READ_LIMIT), { state: "done" }, DAY_MS);
+    await storeJobs(crew, ["recent"], { state: "waiting", updatedAtMs: Date.now() - 5 * DAY_MS });
+    // This record expires in half a day, so the search reaches it only after the done jobs.
+    await storeJobs(crew, ["ancient"], {
+      state: "waiting",
+      updatedAtMs: Date.now() - 6.5 * DAY_MS,
+    });
+    const { stdout, stderr } = assertExitCode(await crew.bq("jobs list --state waiting"));
+    assert.match(stdout, /recent/);
+    assert.match(stderr, /not changed for six days/);
+    const [afterOption] = /--after \S+/.exec(stderr)!;
+    assert.match(
+      assertExitCode(await crew.bq(`jobs list --state waiting ${afterOption}`)).stdout,
+      /ancient/,
     );
-  }
-  assert.match(assertExitCode(await crew.bq("jobs list")).stderr, /add a state, such as --state/);
-});
 
-crewTest("finished jobs of a day do not cut a list of unfinished ones", async (crew) => {
-  await store(crew, many(26_000), { state: "done" }, DAY_MS);
-  await store(crew, ["recent"], { state: "waiting", updatedAtMs: Date.now() - 5 * DAY_MS });
-  await store(crew, ["ancient"], { state: "waiting", updatedAtMs: Date.now() - 6.5 * DAY_MS });
-  const { stdout, stderr } = assertExitCode(await crew.bq("jobs list --state waiting"));
-  assert.match(stdout, /recent/);
-  assert.match(stderr, /not changed for six days/);
-  const [onward] = /--after \S+/.exec(stderr)!;
-  assert.match(
-    assertExitCode(await crew.bq(`jobs list --state waiting ${onward}`)).stdout,
-    /ancient/,
-  );
+    const page = visibleText(await openInspector(crew).get("/jobs?state=retrying"));
+    assert.match(page, /not changed for six days .* Search further/);
+    assert.doesNotMatch(page, /Incomplete/);
 
-  const page = visibleText(await visitOf(crew).get("/jobs?state=retrying"));
-  assert.match(page, /not changed for six days .* Search further/);
-  assert.doesNotMatch(page, /Incomplete/);
+    // A store that can only be read forwards also finds an unfinished job before the done ones.
+    await storeJobs(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
+    Object.assign(crew.store, { listBack: undefined });
+    assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
+  },
+);
 
-  await store(crew, ["stuck"], { state: "running", updatedAtMs: Date.now() - 2 * DAY_MS });
-  Object.assign(crew.store, { listBack: undefined });
-  assert.match(assertExitCode(await crew.bq("jobs list --state running")).stdout, /stuck/);
-});
+crewTest(
+  "a list of running jobs is incomplete if jobs kept for days, or old waiting jobs, exceed the read limit",
+  async (crew) => {
+    // 400 records of this size are 24 MB.
+    const progress = "x".repeat(60_000);
+    await storeJobs(crew, jobIds(400), { state: "done", progress }, 3 * DAY_MS);
+    assertExitCode(await crew.bq("jobs list --state running"), 3);
 
-crewTest("a longer keepMs or an old backlog still cuts such a list", async (crew) => {
-  const progress = "x".repeat(60_000);
-  await store(crew, many(400), { state: "done", progress }, 3 * DAY_MS);
-  assertExitCode(await crew.bq("jobs list --state running"), 3);
-  const updatedAtMs = Date.now() - 6.5 * DAY_MS;
-  await store(crew, many(400), { state: "waiting", progress, updatedAtMs });
-  assertExitCode(await crew.bq("jobs list --state running"), 3);
-});
+    // These records have the same ids, so they replace the done jobs.
+    const updatedAtMs = Date.now() - 6.5 * DAY_MS;
+    await storeJobs(crew, jobIds(400), { state: "waiting", progress, updatedAtMs });
+    assertExitCode(await crew.bq("jobs list --state running"), 3);
+  },
+);
 
-crewTest("a delayed job shows when it is due, and a ready one its wait", async (crew) => {
-  const delayMs = 3.5 * DAY_MS;
-  await new Jobs(crew.client()).publish(ORDER, {}, { messageId: "later", delayMs });
-  await store(crew, ["stuck"], {
-    state: "waiting",
-    attempt: 0,
-    updatedAtMs: Date.now() - 5 * DAY_MS,
-    expiresAtMs: Date.now() + 4.5 * DAY_MS,
-  });
-  const { stdout } = assertExitCode(await crew.bq("jobs list --state waiting"));
-  assert.match(stdout, /later .* in 3d/);
-  assert.match(stdout, /stuck .* waiting +2d +5d +-/);
-  assert.match(assertExitCode(await crew.bq("jobs show later")).stdout, /Due .*Z \(in 3d\)/);
-  const visit = visitOf(crew);
-  assert.match(visibleText(await visit.get("/jobs?state=waiting")), /later .* due in 3 d/);
-  assert.match(visibleText(await visit.get("/jobs?id=later")), /Due .* in 3 d/);
-  assert.match(visibleText(await visit.get("/jobs?id=stuck")), /waiting for 2 d/);
-});
+crewTest(
+  "a delayed job shows when it is due, and a ready job shows how long it has waited",
+  async (crew) => {
+    const delayMs = 3.5 * DAY_MS;
+    await new Jobs(crew.client()).publish(ORDER, {}, { messageId: "later", delayMs });
+    // A record expires a week after its job is due, so this job has been due for 2.5 days.
+    // The output rounds down to whole days.
+    await storeJobs(crew, ["stuck"], {
+      state: "waiting",
+      attempt: 0,
+      updatedAtMs: Date.now() - 5 * DAY_MS,
+      expiresAtMs: Date.now() + 4.5 * DAY_MS,
+    });
+    const { stdout } = assertExitCode(await crew.bq("jobs list --state waiting"));
+    assert.match(stdout, /later .* in 3d/);
+    assert.match(stdout, /stuck .* waiting +2d +5d +-/);
+    assert.match(assertExitCode(await crew.bq("jobs show later")).stdout, /Due .*Z \(in 3d\)/);
+    const visit = openInspector(crew);
+    assert.match(visibleText(await visit.get("/jobs?state=waiting")), /later .* due in 3 d/);
+    assert.match(visibleText(await visit.get("/jobs?id=later")), /Due .* in 3 d/);
+    assert.match(visibleText(await visit.get("/jobs?id=stuck")), /waiting for 2 d/);
+  },
+);
 
-crewTest("a job that was sent early is no longer due later", async (crew) => {
+const DELAYED_JOBS = [
+  { what: "a generated id", options: {} },
+  { what: "a messageId", options: { messageId: "named" } },
+  { what: "an empty list of parts", options: { after: [] } },
+];
+
+crewTest("a delayed job has no due time after 'timers now' has released it", async (crew) => {
+  // The broker cannot delay messages, so each job waits as a timer in the companion.
   const transport = memory();
   const capabilities = { ...transport.capabilities, publishDelay: { kind: "none" } };
   Object.defineProperty(transport, "capabilities", { value: capabilities });
   const client = new BabelQueue(transport, { queue: "orders", companion: crew.companion("app") });
   try {
-    for (const options of [{}, { messageId: "named" }, { after: [] }]) {
+    for (const { what, options } of DELAYED_JOBS) {
       const at = new Date(Date.now() + DAY_MS);
       const id = await new Jobs(client).publish(ORDER, {}, { ...options, at });
-      assert.equal((await findJob(client, id))!.dueAtMs, at.getTime());
+      const dueBefore = (await findJob(client, id))!.dueAtMs;
+      assert.equal(dueBefore, at.getTime(), `the job with ${what} is due at ${dueBefore}`);
       assertExitCode(await crew.bq(`timers now orders --where id=${id} --yes`));
-      assert.equal((await findJob(client, id))!.dueAtMs, undefined);
+      const dueAfter = (await findJob(client, id))!.dueAtMs;
+      assert.equal(dueAfter, undefined, `the job with ${what} is still due at ${dueAfter}`);
     }
   } finally {
     await client.close();
   }
 });
 
-crewTest("a delay in the broker is a due time, and a parent's deadline is none", async (crew) => {
-  const jobs = new Jobs(crew.client());
-  const id = await jobs.publish(ORDER, {}, { delayMs: DAY_MS });
-  await jobs.publish(ORDER, {}, { after: [{ message: ORDER, data: {} }] });
-  const found = await searchJobs(crew.client(), "waiting");
-  assert.deepEqual(found.jobs.filter(({ dueAtMs }) => dueAtMs).map(({ id }) => id), [id]);
-});
+crewTest(
+  "a job that the broker delays has a due time, but a parent waiting for its parts has none",
+  async (crew) => {
+    const jobs = new Jobs(crew.client());
+    const id = await jobs.publish(ORDER, {}, { delayMs: DAY_MS });
+    await jobs.publish(ORDER, {}, { after: [{ message: ORDER, data: {} }] });
+    const found = await searchJobs(crew.client(), "waiting");
+    assert.deepEqual(found.jobs.filter(({ dueAtMs }) => dueAtMs).map(({ id }) => id), [id]);
+  },
+);
 
-crewTest("a failed job shows its message on a terminal, and how to retry it", async (crew) => {
-  const id = crypto.randomUUID();
-  const error = { name: "NonRetriableError", message: "mailbox is full" };
-  await store(crew, [id], { urn: ORDER, error });
-  const list = "jobs list --state failed";
-  assert.match(assertExitCode(await crew.bq(list, { columns: 100 })).stdout, /mailbox is full/);
-  assert.match(assertExitCode(await crew.bq(list)).stdout, /NonRetriableError: mailbox is full/);
-  const advice = new RegExp(`bq jobs retry ${id}`);
-  assert.match(assertExitCode(await crew.bq(`jobs show ${id}`)).stderr, advice);
-  assert.match(visibleText(await visitOf(crew, { write: false }).get(`/jobs?id=${id}`)), advice);
-});
+crewTest(
+  "a failed job is shown with its error message, even on a terminal, and a retry command",
+  async (crew) => {
+    const id = crypto.randomUUID();
+    const error = { name: "NonRetriableError", message: "mailbox is full" };
+    await storeJobs(crew, [id], { urn: ORDER, error });
+    const list = "jobs list --state failed";
+    assert.match(assertExitCode(await crew.bq(list, { columns: 100 })).stdout, /mailbox is full/);
+    assert.match(assertExitCode(await crew.bq(list)).stdout, /NonRetriableError: mailbox is full/);
+    const advice = new RegExp(`bq jobs retry ${id}`);
+    assert.match(assertExitCode(await crew.bq(`jobs show ${id}`)).stderr, advice);
+    assert.match(
+      visibleText(await openInspector(crew, { write: false }).get(`/jobs?id=${id}`)),
+      advice,
+    );
+  },
+);

@@ -42,6 +42,7 @@ crewTest(
       );
       assert.match(stdout, new RegExp(`${id} +${ORDER} +1 +\\d+s +web-1`));
       assert.match(stdout, /Last hour: 2 handled, 1 failed[^]*Last day: 2 handled, 1 failed/);
+      assert.doesNotMatch(stdout, /4111-secret/);
     });
 
     // `mail` has neither workers nor messages.
@@ -187,7 +188,9 @@ crewTest(
     const applying = (await planPause(client, null)).apply({ waitMs: DAY_MS });
     await eventually(async () => (await crew.store.pauses()).length === 2);
     crew.isDown = true;
-    assert.match((await applying).error!.message, /no route/);
+    const { error, pending } = await applying;
+    assert.match(error!.message, /no route/);
+    assert.deepEqual(namesOf(pending), ["frozen"]);
   },
 );
 

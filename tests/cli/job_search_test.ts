@@ -126,6 +126,9 @@ crewTest(
     assert.match(list.stdout, /fresh .*certificate/);
     assert.match(list.stderr, /a given cause: bq jobs retry --where 'error~/);
     assert.doesNotMatch(assertExitCode(await crew.bq("jobs show stale")).stdout, /certificate/);
+    const stalePage = visibleText(await visit.get("/jobs?id=stale"));
+    assert.match(stalePage, /fetch failed/);
+    assert.doesNotMatch(stalePage, /certificate/);
   },
 );
 
@@ -271,6 +274,7 @@ crewTest(
       const { stdout, stderr } = assertExitCode(await crew.bq(`${list} odrers --json`));
       assert.equal(stdout, "");
       assert.match(stderr, /'odrers'.* The nearest name is 'orders'/);
+      assert.match(stderr, /name is wrong/);
       assert.doesNotMatch(
         assertExitCode(await crew.bq(`${list} orders mail`)).stderr,
         /name is wrong/,

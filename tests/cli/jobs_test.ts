@@ -105,13 +105,20 @@ jobTest(
   },
 );
 
-jobTest("for a done job, jobs show omits the result, and jobs cancel fails", async (crew, jobs) => {
+jobTest("for a done job, show and list omit the result, and cancel fails", async (crew, jobs) => {
   startWorker(crew);
   const done = await jobs.publish(ORDER, {});
   await jobs.result(done);
   const shown = assertExitCode(await crew.bq(`jobs show ${done} --json`));
   assert.equal(valuesIn(shown)[0].state, "done");
   assert.doesNotMatch(shown.stdout, /secret/);
+  for (
+    const line of [`jobs show ${done}`, "jobs list --state done", "jobs list --state done --json"]
+  ) {
+    const { stdout } = assertExitCode(await crew.bq(line));
+    assert.ok(stdout.includes(done), `'${line}' omits the job:\n${stdout}`);
+    assert.doesNotMatch(stdout, /secret/, `'${line}' prints the result:\n${stdout}`);
+  }
   assert.match(
     assertExitCode(await crew.bq(`jobs cancel ${done} --yes`), 1).stderr,
     /has already finished \(state: done\)/,
@@ -133,6 +140,13 @@ jobTest(
     assertExitCode(await crew.bq("jobs cancel report", { columns: 100, stdin: "y\n" }));
     assert.equal((await jobs.status("report"))?.state, "cancelled");
     assert.equal(assertExitCode(await crew.bq("jobs list")).stdout, "");
+    // The parent and its two unfinished parts.
+    const cancelled = assertExitCode(await crew.bq("jobs list --state cancelled --json"));
+    assert.deepEqual(valuesIn(cancelled).map(({ queue }) => queue).sort(), [
+      "mail",
+      "orders",
+      "orders",
+    ]);
   },
 );
 
@@ -264,6 +278,18 @@ jobTest(
     await eventually(async () => (await jobs.status(ready))?.state === "done");
   },
 );
+
+jobTest("a job runs after its dropped timer is imported and released", async (crew, jobs) => {
+  const id = await jobs.publish(ORDER, {}, { messageId: "invoice", delayMs: DAY_MS });
+  assertExitCode(await crew.bq("timers drop orders --keep kept.ndjson --yes"));
+  assert.equal((await jobs.status(id))?.state, "failed");
+
+  assertExitCode(await crew.bq("import kept.ndjson --yes"));
+  assertExitCode(await crew.bq("timers now orders --yes"));
+  startWorker(crew);
+
+  assert.equal(await jobs.result(id), "a secret");
+});
 
 jobTest(
   "a job keeps waiting if its message is moved, or if its id is dropped from another queue",

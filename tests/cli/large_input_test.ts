@@ -1,5 +1,8 @@
 /**
- * Input past the limits is refused before it fills a small heap.
+ * Tests that `bq import` and `bq publish` reject oversized input with exit code 1, before it
+ * exhausts a 256 MiB heap (`cli/files/`).
+ *
+ * By default, `limits.maxValues` is 2 million JSON values, and `limits.maxBytes` is 64 MiB.
  *
  * @module
  * @level short
@@ -13,54 +16,80 @@ import { folderWith } from "./command.ts";
 
 const CONFIG = `import { memory } from "${import.meta.resolve("@bq/core")}";
 export default { transport: memory() };`;
-const values = (between: string) => `[${`{},${between}`.repeat(6_000_000)}{}]`;
-const FILES: Record<string, () => string> = {
-  "one line": () => `{"data":${values("")}}`,
-  "many lines": () => `{"data":${values("\n")}}`,
-  "nested arrays": () => `[${values("")}]`,
-  "arrays that never close": () => `{"data":${`${"[".repeat(100)}\n`.repeat(60_000)}`,
-  "one string": () => `{"data":"${"0123456789".repeat(30_000_000)}"}`,
-};
 
-for (const [name, text] of Object.entries(FILES)) {
-  test(`import and publish refuse too much data in ${name}`, async () => {
-    const folder = folderWith({ "big.json": text(), "bq.config.js": CONFIG });
-    const bq = [
-      "run",
-      "-A",
-      "--v8-flags=--max-old-space-size=256",
-      "cli/bin.ts",
-      `--config=${folder}/bq.config.js`,
+/** Runs `bq` as a process with a small heap, using the config in `folder`. */
+function runWithSmallHeap(folder: string, args: readonly string[]): ReturnType<typeof child> {
+  const program = ["run", "-A", "--v8-flags=--max-old-space-size=256", "cli/bin.ts"];
+  return child("deno", [...program, `--config=${folder}/bq.config.js`, ...args]);
+}
+
+function hugeArray(separator: string): string {
+  return `[${`{},${separator}`.repeat(6_000_000)}{}]`;
+}
+
+const OVERSIZED_FILES = [
+  {
+    what: "6 million values on one line",
+    createText: () => `{"data":${hugeArray("")}}`,
+    error: /limits\.maxValues/,
+  },
+  {
+    what: "6 million values on separate lines",
+    createText: () => `{"data":${hugeArray("\n")}}`,
+    error: /limits\.maxValues/,
+  },
+  {
+    what: "6 million values in a nested array",
+    createText: () => `[${hugeArray("")}]`,
+    error: /limits\.maxValues/,
+  },
+  {
+    what: "6 million unclosed arrays",
+    createText: () => `{"data":${`${"[".repeat(100)}\n`.repeat(60_000)}`,
+    error: /limits\.maxValues/,
+  },
+  {
+    what: "a 300 MB string",
+    createText: () => `{"data":"${"0123456789".repeat(30_000_000)}"}`,
+    error: /limits\.maxBytes/,
+  },
+];
+
+for (const { what, createText, error } of OVERSIZED_FILES) {
+  test(`import and publish reject a file with ${what}, and name the limit`, async () => {
+    const folder = folderWith({ "big.json": createText(), "bq.config.js": CONFIG });
+    const commands = [
+      ["import", `${folder}/big.json`, "-y"],
+      ["publish", "urn:babel:a:b", `@${folder}/big.json`],
     ];
-    for (
-      const command of [["import", `${folder}/big.json`, "-y"], [
-        "publish",
-        "urn:babel:a:b",
-        `@${folder}/big.json`,
-      ]]
-    ) {
-      const { code, stderr } = await child("deno", [...bq, ...command]);
-      assert.match(stderr, name === "one string" ? /limits\.maxBytes/ : /limits\.maxValues/);
-      assert.equal(code, 1);
+    for (const command of commands) {
+      const { code, stderr } = await runWithSmallHeap(folder, command);
+      assert.match(stderr, error, `${command[0]} printed: ${stderr}`);
+      assert.equal(code, 1, `${command[0]} exited with ${code}`);
     }
     rmSync(folder, { recursive: true });
   });
 }
 
-for (
-  const [start, outcome] of [["x", /Imported 1 of 1/], [
-    "€",
-    /line 1: .* too large for this process's heap/,
-  ]] as const
-) {
-  test(`import of 60 MB that begin with ${start} does not run out of a small heap`, async () => {
+// One character beyond Latin-1 makes V8 store the whole string with two bytes per character.
+const LARGE_STRINGS = [
+  { verb: "accepts", start: "x", output: /Imported 1 of 1/, exitCode: 0 },
+  {
+    verb: "rejects",
+    start: "€",
+    output: /line 1: .* too large for this process's heap/,
+    exitCode: 1,
+  },
+];
+
+for (const { verb, start, output, exitCode } of LARGE_STRINGS) {
+  test(`on a small heap, import ${verb} a 60 MB string that starts with '${start}'`, async () => {
     const body = redrivenBody("a", { data: `{"s":"${start}${"x".repeat(60_000_000)}"}` });
     const folder = folderWith({ "big.json": body, "bq.config.js": CONFIG });
-    const { code, stdout, stderr } = await child("deno", [
-      ...["run", "-A", "--v8-flags=--max-old-space-size=256", "cli/bin.ts"],
-      ...[`--config=${folder}/bq.config.js`, "import", `${folder}/big.json`, "-y"],
-    ]).finally(() => rmSync(folder, { recursive: true }));
-    assert.match(stdout + stderr, outcome);
-    assert.equal(code, start === "x" ? 0 : 1);
+    const command = ["import", `${folder}/big.json`, "-y"];
+    const { code, stdout, stderr } = await runWithSmallHeap(folder, command)
+      .finally(() => rmSync(folder, { recursive: true }));
+    assert.match(stdout + stderr, output);
+    assert.equal(code, exitCode);
   });
 }

@@ -1,5 +1,6 @@
 /**
- * Every command that needs a broker, one after the other, as an operator would use them.
+ * A scenario that runs the commands of `cli/commands/` against a real broker, as an operator would
+ * during an incident: three orders fail, and the operator inspects and repairs the dead letters.
  *
  * @module
  */
@@ -29,87 +30,99 @@ export interface Night {
   readonly env?: Readonly<Record<string, string>>;
 }
 
-/** Runs one command to its end. */
+/** Runs one command, and waits for it to exit. */
 export type Operator = (
   args: readonly string[],
-  given: { readonly cwd: string; readonly env: Readonly<Record<string, string>> },
+  surroundings: { readonly cwd: string; readonly env: Readonly<Record<string, string>> },
 ) => Promise<Ran>;
 
 /** Runs a process with pipes. */
-export const runWithPipes: Operator = (args, given) =>
-  new Running([...programOn("deno"), ...args], given).ended;
+export const runWithPipes: Operator = (args, surroundings) =>
+  new Running([...programOn("deno"), ...args], surroundings).ended;
 
 /** Runs a process on a pseudo-terminal, and answers each question with yes. */
-export const atTerminal: Operator = async (args, given) => {
-  const running = onTerminal([...programOn("deno"), ...args], given);
-  let [text, answered] = ["", 0];
-  running.child.stdout.on("data", (more) => {
-    const asked = (text += more).split("[y/N]").length - 1;
+export const atTerminal: Operator = async (args, surroundings) => {
+  const running = onTerminal([...programOn("deno"), ...args], surroundings);
+  let output = "";
+  let answered = 0;
+  running.child.stdout.on("data", (chunk) => {
+    output += chunk;
+    const asked = output.split("[y/N]").length - 1;
     for (; answered < asked; answered++) running.child.stdin.write("y\n");
   });
   return await running.ended;
 };
 
-/** Goes through the night. With `asks`, the commands get neither `--yes` nor `--receive`. */
+/** Runs and checks the scenario. If `isInteractive`, commands get no `--yes` or `--receive`. */
 export async function runIncidentCommands(
   broker: Night,
   operator: Operator,
-  asks: boolean,
+  isInteractive: boolean,
 ): Promise<void> {
   const { url, queue, transport } = broker;
-  const given = { cwd: folderWith(), env: { BQ_URL: url, ...broker.env } };
-  const [yes, receive] = asks ? [[], []] : [["--yes"], ["--receive"]];
+  const surroundings = { cwd: folderWith(), env: { BQ_URL: url, ...broker.env } };
+  const yes = isInteractive ? [] : ["--yes"];
+  const receive = isInteractive ? [] : ["--receive"];
   const bq = async (...args: string[]): Promise<string> =>
-    assertExitCode(await operator(args, given)).stdout;
+    assertExitCode(await operator(args, surroundings)).stdout;
 
   const options = { queue, maxAttempts: 1, deadLetter: true, onEvent: () => {} };
   const worker = new BabelQueue(transport, options);
-  const dead = worker.internals.deadLetterQueueOf(queue);
+  const dlq = worker.internals.deadLetterQueueOf(queue);
   const handled: unknown[] = [];
-  let mended = false;
+  let isHandlerFixed = false;
   worker.handle(ORDER, ({ shop }) => {
-    if (!mended) throw new Error(`timeout after ${shop} ms`);
+    if (!isHandlerFixed) throw new Error(`timeout after ${shop} ms`);
     handled.push(shop);
   });
-  const work = async (count: number): Promise<void> => {
-    let left = count;
+  const consumeMessages = async (count: number): Promise<void> => {
+    let remaining = count;
     await eventually(async () => {
-      const { handled, deadLettered } = await worker.consume({ maxMessages: left, waitMs: 2_000 });
-      return (left -= handled + deadLettered) === 0;
+      const { handled, deadLettered } = await worker.consume({
+        maxMessages: remaining,
+        waitMs: 2_000,
+      });
+      remaining -= handled + deadLettered;
+      return remaining === 0;
     }, { timeoutMs: 90_000 });
   };
   try {
-    const trace = crypto.randomUUID();
-    await bq("publish", ORDER, '{"shop":7}', "-q", queue, "--trace-id", trace);
+    // The orders of shops 7, 8 and 9 fail, and are dead-lettered.
+    const traceId = crypto.randomUUID();
+    await bq("publish", ORDER, '{"shop":7}', "-q", queue, "--trace-id", traceId);
     assert.match(await bq("peek", queue, ...receive), /orders.*\{"shop":7\}|urn.*…/);
     for (const shop of [8, 9]) await worker.publish(ORDER, { shop });
-    await work(3);
+    await consumeMessages(3);
 
+    // The operator investigates with the read-only commands.
     assert.match(await bq("stats", queue), /READY/);
-    assert.match(await bq("dlq", "groups", dead, ...receive), / 3 {2}urn:babel:orders.*timeout/);
-    assert.match(await bq("dlq", "show", dead, "-w", "data.shop:8", ...receive), /after 8 ms/);
+    assert.match(await bq("dlq", "groups", dlq, ...receive), / 3 {2}urn:babel:orders.*timeout/);
+    assert.match(await bq("dlq", "show", dlq, "-w", "data.shop:8", ...receive), /after 8 ms/);
     // A yes in the terminal does not cover the live queue, so the search is then only partly done.
-    const traced = await operator(["trace", trace, queue, "--json", ...receive], given);
+    const traced = await operator(["trace", traceId, queue, "--json", ...receive], surroundings);
     const isPartial = /Pass --receive/.test(traced.stdout + traced.stderr);
-    assert.match(assertExitCode(traced, asks && isPartial ? 3 : 0).stdout, /after 7 ms/);
-    const doctor = await operator(["doctor", queue], given);
+    assert.match(assertExitCode(traced, isInteractive && isPartial ? 3 : 0).stdout, /after 7 ms/);
+    const doctor = await operator(["doctor", queue], surroundings);
     assert.ok(doctor.code <= 1, doctor.stdout + doctor.stderr);
     assert.match(doctor.stdout, /connection/);
-    await bq("export", dead, "--out", "all", ...receive);
-    const all = valuesIn({ stdout: readFileSync(`${given.cwd}/all`, "utf8") });
-    assert.equal(all.length, 3);
+    await bq("export", dlq, "--out", "all", ...receive);
+    const exported = valuesIn({ stdout: readFileSync(`${surroundings.cwd}/all`, "utf8") });
+    assert.equal(exported.length, 3);
 
-    assert.match(await bq("dlq", "redrive", dead, "-w", "data.shop:7", ...yes), /Redrove 1 of 1/);
-    await bq("dlq", "edit", dead, "-w", "data.shop:8", "--set", "shop=80", ...yes);
-    await bq("dlq", "drop", dead, "--keep", "kept", ...yes);
-    assert.doesNotMatch(await bq("dlq", "ls", dead, ...receive), /timeout/);
+    // Order 7 is redriven, order 8 is edited, and order 9 is dropped and then restored.
+    assert.match(await bq("dlq", "redrive", dlq, "-w", "data.shop:7", ...yes), /Redrove 1 of 1/);
+    await bq("dlq", "edit", dlq, "-w", "data.shop:8", "--set", "shop=80", ...yes);
+    await bq("dlq", "drop", dlq, "--keep", "kept", ...yes);
+    assert.doesNotMatch(await bq("dlq", "ls", dlq, ...receive), /timeout/);
     await bq("import", "kept", ...yes);
-    const [line] = /\{"queue".*\}/.exec(await bq("export", dead, ...receive))!;
+    const [line] = /\{"queue".*\}/.exec(await bq("export", dlq, ...receive))!;
     const { body } = JSON.parse(line);
-    assert.ok(body.includes('"shop":9') && all.some((one) => one.body === body), body);
+    assert.ok(body.includes('"shop":9'), `the restored dead letter is ${body}`);
+    assert.ok(exported.some((entry) => entry.body === body), `the body changed to ${body}`);
 
-    mended = true;
-    await work(2);
+    // The fixed handler receives the redriven order and the edited order.
+    isHandlerFixed = true;
+    await consumeMessages(2);
     assert.deepEqual(handled.sort(), [7, 80]);
   } finally {
     await worker.close();

@@ -1,5 +1,9 @@
 /**
- * Tests what `bq` prints: tables, colour, control characters, secrets, help and usage errors.
+ * Tests what `bq` prints (`cli/terminal/` and `cli/text/`): tables, colour, control characters,
+ * secrets, help and usage errors, which exit with 2.
+ *
+ * A command runs on a terminal if it is given `columns`, and otherwise writes to a pipe. `hunter2`
+ * and `hunter22` are passwords.
  *
  * @module
  * @level short
@@ -11,44 +15,52 @@ import stringWidth from "string-width";
 import { progressText } from "../../cli/steps/progress.ts";
 import { maskEncrypted, redact } from "../../cli/text/secrets.ts";
 import { test } from "../fixtures/harness.ts";
-import { assertExitCode, folderWith, runBq, valuesIn } from "./command.ts";
+import { assertExitCode, folderWith, runBq, type Surroundings, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
-const LOOKS = ["stats", "peek orders.dlq", "dlq ls orders.dlq", "dlq groups orders.dlq"];
+const TABLE_COMMANDS = ["stats", "peek orders.dlq", "dlq ls orders.dlq", "dlq groups orders.dlq"];
 
-test("a table fits a terminal of any width, and a pipe gets it whole", async () => {
+test("a table is truncated to the terminal's width, but not in a pipe", async () => {
   const fault = `注文が見つかりません 👩‍👩‍👧 ${"and more ".repeat(30)}end`;
   const shop = await new Shop().fail({ fault }, { shop: 7 });
-  for (const look of LOOKS) {
+  for (const command of TABLE_COMMANDS) {
     for (const columns of [24, 60, 80, 132]) {
-      const lines = assertExitCode(await shop.bq(look, { columns })).stdout.trimEnd().split("\n");
-      assert.deepEqual(lines.filter((line) => stringWidth(line) > columns), [], look);
+      const { stdout } = assertExitCode(await shop.bq(command, { columns }));
+      const tooWide = stdout.trimEnd().split("\n").filter((line) => stringWidth(line) > columns);
+      assert.deepEqual(tooWide, [], `'${command}' exceeds ${columns} columns:\n${stdout}`);
     }
   }
+
+  // Ids are truncated last, because users copy them into other commands.
   const [{ id }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
-  assert.ok((await shop.bq("dlq ls orders.dlq", { columns: 80 })).stdout.includes(id));
-  assert.ok((await shop.bq("dlq ls orders.dlq")).stdout.includes(fault));
+  const terminal = await shop.bq("dlq ls orders.dlq", { columns: 80 });
+  assert.ok(terminal.stdout.includes(id), terminal.stdout);
+
+  const piped = await shop.bq("dlq ls orders.dlq");
+  assert.ok(piped.stdout.includes(fault), piped.stdout);
 });
 
-test("a terminal gets the first rows and a hint, and a pipe every row under one title", async () => {
+test("dlq ls prints 50 rows on a terminal, and all rows to a pipe or as JSON", async () => {
+  // Rows are printed in pages of 1,000, and the second page must not repeat the header.
   const shop = await new Shop().fail(...orders(1_001));
   const screen = await shop.bq("dlq ls orders.dlq", { columns: 80 });
-  assert.equal(screen.stdout.split("\n").length, 52);
+  // The two extra lines are the header and the empty string after the last line break.
+  assert.equal(screen.stdout.split("\n").length, 50 + 2);
   assert.match(screen.stderr, /first 50 messages\. Use --max/);
-  assert.equal((await shop.bq("dlq ls orders.dlq")).stdout.split("\n").length, 1_003);
+  assert.equal((await shop.bq("dlq ls orders.dlq")).stdout.split("\n").length, 1_001 + 2);
   assert.equal(valuesIn(await shop.bq("dlq ls orders.dlq --json", { columns: 80 })).length, 1_001);
 });
 
 test("only a terminal without NO_COLOR gets colour", async () => {
   const shop = await new Shop().fail({ shop: 1 });
-  const coloured = async (given: object) =>
-    (await shop.bq("stats", given)).stdout.includes("\x1b[");
-  assert.equal(await coloured({ columns: 80, env: { NO_COLOR: "" } }), true);
-  assert.equal(await coloured({ columns: 80, env: { NO_COLOR: "1" } }), false);
-  assert.equal(await coloured({ env: { NO_COLOR: "" } }), false);
+  const hasColour = async (surroundings: Surroundings) =>
+    (await shop.bq("stats", surroundings)).stdout.includes("\x1b[");
+  assert.equal(await hasColour({ columns: 80, env: { NO_COLOR: "" } }), true);
+  assert.equal(await hasColour({ columns: 80, env: { NO_COLOR: "1" } }), false);
+  assert.equal(await hasColour({ env: { NO_COLOR: "" } }), false);
 });
 
-test("no control character of a message is printed, and JSON keeps its value", async () => {
+test("a message's control characters are escaped, and --json preserves the data", async () => {
   const text = "a\x1b]0;title\x07\x1b[2J\r\x7f\x9b31m\x85\u202e\u2066\u061c\u2028z";
   const shop = new Shop();
   const publish = ["publish", ORDER, JSON.stringify({ fault: text, [text]: 1 })];
@@ -56,7 +68,9 @@ test("no control character of a message is printed, and JSON keeps its value", a
   await shop.fail();
   const [{ traceId, data }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
   assert.deepEqual(data, { fault: text, [text]: 1 });
-  const more = [
+
+  const commands = [
+    ...TABLE_COMMANDS,
     "dlq show orders.dlq",
     "export orders.dlq",
     `trace ${traceId}`,
@@ -64,10 +78,12 @@ test("no control character of a message is printed, and JSON keeps its value", a
     `check ${text}`,
     text,
   ];
-  for (const line of [...LOOKS, ...more].flatMap((line) => [line, `${line} --json`])) {
+  for (const line of commands.flatMap((command) => [command, `${command} --json`])) {
     const { stdout, stderr } = await shop.bq(line, { columns: 500, env: { TERM: "dumb" } });
-    assert.notEqual(stdout + stderr, "");
-    assert.doesNotMatch((stdout + stderr).replaceAll("\n", ""), /[\p{Cc}\p{Bidi_C}\u2028]/u, line);
+    const output = stdout + stderr;
+    const details = JSON.stringify({ line, output });
+    assert.notEqual(output, "", details);
+    assert.doesNotMatch(output.replaceAll("\n", ""), /[\p{Cc}\p{Bidi_C}\u2028]/u, details);
   }
 });
 
@@ -75,17 +91,20 @@ test("the command that dlq groups suggests lists its largest group", async () =>
   const shop = await new Shop().fail({ fault: "it's gone" }, { shop: 1 }, { fault: "it's gone" });
   const [{ count, filter }] = valuesIn(await shop.bq("dlq groups orders.dlq --json"));
   const { stderr } = await shop.bq("dlq groups orders.dlq");
-  assert.ok(stderr.includes(`bq dlq ls orders.dlq --where '${filter.replaceAll("'", "'\\''")}'`));
+  const suggestion = `bq dlq ls orders.dlq --where '${filter.replaceAll("'", "'\\''")}'`;
+  assert.ok(stderr.includes(suggestion), stderr);
   const listed = valuesIn(await shop.bq(["dlq", "ls", "orders.dlq", "--json", "-w", filter]));
-  assert.deepEqual([count, listed.length], [2, 2]);
+  assert.equal(count, 2);
+  assert.equal(listed.length, 2);
 });
 
-test("a wrong filter is pointed at, before the broker is asked", async () => {
+test("an invalid filter term is marked with carets, before a broker is needed", async () => {
   const { stderr } = assertExitCode(await runBq(["peek", "orders", "-w", "urn:注文 agee>1h"]), 2);
+  // The indent is 2 columns, and "urn:注文 " is 9, because each CJK character takes two.
   assert.match(stderr, /\n {2}urn:注文 agee>1h\n {11}\^+\n$/);
 });
 
-test("no error of a wrong URL prints its secret", async () => {
+test("a usage error does not print the secret in an invalid or misplaced URL", async () => {
   const urls = [
     "reds://user:hunter22@127.0.0.1:1",
     "user:hunter22@127.0.0.1:1",
@@ -102,29 +121,33 @@ test("no error of a wrong URL prints its secret", async () => {
     "Endpont=sb://127.0.0.1:1;SharedAccessKey=hunter22",
   ];
   for (const url of urls) {
-    for (
-      const args of [["stats", "--url", url], ["doctor", `--ulr=${url}`], [url], [
-        "peek",
-        "q",
-        "-n",
-        url,
-      ]]
-    ) {
-      const { stdout, stderr } = assertExitCode(await runBq(args), 2);
-      assert.doesNotMatch(stdout + stderr, /hunter22/);
+    const commands = [["stats", "--url", url], ["doctor", `--ulr=${url}`], [url], [
+      "peek",
+      "q",
+      "-n",
+      url,
+    ]];
+    for (const args of commands) {
+      const { code, stdout, stderr } = await runBq(args);
+      const details = `'${args.join(" ")}' exited with ${code}: ${stdout}${stderr}`;
+      assert.equal(code, 2, details);
+      assert.doesNotMatch(stdout + stderr, /hunter22/, details);
     }
   }
 });
 
-test("an install command is not taken for a login", () => {
+test("redact() does not mistake an install command for credentials", () => {
   const text = "add it with 'deno add npm:@bq/redis' or 'deno add npm:ioredis@6.0'";
   assert.equal(redact(text), text);
+});
+
+test("redact() keeps the placeholder user:password, but masks a similar real login", () => {
   const hint = "in the URL: redis://user:password@host:6379";
   assert.equal(redact(`redis://user:password1@a ${hint}`), `redis://***@a ${hint}`);
 });
 
-test("an address in an error hides neither the reason nor the host", () => {
-  const expected = {
+test("redact() masks an email address, but keeps its host and the error's reason", () => {
+  const redactedByInput = {
     '{"status":422,"error":"mailbox_full","to":"ada@shop.example"}':
       '{"status":422,"error":"mailbox_full","to":"***@shop.example"}',
     '{"error":{"to":"ada@shop.example"}}': '{"error":{"to":"***@shop.example"}}',
@@ -132,7 +155,10 @@ test("an address in an error hides neither the reason nor the host", () => {
       '{\\"error\\":\\"full\\",\\"to\\":\\"***@shop.example\\"}',
     "https://mail.example:8443/ada@shop.example": "https://mail.example:***@shop.example",
   };
-  for (const [text, shown] of Object.entries(expected)) assert.equal(redact(text), shown);
+  for (const [text, shown] of Object.entries(redactedByInput)) assert.equal(redact(text), shown);
+});
+
+test("redact() keeps a URL whose only @ is in its path", () => {
   const unchanged = [
     "POST https://mail.example/users/ada@shop.example/send failed",
     "POST https://mail.example/users/<email>/send failed",
@@ -143,8 +169,8 @@ test("an address in an error hides neither the reason nor the host", () => {
   for (const text of unchanged) assert.equal(redact(text), text);
 });
 
-test("a secret in a JSON member or in a query is hidden, and a reason is not", () => {
-  const expected = {
+test("redact() masks a secret in a JSON member or a query parameter", () => {
+  const redactedByInput = {
     '{"user":"ann","password":"hun\\"ter2","email":"ann@shop.example"}':
       '{"user":"ann","password":"***","email":"***@shop.example"}',
     '{\\"x-api-key\\":\\"hunter2\\",\\"code\\":7}': '{\\"x-api-key\\":\\"***\\",\\"code\\":7}',
@@ -152,12 +178,15 @@ test("a secret in a JSON member or in a query is hidden, and a reason is not", (
       "https://api.example/v1?key=***&to=a@b.example",
     "https://api.example/login?pass=hunter2@1": "https://api.example/login?pass=***",
   };
-  for (const [text, shown] of Object.entries(expected)) assert.equal(redact(text), shown);
+  for (const [text, shown] of Object.entries(redactedByInput)) assert.equal(redact(text), shown);
+});
+
+test("redact() keeps a validation message, an empty token and a token type", () => {
   const harmless = '{"password":"is too short","token":"","token_type":"bearer"}';
   assert.equal(redact(harmless), harmless);
 });
 
-test("a login that resembles an address or a path is hidden", () => {
+test("redact() masks credentials that resemble an email address or a path", () => {
   const logins = [
     "postgres://app:hunter22/x@db/shop",
     "https://hunter22@partner.example/hook",
@@ -176,58 +205,89 @@ test("a login that resembles an address or a path is hidden", () => {
   for (const login of logins) assert.doesNotMatch(redact(login), /hunter22/);
 });
 
-test("a wrong config is a usage error that names it and quotes no value", async () => {
-  const configs = {
-    "export default { cipher: 'hunter22' }": /'cipher' must be a cipher/,
-    "export default { ulr: 'hunter22' }": /'ulr'/,
-    "export const url = 'hunter22'": /default export/,
-    "throw new Error('no redis://a:hunter22@host')": /no redis:\/\/\*\*\*@host/,
-  };
-  for (const [text, why] of Object.entries(configs)) {
-    const cwd = folderWith({ "bq.config.js": text });
+const INVALID_CONFIGS = [
+  {
+    what: "has an invalid cipher",
+    source: "export default { cipher: 'hunter22' }",
+    error: /'cipher' must be a cipher/,
+  },
+  { what: "has an unknown key", source: "export default { ulr: 'hunter22' }", error: /'ulr'/ },
+  {
+    what: "has no default export",
+    source: "export const url = 'hunter22'",
+    error: /default export/,
+  },
+  {
+    what: "throws",
+    source: "throw new Error('no redis://a:hunter22@host')",
+    error: /no redis:\/\/\*\*\*@host/,
+  },
+];
+
+for (const { what, source, error } of INVALID_CONFIGS) {
+  test(`if the config ${what}, the usage error names the file but no secret`, async () => {
+    const cwd = folderWith({ "bq.config.js": source });
     const { stderr } = assertExitCode(await runBq(["stats"], { cwd }), 2);
     assert.match(stderr, /^error: Cannot use the config 'bq.config.js': /);
-    assert.match(stderr, why);
+    assert.match(stderr, error);
     assert.doesNotMatch(stderr, /hunter22/);
-  }
-  assert.match(
-    assertExitCode(await runBq(["stats", "--config", "no.ts"]), 2).stderr,
-    /no such file/,
-  );
+  });
+}
+
+test("a --config file that does not exist is a usage error", async () => {
+  const { stderr } = assertExitCode(await runBq(["stats", "--config", "no.ts"]), 2);
+  assert.match(stderr, /no such file/);
+});
+
+test("without a broker, the usage error lists the three ways to configure one", async () => {
   assert.match(assertExitCode(await runBq(["stats"]), 2).stderr, /--url.*BQ_URL.*bq\.config\.ts/);
 });
 
-test("the help of every command has examples, and the guide names the command", async () => {
-  const guide = readFileSync(new URL("../../docs/reference/cli.md", import.meta.url), "utf8");
-  const visit = async (path: readonly string[]): Promise<number> => {
+test("every command has examples in its help, and is named in the CLI reference", async () => {
+  const reference = readFileSync(new URL("../../docs/reference/cli.md", import.meta.url), "utf8");
+  /** Checks a command and its subcommands, and returns the number of leaf commands. */
+  const assertDocumented = async (path: readonly string[]): Promise<number> => {
     const { stdout } = assertExitCode(await runBq([...path, "--help"]));
     const [, list = ""] = /\nCommands:\n([^]*?)(\n\n|$)/.exec(stdout) ?? [];
     const names = list.match(/(?<=^ {2})(?!help)[a-z]+/gm) ?? [];
-    if (names.length === 0) assert.match(stdout, /\nExamples:\n.*bq /, path.join(" "));
-    assert.ok(guide.includes(path.at(-1) ?? ""), path.join(" "));
-    let commands = names.length === 0 ? 1 : 0;
-    for (const name of names) commands += await visit([...path, name]);
+    const isLeaf = names.length === 0;
+    if (isLeaf) assert.match(stdout, /\nExamples:\n.*bq /, `'${path.join(" ")}' has no example`);
+    assert.ok(reference.includes(path.at(-1) ?? ""), `the reference omits '${path.join(" ")}'`);
+    let commands = isLeaf ? 1 : 0;
+    for (const name of names) commands += await assertDocumented([...path, name]);
     return commands;
   };
-  assert.ok(await visit([]) >= 17);
+  // The lower bound shows that the lists of commands were parsed.
+  const commandCount = await assertDocumented([]);
+  assert.ok(commandCount >= 17, `found only ${commandCount} commands`);
+});
+
+test("bq without a command prints its usage, and exits with 2", async () => {
   assert.match(assertExitCode(await runBq([]), 2).stderr, /^Usage: bq/);
+});
+
+test("a misspelt subcommand is a usage error that suggests the nearest name", async () => {
   assert.match(assertExitCode(await runBq(["dlq", "redriv"]), 2).stderr, /Did you mean redrive/);
 });
 
-test("--version is that of the package", async () => {
+test("--version prints the package's version", async () => {
   const manifest = readFileSync(new URL("../../cli/deno.json", import.meta.url), "utf8");
   assert.equal((await runBq(["--version"])).stdout, `${JSON.parse(manifest).version}\n`);
 });
 
-test("the progress line has the rate and the time left", () => {
+test("progressText() shows a bar, the rate and the time left", () => {
+  // A quarter is done after 20 s, so 6 of the bar's 24 cells are filled, and 60 s remain.
   assert.equal(
     progressText(1_000, 4_000, 20_000),
     `██████${"░".repeat(18)} 1,000/4,000  50/s  60s left`,
   );
+});
+
+test("without a total, progressText() shows only the count and the rate", () => {
   assert.equal(progressText(1_000, undefined, 500), "1,000 read  2,000/s");
 });
 
-test("a digest, a UUID and a sentence are not taken for ciphertexts", () => {
+test("maskEncrypted() masks base64, but not a digest, a UUID or a sentence", () => {
   const data = { sha: "0f".repeat(32), id: crypto.randomUUID(), text: "A word. ".repeat(10) };
   assert.deepEqual(maskEncrypted({ ...data, list: [btoa("Secret ".repeat(5))] }), {
     ...data,
@@ -235,7 +295,7 @@ test("a digest, a UUID and a sentence are not taken for ciphertexts", () => {
   });
 });
 
-test("the body of a poison record is shown with masks, and says when it is cut", async () => {
+test("dlq show masks ciphertext in a poison body, and reports truncating the body", async () => {
   const shop = new Shop();
   const ciphertext = btoa("Secret?".repeat(6)).replaceAll("/", "\\/");
   const raw = `{"data":{"email":"${ciphertext}","note":"${"and more ".repeat(300)}"`;
@@ -249,15 +309,16 @@ test("the body of a poison record is shown with masks, and says when it is cut",
   );
 });
 
-test("no command shortens a text that does not go to a terminal", async () => {
-  const [fault, note, raw] = ["fault", "note", "raw"].map((name) =>
-    `${"and more ".repeat(3_000)}${name}`
-  );
-  const shop = await new Shop().fail({ fault: fault!, note: note! });
+test("no command truncates long text when it writes to a pipe", async () => {
+  const padding = "and more ".repeat(3_000);
+  const fault = `${padding}fault`;
+  const note = `${padding}note`;
+  const raw = `${padding}raw`;
+  const shop = await new Shop().fail({ fault, note });
   const stdin = JSON.stringify({ queue: "broken.dlq", body: raw });
   assertExitCode(await shop.bq("import - -y", { stdin }));
   const [{ traceId }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
-  const wanted = {
+  const textsByCommand = {
     "peek orders.dlq": [note],
     "dlq ls orders.dlq": [fault],
     "dlq show orders.dlq": [note, `error      ${fault}`],
@@ -269,12 +330,16 @@ test("no command shortens a text that does not go to a terminal", async () => {
     "dlq drop orders.dlq --dry-run": [fault],
     "dlq drop orders.dlq --yes": [fault],
   };
-  for (const [line, texts] of Object.entries(wanted)) {
+  for (const [line, texts] of Object.entries(textsByCommand)) {
     const { stdout, stderr } = assertExitCode(await shop.bq(line));
-    const all = stdout + stderr;
+    const output = stdout + stderr;
     assert.deepEqual(
-      { line, isWhole: texts.every((text) => all.includes(text!)), hasCut: all.includes("…") },
-      { line, isWhole: true, hasCut: false },
+      {
+        line,
+        isWhole: texts.every((text) => output.includes(text)),
+        hasEllipsis: output.includes("…"),
+      },
+      { line, isWhole: true, hasEllipsis: false },
     );
   }
 });

@@ -1,5 +1,5 @@
 /**
- * Tests `bq` as a process of Bun and of Node.
+ * Tests `cli/bin.ts` as a Bun process and as a Node process. The tests are in `processes.ts`.
  *
  * @module
  * @level long

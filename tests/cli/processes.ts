@@ -1,5 +1,6 @@
 /**
- * What only a real process shows: signals, closed pipes, terminals and servers.
+ * The tests of `cli/bin.ts` that need a real process: signals, closed pipes, terminals and servers.
+ * They use Redis, and are registered once per platform.
  *
  * @module
  */
@@ -19,7 +20,7 @@ import {
 } from "./command.ts";
 import { ORDER, orders } from "./shop.ts";
 
-const COUNT = 3_000;
+const MESSAGE_COUNT = 3_000;
 
 /** Registers the tests for one platform. */
 export function processTests(
@@ -27,17 +28,17 @@ export function processTests(
   broker: () => RunningBroker,
   ignore: boolean,
 ): void {
-  const line = (text: string): string[] => [...programOn(platform), ...text.split(" ")];
-  const given = () => ({ env: { BQ_URL: broker().url } });
+  const commandLine = (text: string): string[] => [...programOn(platform), ...text.split(" ")];
+  const brokerEnv = () => ({ env: { BQ_URL: broker().url } });
 
-  /** Runs work with a queue of many messages, and a function that counts a queue. */
+  /** Runs `work` with a new queue of `MESSAGE_COUNT` messages. */
   async function withQueue(
-    work: (queue: string, ready: (queue: string) => Promise<number | null>) => Promise<void>,
+    work: (queue: string, countReady: (queue: string) => Promise<number | null>) => Promise<void>,
   ): Promise<void> {
     const queue = `q-${crypto.randomUUID()}`;
     const client = new BabelQueue(redis(broker().url), { queue });
     try {
-      await client.publishMany(orders(COUNT).map((data) => ({ message: ORDER, data })));
+      await client.publishMany(orders(MESSAGE_COUNT).map((data) => ({ message: ORDER, data })));
       await work(queue, async (name) => (await client.size(name)).ready);
     } finally {
       await client.close();
@@ -45,31 +46,39 @@ export function processTests(
   }
 
   test(
-    `${platform}: a pipe gets every line, and one that closes is no error`,
+    `${platform}: a pipe receives every line, and closing the pipe early is not an error`,
     () =>
       withQueue(async (queue) => {
-        const whole = assertExitCode(await new Running(line(`export ${queue}`), given()).ended);
-        assert.equal(whole.stdout.split("\n").length, COUNT + 1);
-        const head = ["bash", "-o", "pipefail", "-c", '"$@" | head -n 1', "bash"];
-        const cut = assertExitCode(
-          await new Running([...head, ...line(`dlq ls ${queue} --json`)], given()).ended,
+        const whole = assertExitCode(
+          await new Running(commandLine(`export ${queue}`), brokerEnv()).ended,
         );
-        assert.deepEqual([cut.stdout.split("\n").length, cut.stderr], [2, ""]);
+        // Splitting also yields an empty string after the last line break.
+        assert.equal(whole.stdout.split("\n").length, MESSAGE_COUNT + 1);
+
+        const head = ["bash", "-o", "pipefail", "-c", '"$@" | head -n 1', "bash"];
+        const firstLineOnly = assertExitCode(
+          await new Running([...head, ...commandLine(`dlq ls ${queue} --json`)], brokerEnv()).ended,
+        );
+        assert.equal(firstLineOnly.stdout.split("\n").length, 2);
+        assert.equal(firstLineOnly.stderr, "");
       }),
     { ignore },
   );
 
   test(
-    `${platform}: on a terminal it asks, draws progress, and stops cleanly at Ctrl-C`,
+    `${platform}: on a terminal, dlq redrive prompts, shows progress, and exits with 130 on Ctrl-C`,
     () =>
-      withQueue(async (queue, ready) => {
-        const redrive = line(`dlq redrive ${queue} --to ${queue}.to --rate 20`);
-        const asking = onTerminal(redrive, given());
+      withQueue(async (queue, countReady) => {
+        const redrive = commandLine(`dlq redrive ${queue} --to ${queue}.to --rate 20`);
+
+        // Ctrl-C (\x03) at the prompt.
+        const asking = onTerminal(redrive, brokerEnv());
         await asking.prints(/\[y\/N\]/);
         asking.child.stdin.write("\x03");
         assert.match(assertExitCode(await asking.ended, 130).stdout, /Nothing was changed/);
 
-        const running = onTerminal(redrive, given());
+        // Ctrl-C during the redrive, which would take 150 s at 20 messages per second.
+        const running = onTerminal(redrive, brokerEnv());
         await running.prints(/Redrive 3,000 messages\? \[y\/N\]/);
         running.child.stdin.write("y\n");
         await running.prints(/░ [1-9]\d*\/3,000 +\d+\/s +\w+ left/);
@@ -78,17 +87,18 @@ export function processTests(
           assertExitCode(await running.ended, 130).stdout,
         )!;
         const moved = Number(done!.replace(",", ""));
-        assert.deepEqual([await ready(`${queue}.to`), await ready(queue)], [moved, COUNT - moved]);
+        assert.equal(await countReady(`${queue}.to`), moved);
+        assert.equal(await countReady(queue), MESSAGE_COUNT - moved);
       }),
     { ignore: ignore || !hasTerminals() },
   );
 
   test(
-    `${platform}: serve takes its broker from bq.config.ts, and ends at SIGINT`,
+    `${platform}: serve takes its broker from bq.config.ts, and exits with 0 on SIGINT`,
     () =>
       withQueue(async (queue) => {
         const config = `const url: string = "${broker().url}";\nexport default { url };`;
-        const running = new Running(line(`serve ${queue} --port 0`), {
+        const running = new Running(commandLine(`serve ${queue} --port 0`), {
           cwd: folderWith({ "bq.config.ts": config }),
         });
         try {
@@ -102,11 +112,12 @@ export function processTests(
   );
 }
 
-/** Opens an address as a browser does: with the cookie that a redirect sets. */
+/** Fetches a page's HTML. Like a browser, it follows a redirect with the cookies that it sets. */
 export async function pageAt(address: string): Promise<string> {
   const first = await eventually(() => fetch(address.trim(), { redirect: "manual" }));
-  const [text, next] = [await first.text(), first.headers.get("location")];
-  if (next === null) return text;
-  const cookie = first.headers.getSetCookie().map((one) => one.split(";")[0]).join("; ");
-  return await (await fetch(new URL(next, address.trim()), { headers: { cookie } })).text();
+  const text = await first.text();
+  const location = first.headers.get("location");
+  if (location === null) return text;
+  const cookie = first.headers.getSetCookie().map((header) => header.split(";")[0]).join("; ");
+  return await (await fetch(new URL(location, address.trim()), { headers: { cookie } })).text();
 }

@@ -1,5 +1,6 @@
 /**
- * Tests that `bq publish --dry-run` calls data valid only if something has checked it.
+ * Tests that `bq publish --dry-run` (`cli/commands/publish.ts`) reports data as valid only if a
+ * definition, a schema or a plugin has checked it.
  *
  * @module
  * @level short
@@ -24,20 +25,35 @@ async function dryRun(config: Config, urn: string): Promise<string> {
   return assertExitCode(await new Shop(config).bq(`publish ${urn} {} --dry-run`)).stdout;
 }
 
-test("data that a definition, a schema or a plugin has accepted is valid", async () => {
-  const plugins = [{ name: "tenant", check(): void {} }];
-  for (const config of [{ definitions }, { schemas }, { plugins }]) {
-    assert.equal(await dryRun(config, ORDER), "The data is valid. Nothing was sent.\n");
-  }
-});
+const VALIDATING_CONFIGS = [
+  { what: "a definition", config: { definitions } },
+  { what: "a schema", config: { schemas } },
+  { what: "a plugin's check()", config: { plugins: [{ name: "tenant", check(): void {} }] } },
+];
 
-test("data that nothing has checked is not called valid", async () => {
-  for (const config of [{}, { definitions }, { schemas }, { plugins: [{ name: "metrics" }] }]) {
+for (const { what, config } of VALIDATING_CONFIGS) {
+  test(`publish --dry-run reports the data as valid if ${what} accepts it`, async () => {
+    assert.equal(await dryRun(config, ORDER), "The data is valid. Nothing was sent.\n");
+  });
+}
+
+const NON_VALIDATING_CONFIGS = [
+  { what: "an empty config", config: {} },
+  { what: "a definition for another URN", config: { definitions } },
+  { what: "a schema for another URN", config: { schemas } },
+  { what: "a plugin without check()", config: { plugins: [{ name: "metrics" }] } },
+];
+
+for (const { what, config } of NON_VALIDATING_CONFIGS) {
+  test(`with ${what}, publish --dry-run reports the data as not validated`, async () => {
     assert.equal(
       await dryRun(config, MISSPELT),
       `The data was not validated: no schema is configured for '${MISSPELT}'. Nothing was sent.\n`,
     );
-  }
+  });
+}
+
+test("publish --dry-run --json prints only urn and dryRun for unvalidated data", async () => {
   const json = assertExitCode(await new Shop().bq(`publish ${MISSPELT} {} --dry-run --json`));
   assert.deepEqual(valuesIn(json), [{ urn: MISSPELT, dryRun: true }]);
 });

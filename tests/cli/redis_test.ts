@@ -1,5 +1,7 @@
 /**
- * Tests `bq` on a real Redis, and as a process.
+ * Tests `bq` (`cli/`) against a real Redis, and as a child process.
+ *
+ * Exit code 4 means that the broker is unreachable. `hunter22` is a password.
  *
  * @module
  * @level short
@@ -18,7 +20,7 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
 for (const layout of ["", "?layout=zset"]) {
-  test(`every command works on Redis${layout}`, () => {
+  test(`the commands inspect and repair dead letters on Redis${layout}`, () => {
     const url = broker().url + layout;
     const queue = `q-${crypto.randomUUID()}`;
     return runIncidentCommands({ url, queue, transport: transportFromUrl(url) }, runBq, false);
@@ -27,17 +29,21 @@ for (const layout of ["", "?layout=zset"]) {
 
 processTests("deno", broker, ignore);
 
-test("a refused login gives 4 and no password, and --url goes before BQ_URL", async () => {
-  const env = { BQ_URL: broker().url.replace(/\/\/(.*@)?/, "//nobody:hunter22@") };
-  assert.doesNotMatch(assertExitCode(await runBq(["stats"], { env }), 4).stderr, /hunter22/);
-  assert.equal(
-    valuesIn(assertExitCode(await runBq(["doctor", "--json"], { env }), 4))[0].check,
-    "login",
-  );
-  assertExitCode(await runBq(["stats", "--url", broker().url], { env }));
-}, { ignore });
+test(
+  "a refused login exits with 4 and hides the password, and --url overrides BQ_URL",
+  async () => {
+    const env = { BQ_URL: broker().url.replace(/\/\/(.*@)?/, "//nobody:hunter22@") };
+    assert.doesNotMatch(assertExitCode(await runBq(["stats"], { env }), 4).stderr, /hunter22/);
+    const [firstFinding] = valuesIn(assertExitCode(await runBq(["doctor", "--json"], { env }), 4));
+    assert.equal(firstFinding.check, "login");
 
-test("a broker that is silent or down gives 4", async () => {
+    assertExitCode(await runBq(["stats", "--url", broker().url], { env }));
+  },
+  { ignore },
+);
+
+test("a command exits with 4 if the broker does not respond or is down", async () => {
+  // The server accepts connections, but never responds.
   const sockets: Socket[] = [];
   const server = createServer((socket) => sockets.push(socket.on("error", () => {})));
   await new Promise<void>((listening) => server.listen(0, "127.0.0.1", listening));
@@ -46,15 +52,18 @@ test("a broker that is silent or down gives 4", async () => {
     assertExitCode(await runBq(["stats", "--timeout", "0.2"], { env }), 4).stderr,
     /gave up waiting for a response/,
   );
+
+  // The server goes down.
   for (const socket of sockets) socket.destroy();
   await new Promise((closed) => server.close(closed));
-  // The first refusal ends it, however long it may wait.
+  // The command exits at the first refused connection, without waiting for its 900 s timeout.
   const refused = assertExitCode(await runBq(["peek", "q", "--timeout", "900"], { env }), 4);
   assert.match(refused.stderr, /^error: .*(ECONNREFUSED|refused).*\n$/);
   assert.match(assertExitCode(await runBq(["doctor"], { env }), 4).stdout, /connection[^]*cure/);
 }, { sanitize: false });
 
-test("--help loads no broker's client, and no server", async () => {
+test("--help imports neither a broker client nor the web server", async () => {
+  // The hook prints the URL of every module that Node loads.
   const script = `
     import { registerHooks } from "node:module";
     registerHooks({ load: (url, context, next) => (console.error(url), next(url, context)) });`;
@@ -65,14 +74,14 @@ test("--help loads no broker's client, and no server", async () => {
   assert.doesNotMatch(stderr, /transports\/(?!kit|memory)|hono|ioredis|log-update/);
 }, { ignore: absentPlatforms("node24") });
 
-test("completion prints a script, which the hidden command serves", async () => {
+test("on Bun, completion prints a script, and complete suggests a subcommand", async () => {
   const run = async (...args: string[]) =>
     assertExitCode(await new Running([...programOn("bun"), ...args]).ended).stdout;
   assert.match(await run("completion", "bash"), /complete .*bq/);
   assert.match(await run("complete", "--", "dlq", "re"), /^redrive\t/);
 });
 
-test("demo serves a shop without a broker", async () => {
+test("demo serves sample queues without a broker, and exits with 0 on SIGINT", async () => {
   const running = new Running([...programOn("deno"), "demo", "--port", "0"]);
   try {
     assert.match(await pageAt(await running.prints(/^http.*\n/)), /orders/);

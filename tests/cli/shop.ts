@@ -1,5 +1,6 @@
 /**
- * A shop in memory, with dead letters, for commands that run in this process.
+ * A fixture for commands that run in this process: an in-memory broker with a queue of orders,
+ * which a test can turn into dead letters.
  *
  * @module
  */
@@ -10,7 +11,7 @@ import { folderWithConfig, type Ran, runBq, type Surroundings, valuesIn } from "
 
 export const ORDER = "urn:babel:orders:created";
 
-/** The queues `orders` and `orders.dlq`, and a folder whose config leads to them. */
+/** The queues `orders` and `orders.dlq`, and a folder whose config points to them. */
 export class Shop {
   readonly store: MemoryStore = new MemoryStore();
   readonly cwd: string;
@@ -26,12 +27,18 @@ export class Shop {
     return new Shop({ transport });
   }
 
-  /** Runs a command. A text is split at its spaces. */
-  bq(args: string | readonly string[], given: Surroundings = {}): Promise<Ran> {
-    return runBq(typeof args === "string" ? args.split(" ") : args, { cwd: this.cwd, ...given });
+  /** Runs a command. A string is split at its spaces. */
+  bq(args: string | readonly string[], surroundings: Surroundings = {}): Promise<Ran> {
+    return runBq(typeof args === "string" ? args.split(" ") : args, {
+      cwd: this.cwd,
+      ...surroundings,
+    });
   }
 
-  /** Publishes orders, and lets everything in `orders` fail with the text of its `fault`. */
+  /**
+   * Publishes the orders, and then dead-letters every message in the queue `orders`. The error is
+   * the order's `fault`, or by default "timeout after <shop> ms".
+   */
   async fail(...orders: readonly object[]): Promise<this> {
     const options = { queue: "orders", maxAttempts: 1, deadLetter: true, onEvent: () => {} };
     const worker = new BabelQueue(memory({ store: this.store }), options);
@@ -44,7 +51,7 @@ export class Shop {
     return this;
   }
 
-  /** The bodies in a queue. */
+  /** Returns the bodies of a queue's messages, without consuming them. */
   async bodies(queue: string): Promise<string[]> {
     const client = new BabelQueue(memory({ store: this.store }));
     const found = await Array.fromAsync(client.peek(queue, { max: 100_000 }));
@@ -52,13 +59,13 @@ export class Shop {
     return found.map(({ body }) => new TextDecoder().decode(body));
   }
 
-  /** The data in a queue, as it is stored. */
+  /** Returns the stored `data` of a queue's messages, without masking or decrypting it. */
   async data(queue: string): Promise<JsonObject[]> {
     return valuesIn({ stdout: (await this.bodies(queue)).join("\n") }).map(({ data }) => data);
   }
 }
 
-/** Orders of the shops 1 to `count`. */
+/** Creates one order for each of the shops 1 to `count`. */
 export function orders(count: number): { shop: number }[] {
-  return Array.from({ length: count }, (_, at) => ({ shop: at + 1 }));
+  return Array.from({ length: count }, (_, index) => ({ shop: index + 1 }));
 }

@@ -1,5 +1,9 @@
 /**
- * What the command shows of a message and of a queue, and what it keeps back.
+ * Tests what `bq` displays: masked and truncated data (`cli/text/secrets.ts`,
+ * `cli/terminal/messages.ts`), its own name in help and completions (`cli/commands/completion.ts`),
+ * and the rates of `stats --watch` (`cli/commands/stats_watch.ts`).
+ *
+ * `babelqueue` is the program's second name. Exit code 2 is a usage error.
  *
  * @module
  * @level short
@@ -19,8 +23,11 @@ import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts"
 
 const URN = "urn:babel:files:stored";
 
-/** Dead-letters one message with this text as its data, and returns the folder of a config for its queues. */
-async function deadLetterOf(data: string, options: BabelQueueOptions = {}): Promise<string> {
+/** Dead-letters a message with this JSON as its data. Returns a folder with the broker's config. */
+async function folderWithDeadLetter(
+  data: string,
+  options: BabelQueueOptions = {},
+): Promise<string> {
   const store = new MemoryStore();
   const worker = new BabelQueue(memory({ store }), {
     maxAttempts: 1,
@@ -39,45 +46,53 @@ async function deadLetterOf(data: string, options: BabelQueueOptions = {}): Prom
   return folderWithConfig({ transport: () => memory({ store }) });
 }
 
-test("a path or a name is not taken for a ciphertext, and every ciphertext is", () => {
+test("maskEncrypted() keeps a path or a class name that is also valid base64", () => {
   const plain = [
     "exports/2031/February/NorthWarehouse/770",
     "AbstractSingletonProxyFactoryBeanManager",
   ];
   assert.deepEqual(maskEncrypted({ plain }), { plain });
-  const chance = new Chance(1);
-  const random = () => toBase64Text(Uint8Array.from({ length: 30 }, () => chance.next() * 256));
-  const { all } = maskEncrypted({ all: Array.from({ length: 20_000 }, random) });
-  assert.deepEqual([...new Set(all as string[])], [MASK]);
 });
 
-test("a text that only looks like a ciphertext is edited with --not-encrypted", async () => {
-  const cwd = await deadLetterOf('{"key":"q8Zr1LmW0aTx7KbN3vYc5HdJ9sUe2GfP6oRi4XwB"}');
+test("maskEncrypted() masks each of 20,000 random ciphertexts", () => {
+  const chance = new Chance(1);
+  const randomCiphertext = () =>
+    toBase64Text(Uint8Array.from({ length: 30 }, () => chance.next() * 256));
+  const masked = maskEncrypted({ all: Array.from({ length: 20_000 }, randomCiphertext) });
+  assert.deepEqual([...new Set(masked.all as string[])], [MASK]);
+});
+
+test("dlq edit changes a field that looks encrypted only with --not-encrypted", async () => {
+  const cwd = await folderWithDeadLetter('{"key":"q8Zr1LmW0aTx7KbN3vYc5HdJ9sUe2GfP6oRi4XwB"}');
   const edit = ["dlq", "edit", "default.dlq", "--set", "key=k", "--yes"];
   const refused = await runBq(edit, { cwd });
   assert.notEqual(refused.code, 0);
   assert.match(refused.stdout + refused.stderr, /--not-encrypted/);
   assertExitCode(await runBq([...edit, "--not-encrypted"], { cwd }));
-  assert.deepEqual(valuesIn(await runBq(["peek", "default", "--json"], { cwd }))[0].data, {
-    key: "k",
-  });
+  const [edited] = valuesIn(await runBq(["peek", "default", "--json"], { cwd }));
+  assert.deepEqual(edited.data, { key: "k" });
 });
 
-test("dlq show cuts very long data on a terminal unless asked, and rounds no number", async () => {
+test("on a terminal, dlq show truncates data without --full, and rounds no number", async () => {
   const numbers = '"rate":0.12345678901234567890123,"ids":[9007199254740993]';
-  const cwd = await deadLetterOf(`{${numbers},"file":"${"a b".repeat(100_000)}"}`);
-  const show = async (...more: string[]) =>
-    assertExitCode(await runBq(["dlq", "show", "default.dlq", ...more], { cwd, columns: 80 }));
+  const cwd = await folderWithDeadLetter(`{${numbers},"file":"${"a b".repeat(100_000)}"}`);
+  const show = async (...flags: string[]) =>
+    assertExitCode(await runBq(["dlq", "show", "default.dlq", ...flags], { cwd, columns: 80 }));
   const { stdout, stderr } = await show();
-  assert.ok(stdout.length < 21_000);
+  // The data is truncated to 20,000 characters. The rest is a margin for the other fields.
+  assert.ok(stdout.length < 21_000, `printed ${stdout.length} characters`);
   assert.match(stdout, /"rate": 0\.12345678901234567890123,/);
   assert.match(stderr, /pass --full to see everything/);
-  assert.ok((await show("--full")).stdout.length > 300_000);
-  assert.ok((await show("--json")).stdout.includes(numbers));
+
+  const full = await show("--full");
+  assert.ok(full.stdout.length > 300_000, `--full printed ${full.stdout.length} characters`);
+  const json = await show("--json");
+  assert.ok(json.stdout.includes(numbers), `--json starts with ${json.stdout.slice(0, 1_000)}`);
 });
 
-test("a record has the stack trace by an option, without personal data", async () => {
-  for (const stack of [true, false]) {
+for (const stack of [true, false]) {
+  const outcome = stack ? "a stack trace" : "no stack trace";
+  test(`deadLetter.stack: ${stack} records ${outcome}, and no personal data`, async () => {
     const worker = new BabelQueue(memory(), {
       maxAttempts: 1,
       deadLetter: { stack },
@@ -88,6 +103,7 @@ test("a record has the stack trace by an option, without personal data", async (
     });
     worker.use(gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32).fill(1)) }));
     worker.handle(URN, function sendMail({ mail }) {
+      // The email address is placed so that it looks like a stack frame.
       throw new Error(`no box\n    at ${mail}`);
     });
     await worker.publish(URN, { mail: "ada@example.com" });
@@ -97,47 +113,53 @@ test("a record has the stack trace by an option, without personal data", async (
     const { error } = JSON.parse(text(record!.body)).dead_letter;
     assert.equal(/\n +at .*sendMail /.test(error), stack, error);
     assert.doesNotMatch(error, /ada@/);
-  }
-});
+  });
+}
 
-test("completion prints to the streams of run()", async () => {
+test("completion and complete print to run()'s stdout, with no duplicates on a rerun", async () => {
   for (let round = 0; round < 2; round++) {
     assert.match(assertExitCode(await runBq(["completion", "zsh"])).stdout, /compdef/);
     const { stdout } = assertExitCode(await runBq(["complete", "--", "dlq", "re"]));
-    assert.equal(stdout.match(/^redrive\t/gm)?.length, 1);
+    assert.equal(stdout.match(/^redrive\t/gm)?.length, 1, `round ${round} printed: ${stdout}`);
   }
 });
 
-test("completion serves the name babelqueue, and then never calls bq", async () => {
-  for (const shell of ["bash", "zsh", "fish", "powershell"]) {
+for (const shell of ["bash", "zsh", "fish", "powershell"]) {
+  test(`the ${shell} completion script for --name babelqueue calls that name, not bq`, async () => {
     const { stdout } = assertExitCode(await runBq(["completion", shell, "--name", "babelqueue"]));
     assert.match(stdout, /\bbabelqueue complete\b/);
     assert.doesNotMatch(stdout, /\bbq\b/);
-  }
+  });
+}
+
+test("completion rejects an unknown --name, and lists the valid names", async () => {
   const { stderr } = assertExitCode(await runBq(["completion", "bash", "--name", "other"]), 2);
   assert.match(stderr, /bq, babelqueue/);
 });
 
-test("under the name babelqueue, no help shows a command line of bq", async () => {
-  const helpOf = async (path: string[]): Promise<string[]> => {
+test("when started as babelqueue, every help text uses that name instead of bq", async () => {
+  const collectHelp = async (path: string[]): Promise<string[]> => {
     const { stdout } = assertExitCode(await runBq([...path, "--help"], { name: "babelqueue" }));
     assert.ok(stdout.startsWith(["Usage: babelqueue", ...path].join(" ")), stdout);
     const listed = stdout.split("\nCommands:\n")[1]?.split("\n\n")[0] ?? "";
     const helps = [stdout];
     for (const [, command] of listed.matchAll(/^ {2}(?!help\b)([a-z]+)/gm)) {
-      helps.push(...await helpOf([...path, command!]));
+      helps.push(...await collectHelp([...path, command!]));
     }
     return helps;
   };
-  const all = (await helpOf([])).join("");
-  assert.match(all, /^ {2}babelqueue dlq drop orders\.dlq /m);
-  assert.match(all, /\| babelqueue check --json/);
-  assert.match(all, /\bbq\.config\.ts\b/);
-  assert.deepEqual(all.match(/.*\bbq\s.*/g), null);
+  const allHelp = (await collectHelp([])).join("");
+  assert.match(allHelp, /^ {2}babelqueue dlq drop orders\.dlq /m);
+  assert.match(allHelp, /\| babelqueue check --json/);
+  assert.match(allHelp, /\bbq\.config\.ts\b/);
+  assert.deepEqual(allHelp.match(/.*\bbq\s.*/g), null);
+});
+
+test("by default, the help uses the name bq", async () => {
   assert.match(assertExitCode(await runBq(["--help"])).stdout, /^Usage: bq [^]*^ {2}bq stats$/m);
 });
 
-test("a hint names the command as it was started, and leaves the user's text alone", async () => {
+test("when started as babelqueue, hints use that name, but 'bq' in user text is kept", async () => {
   const store = new MemoryStore();
   const worker = new BabelQueue(memory({ store }), {
     maxAttempts: 1,
@@ -148,14 +170,14 @@ test("a hint names the command as it was started, and leaves the user's text alo
   await worker.publish(URN, {});
   await worker.consume({ waitMs: 0 });
   await worker.close();
-  const given = {
+  const asBabelqueue = {
     cwd: folderWithConfig({ transport: () => memory({ store }) }),
     name: "babelqueue",
   } as const;
-  const groups = assertExitCode(await runBq(["dlq", "groups", "default.dlq"], given));
+  const groups = assertExitCode(await runBq(["dlq", "groups", "default.dlq"], asBabelqueue));
   assert.match(groups.stdout, /bq load has failed/);
   assert.match(
-    assertExitCode(await runBq(["bq stats"], given), 2).stderr,
+    assertExitCode(await runBq(["bq stats"], asBabelqueue), 2).stderr,
     /unknown command 'bq stats'/,
   );
   assert.match(groups.stderr, /^ {2}babelqueue dlq ls default\.dlq --where /m);
@@ -164,37 +186,59 @@ test("a hint names the command as it was started, and leaves the user's text alo
     { command: ["redrive", "--yes"], hint: /'babelqueue stats' lists/ },
   ];
   for (const { command, hint } of hints) {
-    const { stderr } = await runBq(["dlq", ...command, "other.dlq"], given);
+    const { stderr } = await runBq(["dlq", ...command, "other.dlq"], asBabelqueue);
     assert.match(stderr, hint);
   }
 });
 
-test("rates are the mean of half a minute, and tell when a queue is empty", () => {
+test("RateMeter averages over 30 s, and estimates when the queue will be empty", () => {
   const meter = new RateMeter();
-  const at = (seconds: number, ready: number | null, deadLetters = 0) =>
-    Object.values(meter.add({ queue: "q", ready, deadLetters }, seconds * 1_000));
-  assert.deepEqual(at(0, 100), [null, null, null]);
-  assert.deepEqual(at(10, 1_100, 5), [100, 0.5, null]);
-  assert.deepEqual(at(20, null, 5), [null, 0.25, null]);
-  assert.deepEqual(at(40, 800, 5), [-10, 0, 80_000]);
-  assert.deepEqual(at(400, 0, 5).at(-1), 0);
+  const addAtSecond = (second: number, counts: { ready: number | null; deadLetters: number }) =>
+    meter.add({ queue: "q", ...counts }, second * 1_000);
+
+  const first = addAtSecond(0, { ready: 100, deadLetters: 0 });
+  assert.deepEqual(first, { readyPerSecond: null, deadPerSecond: null, emptyInMs: null });
+
+  const growing = addAtSecond(10, { ready: 1_100, deadLetters: 5 });
+  assert.deepEqual(growing, { readyPerSecond: 100, deadPerSecond: 0.5, emptyInMs: null });
+
+  const unknown = addAtSecond(20, { ready: null, deadLetters: 5 });
+  assert.deepEqual(unknown, { readyPerSecond: null, deadPerSecond: 0.25, emptyInMs: null });
+
+  // The window now starts at 10 s. The queue shrank by 300 in 30 s, so 800 more take 80 s.
+  const draining = addAtSecond(40, { ready: 800, deadLetters: 5 });
+  assert.deepEqual(draining, { readyPerSecond: -10, deadPerSecond: 0, emptyInMs: 80_000 });
+
+  const empty = addAtSecond(400, { ready: 0, deadLetters: 5 });
+  assert.equal(empty.emptyInMs, 0);
 });
 
-test("stats --watch prints a round after another, and Ctrl-C ends it with 0", async () => {
+test("stats --watch prints rates from its second round, and exits with 0 on Ctrl-C", async () => {
   const stop = new AbortController();
   const transport = memory();
   const size = transport.size;
   let rounds = 0;
+  // The queue has 90 messages in round 1, and 80 in round 2. Ctrl-C interrupts round 3.
   transport.size = async (queue) => {
-    if (queue === "q" && ++rounds === 3) stop.abort();
+    if (queue === "q") {
+      rounds++;
+      if (rounds === 3) stop.abort();
+    }
     return { ...await size(queue), ready: queue === "q" ? 100 - 10 * rounds : 0 };
   };
   const cwd = folderWithConfig({ transport: () => transport });
   const args = ["stats", "q", "--watch", "--every", "0.01", "--json"];
-  const [first, second, ...more] = valuesIn(
+  const [first, second, ...laterRounds] = valuesIn(
     assertExitCode(await runBq(args, { cwd, signal: stop.signal })),
   );
-  assert.deepEqual([first.readyPerSecond, second.ready, more], [null, 80, []]);
-  assert.ok(second.readyPerSecond < 0 && second.emptyInMs > 0);
+  assert.equal(first.readyPerSecond, null);
+  assert.equal(second.ready, 80);
+  assert.deepEqual(laterRounds, []);
+  assert.ok(second.readyPerSecond < 0, `readyPerSecond is ${second.readyPerSecond}`);
+  assert.ok(second.emptyInMs > 0, `emptyInMs is ${second.emptyInMs}`);
+});
+
+test("stats --every without --watch is a usage error", async () => {
+  const cwd = folderWithConfig({ transport: () => memory() });
   assert.equal((await runBq(["stats", "--every", "1"], { cwd })).code, 2);
 });

@@ -1,5 +1,8 @@
 /**
- * `bq stats` shows idle queues, and its watch outlasts an outage.
+ * Tests that `bq stats` lists idle queues (`features/operations/reading/`), and that `--watch`
+ * survives a broker outage (`cli/commands/stats_watch.ts`).
+ *
+ * A _cheap_ count trades exactness for less load on the broker.
  *
  * @module
  * @level short
@@ -14,24 +17,31 @@ import { assertExitCode, valuesIn } from "./command.ts";
 import { crewTest } from "./crew.ts";
 import { Shop } from "./shop.ts";
 
-crewTest("an empty queue with a worker or a pause is listed", async (crew) => {
-  await crew.worker("web-1", "invoices");
-  assertExitCode(await crew.bq("pause mail -y"));
-  const client = crew.client();
-  // Redis has no key for an empty queue.
-  client.transport.queues = async function* () {};
-  assert.deepEqual((await statsWithTimers(client)).map(({ queue }) => queue), ["invoices", "mail"]);
-  const checked = (await diagnose(client)).filter(({ check }) =>
-    check === "queue" || check === "status"
-  );
-  assert.deepEqual(checked.map(({ queue }) => queue), ["invoices", "mail"]);
-});
+crewTest(
+  "statsWithTimers() and diagnose() list empty queues with a worker or a pause",
+  async (crew) => {
+    await crew.worker("web-1", "invoices");
+    assertExitCode(await crew.bq("pause mail -y"));
+    const client = crew.client();
+    // Redis has no key for an empty queue.
+    client.transport.queues = async function* () {};
+    assert.deepEqual((await statsWithTimers(client)).map(({ queue }) => queue), [
+      "invoices",
+      "mail",
+    ]);
+    const checked = (await diagnose(client)).filter(({ check }) =>
+      check === "queue" || check === "status"
+    );
+    assert.deepEqual(checked.map(({ queue }) => queue), ["invoices", "mail"]);
+  },
+);
 
-test("stats --watch counts cheaply, warns of an outage, and counts again after it", async () => {
+test("stats --watch uses cheap counts, warns of an outage, and resumes afterwards", async () => {
   const stop = new AbortController();
   let round = 0;
   async function* queues(): AsyncGenerator<string> {
-    if (++round === 2) throw new ConnectionError("the broker is down");
+    round++;
+    if (round === 2) throw new ConnectionError("the broker is down");
     if (round === 4) stop.abort();
     yield "orders";
   }
@@ -41,6 +51,7 @@ test("stats --watch counts cheaply, warns of an outage, and counts again after i
   const ran = assertExitCode(
     await shop.bq("stats --watch --every 0.01 --json", { signal: stop.signal }),
   );
+  // Only rounds 1 and 3 print a row. An exact count would be 300.
   assert.deepEqual(valuesIn(ran).map(({ ready }) => ready), [25, 25]);
   assert.match(ran.stderr, /out of date\. the broker is down/);
 });

@@ -1,5 +1,9 @@
 /**
- * Tests the search for a message, in the terminal and on the page, a plan's status, and the report of a trial.
+ * Tests the search by trace id or message id (`features/operations/reading/find.ts`), through
+ * `bq trace` and the inspector. Also tests the queue status in a plan, and a trial's report.
+ *
+ * A _gap_ is a place that could not be searched. A _trial_ redrives only five messages, and reports
+ * what became of them (`cli/inspector/trial.ts`).
  *
  * @module
  * @level short
@@ -13,13 +17,13 @@ import { findMessages, planPause } from "@bq/core/operations";
 import type { Transport } from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { eventually } from "../fixtures/harness.ts";
-import { assertExitCode, valuesIn } from "./command.ts";
+import { assertExitCode, type Ran, valuesIn } from "./command.ts";
 import { Crew, crewTest } from "./crew.ts";
 import { linksTo, linkTo, test, URN, visibleText, Visit } from "./inspector/site.ts";
 import { ORDER, Shop } from "./shop.ts";
 
 /** A memory transport in which some members are replaced. */
-function altered(inner: Transport, members: Partial<Transport>): Transport {
+function withOverrides(inner: Transport, members: Partial<Transport>): Transport {
   return new Proxy(inner, {
     get(target, name): unknown {
       const value = Reflect.get(name in members ? members : target, name);
@@ -28,72 +32,85 @@ function altered(inner: Transport, members: Partial<Transport>): Transport {
   });
 }
 
-function receiving(store: MemoryStore = new MemoryStore()): Transport {
+/** A transport that can only browse a queue by receiving its messages. */
+function browsingByReceiving(store: MemoryStore = new MemoryStore()): Transport {
   const inner = memory({ store });
-  return altered(inner, { capabilities: { ...inner.capabilities, peekReceives: true } });
+  return withOverrides(inner, { capabilities: { ...inner.capabilities, peekReceives: true } });
 }
 
 crewTest(
-  "trace finds a trace in a queue, a timer, a handler and the dead letters",
+  "trace finds ready, delayed, running and dead-lettered messages",
   async (crew) => {
-    const [producer, traceId] = [crew.client(), "t-1"];
-    const dead = await producer.publish(ORDER, { fail: true }, { traceId });
-    const running = await producer.publish(ORDER, { hang: true }, { traceId });
-    const ready = await producer.publish(ORDER, {}, { traceId, queue: "idle" });
-    const later = { traceId, queue: "mail", delayMs: 3_600_000, cancelable: true };
-    const timer = await producer.publish(ORDER, {}, later);
+    const producer = crew.client();
+    const traceId = "t-1";
+    const deadId = await producer.publish(ORDER, { fail: true }, { traceId });
+    const runningId = await producer.publish(ORDER, { hang: true }, { traceId });
+    const readyId = await producer.publish(ORDER, {}, { traceId, queue: "idle" });
+    const timerOptions = { traceId, queue: "mail", delayMs: 3_600_000, cancelable: true };
+    const timerId = await producer.publish(ORDER, {}, timerOptions);
     await crew.worker("web-1");
     await eventually(async () => {
       const { stdout } = assertExitCode(await crew.bq("trace t-1"));
-      assert.match(stdout, new RegExp(`orders.dlq +${dead} .* dead letter .* no stock`));
-      assert.match(stdout, new RegExp(`idle +${ready} .* ready`));
-      assert.match(stdout, new RegExp(`mail +${timer} .* timer, due in`));
-      assert.match(stdout, new RegExp(`orders +${running} .* web-1`));
+      assert.match(stdout, new RegExp(`orders.dlq +${deadId} .* dead letter .* no stock`));
+      assert.match(stdout, new RegExp(`idle +${readyId} .* ready`));
+      assert.match(stdout, new RegExp(`mail +${timerId} .* timer, due in`));
+      assert.match(stdout, new RegExp(`orders +${runningId} .* web-1`));
     });
-    const byId = valuesIn(assertExitCode(await crew.bq(`trace ${timer} --json`)));
-    assert.deepEqual(byId.map(({ id }) => id), [timer]);
-    assert.equal(assertExitCode(await crew.bq(`trace ${timer} orders`)).stdout, "");
+
+    // A message id finds only that message, and only if its queue (`mail`) is searched.
+    const byId = valuesIn(assertExitCode(await crew.bq(`trace ${timerId} --json`)));
+    assert.deepEqual(byId.map(({ id }) => id), [timerId]);
+    assert.equal(assertExitCode(await crew.bq(`trace ${timerId} orders`)).stdout, "");
   },
 );
 
-crewTest("the search shows a job's state, progress and error, and not its result", async (crew) => {
+crewTest("a search shows a job's state, progress and error, but not its result", async (crew) => {
   const bq = crew.client();
   const jobs = new Jobs(bq).handle(ORDER, ({ fail }, ctx) => {
     ctx.progress({ rows: "<10>" });
     if (fail) throw new Error("no stock");
     return "a secret";
   });
-  const [done, failed] = [await jobs.publish(ORDER, {}), await jobs.publish(ORDER, { fail: true })];
+  const doneId = await jobs.publish(ORDER, {});
+  const failedId = await jobs.publish(ORDER, { fail: true });
   await bq.consume({ waitMs: 0 });
   const after = [{ message: ORDER, data: {} }];
-  const parent = await jobs.publish(ORDER, {}, { after });
+  const parentId = await jobs.publish(ORDER, {}, { after });
 
-  const printed = async (id: string) => assertExitCode(await crew.bq(`trace ${id}`)).stdout;
-  assert.match(await printed(failed), /orders +\S+ +failed +1 .*\{"rows":"<10>"\} +no stock/);
-  assert.match(await printed(parent), /waiting .* 0 of 1 parts finished/);
-  const json = assertExitCode(await crew.bq(`trace ${done} --json`));
+  const traceOutput = async (id: string) => assertExitCode(await crew.bq(`trace ${id}`)).stdout;
+  assert.match(await traceOutput(failedId), /orders +\S+ +failed +1 .*\{"rows":"<10>"\} +no stock/);
+  assert.match(await traceOutput(parentId), /waiting .* 0 of 1 parts finished/);
+  const json = assertExitCode(await crew.bq(`trace ${doneId} --json`));
   assert.deepEqual(valuesIn(json).map(({ updatedAtMs: _, ...rest }) => rest), [
-    { id: done, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
+    { id: doneId, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
   ]);
   assert.doesNotMatch(json.stderr, /No message/);
 
+  // The inspector shows the job too, unless it is limited to another queue.
   const options = { companion: crew.companion("inspector") };
-  const page = await new Visit({}, memory(), options).get(`/trace?id=${failed}&messages=true`);
+  const page = await new Visit({}, memory(), options).get(`/trace?id=${failedId}&messages=true`);
   assert.match(
     visibleText(page),
     /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/,
   );
-  const limited = new Visit({ queues: ["mail"] }, memory(), options);
-  assert.match(visibleText(await limited.get(`/trace?id=${failed}`)), /Nothing found/);
+  const mailOnly = new Visit({ queues: ["mail"] }, memory(), options);
+  assert.match(visibleText(await mailOnly.get(`/trace?id=${failedId}`)), /Nothing found/);
 });
 
-for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
-  test(`a store that ${find ? "refuses" : "lacks"} find() is searched as ever`, async () => {
+const UNUSABLE_FINDS = [
+  { what: "is missing", find: undefined },
+  { what: "rejects", find: () => Promise.reject(new Error("NOPERM")) },
+];
+
+for (const { what, find } of UNUSABLE_FINDS) {
+  test(`if the store's find() ${what}, a search succeeds with no gap or warning`, async () => {
     const store = Object.assign(new MemoryCompanionStore(), { find });
-    const events: unknown[] = [];
+    const warnings: unknown[] = [];
     const bq = new BabelQueue(memory(), {
       companion: defineCompanion(store as MemoryCompanionStore),
-      onEvent: (event) => void (event.type === "warning" && events.push(event)),
+      onEvent: (event) => {
+        if (event.type === "warning") warnings.push(event);
+      },
     });
     const id = await bq.publish(ORDER, {});
     const page = await inspector(bq, { authorize: () => true })(
@@ -101,73 +118,92 @@ for (const find of [undefined, () => Promise.reject(new Error("NOPERM"))]) {
     );
     assert.match(await page.text(), new RegExp(ORDER));
     const { messages, jobs, gaps } = await findMessages(bq, id).finally(() => bq.close());
-    assert.deepEqual(
-      { found: messages.length, jobs, gaps, events },
-      { found: 1, jobs: undefined, gaps: [], events: [] },
-    );
+    assert.equal(messages.length, 1);
+    assert.equal(jobs, undefined);
+    assert.deepEqual(gaps, []);
+    assert.deepEqual(warnings, []);
   });
 }
 
-crewTest("an empty search says where it has looked, and where not", async (crew) => {
-  await crew.timer(1);
-  const { stderr } = assertExitCode(await crew.bq("trace nothing orders"));
-  assert.deepEqual(stderr.split("\n").filter((line) => /^(Not s|S)earched/.test(line)), [
-    "Searched the timers: 1 message",
-    "Searched the queue 'orders': 0 messages",
-    "Searched the running handlers: 0 messages",
-    "Searched the dead-letter queue 'orders.dlq': 0 messages",
-  ]);
-  crew.isDown = true;
-  const down = await crew.bq("trace nothing orders");
-  assert.notEqual(down.code, 0);
-  assert.match(down.stderr, /Not searched: the timers: .*\nNot searched: the running handlers/);
-  assert.doesNotMatch(down.stderr, /hunter22/);
-  const alone = assertExitCode(await Shop.withoutCompanion().bq("trace nothing orders"));
-  assert.match(alone.stderr, /Not searched: the timers: no companion is configured/);
+crewTest(
+  "if trace finds nothing, it lists what it searched and what it could not",
+  async (crew) => {
+    await crew.timer(1);
+    const { stderr } = assertExitCode(await crew.bq("trace nothing orders"));
+    assert.deepEqual(stderr.split("\n").filter((line) => /^(Not s|S)earched/.test(line)), [
+      "Searched the timers: 1 message",
+      "Searched the queue 'orders': 0 messages",
+      "Searched the running handlers: 0 messages",
+      "Searched the dead-letter queue 'orders.dlq': 0 messages",
+    ]);
+
+    // The companion goes down, with an error that contains the password `hunter22`.
+    crew.isDown = true;
+    const down = await crew.bq("trace nothing orders");
+    assert.notEqual(down.code, 0);
+    assert.match(down.stderr, /Not searched: the timers: .*\nNot searched: the running handlers/);
+    assert.doesNotMatch(down.stderr, /hunter22/);
+  },
+);
+
+test("without a companion, trace succeeds and reports the timers as not searched", async () => {
+  const { stderr } = assertExitCode(await Shop.withoutCompanion().bq("trace nothing orders"));
+  assert.match(stderr, /Not searched: the timers: no companion is configured/);
 });
 
-crewTest("a search names the handlers that a worker does not report", async (crew) => {
-  const running = [{ urn: ORDER, messageId: "m1", attempt: 1, sinceMs: 0 }];
-  const queue = { queue: "orders", fullName: "memory:orders", state: "working" };
-  const queues = [{ ...queue, concurrency: 30, runningCount: 30, running }];
-  const row = JSON.stringify({ v: 1, id: "1", name: "old", scope: "memory:", queues });
-  const nowMs = Date.now();
-  await crew.store.report({ id: "1", row, nowMs, untilMs: nowMs + 600_000, counts: [] });
-  const result = await findMessages(crew.client(), "m1");
-  assert.deepEqual(result.running.map(({ worker }) => worker), ["old"]);
-  assert.match(
-    result.gaps.map(({ text }) => text).join(),
-    /^29 .* not reported.*,1 .* does not report trace ids/,
-  );
-});
+crewTest(
+  "findMessages() reports gaps for handlers and trace ids that a worker omits",
+  async (crew) => {
+    // The worker runs 30 handlers. Its report omits 29, and lists one without its trace id.
+    const running = [{ urn: ORDER, messageId: "m1", attempt: 1, sinceMs: 0 }];
+    const queue = { queue: "orders", fullName: "memory:orders", state: "working" };
+    const queues = [{ ...queue, concurrency: 30, runningCount: 30, running }];
+    const row = JSON.stringify({ v: 1, id: "1", name: "old", scope: "memory:", queues });
+    const nowMs = Date.now();
+    await crew.store.report({ id: "1", row, nowMs, untilMs: nowMs + 600_000, counts: [] });
+    const result = await findMessages(crew.client(), "m1");
+    assert.deepEqual(result.running.map(({ worker }) => worker), ["old"]);
+    assert.match(
+      result.gaps.map(({ text }) => text).join(),
+      /^29 .* not reported.*,1 .* does not report trace ids/,
+    );
+  },
+);
 
-test("where looking means receiving, only --receive searches a live queue", async () => {
+test("if browsing receives messages, trace searches a live queue only with --receive", async () => {
   const store = new MemoryStore();
-  const shop = new Shop({ transport: () => receiving(store) });
+  const shop = new Shop({ transport: () => browsingByReceiving(store) });
   const producer = new BabelQueue(memory({ store }));
   for (const queue of ["orders", "orders.dlq"]) {
     await producer.publish(ORDER, {}, { queue, traceId: "t" });
   }
   await producer.close();
+  const queuesFound = (ran: Ran) => valuesIn(ran).map(({ queue }) => queue).sort();
+
+  // In a pipe, the command cannot ask for consent, so it searches no queue.
   const piped = await shop.bq("trace t --json");
   assert.match(piped.stderr, /Not searched: the queue 'orders': .*Pass --receive/s);
   assert.notEqual(piped.code, 0);
-  const asked = await shop.bq("trace t --json", { columns: 200, stdin: "y\n" });
-  const all = assertExitCode(await shop.bq("trace t --json --receive"));
-  assert.deepEqual(
-    [piped, asked, all].map((ran) => valuesIn(ran).map(({ queue }) => queue).sort()),
-    [[], ["orders.dlq"], ["orders", "orders.dlq"]],
-  );
-  assert.match(asked.stderr, /\d read /);
+  assert.deepEqual(queuesFound(piped), []);
+
+  // A yes on a terminal covers only the dead letters.
+  const confirmed = await shop.bq("trace t --json", { columns: 200, stdin: "y\n" });
+  assert.deepEqual(queuesFound(confirmed), ["orders.dlq"]);
+  assert.match(confirmed.stderr, /\d read /);
+
+  const withReceive = assertExitCode(await shop.bq("trace t --json --receive"));
+  assert.deepEqual(queuesFound(withReceive), ["orders", "orders.dlq"]);
 });
 
-test("the page finds a timer and a running handler by the message id", async () => {
+test("the inspector finds a timer and a running handler by message id", async () => {
   const crew = new Crew();
   try {
     const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
-    const found = await visit.get(`/trace?id=${await crew.timer(1)}`);
+    const timerId = await crew.timer(1);
+    const found = await visit.get(`/trace?id=${timerId}`);
     assert.match(visibleText(found), /timer orders .* due in/);
     assert.equal((await visit.get(linkTo("message", found))).status, 200);
+
     const id = await crew.client().publish(ORDER, { hang: true });
     await crew.worker("web-1");
     await eventually(async () =>
@@ -182,24 +218,28 @@ test("the page finds a timer and a running handler by the message id", async () 
   }
 });
 
-test("the page receives dead letters and live queues each with a button of its own", async () => {
-  const visit = new Visit({}, receiving());
+test("if browsing receives, the inspector asks separately for dead and live messages", async () => {
+  const visit = new Visit({}, browsingByReceiving());
   await visit.fail(1);
   const id = await visit.bq.publish(URN, {});
-  const first = await visit.get(`/trace?id=${id}`);
-  assert.match(visibleText(first), /Not searched .* the queue 'orders'.* Search the dead letters/);
-  const second = await visit.post(linkTo("trace", first));
+  const initialPage = await visit.get(`/trace?id=${id}`);
   assert.match(
-    visibleText(second),
+    visibleText(initialPage),
+    /Not searched .* the queue 'orders'.* Search the dead letters/,
+  );
+  const afterDeadLetters = await visit.post(linkTo("trace", initialPage));
+  assert.match(
+    visibleText(afterDeadLetters),
     /Searched the dead-letter queue 'orders.dlq': 1 .* Search live queues/,
   );
-  const third = await visit.post(linksTo("trace", second).at(-1)!);
-  assert.equal(linksTo("message", third).length, 1);
+  const afterLiveQueues = await visit.post(linksTo("trace", afterDeadLetters).at(-1)!);
+  assert.equal(linksTo("message", afterLiveQueues).length, 1);
 });
 
-test("a long search shows its progress, and then its result", async () => {
-  const [inner, gate] = [memory(), Promise.withResolvers<void>()];
-  const slow = altered(inner, {
+test("the inspector shows a slow search's progress, and then its result", async () => {
+  const inner = memory();
+  const gate = Promise.withResolvers<void>();
+  const slow = withOverrides(inner, {
     async *peek(queue, options) {
       if (queue === "orders.dlq") await gate.promise;
       yield* inner.peek!(queue, options);
@@ -212,7 +252,7 @@ test("a long search shows its progress, and then its result", async () => {
   await eventually(async () => linksTo("message", await visit.get(page.path)).length === 1);
 });
 
-test("a plan shows the status of its target, and warns of a pause", async () => {
+test("a plan shows its target queue's status, and warns if the queue is paused", async () => {
   const crew = new Crew();
   try {
     const visit = new Visit({}, memory(), { companion: crew.companion("inspector") });
@@ -221,11 +261,12 @@ test("a plan shows the status of its target, and warns of a pause", async () => 
     await crew.timer(1);
     const redrive = "dlq redrive old.dlq --to orders --dry-run";
     assert.match(assertExitCode(await crew.bq(redrive)).stdout, /Status of 'orders': idle/);
+
     await (await planPause(visit.bq, "orders", { reason: "migration" })).apply({ waitMs: 0 });
     for (const line of [redrive, "timers now orders --dry-run"]) {
       const { stdout, stderr } = assertExitCode(await crew.bq(line));
-      assert.match(stdout, /Status of 'orders': paused.*migration/);
-      assert.match(stderr, /warning: 'orders' is paused/);
+      assert.match(stdout, /Status of 'orders': paused.*migration/, `'${line}' printed: ${stdout}`);
+      assert.match(stderr, /warning: 'orders' is paused/, `'${line}' printed: ${stderr}`);
     }
     const page = await visit.post("/plan?queue=orders", { action: "redrive" });
     assert.match(visibleText(page), /'orders' is paused.* Status orders: paused.*migration/);
@@ -234,29 +275,32 @@ test("a plan shows the status of its target, and warns of a pause", async () => 
   }
 });
 
-async function trial(visit: Visit): Promise<() => Promise<string>> {
+/** Redrives five of seven dead letters as a trial. Returns a function that reloads the report. */
+async function startTrial(visit: Visit): Promise<() => Promise<string>> {
   await visit.fail(7);
   const plan = await visit.post("/plan?queue=orders", { action: "redrive", trial: "true" });
   await visit.apply(plan);
   return () => visit.report(plan);
 }
 
-test("a trial reports what has become of its messages", async () => {
+test("a trial's report counts messages as waiting, dead-lettered again or gone", async () => {
   const store = new MemoryStore();
-  const report = await trial(new Visit({}, memory({ store })));
-  assert.match(await report(), /5 still waiting/);
+  const readReport = await startTrial(new Visit({}, memory({ store })));
+  assert.match(await readReport(), /5 still waiting/);
+
+  // The five messages alternate between shops 7 and 8, so two of them fail again.
   const options = { queue: "orders", maxAttempts: 1, deadLetter: true, onEvent(): void {} };
   const worker = new BabelQueue(memory({ store }), options);
   worker.handle(URN, ({ shop }) => {
     if (shop === 8) throw new Error("still no stock");
   });
   await worker.consume({ waitMs: 0 }).finally(() => worker.close());
-  assert.match(await report(), /2 dead-lettered again, 3 gone from the queue.* still no stock/);
+  assert.match(await readReport(), /2 dead-lettered again, 3 gone from the queue.* still no stock/);
 });
 
-test("a trial does not call a message gone where it cannot look", async () => {
-  const report = await trial(new Visit({}, receiving()));
-  assert.match(await report(), /5 unknown/);
+test("if browsing receives messages, a trial reports them as unknown instead of gone", async () => {
+  const readReport = await startTrial(new Visit({}, browsingByReceiving()));
+  assert.match(await readReport(), /5 unknown/);
 });
 
 crewTest("trace hides a password in a job's error, except with --json", async (crew) => {

@@ -1,5 +1,6 @@
 /**
- * What a broker cannot tell is unknown in the table, in JSON, on the page, in the metrics and in `doctor`.
+ * Tests that a count or setting that the broker cannot provide is shown as unknown: by `bq stats`
+ * (`cli/commands/look.ts`), `bq doctor` (`cli/commands/checks.ts`), the inspector and the metrics.
  *
  * @module
  * @level short
@@ -13,7 +14,10 @@ import { test } from "../fixtures/harness.ts";
 import { assertExitCode, valuesIn } from "./command.ts";
 import { Shop } from "./shop.ts";
 
-/** A broker that has only `orders`, and sees a part of its delayed messages and none in flight. */
+/**
+ * A broker whose only queue is `orders`, so the misspelt `ordres` is missing. It can count only
+ * some delayed messages (2), and no messages in flight. Counting the queue `refused` fails.
+ */
 function transport(): Transport {
   return Object.assign(memory(), {
     size(queue: string, options?: SizeOptions): Promise<QueueSize> {
@@ -34,51 +38,57 @@ function transport(): Transport {
   });
 }
 
-test("stats shows no 0 for a count that is unknown, and names a missing queue", async () => {
+test("stats shows partial counts as unknown or a minimum, and names a missing queue", async () => {
   const shop = new Shop({ transport });
   const { stdout, stderr } = assertExitCode(await shop.bq("stats orders ordres"));
   assert.match(stdout, /^orders +0 +≥ 2 +unknown /m);
   assert.match(stdout, /^ordres +no queue /m);
   assert.match(stderr, /'ordres' does not exist/);
-  const rows = valuesIn(assertExitCode(await shop.bq("stats orders refused --json"), 3));
-  assert.deepEqual(rows.map(({ ready, delayed, inFlight }) => [ready, delayed, inFlight]), [[
-    0,
-    null,
-    null,
-  ], [null, null, null]]);
 });
 
-test("the page and the metrics show no 0 for a count that is unknown", async () => {
+test("stats --json prints null for unknown counts, and exits with 3 if a queue fails", async () => {
+  const shop = new Shop({ transport });
+  const rows = valuesIn(assertExitCode(await shop.bq("stats orders refused --json"), 3));
+  assert.deepEqual(rows.map(({ ready, delayed, inFlight }) => ({ ready, delayed, inFlight })), [
+    { ready: 0, delayed: null, inFlight: null },
+    { ready: null, delayed: null, inFlight: null },
+  ]);
+});
+
+test("the inspector marks unknown counts, and the metrics omit them", async () => {
   const bq = new BabelQueue(transport(), { queue: "orders" });
-  const text = async (
-    fetch: (request: Request) => Promise<Response>,
+  const fetchText = async (
+    handler: (request: Request) => Promise<Response>,
     path: string,
-  ): Promise<string> => await (await fetch(new Request(`http://localhost${path}`))).text();
+  ): Promise<string> => await (await handler(new Request(`http://localhost${path}`))).text();
   try {
-    const page = await text(
+    const page = await fetchText(
       inspector(bq, { authorize: () => true, queues: ["orders", "ordres"] }),
       "/",
     );
     assert.match(page, /data-label="In flight">unknown</);
     assert.match(page, /data-label="Delayed">≥ 2</);
     assert.match(page, /This queue does not exist/);
-    const metrics = await text(monitor(bq, { queues: ["orders"] }), "/metrics");
+
+    const metrics = await fetchText(monitor(bq, { queues: ["orders"] }), "/metrics");
     const states = [...metrics.matchAll(/^bq_queue_depth.*state="(\w+)"/gm)].map(([, state]) =>
       state
     );
     assert.deepEqual(states.sort(), ["deadLettered", "ready"]);
+
+    // A plain `size()` does not request `gaps`, so it returns only the numbers.
     assert.deepEqual(await bq.size(), { ready: 0, delayed: 2, inFlight: 0 });
   } finally {
     await bq.close();
   }
 });
 
-test("doctor shows a setting that it has not read as unknown, and as a warning in JSON", async () => {
+test("doctor shows an unchecked setting as unknown, and as a warning in JSON", async () => {
   const shop = new Shop({ transport });
   assert.match(
     assertExitCode(await shop.bq("doctor orders")).stdout,
     /^unknown +policies: not checked: the TTL/m,
   );
   const { level, unchecked } = valuesIn(await shop.bq("doctor orders --json"))[1];
-  assert.deepEqual([level, unchecked], ["warning", true]);
+  assert.deepEqual({ level, unchecked }, { level: "warning", unchecked: true });
 });

@@ -1,5 +1,9 @@
 /**
- * Tests that a plan says where it acts and whom it reaches, and that an empty answer names its causes.
+ * Tests that a plan names the broker that it acts on and the workers that it reaches, and that an
+ * empty result lists its likely causes (`cli/steps/broker_location.ts`).
+ *
+ * A _plan_ is the preview of a change. A _label_ is the operator's name for a broker, such as
+ * "production". Exit code 2 is a usage error, and 3 means partly done.
  *
  * @module
  * @level short
@@ -18,7 +22,7 @@ import { ORDER, orders, Shop } from "./shop.ts";
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis());
 
-const PLACES: Readonly<Record<string, string>> = {
+const LOCATION_BY_URL: Readonly<Record<string, string>> = {
   "redis://ann:hunter22@127.0.0.1:1/3?layout=zset&prefix=shop:":
     "redis at 127.0.0.1:1, database 3, layout zset, prefix shop:",
   "amqp://ann:hunter22@127.0.0.1:1,127.0.0.1:2/shop":
@@ -35,55 +39,77 @@ const PLACES: Readonly<Record<string, string>> = {
     "azure-service-bus at 127.0.0.1:1",
 };
 
-test("each broker names its place without a connection, and without its login", async () => {
-  for (const [url, text] of Object.entries(PLACES)) {
+for (const [url, text] of Object.entries(LOCATION_BY_URL)) {
+  test(`locationOf() returns '${text}' without connecting, and omits credentials`, async () => {
     const client = new BabelQueue(await transportOf(url));
     const location = locationOf(client);
     await client.close();
     assert.equal(location.text, text);
     assert.doesNotMatch(JSON.stringify(location), /hunter22|ann\b/);
-  }
-});
+  });
+}
 
-test("every plan has the label, in its colour on a terminal", async () => {
-  const shop = await new Shop({ label: "production" }).fail(...orders(2));
-  for (const command of ["redrive", "drop", "edit --set shop=1"]) {
+const DROP_PLAN = "dlq drop orders.dlq --dry-run";
+
+function productionShop(): Promise<Shop> {
+  return new Shop({ label: "production" }).fail(...orders(2));
+}
+
+for (const command of ["redrive", "drop", "edit --set shop=1"]) {
+  test(`the plan of 'dlq ${command}' shows the config's label`, async () => {
+    const shop = await productionShop();
     const { stdout } = assertExitCode(await shop.bq(`dlq ${command} orders.dlq --dry-run`));
     assert.match(stdout, /^Plan: .*\n {2}on \[production\] memory\n/);
-  }
-  const plan = "dlq drop orders.dlq --dry-run";
+  });
+}
+
+test("on a terminal, the label 'production' is red, and 'qa:green' is green", async () => {
+  const shop = await productionShop();
   const terminal = { columns: 80, env: { NO_COLOR: "" } };
-  assert.ok((await shop.bq(plan, terminal)).stdout.includes("\x1b[31m[production]"));
-  assert.ok((await shop.bq(`${plan} --label qa:green`, terminal)).stdout.includes("\x1b[32m[qa]"));
-  const [{ label, location }] = valuesIn(
-    await shop.bq(`${plan} --json`, { env: { BQ_LABEL: "qa" } }),
-  );
-  assert.deepEqual([label, location.broker], ["qa", "memory"]);
-  assert.match(
-    assertExitCode(await shop.bq(`${plan} --label qa:pink`), 2).stderr,
-    /red, yellow, green, blue/,
-  );
+  const red = await shop.bq(DROP_PLAN, terminal);
+  assert.ok(red.stdout.includes("\x1b[31m[production]"), JSON.stringify(red.stdout));
+  const green = await shop.bq(`${DROP_PLAN} --label qa:green`, terminal);
+  assert.ok(green.stdout.includes("\x1b[32m[qa]"), JSON.stringify(green.stdout));
 });
 
-test("a target that the broker does not know gets a warning with the nearest name", async () => {
+test("a JSON plan names the broker, and prefers BQ_LABEL to the config's label", async () => {
+  const shop = await productionShop();
+  const [plan] = valuesIn(await shop.bq(`${DROP_PLAN} --json`, { env: { BQ_LABEL: "qa" } }));
+  assert.equal(plan.label, "qa");
+  assert.equal(plan.location.broker, "memory");
+});
+
+test("--label with an unknown colour is a usage error that lists the colours", async () => {
+  const shop = await productionShop();
+  const { stderr } = assertExitCode(await shop.bq(`${DROP_PLAN} --label qa:pink`), 2);
+  assert.match(stderr, /red, yellow, green, blue/);
+});
+
+test("a redrive plan warns only of an unknown target, and suggests the nearest name", async () => {
   const shop = await new Shop().fail(...orders(2));
-  const plan = async (more: string) =>
-    valuesIn(assertExitCode(await shop.bq(`dlq redrive orders.dlq --dry-run --json${more}`)))[0];
+  const plan = async (flags: string) =>
+    valuesIn(assertExitCode(await shop.bq(`dlq redrive orders.dlq --dry-run --json${flags}`)))[0];
   assert.match((await plan(" --to ordres")).warnings.join(), /'ordres'.*nearest name is 'orders'/);
   const { warnings, consumers } = await plan("");
-  assert.deepEqual([warnings, consumers], [[], { orders: null }]);
+  assert.deepEqual(warnings, []);
+  // Null means that the queue's consumers are unknown.
+  assert.deepEqual(consumers, { orders: null });
+});
+
+test("dlq ls suggests the nearest name for an unknown queue", async () => {
+  const shop = await new Shop().fail(...orders(2));
   assert.match(
     assertExitCode(await shop.bq("dlq ls ordres.dlq")).stderr,
     /nearest name is 'orders.dlq'/,
   );
 });
 
-test("a label does not pass to the broker of another URL", async () => {
+test("a label is shown only if --url names the broker that it was configured for", async () => {
   const { url } = broker();
-  const other = "redis://127.0.0.1:1";
+  const otherUrl = "redis://127.0.0.1:1";
   const plan = ["dlq", "drop", "none.dlq", "--dry-run", "--url", url];
-  const env = { BQ_URL: other, BQ_LABEL: "staging" };
-  const cwd = folderWithConfig({ url: other, label: "staging" });
+  const env = { BQ_URL: otherUrl, BQ_LABEL: "staging" };
+  const cwd = folderWithConfig({ url: otherUrl, label: "staging" });
   assert.doesNotMatch(assertExitCode(await runBq(plan, { env, cwd })).stdout, /staging/);
   assert.match(
     assertExitCode(await runBq(plan, { env: { ...env, BQ_URL: url } })).stdout,
@@ -91,7 +117,7 @@ test("a label does not pass to the broker of another URL", async () => {
   );
 }, { ignore });
 
-test("a pause and a resume name their broker and their companion", async () => {
+test("the plans of pause and resume name the broker and the companion", async () => {
   const { url } = broker();
   for (const action of ["pause", "resume"]) {
     const env = { BQ_URL: url, BQ_COMPANION: url, BQ_LABEL: "qa" };
@@ -100,18 +126,21 @@ test("a pause and a resume name their broker and their companion", async () => {
   }
 }, { ignore });
 
-test("a pause that leaves out a companion and reaches no worker does not exit with 0", async () => {
+test("pause exits with 3 if it ignores BQ_COMPANION and reaches no worker", async () => {
+  // BQ_COMPANION belongs to BQ_URL's broker, so it is ignored when --url names another broker.
   const env = { BQ_URL: "redis://127.0.0.1:1", BQ_COMPANION: "redis://127.0.0.1:1" };
   const args = [`q-${crypto.randomUUID()}`, "--yes", "--url", broker().url];
   assert.match(
     assertExitCode(await runBq(["pause", ...args], { env }), 3).stderr,
     /Cannot confirm the pause/,
   );
+
+  // The first resume lifts the pause. The second changes nothing, so it cannot be confirmed.
   assertExitCode(await runBq(["resume", ...args], { env }));
   assertExitCode(await runBq(["resume", ...args], { env }), 3);
 }, { ignore });
 
-test("a look in the wrong layout names the right one, and a redrive there is refused", async () => {
+test("with the wrong Redis layout, commands name the right one, and redrive nothing", async () => {
   const { url } = broker();
   const queue = `q-${crypto.randomUUID()}`;
   const options = { queue, maxAttempts: 1, deadLetter: true, onEvent: () => {} };
@@ -122,33 +151,36 @@ test("a look in the wrong layout names the right one, and a redrive there is ref
     await worker.consume({ waitMs: 0 });
     const run = (args: string, query = "") =>
       runBq(args.split(" "), { env: { BQ_URL: url + query } });
-    const dead = `${queue}.dlq`;
-    for (
-      const look of [
-        `stats ${queue}`,
-        `dlq groups ${dead}`,
-        `peek ${dead}`,
-        `export ${dead}`,
-        `dlq redrive ${dead} -y`,
-      ]
-    ) {
-      assert.match(
-        assertExitCode(await run(look)).stderr,
-        /warning: .*use layout=zset&prefix=queues:/,
-        look,
-      );
+    const dlq = `${queue}.dlq`;
+
+    // The worker uses the zset layout, but these commands use the default layout.
+    const commands = [
+      `stats ${queue}`,
+      `dlq groups ${dlq}`,
+      `peek ${dlq}`,
+      `export ${dlq}`,
+      `dlq redrive ${dlq} -y`,
+    ];
+    for (const command of commands) {
+      const { stderr } = assertExitCode(await run(command));
+      assert.match(stderr, /warning: .*use layout=zset&prefix=queues:/, `'${command}': ${stderr}`);
     }
+
+    // The layout is right, but the prefix is wrong.
     assert.match(
-      (await run(`dlq ls ${dead}`, "?layout=zset&prefix=shop:")).stderr,
+      (await run(`dlq ls ${dlq}`, "?layout=zset&prefix=shop:")).stderr,
       /prefix=queues:/,
     );
+
+    // Naming the Redis key as the queue is refused, and the dead letter stays.
     assert.match(
-      assertExitCode(await run(`dlq redrive queues:${dead} -y`), 2).stderr,
+      assertExitCode(await run(`dlq redrive queues:${dlq} -y`), 2).stderr,
       /layout=zset/,
     );
-    assert.equal((await worker.size(dead)).ready, 1);
+    assert.equal((await worker.size(dlq)).ready, 1);
 
-    const { stderr } = assertExitCode(await run(`dlq redrive ${dead} -y`, "?layout=zset"));
+    // With the right layout, the redrive succeeds.
+    const { stderr } = assertExitCode(await run(`dlq redrive ${dlq} -y`, "?layout=zset"));
     assert.doesNotMatch(stderr, /warning/);
     assert.equal((await worker.size(queue)).ready, 1);
   } finally {
@@ -156,7 +188,7 @@ test("a look in the wrong layout names the right one, and a redrive there is ref
   }
 }, { ignore });
 
-test("with a companion, a plan knows that no worker consumes its target", async () => {
+test("with a companion, an import plan warns if no worker consumes its target", async () => {
   const { url } = broker();
   const queue = `q-${crypto.randomUUID()}`;
   const env = { BQ_URL: url, BQ_COMPANION: url };
@@ -166,16 +198,18 @@ test("with a companion, a plan knows that no worker consumes its target", async 
   assert.match(stderr, new RegExp(`warning: No running worker was found on '${queue}'`));
 }, { ignore });
 
-test("a look at a database without keys names those that have some", async () => {
-  const own = await startRedis({ own: true });
-  const on = (database: number) => ({ env: { BQ_URL: new URL(`/${database}`, own.url).href } });
+test("stats on an empty Redis database names the databases that have keys", async () => {
+  const server = await startRedis({ own: true });
+  const onDatabase = (database: number) => ({
+    env: { BQ_URL: new URL(`/${database}`, server.url).href },
+  });
   try {
-    assertExitCode(await runBq(["publish", ORDER, "{}", "-q", "orders"], on(2)));
+    assertExitCode(await runBq(["publish", ORDER, "{}", "-q", "orders"], onDatabase(2)));
     assert.match(
-      assertExitCode(await runBq(["stats"], on(0))).stderr,
+      assertExitCode(await runBq(["stats"], onDatabase(0))).stderr,
       /Database 0 is empty; these databases have keys: 2/,
     );
   } finally {
-    await own.stop();
+    await server.stop();
   }
 }, { ignore });

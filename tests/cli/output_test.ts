@@ -252,7 +252,10 @@ test("every command has examples in its help, and is named in the CLI reference"
     const names = list.match(/(?<=^ {2})(?!help)[a-z]+/gm) ?? [];
     const isLeaf = names.length === 0;
     if (isLeaf) assert.match(stdout, /\nExamples:\n.*bq /, `'${path.join(" ")}' has no example`);
-    assert.ok(reference.includes(path.at(-1) ?? ""), `the reference omits '${path.join(" ")}'`);
+    // The reference has the full command, or lists the subcommand on its parent's line.
+    const isNamed = reference.includes(`\`${path.join(" ")}`) ||
+      reference.split("\n").some((line) => path.every((word) => line.includes(`\`${word}\``)));
+    assert.ok(isNamed, `the reference omits '${path.join(" ")}'`);
     let commands = isLeaf ? 1 : 0;
     for (const name of names) commands += await assertDocumented([...path, name]);
     return commands;

@@ -78,8 +78,10 @@ test("every write command rejects an option whose value was an empty shell varia
   const mistakes = ["-w --dry-run", "-w -n5", "-w --help", "--label --max=1", "-w error~''"];
   const otherCommands = [
     "pause orders",
+    "resume orders",
     "jobs cancel a",
     "schedules remove a",
+    "schedules run a",
     "import a",
     "publish a {}",
   ];

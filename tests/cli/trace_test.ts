@@ -85,6 +85,9 @@ crewTest("a search shows a job's state, progress and error, but not its result",
     { id: doneId, queue: "orders", state: "done", attempt: 1, progress: { rows: "<10>" } },
   ]);
   assert.doesNotMatch(json.stderr, /No message/);
+  const doneTable = await traceOutput(doneId);
+  assert.match(doneTable, /orders +\S+ +done/);
+  assert.doesNotMatch(doneTable, /a secret/);
 
   // The inspector shows the job too, unless it is limited to another queue.
   const options = { companion: crew.companion("inspector") };
@@ -93,6 +96,9 @@ crewTest("a search shows a job's state, progress and error, but not its result",
     visibleText(page),
     /Job failed orders attempt 1 .* Progress: .*rows.* Error: no stock/,
   );
+  const donePage = await new Visit({}, memory(), options).get(`/trace?id=${doneId}&messages=true`);
+  assert.match(visibleText(donePage), /Job done orders/);
+  assert.doesNotMatch(donePage.text, /a secret/);
   const mailOnly = new Visit({ queues: ["mail"] }, memory(), options);
   assert.match(visibleText(await mailOnly.get(`/trace?id=${failedId}`)), /Nothing found/);
 });

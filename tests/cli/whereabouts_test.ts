@@ -10,6 +10,7 @@
  */
 
 import { BabelQueue } from "@bq/core";
+import { Jobs } from "@bq/core/jobs";
 import { locationOf } from "@bq/core/operations";
 import { redis } from "@bq/redis";
 import assert from "node:assert/strict";
@@ -17,6 +18,7 @@ import { transportOf } from "../../cli/setup/brokers.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { test } from "../fixtures/harness.ts";
 import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
+import { crewTest } from "./crew.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -62,6 +64,31 @@ for (const command of ["redrive", "drop", "edit --set shop=1"]) {
     assert.match(stdout, /^Plan: .*\n {2}on \[production\] memory\n/);
   });
 }
+
+crewTest("the plans of import, timers, jobs and schedules show the label", async (crew) => {
+  const client = crew.client();
+  const jobs = new Jobs(client).handle(ORDER, () => Promise.reject(new Error("no stock")));
+  const failedId = await jobs.publish(ORDER, {});
+  await client.consume({ waitMs: 0 });
+  const queuedId = await jobs.publish(ORDER, {});
+  await crew.timer(1);
+  await client.schedule("nightly", { nextRun: () => new Date("2100-01-01") }, ORDER, {});
+  const { stdout: stdin } = assertExitCode(await crew.bq("export orders.dlq"));
+
+  const commands = [
+    "import -",
+    "timers drop orders",
+    "timers now orders",
+    `jobs retry ${failedId}`,
+    `jobs cancel ${queuedId}`,
+    "schedules run nightly",
+    "schedules remove nightly",
+  ];
+  for (const command of commands) {
+    const { stdout } = assertExitCode(await crew.bq(`${command} --dry-run --label qa`, { stdin }));
+    assert.match(stdout, /^ {2}on \[qa\] memory$/m, `'${command}' printed: ${stdout}`);
+  }
+});
 
 test("on a terminal, the label 'production' is red, and 'qa:green' is green", async () => {
   const shop = await productionShop();

@@ -1,6 +1,6 @@
 /**
- * A worker on Redis with the companion of its own server. It prints the `shop` of each order.
- * Its arguments are the URL and the queue.
+ * A worker process that uses one Redis server as both its broker and its companion store. It prints
+ * the `shop` of each order that it handles. Its arguments are the server's URL and the queue.
  *
  * @module
  */

@@ -1,5 +1,10 @@
 /**
- * Tests the commands that change a queue: plan, question, exit codes, and what the config adds.
+ * Tests the commands that change a queue (`cli/steps/writer.ts`, and `dlq_write.ts`, `transfer.ts`
+ * and `publish.ts` in `cli/commands/`), and how the config validates and encrypts their data.
+ *
+ * A _writer_ is a command that shows a _plan_, a preview of its changes, and asks before it applies
+ * the plan. `shop.fail(...orders(3))` puts `{ shop: 1 }` to `{ shop: 3 }` in `orders.dlq`. Passing
+ * `columns` runs a command on a terminal. `assertExitCode` expects 0 by default.
  *
  * @module
  * @level short
@@ -19,26 +24,35 @@ import { test } from "../fixtures/harness.ts";
 import { assertExitCode, folderWithConfig, runBq, valuesIn } from "./command.ts";
 import { ORDER, orders, Shop } from "./shop.ts";
 
-test("a writer without a terminal and without --yes is a usage error", async () => {
-  const shop = await new Shop().fail(...orders(2));
-  for (
-    const line of [
-      "dlq redrive orders.dlq",
-      "dlq drop orders.dlq",
-      "dlq edit orders.dlq --set a=1",
-      "import -",
-    ]
-  ) {
-    assert.match(assertExitCode(await shop.bq(line, { stdin: "y\n" }), 2).stderr, /pass --yes/);
-  }
-  assert.equal((await shop.data("orders.dlq")).length, 2);
-});
+const EXIT_FAILED = 1;
+const EXIT_USAGE = 2;
+const EXIT_PARTLY_DONE = 3;
+const EXIT_INTERRUPTED = 130;
 
-test("a writer shows its plan and asks, and only a yes changes something", async () => {
+const WRITERS = [
+  "dlq redrive orders.dlq",
+  "dlq drop orders.dlq",
+  "dlq edit orders.dlq --set a=1",
+  "import -",
+];
+
+for (const line of WRITERS) {
+  test(`'bq ${line}' is a usage error without a terminal or --yes`, async () => {
+    const shop = await new Shop().fail(...orders(2));
+    const { stderr } = assertExitCode(await shop.bq(line, { stdin: "y\n" }), EXIT_USAGE);
+    assert.match(stderr, /pass --yes/);
+    assert.equal((await shop.data("orders.dlq")).length, 2);
+  });
+}
+
+test("a writer on a terminal shows its plan, and applies it only if the user answers yes", async () => {
   const shop = await new Shop().fail(...orders(3));
   const line = "dlq redrive orders.dlq --where data.shop:2";
+
+  // None of these answers confirms the plan. The last one has no line break.
   for (const stdin of ["n\n", "\n", "", "yy\n", "y"]) {
-    const { stderr } = assertExitCode(await shop.bq(line, { columns: 80, stdin }), 1);
+    const { code, stderr } = await shop.bq(line, { columns: 80, stdin });
+    assert.equal(code, EXIT_FAILED, `exit code ${code} for ${JSON.stringify(stdin)}: ${stderr}`);
     assert.match(stderr, /Plan: redrive 1 message of 3 examined[^]*1 to 'orders'[^]*\[y\/N\]/);
   }
   assert.match(
@@ -46,72 +60,99 @@ test("a writer shows its plan and asks, and only a yes changes something", async
     /Plan: redrive 1 message/,
   );
   assert.deepEqual(await shop.data("orders"), []);
+
   const { stdout } = assertExitCode(await shop.bq(line, { columns: 80, stdin: "Yes\r\n" }));
   assert.equal(stdout, "Redrove 1 of 1 message.\n");
   assert.deepEqual(await shop.data("orders"), [{ shop: 2 }]);
   assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 1 }, { shop: 3 }]);
 });
 
-test("no slip on the command line widens what a writer touches", async () => {
+test("dlq drop never selects more messages because of a mistyped argument", async () => {
   const shop = await new Shop().fail(...orders(3));
   const drop = ["dlq", "drop", "orders.dlq", "--yes"];
-  for (
-    const slip of [["-w", ""], [""], ["--max", "0"], ["--max", "1,000"], ["-w", "a", "b", "c"]]
-  ) {
-    assertExitCode(await shop.bq([...drop, ...slip]), 2);
+  const usageErrors = [
+    { what: "an empty filter", args: ["-w", ""] },
+    { what: "an empty id", args: [""] },
+    { what: "a maximum of zero", args: ["--max", "0"] },
+    { what: "a maximum with a comma", args: ["--max", "1,000"] },
+    { what: "an unquoted filter", args: ["-w", "a", "b", "c"] },
+  ];
+  for (const { what, args } of usageErrors) {
+    const { code, stderr } = await shop.bq([...drop, ...args]);
+    assert.equal(code, EXIT_USAGE, `exit code ${code} for ${what}: ${stderr}`);
   }
-  for (const name of ["*", "ref:*", "ref:* urn:*", "reason:failed"]) {
-    assert.match(assertExitCode(await shop.bq([...drop, name])).stderr, /drop 0 [^]*use --where/);
+
+  // An id is matched literally, even if it looks like a pattern or a filter.
+  for (const id of ["*", "ref:*", "ref:* urn:*", "reason:failed"]) {
+    const { stderr } = assertExitCode(await shop.bq([...drop, id]));
+    assert.match(stderr, /drop 0 [^]*use --where/, `the id '${id}' printed: ${stderr}`);
   }
-  assert.match(assertExitCode(await shop.bq("dlq drop odrers.dlq -y")).stderr, /'bq stats' lists/);
+  const misspelledQueue = assertExitCode(await shop.bq("dlq drop odrers.dlq -y"));
+  assert.match(misspelledQueue.stderr, /'bq stats' lists/);
+
+  // Both filters must match, so only shop 1 is dropped. An id and a ref then drop one each.
   assertExitCode(await shop.bq([...drop, "-w", "data.shop:1", "-w", "urn:orders:*"]));
-  const [{ id }, { ref }] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
-  assertExitCode(await shop.bq([...drop, id]));
+  const [second, third] = valuesIn(await shop.bq("dlq ls orders.dlq --json"));
+  assertExitCode(await shop.bq([...drop, second.id]));
   assert.deepEqual(await shop.data("orders.dlq"), [{ shop: 3 }]);
-  assertExitCode(await shop.bq([...drop, `ref:${ref}`]));
+  assertExitCode(await shop.bq([...drop, `ref:${third.ref}`]));
   assert.deepEqual(await shop.data("orders.dlq"), []);
 });
 
-test("redrive takes --max and --to, and reports as JSON", async () => {
+test("dlq redrive sends at most --max messages to the --to queue, and reports as JSON", async () => {
   const shop = await new Shop().fail(...orders(3));
   const [report] = valuesIn(
     assertExitCode(await shop.bq("dlq redrive orders.dlq -y -n 2 --to test --json")),
   );
-  assert.deepEqual([report.count, report.done, report.targets], [2, 2, { test: 2 }]);
+  assert.equal(report.count, 2);
+  assert.equal(report.done, 2);
+  assert.deepEqual(report.targets, { test: 2 });
   assert.deepEqual(await shop.data("test"), orders(2));
 });
 
-test("drop --keep adds to an export that import puts back, and drops nothing that it cannot keep", async () => {
+test("dlq drop --keep appends to a file that import restores, and drops nothing if it cannot write", async () => {
   const shop = await new Shop().fail(...orders(3));
   const before = await shop.bodies("orders.dlq");
   assertExitCode(await shop.bq("dlq drop orders.dlq --keep kept --dry-run"));
-  assert.ok(!existsSync(`${shop.cwd}/kept`));
-  const { stderr } = assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep no/kept"), 1);
+  assert.ok(!existsSync(`${shop.cwd}/kept`), "the dry run created the file");
+  const { stderr } = assertExitCode(
+    await shop.bq("dlq drop orders.dlq -y --keep no/kept"),
+    EXIT_FAILED,
+  );
   assert.match(stderr, /Cannot write 'no\/kept': there is no such file or folder/);
+
+  // Two drops append to the same file, which an export then refuses to overwrite.
   assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep kept --max 1"));
   assertExitCode(await shop.bq("dlq drop orders.dlq -y --keep kept"));
   assert.deepEqual(await shop.bodies("orders.dlq"), []);
   assert.match(
-    assertExitCode(await shop.bq("export orders.dlq --out kept"), 1).stderr,
+    assertExitCode(await shop.bq("export orders.dlq --out kept"), EXIT_FAILED).stderr,
     /already exists/,
   );
+  // There are three lines, and an empty string after the last line break.
   assert.equal(readFileSync(`${shop.cwd}/kept`, "utf8").split("\n").length, 4);
+
   assertExitCode(await shop.bq("import kept -y"));
   assert.deepEqual(await shop.bodies("orders.dlq"), before);
 });
 
-test("edit sets, removes and patches, and keeps long integers", async () => {
+test("dlq edit applies --set, --unset and --patch, and keeps large integers exact", async () => {
   const shop = await new Shop().fail({ id: 9007199254740993n, items: [{ n: 1 }, 2], old: 1, b: 1 });
   const steps = "--set items.0.n=5 --set data.a.b=EUR --set c=null --set d=9007199254740995 " +
     '--set zip=01234 --unset old --unset items.1 --patch {"b":null}';
-  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set items.7=1`), 1);
-  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set a={b:1}`), 2);
-  assertExitCode(await shop.bq(`dlq edit orders.dlq -y`), 2);
+
+  // An index out of range, invalid JSON and an edit without changes are all refused.
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set items.7=1`), EXIT_FAILED);
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y --set a={b:1}`), EXIT_USAGE);
+  assertExitCode(await shop.bq(`dlq edit orders.dlq -y`), EXIT_USAGE);
+
   assertExitCode(await shop.bq(`dlq edit orders.dlq -y ${steps}`));
   const data = '{"id":9007199254740993,"items":[{"n":5}],"a":{"b":"EUR"},"c":null,' +
     '"d":9007199254740995,"zip":"01234"}';
-  assert.ok((await shop.bodies("orders"))[0]!.includes(`"data":${data}`));
-  assert.ok((await shop.bq("peek orders --json")).stdout.includes(data));
+  const body = (await shop.bodies("orders"))[0]!;
+  assert.ok(body.includes(`"data":${data}`), `the stored body is ${body}`);
+  const { stdout } = await shop.bq("peek orders --json");
+  assert.ok(stdout.includes(data), `peek printed ${stdout}`);
 });
 
 const schemas = mapProvider({
@@ -119,37 +160,41 @@ const schemas = mapProvider({
 });
 const cipher = new AesGcmCipher(new Uint8Array(32).fill(7));
 const definitions = [defineMessage(ORDER, z.object({ shop: z.number(), email: z.email() }))];
-const ADA = '{"shop":7,"email":"ada@example.com"}';
+const ORDER_WITH_EMAIL = '{"shop":7,"email":"ada@example.com"}';
 
-for (
-  const [name, config] of Object.entries({
-    "a cipher": { definitions, schemas, cipher },
-    "the gdpr plugin": { definitions, plugins: [gdpr({ schemas, cipher })] },
-  })
-) {
-  test(`with ${name}, publish and edit check and encrypt, and only --reveal decrypts`, async () => {
+const ENCRYPTING_CONFIGS = [
+  { name: "a cipher", config: { definitions, schemas, cipher } },
+  { name: "the gdpr plugin", config: { definitions, plugins: [gdpr({ schemas, cipher })] } },
+];
+
+for (const { name, config } of ENCRYPTING_CONFIGS) {
+  test(`with ${name}, publish and edit validate and encrypt, and only --reveal decrypts`, async () => {
     const shop = new Shop(config);
     const refused = assertExitCode(
       await shop.bq(`publish ${ORDER} {"shop":"7","email":"a@b.de"}`),
-      1,
+      EXIT_FAILED,
     );
     assert.match(refused.stderr, /shop: /);
-    assertExitCode(await shop.bq(`publish ${ORDER} ${ADA} --dry-run`));
-    assertExitCode(await shop.bq(`publish ${ORDER} -`, { stdin: ADA }));
+    assertExitCode(await shop.bq(`publish ${ORDER} ${ORDER_WITH_EMAIL} --dry-run`));
+    assertExitCode(await shop.bq(`publish ${ORDER} -`, { stdin: ORDER_WITH_EMAIL }));
     await shop.fail();
     const [{ email: ciphertext }] = await shop.data("orders.dlq") as [{ email: string }];
     assert.doesNotMatch(ciphertext, /ada@/);
-    const looks = ["peek", "dlq ls --json", "dlq show", "dlq show --json", "dlq groups --json"];
-    for (const look of looks) {
-      const masked = assertExitCode(await shop.bq(`${look} orders.dlq`)).stdout;
-      assert.ok(masked.includes("[encrypted]") && !masked.includes(ciphertext), masked);
+
+    const readers = ["peek", "dlq ls --json", "dlq show", "dlq show --json", "dlq groups --json"];
+    for (const reader of readers) {
+      const masked = assertExitCode(await shop.bq(`${reader} orders.dlq`)).stdout;
+      assert.ok(masked.includes("[encrypted]"), `'${reader}' shows no placeholder: ${masked}`);
+      assert.ok(!masked.includes(ciphertext), `'${reader}' shows the ciphertext: ${masked}`);
       assert.match(
-        assertExitCode(await shop.bq(`${look} orders.dlq --reveal`)).stdout,
+        assertExitCode(await shop.bq(`${reader} orders.dlq --reveal`)).stdout,
         /ada@example/,
       );
     }
+
+    // An edit refuses an invalid address, and encrypts a valid one.
     assert.match(
-      assertExitCode(await shop.bq("dlq edit orders.dlq -y --set email=bob"), 1).stderr,
+      assertExitCode(await shop.bq("dlq edit orders.dlq -y --set email=bob"), EXIT_FAILED).stderr,
       /email/,
     );
     assertExitCode(await shop.bq("dlq edit orders.dlq -y --set email=bob@example.com"));
@@ -159,45 +204,85 @@ for (
   });
 }
 
-test("publish warns once of a marked field that the config does not encrypt, and sends it", async () => {
-  const email = z.string().meta({ "x-gdpr-sensitive": true });
-  const marked = [defineMessage(ORDER, z.object({ email }))];
-  const unexported = [defineMessage(ORDER, z.object({ email: z.custom() }))];
-  const rows = [
-    { config: { schemas }, data: ADA, warnings: 1 },
-    { config: { definitions: marked }, data: ADA, warnings: 1 },
-    { config: { definitions: marked, schemas }, data: ADA, warnings: 1 },
-    { config: { definitions: marked, schemas: mapProvider({}), cipher }, data: ADA, warnings: 1 },
-    { config: { schemas }, data: '{"shop":7}', warnings: 0 },
-    { config: { definitions }, data: ADA, warnings: 0 },
-    { config: { definitions: unexported }, data: ADA, warnings: 0 },
-  ];
-  for (const { config, data, warnings } of rows) {
+const sensitiveString = z.string().meta({ "x-gdpr-sensitive": true });
+const markedDefinitions = [defineMessage(ORDER, z.object({ email: sensitiveString }))];
+
+const UNENCRYPTED_PUBLISHES = [
+  {
+    when: "a schema marks a field as sensitive",
+    config: { schemas },
+    data: ORDER_WITH_EMAIL,
+    warnings: 1,
+  },
+  {
+    when: "a definition marks a field as sensitive",
+    config: { definitions: markedDefinitions },
+    data: ORDER_WITH_EMAIL,
+    warnings: 1,
+  },
+  {
+    when: "both a schema and a definition mark a field",
+    config: { definitions: markedDefinitions, schemas },
+    data: ORDER_WITH_EMAIL,
+    warnings: 1,
+  },
+  {
+    when: "the cipher has no schema for a marked definition",
+    config: { definitions: markedDefinitions, schemas: mapProvider({}), cipher },
+    data: ORDER_WITH_EMAIL,
+    warnings: 1,
+  },
+  {
+    when: "the data omits the sensitive field",
+    config: { schemas },
+    data: '{"shop":7}',
+    warnings: 0,
+  },
+  {
+    when: "no field is marked as sensitive",
+    config: { definitions },
+    data: ORDER_WITH_EMAIL,
+    warnings: 0,
+  },
+  {
+    when: "the definition cannot be exported as JSON Schema",
+    config: { definitions: [defineMessage(ORDER, z.object({ email: z.custom() }))] },
+    data: ORDER_WITH_EMAIL,
+    warnings: 0,
+  },
+];
+
+for (const { when, config, data, warnings } of UNENCRYPTED_PUBLISHES) {
+  test(`publish sends plaintext with ${warnings ? "one" : "no"} warning if ${when}`, async () => {
     const shop = new Shop(config);
     const { stderr } = assertExitCode(await shop.bq(`publish ${ORDER} ${data}`));
-    const found = stderr.match(
+    const printedWarnings = stderr.match(
       /('urn:\S+ has fields marked|sensitive fields of 'urn:).*gdpr\.md#turn-encryption-on/g,
     ) ?? [];
-    assert.deepEqual(
-      { warnings: found.length, sent: await shop.data("orders") },
-      { warnings, sent: [JSON.parse(data)] },
-    );
-  }
-});
+    assert.equal(printedWarnings.length, warnings);
+    assert.deepEqual(await shop.data("orders"), [JSON.parse(data)]);
+  });
+}
 
-test("without the right key, a ciphertext stays masked and is not replaced by a clear value", async () => {
+test("without the right key, a ciphertext stays masked and cannot be replaced with plaintext", async () => {
   const shop = new Shop({ schemas, cipher });
-  assertExitCode(await shop.bq(`publish ${ORDER} ${ADA}`));
+  assertExitCode(await shop.bq(`publish ${ORDER} ${ORDER_WITH_EMAIL}`));
   await shop.fail();
   const transport = () => memory({ store: shop.store });
-  const other = new AesGcmCipher(new Uint8Array(32));
-  let cwd = folderWithConfig({ transport, schemas, cipher: other });
-  const shown = assertExitCode(await shop.bq("dlq show orders.dlq --reveal", { cwd }), 3);
+
+  const wrongCipher = new AesGcmCipher(new Uint8Array(32));
+  let cwd = folderWithConfig({ transport, schemas, cipher: wrongCipher });
+  const shown = assertExitCode(
+    await shop.bq("dlq show orders.dlq --reveal", { cwd }),
+    EXIT_PARTLY_DONE,
+  );
   assert.match(shown.stdout + shown.stderr, /\[encrypted\][^]*Cannot decrypt 'email'/);
+
+  // Without a cipher, only the unencrypted fields can be edited.
   cwd = folderWithConfig({ transport });
   const { stderr } = assertExitCode(
     await shop.bq("dlq edit orders.dlq -y --set email=b@c.de", { cwd }),
-    1,
+    EXIT_FAILED,
   );
   assert.match(stderr, /data\.email: the value is encrypted/);
   assertExitCode(await shop.bq("dlq edit orders.dlq -y --set shop=8", { cwd }));
@@ -205,8 +290,8 @@ test("without the right key, a ciphertext stays masked and is not replaced by a 
   assert.deepEqual(data, { shop: 8, email: "ada@example.com" });
 });
 
-/** A config whose broker calls `before` ahead of each publish. */
-function watched(shop: Shop, before: (calls: number) => void): string {
+/** Returns a folder whose configured transport calls `before` with 1, 2, … before each publish. */
+function folderWithPublishHook(shop: Shop, before: (calls: number) => void): string {
   const transport = (): Transport => {
     const inner = memory({ store: shop.store });
     const publish = inner.publish.bind(inner);
@@ -221,35 +306,38 @@ function watched(shop: Shop, before: (calls: number) => void): string {
   return folderWithConfig({ transport });
 }
 
-test("Ctrl-C ends a writer with 130 and its count, and a second run does the rest", async () => {
+test("Ctrl-C stops a redrive with exit code 130 and its count, and a second run moves the rest", async () => {
   const shop = await new Shop().fail(...orders(50));
   const interrupt = new AbortController();
-  const given = { cwd: watched(shop, () => interrupt.abort()), signal: interrupt.signal };
+  const surroundings = {
+    cwd: folderWithPublishHook(shop, () => interrupt.abort()),
+    signal: interrupt.signal,
+  };
   const { stdout, stderr } = assertExitCode(
-    await shop.bq("dlq redrive orders.dlq -y --rate 10", given),
-    130,
+    await shop.bq("dlq redrive orders.dlq -y --rate 10", surroundings),
+    EXIT_INTERRUPTED,
   );
   const moved = (await shop.data("orders")).length;
-  assert.ok(moved > 0 && moved < 50);
+  assert.ok(moved > 0 && moved < 50, `${moved} of 50 messages were moved`);
   assert.match(stdout + stderr, new RegExp(`Redrove ${moved} of 50 [^]*Interrupted`));
   assertExitCode(await shop.bq("dlq redrive orders.dlq -y"));
   assert.deepEqual(await shop.data("orders"), orders(50));
 });
 
-test("an import that fails half-way exits with 3, and names the --skip that finishes it", async () => {
+test("an import that fails midway exits with 3, and prints the --skip that resumes it", async () => {
   const shop = await new Shop().fail(...orders(30));
   const { stdout: stdin } = assertExitCode(await shop.bq("export orders.dlq"));
-  const cwd = watched(shop, (calls) => assert.ok(calls < 2, "the disk is full"));
+  const cwd = folderWithPublishHook(shop, (calls) => assert.ok(calls < 2, "the disk is full"));
   const { stderr } = assertExitCode(
     await shop.bq("import - -y -q copy --rate 20", { stdin, cwd }),
-    3,
+    EXIT_PARTLY_DONE,
   );
   const [, skip] = /the disk is full[^]*(--skip \d+)/.exec(stderr) ?? assert.fail(stderr);
   assertExitCode(await shop.bq(`import - -y -q copy ${skip}`, { stdin }));
   assert.deepEqual(await shop.bodies("copy"), await shop.bodies("orders.dlq"));
 });
 
-test("where looking means receiving, a reader tells the cost and asks", async () => {
+test("if peeking receives messages, a command warns and needs confirmation or --receive", async () => {
   const shop = await new Shop().fail(...orders(1));
   const cwd = folderWithConfig({
     transport() {
@@ -260,62 +348,76 @@ test("where looking means receiving, a reader tells the cost and asks", async ()
   });
   for (const line of ["peek", "dlq ls", "dlq groups", "dlq show", "export", "dlq drop --dry-run"]) {
     const args = [...line.split(" "), "orders.dlq"];
-    assert.match(assertExitCode(await runBq(args, { cwd }), 2).stderr, /receiv[^]*pass --receive/);
-    assert.equal(
-      assertExitCode(await runBq(args, { cwd, columns: 80, stdin: "n\n" }), 1).stdout,
-      "",
+    const unattended = assertExitCode(await runBq(args, { cwd }), EXIT_USAGE);
+    assert.match(unattended.stderr, /receiv[^]*pass --receive/, `${line}: ${unattended.stderr}`);
+
+    const declined = assertExitCode(
+      await runBq(args, { cwd, columns: 80, stdin: "n\n" }),
+      EXIT_FAILED,
     );
-    assert.match(
-      assertExitCode(await runBq(args, { cwd, columns: 200, stdin: "y\n" })).stdout,
-      /orders:created/,
-    );
-    assert.match(
-      assertExitCode(await runBq([...args, "--receive"], { cwd })).stdout,
-      /orders:created/,
-    );
+    assert.equal(declined.stdout, "", `${line}: ${declined.stdout}`);
+
+    const confirmed = assertExitCode(await runBq(args, { cwd, columns: 200, stdin: "y\n" }));
+    assert.match(confirmed.stdout, /orders:created/, `${line}: ${confirmed.stdout}`);
+
+    const withFlag = assertExitCode(await runBq([...args, "--receive"], { cwd }));
+    assert.match(withFlag.stdout, /orders:created/, `${line}: ${withFlag.stdout}`);
   }
+
+  // A writer asks twice: before it receives the messages, and before it applies its plan.
   assertExitCode(await shop.bq("dlq redrive orders.dlq", { cwd, columns: 80, stdin: "y\ny\n" }));
   assert.deepEqual(await shop.data("orders"), orders(1));
 });
 
-test("a run with --max that ends early names the --max that is left", async () => {
+test("a redrive or import with --max that fails midway prints the remaining --max", async () => {
   const shop = await new Shop().fail(...orders(50));
-  const cwd = watched(shop, (calls) => assert.ok(calls < 3, "the disk is full"));
+  // At --rate 50, a batch has 5 messages. The third batch fails, so 10 of the 20 are done.
+  const cwd = folderWithPublishHook(shop, (calls) => assert.ok(calls < 3, "the disk is full"));
   const { stderr } = assertExitCode(
     await shop.bq("dlq redrive orders.dlq -y -n 20 --rate 50", { cwd }),
-    3,
+    EXIT_PARTLY_DONE,
   );
   assert.match(stderr, /with --max 10\./);
+
   const { stdout: stdin } = await shop.bq("export orders.dlq");
   const line = "import - -y -q copy --skip 3 -n 20 --rate 50";
   assert.match(
-    assertExitCode(await shop.bq(line, { cwd, stdin }), 3).stderr,
+    assertExitCode(await shop.bq(line, { cwd, stdin }), EXIT_PARTLY_DONE).stderr,
     /with --skip 13 --max 10\./,
   );
 });
 
-test("a plan says what to do with the messages that it leaves alone", async () => {
+test("dlq redrive suggests --to for a message that has no target queue", async () => {
   const shop = new Shop();
   assertExitCode(await shop.bq(`publish ${ORDER} {}`));
   assert.match(
-    assertExitCode(await shop.bq("dlq redrive orders -y"), 1).stderr,
+    assertExitCode(await shop.bq("dlq redrive orders -y"), EXIT_FAILED).stderr,
     /noTarget .*pass --to/,
   );
 });
 
-test("a check that refuses an edit quotes no decrypted value", async () => {
-  const quoting = z.object({ shop: z.number(), email: z.string() }).superRefine((order, ctx) => {
-    if (order.shop > 7) ctx.addIssue(`${order.email} is no customer of shop ${order.shop}`);
+test("the validation error of a refused edit does not quote a decrypted value", async () => {
+  const schemaQuotingEmail = z.object({ shop: z.number(), email: z.string() }).superRefine(
+    (order, ctx) => {
+      if (order.shop > 7) ctx.addIssue(`${order.email} is no customer of shop ${order.shop}`);
+    },
+  );
+  const shop = new Shop({
+    definitions: [defineMessage(ORDER, schemaQuotingEmail)],
+    schemas,
+    cipher,
   });
-  const shop = new Shop({ definitions: [defineMessage(ORDER, quoting)], schemas, cipher });
-  assertExitCode(await shop.bq(`publish ${ORDER} ${ADA}`));
+  assertExitCode(await shop.bq(`publish ${ORDER} ${ORDER_WITH_EMAIL}`));
   await shop.fail();
-  const { stderr } = assertExitCode(await shop.bq("dlq edit orders.dlq -y --set shop=8"), 1);
+  const { stderr } = assertExitCode(
+    await shop.bq("dlq edit orders.dlq -y --set shop=8"),
+    EXIT_FAILED,
+  );
   assert.match(stderr, /is no customer of shop 8/);
   assert.doesNotMatch(stderr, /ada@/);
 });
 
-test("the check of bq serve refuses a marked member that an edit has added in clear", async () => {
+test("checkStored(), which bq serve uses, rejects a sensitive field added as plaintext", async () => {
   const marked = { type: "string", "x-gdpr-sensitive": true };
   const properties = { email: marked, phone: { anyOf: [marked, { type: "null" }] } };
   const config = { schemas: mapProvider({ [ORDER]: { type: "object", properties } }), cipher };
@@ -329,16 +431,28 @@ test("the check of bq serve refuses a marked member that an edit has added in cl
   );
 });
 
-test("--bypass signs with the keys of the config, and without them says what a guard does", async () => {
-  const keys = { k1: new Uint8Array(32).fill(1) };
-  const cases = [[{ bypass: { keys } }, /a signed replay/, 0], [
-    {},
-    /However, workers whose replayGuard/,
-    1,
-  ]] as const;
-  for (const [config, plan, expected] of cases) {
+const keys = { k1: new Uint8Array(32).fill(1) };
+
+const BYPASS_CASES = [
+  {
+    title: "--bypass signs with the config's keys, so replayGuard skips the effect",
+    config: { bypass: { keys } },
+    plan: /a signed replay/,
+    expectedEffects: 0,
+  },
+  {
+    title: "--bypass without keys warns, and a replayGuard with keys runs the effect",
+    config: {},
+    plan: /However, workers whose replayGuard/,
+    expectedEffects: 1,
+  },
+];
+
+for (const { title, config, plan, expectedEffects } of BYPASS_CASES) {
+  test(title, async () => {
     const shop = await new Shop(config).fail(...orders(1));
     assert.match(assertExitCode(await shop.bq("dlq redrive orders.dlq -y --bypass")).stderr, plan);
+
     const worker = new BabelQueue(memory({ store: shop.store }), {
       queue: "orders",
       onEvent: () => {},
@@ -348,16 +462,21 @@ test("--bypass signs with the keys of the config, and without them says what a g
     worker.handle(ORDER, (_, ctx) => ctx.effect(() => effects++));
     await worker.consume({ waitMs: 0 });
     await worker.close();
-    assert.deepEqual([effects, await shop.data("orders")], [expected, []]);
-  }
-});
+    assert.equal(effects, expectedEffects);
+    assert.deepEqual(await shop.data("orders"), []);
+  });
+}
 
-test("a drop with a filter that has lost messages since 0.3.0 is a usage error, and drops nothing", async () => {
+test("dlq drop refuses a filter that selected different messages in 0.3.0, and drops nothing", async () => {
   const shop = await new Shop().fail({ fault: "the partner answered 503" }, {
     fault: "no address",
   });
+  // In 0.3.0, the first message's cause had <n> in place of 503, so this filter excluded it.
   const where = '--where=-cause="the\\u0020partner\\u0020answered\\u0020<n>"';
-  const { stderr } = assertExitCode(await shop.bq(`dlq drop orders.dlq ${where} --yes`), 2);
+  const { stderr } = assertExitCode(
+    await shop.bq(`dlq drop orders.dlq ${where} --yes`),
+    EXIT_USAGE,
+  );
   assert.match(stderr, /now has "the partner answered 503".*'fingerprint'/);
   assert.equal((await shop.bodies("orders.dlq")).length, 2);
 });
@@ -369,13 +488,12 @@ test("publish uses the queue of a configured definition, unless the command name
   assertExitCode(await shop.bq(["publish", ORDER, '{"shop":1}']));
   assertExitCode(await shop.bq(["publish", ORDER, '{"shop":2}', "--queue", "sandbox"]));
   assertExitCode(await shop.bq(["publish", "urn:babel:shops:closed", '{"shop":3}']));
-  assert.deepEqual(
-    await Promise.all(["crm", "sandbox", "orders"].map((queue) => shop.data(queue))),
-    [[{ shop: 1 }], [{ shop: 2 }], [{ shop: 3 }]],
-  );
+  assert.deepEqual(await shop.data("crm"), [{ shop: 1 }]);
+  assert.deepEqual(await shop.data("sandbox"), [{ shop: 2 }]);
+  assert.deepEqual(await shop.data("orders"), [{ shop: 3 }]);
 });
 
-test("the sample of a plan shows the causes of an error, but not its frames", async () => {
+test("a plan's sample shows an error's causes, but not its stack frames", async () => {
   const fault = "no stock\n    at reserve (shop.ts:4:9)\n    Caused by: Error: deadlock";
   const shop = await new Shop().fail({ fault });
   const { stdout } = assertExitCode(await shop.bq("dlq redrive orders.dlq --dry-run"));

@@ -1,5 +1,8 @@
 /**
- * The shipped alerts, which promtool evaluates on real scrapes of the inspector and of a worker.
+ * Tests the Prometheus alert rules in `examples/prometheus/alerts.yaml`.
+ *
+ * A scenario runs a worker of the queue `shop` for 50 minutes on a fake clock. `promtool` then
+ * evaluates the rules on real scrapes of the inspector and of the worker's `monitor`.
  *
  * @module
  * @level short
@@ -30,13 +33,17 @@ import { folderWith } from "../command.ts";
 const ignore = await absentPromtool();
 
 const RULES = fileURLToPath(new URL("../../../examples/prometheus/alerts.yaml", import.meta.url));
-const DEFERRED = "urn:babel:payments:capture";
+/** A scenario supplies the handler for this URN. The handler for `URN` always succeeds. */
+const PAYMENT_URN = "urn:babel:payments:capture";
 const MINUTES = 50;
 
-/** Runs a worker of `shop`, calls `work` and scrapes once a minute, and asserts the labels of every alert that has fired. */
+/** What the application does at the start of each minute. */
+type Workload = (fixture: ClientFixture, minute: number) => Promise<unknown>;
+
+/** Calls `work` and scrapes once a minute, then asserts the labels of all alerts that fired. */
 function assertAlerts(
   options: BabelQueueOptions & { readonly transport?: MemoryTransport },
-  work: (fixture: ClientFixture, minute: number) => Promise<unknown>,
+  work: Workload,
   expected: readonly string[],
 ): Promise<void> {
   return withClient({ deadLetter: true, ...options }, async (fixture) => {
@@ -55,6 +62,7 @@ function assertAlerts(
         }
       }
     }
+
     const fired = `max_over_time(ALERTS{alertstate="firing"}[${MINUTES}m])`;
     const tests = [{
       interval: "1m",
@@ -76,7 +84,7 @@ for (const hasCompanion of [true, false]) {
   const how = hasCompanion ? "with a companion" : "without a companion";
 
   test(
-    `${how}, a queue that nobody reads raises an alert`,
+    `${how}, a queue that has no worker raises QueueHasProblem`,
     () =>
       assertAlerts(options(), ({ bq }) => bq.publish(URN, {}, { queue: "shpo" }), [
         '{alertname="QueueHasProblem",queue="shpo"}',
@@ -85,15 +93,15 @@ for (const hasCompanion of [true, false]) {
   );
 
   test(
-    `${how}, work, old dead letters and a queue that another SDK drains raise none`,
+    `${how}, normal work, old dead letters and a queue that another SDK drains raise no alert`,
     () => {
       const store = new MemoryStore();
       const transport = memory({ store });
-      return withClient({ queue: "legacy", transport: memory({ store }) }, ({ bq: other }) => {
-        other.handle(URN, () => {});
+      return withClient({ queue: "legacy", transport: memory({ store }) }, ({ bq: otherSdk }) => {
+        otherSdk.handle(URN, () => {});
         return assertAlerts({ ...options(), transport }, async ({ bq }, minute) => {
           if (minute === 0) await bq.publish(URN, {}, { queue: "shop.dlq" });
-          if (minute % 12 === 0) await other.consume({ waitMs: 0 });
+          if (minute % 12 === 0) await otherSdk.consume({ waitMs: 0 });
           for (const queue of ["shop", "legacy"]) await bq.publish(URN, {}, { queue });
         }, []);
       });
@@ -102,7 +110,7 @@ for (const hasCompanion of [true, false]) {
   );
 
   test(
-    `${how}, a manual pause raises none`,
+    `${how}, bq.pause() raises no alert`,
     () =>
       assertAlerts(options(), async ({ bq }, minute) => {
         if (minute === 1) bq.pause();
@@ -113,7 +121,7 @@ for (const hasCompanion of [true, false]) {
 }
 
 test(
-  "an operator's pause raises none, also of a queue whose workers are stopped",
+  "an operator's pause raises no alert, even on a queue without a running worker",
   () =>
     assertAlerts({ companion: memoryCompanion() }, async ({ bq, clock }, minute) => {
       for (const queue of ["shop", "mail"]) {
@@ -124,90 +132,99 @@ test(
   { ignore },
 );
 
-/** Publishes so many messages in the minute 16. */
+/** Publishes `count` messages in minute 16, and handles them with `handle`. */
 function burst(
   count: number,
   handle: (clock: ClientFixture["clock"]) => void | Promise<void>,
-): Parameters<typeof assertAlerts>[1] {
+): Workload {
   return async ({ bq, clock }, minute) => {
-    if (minute === 0) bq.handle(DEFERRED, () => handle(clock));
-    if (minute === 16) await bq.publishMany(Array(count).fill({ message: DEFERRED, data: {} }));
+    if (minute === 0) bq.handle(PAYMENT_URN, () => handle(clock));
+    if (minute === 16) await bq.publishMany(Array(count).fill({ message: PAYMENT_URN, data: {} }));
   };
 }
 
-test("a burst raises none if it is drained within a quarter of an hour", async () => {
-  const options = (): BabelQueueOptions => ({ companion: memoryCompanion(), concurrency: 1 });
-  await assertAlerts(options(), burst(90, (clock) => clock.sleep(10_000)), []);
-  await assertAlerts(options(), burst(240, (clock) => clock.sleep(10_000)), [
+test("a burst that is drained in 15 minutes raises no alert", async () => {
+  const options = { companion: memoryCompanion(), concurrency: 1 };
+  // 90 messages of 10 s each take 15 minutes.
+  await assertAlerts(options, burst(90, (clock) => clock.sleep(10_000)), []);
+}, { ignore });
+
+test("a burst that takes 40 minutes to drain raises the backlog alerts", async () => {
+  const options = { companion: memoryCompanion(), concurrency: 1 };
+  // 240 messages of 10 s each take 40 minutes.
+  await assertAlerts(options, burst(240, (clock) => clock.sleep(10_000)), [
     '{alertname="MessagesWaitTooLong",queue="shop"}',
     '{alertname="QueueHasProblem",queue="shop"}',
   ]);
 }, { ignore });
 
-test(
-  "pauses for a service's rate limit raise an alert only if the work does not go on",
-  async () => {
-    const options = (): BabelQueueOptions => ({ companion: memoryCompanion() });
-    const callsByMinute = new Map<number, number>();
-    const limited = burst(130, (clock) => {
-      // The service's minute does not begin with a scrape.
-      const atMs = clock.now() + 20_000;
-      const minute = Math.floor(atMs / 60_000);
-      callsByMinute.set(minute, (callsByMinute.get(minute) ?? 0) + 1);
-      if (callsByMinute.get(minute)! > 10) throw new RateLimitError(60_000 - atMs % 60_000);
-    });
-    await assertAlerts(options(), limited, []);
-    await assertAlerts(options(), burst(30, () => Promise.reject(new RateLimitError(50_000))), [
-      '{alertname="MessagesWaitTooLong",queue="shop"}',
-      '{alertname="QueueHasProblem",queue="shop"}',
-    ]);
-  },
-  { ignore },
-);
+test("pauses for a RateLimitError raise no alert while the backlog drains", async () => {
+  // The service allows 10 calls a minute, so 130 messages take about 13 minutes.
+  const callsByMinute = new Map<number, number>();
+  const rateLimited = burst(130, (clock) => {
+    // Shift the service's minutes, so that they do not start at a scrape.
+    const atMs = clock.now() + 20_000;
+    const minute = Math.floor(atMs / 60_000);
+    callsByMinute.set(minute, (callsByMinute.get(minute) ?? 0) + 1);
+    if (callsByMinute.get(minute)! > 10) throw new RateLimitError(60_000 - atMs % 60_000);
+  });
+  await assertAlerts({ companion: memoryCompanion() }, rateLimited, []);
+}, { ignore });
 
-/** Publishes two messages a minute, whose handler throws this error. */
-function throwing(error: Error, more: readonly string[] = []): Parameters<typeof assertAlerts>[1] {
+test("pauses for a RateLimitError raise the backlog alerts if no message succeeds", async () => {
+  const alwaysRefused = burst(30, () => Promise.reject(new RateLimitError(50_000)));
+  await assertAlerts({ companion: memoryCompanion() }, alwaysRefused, [
+    '{alertname="MessagesWaitTooLong",queue="shop"}',
+    '{alertname="QueueHasProblem",queue="shop"}',
+  ]);
+}, { ignore });
+
+/** Each minute, publishes two messages whose handler throws `error`, and one per `extraUrns`. */
+function trafficThatThrows(error: Error, extraUrns: readonly string[] = []): Workload {
   return async ({ bq }, minute) => {
-    if (minute === 0) bq.handle(DEFERRED, () => Promise.reject(error));
-    for (const urn of [DEFERRED, DEFERRED, ...more]) await bq.publish(urn, {});
+    if (minute === 0) bq.handle(PAYMENT_URN, () => Promise.reject(error));
+    for (const urn of [PAYMENT_URN, PAYMENT_URN, ...extraUrns]) await bq.publish(urn, {});
   };
 }
 
 test(
-  "handlers that defer every message raise an alert without a companion",
+  "handlers that defer every message raise QueueOnlyDefers, even without a companion",
   () =>
-    assertAlerts({}, throwing(new DeferError(120_000)), [
+    assertAlerts({}, trafficThatThrows(new DeferError(120_000)), [
       '{alertname="QueueOnlyDefers",queue="shop"}',
     ]),
   { ignore },
 );
 
-test(
-  "deferrals beside handled messages, until the morning, or of one message raise none",
-  async () => {
-    await assertAlerts({}, throwing(new DeferError(120_000), [URN]), []);
-    await assertAlerts({}, throwing(new DeferError(8 * 3_600_000)), []);
-    await assertAlerts({}, async ({ bq }, minute) => {
-      if (minute > 0) return;
-      await bq.handle(DEFERRED, () => Promise.reject(new DeferError(45_000))).publish(DEFERRED, {});
-    }, []);
-  },
-  { ignore },
-);
+test("deferrals raise no alert while other messages are handled", async () => {
+  await assertAlerts({}, trafficThatThrows(new DeferError(120_000), [URN]), []);
+}, { ignore });
 
-test("messages that wait for the rate limit of their key raise none", async () => {
-  const key = (): string => "tenant";
-  await assertAlerts(
-    { rateLimit: { max: 1, perMs: 86_400_000, key } },
-    ({ bq }) => bq.publish(URN, {}),
-    [],
-  );
-  const refused = throwing(new RateLimitError(120_000, { keyOnly: true }));
-  await assertAlerts({ rateLimit: { max: 1_000, perMs: 1_000, key } }, refused, []);
+test("deferring every message for eight hours raises no alert", async () => {
+  await assertAlerts({}, trafficThatThrows(new DeferError(8 * 3_600_000)), []);
+}, { ignore });
+
+test("deferring a single message repeatedly raises no alert", async () => {
+  await assertAlerts({}, async ({ bq }, minute) => {
+    if (minute > 0) return;
+    bq.handle(PAYMENT_URN, () => Promise.reject(new DeferError(45_000)));
+    await bq.publish(PAYMENT_URN, {});
+  }, []);
+}, { ignore });
+
+test("messages that wait for their key's rateLimit raise no alert", async () => {
+  const rateLimit = { max: 1, perMs: 86_400_000, key: () => "tenant" };
+  await assertAlerts({ rateLimit }, ({ bq }) => bq.publish(URN, {}), []);
+}, { ignore });
+
+test("messages that wait after a RateLimitError with keyOnly raise no alert", async () => {
+  const rateLimit = { max: 1_000, perMs: 1_000, key: () => "tenant" };
+  const refused = trafficThatThrows(new RateLimitError(120_000, { keyOnly: true }));
+  await assertAlerts({ rateLimit }, refused, []);
 }, { ignore });
 
 test(
-  "promtool accepts the metrics, and the rules and the manual name no others",
+  "the inspector's metrics pass promtool, and match the names in the rules and the manual",
   () =>
     withClient({ companion: memoryCompanion() }, async ({ bq }) => {
       await bq.publish(URN, {}, { queue: 'a"b\\c' });
@@ -215,12 +232,11 @@ test(
       const metrics = await (await handler(new Request("http://localhost/metrics"))).text();
       const { code, stderr } = await shell('printf %s "$1" | promtool check metrics', metrics);
       assert.equal(code, 0, stderr);
+
       const namesIn = (text: string): Set<string> => new Set(text.match(/bq_inspector_\w+/g));
-      for (
-        const file of [RULES, new URL("../../../docs/reference/metrics.md", import.meta.url)]
-      ) {
-        assert.deepEqual(namesIn(readFileSync(file, "utf8")), namesIn(metrics));
-      }
+      const manual = new URL("../../../docs/reference/metrics.md", import.meta.url);
+      assert.deepEqual(namesIn(readFileSync(RULES, "utf8")), namesIn(metrics));
+      assert.deepEqual(namesIn(readFileSync(manual, "utf8")), namesIn(metrics));
     }),
   { ignore },
 );

@@ -1,5 +1,5 @@
 /**
- * Chromium on an inspector, with a record of whatever a page must never do.
+ * Helpers that serve the inspector, open it in Chromium, and check its accessibility.
  *
  * @module
  */
@@ -11,7 +11,7 @@ import { type BrowserContextOptions, chromium, type Page } from "playwright-core
 import { serveInspector } from "../../../cli/inspector/serve.ts";
 import { chromiumProgram } from "../../fixtures/brokers/chromium.ts";
 
-/** The browser resolves no name, so it cannot ask any service of its maker. */
+/** Disables name resolution and background traffic, so that Chromium contacts no online service. */
 export const OFFLINE_FLAGS: string[] = [
   "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
   "--no-proxy-server",
@@ -24,7 +24,10 @@ export const OFFLINE_FLAGS: string[] = [
 /** Opens the inspector in a new window. */
 export type Open = (options?: BrowserContextOptions) => Promise<Page>;
 
-/** Runs a test in Chromium. It fails on an error of a script, a breach of the policy or a foreign request. */
+/**
+ * Runs a test in Chromium. Fails on a script error, a Content Security Policy violation, a request
+ * to another origin, or a `Referer` header that contains the token.
+ */
 export async function inChromium(
   bq: BabelQueue,
   run: (open: Open) => Promise<void>,
@@ -39,13 +42,14 @@ export async function inChromium(
     await run(async (options = {}) => {
       const page = await browser.newPage(options);
       page.on("pageerror", (error) => faults.push(error.message));
-      page.on(
-        "console",
-        (line) => /Content.Security/i.test(line.text()) && faults.push(line.text()),
-      );
+      page.on("console", (line) => {
+        if (/Content.Security/i.test(line.text())) faults.push(line.text());
+      });
       page.on("request", (request) => {
-        const foreign = new URL(request.url()).origin !== new URL(server.url).origin;
-        if (foreign || request.headers().referer?.includes("token")) faults.push(request.url());
+        const isCrossOrigin = new URL(request.url()).origin !== new URL(server.url).origin;
+        if (isCrossOrigin || request.headers().referer?.includes("token")) {
+          faults.push(request.url());
+        }
       });
       await page.goto(server.url);
       return page;
@@ -56,22 +60,23 @@ export async function inChromium(
   assert.deepEqual(faults, []);
 }
 
-/** Keeps live updates from replacing the elements that `look` measures, as a pressed pointer does. */
-export async function withoutLiveUpdates<T>(page: Page, look: () => Promise<T>): Promise<T> {
+/** Simulates a pressed pointer, so that no live update replaces elements during `measure`. */
+export async function withoutLiveUpdates<T>(page: Page, measure: () => Promise<T>): Promise<T> {
   await page.dispatchEvent("body", "pointerdown");
-  return await look().finally(() => page.dispatchEvent("body", "pointerup"));
+  return await measure().finally(() => page.dispatchEvent("body", "pointerup"));
 }
 
-/** Checks that axe finds nothing, and that the page is no wider than its window. */
+/** Asserts that axe finds no violation, and that the page is no wider than its window. */
 export async function assertAccessible(page: Page): Promise<void> {
   await page.waitForLoadState();
   await page.evaluate(axe.source);
-  const found = await withoutLiveUpdates(
+  const violations = await withoutLiveUpdates(
     page,
     () =>
       page.evaluate(`axe.run({ preload: false }).then(({ violations }) =>
     violations.map(({ id, nodes }) => id + ": " + nodes[0].html))`),
   );
-  assert.deepEqual(found, [], page.url());
-  assert.equal(await page.evaluate("document.documentElement.scrollWidth > innerWidth"), false);
+  assert.deepEqual(violations, [], `axe found on ${page.url()}: ${JSON.stringify(violations)}`);
+  const overflows = await page.evaluate("document.documentElement.scrollWidth > innerWidth");
+  assert.equal(overflows, false, `${page.url()} is wider than its window`);
 }

@@ -1,6 +1,8 @@
 /**
- * From the page "Jobs" to a failed part, a cancel and a retry, in Chromium.
- * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
+ * Tests the inspector's job pages (`cli/inspector/job_routes.ts`) in Chromium. A _part_ is a job
+ * that another job waits for, and a _plan_ is the preview that a user confirms before a retry.
+ *
+ * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short
@@ -16,22 +18,27 @@ import { Crew } from "../crew.ts";
 import { ORDER } from "../shop.ts";
 import { assertAccessible, inChromium } from "./browser.ts";
 
-test("an operator finds the dead letter of a part, and cancels its job", async () => {
+const PHONE = { viewport: { width: 375, height: 700 } };
+
+test("a job's page links to the dead letter of a failed part, and can cancel the job", async () => {
   const crew = new Crew();
   try {
     const bq = crew.client("web-1", { shutdownTimeoutMs: 1 });
     const jobs = new Jobs(bq).handle(ORDER, async ({ fail }, ctx) => {
       if (fail) throw new Error("page 2 is unreadable");
       ctx.progress({ rows: 4711 });
-      await new Promise((end) => ctx.signal.addEventListener("abort", end));
+      await new Promise((resolve) => ctx.signal.addEventListener("abort", resolve));
     });
+    // One part runs until it is aborted, and the other fails.
     const after = [{}, { fail: true }].map((data) => ({ message: ORDER, data }));
     await jobs.publish(ORDER, {}, { messageId: "report-7", after });
     void bq.run({ concurrency: 2 });
     await eventually(async () => (await jobs.status("report-7"))?.parts?.failed === 1);
+
     await inChromium(crew.client(), async (open) => {
-      const pages = [await open({ viewport: { width: 375, height: 700 } }), await open()];
-      for (const page of pages) {
+      const phonePage = await open(PHONE);
+      const desktopPage = await open();
+      for (const page of [phonePage, desktopPage]) {
         await page.getByRole("link", { name: "Jobs" }).click();
         await page.getByText("4711").waitFor();
         await assertAccessible(page);
@@ -43,7 +50,8 @@ test("an operator finds the dead letter of a part, and cancels its job", async (
         await page.locator(".messages").getByText("page 2 is unreadable").waitFor();
         await page.goBack();
       }
-      const page = pages[1]!;
+
+      const page = desktopPage;
       await page.getByRole("link", { name: "Cancel job" }).click();
       await page.getByText("This also cancels 1 unfinished part").waitFor();
       await assertAccessible(page);
@@ -56,34 +64,40 @@ test("an operator finds the dead letter of a part, and cancels its job", async (
   }
 }, { ignore: await absentChromium(), sanitize: false });
 
-test("support finds the demo's jobs by state and URN, and sees progress move", async () => {
-  const demo = await startDemo();
-  await inChromium(demo.bq, async (open) => {
-    const page = await open({ viewport: { width: 375, height: 700 } });
-    await page.getByRole("link", { name: "Jobs" }).click();
-    const progress = page.getByText('{"rows":');
-    const first = await progress.innerText();
-    await progress.filter({ hasNotText: first }).waitFor();
-    const expected = {
-      Waiting: "export-shop-3",
-      Running: "export-all-",
-      Retrying: "answered 503",
-      Done: "export-shop-1",
-      Cancelled: "export-shop-4",
-      Failed: "Unknown format 'xls'",
-    };
-    for (const [name, text] of Object.entries(expected)) {
-      await page.getByRole("link", { name, exact: true }).click();
-      await page.getByText(text).waitFor();
-    }
-    await assertAccessible(page);
-    await page.getByRole("textbox", { name: "URN" }).fill("urn:shop:exports:upload");
-    await page.getByRole("button", { name: "Filter" }).click();
-    await page.getByText("No failed job with this URN was found.").waitFor();
-  }).finally(() => demo.stop());
-}, { ignore: await absentChromium(), sanitize: false });
+test(
+  "the job list updates progress live, and filters the demo's jobs by state and URN",
+  async () => {
+    const demo = await startDemo();
+    await inChromium(demo.bq, async (open) => {
+      const page = await open(PHONE);
+      await page.getByRole("link", { name: "Jobs" }).click();
+      const progress = page.getByText('{"rows":');
+      const initialProgress = await progress.innerText();
+      await progress.filter({ hasNotText: initialProgress }).waitFor();
 
-test("support retries a failed job from its page, and sees it finish", async () => {
+      const expectedTextByState = {
+        Waiting: "export-shop-3",
+        Running: "export-all-",
+        Retrying: "answered 503",
+        Done: "export-shop-1",
+        Cancelled: "export-shop-4",
+        Failed: "Unknown format 'xls'",
+      };
+      for (const [name, text] of Object.entries(expectedTextByState)) {
+        await page.getByRole("link", { name, exact: true }).click();
+        await page.getByText(text).waitFor();
+      }
+      await assertAccessible(page);
+
+      await page.getByRole("textbox", { name: "URN" }).fill("urn:shop:exports:upload");
+      await page.getByRole("button", { name: "Filter" }).click();
+      await page.getByText("No failed job with this URN was found.").waitFor();
+    }).finally(() => demo.stop());
+  },
+  { ignore: await absentChromium(), sanitize: false },
+);
+
+test("a failed job's page retries it after confirmation, and shows when it is done", async () => {
   const crew = new Crew();
   try {
     const bq = crew.client("web-1");
@@ -96,12 +110,13 @@ test("support retries a failed job from its page, and sees it finish", async () 
       await bq.consume({ waitMs: 0 });
       return (await jobs.status("invoice-7"))?.state === "failed";
     });
+
     await inChromium(crew.client(), async (open) => {
-      const page = await open({ viewport: { width: 375, height: 700 } });
+      const page = await open(PHONE);
       await page.goto(new URL("jobs?id=invoice-7", page.url()).href);
       await assertAccessible(page);
-      const retry = page.getByRole("button", { name: "Retry", exact: true });
-      await retry.click();
+      const retryButton = page.getByRole("button", { name: "Retry", exact: true });
+      await retryButton.click();
       await page.getByText("Nothing has changed yet").waitFor();
       await assertAccessible(page);
       assert.equal((await jobs.status("invoice-7"))?.state, "failed");
@@ -110,7 +125,7 @@ test("support retries a failed job from its page, and sees it finish", async () 
       await page.getByText("1 of 1 retried.").waitFor();
       await page.getByRole("link", { name: "Back to the job" }).click();
       await page.locator(".chip").getByText("waiting").waitFor();
-      assert.equal(await retry.count(), 0);
+      assert.equal(await retryButton.count(), 0);
       await bq.consume({ waitMs: 0 });
       await page.locator(".chip").getByText("done").waitFor();
     });
@@ -120,7 +135,7 @@ test("support retries a failed job from its page, and sees it finish", async () 
   }
 }, { ignore: await absentChromium(), sanitize: false });
 
-test("support plans a redrive of jobs, and follows the main button to a retry", async () => {
+test("the main button of a redrive plan for failed jobs retries them", async () => {
   const crew = new Crew();
   try {
     const bq = crew.client("web-1");
@@ -131,8 +146,9 @@ test("support plans a redrive of jobs, and follows the main button to a retry", 
       await bq.consume({ waitMs: 0 });
       return (await states()).every((state) => state === "failed");
     });
+
     await inChromium(crew.client(), async (open) => {
-      const page = await open({ viewport: { width: 375, height: 700 } });
+      const page = await open(PHONE);
       await page.goto(new URL("messages?queue=orders&dead=true", page.url()).href);
       await page.getByRole("button", { name: "Redrive all" }).click();
       await page.getByText("Nothing has changed yet").waitFor();
@@ -148,35 +164,40 @@ test("support plans a redrive of jobs, and follows the main button to a retry", 
   }
 }, { ignore: await absentChromium(), sanitize: false });
 
-test("support retries all failed jobs of one URN, after a look at the plan", async () => {
-  const crew = new Crew();
-  try {
-    const bq = crew.client("web-1");
-    const mail = "urn:babel:mail:send";
-    const fail = () => Promise.reject(new Error("no mail server"));
-    const jobs = new Jobs(bq).handle(ORDER, fail).handle(mail, fail);
-    const ids = await Promise.all([mail, mail, ORDER].map((urn) => jobs.publish(urn, {})));
-    const states = () => Promise.all(ids.map(async (id) => (await jobs.status(id))?.state));
-    await eventually(async () => {
-      await bq.consume({ waitMs: 0 });
-      return (await states()).every((state) => state === "failed");
-    });
-    await inChromium(crew.client(), async (open) => {
-      const page = await open({ viewport: { width: 375, height: 700 } });
-      await page.goto(new URL("jobs?state=failed&urn=mail:*", page.url()).href);
-      await assertAccessible(page);
-      await page.getByRole("button", { name: "Retry all" }).click();
-      await page.getByText("Nothing has changed yet").waitFor();
-      await assertAccessible(page);
-      assert.deepEqual(await states(), ["failed", "failed", "failed"]);
+test(
+  "'Retry all' shows a plan, then retries only the failed jobs that match the URN filter",
+  async () => {
+    const crew = new Crew();
+    try {
+      const bq = crew.client("web-1");
+      const mail = "urn:babel:mail:send";
+      const fail = () => Promise.reject(new Error("no mail server"));
+      const jobs = new Jobs(bq).handle(ORDER, fail).handle(mail, fail);
+      const ids = await Promise.all([mail, mail, ORDER].map((urn) => jobs.publish(urn, {})));
+      const states = () => Promise.all(ids.map(async (id) => (await jobs.status(id))?.state));
+      await eventually(async () => {
+        await bq.consume({ waitMs: 0 });
+        return (await states()).every((state) => state === "failed");
+      });
 
-      await page.getByRole("button", { name: "Retry 2 jobs" }).click();
-      await page.getByText("2 of 2 retried.").waitFor();
-      await page.getByRole("link", { name: "Back to the failed jobs" }).click();
-      await page.getByText("No failed job with this URN was found.").waitFor();
-    });
-    assert.deepEqual(await states(), ["waiting", "waiting", "failed"]);
-  } finally {
-    await crew.close();
-  }
-}, { ignore: await absentChromium(), sanitize: false });
+      await inChromium(crew.client(), async (open) => {
+        const page = await open(PHONE);
+        await page.goto(new URL("jobs?state=failed&urn=mail:*", page.url()).href);
+        await assertAccessible(page);
+        await page.getByRole("button", { name: "Retry all" }).click();
+        await page.getByText("Nothing has changed yet").waitFor();
+        await assertAccessible(page);
+        assert.deepEqual(await states(), ["failed", "failed", "failed"]);
+
+        await page.getByRole("button", { name: "Retry 2 jobs" }).click();
+        await page.getByText("2 of 2 retried.").waitFor();
+        await page.getByRole("link", { name: "Back to the failed jobs" }).click();
+        await page.getByText("No failed job with this URN was found.").waitFor();
+      });
+      assert.deepEqual(await states(), ["waiting", "waiting", "failed"]);
+    } finally {
+      await crew.close();
+    }
+  },
+  { ignore: await absentChromium(), sanitize: false },
+);

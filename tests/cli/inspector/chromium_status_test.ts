@@ -1,6 +1,8 @@
 /**
- * The first page names the cause of each incident, in Chromium.
- * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
+ * Tests in Chromium how the inspector shows the status of queues (`cli/inspector/views/`).
+ * `causeIncidents` gives four queues a problem each, and `CAUSES` has the expected texts.
+ *
+ * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short
@@ -18,7 +20,7 @@ import { assertAccessible, inChromium, withoutLiveUpdates } from "./browser.ts";
 const viewport = { width: 1280, height: 800 };
 
 test(
-  "the first screen names each cause, and a running id can be selected and followed",
+  "the overview explains each incident without scrolling, and a running message's id can be selected and opened",
   async () => {
     const crew = new Crew();
     try {
@@ -30,22 +32,28 @@ test(
             .first();
           assert.match(await status.innerText(), new RegExp(`${label}\\s+${reason}`));
           const { y, height } = (await withoutLiveUpdates(page, () => status.boundingBox()))!;
-          assert.ok(y + height <= viewport.height, `${queue} is below the first screen`);
+          assert.ok(
+            y + height <= viewport.height,
+            `the status of ${queue} ends at ${y + height} px`,
+          );
         }
         await assertAccessible(page);
 
-        const home = page.url();
+        // Each queue's own page repeats the status, and adds a next step and a chart.
+        const overviewUrl = page.url();
         for (const [queue, [label]] of Object.entries(CAUSES)) {
-          await page.goto(new URL(`causes?queue=${queue}`, home).href);
+          await page.goto(new URL(`causes?queue=${queue}`, overviewUrl).href);
           assert.match(
             await page.locator("#status").innerText(),
             new RegExp(`${label}[^]*Next step`),
           );
-          assert.ok(await page.getByText("Messages per minute, last hour").isVisible());
+          const chart = page.getByText("Messages per minute, last hour");
+          assert.ok(await chart.isVisible(), `the page of ${queue} shows no chart`);
         }
         await assertAccessible(page);
-        await page.goto(home);
+        await page.goto(overviewUrl);
 
+        // Selecting an id pauses live updates, which would otherwise clear the selection.
         await page.getByRole("link", { name: "Workers", exact: true }).click();
         const link = page.locator(".workers code a").first();
         const id = await link.innerText();
@@ -63,7 +71,7 @@ test(
   { ignore: await absentChromium(), sanitize: false },
 );
 
-test("a large count of a cause stays on one line, also on a phone", async () => {
+test("a cause's count of 1,000,000 stays on one line, even on a phone", async () => {
   const crew = new Crew();
   try {
     const bq = await crew.worker("web-1");
@@ -78,7 +86,7 @@ test("a large count of a cause stays on one line, also on a phone", async () => 
           count.textContent = "1,000,000";
           return count.getClientRects().length;
         })()`);
-        assert.equal(lines, 1);
+        assert.equal(lines, 1, `the count takes ${lines} lines at ${width} px`);
         await assertAccessible(page);
       }
     });

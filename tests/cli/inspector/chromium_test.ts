@@ -1,6 +1,8 @@
 /**
- * From the printed address to one redriven message, in Chromium.
- * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
+ * Tests the main path through the inspector (`cli/inspector/`) in Chromium: from the URL that
+ * `bq serve` prints to a redriven message.
+ *
+ * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level short
@@ -12,11 +14,12 @@ import { absentChromium } from "../../fixtures/brokers/chromium.ts";
 import { assertAccessible, inChromium } from "./browser.ts";
 import { test, URN, Visit } from "./site.ts";
 
-test("a dead letter is found and redriven in Chromium", async () => {
+test("a user can click from the overview to a dead letter, and redrive it", async () => {
   const visit = new Visit();
   await visit.fail(3);
   await inChromium(visit.bq, async (open) => {
     const page = await open();
+    // The server exchanges the token for a cookie, and redirects to a URL without it.
     assert.doesNotMatch(page.url(), /token/);
     await page.getByRole("link", { name: "3 dead letters of orders" }).click();
     await page.getByRole("link", { name: /Query timeout/ }).waitFor();

@@ -1,6 +1,8 @@
 /**
- * Every page in Chromium: both themes, a phone, the keyboard, no scripts, and a broker that goes away.
- * Run it with `deno task test node22 -- <file>`: on Deno, Playwright needs every permission.
+ * Tests the inspector's pages and their script (`cli/inspector/views/` and `assets/`) in Chromium:
+ * accessibility in both themes and on a phone, keyboard use, live updates, and a broker outage.
+ *
+ * Run it with `deno task test node22 -- <file>`, because on Deno Playwright needs every permission.
  *
  * @module
  * @level long
@@ -23,86 +25,106 @@ const WINDOWS = [
 
 for (const window of WINDOWS) {
   test(
-    `axe finds nothing on any page: ${window.colorScheme}, ${window.viewport.width} px`,
+    `every page is accessible: ${window.colorScheme}, ${window.viewport.width} px`,
     async () => {
       const demo = await startDemo();
       await inChromium(demo.bq, async (open) => {
         const page = await open(window);
-        const step = async (
+        const clickAndAssertAccessible = async (
           role: "link" | "button",
           name: string | RegExp,
-          shows: string | RegExp,
+          expectedHeading: string | RegExp,
         ) => {
           await page.getByRole(role, { name, exact: true }).first().click();
-          await page.getByRole("heading", { name: shows }).first().waitFor();
+          await page.getByRole("heading", { name: expectedHeading }).first().waitFor();
           await assertAccessible(page);
         };
         await assertAccessible(page);
-        await step("link", /dead letters of emails/, "No dead letters");
-        await step("link", "Queues", "Queues");
-        await step("link", /dead letters of shipping/, /1 cause/);
-        await step("link", /Unknown carrier/, /dead letters$/);
-        await step("link", "Show newest first", /dead letters$/);
+
+        // Browse the dead letters.
+        await clickAndAssertAccessible("link", /dead letters of emails/, "No dead letters");
+        await clickAndAssertAccessible("link", "Queues", "Queues");
+        await clickAndAssertAccessible("link", /dead letters of shipping/, /1 cause/);
+        await clickAndAssertAccessible("link", /Unknown carrier/, /dead letters$/);
+        await clickAndAssertAccessible("link", "Show newest first", /dead letters$/);
+
+        // Plan a redrive to a misspelled queue, and cancel it.
         await page.getByRole("checkbox").first().check();
-        await step("button", "Redrive selected", "Redrive 1 dead letter");
+        await clickAndAssertAccessible("button", "Redrive selected", "Redrive 1 dead letter");
         await page.getByLabel("Another target").fill("shiping");
         await page.getByRole("button", { name: "Plan with this target" }).click();
         await page.getByText("The nearest name is 'shipping'").waitFor();
         await assertAccessible(page);
-        await step("link", "Cancel", /1 cause/);
-        await step("link", /Unknown carrier/, /dead letters$/);
-        await step("link", "urn:shop:shipping:book", "Exact bytes");
-        await step("link", "Edit", "Edit and send again");
+        await clickAndAssertAccessible("link", "Cancel", /1 cause/);
+
+        // Edit a dead letter, and send it again.
+        await clickAndAssertAccessible("link", /Unknown carrier/, /dead letters$/);
+        await clickAndAssertAccessible("link", "urn:shop:shipping:book", "Exact bytes");
+        await clickAndAssertAccessible("link", "Edit", "Edit and send again");
         const editor = page.getByLabel("Data");
         await editor.fill((await editor.inputValue()).replace("owl", "post"));
-        await step("button", "Show the plan", "Nothing has changed yet");
-        await step("button", "Edit and send 1 dead letter", "Done");
-        await step("link", "Workers", "Workers");
-        await step("link", "Pause emails", "Pause emails");
-        await step("button", "Pause now", "Workers");
-        await step("link", "emails", "emails");
-        await step("link", "Timers", /timers$/);
-        await step("button", "Send all now", "Nothing has changed yet");
+        await clickAndAssertAccessible("button", "Show the plan", "Nothing has changed yet");
+        await clickAndAssertAccessible("button", "Edit and send 1 dead letter", "Done");
+
+        // Pause a queue, and plan to send its timers.
+        await clickAndAssertAccessible("link", "Workers", "Workers");
+        await clickAndAssertAccessible("link", "Pause emails", "Pause emails");
+        await clickAndAssertAccessible("button", "Pause now", "Workers");
+        await clickAndAssertAccessible("link", "emails", "emails");
+        await clickAndAssertAccessible("link", "Timers", /timers$/);
+        await clickAndAssertAccessible("button", "Send all now", "Nothing has changed yet");
       }).finally(demo.stop);
     },
     options,
   );
 }
 
-test("the keyboard filters, and live numbers leave the focus where it is", async () => {
-  const visit = new Visit();
-  await visit.fail(4);
-  await inChromium(visit.bq, async (open) => {
-    const page = await open({ colorScheme: "light" });
-    await page.keyboard.press("Tab");
-    assert.equal(await page.locator(":focus").textContent(), "Skip to the content");
-    await page.getByRole("link", { name: /dead letters of orders/ }).focus();
-    await visit.bq.publish(URN, {});
-    await page.getByRole("img", { name: /Ready messages over the last [^,]+, peaking at 1$/ })
-      .waitFor();
-    await page.keyboard.press("Enter");
-    await page.getByRole("heading", { name: "4 dead letters" }).waitFor();
-    await page.keyboard.press("/");
-    await page.keyboard.type("data.shop:7\n");
-    await page.getByRole("heading", { name: "2 dead letters" }).waitFor();
-    // A navigation that never ends leaves the page in its loading state.
-    await page.evaluate("addEventListener('submit', (event) => event.preventDefault())");
-    await page.getByRole("button", { name: "Filter" }).press("Enter");
-    await page.getByRole("status").getByText("Loading…").waitFor();
-    await page.getByRole("button", { name: /light and dark/ }).press("Enter");
-    await page.reload();
-    assert.equal(await page.evaluate("getComputedStyle(document.body).colorScheme"), "dark");
-  });
-}, options);
+test(
+  "the keyboard can navigate, filter and switch the theme, and a live update keeps the focus",
+  async () => {
+    const visit = new Visit();
+    await visit.fail(4);
+    await inChromium(visit.bq, async (open) => {
+      const page = await open({ colorScheme: "light" });
+      await page.keyboard.press("Tab");
+      assert.equal(await page.locator(":focus").textContent(), "Skip to the content");
 
-test("an update that arrives during a click does not swallow it", async () => {
+      // After a live update, Enter must still open the focused link.
+      await page.getByRole("link", { name: /dead letters of orders/ }).focus();
+      await visit.bq.publish(URN, {});
+      await page.getByRole("img", { name: /Ready messages over the last [^,]+, peaking at 1$/ })
+        .waitFor();
+      await page.keyboard.press("Enter");
+      await page.getByRole("heading", { name: "4 dead letters" }).waitFor();
+
+      // The slash key focuses the filter. Two of the four dead letters have `shop: 7`.
+      await page.keyboard.press("/");
+      await page.keyboard.type("data.shop:7\n");
+      await page.getByRole("heading", { name: "2 dead letters" }).waitFor();
+
+      // Cancel the navigation, so that the page stays in its loading state.
+      await page.evaluate("addEventListener('submit', (event) => event.preventDefault())");
+      await page.getByRole("button", { name: "Filter" }).press("Enter");
+      await page.getByRole("status").getByText("Loading…").waitFor();
+
+      // The chosen theme survives a reload.
+      await page.getByRole("button", { name: /light and dark/ }).press("Enter");
+      await page.reload();
+      assert.equal(await page.evaluate("getComputedStyle(document.body).colorScheme"), "dark");
+    });
+  },
+  options,
+);
+
+test("a link still opens if a live update arrives between mouse down and mouse up", async () => {
   const visit = new Visit();
   await visit.fail(4);
   await inChromium(visit.bq, async (open) => {
     const page = await open();
     await page.getByRole("link", { name: /dead letters of orders/ }).hover();
     await page.mouse.down();
-    // This stands for a request that was sent before the press. The mark makes the parts differ.
+    // Simulate a poll that started before the press. The added attribute makes the links differ
+    // from the response, because an update replaces only content that has changed.
     await page.evaluate(`for (const link of document.links) link.dataset.old = "";
       refresh()`);
     await page.mouse.up();
@@ -112,7 +134,9 @@ test("an update that arrives during a click does not swallow it", async () => {
 
 for (const javaScriptEnabled of [true, false]) {
   test(
-    `progress becomes a report by itself, ${javaScriptEnabled ? "with" : "without"} scripts`,
+    `the progress page changes to the report automatically, ${
+      javaScriptEnabled ? "with" : "without"
+    } scripts`,
     async () => {
       const visit = new Visit();
       await visit.fail(4);
@@ -120,6 +144,7 @@ for (const javaScriptEnabled of [true, false]) {
         const page = await open({ javaScriptEnabled });
         await page.getByRole("link", { name: /dead letters of orders/ }).click();
         await page.getByRole("button", { name: "Drop all" }).click();
+        // Limit the rate to two messages a second, so that the progress page appears first.
         await page.getByLabel("At most").fill("2");
         await page.getByRole("button", { name: "Drop 4 dead letters" }).click();
         await page.getByRole("heading", { name: "Done" }).waitFor();
@@ -130,7 +155,7 @@ for (const javaScriptEnabled of [true, false]) {
   );
 }
 
-test("a page says that the broker is down, and recovers by itself", async () => {
+test("an open page reports a broker outage, and recovers without a manual reload", async () => {
   const visit = new Visit();
   await visit.bq.publish(URN, {});
   await inChromium(visit.bq, async (open) => {
@@ -142,6 +167,7 @@ test("a page says that the broker is down, and recovers by itself", async () => 
     await page.reload();
     await page.getByRole("heading", { name: "The broker cannot be reached" }).waitFor();
     await assertAccessible(page);
+
     transport.size = size;
     await page.getByRole("heading", { name: "Queues" }).waitFor();
   });

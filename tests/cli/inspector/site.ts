@@ -1,5 +1,6 @@
 /**
- * An inspector on the memory transport, and a visitor without a browser.
+ * Helpers for testing the inspector (`cli/inspector/`) without a browser or a server. They call its
+ * fetch handler directly, and extract links and text from the HTML.
  *
  * @module
  */
@@ -11,11 +12,13 @@ import assert from "node:assert/strict";
 import { eventually, test as plainTest, type TestOptions } from "../../fixtures/harness.ts";
 
 export const URN = "urn:shop:orders:placed";
+
+/** The path of the page that lists the dead letters of `orders`. */
 export const DEAD_LETTER_QUEUE = "/messages?queue=orders&dead=true";
 
 const clients: BabelQueue[] = [];
 
-/** A test that closes the clients of its visits. */
+/** Registers a test that afterwards closes the client of every `Visit`. */
 export function test(name: string, run: () => void | Promise<void>, options?: TestOptions): void {
   plainTest(name, async () => {
     try {
@@ -26,16 +29,16 @@ export function test(name: string, run: () => void | Promise<void>, options?: Te
   }, options);
 }
 
-/** An answer, read. */
+/** An HTTP response whose body has been read. */
 export interface Answer {
   readonly status: number;
   readonly headers: Headers;
   readonly text: string;
-  /** The address after redirects. */
+  /** The path and query after redirects. */
   readonly path: string;
 }
 
-/** A client whose handler always fails, and its inspector. */
+/** A client of `orders` whose handler always fails, and its inspector, writable by default. */
 export class Visit {
   readonly bq: BabelQueue;
   readonly handler: (request: Request) => Promise<Response>;
@@ -54,7 +57,7 @@ export class Visit {
     this.handler = inspector(this.bq, { authorize: () => true, write: true, ...options });
   }
 
-  /** Makes dead letters, numbered by `n`. The even ones are of shop 7. */
+  /** Creates dead letters with `n` from 0. Their `shop` is 7 if `n` is even, and otherwise 8. */
   async fail(count: number, data: object = {}): Promise<void> {
     for (let n = 0; n < count; n++) await this.bq.publish(URN, { n, shop: 7 + n % 2, ...data });
     await this.bq.consume({ waitMs: 0 });
@@ -73,6 +76,7 @@ export class Visit {
     return status === 303 ? this.get(headers.get("location")!) : { status, headers, text, path };
   }
 
+  /** Submits a form as if from one of the inspector's own pages. */
   post(path: string, form: Record<string, string> = {}): Promise<Answer> {
     const headers = { origin: "http://localhost" };
     return this.get(path, { method: "POST", headers, body: new URLSearchParams(form) });
@@ -84,6 +88,7 @@ export class Visit {
     return await this.report(plan);
   }
 
+  /** Waits until a plan has finished, and returns the text of its report. */
   report(plan: Answer): Promise<string> {
     return eventually(async () => {
       const text = visibleText(await this.get(plan.path));
@@ -93,13 +98,13 @@ export class Visit {
   }
 }
 
-/** Every address on a page that leads to the page `name`. */
+/** Returns a page's links and form actions that lead to the route `name` with a query string. */
 export function linksTo(name: string, { text }: Answer): string[] {
   return [...text.matchAll(new RegExp(`(?:href|action)="([^"?]*/${name}\\?[^"]*)"`, "g"))]
     .map(([, link]) => link!.replaceAll("&amp;", "&"));
 }
 
-/** The first of them. */
+/** Returns the first result of `linksTo`, or fails if there is none. */
 export function linkTo(name: string, answer: Answer): string {
   return linksTo(name, answer)[0] ?? assert.fail(`no link to '${name}' in: ${visibleText(answer)}`);
 }
@@ -117,10 +122,10 @@ export function memoryTransportWith(
   members: (inner: Memory) => object,
   inner: Memory = memory(),
 ): Memory {
-  const own = members(inner);
+  const overrides = members(inner);
   return new Proxy(inner, {
     get(_, name) {
-      const value = Reflect.get(name in own ? own : inner, name);
+      const value = Reflect.get(name in overrides ? overrides : inner, name);
       return typeof value === "function" ? value.bind(inner) : value;
     },
   });

@@ -15,6 +15,7 @@ import { mapProvider } from "@bq/core/schema";
 import { inject } from "@bq/core/testing";
 import { inspector, type InspectorOptions } from "@bq/cli/inspector";
 import assert from "node:assert/strict";
+import { eventually } from "../../fixtures/harness.ts";
 import { DEAD_LETTER_QUEUE, linksTo, linkTo, test, URN, visibleText, Visit } from "./site.ts";
 
 const authorize = (): boolean => true;
@@ -150,7 +151,17 @@ test("a write must come from the inspector's own page, whatever its content type
 test("without 'write', the server refuses every change, and the pages offer none", async () => {
   const visit = new Visit({ write: false });
   await visit.fail(1);
-  for (const path of ["/plan?queue=orders", "/apply?id=1", "/stop?id=1"]) {
+  const paths = [
+    "/plan?queue=orders",
+    "/apply?id=1",
+    "/stop?id=1",
+    "/retry?all=true",
+    "/cancel?id=1",
+    "/pause?all=true",
+    "/resume?all=true",
+    "/unschedule?schedule=nightly",
+  ];
+  for (const path of paths) {
     const answer = await visit.post(path, { action: "drop" });
     assert.equal(answer.status, 403, `${path} returned ${answer.status}`);
     assert.match(visibleText(answer), /read-only/);
@@ -262,6 +273,17 @@ test("an encrypted field is masked on every page, and an edit keeps it", async (
   const plan = await edit({ n: 5, email: "[encrypted]" });
   for (const { text, path } of [list, message, editor, plan]) {
     assert.match(text, /\[encrypted\]/, `${path} shows no placeholder`);
+  }
+  const causes = await visit.get("/causes?queue=orders");
+  assert.match(visibleText(causes), /1 dead letter, 1 cause/);
+  // A slow search shows its progress first.
+  const search = await visit.get(linkTo("trace", message));
+  const trace = await eventually(async () => {
+    const page = await visit.get(search.path);
+    assert.match(page.text, /<ol class="trace">/);
+    return page;
+  });
+  for (const { text, path } of [list, message, editor, plan, causes, trace]) {
     assert.ok(!text.includes(ciphertext.slice(0, 16)), `${path} shows the ciphertext`);
     assert.ok(!text.includes("customer@"), `${path} shows the plaintext`);
   }

@@ -214,5 +214,10 @@ test("if the broker is down, a page returns 503 and shows the error without the 
 
 test("if the broker cannot list queues, the client's queue is shown, and others can be opened by name", async () => {
   const visit = new Visit({}, memoryTransportWith(() => ({ queues: undefined })));
-  assert.match(visibleText(await visit.get("/")), /cannot list this broker's queues.* orders /);
+  const overview = await visit.get("/");
+  assert.match(visibleText(overview), /cannot list this broker's queues.* orders /);
+
+  await visit.bq.publish("urn:shop:emails:send", {}, { queue: "emails" });
+  assert.match(overview.text, /action="\/messages">[^]*?<input name="queue"/);
+  assert.match(visibleText(await visit.get("/messages?queue=emails")), /urn:shop:emails:send/);
 });

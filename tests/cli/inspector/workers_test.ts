@@ -68,6 +68,8 @@ visitTest("a confirmed pause reaches the worker, and can be undone", async (crew
   await eventually(() => worker.health().queues[0]!.paused === "manual");
 
   assert.doesNotMatch(visibleText(await visit.post(linkTo("resume", paused))), /Resume/);
+  await eventually(() => assert.equal(worker.health().queues[0]!.paused, undefined));
+
   assert.match(
     visibleText(await visit.post("/pause?all=true")),
     /All queues were paused .* Resume all/,

@@ -1,7 +1,10 @@
 /**
- * Bodies on which two implementations of the contract could differ: members of the wrong type,
- * repeated, escaped or in another case, every spelling of numbers and strings, white space, limits,
- * damage to the bytes.
+ * Generates message bodies on which this library's codec and the Python SDK might disagree, for
+ * `python_validation_test.ts`.
+ *
+ * The bodies have members that are mistyped, repeated, escaped or in another letter case, unusual
+ * numbers, strings and whitespace, values near the limits, and corrupted bytes. The generators
+ * build JSON source text, because `JSON.stringify()` cannot produce many of these forms.
  *
  * @module
  */
@@ -10,10 +13,10 @@ import fc from "fast-check";
 import { bytes } from "../../fixtures/bytes.ts";
 import { acceptedBodies, canonicalBodies, documents } from "../../core/documents.ts";
 
-/** A placeholder for optional white space. */
+/** A placeholder for optional whitespace, which `withWhitespace()` replaces. */
 const GAP = "\ue000";
 
-/** Mostly the first, sometimes the second. */
+/** Picks `usual` `weight` times as often as `odd`. */
 function rarely<T>(usual: fc.Arbitrary<T>, odd: fc.Arbitrary<T>, weight = 9): fc.Arbitrary<T> {
   return fc.oneof({ weight, arbitrary: usual }, { weight: 1, arbitrary: odd });
 }
@@ -23,13 +26,15 @@ function objectOf(members: readonly (readonly [name: string, value: string])[]):
   return `{${texts.join(",") || GAP}}`;
 }
 
-const PIECES = [
+/** Characters and escapes that are valid in a JSON string. */
+const STRING_PIECES = [
   ..."aU :0\u007f\u0085\u00a0\u00e9\u2028\u3000\ufeff\ufffd",
   "\ud83d\ude00",
   ...["\\n", "\\t", "\\b", "\\f", "\\r", "\\/", '\\"', "\\\\", "\\u0000", "\\u0020", "\\u000b"],
   ...["\\u00e9", "\\u00E9", "\\u2028", "\\ufeff", "\\ud83d\\ude00", "\\uD83D\\uDE00"],
 ];
-const ODD_PIECES = [
+/** Lone surrogates, invalid escapes and unescaped control characters. */
+const MALFORMED_STRING_PIECES = [
   ...["\\ud800", "\\udc80", "\\udfff", "\\ud83d", "\\ude00\\ud83d"],
   ...["\\x", "\\'", "\\u12", "\\u12g4", "\\U0041", "\u0000", "\u001f", "\n", "\t"],
 ];
@@ -37,9 +42,10 @@ const ODD_PIECES = [
 const string = fc.oneof(
   fc.constantFrom('"urn:babel:shop:paid"', '"u"', '" padded\\t"', '"caf\u00e9"', '"1"', '"NaN"'),
   fc.constantFrom('""', '" "', '"\\t\\n\\u000b\\f\\r "', '"\\u00a0"', '"\\ufeff"', '"\u3000"'),
-  fc.array(rarely(fc.constantFrom(...PIECES), fc.constantFrom(...ODD_PIECES), 60), {
-    maxLength: 6,
-  }).map((pieces) => `"${pieces.join("")}"`),
+  fc.array(
+    rarely(fc.constantFrom(...STRING_PIECES), fc.constantFrom(...MALFORMED_STRING_PIECES), 60),
+    { maxLength: 6 },
+  ).map((pieces) => `"${pieces.join("")}"`),
 );
 
 const digits = fc.stringMatching(/^(0|[1-9][0-9]{0,21})$/);
@@ -67,6 +73,7 @@ const integer = fc.oneof(
   fc.constantFrom("9007199254740991", "9007199254740992", "9007199254740993"),
   fc.constantFrom("9223372036854775807", "9223372036854775806", "-9007199254740993"),
 );
+/** JSON values that are not integer literals in the signed 64-bit range. */
 const notInteger = fc.constantFrom(
   ...["1.0", "1e0", "1E2", "1.5", "-0.0", "1e-400", "1e400", "9223372036854775808"],
   ...["-9223372036854775809", "true", "false", '"1"', '"3"', "[]", "{}", "1" + "0".repeat(320)],
@@ -89,27 +96,26 @@ const anyValue: fc.Arbitrary<string> = fc.letrec<{ value: string }>((tie) => ({
     ),
     fc.array(
       fc.tuple(nameIn(["a", "a", "1", "job", "attempts", "meta", "__proto__", ""]), tie("value")),
-      {
-        maxLength: 3,
-      },
+      { maxLength: 3 },
     ).map(objectOf),
   ),
 })).value;
 
-/** A name as it is, or with escapes; sometimes in another case. */
+/** Picks a member name, and occasionally escapes one character or changes the letter case. */
 function nameIn(names: readonly string[]): fc.Arbitrary<string> {
   const name = fc.constantFrom(...names);
-  const escaped = fc.tuple(name, fc.nat()).map(([text, place]) => {
-    const at = place % (text.length || 1);
+  const escaped = fc.tuple(name, fc.nat()).map(([text, position]) => {
+    const at = position % (text.length || 1);
     const code = text.charCodeAt(at) || 0x61;
     return `${text.slice(0, at)}\\u${code.toString(16).padStart(4, "0")}${text.slice(at + 1)}`;
   });
-  const cased = fc.tuple(name, fc.boolean()).map(([text, whole]) =>
-    whole ? text.toUpperCase() : text.slice(0, 1).toUpperCase() + text.slice(1)
+  const cased = fc.tuple(name, fc.boolean()).map(([text, isAllCaps]) =>
+    isAllCaps ? text.toUpperCase() : text.slice(0, 1).toUpperCase() + text.slice(1)
   );
   return rarely(name, fc.oneof(escaped, cased));
 }
 
+/** The generator for each member of an object. */
 type Shape = Readonly<Record<string, fc.Arbitrary<string>>>;
 
 const text = rarely(string, fc.oneof(anyValue, fc.constant("null")), 24);
@@ -125,7 +131,7 @@ const META: Shape = {
   created_at: count,
   ext: anyValue,
 };
-const FORBIDDEN: Shape = {
+const FORBIDDEN_META: Shape = {
   max_retries: anyValue,
   attempts: anyValue,
   source: anyValue,
@@ -141,36 +147,42 @@ const DEAD_LETTER: Shape = {
   lang: text,
 };
 
-/** An object of a shape: members left out, repeated, out of order, with odd names. */
-function shaped(shape: Shape, more: Shape = {}): fc.Arbitrary<string> {
+/**
+ * Generates an object that usually has each member of `shape`, and occasionally those of
+ * `rareMembers`. Members may be missing, repeated, shuffled or oddly spelled.
+ */
+function objectWithShape(shape: Shape, rareMembers: Shape = {}): fc.Arbitrary<string> {
   const member = (name: string, value: fc.Arbitrary<string>) =>
     fc.tuple(nameIn([name]), value) as fc.Arbitrary<[string, string]>;
-  const own = Object.entries(shape).map(([name, value]) =>
+  const common = Object.entries(shape).map(([name, value]) =>
     fc.option(member(name, value), { freq: 15 })
   );
-  const seldom = Object.entries(more).map(([name, value]) =>
+  const rare = Object.entries(rareMembers).map(([name, value]) =>
     rarely(fc.constant(null), member(name, value), 5)
   );
   const extra = fc.oneof(
-    ...Object.entries({ ...shape, ...more }).map(([name, value]) => member(name, value)),
+    ...Object.entries({ ...shape, ...rareMembers }).map(([name, value]) => member(name, value)),
     fc.tuple(nameIn([...Object.keys(shape), "x", "__proto__"]), anyValue),
   );
   return fc.tuple(
-    fc.tuple(...own, ...seldom),
+    fc.tuple(...common, ...rare),
     rarely(fc.array(extra, { maxLength: 0 }), fc.array(extra, { minLength: 1, maxLength: 3 }), 2),
     fc.oneof({ weight: 3, arbitrary: fc.constant(null) }, { weight: 1, arbitrary: fc.nat() }),
   ).map(([usual, extras, seed]) => {
     const members = [...usual.filter((entry) => entry !== null), ...extras];
     if (seed !== null) {
-      for (let at = members.length - 1, left = seed; at > 0; at--, left = left * 31 + 7 >>> 0) {
-        members.splice(left % (at + 1), 0, ...members.splice(at, 1));
+      // Shuffle the members deterministically.
+      let random = seed;
+      for (let at = members.length - 1; at > 0; at--) {
+        members.splice(random % (at + 1), 0, ...members.splice(at, 1));
+        random = random * 31 + 7 >>> 0;
       }
     }
     return objectOf(members);
   });
 }
 
-const envelope = shaped({
+const envelope = objectWithShape({
   job: rarely(string, anyValue, 14),
   trace_id: text,
   data: rarely(
@@ -178,15 +190,16 @@ const envelope = shaped({
     anyValue,
     19,
   ),
-  meta: rarely(shaped(META, FORBIDDEN), anyValue, 24),
+  meta: rarely(objectWithShape(META, FORBIDDEN_META), anyValue, 24),
   attempts: count,
 }, {
   urn: rarely(string, anyValue, 4),
-  dead_letter: rarely(shaped(DEAD_LETTER), anyValue, 9),
+  dead_letter: rarely(objectWithShape(DEAD_LETTER), anyValue, 9),
   timestamp: anyValue,
   max_retries: anyValue,
 });
 
+/** Replacements for `GAP`: nothing, JSON whitespace, or separators that JSON does not allow. */
 const gaps = fc.oneof(
   { weight: 12, arbitrary: fc.constant([""]) },
   {
@@ -202,15 +215,18 @@ const gaps = fc.oneof(
   },
 );
 
-function spaced(arbitrary: fc.Arbitrary<string>): fc.Arbitrary<string> {
+function withWhitespace(arbitrary: fc.Arbitrary<string>): fc.Arbitrary<string> {
   return fc.tuple(arbitrary, gaps).map(([body, spaces]) => {
     let at = 0;
     return body.replaceAll(GAP, () => spaces[at++ % spaces.length] ?? "");
   });
 }
 
-/** Values near the limits of depth and of digits, in every place where they count or do not. */
-const extreme = fc.tuple(
+/**
+ * Bodies with a value near a limit, in various positions. The limits are 1,000 levels of nesting,
+ * the 309 digits of the largest double, and Python's 4,300 digits for an integer.
+ */
+const nearLimits = fc.tuple(
   fc.oneof(
     fc.tuple(fc.integer({ min: 890, max: 1010 }), fc.constantFrom("[]", '{"a":}')).map(
       ([depth, pair]) => pair.slice(0, -1).repeat(depth) + "0" + pair.slice(-1).repeat(depth),
@@ -222,8 +238,8 @@ const extreme = fc.tuple(
     ).map(([length, start, end]) => start + "7".repeat(length - 1) + end),
   ),
   fc.constantFrom("data", "inner", "unknown", "meta", "attempts", "job", "root"),
-).map(([value, place]) => {
-  switch (place) {
+).map(([value, position]) => {
+  switch (position) {
     case "data":
       return canonicalBodies(`{"a":${value}}`);
     case "inner":
@@ -263,9 +279,12 @@ const VALUES = [
   ...["9223372036854775807", "9223372036854775808", "-9223372036854775808", "-9223372036854775809"],
 ];
 
-/** Every member of the contract with every kind of value: alone, and before and after a null. */
+/**
+ * Returns bodies that combine every member of the contract with every kind of value. The member
+ * appears once, or is repeated with `null` before or after the value.
+ */
 export function everyMember(): Uint8Array[] {
-  const found: string[] = [];
+  const bodyTexts: string[] = [];
   const root = ["job", "urn", "trace_id", "data", "meta", "attempts", "dead_letter", "timestamp"];
   for (const value of VALUES) {
     const members = (names: readonly string[]): string[] =>
@@ -275,62 +294,73 @@ export function everyMember(): Uint8Array[] {
         `"${name}":null,"${name}":${value}`,
       ]);
     for (const member of members(root)) {
-      found.push(`{"job":"u",${member}}`, `{"urn":"u",${member}}`);
+      bodyTexts.push(`{"job":"u",${member}}`, `{"urn":"u",${member}}`);
     }
-    for (
-      const [outer, shape] of [["meta", { ...META, ...FORBIDDEN }], ["dead_letter", DEAD_LETTER]]
-    ) {
-      for (const member of members(Object.keys(shape as Shape))) {
-        found.push(`{"job":"u","${outer}":{${member}}}`, `{"urn":"u","${outer}":{${member}}}`);
-        found.push(`{"job":"u","${outer}":{${member}},"${outer}":null}`);
+    const nestedShapes = { meta: { ...META, ...FORBIDDEN_META }, dead_letter: DEAD_LETTER };
+    for (const [outer, shape] of Object.entries(nestedShapes)) {
+      for (const member of members(Object.keys(shape))) {
+        bodyTexts.push(`{"job":"u","${outer}":{${member}}}`, `{"urn":"u","${outer}":{${member}}}`);
+        bodyTexts.push(`{"job":"u","${outer}":{${member}},"${outer}":null}`);
       }
     }
   }
-  return found.map((text) => bytes(text));
+  return bodyTexts.map((text) => bytes(text));
 }
 
-/** Any text that could be a body. */
+/** Bodies as text, before any bytes are corrupted. */
 const texts: fc.Arbitrary<string> = fc.oneof(
-  { weight: 12, arbitrary: spaced(envelope) },
+  { weight: 12, arbitrary: withWhitespace(envelope) },
   { weight: 2, arbitrary: documents },
   { weight: 2, arbitrary: acceptedBodies.map(({ body }) => body) },
-  { weight: 1, arbitrary: spaced(anyValue) },
+  { weight: 1, arbitrary: withWhitespace(anyValue) },
 );
 
-const INSERTED: readonly (readonly number[])[] = [
+/** Invalid UTF-8, a byte order mark, whitespace, NUL, and characters of JSON's syntax. */
+const INSERTIONS: readonly (readonly number[])[] = [
   ...[[0xff], [0x80], [0xc3], [0xc0, 0x80], [0xed, 0xa0, 0x80], [0xf4, 0x90, 0x80, 0x80]],
   ...[[0xe2, 0x98], [0xef, 0xbb, 0xbf], [0xc2, 0xa0], [0x00], [0x20], [0x0a], [0x22], [0x5c]],
   ...[[0x2c], [0x3a], [0x7b], [0x7d], [0x5b], [0x5d], [0x30], [0x2d], [0x2e], [0x65]],
 ];
 
-/** One kind of damage, at a place that is given as any number. */
-const damages = fc.constantFrom<(body: Uint8Array, at: number, pick: number) => Uint8Array>(
+/**
+ * Functions that corrupt a body. `at` is a byte offset, and `pick` selects a bit or an insertion.
+ */
+const corruptions = fc.constantFrom<(body: Uint8Array, at: number, pick: number) => Uint8Array>(
+  // Truncate the body.
   (body, at) => body.slice(0, at),
+  // Delete a byte.
   (body, at) => Uint8Array.of(...body.subarray(0, at), ...body.subarray(at + 1)),
-  (body, at, pick) => body.map((byte, place) => place === at ? byte ^ (1 << (pick % 8)) : byte),
+  // Flip a bit.
+  (body, at, pick) =>
+    body.map((byte, position) => position === at ? byte ^ (1 << (pick % 8)) : byte),
+  // Insert bytes.
   (body, at, pick) =>
     Uint8Array.of(
       ...body.subarray(0, at),
-      ...(INSERTED[pick % INSERTED.length] ?? []),
+      ...(INSERTIONS[pick % INSERTIONS.length] ?? []),
       ...body.subarray(at),
     ),
+  // Prepend a UTF-8 byte order mark.
   (body) => Uint8Array.of(0xef, 0xbb, 0xbf, ...body),
-  (body, _, pick) => Uint8Array.of(...body, ...(INSERTED[pick % INSERTED.length] ?? [])),
+  // Append bytes.
+  (body, _, pick) => Uint8Array.of(...body, ...(INSERTIONS[pick % INSERTIONS.length] ?? [])),
+  // Repeat the body.
   (body) => Uint8Array.of(...body, ...body),
+  // Widen each byte to UTF-16LE, after a byte order mark.
   (body) => Uint8Array.of(0xff, 0xfe, ...[...body].flatMap((byte) => [byte, 0])),
 );
 
-const damaged: fc.Arbitrary<Uint8Array> = fc.tuple(texts, damages, fc.nat(), fc.nat()).map(
-  ([body, damage, place, pick]) => {
+const corrupted: fc.Arbitrary<Uint8Array> = fc.tuple(texts, corruptions, fc.nat(), fc.nat()).map(
+  ([body, corrupt, position, pick]) => {
     const encoded = bytes(body);
-    return damage(encoded, place % (encoded.length + 1), pick);
+    return corrupt(encoded, position % (encoded.length + 1), pick);
   },
 );
 
-/** Any body. */
+/** Generates a body of any of the kinds above, or a few random bytes. */
 export const bodies: fc.Arbitrary<Uint8Array> = fc.oneof(
   { weight: 30, arbitrary: texts.map((body) => bytes(body)) },
-  { weight: 8, arbitrary: damaged },
-  { weight: 1, arbitrary: extreme.map((body) => bytes(body)) },
+  { weight: 8, arbitrary: corrupted },
+  { weight: 1, arbitrary: nearLimits.map((body) => bytes(body)) },
   { weight: 1, arbitrary: fc.uint8Array({ maxLength: 24 }) },
 );

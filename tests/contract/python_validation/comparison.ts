@@ -1,5 +1,6 @@
 /**
- * Compares the results of both implementations for one body.
+ * Compares how this library's codec (_ours_) and the Python SDK (_theirs_) treat one body: how they
+ * validate and decode it, and which _retry copy_ they write, with `attempts` incremented.
  *
  * @module
  */
@@ -16,7 +17,10 @@ import { clampAttempts, reconcile } from "../../../core/attempts.ts";
 import { type Node, parseJson } from "../../core/reference.ts";
 import type { PythonAnswer } from "./python.ts";
 
-/** One thing on which both sides can differ. `attempts`, `values` and `order` are those of the retry. */
+/**
+ * A result that is compared. `attempts`, `values` and `order` describe the retry copy: its attempt
+ * count, its other members' values, and the order of its members.
+ */
 export type Aspect =
   | "status"
   | "decoded"
@@ -27,16 +31,17 @@ export type Aspect =
   | "values"
   | "order";
 
-/** A difference between both sides. */
+/** An aspect for which the two implementations give different results. */
 export interface Disagreement {
   readonly aspect: Aspect;
   readonly ours: string;
   readonly theirs: string;
 }
 
-type Facts = Readonly<Partial<Record<Aspect, string>>>;
+/** One implementation's result for each aspect, as a string. */
+type Results = Readonly<Partial<Record<Aspect, string>>>;
 
-/** The text of a body, or null when it is not UTF-8. */
+/** Decodes a body, or returns null if it is not UTF-8. */
 export function textOf(body: Uint8Array): string | null {
   try {
     return strictText(body);
@@ -45,7 +50,7 @@ export function textOf(body: Uint8Array): string | null {
   }
 }
 
-/** A body as strict JSON, or null. */
+/** Parses a body as strict JSON, or returns null if it is invalid. */
 export function nodeOf(body: Uint8Array): Node | null {
   const text = textOf(body);
   try {
@@ -55,27 +60,27 @@ export function nodeOf(body: Uint8Array): Node | null {
   }
 }
 
-/** The last occurrence of a member. */
+/** Returns a member's value. If the member is repeated, the last occurrence wins. */
 export function memberOf(object: Node | undefined, name: string): Node | undefined {
-  return object?.members?.findLast(([own]) => own === name)?.[1];
+  return object?.members?.findLast(([memberName]) => memberName === name)?.[1];
 }
 
 /**
- * A value in a form that is the same for equal values: the last of repeated members, members sorted,
- * integers exact, other numbers as the double they stand for.
+ * Serializes a value so that equal values give equal strings. Members are sorted, and the last of
+ * repeated members wins. Integers stay exact, and other numbers are rounded to doubles.
  */
-function valueOf(node: Node): string {
+function canonicalText(node: Node): string {
   switch (node.kind) {
     case "object": {
       const members = new Map(node.members);
       const names = [...members.keys()].sort();
       const texts = names.map((name) =>
-        `${JSON.stringify(name)}:${valueOf(members.get(name) as Node)}`
+        `${JSON.stringify(name)}:${canonicalText(members.get(name) as Node)}`
       );
       return `{${texts.join(",")}}`;
     }
     case "array":
-      return `[${(node.items ?? []).map(valueOf).join(",")}]`;
+      return `[${(node.items ?? []).map(canonicalText).join(",")}]`;
     case "string":
       return JSON.stringify(node.text);
     case "number":
@@ -88,23 +93,23 @@ function valueOf(node: Node): string {
 }
 
 /** Returns the aspects of a retry copy; `values` is "none" if it is not a JSON object. */
-function factsOfRetry(retry: Uint8Array | null): Facts {
+function retryResults(retry: Uint8Array | null): Results {
   const node = retry && nodeOf(retry);
   if (node?.kind !== "object") return { values: "none" };
   const others = (node.members ?? []).filter(([name]) => name !== "attempts");
   const attempts = memberOf(node, "attempts");
   return {
-    attempts: attempts ? valueOf(attempts) : "none",
-    values: valueOf({ ...node, members: others }),
+    attempts: attempts ? canonicalText(attempts) : "none",
+    values: canonicalText({ ...node, members: others }),
     order: [...new Set((node.members ?? []).map(([name]) => name))].join(" "),
   };
 }
 
-function ours(body: Uint8Array): Facts & { readonly retry: Uint8Array } {
+function ourResults(body: Uint8Array): Results & { readonly retry: Uint8Array } {
   const { verdict: status } = identityVerdict(body);
   const reading = readEnvelope(body);
   const validation = reading.validate();
-  const good = status === "ok" && validation.versionSupported;
+  const isValid = status === "ok" && validation.versionSupported;
   const warnings: EnvelopeWarning[] = [];
   let decoded = "envelope";
   let envelope = {};
@@ -116,16 +121,16 @@ function ours(body: Uint8Array): Facts & { readonly retry: Uint8Array } {
   }
   const attempts = clampAttempts(reconcile(reading.attempts, {}) + 1);
   return {
-    status: good ? "ok" : "poison",
+    status: isValid ? "ok" : "poison",
     decoded,
     urn: EnvelopeCodec.urn(envelope),
     accepts: `${EnvelopeCodec.accepts(envelope)}`,
     warnings: [...new Set(warnings.map(({ pointer }) => pointer))].sort().join(" "),
-    retry: good ? reemit(body, { attempts, canonical: validation.canonical }) : new Uint8Array(),
+    retry: isValid ? reemit(body, { attempts, canonical: validation.canonical }) : new Uint8Array(),
   };
 }
 
-function theirs(answer: PythonAnswer): Facts {
+function theirResults(answer: PythonAnswer): Results {
   const { status, decoded, urn, accepts, warnings } = answer;
   return { status, decoded, urn, accepts: `${accepts}`, warnings: warnings.join(" ") };
 }
@@ -137,20 +142,22 @@ export interface Comparison {
   readonly disagreements: readonly Disagreement[];
 }
 
-/** Compares both sides. The retries are compared where both take the body. */
+/** Compares our results with Python's. Retry copies are compared only if both accept the body. */
 export function compare(body: Uint8Array, answer: PythonAnswer): Comparison {
-  const { retry, ...left } = ours(body);
-  const sides: [Facts, Facts][] = [[left, theirs(answer)]];
-  if (left.status === "ok" && answer.status === "ok") {
-    const stored = answer.retry === null ? null : Buffer.from(answer.retry, "base64");
-    const pair: [Facts, Facts] = [factsOfRetry(retry), factsOfRetry(stored)];
-    // Without a retry of theirs there is one thing to say, not three.
-    sides.push(pair[1].values === "none" ? [{ values: pair[0].values ?? "" }, pair[1]] : pair);
+  const { retry, ...ourReading } = ourResults(body);
+  const pairs: [Results, Results][] = [[ourReading, theirResults(answer)]];
+  if (ourReading.status === "ok" && answer.status === "ok") {
+    const theirCopy = answer.retry === null ? null : Buffer.from(answer.retry, "base64");
+    const ourRetry = retryResults(retry);
+    const theirRetry = retryResults(theirCopy);
+    // If Python wrote no valid copy, report only `values` instead of all three aspects.
+    if (theirRetry.values === "none") pairs.push([{ values: ourRetry.values ?? "" }, theirRetry]);
+    else pairs.push([ourRetry, theirRetry]);
   }
-  const disagreements = sides.flatMap(([a, b]) =>
-    (Object.keys({ ...a, ...b }) as Aspect[])
-      .filter((aspect) => a[aspect] !== b[aspect])
-      .map((aspect) => ({ aspect, ours: a[aspect] ?? "", theirs: b[aspect] ?? "" }))
+  const disagreements = pairs.flatMap(([ours, theirs]) =>
+    (Object.keys({ ...ours, ...theirs }) as Aspect[])
+      .filter((aspect) => ours[aspect] !== theirs[aspect])
+      .map((aspect) => ({ aspect, ours: ours[aspect] ?? "", theirs: theirs[aspect] ?? "" }))
   );
   return { status: answer.status, disagreements };
 }

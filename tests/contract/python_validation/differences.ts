@@ -1,5 +1,7 @@
 /**
- * Where the published Python SDK and this library may differ, and nowhere else.
+ * Lists the known differences between this library's codec (_ours_) and the published Python SDK
+ * (_theirs_). `python_validation_test.ts` fails on any disagreement that no entry explains, and on
+ * any entry whose example no longer shows the difference.
  *
  * @module
  */
@@ -8,20 +10,20 @@ import { bytes } from "../../fixtures/bytes.ts";
 import type { Node } from "../../core/reference.ts";
 import { type Disagreement, memberOf, nodeOf, textOf } from "./comparison.ts";
 
-/** One difference that the contract knows. */
+/** A difference that the contract documents. */
 export interface Difference {
-  /** The rule that says so. */
+  /** The contract rules that document the difference. */
   readonly rule: string;
   /** The description of the difference. */
   readonly name: string;
-  /** A body on which it shows. */
+  /** A body that shows the difference. */
   readonly example: string | Uint8Array;
-  /** Checks whether it accounts for what was found. */
-  explains(found: Disagreement, body: Uint8Array): boolean;
+  /** Checks whether this difference accounts for a disagreement about `body`. */
+  explains(disagreement: Disagreement, body: Uint8Array): boolean;
 }
 
-/** A number as its literal; undefined for anything else. */
-function literal(node: Node | undefined): string | undefined {
+/** Returns a number's source text, or undefined for any other value. */
+function numberLiteral(node: Node | undefined): string | undefined {
   return node?.kind === "number" ? node.raw : undefined;
 }
 
@@ -33,22 +35,22 @@ function versionOf(body: Uint8Array): Node | undefined {
   return memberOf(memberOf(nodeOf(body) ?? undefined, "meta"), "schema_version");
 }
 
-function attemptsOf(body: Uint8Array): string {
-  return literal(memberOf(nodeOf(body) ?? undefined, "attempts")) ?? "";
+function attemptsLiteral(body: Uint8Array): string {
+  return numberLiteral(memberOf(nodeOf(body) ?? undefined, "attempts")) ?? "";
 }
 
-/** The count of a body; 0 when it has none that is an integer. */
-function countOf(body: Uint8Array): bigint {
-  const attempts = attemptsOf(body);
+/** Returns a body's `attempts`, or 0 if it is missing or not an integer literal. */
+function attemptCount(body: Uint8Array): bigint {
+  const attempts = attemptsLiteral(body);
   return isInteger(attempts) ? BigInt(attempts) : 0n;
 }
 
-/** A text with other characters in place of its strings. */
+/** Empties every JSON string, so that its content is not mistaken for brackets or numbers. */
 function withoutStrings(text: string): string {
   return text.replaceAll(/"(?:[^"\\]|\\.)*"/gs, '""');
 }
 
-/** The deepest nesting that the brackets of a body show. */
+/** Returns a body's maximum nesting depth. It counts brackets, so the JSON need not be valid. */
 function depthOf(body: Uint8Array): number {
   let depth = 0;
   let deepest = 0;
@@ -59,22 +61,23 @@ function depthOf(body: Uint8Array): number {
   return deepest;
 }
 
-/** Checks whether a number anywhere passes a test. */
+/** Checks whether any number literal in the body passes `test`. */
 function someNumber(body: Uint8Array, test: (number: string) => boolean): boolean {
   const numbers = withoutStrings(textOf(body) ?? "").match(/-?[0-9][-+.0-9eE]*/g) ?? [];
   return numbers.some(test);
 }
 
+/** Checks whether any string or member name, at any depth, passes `test`. */
 function someText(node: Node, test: (text: string) => boolean): boolean {
   return test(node.text ?? "") || (node.items ?? []).some((item) => someText(item, test)) ||
     (node.members ?? []).some(([name, value]) => test(name) || someText(value, test));
 }
 
 /**
- * Checks whether the Python SDK reads something in a body that is not JSON to us, both calling it
- * poison.
+ * Checks whether a disagreement is consistent with only Python being able to parse the body. This
+ * does not cover a different `status`.
  */
-function readsMore({ aspect, ours }: Disagreement): boolean {
+function onlyPythonParses({ aspect, ours }: Disagreement): boolean {
   switch (aspect) {
     case "decoded":
       return ours === "empty";
@@ -86,8 +89,11 @@ function readsMore({ aspect, ours }: Disagreement): boolean {
   }
 }
 
-/** Checks whether the Python SDK cannot read a body that we read. */
-function readsLess({ aspect, ours, theirs }: Disagreement, error: string): boolean {
+/**
+ * Checks whether a disagreement is consistent with only this library being able to parse the body.
+ * `error` is the `decoded` result that Python then gives.
+ */
+function onlyWeParse({ aspect, ours, theirs }: Disagreement, error: string): boolean {
   switch (aspect) {
     case "status":
       return ours === "ok" && theirs === "poison";
@@ -101,91 +107,97 @@ function readsLess({ aspect, ours, theirs }: Disagreement, error: string): boole
   }
 }
 
-/** An order of names without one of them. */
+/** Removes a name from a space-separated list of member names. */
 function orderWithout(order: string, name: string): string {
-  return order.split(" ").filter((own) => own !== name).join(" ");
+  return order.split(" ").filter((memberName) => memberName !== name).join(" ");
 }
 
-/** Checks whether two orders differ as those of a folded alias do. */
-function isFolded(ours: string, theirs: string): boolean {
+/**
+ * Checks whether two member orders differ only in the position of `job`, as they do when it
+ * replaces the `urn` alias: first in ours, and last in theirs, apart from a trailing `attempts`.
+ */
+function differsOnlyInJobPosition(ours: string, theirs: string): boolean {
   return ours.startsWith("job ") && / job( attempts)?$/.test(theirs) &&
     orderWithout(ours, "job") === orderWithout(theirs, "job");
 }
 
 const NOT_UTF8 = Uint8Array.of(...bytes('{"job":"u","x":"'), 0xff, 0x22, 0x7d);
 
-/** All of them. */
+/** Every known difference. In the descriptions, "here" means this library. */
 export const DIFFERENCES: readonly Difference[] = [
   {
     rule: "C47, G10",
-    name: "a schema_version other than 1 is poison here and goes to the handler there",
+    name: "a schema_version other than 1 is poison here and goes to the handler in Python",
     example: '{"job":"u","meta":{"schema_version":2}}',
     explains({ aspect, ours, theirs }, body) {
-      const version = literal(versionOf(body)) ?? "1";
+      const version = numberLiteral(versionOf(body)) ?? "1";
       return aspect === "status" && ours === "poison" && theirs === "ok" &&
         isInteger(version) && BigInt(version) !== 1n;
     },
   },
   {
     rule: "C68",
-    name: "the deepest nesting is 1000 levels here and the interpreter's own there, from about 980",
+    name: "nesting is limited to 1000 levels here, and Python may hit its own limit from about 980",
     example: `{"job":"u","x":${"[".repeat(1000)}${"]".repeat(1000)}}`,
-    explains(found, body) {
-      const { aspect, theirs } = found;
+    explains(disagreement, body) {
+      const { aspect, theirs } = disagreement;
       const depth = depthOf(body);
       if (depth < 980) return false;
       if (theirs === "RecursionError" || (aspect === "values" && theirs === "none")) return true;
-      if (depth <= 1000) return readsLess(found, "RecursionError");
-      return aspect === "status" ? theirs === "ok" : readsMore(found);
+      if (depth <= 1000) return onlyWeParse(disagreement, "RecursionError");
+      return aspect === "status" ? theirs === "ok" : onlyPythonParses(disagreement);
     },
   },
   {
     rule: "C70",
-    name: "an integer of more than 4300 digits is poison there, wherever it stands",
+    name: "an integer of more than 4300 digits is poison in Python, in any position",
     example: `{"job":"u","x":${"1".repeat(4301)}}`,
-    explains: (found, body) =>
-      someNumber(body, (number) => /^-?[0-9]{4301,}$/.test(number)) && readsLess(found, "empty"),
+    explains: (disagreement, body) =>
+      someNumber(body, (number) => /^-?[0-9]{4301,}$/.test(number)) &&
+      onlyWeParse(disagreement, "empty"),
   },
   {
     rule: "C28",
-    name: "a job that comes from the alias is the first member here and the last one there",
+    name: "a job that comes from the alias is the first member here and the last one in Python",
     example: '{"trace_id":"t","urn":"u","attempts":0}',
-    explains: ({ aspect, ours, theirs }) => aspect === "order" && isFolded(ours, theirs),
+    explains: ({ aspect, ours, theirs }) =>
+      aspect === "order" && differsOnlyInJobPosition(ours, theirs),
   },
   {
     rule: "C61",
-    name: "attempts that were missing come before dead_letter here and last there",
+    name: "attempts that were missing come before dead_letter here and last in Python",
     example: '{"job":"u","dead_letter":{}}',
     explains({ aspect, ours, theirs }, body) {
       const root = nodeOf(body) ?? undefined;
       if (memberOf(root, "attempts") || !memberOf(root, "dead_letter")) return false;
-      const [left, right] = [orderWithout(ours, "attempts"), orderWithout(theirs, "attempts")];
+      const ourOrder = orderWithout(ours, "attempts");
+      const theirOrder = orderWithout(theirs, "attempts");
       return aspect === "order" && theirs.endsWith(" attempts") &&
-        (left === right || isFolded(left, right));
+        (ourOrder === theirOrder || differsOnlyInJobPosition(ourOrder, theirOrder));
     },
   },
   {
     rule: "C139a, R37",
-    name: "negative attempts count as 0 here and stay negative there",
+    name: "negative attempts count as 0 here and stay negative in Python",
     example: '{"job":"u","attempts":-4}',
     explains({ aspect, ours, theirs }, body) {
-      const count = countOf(body);
+      const count = attemptCount(body);
       return aspect === "attempts" && count < 0n && ours === "1" && theirs === `${count + 1n}`;
     },
   },
   {
     rule: "C139a",
-    name: "attempts end at 2^53-1 here and go on there",
+    name: "attempts are capped at 2^53-1 here and keep growing in Python",
     example: '{"job":"u","attempts":9223372036854775807}',
     explains({ aspect, ours, theirs }, body) {
-      const count = countOf(body);
+      const count = attemptCount(body);
       return aspect === "attempts" && count >= BigInt(Number.MAX_SAFE_INTEGER) &&
         ours === `${Number.MAX_SAFE_INTEGER}` && theirs === `${count + 1n}`;
     },
   },
   {
     rule: "C67",
-    name: "a retry with an escaped lone surrogate keeps it here and fails or is broken there",
+    name: "a retry with an escaped lone surrogate keeps it here and fails or is broken in Python",
     example: '{"job":"u","x":"\\ud800"}',
     explains({ aspect, theirs }, body) {
       const node = nodeOf(body);
@@ -195,8 +207,7 @@ export const DIFFERENCES: readonly Difference[] = [
   },
   {
     rule: "C60, C70",
-    name:
-      "a retry with an unknown number that is no finite double keeps it here and is not JSON there",
+    name: "a retry keeps an unknown member that overflows a double here and is not JSON in Python",
     example: '{"job":"u","x":1e400}',
     explains: ({ aspect, theirs }, body) =>
       aspect === "values" && theirs === "none" &&
@@ -204,37 +215,37 @@ export const DIFFERENCES: readonly Difference[] = [
   },
   {
     rule: "C39, C40",
-    name: "accepts() takes attempts by value here and by literal there",
+    name: "accepts() needs attempts to have an integer value here and an integer literal in Python",
     example: '{"job":"u","trace_id":"t","data":{},"meta":{"schema_version":1},"attempts":1.0}',
     explains({ aspect, ours, theirs }, body) {
-      const attempts = attemptsOf(body);
+      const attempts = attemptsLiteral(body);
       return aspect === "accepts" && attempts !== "" && ours !== theirs &&
         ours === `${Number.isInteger(Number(attempts))}` && theirs === `${isInteger(attempts)}`;
     },
   },
   {
     rule: "C39",
-    name: "accepts() takes the schema_version true there",
+    name: "accepts() allows a schema_version of true only in Python",
     example: '{"job":"u","trace_id":"t","data":{},"meta":{"schema_version":true},"attempts":0}',
     explains: ({ aspect, theirs }, body) =>
       aspect === "accepts" && theirs === "true" && versionOf(body)?.raw === "true",
   },
   {
     rule: "C24, C66",
-    name: "decode() of what is not UTF-8 is empty here and reads it there, poison on both sides",
+    name: "decode() reads invalid UTF-8 only in Python, though the body is poison in both",
     example: NOT_UTF8,
-    explains: (found, body) => textOf(body) === null && readsMore(found),
+    explains: (disagreement, body) => textOf(body) === null && onlyPythonParses(disagreement),
   },
   {
     rule: "C24, C71",
-    name: "decode() of NaN and Infinity is empty here and reads them there, poison on both sides",
+    name: "decode() reads NaN and Infinity only in Python, though the body is poison in both",
     example: '{"job":"u","x":NaN}',
-    explains: (found, body) =>
-      /NaN|Infinity/.test(withoutStrings(textOf(body) ?? "")) && readsMore(found),
+    explains: (disagreement, body) =>
+      /NaN|Infinity/.test(withoutStrings(textOf(body) ?? "")) && onlyPythonParses(disagreement),
   },
 ];
 
-/** The differences that account for what was found on a body; empty when none does. */
-export function explanations(found: Disagreement, body: Uint8Array): readonly Difference[] {
-  return DIFFERENCES.filter((difference) => difference.explains(found, body));
+/** Returns the known differences that account for a disagreement, if any. */
+export function explanations(disagreement: Disagreement, body: Uint8Array): readonly Difference[] {
+  return DIFFERENCES.filter((difference) => difference.explains(disagreement, body));
 }

@@ -1,5 +1,7 @@
 /**
- * Validates bodies with the published Python SDK: one process, one answer a line.
+ * Validates bodies with the published Python SDK, for `python_validation_test.ts`. A child process
+ * runs `python_decode.py`, which reads one base64 body per line and answers each with a line of
+ * JSON.
  *
  * @module
  */
@@ -15,27 +17,27 @@ const PROGRAM = fileURLToPath(
 
 /** The Python SDK's result for a body. */
 export interface PythonAnswer {
-  /** Its own poison rule. */
+  /** Whether the SDK considers the body poison. */
   readonly status: "ok" | "poison";
-  /** The result of its `decode`: an envelope, an empty one, or the name of an error. */
+  /** The result of the SDK's `decode`: `envelope`, `empty`, or the name of an error. */
   readonly decoded: string;
   readonly urn: string;
   readonly accepts: boolean;
-  /** Members that its warnings name, sorted. */
+  /** The members that the SDK warns about, sorted. */
   readonly warnings: readonly string[];
-  /** Its copy with one more attempt, in base64; null when it is poison or cannot be written. */
+  /** The copy with one more attempt, in base64. Null if the body is poison or encoding fails. */
   readonly retry: string | null;
 }
 
 /** A running validator. */
 export interface PythonValidator {
-  /** Asks about any number of bodies at once; the answers have their order. */
+  /** Validates a batch of bodies, and returns the results in the same order. */
   validator(bodies: readonly Uint8Array[]): Promise<PythonAnswer[]>;
-  /** Ends the process. */
+  /** Closes the process's input, and waits for it to exit. */
   close(): Promise<void>;
 }
 
-interface Waiting {
+interface PendingRequest {
   resolve(answer: PythonAnswer): void;
   reject(error: Error): void;
 }
@@ -44,37 +46,44 @@ interface Waiting {
 export async function startPythonValidator(): Promise<PythonValidator> {
   const env = childEnvironment({ PYTHONPATH: await python(), PYTHONDONTWRITEBYTECODE: "1" });
   const child = spawn("python3", [PROGRAM], { env, stdio: "pipe" });
-  const waiting: Waiting[] = [];
-  let errors = "";
-  let ended = false;
-  const fail = (): void => {
-    ended = true;
-    for (const { reject } of waiting.splice(0)) {
-      reject(new Error(`Cannot ask the Python SDK: its process ended and wrote ${errors}`));
+  const pending: PendingRequest[] = [];
+  let errorOutput = "";
+  let hasExited = false;
+  const onExit = (): void => {
+    hasExited = true;
+    for (const { reject } of pending.splice(0)) {
+      reject(new Error(`The Python process exited before answering: ${errorOutput}`));
     }
   };
   const closed = new Promise<void>((resolve) => {
-    child.on("error", (error) => (errors += error.message, fail(), resolve()));
-    child.on("close", () => (fail(), resolve()));
+    child.on("error", (error) => {
+      errorOutput += error.message;
+      onExit();
+      resolve();
+    });
+    child.on("close", () => {
+      onExit();
+      resolve();
+    });
   });
-  child.stdin.on("error", () => {}); // its end is reported by "close"
-  child.stderr.setEncoding("utf8").on("data", (text: string) => errors += text);
-  let rest = "";
+  child.stdin.on("error", () => {}); // The "close" listener reports that the process exited.
+  child.stderr.setEncoding("utf8").on("data", (text: string) => errorOutput += text);
+  let partialLine = "";
   child.stdout.setEncoding("utf8").on("data", (text: string) => {
-    const lines = (rest + text).split("\n");
-    rest = lines.pop() ?? "";
+    const lines = (partialLine + text).split("\n");
+    partialLine = lines.pop() ?? "";
     for (const line of lines) {
       const answer = JSON.parse(line) as PythonAnswer | { readonly error: string };
-      const asked = waiting.shift();
-      if ("error" in answer) asked?.reject(new Error(`The Python SDK failed: ${answer.error}`));
-      else asked?.resolve(answer);
+      const request = pending.shift();
+      if ("error" in answer) request?.reject(new Error(`The Python SDK failed: ${answer.error}`));
+      else request?.resolve(answer);
     }
   });
   return {
     async validator(bodies) {
-      if (ended) throw new Error("Cannot ask the Python SDK: its process has ended");
+      if (hasExited) throw new Error("The Python process has already exited");
       const answers = bodies.map(() =>
-        new Promise<PythonAnswer>((resolve, reject) => waiting.push({ resolve, reject }))
+        new Promise<PythonAnswer>((resolve, reject) => pending.push({ resolve, reject }))
       );
       child.stdin.write(bodies.map((body) => `${Buffer.from(body).toString("base64")}\n`).join(""));
       return await Promise.all(answers);

@@ -1,6 +1,9 @@
 /**
- * Which deliveries run the handler: the section `idempotency`, by the wrapper of the other SDKs and by the
- * plugin on a client.
+ * Checks the conformance section `idempotency` against `features/idempotency/`.
+ *
+ * A delivery's _effect_ is `run` if the handler was called, even if it threw, and otherwise `skip`.
+ * Each sequence of deliveries goes through `wrap()`, which the other SDKs also have, and through
+ * the `idempotent()` plugin on a client.
  *
  * @module
  */
@@ -15,12 +18,20 @@ import {
   type Store,
   wrap,
 } from "../../../../features/idempotency/mod.ts";
-import { isRecord, type JsonRecord, list, member, number, string } from "../json.ts";
+import {
+  assertSameJson,
+  isRecord,
+  type JsonRecord,
+  list,
+  member,
+  number,
+  string,
+} from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 
 const URN = "urn:babel:orders:created";
 
-/** The one key that a store is asked for is `meta.id`. Contract: C206. */
+/** `wrap()` stores exactly one key for a message: its `meta.id`. Contract: C206. */
 export const checkDedupKey: CaseCheck = async (item, suite) => {
   assert.equal(string(item.value, "key_field"), "meta.id");
   const envelope = EnvelopeCodec.decode(suite.read(string(item.value, "envelope_file")));
@@ -34,29 +45,30 @@ export const checkDedupKey: CaseCheck = async (item, suite) => {
   assert.deepEqual([...keys], [string(item.value, "expected_key")]);
 };
 
-/** One sequence of deliveries. The effects are all runs of the handler, failing ones too. Contract: C213, C214. */
+/** Each delivery in a sequence runs or skips the handler as expected. Contract: C213, C214. */
 export const checkSequence: CaseCheck = async (item) => {
   const deliveries = list(item.value, "deliveries").filter(isRecord);
   const expected = deliveries.map((delivery) => string(delivery, "expect_effect"));
-  const total = number(item.value, "expected_effects");
-  for (const drive of [throughWrap, throughPlugin]) {
-    const effects = await drive(deliveries);
-    assert.deepEqual(effects, expected, drive.name);
-    assert.equal(effects.filter((effect) => effect === "run").length, total, drive.name);
+  const expectedRuns = number(item.value, "expected_effects");
+  for (const deliverAll of [throughWrap, throughPlugin]) {
+    const effects = await deliverAll(deliveries);
+    assertSameJson(effects, expected, `the list of effects ${deliverAll.name}`);
+    const runs = effects.filter((effect) => effect === "run").length;
+    assertSameJson(runs, expectedRuns, `the number of handler runs ${deliverAll.name}`);
   }
 };
 
 async function throughWrap(deliveries: readonly JsonRecord[]): Promise<string[]> {
   const store = new InMemoryStore();
   return await effectsOf(deliveries, store, (handler) => {
-    const once = wrap(store, handler);
-    return async (id) => void await once({ meta: { id } }).catch(() => {});
+    const wrapped = wrap(store, handler);
+    return async (id) => void await wrapped({ meta: { id } }).catch(() => {});
   });
 }
 
 async function throughPlugin(deliveries: readonly JsonRecord[]): Promise<string[]> {
   const store = new InMemoryStore();
-  // One attempt: what failed is gone, and the sequence itself delivers it again.
+  // A failed message is not retried, because the sequence lists its own redeliveries.
   const bq = new BabelQueue(memory(), {
     queue: "shop",
     deadLetter: false,
@@ -72,7 +84,7 @@ async function throughPlugin(deliveries: readonly JsonRecord[]): Promise<string[
         const body = JSON.stringify({ job: URN, trace_id: "t", data: {}, meta, attempts: 0 });
         await bq.publishRaw("shop", bytes(body));
         const { handled, failed } = await bq.consume({ waitMs: 0 });
-        assert.equal(handled + failed, 1, "the delivery is settled");
+        assertSameJson(handled + failed, 1, "the number of settled deliveries");
       };
     });
   } finally {
@@ -80,25 +92,29 @@ async function throughPlugin(deliveries: readonly JsonRecord[]): Promise<string[
   }
 }
 
+/**
+ * Delivers a sequence, and returns each delivery's effect. `guard` makes the handler idempotent,
+ * and returns a function that delivers a message with the given id.
+ */
 async function effectsOf(
   deliveries: readonly JsonRecord[],
   store: InMemoryStore,
   guard: (handler: () => void) => (id: string) => Promise<void>,
 ): Promise<string[]> {
   let runs = 0;
-  let fails = false;
+  let shouldThrow = false;
   const deliver = guard(() => {
     runs++;
-    if (fails) throw new Error("the sequence says so");
+    if (shouldThrow) throw new Error("the sequence says so");
   });
   const effects: string[] = [];
   for (const delivery of deliveries) {
     const id = string(delivery, "meta_id");
     if (member(delivery, "forget_before") === true) store.forget(id);
-    fails = member(delivery, "outcome") === "throw";
-    const before = runs;
+    shouldThrow = member(delivery, "outcome") === "throw";
+    const runsBefore = runs;
     await deliver(id);
-    effects.push(runs > before ? "run" : "skip");
+    effects.push(runs > runsBefore ? "run" : "skip");
   }
   return effects;
 }

@@ -1,6 +1,11 @@
 /**
- * The sections `kafka`, `kafka_poison` and `backoff`: what is written, what the gate sees, and what a
- * worker does, on a live broker. Contract: K1, K13, K20–K26, K53.
+ * Checks the conformance sections `kafka`, `kafka_poison` and `backoff` against
+ * `transports/kafka/`. Some checks also use a live broker if one is available.
+ *
+ * A _tier_ is a retry topic with a fixed delay. Tiers are numbered from 1. The _version gate_ keeps
+ * a record with an unsupported schema version from reaching a handler.
+ *
+ * Contract: K1, K13, K20–K26, K53.
  *
  * @module
  */
@@ -20,22 +25,34 @@ import {
 import { chooseRetryTier } from "../../../../transports/kafka/tiers/choose_tier.ts";
 import { withGroupFixture } from "../../../transports/kafka/group_fixture.ts";
 import { headersOf } from "../../../transports/kafka/fixture.ts";
-import { isRecord, type JsonRecord, list, member, number, record, string } from "../json.ts";
+import {
+  assertSameJson,
+  isRecord,
+  type JsonRecord,
+  list,
+  member,
+  number,
+  record,
+  string,
+} from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
-import { faultsOf } from "./kafka_faults.ts";
+import { workerOutcomes } from "./kafka_faults.ts";
 import { checkGate } from "./counting.ts";
 import { checkThreeStatuses, rawBody } from "./validation.ts";
 
 const NOW_MS = 1_760_000_000_000;
 
-/** Headers, timestamp and value of a published envelope. */
+/**
+ * A published record has the unchanged body, no key, the expected headers, and `meta.created_at` as
+ * its timestamp.
+ */
 export const checkKafkaProjection: CaseCheck = async ({ value }, suite, servers) => {
   const body = suite.read(string(value, "envelope_file"));
   const port = await servers?.kafka?.();
   if (port === undefined) throw new AbsentServer("without a Kafka broker");
   await withGroupFixture({ port }, {}, async (group) => {
     const queue = await group.newQueue();
-    // The timestamp is the record's own only where the broker does not write it.
+    // With `CreateTime`, the broker keeps the producer's timestamp instead of writing its own.
     await group.fixture.configure([queue], {
       "message.timestamp.type": "CreateTime",
       "retention.ms": "-1",
@@ -44,97 +61,123 @@ export const checkKafkaProjection: CaseCheck = async ({ value }, suite, servers)
     const [outcome] = await transport.publish(queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
     const [written] = await group.fixture.read(queue);
-    assert.equal(textOf(written!.value), textOf(body), "the value");
-    assert.equal(written!.key, null, "the key");
+    assertSameJson(textOf(written!.value), textOf(body), "the record's value");
+    assertSameJson(written!.key, null, "the record's key");
     assert.deepEqual(Object.fromEntries(headersOf(written!)), { ...record(value, "headers") });
-    assert.equal(written!.timestampMs, JSON.parse(textOf(body)).meta.created_at, "the timestamp");
+    assertSameJson(
+      written!.timestampMs,
+      JSON.parse(textOf(body)).meta.created_at,
+      "the record's timestamp",
+    );
   });
 };
 
-/** The gate on a value, and on a record that has it in its header; null is a header without a value. */
+/**
+ * The version gate gives the expected result for a version, both directly and when it is read from
+ * a record's header. A version of `null` stands for a header without a value.
+ */
 export const checkKafkaGate: CaseCheck = async (item, suite, servers) => {
   await checkGate(item, suite, servers);
   const { value, parent } = item;
-  const given = member(value, "value");
-  const header = value["absent"] === true
+  const version = member(value, "value");
+  const headers = value["absent"] === true
     ? []
-    : [[string(parent, "property"), given === null ? null : bytes(String(given))] as const];
+    : [[string(parent, "property"), version === null ? null : bytes(String(version))] as const];
   const { schemaVersion } = deliveryOf("orders", {
     topic: "orders",
     partition: 0,
     offset: 0n,
     key: null,
     value: suite.read(string(parent, "fixture")),
-    headers: header,
+    headers,
     timestampMs: NOW_MS,
   });
   const expected = string(value, "expect") === "decode" ? "pass" : "gated";
-  assert.equal(versionGate(schemaVersion), expected, "the gate on a record");
+  assertSameJson(versionGate(schemaVersion), expected, "the gate's result for the record");
 };
 
-/** Checks the validation of a body and how a worker settles its record. */
+/**
+ * A body has the expected validation status. On a live broker, a worker dead-letters it as poison
+ * unless it is valid and has a supported version.
+ */
 export const checkKafkaPoison: CaseCheck = async (item, suite, servers) => {
   await checkThreeStatuses(item, suite, servers);
   const port = await servers?.kafka?.();
   if (port === undefined) return;
-  const bodies = list(item.parent, "cases").map((one) => {
-    assert.ok(isRecord(one));
-    return [string(one, "name"), rawBody({ value: one })] as const;
+  const bodies = list(item.parent, "cases").map((poisonCase) => {
+    assert.ok(isRecord(poisonCase), `a case is not an object: ${JSON.stringify(poisonCase)}`);
+    return [string(poisonCase, "name"), rawBody({ value: poisonCase })] as const;
   });
-  const fault = (await faultsOf(suite, port, bodies)).get(string(item.value, "name"));
+  const outcome = (await workerOutcomes(suite, port, bodies)).get(string(item.value, "name"));
   // The status does not cover the version, which must be supported before a handler runs.
   const { versionSupported } = readEnvelope(rawBody(item)).validate();
-  const isGood = string(item.value, "expect") === "ok" && versionSupported;
-  const expected = isGood ? "handled" : "poison record";
-  assert.equal(fault, expected, "what a worker did");
+  const isValid = string(item.value, "expect") === "ok" && versionSupported;
+  const expected = isValid ? "handled" : "poison record";
+  assertSameJson(outcome, expected, "the worker's outcome");
 };
 
-/** A delayed publish: the tier that it goes to, and what it says. */
+/**
+ * A delayed publish is either rejected, or addressed to the expected tier with the expected
+ * headers.
+ */
 export const checkKafkaDelay: CaseCheck = ({ value }) => {
-  const place = placeOf(value);
+  const routing = routingOf(value);
   const delayMs = number(value, "delay_ms");
-  const publish = () => buildPublishRecord({ body: bytes("{}"), delayMs }, undefined, place);
+  const publish = () => buildPublishRecord({ body: bytes("{}"), delayMs }, undefined, routing);
   const expected = member(value, "expect");
-  if (expected === "reject") return void assert.throws(publish, BabelQueueError);
-  assert.ok(isRecord(expected));
-  const tier = place.tiersMs.indexOf(number(expected, "tier_ms")) + 1;
+  if (expected === "reject") {
+    assert.throws(publish, BabelQueueError);
+    return;
+  }
+  assert.ok(isRecord(expected), `unknown expectation ${JSON.stringify(expected)}`);
+  const tier = routing.tiersMs.indexOf(number(expected, "tier_ms")) + 1;
   const written = publish();
-  assert.equal(written.topic, retryTopic(place.topic, tier), "the topic");
+  assertSameJson(written.topic, retryTopic(routing.topic, tier), "the record's topic");
   assertHeaders(written, record(expected, "headers"));
 };
 
-/** The record of a retry: the tier, the count and the key. */
+/** A retry is either rejected, or its record has the expected tier, key, attempts and headers. */
 export const checkKafkaRetryTier: CaseCheck = ({ value }, suite) => {
-  const place = placeOf(value);
-  const before = attemptsOf(value);
+  const routing = routingOf(value);
+  const attemptsBefore = attemptsOf(value);
   const key = member(value, "key");
-  const body = reemit(suite.read("fixtures/order-created.json"), { attempts: before + 1 });
+  const body = reemit(suite.read("fixtures/order-created.json"), { attempts: attemptsBefore + 1 });
   const source = {
-    topic: place.topic,
+    topic: routing.topic,
     value: body,
     key: typeof key === "string" ? bytes(key) : null,
     headers: [],
   };
-  const retry = () => buildRetryRecord(source, { body, attempts: before + 1 }, place);
+  const retry = () => buildRetryRecord(source, { body, attempts: attemptsBefore + 1 }, routing);
   const expected = member(value, "expect");
-  if (expected === "reject") return void assert.throws(retry, BabelQueueError);
-  assert.ok(isRecord(expected));
-  const tier = chooseRetryTier(place.tiersMs, before);
+  if (expected === "reject") {
+    assert.throws(retry, BabelQueueError);
+    return;
+  }
+  assert.ok(isRecord(expected), `unknown expectation ${JSON.stringify(expected)}`);
+  const tier = chooseRetryTier(routing.tiersMs, attemptsBefore);
   assert.deepEqual(tier, { number: number(expected, "n"), delayMs: number(expected, "tier_ms") });
   const written = retry();
-  assert.equal(written.topic, string(expected, "topic"), "the topic");
+  assertSameJson(written.topic, string(expected, "topic"), "the record's topic");
   const expectedKey = member(expected, "key");
-  assert.equal(written.key === null ? undefined : textOf(written.key), expectedKey, "the key");
-  assertBody(written, expected);
+  assertSameJson(
+    written.key === null ? undefined : textOf(written.key),
+    expectedKey,
+    "the record's key",
+  );
+  assertAttemptsAndHeaders(written, expected);
 };
 
-/** The same by a worker on a live broker. */
+/**
+ * Runs {@linkcode checkKafkaRetryTier}, then lets a handler fail on a live broker. The retry
+ * reaches the expected tier or, if it is rejected, the committed offset stays at 0.
+ */
 export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
   await checkKafkaRetryTier(item, suite, servers);
   const port = await servers?.kafka?.();
   if (port === undefined) return;
   const { value } = item;
-  const { tiersMs } = placeOf(value);
+  const { tiersMs } = routingOf(value);
   const attempts = attemptsOf(value);
   const body = reemit(suite.read("fixtures/order-created.json"), { attempts });
   await withGroupFixture({ port }, { retryTiersMs: tiersMs }, async (group) => {
@@ -152,22 +195,24 @@ export const checkKafkaRetry: CaseCheck = async (item, suite, servers) => {
       const subscription = await group.subscribeTo(queue);
       const delivery = await group.receiveOne(subscription);
       await assert.rejects(settleOne(subscription, delivery, settlement), BabelQueueError);
-      return assert.equal(await group.fixture.committed(group.groupId, queue), 0n, "the commits");
+      const committed = await group.fixture.committed(group.groupId, queue);
+      assert.equal(committed, 0n, `offset ${committed} was committed despite the rejected retry`);
+      return;
     }
-    assert.ok(isRecord(expected));
+    assert.ok(isRecord(expected), `unknown expectation ${JSON.stringify(expected)}`);
     const [written] = await group.fixture.read(retryTopic(queue, number(expected, "n")));
     assert.ok(written !== undefined, "nothing is on the tier's topic");
-    assertBody(written, expected, queue);
+    assertAttemptsAndHeaders(written, expected, queue);
   });
 };
 
-/** The name of a tier's topic. */
+/** `retryTopic()` returns the expected name for a tier. */
 export const checkKafkaTopicName: CaseCheck = ({ value }) => {
   const topic = retryTopic(string(value, "work_topic"), number(value, "n"));
   assert.equal(topic, string(value, "expect_topic"));
 };
 
-/** The recommended tiers. */
+/** `DEFAULT_RETRY_TIERS_MS` equals the tiers that the suite recommends. */
 export const checkKafkaDefaultTiers: CaseCheck = ({ value }) => {
   assert.deepEqual([...DEFAULT_RETRY_TIERS_MS], list(value, "expect"));
 };
@@ -176,18 +221,22 @@ function attemptsOf(value: JsonRecord): number {
   return Number(member(value, "attempts") ?? member(value, "attempts_before"));
 }
 
-function placeOf(value: JsonRecord): { topic: string; tiersMs: number[]; nowMs: number } {
+function routingOf(value: JsonRecord): { topic: string; tiersMs: number[]; nowMs: number } {
   const tiersMs = list(value, "retry_tiers_ms").map(Number);
   return { topic: string(value, "work_topic"), tiersMs, nowMs: NOW_MS };
 }
 
-type Written = Parameters<typeof headersOf>[0] & { readonly value: Uint8Array | null };
+type WrittenRecord = Parameters<typeof headersOf>[0] & { readonly value: Uint8Array | null };
 
-function assertBody(written: Written, expected: JsonRecord, topic?: string): void {
+function assertAttemptsAndHeaders(
+  written: WrittenRecord,
+  expected: JsonRecord,
+  topic?: string,
+): void {
   const { attempts } = JSON.parse(textOf(written.value));
-  assert.equal(attempts, number(expected, "body_attempts"), "attempts in the body");
+  assert.deepEqual({ attempts }, { attempts: number(expected, "body_attempts") });
   const headers = { ...record(expected, "headers") };
-  // On a live broker the queue has a name of its own, since cases share it.
+  // Cases share the live broker, so each uses a unique topic instead of the one that it names.
   if (topic !== undefined) headers["bq-original-topic"] = topic;
   assertHeaders(written, headers);
 }
@@ -195,6 +244,6 @@ function assertBody(written: Written, expected: JsonRecord, topic?: string): voi
 function assertHeaders(written: Parameters<typeof headersOf>[0], expected: JsonRecord): void {
   const headers = new Map(headersOf(written));
   for (const [name, value] of Object.entries(expected)) {
-    assert.equal(headers.get(name), value, name);
+    assertSameJson(headers.get(name), value, `the header ${name}`);
   }
 }

@@ -1,5 +1,8 @@
 /**
- * Checks the dead-letter record of a poison message: the section `poison_dlq`.
+ * Checks the conformance section `poison_dlq` against `core/poison.ts`.
+ *
+ * A poison message's dead letter has one of two shapes. A _splice_ is the original JSON object with
+ * a `dead_letter` member added. A _wrapper_ is a new object that carries the body in `raw`.
  *
  * @module
  */
@@ -20,10 +23,13 @@ import type { CaseCheck } from "../run.ts";
 import { depthOf, scanMembers } from "../scan.ts";
 import { rawBody } from "./validation.ts";
 
-/** Containers a body may nest and still be spliced, the root included. Contract: C68. */
-const MAX_SPLICE = 1000;
+/** The maximum nesting depth of a body that is spliced, including the root. Contract: C68. */
+const MAX_SPLICE_DEPTH = 1000;
 
-/** Section `poison_dlq`. Contract: C112–C119. */
+/**
+ * The dead letter preserves the body in the expected shape, and has exactly one `dead_letter`
+ * member. Contract: C112–C119.
+ */
 export const checkPoisonRecord: CaseCheck = (item) => {
   const originalQueue = string(item.parent, "original_queue");
   const block = poisonBlock({
@@ -34,41 +40,49 @@ export const checkPoisonRecord: CaseCheck = (item) => {
   });
   const bytes = poisonRecord(rawBody(item), block);
   const written = strictText(bytes);
-  assert.ok(!written.includes("\ufffd") || isReplacementInBody(item.value), "a replaced character");
+  assert.ok(
+    !written.includes("\ufffd") || bodyHasReplacementCharacter(item.value),
+    "the dead letter contains U+FFFD, but the body does not",
+  );
   const members = scanMembers(written);
   const blocks = members.filter(({ name }) => name === "dead_letter");
-  assert.equal(blocks.length, 1, "not exactly one top-level dead_letter");
+  assertSameJson(blocks.length, 1, "the number of top-level dead_letter members");
   const writtenBlock: unknown = JSON.parse(blocks[0]!.valueText);
-  assert.ok(isRecord(writtenBlock), "dead_letter is no object");
-  assert.equal(writtenBlock["reason"], "poison", "dead_letter.reason");
-  assert.equal(writtenBlock["original_queue"], originalQueue, "dead_letter.original_queue");
+  assert.ok(isRecord(writtenBlock), "dead_letter is not an object");
+  assertSameJson(writtenBlock["reason"], "poison", "dead_letter.reason");
+  assertSameJson(writtenBlock["original_queue"], originalQueue, "dead_letter.original_queue");
 
   const expected = record(item.value, "expect");
-  const wanted = record(expected, "record");
+  const expectedRecord = record(expected, "record");
   const shape = string(expected, "shape");
-  const others = members.filter(({ name }) => name !== "dead_letter");
-  const isWrapper = others.some(({ name }) => name === "raw") &&
-    others.every(({ name }) => name === "raw" || name === "raw_encoding");
+  const otherMembers = members.filter(({ name }) => name !== "dead_letter");
+  const isWrapper = otherMembers.some(({ name }) => name === "raw") &&
+    otherMembers.every(({ name }) => name === "raw" || name === "raw_encoding");
   if (shape === "splice_or_wrapper" && !isWrapper) {
     for (const literal of list(expected, "splice_literals")) {
       assert.ok(written.includes(String(literal)), `the record lost ${literal}`);
     }
-    const names = new Set(others.map(({ name }) => name));
-    assertSameJson([...names].sort(), [...list(expected, "splice_keys")].sort(), "the members");
+    const names = new Set(otherMembers.map(({ name }) => name));
+    assertSameJson(
+      [...names].sort(),
+      [...list(expected, "splice_keys")].sort(),
+      "the list of members",
+    );
     return;
   }
   if (shape === "splice_or_wrapper") {
+    // The suite allows either shape, but this library must splice unless the body is too deep.
     const depth = depthOf(string(item.value, "body"));
-    assert.ok(depth > MAX_SPLICE, "a body that can be spliced was wrapped");
+    assert.ok(depth > MAX_SPLICE_DEPTH, `a body of depth ${depth} was wrapped instead of spliced`);
   } else {
     assert.ok(shape === "splice" || shape === "wrapper", `the runner does not know '${shape}'`);
   }
   const parsed: unknown = JSON.parse(written);
-  assert.ok(isRecord(parsed), "the record is no object");
+  assert.ok(isRecord(parsed), "the record is not an object");
   const { dead_letter: _block, ...rest } = parsed;
-  assertSameJson(rest, wanted, "the record without dead_letter");
+  assertSameJson(rest, expectedRecord, "the record without dead_letter");
 };
 
-function isReplacementInBody(value: JsonRecord): boolean {
+function bodyHasReplacementCharacter(value: JsonRecord): boolean {
   return String(member(value, "body") ?? "").includes("\ufffd");
 }

@@ -1,6 +1,10 @@
 /**
- * The sections `pulsar` and `version_gate_pulsar` on a live broker: what another client sees of a
- * published envelope, what the gate sees of another client's, and how a gated message is settled.
+ * Checks the conformance sections `pulsar` and `version_gate_pulsar` against `transports/pulsar/`
+ * on a live broker.
+ *
+ * The _version gate_ checks a message's `bq-schema-version` property. A message with an unsupported
+ * version is _gated_, and never reaches a handler. `settle.ts` defines the outcomes.
+ *
  * Contract: P1, P16, P17.
  *
  * @module
@@ -13,12 +17,12 @@ import { versionGate } from "../../../../core/version_gate.ts";
 import { eventually } from "../../../fixtures/harness.ts";
 import { type Fixture, withFixture } from "../../../transports/pulsar/fixture.ts";
 import { nativeText } from "../../../transports/pulsar/peer.ts";
-import { type JsonRecord, member, record, string } from "../json.ts";
+import { assertSameJson, type JsonRecord, member, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 import { checkGate } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 
-/** Properties and body of a published envelope. */
+/** Another client receives a published envelope unchanged, with the expected properties. */
 export const checkPulsarProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.pulsar?.();
   if (url === undefined) throw new AbsentServer("without a Pulsar broker");
@@ -28,12 +32,21 @@ export const checkPulsarProjection: CaseCheck = async ({ value }, suite, servers
     const [outcome] = await transport.publish(fixture.queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
     const [message] = await fixture.take();
-    assert.deepEqual(Buffer.from(message!.payload, "base64"), Buffer.from(body), "the body");
-    assert.deepEqual(message!.properties, { ...record(value, "properties") }, "the properties");
+    assert.deepEqual(
+      { body: Buffer.from(message!.payload, "base64") },
+      { body: Buffer.from(body) },
+    );
+    assert.deepEqual(
+      { properties: message!.properties },
+      { properties: { ...record(value, "properties") } },
+    );
   });
 };
 
-/** The gate on a value, and on what comes of it through a broker. */
+/**
+ * The version gate gives the expected result for a version, both directly and after another client
+ * sends it through the broker.
+ */
 export const checkPulsarGate: CaseCheck = async (item, suite, servers) => {
   await checkGate(item, suite, servers);
   const { value, parent } = item;
@@ -41,38 +54,45 @@ export const checkPulsarGate: CaseCheck = async (item, suite, servers) => {
   if (url === undefined) return;
   const property = string(parent, "property");
   const body = text(suite.read(string(parent, "fixture")));
-  const given = member(value, "value");
-  // A property is a text: what is none cannot be sent.
-  if (value["absent"] !== true && typeof given !== "string") return;
+  const version = member(value, "value");
+  // Pulsar properties are strings, so a version of any other type cannot be sent.
+  if (value["absent"] !== true && typeof version !== "string") return;
   await withFixture(url, async (fixture) => {
-    const properties: Record<string, string> = typeof given === "string"
-      ? { [property]: given }
+    const properties: Record<string, string> = typeof version === "string"
+      ? { [property]: version }
       : {};
     await fixture.send(body, { properties });
     const subscription = await fixture.subscribe(await fixture.transport());
     const [delivery] = await subscription.receive(1, 10_000);
-    assert.ok(delivery !== undefined, "nothing came");
+    assert.ok(delivery !== undefined, "no message arrived within 10 s");
     const expected = string(value, "expect") === "decode" ? "pass" : "gated";
-    assert.equal(versionGate(delivery.schemaVersion), expected, "the gate behind a broker");
+    assertSameJson(
+      versionGate(delivery.schemaVersion),
+      expected,
+      "the gate's result for the delivery",
+    );
     await settleOne(subscription, delivery, { kind: "ack" });
   });
 };
 
-/** A worker on gated messages, beside what the library decides of them. */
+/** Gated messages have the expected outcome, both in `decide()` and with a live worker. */
 export const checkPulsarVersionGate: CaseCheck = async (item, suite, servers) => {
   await checkVersionGate("pulsar")(item, suite, servers);
   const url = await servers?.pulsar?.();
   if (url === undefined) return;
-  await withFixture(url, (fixture) => settleGated(fixture, item.value, gatedBodies(item)));
+  await withFixture(
+    url,
+    (fixture) => assertWorkerSettlesGated(fixture, item.value, gatedBodies(item)),
+  );
 };
 
-async function settleGated(
+async function assertWorkerSettlesGated(
   fixture: Fixture,
   value: JsonRecord,
   bodies: readonly string[],
 ): Promise<void> {
   const attempts = member(value, "bq_attempts");
-  // Bodies as UTF-8, one character a byte.
+  // The fixture takes one character per byte, so pass each body's UTF-8 bytes as Latin-1.
   const sent = bodies.map((body) => Buffer.from(body).toString("latin1"));
   for (const body of sent) {
     await fixture.send(body, {
@@ -87,25 +107,38 @@ async function settleGated(
   const { bq, seen } = fixture.client(gatedOptions(value));
   await bq.consume({ maxMessages: bodies.length, waitMs: 10_000 });
   await bq.close();
-  assert.ok(seen.of("gated").length >= bodies.length, "the gated messages");
-  switch (string(record(value, "expect"), "outcome")) {
+
+  const gated = seen.of("gated").length;
+  assert.ok(gated >= bodies.length, `${gated} 'gated' events for ${bodies.length} messages`);
+  const outcome = string(record(value, "expect"), "outcome");
+  switch (outcome) {
     case "ack":
       await eventually(async () => assert.equal(await fixture.size(), 0));
-      assert.equal(await fixture.size(fixture.dead), 0, "what is left");
+      assertSameJson(await fixture.size(fixture.dead), 0, "the number of dead letters");
       return;
     case "dlq_raw": {
       const records = await fixture.take(fixture.dead, bodies.length);
-      assert.deepEqual(records.map(nativeText).sort(), [...sent].sort(), "the records");
+      assert.deepEqual(
+        { deadLetters: records.map(nativeText).sort() },
+        { deadLetters: [...sent].sort() },
+      );
       await eventually(async () => assert.equal(await fixture.size(), 0));
       return;
     }
     case "unsettled": {
-      assert.ok(seen.of("writeFailed").length >= bodies.length, "the reported failures");
-      const left = await fixture.take(fixture.queue, bodies.length);
-      assert.deepEqual(left.map(nativeText).sort(), [...sent].sort(), "what is left");
+      const failures = seen.of("writeFailed").length;
+      assert.ok(
+        failures >= bodies.length,
+        `${failures} 'writeFailed' events for ${bodies.length} messages`,
+      );
+      const remaining = await fixture.take(fixture.queue, bodies.length);
+      assert.deepEqual(
+        { remaining: remaining.map(nativeText).sort() },
+        { remaining: [...sent].sort() },
+      );
       return;
     }
     default:
-      assert.fail("an outcome that the runner does not know");
+      assert.fail(`unknown outcome '${outcome}'`);
   }
 }

@@ -1,6 +1,6 @@
 /**
- * The section `rabbitmq`: what a plain AMQP client sees of a published envelope. It needs a server,
- * which it finds through {@linkcode Servers}. Contract: Q1, Q2, Q3.
+ * Checks the conformance section `rabbitmq` against `transports/rabbitmq/`, by publishing to a live
+ * server and reading the message with a plain AMQP client. Contract: Q1, Q2, Q3.
  *
  * @module
  */
@@ -12,8 +12,8 @@ import { Admin } from "../../../transports/rabbitmq/admin.ts";
 import { isRecord, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
 
-/** Names of the suite, which are those of AMQP, as the client spells them. */
-const PROPERTIES: Readonly<Record<string, string>> = {
+/** Maps the AMQP property names that the suite uses to the client's names. */
+const CLIENT_PROPERTY_NAMES: Readonly<Record<string, string>> = {
   type: "type",
   correlation_id: "correlationId",
   message_id: "messageId",
@@ -23,7 +23,10 @@ const PROPERTIES: Readonly<Record<string, string>> = {
   delivery_mode: "deliveryMode",
 };
 
-/** Properties and typed headers of a published envelope, and its body. */
+/**
+ * An envelope is published unchanged through the default exchange, with the expected properties and
+ * headers.
+ */
 export const checkRabbitmqProjection: CaseCheck = async ({ value }, suite, servers) => {
   const url = await servers?.rabbitmq?.();
   if (url === undefined) throw new AbsentServer("without a RabbitMQ server");
@@ -41,18 +44,19 @@ export const checkRabbitmqProjection: CaseCheck = async ({ value }, suite, serve
     const [outcome] = await transport.publish(queue, [{ body }]);
     assert.equal(outcome?.status, "confirmed");
     const { content, properties, fields } = await admin.take(queue);
-    assert.deepEqual(new Uint8Array(content), body, "the body");
-    assert.deepEqual([fields.exchange, fields.routingKey], ["", queue], "the address");
+    assert.deepEqual({ body: new Uint8Array(content) }, { body });
+    const { exchange, routingKey } = fields;
+    assert.deepEqual({ exchange, routingKey }, { exchange: "", routingKey: queue });
     for (const [name, expected] of Object.entries(record(value, "properties"))) {
-      const property = PROPERTIES[name];
+      const property = CLIENT_PROPERTY_NAMES[name];
       assert.ok(property !== undefined, `unknown property '${name}'`);
       const actual: unknown = Reflect.get(properties, property);
-      assert.deepEqual(actual, expected, name);
+      assert.deepEqual({ [name]: actual }, { [name]: expected });
     }
     const { headers } = properties;
-    assert.ok(isRecord(headers), "there are headers");
-    // The decoded types too: an integer that was written as text would arrive as text.
-    assert.deepEqual({ ...headers }, { ...record(value, "headers") }, "the headers");
+    assert.ok(isRecord(headers), `the headers are not an object: ${JSON.stringify(headers)}`);
+    // This also checks the types, because an integer that was written as a string arrives as one.
+    assert.deepEqual({ headers: { ...headers } }, { headers: { ...record(value, "headers") } });
   } finally {
     await transport.close();
     await admin.close();

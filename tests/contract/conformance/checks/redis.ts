@@ -1,6 +1,11 @@
 /**
- * The sections `redis`, `redis_delay` and `redis_layout`. What needs a server finds it through
- * {@linkcode Servers}; without one those cases have no result. Contract: R95, T2.
+ * Checks the conformance sections `redis`, `redis_delay` and `redis_layout` against
+ * `transports/redis/`. A case that needs a server has no result if there is none.
+ *
+ * A _history_ is a case with an initial state for a queue's keys and a list of steps, such as
+ * `reserve` or `ack`. The suite gives times in seconds.
+ *
+ * Contract: R95, T2.
  *
  * @module
  */
@@ -27,13 +32,13 @@ import {
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { assertState, stateOf } from "./redis_state.ts";
 
-/** The score of a delayed message. Contract: R6. */
+/** `delayedScore()` returns the expected sorted-set score for a delay. Contract: R6. */
 export const checkRedisDelay: CaseCheck = ({ value }) => {
   const score = delayedScore(number(value, "now") * 1_000, number(value, "delay") * 1_000);
-  assert.equal(score, number(value, "expect_score"), "the score");
+  assert.deepEqual({ score }, { score: number(value, "expect_score") });
 };
 
-/** Names of the keys. Contract: R1. */
+/** `zsetKeys()` returns the expected key names for a queue and prefix. Contract: R1. */
 export const checkRedisKeys: CaseCheck = ({ value }) => {
   const keys = zsetKeys(string(value, "queue"), string(value, "key_prefix"));
   assertSameJson({ ...keys }, record(value, "expect"), "the keys");
@@ -49,60 +54,74 @@ export const checkRedisIdentity: CaseCheck = async ({ value }, suite, servers) =
     const fixture = await Fixture.open(await portOf(servers), { layout });
     try {
       await fixture.transport.publish(fixture.queue, [{ body }]);
-      assert.deepEqual(
+      assertSameJson(
         (await fixture.readKeys()).ready,
         [latinText(body)],
-        `the element, ${layout}`,
+        `the ready list in the ${layout} layout`,
       );
       const delivery = await fixture.reserveOne();
-      assert.equal(latinText(delivery.body), latinText(body), `what is reserved, ${layout}`);
+      assertSameJson(
+        latinText(delivery.body),
+        latinText(body),
+        `the reserved body in the ${layout} layout`,
+      );
     } finally {
       await fixture.close();
     }
   }
 };
 
-/** A history of one queue on a live server. Contract: R6, R10–R17, R35, R36, R42, R64–R75. */
+/**
+ * Replays a history on a live server, and checks the outcome and the keys after each step that has
+ * an `expect`. Contract: R6, R10–R17, R35, R36, R42, R64–R75.
+ */
 export const checkRedisHistory: CaseCheck = async ({ value }, _suite, servers) => {
   const layout = string(value, "layout");
   assert.ok(layout === "zset" || layout === "legacy", `unknown layout '${layout}'`);
   const retryAfter = member(value, "retry_after");
-  const batch = member(value, "migration_batch_size");
+  const batchSize = member(value, "migration_batch_size");
   const tokens = new TokenPin();
   const fixture = await Fixture.open(await portOf(servers), {
     layout,
     bytes: tokens.bytes,
-    // The suite shows the members that cjson makes. Contract: R48.
+    // The suite expects reserved members as Redis's cjson encodes them. Contract: R48.
     ...(layout === "zset" ? { reserve: "cjson" } : {}),
     ...(retryAfter === undefined
       ? {}
       : { retryAfterMs: retryAfter === null ? null : Number(retryAfter) * 1_000 }),
-    ...(batch === undefined ? {} : { migrationBatchSize: Number(batch) }),
+    ...(batchSize === undefined ? {} : { migrationBatchSize: Number(batchSize) }),
   });
   try {
     await fixture.writeKeys(stateOf(record(value, "state")));
-    const leased = new Map<string, Delivery>();
-    for (const step of list(value, "steps")) {
-      assert.ok(isRecord(step), "a step is no object");
+    const reservedByName = new Map<string, Delivery>();
+    for (const [index, step] of list(value, "steps").entries()) {
+      assert.ok(isRecord(step), "a step is not an object");
       fixture.now = number(step, "now");
-      const outcome = await perform(fixture, step, leased, tokens);
+      const outcome = await performStep(fixture, step, reservedByName, tokens);
       const expected = member(step, "expect");
       if (!isRecord(expected)) continue;
-      checkOutcome(outcome, expected);
-      await assertState(fixture, expected);
+      try {
+        assertOutcome(outcome, expected);
+        await assertState(fixture, expected);
+      } catch (cause) {
+        throw new Error(`after step ${index + 1} (${step["op"]}): ${cause}`, { cause });
+      }
     }
   } finally {
     await fixture.close();
   }
 };
 
-/** The result of a reserve: null when there was nothing. */
+/**
+ * A step's result: the reserved delivery, `null` if `reserve` found no message, or `undefined` for
+ * any other step.
+ */
 type Outcome = Delivery | null | undefined;
 
-async function perform(
+async function performStep(
   fixture: Fixture,
   step: JsonRecord,
-  leased: Map<string, Delivery>,
+  reservedByName: Map<string, Delivery>,
   tokens: TokenPin,
 ): Promise<Outcome> {
   const op = string(step, "op");
@@ -122,25 +141,28 @@ async function perform(
     case "reserve": {
       const [delivery] = await fixture.reserve();
       const name = member(step, "as");
-      if (typeof name === "string" && delivery) leased.set(name, delivery);
+      if (typeof name === "string" && delivery) reservedByName.set(name, delivery);
       return delivery ?? null;
     }
     default:
-      await settle(fixture, step, await reservationOf(fixture, step, leased, tokens));
+      await settle(fixture, step, await reservationOf(fixture, step, reservedByName, tokens));
       return undefined;
   }
 }
 
-/** A reservation by the name of its reserve, or one that the case spells out. */
+/**
+ * Returns the delivery that a step settles. The step either uses the name that an earlier `reserve`
+ * gave in `as`, or supplies a token and a body.
+ */
 async function reservationOf(
   fixture: Fixture,
   step: JsonRecord,
-  leased: Map<string, Delivery>,
+  reservedByName: Map<string, Delivery>,
   tokens: TokenPin,
 ): Promise<Delivery> {
   const reservation = member(step, "reservation");
   if (typeof reservation === "string") {
-    const delivery = leased.get(reservation);
+    const delivery = reservedByName.get(reservation);
     assert.ok(delivery !== undefined, `nothing was reserved as '${reservation}'`);
     return delivery;
   }
@@ -180,21 +202,21 @@ async function settle(fixture: Fixture, step: JsonRecord, delivery: Delivery): P
   }
 }
 
-function checkOutcome(delivery: Outcome, expected: JsonRecord): void {
+function assertOutcome(delivery: Outcome, expected: JsonRecord): void {
   const outcome = member(expected, "outcome");
   if (outcome !== undefined) {
-    const poison = delivery &&
+    const isPoison = delivery &&
       (delivery.undecodable || readEnvelope(delivery.body).validate().status !== "ok");
-    assert.equal(!delivery ? "empty" : poison ? "poison" : "delivered", outcome, "the outcome");
+    assertSameJson(!delivery ? "empty" : isPoison ? "poison" : "delivered", outcome, "the outcome");
   }
   const body = member(expected, "handler_body");
   if (typeof body === "string") {
-    assert.equal(delivery && latinText(delivery.body), utf8(body), "what the handler gets");
+    assertSameJson(delivery && latinText(delivery.body), utf8(body), "the delivered body");
   }
   const reported = member(expected, "reported_attempts");
   if (reported !== undefined && delivery) {
     const reconciled = reconcile(readEnvelope(delivery.body).attempts, delivery.counting);
-    assert.equal(reconciled + 1, reported, "the attempts that are reported");
+    assertSameJson(reconciled + 1, reported, "the reported attempt number");
   }
 }
 

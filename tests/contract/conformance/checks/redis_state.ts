@@ -1,5 +1,9 @@
 /**
- * The keys of a queue in the suite's notation.
+ * Converts the conformance suite's description of a queue's Redis keys to the fixture's `KeyState`,
+ * and compares it with the server's keys. `redis.ts` uses it for the section `redis_layout`.
+ *
+ * The fixture represents bytes as Latin-1 strings, and `utf8()` converts text to that form. A
+ * member of `deadlines` is `<token>:<body>`, where the token is 32 hex digits.
  *
  * @module
  */
@@ -23,22 +27,26 @@ import {
   string,
 } from "../json.ts";
 
+/** The suite's placeholder for a randomly generated token. */
 const ANY_TOKEN = "<any>";
 
 /** Returns the keys that the state of a case describes. */
 export function stateOf(state: JsonRecord): KeyState {
   return {
-    ready: [...list(state, "ready").map(plain), ...generated(state, "ready_generate")],
-    processing: list(state, "processing").map(plain),
+    ready: [
+      ...list(state, "ready").map(toListElement),
+      ...generateMembers(state, "ready_generate"),
+    ],
+    processing: list(state, "processing").map(toListElement),
     delayed: [
-      ...list(state, "delayed").map(scored),
-      ...generated(state, "delayed_generate").map((item) => ({
+      ...list(state, "delayed").map(toScoredMember),
+      ...generateMembers(state, "delayed_generate").map((item) => ({
         member: item,
         score: number(record(state, "delayed_generate"), "score"),
       })),
     ],
-    reserved: list(state, "reserved").map(scored),
-    deadlines: list(state, "deadlines").map(scored),
+    reserved: list(state, "reserved").map(toScoredMember),
+    deadlines: list(state, "deadlines").map(toScoredMember),
     notify: member(state, "notify") === undefined ? 0 : number(state, "notify"),
   };
 }
@@ -47,46 +55,54 @@ export function stateOf(state: JsonRecord): KeyState {
 export async function assertState(fixture: Fixture, expected: JsonRecord): Promise<void> {
   const actual = await fixture.readKeys();
   const wanted = stateOf(expected);
-  for (const place of ["ready", "processing"] as const) {
-    if (!names(expected, place)) continue;
-    assert.deepEqual(actual[place], wanted[place], place);
+  for (const key of ["ready", "processing"] as const) {
+    if (!describesKey(expected, key)) continue;
+    assert.deepEqual({ [key]: actual[key] }, { [key]: wanted[key] });
   }
-  for (const place of ["delayed", "reserved", "deadlines"] as const) {
-    if (!names(expected, place)) continue;
-    assertScored(actual[place], list(expected, place), place);
+  for (const key of ["delayed", "reserved", "deadlines"] as const) {
+    if (!describesKey(expected, key)) continue;
+    assertSortedSet(actual[key], list(expected, key), key);
   }
   if (member(expected, "notify") !== undefined) {
-    assert.equal(actual.notify, wanted.notify, "notify");
+    assertSameJson(actual.notify, wanted.notify, "notify");
   }
   if (member(expected, "ready_count") !== undefined) {
-    assert.equal(actual.ready.length, number(expected, "ready_count"), "ready_count");
+    assertSameJson(actual.ready.length, number(expected, "ready_count"), "ready_count");
   }
   if (member(expected, "dlq_count") !== undefined) {
-    assert.equal((await fixture.deadLetters()).length, number(expected, "dlq_count"), "dlq_count");
+    assertSameJson(
+      (await fixture.deadLetters()).length,
+      number(expected, "dlq_count"),
+      "dlq_count",
+    );
   }
   if (member(expected, "tokens_distinct") === true) {
     const tokens = actual.deadlines.map(({ member }) => member.slice(0, 32));
-    assert.equal(new Set(tokens).size, tokens.length, "the tokens are distinct");
+    assert.equal(new Set(tokens).size, tokens.length, `a token is repeated: ${tokens}`);
   }
 }
 
-function names(expected: JsonRecord, place: string): boolean {
-  return member(expected, place) !== undefined ||
-    member(expected, `${place}_generate`) !== undefined;
+function describesKey(expected: JsonRecord, key: string): boolean {
+  return member(expected, key) !== undefined ||
+    member(expected, `${key}_generate`) !== undefined;
 }
 
-function assertScored(
+/** Asserts that a sorted set has exactly the expected members and scores, in any order. */
+function assertSortedSet(
   actual: readonly Scored[],
   expected: readonly unknown[],
-  place: string,
+  key: string,
 ): void {
-  assert.equal(actual.length, expected.length, `the number of members of ${place}`);
-  const left = [...actual];
+  assertSameJson(actual.length, expected.length, `the number of members of ${key}`);
+  const unmatched = [...actual];
   for (const item of expected) {
-    assert.ok(isRecord(item), "a member is no object");
-    const at = left.findIndex((candidate) => matches(candidate, item));
-    assert.ok(at >= 0, `${place} has no ${JSON.stringify(item)}, but ${JSON.stringify(left)}`);
-    left.splice(at, 1);
+    assert.ok(isRecord(item), "a member is not an object");
+    const index = unmatched.findIndex((candidate) => matches(candidate, item));
+    assert.ok(
+      index >= 0,
+      `${key} is missing ${JSON.stringify(item)} among ${JSON.stringify(unmatched)}`,
+    );
+    unmatched.splice(index, 1);
   }
 }
 
@@ -105,11 +121,11 @@ function matches(actual: Scored, expected: JsonRecord): boolean {
     return /^[0-9a-f]{32}:/.test(actual.member) &&
       actual.member.slice(33) === utf8(string(expected, "raw"));
   }
-  return actual.member === scored(expected).member;
+  return actual.member === toScoredMember(expected).member;
 }
 
-function scored(value: unknown): Scored {
-  assert.ok(isRecord(value), "a member is no object");
+function toScoredMember(value: unknown): Scored {
+  assert.ok(isRecord(value), "a member is not an object");
   const token = member(value, "token");
   const json = member(value, "member_json") ?? member(value, "body_json");
   return {
@@ -126,18 +142,21 @@ function scoreOf(value: JsonRecord): number {
   return member(value, "score") === "+inf" ? Infinity : number(value, "score");
 }
 
-function plain(value: unknown): string {
-  assert.ok(typeof value === "string", "a member is no string");
+function toListElement(value: unknown): string {
+  assert.ok(typeof value === "string", "a member is not a string");
   return utf8(value);
 }
 
-function generated(state: JsonRecord, name: string): string[] {
+/**
+ * Expands a rule such as `ready_generate` into `count` members, replacing `%03d` with each index.
+ */
+function generateMembers(state: JsonRecord, name: string): string[] {
   const rule = member(state, name);
   if (!isRecord(rule)) return [];
   const pattern = string(rule, "member");
   return Array.from(
     { length: number(rule, "count") },
-    (_, at) => pattern.replace("%03d", String(at).padStart(3, "0")),
+    (_, index) => pattern.replace("%03d", String(index).padStart(3, "0")),
   );
 }
 

@@ -1,7 +1,10 @@
 /**
- * Checks which members survive a hop: the sections `roundtrip`, `forbidden_keys` and
- * `extension_write`, and the `reemit` mode of `trim`. Every hop is made twice: through the object,
- * as an application does it, and through the bytes, as the worker does it.
+ * Checks which members of an envelope survive a hop, for the conformance sections `roundtrip`,
+ * `forbidden_keys` and `extension_write`, and the `reemit` mode of `trim`.
+ *
+ * A _hop_ reads a message and writes it again, as a retry does. Every hop runs twice: by encoding
+ * the decoded object like an application (`core/codec.ts`), and by editing the bytes like a worker
+ * (`core/splice.ts`).
  *
  * @module
  */
@@ -33,22 +36,22 @@ interface DeadLetterStep {
 }
 
 interface Hop {
-  /** Attempts after the hop; undefined leaves them. */
+  /** The value of `attempts` after the hop. By default it is unchanged. */
   readonly attempts?: number;
-  /** The move to the dead-letter queue that follows. */
+  /** If set, the hop also adds a `dead_letter` member. */
   readonly deadLetter?: DeadLetterStep | undefined;
 }
 
-/** Returns the parsed output of each way. */
+/** Runs a hop with `encode()` and with `reemit()`, and returns each parsed output with a label. */
 function hop(
   body: Uint8Array,
   envelope: IncomingEnvelope,
   { attempts, deadLetter }: Hop,
-): readonly (readonly [way: string, document: unknown])[] {
-  const counted = { ...envelope, ...(attempts === undefined ? {} : { attempts }) } as Envelope;
+): readonly (readonly [label: string, document: unknown])[] {
+  const withAttempts = { ...envelope, ...(attempts === undefined ? {} : { attempts }) } as Envelope;
   const object = deadLetter === undefined
-    ? counted
-    : annotate(counted, deadLetter.reason, deadLetter.originalQueue, { error: "boom" });
+    ? withAttempts
+    : annotate(withAttempts, deadLetter.reason, deadLetter.originalQueue, { error: "boom" });
   const block = deadLetter === undefined ? undefined : deadLetterBlock({
     reason: deadLetter.reason,
     error: new Error("boom"),
@@ -56,94 +59,122 @@ function hop(
     attempts: attempts ?? 0,
     failedAtMs: 1_790_000_000_000,
   });
-  const bytes = reemit(body, {
+  const reemitted = reemit(body, {
     ...(attempts === undefined ? {} : { attempts }),
     ...(block === undefined ? {} : { deadLetter: block }),
   });
-  const written = strictText(bytes);
+  const written = strictText(reemitted);
   return [
-    ["the object way", JSON.parse(EnvelopeCodec.encode(object))],
-    ["the bytes way", JSON.parse(written)],
+    ["after encode()", JSON.parse(EnvelopeCodec.encode(object))],
+    ["after reemit()", JSON.parse(written)],
   ];
 }
 
-/** Sections `roundtrip` and `trim`, mode `reemit`: decode, attempts + 1, encode. Contract: C31, C55–C57, C83. */
+/**
+ * Sections `roundtrip` and `trim` (mode `reemit`): a hop that increments `attempts` keeps and drops
+ * the expected members. Contract: C31, C55–C57, C83.
+ */
 export const checkReemit: CaseCheck = (item, suite) => {
   const body = bodyOf(item, suite);
   const { envelope, warnings } = decodeBoth(body);
   assert.ok(envelope !== undefined, "decode threw");
   if (item.block === "cases" && item.value["mode"] === undefined) {
-    assert.ok(EnvelopeCodec.accepts(envelope), "it is not accepted");
-    assert.equal(warnings.length, 0, `warnings: ${warnings.map(({ pointer }) => pointer)}`);
+    assert.ok(EnvelopeCodec.accepts(envelope), "the codec does not accept the envelope");
+    assert.equal(
+      warnings.length,
+      0,
+      `unexpected warnings: ${warnings.map(({ pointer }) => pointer)}`,
+    );
   }
   const attempts = (readEnvelope(body).attempts ?? 0) + 1;
   const deadLetter = deadLetterStep(member(item.value, "apply_dead_letter"));
-  for (const [way, document] of hop(body, envelope, { attempts, deadLetter })) {
+  for (const [label, document] of hop(body, envelope, { attempts, deadLetter })) {
     const expected = member(item.value, "expect_attempts");
-    if (expected !== undefined) assertPreserved(document, { "/attempts": expected }, way);
-    assertPreserved(document, member(item.value, "expect_preserved") ?? {}, way);
-    assertAbsent(document, list(item.value, "expect_absent_after_reencode"), way);
+    if (expected !== undefined) assertPreserved(document, { "/attempts": expected }, label);
+    assertPreserved(document, member(item.value, "expect_preserved") ?? {}, label);
+    assertAbsent(document, list(item.value, "expect_absent_after_reencode"), label);
     if (deadLetter === undefined) continue;
     const block = follow(document, "/dead_letter");
-    assert.ok(block.found && isRecord(block.value), `${way}: no dead_letter object`);
-    const wanted = member(item.value, "expect_dead_letter") ?? {};
-    assert.ok(isRecord(wanted), "expect_dead_letter is no object");
-    for (const [name, value] of Object.entries(wanted)) {
-      assertSameJson(block.value[name], value, `${way}: dead_letter.${name}`);
+    assert.ok(block.found && isRecord(block.value), `${label}: no dead_letter object`);
+    const expectedBlock = member(item.value, "expect_dead_letter") ?? {};
+    assert.ok(isRecord(expectedBlock), "expect_dead_letter is not an object");
+    for (const [name, value] of Object.entries(expectedBlock)) {
+      assertSameJson(block.value[name], value, `${label}: dead_letter.${name}`);
     }
   }
 };
 
 function deadLetterStep(value: unknown): DeadLetterStep | undefined {
   if (value === undefined) return undefined;
-  assert.ok(isRecord(value), "apply_dead_letter is no object");
+  assert.ok(isRecord(value), "apply_dead_letter is not an object");
   return { reason: string(value, "reason"), originalQueue: string(value, "original_queue") };
 }
 
-/** Section `forbidden_keys`. Contract: C32, C85. */
+/**
+ * Section `forbidden_keys`: a body with a forbidden key is accepted with a warning, and a hop drops
+ * the key. Contract: C32, C85.
+ */
 export const checkForbiddenKey: CaseCheck = (item, suite) => {
-  assert.equal(item.value["expect"], "warn", "an expectation that the runner does not know");
+  assert.equal(item.value["expect"], "warn", `unknown expectation '${item.value["expect"]}'`);
   const body = bodyOf(item, suite);
   const decoded = decodeBoth(body);
   assert.ok(decoded.envelope !== undefined, "decode threw");
-  assert.ok(EnvelopeCodec.accepts(decoded.envelope), "it is not accepted");
+  assert.ok(EnvelopeCodec.accepts(decoded.envelope), "the codec does not accept the envelope");
   const key = string(item.value, "forbidden_key");
   assert.ok(pointers(decoded).includes(key), `no warning names ${key}: ${pointers(decoded)}`);
   const warning = decoded.warnings.find(({ pointer }) => pointer === key);
-  assert.ok(warning!.message.includes(key), `the text of the warning does not name ${key}`);
+  assert.ok(
+    warning!.message.includes(key),
+    `the warning does not name ${key}: ${warning!.message}`,
+  );
   const validation = readEnvelope(body).validate();
-  assert.ok(validation.warnings.some(({ pointer }) => pointer === key), "the worker is not warned");
-  for (const [way, document] of hop(body, decoded.envelope, {})) {
-    assertAbsent(document, list(item.value, "expect_absent_after_reencode"), way);
-    assertPreserved(document, member(item.value, "expect_preserved") ?? {}, way);
+  assert.ok(
+    validation.warnings.some(({ pointer }) => pointer === key),
+    `the worker has no warning for ${key}: ${JSON.stringify(validation.warnings)}`,
+  );
+  for (const [label, document] of hop(body, decoded.envelope, {})) {
+    assertAbsent(document, list(item.value, "expect_absent_after_reencode"), label);
+    assertPreserved(document, member(item.value, "expect_preserved") ?? {}, label);
   }
 };
 
-/** Section `extension_write`. Contract: C51, C85. */
+/**
+ * Section `extension_write`: extra `meta` members passed to `make()` are encoded, decode without
+ * warnings, and survive a hop. Contract: C51, C85.
+ */
 export const checkExtensionWrite: CaseCheck = (item) => {
   const meta = record(item.value, "meta");
   const queue = string(item.value, "queue");
-  const made = EnvelopeCodec.make(
+  const newEnvelope = EnvelopeCodec.make(
     string(item.value, "urn"),
     record(item.value, "data") as JsonObject,
     { queue, meta },
   );
-  const encoded = EnvelopeCodec.encode(made);
+  const encoded = EnvelopeCodec.encode(newEnvelope);
   const expected = member(item.value, "expect_envelope");
   const document: unknown = JSON.parse(encoded);
   assertPreserved(document, expected, "the first encode");
   assertCoreMeta(document, queue, "the first encode");
+
   const body = bytes(encoded);
   const { envelope, warnings } = decodeBoth(body);
-  assert.ok(envelope !== undefined && EnvelopeCodec.accepts(envelope), "it is not accepted");
-  assert.equal(warnings.length, 0, `warnings: ${warnings.map(({ pointer }) => pointer)}`);
-  for (const [way, again] of hop(body, envelope, { attempts: 1 })) {
-    assertPreserved(again, expected, way);
-    assertPreserved(again, { "/attempts": 1 }, way);
-    assertSameJson(follow(again, "/meta"), follow(document, "/meta"), `${way}: meta`);
+  assert.ok(
+    envelope !== undefined && EnvelopeCodec.accepts(envelope),
+    "the codec does not accept the envelope",
+  );
+  assert.equal(
+    warnings.length,
+    0,
+    `unexpected warnings: ${warnings.map(({ pointer }) => pointer)}`,
+  );
+  for (const [label, afterHop] of hop(body, envelope, { attempts: 1 })) {
+    assertPreserved(afterHop, expected, label);
+    assertPreserved(afterHop, { "/attempts": 1 }, label);
+    assertSameJson(follow(afterHop, "/meta"), follow(document, "/meta"), `${label}: meta`);
   }
 };
 
+/** Asserts that a new envelope has the standard `meta` members, and that `attempts` is 0. */
 function assertCoreMeta(document: unknown, queue: string, what: string): void {
   assertPreserved(
     document,
@@ -151,7 +182,13 @@ function assertCoreMeta(document: unknown, queue: string, what: string): void {
     what,
   );
   const id = follow(document, "/meta/id");
-  assert.ok(id.found && UUID_V4.test(String(id.value)), `${what}: meta.id is no UUID`);
+  assert.ok(
+    id.found && UUID_V4.test(String(id.value)),
+    `${what}: meta.id is not a UUID: ${JSON.stringify(id)}`,
+  );
   const created = follow(document, "/meta/created_at");
-  assert.ok(created.found && Number.isSafeInteger(created.value), `${what}: no meta.created_at`);
+  assert.ok(
+    created.found && Number.isSafeInteger(created.value),
+    `${what}: meta.created_at is not an integer: ${JSON.stringify(created)}`,
+  );
 }

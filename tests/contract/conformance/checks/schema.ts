@@ -1,5 +1,6 @@
 /**
- * Checks payload schemas: the sections `payload_schema`, `payload_schema_unicode` and `payload_schema_keywords`.
+ * Checks the conformance sections `payload_schema`, `payload_schema_unicode` and
+ * `payload_schema_keywords` against the JSON Schema validator in `features/schema/`.
  *
  * @module
  */
@@ -9,24 +10,41 @@ import { mapProvider, schema, validateSchema } from "../../../../features/schema
 import { record } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 
-/** The two sections with one schema for all cases. Contract: C281, C286. */
+/**
+ * Sections `payload_schema` and `payload_schema_unicode`: only valid data passes the schema that
+ * the section's cases share. Contract: C281, C286.
+ */
 export const checkPayloadSchema: CaseCheck = (item) => {
   const violation = validateSchema(record(item.parent, "schema"), item.value["data"]);
-  assert.equal(violation === null, item.value["valid"], `the violation is ${violation}`);
+  assert.equal(
+    violation === null,
+    item.value["valid"],
+    `unexpected validation result: ${violation ?? "valid"}`,
+  );
 };
 
-/** `payload_schema_keywords`: the verdict, and the places that the plugin warns of. Contract: C278, C281. */
+/**
+ * Section `payload_schema_keywords`: only valid data passes the case's schema, and the plugin warns
+ * about exactly the expected keywords. Contract: C278, C281.
+ */
 export const checkPayloadKeywords: CaseCheck = ({ value }) => {
   const rules = record(value, "schema");
   const violation = validateSchema(rules, value["data"]);
-  assert.equal(violation === null, value["valid"], `the violation is ${violation}`);
-  const warned: string[] = [];
+  assert.equal(
+    violation === null,
+    value["valid"],
+    `unexpected validation result: ${violation ?? "valid"}`,
+  );
+
+  const warnedKeywords: string[] = [];
   schema(mapProvider({ "urn:babel:conformance": rules }), {
-    onWarning: (message) => void warned.push(...message.match(/(?<=[:;] )#\S+/g) ?? [message]),
+    // A warning may list several ignored keywords, each as `#<pointer>/<keyword>`.
+    onWarning: (message) =>
+      void warnedKeywords.push(...message.match(/(?<=[:;] )#\S+/g) ?? [message]),
   });
   const expected = (value["warnings"] ?? []) as readonly { pointer: string; keyword: string }[];
   assert.deepEqual(
-    warned.sort(),
+    warnedKeywords.sort(),
     expected.map(({ pointer, keyword }) => `#${pointer}/${keyword}`).sort(),
   );
 };

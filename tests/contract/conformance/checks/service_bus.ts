@@ -1,5 +1,12 @@
 /**
- * The sections `asb` and `version_gate_asb`, through the Azure SDK and the test peer. Contract: A21.
+ * Checks the conformance sections `asb` and `version_gate_asb` against
+ * `transports/azure-service-bus/`. The Azure SDK connects to the _peer_, a local stand-in for
+ * Service Bus.
+ *
+ * The _version gate_ checks a message's `bq-schema-version` property. A message with an unsupported
+ * version is _gated_, and never reaches a handler. `settle.ts` defines the outcomes.
+ *
+ * Contract: A21.
  *
  * @module
  */
@@ -10,12 +17,12 @@ import rhea from "rhea";
 import { text } from "../../../fixtures/bytes.ts";
 import { type Fixture, withFixture } from "../../../transports/azure-service-bus/fixture.ts";
 import { SAMPLE_BODY } from "../../vectors.ts";
-import { number, record, string } from "../json.ts";
+import { assertSameJson, number, record, string } from "../json.ts";
 import { AbsentServer, type CaseCheck, type Servers } from "../run.ts";
 import { checkGate, checkServiceBusAttempts } from "./counting.ts";
 import { checkVersionGate, gatedBodies, gatedOptions } from "./settle.ts";
 
-async function onPeer(
+async function withPeer(
   servers: Servers | undefined,
   work: (fixture: Fixture) => Promise<void>,
 ): Promise<void> {
@@ -29,9 +36,9 @@ async function receive(fixture: Fixture): Promise<Delivery> {
   return (await subscription.receive(1, 30_000))[0]!;
 }
 
-/** Checks the fields and the typed properties of a published envelope. */
+/** A published envelope is stored unchanged, with the expected fields and typed properties. */
 export const checkServiceBusProjection: CaseCheck = ({ value }, suite, servers) =>
-  onPeer(servers, async (fixture) => {
+  withPeer(servers, async (fixture) => {
     const body = suite.read(string(value, "envelope_file"));
     await (await fixture.transport()).publish(fixture.queue, [{ body }]);
     const stored = await fixture.call("take", fixture.queue);
@@ -40,11 +47,14 @@ export const checkServiceBusProjection: CaseCheck = ({ value }, suite, servers) 
     assert.deepEqual(stored.properties, { ...record(value, "application_properties") });
   });
 
-/** Checks the count as a value, and as the AMQP header field, which is one lower. */
+/**
+ * A delivery count gives the expected attempts, both directly and on a received message. The AMQP
+ * header field is one lower than the suite's `delivery_count`.
+ */
 export const checkServiceBusCount: CaseCheck = async (item, suite, servers) => {
   await checkServiceBusAttempts(item, suite, servers);
   const { value } = item;
-  await onPeer(servers, async (fixture) => {
+  await withPeer(servers, async (fixture) => {
     await fixture.store(SAMPLE_BODY, {}, Math.max(0, number(value, "delivery_count") - 1));
     const { counting } = await receive(fixture);
     assert.equal(
@@ -54,31 +64,40 @@ export const checkServiceBusCount: CaseCheck = async (item, suite, servers) => {
   });
 };
 
-/** Checks the gate on a value, and on its AMQP forms. An integer is sent with 32 and with 64 bits. */
+/**
+ * The version gate gives the expected result for a version, both directly and on a received
+ * message. An integer is sent in both its 32-bit and 64-bit AMQP encodings.
+ */
 export const checkServiceBusGate: CaseCheck = async (item, suite, servers) => {
   await checkGate(item, suite, servers);
   const { value, absent, expect } = item.value;
-  const forms = typeof value === "number" && Number.isInteger(value)
+  const encodings = typeof value === "number" && Number.isInteger(value)
     ? [rhea.types.wrap_int(value), rhea.types.wrap_long(value)]
     : [value];
-  for (const form of forms) {
-    await onPeer(servers, async (fixture) => {
+  for (const [index, encoded] of encodings.entries()) {
+    await withPeer(servers, async (fixture) => {
       await fixture.store(
         SAMPLE_BODY,
-        absent ? {} : { application_properties: { "bq-schema-version": form } },
+        absent ? {} : { application_properties: { "bq-schema-version": encoded } },
       );
       const { schemaVersion } = await receive(fixture);
-      assert.equal(versionGate(schemaVersion), expect === "decode" ? "pass" : "gated");
+      assertSameJson(
+        versionGate(schemaVersion),
+        expect === "decode" ? "pass" : "gated",
+        `the gate's result for encoding ${index + 1} of ${encodings.length}`,
+      );
     });
   }
 };
 
-/** Checks where a worker puts gated messages. */
+/**
+ * A worker leaves gated messages only in the queue that the outcome implies, and none stays locked.
+ */
 export const checkServiceBusVersionGate: CaseCheck = async (item, suite, servers) => {
   await checkVersionGate("asb")(item, suite, servers);
   const bodies = gatedBodies(item);
   const outcome = string(record(item.value, "expect"), "outcome");
-  await onPeer(servers, async (fixture) => {
+  await withPeer(servers, async (fixture) => {
     const { queue, dead, subQueue } = fixture;
     for (const body of bodies) {
       await fixture.store(body, { application_properties: { "bq-schema-version": 2 } });
@@ -87,16 +106,17 @@ export const checkServiceBusVersionGate: CaseCheck = async (item, suite, servers
     const { bq, seen } = fixture.client(gatedOptions(item.value));
     await bq.consume({ maxMessages: bodies.length, waitMs: 30_000 });
     await bq.close();
-    assert.equal(seen.of("gated").length, bodies.length);
-    for (
-      const [place, entity] of Object.entries({ unsettled: queue, dlq_raw: dead, native: subQueue })
-    ) {
-      assert.deepEqual(
+
+    assertSameJson(seen.of("gated").length, bodies.length, "the number of 'gated' events");
+    const entityByOutcome = { unsettled: queue, dlq_raw: dead, native: subQueue };
+    for (const [entityOutcome, entity] of Object.entries(entityByOutcome)) {
+      assertSameJson(
         (await fixture.bodies(entity)).sort(),
-        place === outcome ? bodies.toSorted() : [],
-        place,
+        entityOutcome === outcome ? bodies.toSorted() : [],
+        `the content of ${entity} (outcome '${entityOutcome}')`,
       );
     }
-    assert.equal((await fixture.call("state", queue)).locked, 0);
+    const { locked } = await fixture.call("state", queue);
+    assert.equal(locked, 0, `${locked} messages are still locked`);
   });
 };

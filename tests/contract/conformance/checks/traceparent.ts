@@ -1,5 +1,5 @@
 /**
- * Where a consumer's trace comes from: the section `traceparent`.
+ * Checks the conformance section `traceparent` against `otel/traceparent.ts` and `otel/ids.ts`.
  *
  * @module
  */
@@ -9,12 +9,15 @@ import { parseTraceparent, traceIdOf } from "../../../../otel/mod.ts";
 import { record } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 
-/** Contract: C248. */
+/**
+ * A valid `traceparent` supplies the consumer's trace id, parent span and flags. Without one, the
+ * trace id is derived from the envelope's `trace_id`. Contract: C248.
+ */
 export const checkTraceparent: CaseCheck = async (item) => {
   const { mode, traceparent, trace_id } = item.value;
-  assert.equal(mode, "extract", "the mode");
+  assert.equal(mode, "extract", `unknown mode '${mode}'`);
   const parent = parseTraceparent(traceparent as string | null);
-  const found = parent === null
+  const extracted = parent === null
     ? { source: "trace_id", trace_id_hex: await traceIdOf(trace_id as string) }
     : {
       source: "traceparent",
@@ -22,5 +25,5 @@ export const checkTraceparent: CaseCheck = async (item) => {
       parent_span_id: parent.spanId,
       flags: parent.traceFlags.toString(16).padStart(2, "0"),
     };
-  assert.deepEqual(found, record(item.value, "expect"));
+  assert.deepEqual(extracted, record(item.value, "expect"));
 };

@@ -1,18 +1,20 @@
 /**
- * Checks the validation of a body: the sections `identity_verdict` and `kafka_poison`.
+ * Checks the conformance sections `identity_verdict` and `kafka_poison` against `core/identity.ts`
+ * and `core/reading.ts`.
+ *
+ * A body's _status_ is `ok`, `no_identity` (it has no URN) or `poison` (it is malformed).
  *
  * @module
  */
 
-import assert from "node:assert/strict";
 import { bytes } from "../../../fixtures/bytes.ts";
 import { identityVerdict } from "../../../../core/identity.ts";
 import { readEnvelope } from "../../../../core/reading.ts";
-import { member, string } from "../json.ts";
+import { assertSameJson, member, string } from "../json.ts";
 import type { CaseCheck } from "../run.ts";
 import type { SuiteCase } from "../suite.ts";
 
-/** The raw body of a case: text, or base64 where the bytes are not UTF-8. */
+/** Returns a case's body. The suite stores it as text, or as base64 if it is not UTF-8. */
 export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
   if (member(value, "body_base64") === undefined) {
     return bytes(string(value, "body"));
@@ -23,29 +25,35 @@ export function rawBody({ value }: Pick<SuiteCase, "value">): Uint8Array {
   );
 }
 
-/** Validates the bytes, and checks that the text and the worker's reading give the same status. */
-function statusOf(item: SuiteCase): string {
+/**
+ * Returns the status of the body's bytes, and asserts that the worker's validation and the body as
+ * a string give the same status.
+ */
+function assertConsistentStatus(item: SuiteCase): string {
   const body = rawBody(item);
   const { verdict: status, cause } = identityVerdict(body);
-  assert.equal(typeof cause, "string", "the cause is no string");
-  assert.equal(readEnvelope(body).validate().status, status, "the worker's status differs");
+  assertSameJson(typeof cause, "string", "the type of the cause");
+  assertSameJson(readEnvelope(body).validate().status, status, "the worker's status");
   if (Object.hasOwn(item.value, "body")) {
-    assert.equal(
+    assertSameJson(
       identityVerdict(string(item.value, "body")).verdict,
       status,
-      "text and bytes differ",
+      "the status of the body as a string",
     );
   }
   return status;
 }
 
-/** Section `kafka_poison`: all three statuses are distinguished. Contract: C44–C48, K53. */
+/** Section `kafka_poison`: the body has exactly the expected status. Contract: C44–C48, K53. */
 export const checkThreeStatuses: CaseCheck = (item) => {
-  assert.equal(statusOf(item), string(item.value, "expect"), "the status");
+  assertSameJson(assertConsistentStatus(item), string(item.value, "expect"), "the status");
 };
 
-/** Section `identity_verdict`: what is not `ok` takes the poison route. Contract: C44–C48, G10. */
+/**
+ * Section `identity_verdict`: the body has the expected status, where `no_identity` counts as
+ * `poison`. Contract: C44–C48, G10.
+ */
 export const checkIdentityVerdict: CaseCheck = (item) => {
-  const status = statusOf(item) === "ok" ? "ok" : "poison";
-  assert.equal(status, string(item.value, "expect"), "the status");
+  const status = assertConsistentStatus(item) === "ok" ? "ok" : "poison";
+  assertSameJson(status, string(item.value, "expect"), "the status");
 };

@@ -214,7 +214,8 @@ function assertOutcome(delivery: Outcome, expected: JsonRecord): void {
     assertSameJson(delivery && latinText(delivery.body), utf8(body), "the delivered body");
   }
   const reported = member(expected, "reported_attempts");
-  if (reported !== undefined && delivery) {
+  if (reported !== undefined) {
+    assert.ok(delivery, "the step expects reported_attempts, but nothing was delivered");
     const reconciled = reconcile(readEnvelope(delivery.body).attempts, delivery.counting);
     assertSameJson(reconciled + 1, reported, "the reported attempt number");
   }

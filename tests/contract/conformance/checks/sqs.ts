@@ -180,6 +180,11 @@ async function assertWorkerSettlesGated(
           failures >= bodies.length,
           `${failures} 'writeFailed' events for ${bodies.length} messages`,
         );
+        // Neither the failed write nor `close()` requeues a message. A lease renewal is allowed.
+        const requeues = fixture.inputsOf("ChangeMessageVisibilityBatch")
+          .flatMap(({ Entries }) => Entries as Record<string, unknown>[])
+          .filter((entry) => entry["VisibilityTimeout"] === 0);
+        assert.deepEqual({ requeues }, { requeues: [] });
       } else {
         assert.deepEqual(
           { visibilityCalls: fixture.inputsOf("ChangeMessageVisibilityBatch") },

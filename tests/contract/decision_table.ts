@@ -1,18 +1,26 @@
 /**
- * Runs a decision table that is written down as a table. A column says which options are set, a row
- * what happened at which delivery of three (`1/3`), and a cell what `decide` must answer:
+ * Turns a decision table, written as text, into tests of `decide` (`runtime/delivery/decide.ts`).
  *
- * | Cell                                  | Meaning                                             |
- * | ------------------------------------- | --------------------------------------------------- |
- * | `ack`, `drop`                         | acknowledged after success, or given up             |
- * | `retry n`                             | delivered again with n counted attempts             |
- * | `failed n`, `unknown_urn n`, `poison n` | a record with that reason and `dead_letter.attempts` |
- * | `raw`                                 | the body itself on the dead-letter queue            |
- * | `native`                              | the broker's own dead-letter place                  |
- * | `release`, `return`, `leave`          | as the settlements                                     |
- * | `+1s`                                 | delayed locally first                               |
+ * A _row_ names the outcome of a delivery, and `1/3` means the first of three attempts. "Fails for
+ * good" is a `NonRetriableError`, "gated" is an unsupported schema version in the broker's
+ * metadata, and "write fails" means that a retry copy or a dead letter could not be published.
  *
- * A row with one cell says the same for all columns. Bodies, names and blocks are checked beside.
+ * A _column_ names the options. `on` and `off` set `deadLetter`, and `null` is `on` with
+ * `deadLetterQueue: null`. `delete`, `release` and `dead_letter` set `onUnknownUrn`.
+ *
+ * A _cell_ is the expected decision. If a row has only one cell, it applies to every column.
+ *
+ * | Cell                                    | Meaning                                           |
+ * | --------------------------------------- | ------------------------------------------------- |
+ * | `ack`, `drop`                           | acknowledged after a success, or without one      |
+ * | `retry n`                               | retried with an attempt count of n                |
+ * | `failed n`, `unknown_urn n`, `poison n` | dead-lettered with that reason and n attempts     |
+ * | `raw`                                   | dead-lettered with the body unchanged             |
+ * | `native`                                | moved to the broker's own dead-letter queue       |
+ * | `release`, `return`, `leave`            | the settlement of that name                       |
+ * | `+1s`                                   | the worker waits for one second before it settles |
+ *
+ * The tests also check the body of each retry copy, and the body and queue of each dead letter.
  *
  * @module
  */
@@ -37,14 +45,14 @@ import {
   subjectWith,
 } from "./decisions.ts";
 
-const POISON = '{"x":1}';
-const GATED = '{ "job": "urn:babel:shop:paid", "meta": { "schema_version": 2 } }\n';
+const POISON_BODY = '{"x":1}';
+const GATED_BODY = '{ "job": "urn:babel:shop:paid", "meta": { "schema_version": 2 } }\n';
 
-/** The names that every record of a table must contain. */
+/** The queue names expected for the dead letters of a table. */
 export interface RecordNames {
   /** The dead-letter queue of `shop-eu`. */
   readonly deadLetterQueue: string;
-  /** `original_queue` of a readable message. */
+  /** The `original_queue` in the dead letter of a readable message. */
   readonly originalQueue: string;
 }
 
@@ -55,46 +63,59 @@ export function decisionTable(
   names: RecordNames,
   table: string,
 ): void {
-  const [header, ...rows] = table.trim().split("\n").map(cells);
-  assert(header !== undefined && rows.length > 0);
+  const [header, ...rows] = table.trim().split("\n").map(splitCells);
+  assert(header !== undefined && rows.length > 0, `the table for ${broker} has no rows`);
   for (const [label = "", ...row] of rows) {
-    test(`decide() on ${broker}: ${label}`, () => {
-      const wanted = row.length === 1 ? header.slice(1).map(() => row[0]) : row;
-      assert.equal(wanted.length, header.length - 1, "the row has a cell for each column");
+    test(`decide() on ${broker} settles '${label}' as the decision table specifies`, () => {
+      const expected = row.length === 1 ? header.slice(1).map(() => row[0]) : row;
+      assert.equal(
+        expected.length,
+        header.length - 1,
+        `the row has ${row.length} cells for ${header.length - 1} columns`,
+      );
       header.slice(1).forEach((column, index) => {
-        const what = `${label}, ${column}`;
-        const { outcome, delivery } = happening(label);
+        const what = `row '${label}', column '${column}'`;
+        const { outcome, delivery } = parseRowLabel(label);
         const decision = decide(outcome, delivery, policy, columnOptions(column));
-        assert.equal(describeDecision(outcome, decision), wanted[index], what);
-        assert.equal(decision.requestedMs, undefined, what);
-        checkBytes(what, outcome, delivery, decision.settlement, names);
+        const actual = describeDecision(outcome, decision);
+        assert.equal(
+          actual,
+          expected[index],
+          `${what}: got '${actual}', expected '${expected[index]}'`,
+        );
+        assert.equal(
+          decision.requestedMs,
+          undefined,
+          `${what}: a delay of ${decision.requestedMs} ms was shortened`,
+        );
+        assertSettlementContents(what, outcome, delivery, decision.settlement, names);
       });
     });
   }
 }
 
-function cells(line: string): string[] {
+function splitCells(line: string): string[] {
   return line.split("|").slice(1, -1).map((cell) => cell.trim());
 }
 
-/** `delete on` = strategy delete, dead-lettering on; `null` = dead-lettering on, but opted out. */
+/** Converts a column heading, such as `delete on`, to options. */
 function columnOptions(column: string): DecideOptions {
-  const set: { -readonly [K in keyof DecideOptions]?: DecideOptions[K] } = {};
+  const options: { -readonly [K in keyof DecideOptions]?: DecideOptions[K] } = {};
   for (const word of column.split(" ")) {
-    if (word === "on" || word === "off") set.deadLetter = word === "on";
-    else if (word === "null") Object.assign(set, { deadLetter: true, deadLetterQueue: null });
+    if (word === "on" || word === "off") options.deadLetter = word === "on";
+    else if (word === "null") Object.assign(options, { deadLetter: true, deadLetterQueue: null });
     else if (word === "delete" || word === "release" || word === "dead_letter") {
-      set.onUnknownUrn = word;
+      options.onUnknownUrn = word;
     } else assert.fail(`unknown column '${column}'`);
   }
-  return optionsWith(set);
+  return optionsWith(options);
 }
 
-function happening(label: string): { outcome: Outcome; delivery: Subject } {
-  const [, what = "", at] = /^(.*?)(?: (\d)\/3)?$/.exec(label) ?? [];
-  const reconciled = at === undefined ? 0 : Number(at) - 1;
+function parseRowLabel(label: string): { outcome: Outcome; delivery: Subject } {
+  const [, situation = "", attempt] = /^(.*?)(?: (\d)\/3)?$/.exec(label) ?? [];
+  const reconciled = attempt === undefined ? 0 : Number(attempt) - 1;
   const readable = subjectWith({ reconciled });
-  switch (what) {
+  switch (situation) {
     case "ok":
       return { outcome: { kind: "handled" }, delivery: readable };
     case "fails":
@@ -111,12 +132,12 @@ function happening(label: string): { outcome: Outcome; delivery: Subject } {
     case "poison":
       return {
         outcome: { kind: "poison", cause: "no identity" },
-        delivery: subjectWith({ reconciled, body: bytes(POISON), metaQueue: null }),
+        delivery: subjectWith({ reconciled, body: bytes(POISON_BODY), metaQueue: null }),
       };
     case "gated":
       return {
         outcome: { kind: "gated", version: "2" },
-        delivery: subjectWith({ reconciled, body: bytes(GATED), metaQueue: null }),
+        delivery: subjectWith({ reconciled, body: bytes(GATED_BODY), metaQueue: null }),
       };
     case "write fails":
       return { outcome: { kind: "writeFailed" }, delivery: readable };
@@ -127,7 +148,8 @@ function happening(label: string): { outcome: Outcome; delivery: Subject } {
   }
 }
 
-function checkBytes(
+/** Checks the contents of a retry or a dead letter. `what` names the cell in a failure. */
+function assertSettlementContents(
   what: string,
   outcome: Outcome,
   delivery: Subject,
@@ -135,36 +157,44 @@ function checkBytes(
   names: RecordNames,
 ): void {
   if (settlement.kind === "retry") {
-    const wanted = outcome.kind === "poison" ? POISON : openEnvelope(settlement.attempts) + "}";
-    assert.equal(text(settlement.body), wanted, what);
-    assert.equal(settlement.delayMs, 0, what);
+    const expected = outcome.kind === "poison"
+      ? POISON_BODY
+      : openEnvelope(settlement.attempts) + "}";
+    assert.equal(text(settlement.body), expected, `${what}: the copy is ${text(settlement.body)}`);
+    assert.equal(settlement.delayMs, 0, `${what}: the delay is ${settlement.delayMs} ms`);
   }
   if (settlement.kind !== "deadLetter") return;
-  assert.equal(settlement.queue, names.deadLetterQueue, what);
-  const found = text(settlement.record);
+  assert.equal(
+    settlement.queue,
+    names.deadLetterQueue,
+    `${what}: the queue is ${settlement.queue}`,
+  );
+  const record = text(settlement.record);
+  const failureMessage = `${what}: the dead letter is ${record}`;
   switch (settlement.reason) {
     case "gated":
-      assert.equal(found, GATED, what);
+      assert.equal(record, GATED_BODY, failureMessage);
       break;
     case "poison": {
-      const error = /"error":"(Undecodable BabelQueue body: .*?)","exception"/.exec(found)?.[1];
-      assert(error !== undefined, what);
+      const error = /"error":"(Undecodable BabelQueue body: .*?)","exception"/.exec(record)?.[1];
+      assert(error !== undefined, failureMessage);
       const block = { error, exception: "BabelQueueError" };
-      const end = blockText("poison", block, RECEIVED_FROM, delivery.reconciled);
-      assert.equal(found, `{"x":1,${end}}`, what);
+      const lastMember = blockText("poison", block, RECEIVED_FROM, delivery.reconciled);
+      assert.equal(record, `{"x":1,${lastMember}}`, failureMessage);
       break;
     }
     default: {
-      const counted = /"attempts":(\d+)/.exec(found)?.[1];
-      const attempts = Number(counted);
-      // Written on first sight by the strategy, or counted on the failure route.
-      const direct = attempts === delivery.reconciled;
-      assert(direct || attempts === delivery.reconciled + 1, what);
-      const error = "error" in outcome && !direct
+      const attemptsText = /"attempts":(\d+)/.exec(record)?.[1];
+      const attempts = Number(attemptsText);
+      // A failure uses an attempt and records its error. Dead-lettering an unknown URN with
+      // `onUnknownUrn: "dead_letter"` does neither.
+      const usedNoAttempt = attempts === delivery.reconciled;
+      assert(usedNoAttempt || attempts === delivery.reconciled + 1, failureMessage);
+      const error = "error" in outcome && !usedNoAttempt
         ? { error: (outcome.error as Error).message, exception: (outcome.error as Error).name }
         : { error: null, exception: null };
-      const end = blockText(settlement.reason, error, names.originalQueue, attempts);
-      assert.equal(found, `${openEnvelope(attempts)},${end}}`, what);
+      const lastMember = blockText(settlement.reason, error, names.originalQueue, attempts);
+      assert.equal(record, `${openEnvelope(attempts)},${lastMember}}`, failureMessage);
     }
   }
 }

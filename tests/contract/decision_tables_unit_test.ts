@@ -1,6 +1,13 @@
 /**
- * The decision tables of the contract, row by row and column by column. `decision_table.ts` says
- * how to read them. Contract: C140.
+ * Tests `decide` (`runtime/delivery/decide.ts`) against each broker's decision table in
+ * `docs/contract/`. Contract: C140.
+ *
+ * A row is the outcome of a delivery, where `1/3` means the first of three attempts. A column is a
+ * set of options: `onUnknownUrn`, if set, and then `deadLetter` (`on`, `off`) or `deadLetterQueue`
+ * (`null`). A cell is the expected settlement with its attempt count, and a single cell applies to
+ * every column. `decision_table.ts` has the full legend.
+ *
+ * Every message is received from `shop-eu`. If it is readable, its `meta.queue` is `shop`.
  *
  * @module
  * @level unit
@@ -10,13 +17,16 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { decisionTable, type RecordNames } from "./decision_table.ts";
 import { POLICIES } from "./decisions.ts";
 
-/** The names that most brokers give. */
-const DOTTED: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop" };
+/** On most brokers, `original_queue` is the envelope's `meta.queue`. */
+const ORIGIN_IS_META_QUEUE: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop" };
 
-/** Kafka, SQS and Service Bus name the queue that the message came from. */
-const RECEIVED: RecordNames = { deadLetterQueue: "shop-eu.dlq", originalQueue: "shop-eu" };
+/** On Kafka, SQS and Service Bus, `original_queue` is the queue that the message came from. */
+const ORIGIN_IS_SOURCE_QUEUE: RecordNames = {
+  deadLetterQueue: "shop-eu.dlq",
+  originalQueue: "shop-eu",
+};
 
-function of(name: string): SettlementPolicy {
+function policyOf(name: string): SettlementPolicy {
   const policy = POLICIES[name];
   if (policy === undefined) throw new Error(`no policy '${name}'`);
   return policy;
@@ -24,8 +34,8 @@ function of(name: string): SettlementPolicy {
 
 decisionTable(
   "memory",
-  of("memory"),
-  DOTTED,
+  policyOf("memory"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -43,8 +53,8 @@ decisionTable(
 
 decisionTable(
   "redis legacy",
-  of("redis legacy"),
-  DOTTED,
+  policyOf("redis legacy"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on  | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -62,8 +72,8 @@ decisionTable(
 
 decisionTable(
   "redis zset",
-  of("redis zset"),
-  DOTTED,
+  policyOf("redis zset"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -81,8 +91,8 @@ decisionTable(
 
 decisionTable(
   "rabbitmq",
-  of("rabbitmq"),
-  DOTTED,
+  policyOf("rabbitmq"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -100,8 +110,8 @@ decisionTable(
 
 decisionTable(
   "sqs",
-  of("sqs"),
-  { ...RECEIVED, deadLetterQueue: "shop-eu-dlq" },
+  policyOf("sqs"),
+  { ...ORIGIN_IS_SOURCE_QUEUE, deadLetterQueue: "shop-eu-dlq" },
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -121,8 +131,8 @@ decisionTable(
 
 decisionTable(
   "service bus",
-  of("service bus"),
-  RECEIVED,
+  policyOf("service bus"),
+  ORIGIN_IS_SOURCE_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on  | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -142,8 +152,8 @@ decisionTable(
 
 decisionTable(
   "pulsar shared",
-  of("pulsar shared"),
-  DOTTED,
+  policyOf("pulsar shared"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -163,8 +173,8 @@ decisionTable(
 
 decisionTable(
   "pulsar exclusive",
-  of("pulsar exclusive"),
-  DOTTED,
+  policyOf("pulsar exclusive"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -184,8 +194,8 @@ decisionTable(
 
 decisionTable(
   "kafka",
-  of("kafka"),
-  RECEIVED,
+  policyOf("kafka"),
+  ORIGIN_IS_SOURCE_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -205,8 +215,8 @@ decisionTable(
 
 decisionTable(
   "kafka without tiers",
-  of("kafka without tiers"),
-  RECEIVED,
+  policyOf("kafka without tiers"),
+  ORIGIN_IS_SOURCE_QUEUE,
   `
 |                    | on            | off        | null       | delete on | delete off | release on    | release off | dead_letter off | dead_letter null |
 | ok                 | ack |
@@ -226,8 +236,8 @@ decisionTable(
 
 decisionTable(
   "artemis",
-  of("artemis"),
-  DOTTED,
+  policyOf("artemis"),
+  ORIGIN_IS_META_QUEUE,
   `
 |                    | on            | off     | null    | delete on | delete off | release on | release off | dead_letter off | dead_letter null |
 | ok                 | ack |

@@ -1,5 +1,8 @@
 /**
- * The values that every test of `decide` starts from.
+ * Shared inputs and helpers for tests of `decide` (`runtime/delivery/decide.ts`).
+ *
+ * A _policy_ describes how a broker settles messages. A _subject_ is the delivery to settle, and
+ * its `reconciled` is the number of earlier deliveries.
  *
  * @module
  */
@@ -16,7 +19,7 @@ import { rabbitmqPolicy } from "../../transports/rabbitmq/policy.ts";
 import { redisPolicy } from "../../transports/redis/policy.ts";
 import { sqsPolicy } from "../../transports/sqs/policy.ts";
 
-/** Every policy that the library ships, each mode of a broker by itself. */
+/** The brokers' policies, with a separate entry for each mode of a broker. */
 export const POLICIES: Readonly<Record<string, SettlementPolicy>> = {
   "memory": memoryPolicy(),
   "redis legacy": redisPolicy({ layout: "legacy" }),
@@ -33,13 +36,13 @@ export const POLICIES: Readonly<Record<string, SettlementPolicy>> = {
   "artemis": artemisPolicy(),
 };
 
-/** Time of every decision. */
+/** The current time that is passed to `decide`. */
 export const NOW_MS = 1_760_000_005_000;
 
-/** Queue that deliveries come from; `meta.queue` says `shop`, so that the two cannot be mixed up. */
+/** The deliveries' queue. It differs from `meta.queue` (`shop`), so that tests catch a mix-up. */
 export const RECEIVED_FROM = "shop-eu";
 
-/** A canonical body with these attempts, ending before the closing brace. */
+/** Returns a canonical body without its closing brace, so that a test can append members. */
 export function openEnvelope(attempts: number): string {
   return '{"job":"urn:babel:shop:paid","trace_id":"11111111-2222-4333-8444-555555555555",' +
     '"data":{"id":7,"tags":[],"n":12345678901234567890},' +
@@ -47,7 +50,7 @@ export function openEnvelope(attempts: number): string {
     `"schema_version":1,"created_at":1760000000123,"vendor_flag":true},"attempts":${attempts}`;
 }
 
-/** A delivery of a canonical body, unless overridden. */
+/** Returns a delivery. By default, its body is canonical, with `attempts` equal to `reconciled`. */
 export function subjectWith(overrides: Partial<Subject> = {}): Subject {
   const reconciled = overrides.reconciled ?? 0;
   return {
@@ -61,7 +64,7 @@ export function subjectWith(overrides: Partial<Subject> = {}): Subject {
   };
 }
 
-/** The defaults of the library, unless overridden. */
+/** Returns options for `decide`: by default three attempts, no dead-lettering and no backoff. */
 export function optionsWith(overrides: Partial<DecideOptions> = {}): DecideOptions {
   return {
     maxAttempts: 3,
@@ -72,7 +75,7 @@ export function optionsWith(overrides: Partial<DecideOptions> = {}): DecideOptio
   };
 }
 
-/** The default backoff, unless overridden. */
+/** Returns retry options: by default no backoff, and a limit of 30 s on waiting in the worker. */
 export function backoffWith(
   overrides: Partial<DecideOptions["retry"]> = {},
 ): DecideOptions["retry"] {
@@ -86,7 +89,7 @@ export function backoffWith(
   };
 }
 
-/** One decision in a few words, for instance `retry 1 +1s` or `failed 3`. */
+/** Formats a decision as a cell of `decision_table.ts`, such as `retry 1 +1s` or `failed 3`. */
 export function describeDecision(outcome: Outcome, { settlement, localDelayMs }: Decision): string {
   const localDelay = localDelayMs === 0 ? "" : ` +${localDelayMs / 1000}s`;
   switch (settlement.kind) {
@@ -105,7 +108,7 @@ export function describeDecision(outcome: Outcome, { settlement, localDelayMs }:
   }
 }
 
-/** The `dead_letter` member of a record. */
+/** Returns the `dead_letter` member of a dead letter's body. */
 export function blockOf(record: Uint8Array): { readonly [member: string]: unknown } {
   return JSON.parse(text(record)).dead_letter;
 }

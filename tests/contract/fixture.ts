@@ -1,5 +1,6 @@
 /**
- * A worker on the memory transport, its clock standing still, for the worked cases that need one.
+ * Sets up a client on the memory transport with a fake clock, for the contract's test vectors that
+ * need a worker.
  *
  * @module
  */
@@ -27,23 +28,27 @@ import { SAMPLE_URN } from "./vectors.ts";
 
 export { QUEUE };
 
-/** A worker under test. */
+/** The client under test, and what it has done so far. */
 export interface Fixture {
   readonly bq: BabelQueue;
   readonly transport: MemoryTransport;
+  /** The events that the client has emitted. */
   readonly seen: Recorder;
-  /** Data and attempt of every handler call. */
+  /** The data and the attempt number of every handler call. */
   readonly calls: (readonly [data: JsonObject | null, attempt: number])[];
 }
 
 /** The dead-letter queue of {@linkcode QUEUE}. */
 export const DLQ: string = `${QUEUE}.dlq`;
 
-/** Runs a worker's test on {@linkcode QUEUE}, its handler for U recording and then doing `handler`. */
+/**
+ * Runs `work` with a client on {@linkcode QUEUE}, and then closes the client. Unless `handler` is
+ * null, it is registered for `SAMPLE_URN`, and its calls are recorded.
+ */
 export async function withFixture(
   options: BabelQueueOptions,
   handler: Handler<JsonObject> | null,
-  work: (bench: Fixture) => Promise<void>,
+  work: (fixture: Fixture) => Promise<void>,
   transport: MemoryTransport = memory(),
 ): Promise<void> {
   const seen = recorder();
@@ -70,14 +75,14 @@ export const failingHandler: Handler<JsonObject> = () => {
   throw new Error("boom");
 };
 
-/** The bodies on a queue, oldest first. */
+/** Returns the bodies on a queue, oldest first. */
 export async function queuedBodies(transport: MemoryTransport, queue: string): Promise<string[]> {
   const found: Peeked[] = [];
   for await (const message of transport.peek(queue)) found.push(message);
   return found.map(({ body }) => text(body));
 }
 
-/** The memory transport with settles that can be made to fail before they do anything. */
+/** Returns a memory transport whose settlements fail, with no effect, if `fault` gives an error. */
 export function memoryWithFailingSettles(
   fault: (settlement: Settlement) => Error | undefined,
 ): MemoryTransport {
@@ -96,7 +101,7 @@ export function memoryWithFailingSettles(
   return transport;
 }
 
-/** The memory transport with what other brokers add to a delivery, and with their rules. */
+/** Returns a memory transport that imitates another broker's delivery fields and policy. */
 export function memoryWithTraits(
   extra: Partial<Pick<Delivery, "schemaVersion" | "route">>,
   policy?: SettlementPolicy,
@@ -106,7 +111,7 @@ export function memoryWithTraits(
   transport.subscribe = async (queue, options) => {
     const subscription = await subscribe(queue, options);
     const receive = subscription.receive.bind(subscription);
-    // The same objects: a transport knows a delivery by its identity.
+    // Modify the deliveries in place, because the transport recognizes them by object identity.
     subscription.receive = async (max, waitMs) =>
       (await receive(max, waitMs)).map((delivery) => Object.assign(delivery, extra));
     return subscription;
@@ -114,7 +119,7 @@ export function memoryWithTraits(
   return Object.assign(transport, policy === undefined ? {} : { policy });
 }
 
-/** Works off what is there. */
+/** Consumes until the queue is empty. */
 export const UNTIL_EMPTY: ConsumeOptions = { waitMs: 0 };
-/** One delivery only. */
+/** Consumes at most one delivery. */
 export const ONE_DELIVERY: ConsumeOptions = { waitMs: 0, maxMessages: 1 };

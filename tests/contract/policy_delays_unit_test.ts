@@ -1,5 +1,13 @@
 /**
- * Tests the backoff and the delays of `decide` under each broker's policy.
+ * Tests the backoff formula (`retryDelayMs` in `runtime/api/retry.ts`), and how `decide`
+ * (`runtime/delivery/decide.ts`) delays a message under each broker's policy.
+ *
+ * If a broker cannot delay a message, the worker waits before it settles, which is a _local_ delay.
+ * `retry.maxLocalDelayMs` limits that wait, to 30 s unless a test sets it. If a limit shortens a
+ * delay, the decision reports the original delay as `requestedMs`. A _release_ requeues a message
+ * whose URN has no handler. `reconciled` is the number of earlier deliveries.
+ *
+ * `retryDelayMs` takes the retry options, the number of the failed attempt, and a random number.
  *
  * @module
  * @level unit
@@ -24,13 +32,13 @@ import {
   subjectWith,
 } from "./decisions.ts";
 
-const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
-const UNKNOWN: Outcome = {
+const FAILED: Outcome = { kind: "failed", error: new Error("boom") };
+const UNKNOWN_URN: Outcome = {
   kind: "unknown_urn",
   error: new UnknownUrnError("urn:babel:shop:paid", RECEIVED_FROM),
 };
 
-const DELAYS = [
+const NATIVELY_DELAYING = [
   "memory",
   "redis zset",
   "rabbitmq",
@@ -41,203 +49,264 @@ const DELAYS = [
 ];
 const LOCALLY_DELAYING = ["redis legacy", "service bus", "pulsar exclusive", "pulsar failover"];
 
-function on(
+function decisionOn(
   broker: string,
   outcome: Outcome,
   overrides: Partial<DecideOptions> = {},
-  reconciled = 0,
+  { reconciled }: { reconciled: number } = { reconciled: 0 },
 ): Decision {
   const policy = POLICIES[broker];
-  assert(policy !== undefined, broker);
+  assert(policy !== undefined, `no policy for '${broker}'`);
   return decide(outcome, subjectWith({ reconciled }), policy, optionsWith(overrides));
 }
 
-function delayOf({ settlement }: Decision): number {
-  assert(settlement.kind === "retry" || settlement.kind === "release", settlement.kind);
+function brokerDelayOf({ settlement }: Decision): number {
+  assert(
+    settlement.kind === "retry" || settlement.kind === "release",
+    `the settlement is '${settlement.kind}'`,
+  );
   return settlement.delayMs;
 }
 
 // Contract: C325.
-test("retryDelayMs() grows by the multiplier and stops at the maximum", () => {
-  const waits = (maxMs: number) =>
-    [1, 2, 3, 4].map((n) =>
-      retryDelayMs(backoffWith({ baseMs: 2_000, multiplier: 3, maxMs }), n, 0)
+test("retryDelayMs() grows by the multiplier up to maxMs, or without limit if maxMs is 0", () => {
+  const delaysWith = ({ maxMs }: { maxMs: number }): number[] =>
+    [1, 2, 3, 4].map((attempt) =>
+      retryDelayMs(backoffWith({ baseMs: 2_000, multiplier: 3, maxMs }), attempt, 0)
     );
-  assert.deepEqual(waits(10_000), [2_000, 6_000, 10_000, 10_000]);
-  assert.deepEqual(waits(0), [2_000, 6_000, 18_000, 54_000]);
-  assert.deepEqual([1, 2, 3].map((n) => retryDelayMs(backoffWith(), n, 0.9)), [0, 0, 0]);
+  assert.deepEqual(delaysWith({ maxMs: 10_000 }), [2_000, 6_000, 10_000, 10_000]);
+  assert.deepEqual(delaysWith({ maxMs: 0 }), [2_000, 6_000, 18_000, 54_000]);
 });
 
-test("retryDelayMs() draws evenly below the wait with full jitter", () => {
+test("retryDelayMs() is 0 for every attempt if baseMs is 0", () => {
+  const delays = [1, 2, 3].map((attempt) => retryDelayMs(backoffWith(), attempt, 0.9));
+  assert.deepEqual(delays, [0, 0, 0]);
+});
+
+test("retryDelayMs() scales the backoff by the random number only with full jitter", () => {
   const full = backoffWith({ baseMs: 4_000, jitter: "full" });
   assert.equal(retryDelayMs(full, 1, 0.25), 1_000);
   assert.equal(retryDelayMs(full, 1, 0), 0);
   assert.equal(retryDelayMs(backoffWith({ baseMs: 4_000 }), 1, 0.25), 4_000);
 });
 
-test("retryDelayMs() draws from the capped wait, not from the one before the cap", () => {
+test("retryDelayMs() applies maxMs before the jitter", () => {
   const retry = backoffWith({ baseMs: 1_000, multiplier: 10, maxMs: 8_000, jitter: "full" });
-  assert.equal(retryDelayMs(retry, 9, 0.5), 4_000);
+  assert.equal(retryDelayMs(retry, 9, 0.5), 8_000 * 0.5);
 });
 
 // Contract: C163.
 test("retryDelayMs() does not round", () => {
   assert.equal(retryDelayMs(backoffWith({ baseMs: 1.5 }), 1, 0), 1.5);
-  assert.equal(retryDelayMs(backoffWith({ baseMs: 500, multiplier: 3 }), 3, 0), 4_500);
+  assert.equal(retryDelayMs(backoffWith({ baseMs: 500, multiplier: 3 }), 3, 0), 500 * 3 ** 2);
 });
 
-test("retryDelayMs() stays a finite number when the factor overflows", () => {
-  const counted = Number.MAX_SAFE_INTEGER;
-  for (const jitter of ["none", "full"] as const) {
-    for (const random of [0, 0.5]) {
+/** With a multiplier of 2, the factor for this attempt overflows to `Infinity`. */
+const HUGE_ATTEMPT = Number.MAX_SAFE_INTEGER;
+
+for (const jitter of ["none", "full"] as const) {
+  for (const random of [0, 0.5]) {
+    test(`retryDelayMs() stays finite when the factor overflows (jitter ${jitter}, random ${random})`, () => {
       const growing = backoffWith({ baseMs: 1, multiplier: 2, jitter });
-      assert(Number.isFinite(retryDelayMs(growing, counted, random)));
-      assert.equal(retryDelayMs(backoffWith({ multiplier: 2, jitter }), counted, random), 0);
-    }
+      const delayMs = retryDelayMs(growing, HUGE_ATTEMPT, random);
+      assert(Number.isFinite(delayMs), `the delay is ${delayMs} ms`);
+      // Here `baseMs` is 0, and 0 * Infinity would be NaN.
+      assert.equal(retryDelayMs(backoffWith({ multiplier: 2, jitter }), HUGE_ATTEMPT, random), 0);
+    });
   }
-  assert.equal(
-    retryDelayMs(backoffWith({ baseMs: 1, multiplier: 2, maxMs: 60_000 }), counted, 0),
-    60_000,
-  );
+}
+
+test("retryDelayMs() returns maxMs when the factor overflows", () => {
+  const retry = backoffWith({ baseMs: 1, multiplier: 2, maxMs: 60_000 });
+  assert.equal(retryDelayMs(retry, HUGE_ATTEMPT, 0), 60_000);
 });
 
-for (const broker of DELAYS) {
+for (const broker of NATIVELY_DELAYING) {
   // Contract: C160, G47.
-  test(`decide() lets ${broker} delay a retry and a release`, () => {
+  test(`decide() passes the backoff of a retry to the broker on ${broker}`, () => {
     const retry = backoffWith({ baseMs: 2_000, multiplier: 3 });
-    const second = on(broker, BOOM, { retry }, 1);
-    assert.equal(second.localDelayMs, 0);
-    assert.equal(delayOf(second), 6_000);
-    assert.equal(second.requestedMs, undefined);
+    const secondFailure = decisionOn(broker, FAILED, { retry }, { reconciled: 1 });
+    assert.equal(secondFailure.localDelayMs, 0);
+    assert.equal(brokerDelayOf(secondFailure), 2_000 * 3);
+    assert.equal(secondFailure.requestedMs, undefined);
+  });
+
+  test(`decide() passes the delay of a release to the broker on ${broker}`, () => {
     const release = { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 7_000 } as const;
-    assert.equal(delayOf(on(broker, UNKNOWN, release)), 7_000);
-    assert.equal(on(broker, UNKNOWN, release).localDelayMs, 0);
-    assert.equal(delayOf(on(broker, UNKNOWN, { onUnknownUrn: "release" })), 0);
+    assert.equal(brokerDelayOf(decisionOn(broker, UNKNOWN_URN, release)), 7_000);
+    assert.equal(decisionOn(broker, UNKNOWN_URN, release).localDelayMs, 0);
+    assert.equal(brokerDelayOf(decisionOn(broker, UNKNOWN_URN, { onUnknownUrn: "release" })), 0);
   });
 }
 
 for (const broker of LOCALLY_DELAYING) {
   // Contract: C160, G47.
   test(`decide() delays a retry locally on ${broker}`, () => {
-    const delayed = on(broker, BOOM, { retry: backoffWith({ baseMs: 2_000 }) });
-    assert.equal(delayOf(delayed), 0);
+    const delayed = decisionOn(broker, FAILED, { retry: backoffWith({ baseMs: 2_000 }) });
+    assert.equal(brokerDelayOf(delayed), 0);
     assert.equal(delayed.localDelayMs, 2_000);
     assert.equal(delayed.requestedMs, undefined);
-    assert.equal(on(broker, BOOM).localDelayMs, 0);
+    assert.equal(decisionOn(broker, FAILED).localDelayMs, 0);
   });
 
-  test(`decide() cuts a local delay at retry.maxLocalDelayMs on ${broker} and says so`, () => {
-    const cut = on(broker, BOOM, { retry: backoffWith({ baseMs: 120_000 }) });
-    assert.equal(delayOf(cut), 0);
-    assert.equal(cut.localDelayMs, 30_000);
-    assert.equal(cut.requestedMs, 120_000);
-    const exact = on(broker, BOOM, {
+  test(`decide() shortens a local delay to retry.maxLocalDelayMs on ${broker}, and reports requestedMs`, () => {
+    const overLimit = decisionOn(broker, FAILED, { retry: backoffWith({ baseMs: 120_000 }) });
+    assert.equal(brokerDelayOf(overLimit), 0);
+    assert.equal(overLimit.localDelayMs, 30_000);
+    assert.equal(overLimit.requestedMs, 120_000);
+  });
+
+  test(`decide() keeps a local delay of exactly retry.maxLocalDelayMs on ${broker}`, () => {
+    const atLimit = decisionOn(broker, FAILED, {
       retry: backoffWith({ baseMs: 120_000, maxLocalDelayMs: 120_000 }),
     });
-    assert.equal(exact.localDelayMs, 120_000);
-    assert.equal(exact.requestedMs, undefined);
+    assert.equal(atLimit.localDelayMs, 120_000);
+    assert.equal(atLimit.requestedMs, undefined);
   });
 
-  test(`decide() delays a release locally on ${broker}: a second when no delay is set`, () => {
-    const release = { onUnknownUrn: "release" } as const;
-    const bare = on(broker, UNKNOWN, release);
-    assert.equal(bare.localDelayMs, 1_000);
-    assert.equal(delayOf(bare), 0);
-    assert.equal(bare.requestedMs, undefined);
-    const delayed = on(broker, UNKNOWN, { ...release, unknownUrnReleaseDelayMs: 45_000 });
-    assert.equal(delayed.localDelayMs, 30_000);
-    assert.equal(delayed.requestedMs, 45_000);
-    const short = on(broker, UNKNOWN, { ...release, retry: backoffWith({ maxLocalDelayMs: 200 }) });
-    assert.equal(short.localDelayMs, 200);
-    assert.equal(short.requestedMs, undefined);
+  // The default pause prevents a busy loop.
+  test(`decide() delays a release locally by 1 s on ${broker} if no delay is set`, () => {
+    const decision = decisionOn(broker, UNKNOWN_URN, { onUnknownUrn: "release" });
+    assert.equal(decision.localDelayMs, 1_000);
+    assert.equal(brokerDelayOf(decision), 0);
+    assert.equal(decision.requestedMs, undefined);
+  });
+
+  test(`decide() shortens unknownUrnReleaseDelayMs to retry.maxLocalDelayMs on ${broker}`, () => {
+    const decision = decisionOn(broker, UNKNOWN_URN, {
+      onUnknownUrn: "release",
+      unknownUrnReleaseDelayMs: 45_000,
+    });
+    assert.equal(decision.localDelayMs, 30_000);
+    assert.equal(decision.requestedMs, 45_000);
+  });
+
+  test(`decide() reports no requestedMs when it shortens a release's default pause on ${broker}`, () => {
+    const decision = decisionOn(broker, UNKNOWN_URN, {
+      onUnknownUrn: "release",
+      retry: backoffWith({ maxLocalDelayMs: 200 }),
+    });
+    assert.equal(decision.localDelayMs, 200);
+    assert.equal(decision.requestedMs, undefined);
   });
 }
 
-test("decide() leaves the delay to the tiers on kafka", () => {
-  const retry = backoffWith({ baseMs: 2_000 });
-  for (const outcome of [BOOM, { kind: "failed", error: new RetryAfterError(9_000) }] as const) {
-    const decision = on("kafka", outcome, { retry });
+// Kafka delays a message in _tiers_, retry topics with fixed delays.
+const DELAYS_IGNORED_ON_KAFKA: readonly { what: string; outcome: Outcome }[] = [
+  { what: "the backoff", outcome: FAILED },
+  {
+    what: "a RetryAfterError's delay",
+    outcome: { kind: "failed", error: new RetryAfterError(9_000) },
+  },
+];
+for (const { what, outcome } of DELAYS_IGNORED_ON_KAFKA) {
+  test(`decide() ignores ${what} on kafka, and leaves the delay to the tiers`, () => {
+    const decision = decisionOn("kafka", outcome, { retry: backoffWith({ baseMs: 2_000 }) });
     assert.equal(describeDecision(outcome, decision), "retry 1");
-    assert.equal(delayOf(decision), 0);
+    assert.equal(brokerDelayOf(decision), 0);
     assert.equal(decision.requestedMs, undefined);
-  }
-  const release = { onUnknownUrn: "release", unknownUrnReleaseDelayMs: 9_000 } as const;
-  assert.equal(delayOf(on("kafka", UNKNOWN, release)), 0);
-  assert.equal(on("kafka", UNKNOWN, release).localDelayMs, 0);
+  });
+}
+
+test("decide() ignores unknownUrnReleaseDelayMs on kafka, and leaves the delay to the tiers", () => {
+  const decision = decisionOn("kafka", UNKNOWN_URN, {
+    onUnknownUrn: "release",
+    unknownUrnReleaseDelayMs: 9_000,
+  });
+  assert.equal(brokerDelayOf(decision), 0);
+  assert.equal(decision.localDelayMs, 0);
 });
 
 // Contract: C161.
-test("decide() cuts a delay at 12 hours on sqs and says so (S21)", () => {
-  const cut = on("sqs", BOOM, { retry: backoffWith({ baseMs: 43_200_001 }) });
-  assert.equal(delayOf(cut), 43_200_000);
-  assert.equal(cut.requestedMs, 43_200_001);
-  const exact = on("sqs", BOOM, { retry: backoffWith({ baseMs: 43_200_000 }) });
-  assert.equal(delayOf(exact), 43_200_000);
-  assert.equal(exact.requestedMs, undefined);
-  const release = on("sqs", UNKNOWN, {
+test("decide() shortens a delay to 12 hours on sqs, and reports requestedMs (S21)", () => {
+  const overLimit = decisionOn("sqs", FAILED, { retry: backoffWith({ baseMs: 43_200_001 }) });
+  assert.equal(brokerDelayOf(overLimit), 43_200_000);
+  assert.equal(overLimit.requestedMs, 43_200_001);
+
+  const atLimit = decisionOn("sqs", FAILED, { retry: backoffWith({ baseMs: 43_200_000 }) });
+  assert.equal(brokerDelayOf(atLimit), 43_200_000);
+  assert.equal(atLimit.requestedMs, undefined);
+
+  const release = decisionOn("sqs", UNKNOWN_URN, {
     onUnknownUrn: "release",
     unknownUrnReleaseDelayMs: 50_000_000,
   });
-  assert.equal(delayOf(release), 43_200_000);
+  assert.equal(brokerDelayOf(release), 43_200_000);
   assert.equal(release.requestedMs, 50_000_000);
 });
 
-test("decide() cuts a delay on rabbitmq at what a delay queue can wait", () => {
-  const cut = on("rabbitmq", BOOM, { retry: backoffWith({ baseMs: 2 ** 32 }) });
-  assert.equal(delayOf(cut), 30 * 24 * 60 * 60 * 1_000);
-  assert.equal(cut.requestedMs, 2 ** 32);
+test("decide() shortens a delay on rabbitmq to 30 days, the limit of its delay queues", () => {
+  const overLimit = decisionOn("rabbitmq", FAILED, { retry: backoffWith({ baseMs: 2 ** 32 }) });
+  assert.equal(brokerDelayOf(overLimit), 30 * 24 * 60 * 60 * 1_000);
+  assert.equal(overLimit.requestedMs, 2 ** 32);
 });
 
-test("decide() never hands a broker a delay that no clock can add", () => {
-  for (const broker of DELAYS) {
-    const endless = on(broker, BOOM, {
+for (const broker of NATIVELY_DELAYING) {
+  test(`decide() shortens an overflowing backoff on ${broker}, so that it ends at a valid date`, () => {
+    // The backoff would be 10 ** 400 ms, which is more than a double can hold.
+    const decision = decisionOn(broker, FAILED, {
       maxAttempts: Number.MAX_SAFE_INTEGER,
       retry: backoffWith({ baseMs: 1, multiplier: 10 }),
-    }, 400);
-    const end = subjectWith().nowMs + delayOf(endless);
-    assert(Number.isSafeInteger(end), broker);
-    assert(!Number.isNaN(new Date(end).getTime()), broker);
-    assert(endless.requestedMs !== undefined && endless.requestedMs > delayOf(endless), broker);
-  }
-});
+    }, { reconciled: 400 });
+    const delayMs = brokerDelayOf(decision);
+    const dueAtMs = subjectWith().nowMs + delayMs;
+    assert(Number.isSafeInteger(dueAtMs), `${dueAtMs} is not a safe integer`);
+    assert(!Number.isNaN(new Date(dueAtMs).getTime()), `${dueAtMs} is not a valid date`);
+    assert(
+      decision.requestedMs !== undefined && decision.requestedMs > delayMs,
+      `requestedMs is ${decision.requestedMs} for a delay of ${delayMs} ms`,
+    );
+  });
+}
 
 test("decide() rounds a delay up to whole milliseconds", () => {
   const retry = backoffWith({ baseMs: 1_000, jitter: "full", multiplier: 1.1 });
   const { settlement } = decide(
-    BOOM,
+    FAILED,
     subjectWith({ random: 0.3333 }),
     POLICIES["memory"] ?? assert.fail(),
     optionsWith({ retry }),
   );
-  assert(settlement.kind === "retry");
+  assert(settlement.kind === "retry", `the settlement is '${settlement.kind}'`);
+  // The jitter scales 1,000 ms to 333.3 ms.
   assert.equal(settlement.delayMs, 334);
 });
 
-test("decide() puts the delay of a RetryAfterError in the place of the backoff", () => {
+test("decide() uses the delay of a RetryAfterError instead of the backoff, even if it is 0", () => {
   const retry = backoffWith({ baseMs: 2_000, maxMs: 3_000, jitter: "full" });
   const outcome: Outcome = { kind: "failed", error: new RetryAfterError(12_000) };
-  assert.equal(delayOf(on("sqs", outcome, { retry })), 12_000);
-  assert.equal(on("service bus", outcome, { retry }).localDelayMs, 12_000);
-  const now: Outcome = { kind: "failed", error: new RetryAfterError(0) };
-  assert.equal(delayOf(on("sqs", now, { retry })), 0);
-  assert.equal(on("service bus", now, { retry }).localDelayMs, 0);
+  assert.equal(brokerDelayOf(decisionOn("sqs", outcome, { retry })), 12_000);
+  assert.equal(decisionOn("service bus", outcome, { retry }).localDelayMs, 12_000);
+
+  const retryNow: Outcome = { kind: "failed", error: new RetryAfterError(0) };
+  assert.equal(brokerDelayOf(decisionOn("sqs", retryNow, { retry })), 0);
+  assert.equal(decisionOn("service bus", retryNow, { retry }).localDelayMs, 0);
 });
 
-test("decide() counts a RetryAfterError like any failure", () => {
+test("decide() counts a RetryAfterError towards maxAttempts, like any other failure", () => {
   const outcome: Outcome = { kind: "failed", error: new RetryAfterError(1) };
-  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true }, 1)), "retry 2");
-  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true }, 2)), "failed 3");
+  assert.equal(
+    describeDecision(outcome, decisionOn("sqs", outcome, { deadLetter: true }, { reconciled: 1 })),
+    "retry 2",
+  );
+  assert.equal(
+    describeDecision(outcome, decisionOn("sqs", outcome, { deadLetter: true }, { reconciled: 2 })),
+    "failed 3",
+  );
 });
 
-test("decide() obeys subclasses of NonRetriableError", () => {
+test("decide() dead-letters a subclass of NonRetriableError on the first attempt", () => {
   class GoneError extends NonRetriableError {}
   const outcome: Outcome = { kind: "failed", error: new GoneError("gone") };
-  assert.equal(describeDecision(outcome, on("sqs", outcome, { deadLetter: true })), "failed 1");
+  assert.equal(
+    describeDecision(outcome, decisionOn("sqs", outcome, { deadLetter: true })),
+    "failed 1",
+  );
 });
 
-test("decide() delays the bounded retries of poison like any failure", () => {
+test("decide() applies the backoff when it retries a poison message", () => {
   const outcome: Outcome = { kind: "poison", cause: "not JSON" };
   const retry = backoffWith({ baseMs: 2_000 });
-  assert.equal(delayOf(on("rabbitmq", outcome, { retry })), 2_000);
-  assert.equal(on("pulsar exclusive", outcome, { retry }).localDelayMs, 2_000);
+  assert.equal(brokerDelayOf(decisionOn("rabbitmq", outcome, { retry })), 2_000);
+  assert.equal(decisionOn("pulsar exclusive", outcome, { retry }).localDelayMs, 2_000);
 });

@@ -1,5 +1,9 @@
 /**
- * Tests the names of dead-letter queues under each broker's policy.
+ * Tests the two queue names that `decide` (`runtime/delivery/decide.ts`) chooses for a dead letter
+ * under each broker's policy: the dead-letter queue, and the `original_queue` in the body.
+ *
+ * The _source queue_ is the queue that the message was received from, `shop-eu` unless a test sets
+ * it. A _poison_ message has a body that is not a valid envelope.
  *
  * @module
  * @level unit
@@ -11,15 +15,15 @@ import { pulsarQueueName } from "../../transports/pulsar/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { blockOf, optionsWith, POLICIES, subjectWith } from "./decisions.ts";
 
-const BOOM: Outcome = { kind: "failed", error: new Error("boom") };
+const FAILED: Outcome = { kind: "failed", error: new Error("boom") };
 const POISON: Outcome = { kind: "poison", cause: "not JSON" };
 
-/** Where `decide` sends a message of `queue` that is out of attempts. */
-function destination(
+/** Returns the dead-letter queue for a message from `queue` that has no attempts left. */
+function deadLetterQueueOn(
   broker: string,
   queue: string,
   overrides: Partial<DecideOptions> = {},
-  outcome: Outcome = BOOM,
+  outcome: Outcome = FAILED,
 ): string {
   const policy = POLICIES[broker] ?? assert.fail(broker);
   const { settlement } = decide(
@@ -33,112 +37,123 @@ function destination(
 }
 
 for (const broker of Object.keys(POLICIES)) {
-  const own = broker === "sqs" ? "-dlq" : ".dlq";
+  const defaultSuffix = broker === "sqs" ? "-dlq" : ".dlq";
   // Contract: C110.
-  test(`the dead-letter queue on ${broker} is the queue with ${own}, unless named (G34)`, () => {
-    assert.equal(destination(broker, "shop"), `shop${own}`);
-    assert.equal(destination(broker, "shop", { deadLetterSuffix: "-bad" }), "shop-bad");
-    assert.equal(destination(broker, "shop", { deadLetterQueue: "graveyard" }), "graveyard");
+  test(`the dead-letter queue on ${broker} is the source queue plus ${defaultSuffix} or deadLetterSuffix (G34)`, () => {
+    assert.equal(deadLetterQueueOn(broker, "shop"), `shop${defaultSuffix}`);
+    assert.equal(deadLetterQueueOn(broker, "shop", { deadLetterSuffix: "-bad" }), "shop-bad");
+  });
+
+  test(`deadLetterQueue names the dead-letter queue on ${broker}, and overrides any suffix (G34)`, () => {
+    assert.equal(deadLetterQueueOn(broker, "shop", { deadLetterQueue: "graveyard" }), "graveyard");
     assert.equal(
-      destination(broker, "shop", { deadLetterQueue: "graveyard", deadLetterSuffix: "-bad" }),
+      deadLetterQueueOn(broker, "shop", { deadLetterQueue: "graveyard", deadLetterSuffix: "-bad" }),
       "graveyard",
     );
   });
 
-  test(`a dead-letter queue with a name switches records on, on ${broker} (G30)`, () => {
+  test(`deadLetterQueue turns dead-lettering on for ${broker}, even if deadLetter is false (G30)`, () => {
     const named = { deadLetter: false, deadLetterQueue: "graveyard" };
-    assert.equal(destination(broker, "shop", named), "graveyard");
-    assert.equal(destination(broker, "shop", named, POISON), "graveyard");
+    assert.equal(deadLetterQueueOn(broker, "shop", named), "graveyard");
+    assert.equal(deadLetterQueueOn(broker, "shop", named, POISON), "graveyard");
   });
 
   test(`the policy of ${broker} is frozen`, () => {
     const policy = POLICIES[broker] ?? assert.fail(broker);
-    for (const part of [policy, policy.poison, policy.retryDelay, policy.writeFailed]) {
-      assert(Object.isFrozen(part));
+    const { poison, retryDelay, writeFailed } = policy;
+    for (const [name, part] of Object.entries({ policy, poison, retryDelay, writeFailed })) {
+      assert(Object.isFrozen(part), `${name} is not frozen`);
     }
   });
 }
 
 // Contract: C110.
-test("the suffix stands before .fifo on sqs", () => {
-  assert.equal(destination("sqs", "shop.fifo"), "shop-dlq.fifo");
-  assert.equal(destination("sqs", "shop.fifo", { deadLetterSuffix: "-bad" }), "shop-bad.fifo");
-  assert.equal(destination("sqs", "shop.fifo", { deadLetterQueue: "x" }), "x");
-  assert.equal(destination("sqs", "shop.fifo.backup"), "shop.fifo.backup-dlq");
+test("the dead-letter suffix on sqs is inserted before a trailing .fifo", () => {
+  assert.equal(deadLetterQueueOn("sqs", "shop.fifo"), "shop-dlq.fifo");
+  assert.equal(
+    deadLetterQueueOn("sqs", "shop.fifo", { deadLetterSuffix: "-bad" }),
+    "shop-bad.fifo",
+  );
+  assert.equal(deadLetterQueueOn("sqs", "shop.fifo", { deadLetterQueue: "x" }), "x");
+  assert.equal(deadLetterQueueOn("sqs", "shop.fifo.backup"), "shop.fifo.backup-dlq");
 });
 
 test("the partitions of a pulsar topic share one dead-letter topic", () => {
   const topic = "persistent://t/ns/shop-partition-3";
-  assert.equal(destination("pulsar shared", topic), "persistent://t/ns/shop.dlq");
-  assert.equal(pulsarQueueName(topic), "shop");
+  assert.equal(deadLetterQueueOn("pulsar shared", topic), "persistent://t/ns/shop.dlq");
+});
+
+test("pulsarQueueName() strips a topic's namespace and numeric partition suffix", () => {
+  assert.equal(pulsarQueueName("persistent://t/ns/shop-partition-3"), "shop");
   assert.equal(pulsarQueueName("persistent://t/ns/shop"), "shop");
   assert.equal(pulsarQueueName("shop"), "shop");
   assert.equal(pulsarQueueName("shop-partition-x"), "shop-partition-x");
 });
 
-test("poison on redis goes to the default name when the queue is opted out (C154)", () => {
-  for (const broker of ["redis legacy", "redis zset"]) {
-    for (const onUnknownUrn of ["fail", "delete", "release", "dead_letter"] as const) {
-      const optedOut = { onUnknownUrn, deadLetterQueue: null };
-      assert.equal(destination(broker, "shop", optedOut, POISON), "shop.dlq");
-      assert.equal(
-        destination(broker, "shop", { onUnknownUrn, deadLetter: false }, POISON),
-        "shop.dlq",
-      );
-    }
-    assert.equal(
-      destination(broker, "shop", { deadLetterQueue: null, deadLetterSuffix: "-bad" }, POISON),
-      "shop-bad",
-    );
+// Redis always dead-letters a poison message, even if dead-lettering is turned off.
+for (const broker of ["redis legacy", "redis zset"]) {
+  for (const onUnknownUrn of ["fail", "delete", "release", "dead_letter"] as const) {
+    test(`poison on ${broker} goes to the default dead-letter queue with dead-lettering off and onUnknownUrn '${onUnknownUrn}' (C154)`, () => {
+      const nullQueue = { onUnknownUrn, deadLetterQueue: null };
+      assert.equal(deadLetterQueueOn(broker, "shop", nullQueue, POISON), "shop.dlq");
+      const turnedOff = { onUnknownUrn, deadLetter: false };
+      assert.equal(deadLetterQueueOn(broker, "shop", turnedOff, POISON), "shop.dlq");
+    });
   }
-});
 
-test("original_queue is meta.queue when it is not blank, else the queue received from (C109)", () => {
-  const cases: readonly [broker: string, metaQueue: string | null | undefined, want: string][] = [
-    ["memory", "shop", "shop"],
-    ["memory", "", "shop-eu"],
-    ["memory", " \t\n", "shop-eu"],
-    ["memory", "\u00a0", "\u00a0"],
-    ["memory", null, "shop-eu"],
-    ["memory", undefined, "shop-eu"],
-    ["sqs", "shop", "shop-eu"],
-    ["service bus", "shop", "shop-eu"],
-    ["kafka", "shop", "shop-eu"],
-    ["kafka without tiers", "shop", "shop-eu"],
-  ];
-  for (const [broker, metaQueue, want] of cases) {
+  test(`deadLetterSuffix applies to poison on ${broker}, even if deadLetterQueue is null (C154)`, () => {
+    const options = { deadLetterQueue: null, deadLetterSuffix: "-bad" };
+    assert.equal(deadLetterQueueOn(broker, "shop", options, POISON), "shop-bad");
+  });
+}
+
+// `meta.queue` is used unless it is blank. SQS, Service Bus and Kafka always use the source queue.
+const ORIGINAL_QUEUE_CASES = [
+  { broker: "memory", what: "set", metaQueue: "shop", expected: "shop" },
+  { broker: "memory", what: "empty", metaQueue: "", expected: "shop-eu" },
+  { broker: "memory", what: "ASCII whitespace", metaQueue: " \t\n", expected: "shop-eu" },
+  { broker: "memory", what: "a no-break space", metaQueue: "\u00a0", expected: "\u00a0" },
+  { broker: "memory", what: "null", metaQueue: null, expected: "shop-eu" },
+  { broker: "memory", what: "missing", metaQueue: undefined, expected: "shop-eu" },
+  { broker: "sqs", what: "set", metaQueue: "shop", expected: "shop-eu" },
+  { broker: "service bus", what: "set", metaQueue: "shop", expected: "shop-eu" },
+  { broker: "kafka", what: "set", metaQueue: "shop", expected: "shop-eu" },
+  { broker: "kafka without tiers", what: "set", metaQueue: "shop", expected: "shop-eu" },
+];
+for (const { broker, what, metaQueue, expected } of ORIGINAL_QUEUE_CASES) {
+  test(`original_queue on ${broker} is '${expected}' if meta.queue is ${what} (C109)`, () => {
     const { settlement } = decide(
-      BOOM,
+      FAILED,
       subjectWith({ metaQueue }),
       POLICIES[broker] ?? assert.fail(broker),
       optionsWith({ maxAttempts: 1, deadLetter: true }),
     );
-    assert(settlement.kind === "deadLetter");
-    assert.equal(blockOf(settlement.record)["original_queue"], want, `${broker}, ${metaQueue}`);
-  }
-});
+    assert(settlement.kind === "deadLetter", `the settlement is '${settlement.kind}'`);
+    assert.equal(blockOf(settlement.record)["original_queue"], expected);
+  });
+}
 
-test("original_queue of poison is the queue received from, whatever meta.queue says (C109)", () => {
+test("original_queue of a poison message is the source queue, not meta.queue (C109)", () => {
   const { settlement } = decide(
     POISON,
     subjectWith({ metaQueue: "shop" }),
     POLICIES["memory"] ?? assert.fail(),
     optionsWith({ deadLetter: true }),
   );
-  assert(settlement.kind === "deadLetter");
+  assert(settlement.kind === "deadLetter", `the settlement is '${settlement.kind}'`);
   assert.equal(blockOf(settlement.record)["original_queue"], "shop-eu");
 });
 
-test("on Artemis, original_queue of address::queue is that queue, and the policy still says meta (C109)", () => {
+test("original_queue on artemis is the source address::queue, although the policy's default is meta.queue (C109)", () => {
   const policy = POLICIES["artemis"]!;
-  const of = subjectWith({ queue: "events::billing", metaQueue: "events" });
+  const delivery = subjectWith({ queue: "events::billing", metaQueue: "events" });
   const { settlement } = decide(
-    BOOM,
-    of,
+    FAILED,
+    delivery,
     policy,
     optionsWith({ maxAttempts: 1, deadLetter: true }),
   );
-  assert(settlement.kind === "deadLetter");
+  assert(settlement.kind === "deadLetter", `the settlement is '${settlement.kind}'`);
   assert.deepEqual(
     { queue: blockOf(settlement.record)["original_queue"], rule: policy.originalQueue },
     { queue: "events::billing", rule: "meta" },

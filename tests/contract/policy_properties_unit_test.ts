@@ -1,5 +1,11 @@
 /**
- * Tests the properties that `decide` has for every policy and input.
+ * Property tests of `decide` (`runtime/delivery/decide.ts`). Each test generates outcomes,
+ * deliveries and options, and checks them under every broker's policy. On a failure, fast-check
+ * prints the input, and the assertion's message names the broker.
+ *
+ * A _poison_ message has a body that is not a valid envelope. A _gated_ message has an unsupported
+ * schema version in the broker's metadata. A _local_ delay is spent in the worker, and `reconciled`
+ * is the number of earlier deliveries.
  *
  * @module
  * @level unit
@@ -20,12 +26,12 @@ import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { test } from "../fixtures/harness.ts";
 import { blockOf, openEnvelope, POLICIES } from "./decisions.ts";
 
-const millis = fc.oneof(fc.constant(0), fc.double({ min: 0, max: 1e300, noNaN: true }));
+const durationsMs = fc.oneof(fc.constant(0), fc.double({ min: 0, max: 1e300, noNaN: true }));
 
-const thrown: fc.Arbitrary<unknown> = fc.oneof(
+const thrownValues: fc.Arbitrary<unknown> = fc.oneof(
   fc.string().map((message) => new Error(message)),
   fc.string().map((message) => new NonRetriableError(message)),
-  millis.map((delayMs) => new RetryAfterError(delayMs)),
+  durationsMs.map((delayMs) => new RetryAfterError(delayMs)),
   fc.constantFrom(undefined, null, "text", 7, Symbol("s"), Object.create(null), {
     toString(): string {
       throw new Error("no text");
@@ -35,7 +41,7 @@ const thrown: fc.Arbitrary<unknown> = fc.oneof(
 
 const outcomes: fc.Arbitrary<Outcome> = fc.oneof(
   fc.constantFrom<Outcome>({ kind: "handled" }, { kind: "writeFailed" }, { kind: "shutdown" }),
-  thrown.map((error): Outcome => ({ kind: "failed", error })),
+  thrownValues.map((error): Outcome => ({ kind: "failed", error })),
   fc.string().map((urn): Outcome => ({
     kind: "unknown_urn",
     error: new UnknownUrnError(urn, "shop"),
@@ -52,156 +58,176 @@ const optionSets: fc.Arbitrary<DecideOptions> = fc.record({
   deadLetterQueue: fc.constantFrom(undefined, null, "graveyard"),
   deadLetterSuffix: fc.constantFrom(undefined, "-bad"),
   retry: fc.record({
-    baseMs: millis,
+    baseMs: durationsMs,
     multiplier: fc.double({ min: 1, max: 100, noNaN: true }),
-    maxMs: millis,
+    maxMs: durationsMs,
     jitter: fc.constantFrom("none", "full"),
     maxLocalDelayMs: fc.integer({ min: 0, max: 60_000 }),
   }),
-  unknownUrnReleaseDelayMs: millis,
+  unknownUrnReleaseDelayMs: durationsMs,
 });
 
 const counts = fc.oneof(fc.integer({ min: 0, max: 6 }), fc.constant(MAX_ATTEMPTS));
 
-interface Draw {
+interface Input {
   readonly outcome: Outcome;
   readonly delivery: Subject;
-  readonly set: DecideOptions;
+  readonly options: DecideOptions;
 }
 
-const draws: fc.Arbitrary<Draw> = fc.record({
+const inputs: fc.Arbitrary<Input> = fc.record({
   outcome: outcomes,
-  set: optionSets,
+  options: optionSets,
   reconciled: counts,
   random: fc.double({ min: 0, max: 1, maxExcluded: true, noNaN: true }),
   raw: fc.uint8Array(),
   metaQueue: fc.constantFrom(undefined, null, "", "shop"),
-}).map(({ outcome, set, reconciled, random, raw, metaQueue }) => {
-  const unreadable = outcome.kind === "poison" || outcome.kind === "gated";
-  const body = unreadable ? raw : bytes(openEnvelope(reconciled) + "}");
+}).map(({ outcome, options, reconciled, random, raw, metaQueue }) => {
+  const isUnreadable = outcome.kind === "poison" || outcome.kind === "gated";
+  const body = isUnreadable ? raw : bytes(openEnvelope(reconciled) + "}");
   const delivery = { queue: "shop-eu", body, metaQueue, reconciled, nowMs: 1, random };
-  return { outcome, delivery, set };
+  return { outcome, delivery, options };
 });
 
-function forEachDraw(check: (draw: Draw, broker: string, policy: SettlementPolicy) => void): void {
+function assertForAllInputs(
+  check: (input: Input, broker: string, policy: SettlementPolicy) => void,
+): void {
   fc.assert(
-    fc.property(draws, (draw) => {
-      for (const [broker, policy] of Object.entries(POLICIES)) check(draw, broker, policy);
+    fc.property(inputs, (input) => {
+      for (const [broker, policy] of Object.entries(POLICIES)) check(input, broker, policy);
     }),
     { numRuns: 300 },
   );
 }
 
-/** Checks whether a dead-letter record may be written. Contract: G30. */
-function recordsOn(set: DecideOptions): boolean {
-  if (set.deadLetterQueue === null) return false;
-  return set.deadLetter || set.deadLetterQueue !== undefined || set.onUnknownUrn === "dead_letter";
+/** Returns true if the options turn dead-lettering on. Contract: G30. */
+function isDeadLetteringOn(options: DecideOptions): boolean {
+  if (options.deadLetterQueue === null) return false;
+  return options.deadLetter || options.deadLetterQueue !== undefined ||
+    options.onUnknownUrn === "dead_letter";
 }
 
-test("decide() is pure: equal input gives equal answers, and the body is never written to", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("decide() returns equal decisions for the same input, and does not modify the body", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const before = delivery.body.slice();
-    const first = decide(outcome, delivery, policy, set);
-    assert.deepEqual(decide(outcome, delivery, policy, set), first, broker);
+    const first = decide(outcome, delivery, policy, options);
+    assert.deepEqual(decide(outcome, delivery, policy, options), first, broker);
     assert.deepEqual(delivery.body, before, broker);
   });
 });
 
 test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
-    const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, set);
-    const fixed = policy.writeFailed.localDelayMs;
-    assert(Number.isInteger(localDelayMs) && localDelayMs >= 0, broker);
-    assert(localDelayMs <= Math.max(fixed, set.retry.maxLocalDelayMs), broker);
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+    const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, options);
+    // The pause after a failed write comes from the policy, and may exceed `maxLocalDelayMs`.
+    const limitMs = Math.max(policy.writeFailed.localDelayMs, options.retry.maxLocalDelayMs);
+    const localReport = `${broker}: the local delay is ${localDelayMs} ms`;
+    assert(Number.isInteger(localDelayMs) && localDelayMs >= 0, localReport);
+    assert(localDelayMs <= limitMs, `${localReport}, over the limit of ${limitMs} ms`);
     if (settlement.kind === "retry" || settlement.kind === "release") {
-      assert(Number.isSafeInteger(settlement.delayMs) && settlement.delayMs >= 0, broker);
-      assert(localDelayMs === 0 || settlement.delayMs === 0, broker);
-      assert(requestedMs === undefined || requestedMs > localDelayMs + settlement.delayMs, broker);
-    } else assert.equal(requestedMs, undefined, broker);
+      const report = `${localReport}, and the broker's delay is ${settlement.delayMs} ms`;
+      assert(Number.isSafeInteger(settlement.delayMs) && settlement.delayMs >= 0, report);
+      // The message waits in the worker or at the broker, but never in both.
+      assert(localDelayMs === 0 || settlement.delayMs === 0, report);
+      // `requestedMs` is set only if the delay was shortened.
+      assert(
+        requestedMs === undefined || requestedMs > localDelayMs + settlement.delayMs,
+        `${report}, but requestedMs is ${requestedMs}`,
+      );
+    } else assert.equal(requestedMs, undefined, `${broker}: requestedMs is ${requestedMs}`);
   });
 });
 
-test("decide() never writes a record that is switched off, redis poison excepted", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
-    const { settlement } = decide(outcome, delivery, policy, set);
-    const always = broker.startsWith("redis") && outcome.kind === "poison";
-    if (always) assert.equal(settlement.kind, "deadLetter");
-    else if (!recordsOn(set)) assert.notEqual(settlement.kind, "deadLetter", broker);
+test("decide() writes no dead letter if dead-lettering is off, except for poison on redis", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+    const { settlement } = decide(outcome, delivery, policy, options);
+    const isRedisPoison = broker.startsWith("redis") && outcome.kind === "poison";
+    if (isRedisPoison) assert.equal(settlement.kind, "deadLetter", `${broker}: ${settlement.kind}`);
+    else if (!isDeadLetteringOn(options)) assert.notEqual(settlement.kind, "deadLetter", broker);
   });
 });
 
-test("decide() never loses a failure that may be recorded", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("decide() never drops a failed message if dead-lettering is on", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "failed") return;
-    const { settlement } = decide(outcome, delivery, policy, set);
-    if (recordsOn(set)) assert.notEqual(settlement.kind, "ack", broker);
+    const { settlement } = decide(outcome, delivery, policy, options);
+    if (isDeadLetteringOn(options)) assert.notEqual(settlement.kind, "ack", broker);
   });
 });
 
-test("decide() writes no count above the largest integer, and a retry stays below the cap", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
-    const { settlement } = decide(outcome, delivery, policy, set);
+test("decide() keeps a retry's count below maxAttempts, and a dead letter's count within MAX_ATTEMPTS", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+    const { settlement } = decide(outcome, delivery, policy, options);
     if (settlement.kind === "retry") {
-      assert(settlement.attempts < set.maxAttempts, broker);
-      assert.equal(settlement.attempts, delivery.reconciled + 1, broker);
+      const report = `${broker}: the retry's count is ${settlement.attempts}`;
+      assert(settlement.attempts < options.maxAttempts, report);
+      assert.equal(settlement.attempts, delivery.reconciled + 1, report);
     }
     if (settlement.kind === "deadLetter" && settlement.reason !== "gated") {
       const attempts = Number(blockOf(settlement.record)["attempts"]);
-      assert(attempts <= MAX_ATTEMPTS && attempts >= delivery.reconciled, broker);
+      assert(
+        attempts <= MAX_ATTEMPTS && attempts >= delivery.reconciled,
+        `${broker}: the dead letter's count is ${attempts}`,
+      );
     }
   });
 });
 
-test("decide() treats an explicit fail like an unset strategy", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
-    const unset = decide(outcome, delivery, policy, { ...set, onUnknownUrn: undefined });
-    const fail = decide(outcome, delivery, policy, { ...set, onUnknownUrn: "fail" });
+test("decide() treats an unset onUnknownUrn as 'fail'", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
+    const unset = decide(outcome, delivery, policy, { ...options, onUnknownUrn: undefined });
+    const fail = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "fail" });
     assert.deepEqual(fail, unset, broker);
   });
 });
 
-test("decide() treats release as fail for everything but an unknown URN (G24, C152)", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("decide() treats onUnknownUrn 'release' as 'fail' for every outcome but an unknown URN (G24, C152)", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind === "unknown_urn") return;
-    const release = decide(outcome, delivery, policy, { ...set, onUnknownUrn: "release" });
-    const fail = decide(outcome, delivery, policy, { ...set, onUnknownUrn: "fail" });
+    const release = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "release" });
+    const fail = decide(outcome, delivery, policy, { ...options, onUnknownUrn: "fail" });
     assert.deepEqual(release, fail, broker);
   });
 });
 
-test("decide() settles a gated message alike whatever the counters and caps say (G24)", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("decide() ignores the attempt count and maxAttempts for a gated message (G24)", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "gated") return;
-    const first = { ...delivery, reconciled: 0 };
-    const decision = decide(outcome, delivery, policy, set);
-    assert.deepEqual(decide(outcome, first, policy, { ...set, maxAttempts: 1 }), decision, broker);
+    const firstDelivery = { ...delivery, reconciled: 0 };
+    const decision = decide(outcome, delivery, policy, options);
+    assert.deepEqual(
+      decide(outcome, firstDelivery, policy, { ...options, maxAttempts: 1 }),
+      decision,
+      broker,
+    );
     if (decision.settlement.kind === "deadLetter") {
       assert.equal(decision.settlement.record, delivery.body, broker);
     }
   });
 });
 
-test("decide() never retries where nothing can be retried", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("decide() neither retries nor releases a message on a broker that cannot retry", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (policy.retry === "possible") return;
-    const { settlement } = decide(outcome, delivery, policy, set);
+    const { settlement } = decide(outcome, delivery, policy, options);
     assert.notEqual(settlement.kind, "retry", broker);
     assert.notEqual(settlement.kind, "release", broker);
   });
 });
 
-test("a poison record holds the body (C112, C113)", () => {
-  forEachDraw(({ outcome, delivery, set }, broker, policy) => {
+test("the dead letter of a poison message contains the original body (C112, C113)", () => {
+  assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     if (outcome.kind !== "poison") return;
-    const { settlement } = decide(outcome, delivery, policy, set);
+    const { settlement } = decide(outcome, delivery, policy, options);
     if (settlement.kind !== "deadLetter") return;
     const record = JSON.parse(text(settlement.record));
     assert.equal(record.dead_letter.reason, "poison", broker);
     assert.equal(record.dead_letter.original_queue, "shop-eu", broker);
+    // A JSON object gets `dead_letter` appended, and is not wrapped in `raw`.
     if (record.raw === undefined) return;
-    const kept = record.raw_encoding === "base64"
+    const recordedBody = record.raw_encoding === "base64"
       ? Uint8Array.from(atob(record.raw), (c) => c.charCodeAt(0))
       : bytes(record.raw);
-    assert.deepEqual(kept, delivery.body, broker);
+    assert.deepEqual(recordedBody, delivery.body, broker);
   });
 });

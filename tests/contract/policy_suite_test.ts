@@ -1,5 +1,9 @@
 /**
- * Runs `decide` on the settlement cases of the conformance suite.
+ * Tests `decide` (`runtime/delivery/decide.ts`) and `retryDelayMs` (`runtime/api/retry.ts`) against
+ * the conformance suite that all BabelQueue SDKs share.
+ *
+ * Each title names a section and a case in the suite's `manifest.json`, which holds the inputs and
+ * the expected results. The suite gives durations in seconds.
  *
  * @module
  * @level quick
@@ -17,7 +21,7 @@ import { settleOutcome } from "./settle_outcome.ts";
 
 const ignore = absentPublicSuite();
 
-interface Case {
+interface SettlementCase {
   readonly name: string;
   readonly kind: "failed" | "unknown_urn" | "poison";
   readonly body_attempts?: number;
@@ -51,7 +55,8 @@ interface Section<T> {
   readonly incoming_bodies?: readonly { readonly name: string; readonly body: string }[];
 }
 
-function section<T>(name: string): Section<T> {
+/** Reads a section of the manifest. If the suite is absent, the section has no cases. */
+function readSection<T>(name: string): Section<T> {
   if (ignore) return { cases: [] };
   const found = JSON.parse(readFileSync(`${PUBLIC_SUITE}/manifest.json`, "utf8"))[name] as
     | Section<T>
@@ -60,19 +65,19 @@ function section<T>(name: string): Section<T> {
   return found;
 }
 
-for (const item of section<Case>("pulsar_exhaustion").cases) {
-  test(`conformance pulsar_exhaustion: ${item.name}`, () => {
+for (const testCase of readSection<SettlementCase>("pulsar_exhaustion").cases) {
+  test(`conformance pulsar_exhaustion: ${testCase.name}`, () => {
     const result = settleOutcome({
       broker: "pulsar",
-      kind: item.kind,
-      bodyAttempts: item.body_attempts,
-      bqAttempts: item.bq_attempts,
-      redeliveryCount: item.redelivery_count,
-      maxAttempts: item.max_attempts,
-      deadLetter: item.dead_letter === true,
-      onUnknownUrn: item.on_unknown_urn,
+      kind: testCase.kind,
+      bodyAttempts: testCase.body_attempts,
+      bqAttempts: testCase.bq_attempts,
+      redeliveryCount: testCase.redelivery_count,
+      maxAttempts: testCase.max_attempts,
+      deadLetter: testCase.dead_letter === true,
+      onUnknownUrn: testCase.on_unknown_urn,
     });
-    const { expect } = item;
+    const { expect } = testCase;
     assert.equal(result.outcome, expect.outcome);
     if (expect.reason !== undefined) assert.equal(result.reason, expect.reason);
     if (expect.dead_letter_attempts !== undefined) {
@@ -82,46 +87,62 @@ for (const item of section<Case>("pulsar_exhaustion").cases) {
 }
 
 for (const broker of ["pulsar", "artemis", "sqs", "asb"] as const) {
-  const { cases, incoming_bodies: bodies = [] } = section<Case>(`version_gate_${broker}`);
-  for (const item of cases) {
-    test(`conformance version_gate_${broker}: ${item.name}`, () => {
-      assert(bodies.length > 0);
+  const { cases, incoming_bodies: bodies = [] } = readSection<SettlementCase>(
+    `version_gate_${broker}`,
+  );
+  for (const testCase of cases) {
+    test(`conformance version_gate_${broker}: ${testCase.name}`, () => {
+      assert(bodies.length > 0, "the section has no incoming_bodies");
       for (const incoming of bodies) {
         const body = bytes(incoming.body);
         const result = settleOutcome({
           broker,
           kind: "gated",
-          bqAttempts: item.bq_attempts,
-          deadLetter: item.dead_letter === "on",
-          onUnknownUrn: item.on_unknown_urn,
-          dlqWrite: item.dlq_write,
+          bqAttempts: testCase.bq_attempts,
+          deadLetter: testCase.dead_letter === "on",
+          onUnknownUrn: testCase.on_unknown_urn,
+          dlqWrite: testCase.dlq_write,
           body,
         });
-        assert.equal(result.outcome, item.expect.outcome, incoming.name);
-        if (item.expect.record === "incoming_body") {
-          assert.deepEqual(result.record, body, incoming.name);
+        assert.equal(
+          result.outcome,
+          testCase.expect.outcome,
+          `body '${incoming.name}': got '${result.outcome}', expected '${testCase.expect.outcome}'`,
+        );
+        if (testCase.expect.record === "incoming_body") {
+          assert.deepEqual(
+            result.record,
+            body,
+            `the dead letter differs from body '${incoming.name}'`,
+          );
         }
       }
     });
   }
 }
 
-for (const item of section<BackoffCase>("retry_backoff").cases) {
-  test(`conformance retry_backoff: ${item.name}`, () => {
+for (const testCase of readSection<BackoffCase>("retry_backoff").cases) {
+  test(`conformance retry_backoff: ${testCase.name}`, () => {
     const retry = backoffWith({
-      baseMs: item.retry_backoff * 1_000,
-      multiplier: item.retry_backoff_multiplier,
-      maxMs: item.retry_backoff_max * 1_000,
-      jitter: item.retry_jitter,
+      baseMs: testCase.retry_backoff * 1_000,
+      multiplier: testCase.retry_backoff_multiplier,
+      maxMs: testCase.retry_backoff_max * 1_000,
+      jitter: testCase.retry_jitter,
     });
-    const range = item.expect_delay_range_seconds;
+    const range = testCase.expect_delay_range_seconds;
     if (range === undefined) {
-      assert.equal(retryDelayMs(retry, item.n, 0.5), (item.expect_delay_seconds ?? NaN) * 1_000);
+      assert.equal(
+        retryDelayMs(retry, testCase.n, 0.5),
+        (testCase.expect_delay_seconds ?? NaN) * 1_000,
+      );
       return;
     }
     for (const random of [0, 0.25, 0.999]) {
-      const seconds = retryDelayMs(retry, item.n, random) / 1_000;
-      assert(seconds >= range.min && seconds <= range.max, `${seconds}`);
+      const seconds = retryDelayMs(retry, testCase.n, random) / 1_000;
+      assert(
+        seconds >= range.min && seconds <= range.max,
+        `random ${random} gives ${seconds} s, outside ${range.min} to ${range.max} s`,
+      );
     }
   });
 }

@@ -1,5 +1,5 @@
 /**
- * The conformance suite that the SDKs share, for a test file.
+ * Locates the conformance suite that all BabelQueue SDKs share, for tests that read its cases.
  *
  * @module
  */
@@ -12,10 +12,13 @@ const isAbsent = await absent("the public conformance suite", async () => {
   folder = await conformanceSuite();
 });
 
-/** Its folder; empty when it is absent. */
+/** The suite's folder, or `""` if the suite is absent. */
 export const PUBLIC_SUITE: string = folder;
 
-/** Returns true when the suite is not there. A wrong `BQ_CONFORMANCE_DIR` is no skip: its tests fail. */
+/**
+ * Returns true if the suite is absent, so that its tests should be skipped. A wrong
+ * `BQ_CONFORMANCE_DIR` makes the tests fail instead.
+ */
 export function absentPublicSuite(): boolean {
   return isAbsent;
 }

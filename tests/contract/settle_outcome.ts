@@ -1,6 +1,6 @@
 /**
- * The settlement of one delivery in the words of the conformance suite: counting and `decide`, without
- * a broker.
+ * Runs a settlement case of the conformance suite without a broker. It counts the attempts, calls
+ * `decide`, and translates the settlement into the suite's vocabulary.
  *
  * @module
  */
@@ -20,7 +20,7 @@ import type { UnknownUrnStrategy } from "../../runtime/api/options.ts";
 import type { SettlementPolicy } from "../../transports/kit/policy.ts";
 import { blockOf, openEnvelope, optionsWith, POLICIES } from "./decisions.ts";
 
-/** The broker of a section, in the suite's spelling. */
+/** A broker's name as the suite spells it. `asb` is Azure Service Bus. */
 export type SettleBroker =
   | "memory"
   | "redis"
@@ -31,48 +31,48 @@ export type SettleBroker =
   | "kafka"
   | "artemis";
 
-/** One case. */
+/** The inputs of a settlement case. */
 export interface SettleCase {
   /** The broker. */
   readonly broker: SettleBroker;
   /**
-   * The outcome. `unknown_urn`: a readable body without a handler; `gated`: its version slot holds
-   * `2`.
+   * The outcome. `unknown_urn` is a readable body that has no handler. `gated` is a message with
+   * the unsupported schema version `2` in the broker's metadata.
    */
   readonly kind: "failed" | "unknown_urn" | "poison" | "gated";
-  /** `attempts` of the body; not read for `poison` and `gated`. */
+  /** The body's `attempts`. Ignored for `poison` and `gated`. */
   readonly bodyAttempts?: number | undefined;
   /** The `bq-attempts` property; only read on Pulsar. */
   readonly bqAttempts?: string | undefined;
   /** The native redelivery count; only read on Pulsar. */
   readonly redeliveryCount?: number | undefined;
   /**
-   * Deliveries in all.
+   * Maximum number of attempts, including the first.
    *
    * @default {3}
    */
   readonly maxAttempts?: number | undefined;
   /** True if dead-lettering is on. */
   readonly deadLetter: boolean;
-  /** The strategy; undefined = not set. */
+  /** The strategy for a URN that has no handler, if one is set. */
   readonly onUnknownUrn?: UnknownUrnStrategy | undefined;
   /**
-   * True if a write to the dead-letter queue succeeds.
+   * Whether a write to the dead-letter queue succeeds.
    *
    * @default {"ok"}
    */
   readonly dlqWrite?: "ok" | "fails" | undefined;
-  /** The body as it came; by default one that fits `kind`. */
+  /** The received body. Defaults to a body that matches `kind`. */
   readonly body?: Uint8Array | undefined;
 }
 
 /** The settlement of a case. */
 export interface SettleResult {
-  /** `ack` and `drop` are the same call: the suite says `ack` for a gated message. */
+  /** `ack` and `drop` both acknowledge the message. The suite uses `ack` for a gated message. */
   readonly outcome: "ack" | "retry" | "dlq" | "dlq_raw" | "drop" | "native" | "unsettled";
-  /** `dead_letter.reason` of a record. */
+  /** `dead_letter.reason`, if the outcome is `dlq`. */
   readonly reason?: string;
-  /** `dead_letter.attempts` of a record. */
+  /** `dead_letter.attempts`, if the outcome is `dlq`. */
   readonly deadLetterAttempts?: number;
   /** The bytes written to the dead-letter queue. */
   readonly record?: Uint8Array;
@@ -89,21 +89,21 @@ const POLICY_NAMES: Readonly<Record<SettleBroker, string>> = {
   artemis: "artemis",
 };
 
-/** Counts, decides and, when the write fails, decides again. */
-export function settleOutcome(settle: SettleCase): SettleResult {
-  const policy = POLICIES[POLICY_NAMES[settle.broker]];
-  assert(policy !== undefined, settle.broker);
-  const delivery = subjectOf(settle);
-  const outcome = outcomeOf(settle, delivery.queue);
-  const set = optionsWith({
-    deadLetter: settle.deadLetter,
-    maxAttempts: settle.maxAttempts ?? 3,
-    onUnknownUrn: settle.onUnknownUrn,
+/** Returns how a case is settled. If its dead letter cannot be written, `decide` runs again. */
+export function settleOutcome(testCase: SettleCase): SettleResult {
+  const policy = POLICIES[POLICY_NAMES[testCase.broker]];
+  assert(policy !== undefined, `no policy for '${testCase.broker}'`);
+  const delivery = subjectOf(testCase);
+  const outcome = outcomeOf(testCase, delivery.queue);
+  const options = optionsWith({
+    deadLetter: testCase.deadLetter,
+    maxAttempts: testCase.maxAttempts ?? 3,
+    onUnknownUrn: testCase.onUnknownUrn,
   });
-  const { settlement } = decide(outcome, delivery, policy, set);
+  const { settlement } = decide(outcome, delivery, policy, options);
   switch (settlement.kind) {
     case "ack":
-      return { outcome: settle.kind === "gated" ? "ack" : "drop" };
+      return { outcome: testCase.kind === "gated" ? "ack" : "drop" };
     case "retry":
     case "release":
       return { outcome: "retry" };
@@ -113,23 +113,23 @@ export function settleOutcome(settle: SettleCase): SettleResult {
     case "return":
       return { outcome: "unsettled" };
     case "deadLetter":
-      if (settle.dlqWrite === "fails") return afterFailedWrite(delivery, policy, set);
+      if (testCase.dlqWrite === "fails") return afterFailedWrite(delivery, policy, options);
       return settlement.reason === "gated"
         ? { outcome: "dlq_raw", record: settlement.record }
         : { outcome: "dlq", ...blockResult(settlement.record), record: settlement.record };
   }
 }
 
-function subjectOf(settle: SettleCase): Subject {
-  const readable = settle.kind === "failed" || settle.kind === "unknown_urn";
-  const counting = settle.broker === "pulsar"
-    ? pulsarCounting(settle.bqAttempts, settle.redeliveryCount ?? 0)
+function subjectOf(testCase: SettleCase): Subject {
+  const isReadable = testCase.kind === "failed" || testCase.kind === "unknown_urn";
+  const counting = testCase.broker === "pulsar"
+    ? pulsarCounting(testCase.bqAttempts, testCase.redeliveryCount ?? 0)
     : {};
-  const body = readable ? openEnvelope(settle.bodyAttempts ?? 0) + "}" : "not json \t";
+  const body = isReadable ? openEnvelope(testCase.bodyAttempts ?? 0) + "}" : "not json \t";
   return {
     queue: "shop",
-    body: settle.body ?? bytes(body),
-    reconciled: reconcile(readable ? settle.bodyAttempts ?? 0 : null, counting),
+    body: testCase.body ?? bytes(body),
+    reconciled: reconcile(isReadable ? testCase.bodyAttempts ?? 0 : null, counting),
     nowMs: 1_760_000_005_000,
     random: 0,
   };
@@ -151,10 +151,13 @@ function outcomeOf({ kind }: SettleCase, queue: string): Outcome {
 function afterFailedWrite(
   delivery: Subject,
   policy: SettlementPolicy,
-  set: DecideOptions,
+  options: DecideOptions,
 ): SettleResult {
-  const { settlement } = decide({ kind: "writeFailed" }, delivery, policy, set);
-  assert(settlement.kind === "return" || settlement.kind === "leave", settlement.kind);
+  const { settlement } = decide({ kind: "writeFailed" }, delivery, policy, options);
+  assert(
+    settlement.kind === "return" || settlement.kind === "leave",
+    `the settlement after a failed write is '${settlement.kind}'`,
+  );
   return { outcome: "unsettled" };
 }
 

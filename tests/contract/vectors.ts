@@ -1,5 +1,6 @@
 /**
- * The shared values of the contract's worked cases. Each comment gives the contract's name.
+ * Shared values and helpers for the contract's _test vectors_, its examples with fixed inputs and
+ * results. A name in parentheses, such as `B0`, is the contract's name for the value.
  *
  * @module
  */
@@ -34,12 +35,12 @@ export const META_MEMBER: string =
 
 /** The canonical body, 244 bytes (`B0`). */
 export const SAMPLE_BODY: string = sampleBodyWith({});
-/** The same after one failed delivery (`B1`). */
+/** The sample body after one failed attempt (`B1`). */
 export const BODY_AFTER_ONE_ATTEMPT: string = sampleBodyWith({ attempts: '"attempts":1' });
-/** The same after two (`B2`). */
+/** The sample body after two failed attempts (`B2`). */
 export const BODY_AFTER_TWO_ATTEMPTS: string = sampleBodyWith({ attempts: '"attempts":2' });
 
-/** B0 with members spelled otherwise; an empty text leaves one out. */
+/** Returns the sample body with members replaced by raw `"key":value` text. `""` omits a member. */
 export function sampleBodyWith(
   members: { job?: string; trace?: string; data?: string; meta?: string; attempts?: string },
 ): string {
@@ -53,7 +54,7 @@ export function sampleBodyWith(
   return `{${[job, trace, data, meta, attempts].filter((member) => member !== "").join(",")}}`;
 }
 
-/** A `dead_letter` member as text; error and exception are null unless given. */
+/** Returns a `dead_letter` member as JSON text. */
 export function deadLetterText(
   reason: string,
   attempts: number,
@@ -66,7 +67,7 @@ export function deadLetterText(
     `"original_queue":"${queue}","attempts":${attempts},"lang":"node"}`;
 }
 
-/** A poison record's text with the cause cut out, so that only what the contract fixes is left. */
+/** Returns a poison body's dead letter. `CAUSE` stands for text that the contract leaves open. */
 export function poisonText(
   body: Uint8Array | string,
   attempts = 0,
@@ -81,7 +82,7 @@ export function poisonText(
   return text(poisonRecord(typeof body === "string" ? bytes(body) : body, block));
 }
 
-/** `DL("poison", attempts, "shop")` of the worked cases. */
+/** Returns the `dead_letter` member expected for poison (`DL("poison", attempts, "shop")`). */
 export function poisonDeadLetter(attempts = 0): string {
   return deadLetterText(
     "poison",
@@ -92,10 +93,10 @@ export function poisonDeadLetter(attempts = 0): string {
   );
 }
 
-/** A failed handler. */
+/** The outcome of a handler that throws. */
 export const FAILED_OUTCOME: Outcome = { kind: "failed", error: new Error("boom") };
 
-/** One decision on a broker, B0 from queue `shop` unless overridden. */
+/** Returns a broker's settlement, by default for the sample body's first delivery from `shop`. */
 export function decideOn(
   broker: string,
   outcome: Outcome,
@@ -105,7 +106,7 @@ export function decideOn(
   return decisionOn(broker, outcome, overrides, delivery).settlement;
 }
 
-/** As {@linkcode decideOn}, with the local delay. */
+/** Like {@linkcode decideOn}, but returns the whole decision, including the wait in the worker. */
 export function decisionOn(
   broker: string,
   outcome: Outcome,
@@ -130,14 +131,14 @@ export function decisionOn(
   );
 }
 
-/** The record, its text and its queue; fails for any other settlement. */
+/** Returns a dead letter's queue, reason and body. Fails for any other settlement. */
 export function recordOf(settlement: Settlement): { queue: string; reason: string; text: string } {
   assert.equal(settlement.kind, "deadLetter");
   assert.ok(settlement.kind === "deadLetter");
   return { queue: settlement.queue, reason: settlement.reason, text: text(settlement.record) };
 }
 
-/** The retry copy's text and count; fails for any other settlement. */
+/** Returns a retry's body, attempt count and delay. Fails for any other settlement. */
 export function retryOf(
   settlement: Settlement,
 ): { text: string; attempts: number; delayMs: number } {

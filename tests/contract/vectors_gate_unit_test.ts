@@ -1,5 +1,10 @@
 /**
- * Worked cases on headers and the version gate.
+ * Tests headers (`core/headers.ts`), the version gate (`core/version_gate.ts`) and the settlement
+ * of gated messages (`runtime/delivery/decide.ts`), using the contract's test vectors.
+ *
+ * The _version gate_ checks the schema version in the broker's metadata before the body is read. A
+ * message with an unsupported version there is _gated_. A _poison_ message has a body that is not a
+ * valid envelope. Dead-lettering is off unless a test turns it on.
  *
  * @module
  * @level unit
@@ -17,65 +22,91 @@ import {
   META_MEMBER,
   poisonDeadLetter,
   recordOf,
+  SAMPLE_BODY,
   SAMPLE_TRACEPARENT,
   SAMPLE_URN,
   sampleBodyWith,
 } from "./vectors.ts";
 
-const entries = (headers: object): [string, unknown][] => Object.entries(headers).sort();
+const sortedEntries = (headers: object): [string, unknown][] => Object.entries(headers).sort();
 
-test("a contract slot beats a rider, and blank riders are dropped", () => {
-  const riders = { "": "x", a: "", traceparent: SAMPLE_TRACEPARENT, "bq-job": "evil" };
-  assert.deepEqual(entries(mergeHeaders(riders, { "bq-job": SAMPLE_URN })), [
+/** A message's own headers. The transport also sets `bq-job`. */
+const USER_HEADERS = { "": "x", a: "", traceparent: SAMPLE_TRACEPARENT, "bq-job": "evil" };
+
+test("mergeHeaders() prefers the transport's header, and drops empty names and values", () => {
+  assert.deepEqual(sortedEntries(mergeHeaders(USER_HEADERS, { "bq-job": SAMPLE_URN })), [
     ["bq-job", SAMPLE_URN],
     ["traceparent", SAMPLE_TRACEPARENT],
   ]);
-  assert.deepEqual(entries(sanitizeHeaders(riders)), [["bq-job", "evil"], [
-    "traceparent",
-    SAMPLE_TRACEPARENT,
-  ]]);
 });
 
-test("nothing is left of blank riders", () => {
-  assert.deepEqual(entries(sanitizeHeaders({ a: "" })), []);
-  assert.deepEqual(entries(mergeHeaders({ a: "" }, {})), []);
+test("sanitizeHeaders() drops empty names and values, and keeps the other headers", () => {
+  assert.deepEqual(sortedEntries(sanitizeHeaders(USER_HEADERS)), [
+    ["bq-job", "evil"],
+    ["traceparent", SAMPLE_TRACEPARENT],
+  ]);
 });
 
-test("the version gate compares exactly and knows six blank characters", () => {
-  for (const slot of [undefined, "", " ", "\t\n\v\f\r ", "1"]) {
-    assert.equal(versionGate(slot), "pass", JSON.stringify(slot));
-  }
-  const gated = [
-    "2",
-    "0",
-    " 1",
-    "1 ",
-    "01",
-    "+1",
-    "1.0",
-    "x",
-    "\u00a0",
-    "\u0085",
-    "\ufeff",
-    "\u001c",
-  ];
-  for (const slot of gated) assert.equal(versionGate(slot), "gated", JSON.stringify(slot));
+test("sanitizeHeaders() and mergeHeaders() return no headers if the only value is empty", () => {
+  assert.deepEqual(sortedEntries(sanitizeHeaders({ a: "" })), []);
+  assert.deepEqual(sortedEntries(mergeHeaders({ a: "" }, {})), []);
 });
 
-test("a typed slot passes for the integer 1 only", () => {
-  for (const slot of [null, 1, 1n, 1.0]) assert.equal(versionGate(slot), "pass", String(slot));
-  for (const slot of [2, -1, true, bytes("1"), new Date(1), 1.5, [1], {}]) {
-    assert.equal(versionGate(slot), "gated", String(slot));
-  }
-});
+// A version passes if it is absent, blank or exactly 1.
+const PASSING_VERSIONS = [
+  { what: "undefined", version: undefined },
+  { what: "an empty string", version: "" },
+  { what: "a space", version: " " },
+  { what: "the six ASCII whitespace characters", version: "\t\n\v\f\r " },
+  { what: "the string '1'", version: "1" },
+  { what: "null", version: null },
+  { what: "the number 1", version: 1 },
+  { what: "the bigint 1", version: 1n },
+  { what: "the number 1.0", version: 1.0 },
+];
+for (const { what, version } of PASSING_VERSIONS) {
+  test(`versionGate() passes ${what}`, () => {
+    assert.equal(versionGate(version), "pass");
+  });
+}
 
-test("behind a passed gate another body version is poison, not gated", () => {
+// A string is neither trimmed nor parsed as a number.
+for (const version of ["2", "0", " 1", "1 ", "01", "+1", "1.0", "x"]) {
+  test(`versionGate() gates the string '${version}'`, () => {
+    assert.equal(versionGate(version), "gated");
+  });
+}
+
+// Only six ASCII characters count as blank, and other types are not converted to 1.
+const GATED_VERSIONS = [
+  { what: "a no-break space", version: "\u00a0" },
+  { what: "a next-line character", version: "\u0085" },
+  { what: "a byte order mark", version: "\ufeff" },
+  { what: "a file separator character", version: "\u001c" },
+  { what: "the number 2", version: 2 },
+  { what: "the number -1", version: -1 },
+  { what: "true", version: true },
+  { what: "the bytes of '1'", version: bytes("1") },
+  { what: "a date", version: new Date(1) },
+  { what: "the number 1.5", version: 1.5 },
+  { what: "an array", version: [1] },
+  { what: "an object", version: {} },
+];
+for (const { what, version } of GATED_VERSIONS) {
+  test(`versionGate() gates ${what}`, () => {
+    assert.equal(versionGate(version), "gated");
+  });
+}
+
+test("a message that passes the gate, but has version 2 in its body, is dead-lettered as poison", () => {
   const body = sampleBodyWith({
     meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
   });
   assert.equal(versionGate("1"), "pass");
   const validation = readEnvelope(body).validate();
-  assert.deepEqual([validation.status, validation.versionSupported], ["ok", false]);
+  assert.equal(validation.status, "ok");
+  assert.equal(validation.versionSupported, false);
+
   const poison = { kind: "poison", cause: "CAUSE" } as const;
   const record = recordOf(decideOn("sqs", poison, { deadLetter: true }, { body }));
   assert.equal(record.reason, "poison");
@@ -83,89 +114,127 @@ test("behind a passed gate another body version is poison, not gated", () => {
 });
 
 const GATED = { kind: "gated", version: "2" } as const;
-const GATING = ["sqs", "service bus", "pulsar shared", "pulsar exclusive", "kafka", "artemis"];
+const BROKERS_WITH_GATE = [
+  "sqs",
+  "service bus",
+  "pulsar shared",
+  "pulsar exclusive",
+  "kafka",
+  "artemis",
+];
 
 // Contract: G27.
-test("the gate comes first: an undecodable gated body reaches the queue unwrapped", () => {
-  for (const broker of GATING) {
+for (const broker of BROKERS_WITH_GATE) {
+  test(`${broker}: a gated message that is not JSON is dead-lettered unchanged, not wrapped as poison`, () => {
     const settlement = decideOn(broker, GATED, { deadLetter: true }, { body: "not json" });
     const { text, reason } = recordOf(settlement);
-    assert.deepEqual([text, reason], ["not json", "gated"], broker);
-  }
-});
+    assert.deepEqual({ text, reason }, { text: "not json", reason: "gated" });
+  });
+}
 
 // Contract: C81.
-test("strategy dead_letter writes a gated body although dead-lettering is off", () => {
-  const after: [string, string][] = [
-    ["sqs", "leave"],
-    ["service bus", "return"],
-    ["pulsar shared", "return"],
-    ["artemis", "return"],
-  ];
-  for (const [broker, settled] of after) {
-    const set = { deadLetter: false, onUnknownUrn: "dead_letter" } as const;
-    const record = recordOf(decideOn(broker, GATED, set, { body: " \tnot json" }));
-    assert.equal(record.text, " \tnot json", broker);
-    assert.equal(decideOn(broker, { kind: "writeFailed" }, set).kind, settled, broker);
-  }
-});
+const DEAD_LETTER_STRATEGY_CASES = [
+  { broker: "sqs", afterFailedWrite: "leave" },
+  { broker: "service bus", afterFailedWrite: "return" },
+  { broker: "pulsar shared", afterFailedWrite: "return" },
+  { broker: "artemis", afterFailedWrite: "return" },
+];
+for (const { broker, afterFailedWrite } of DEAD_LETTER_STRATEGY_CASES) {
+  const options = { deadLetter: false, onUnknownUrn: "dead_letter" } as const;
+
+  test(`${broker}: onUnknownUrn 'dead_letter' dead-letters a gated message, even if deadLetter is false`, () => {
+    const record = recordOf(decideOn(broker, GATED, options, { body: " \tnot json" }));
+    assert.equal(record.text, " \tnot json");
+  });
+
+  test(`${broker}: with onUnknownUrn 'dead_letter', a failed write is settled with '${afterFailedWrite}'`, () => {
+    assert.equal(decideOn(broker, { kind: "writeFailed" }, options).kind, afterFailedWrite);
+  });
+}
 
 // Contract: C81.
-test("SQS, gated: raw record, left alone, or deleted, and the body is never read", () => {
+test("SQS: a gated message's body is never read, whether it is dead-lettered, left or deleted", () => {
   const body = new Proxy(bytes("\u0000"), {
     get: () => assert.fail("the body was read"),
   });
-  const on = decideOn("sqs", GATED, { deadLetter: true }, { body });
-  assert.ok(on.kind === "deadLetter" && on.record === body);
-  assert.equal(on.queue, "shop-dlq");
+  const settlement = decideOn("sqs", GATED, { deadLetter: true }, { body });
+  assert.ok(settlement.kind === "deadLetter", `the settlement is '${settlement.kind}'`);
+  assert.ok(settlement.record === body, "the dead letter is not the original body");
+  assert.equal(settlement.queue, "shop-dlq");
   assert.equal(decideOn("sqs", GATED, {}, { body }).kind, "leave");
   assert.equal(decideOn("sqs", GATED, { onUnknownUrn: "delete" }, { body }).kind, "ack");
 });
 
-test("Service Bus, gated: raw record, natively dead-lettered, or completed", () => {
+test("Service Bus: a gated message is dead-lettered unchanged to shop.dlq", () => {
   const { text, queue } = recordOf(decideOn("service bus", GATED, { deadLetter: true }));
-  assert.deepEqual([text, queue], [sampleBodyWith({}), "shop.dlq"]);
-  const off = decideOn("service bus", GATED);
-  assert.ok(off.kind === "deadLetterNatively");
-  assert.equal(off.reason, "unsupported schema version");
+  assert.equal(text, SAMPLE_BODY);
+  assert.equal(queue, "shop.dlq");
+});
+
+test("Service Bus: a gated message goes to the broker's own dead-letter queue if dead-lettering is off", () => {
+  const settlement = decideOn("service bus", GATED);
+  assert.ok(settlement.kind === "deadLetterNatively", `the settlement is '${settlement.kind}'`);
+  assert.equal(settlement.reason, "unsupported schema version");
+});
+
+test("Service Bus: onUnknownUrn 'delete' completes a gated message", () => {
   assert.equal(decideOn("service bus", GATED, { onUnknownUrn: "delete" }).kind, "ack");
+});
+
+test("Service Bus: a message is requeued if its dead letter cannot be written", () => {
   assert.equal(decideOn("service bus", { kind: "writeFailed" }).kind, "return");
 });
 
-test("Pulsar, gated: no counter and no cap changes the outcome", () => {
-  for (const [reconciled, maxAttempts] of [[0, 3], [9, 3], [0, 1]] as const) {
-    const kinds = (set: Parameters<typeof decideOn>[2]): string =>
-      decideOn("pulsar shared", GATED, { ...set, maxAttempts }, { reconciled }).kind;
-    assert.equal(kinds({ onUnknownUrn: "delete" }), "ack");
-    assert.equal(kinds({ onUnknownUrn: "fail" }), "ack");
-    assert.equal(kinds({ onUnknownUrn: "dead_letter" }), "deadLetter");
-    assert.equal(kinds({ deadLetter: true }), "deadLetter");
-  }
+// Neither the number of earlier deliveries nor `maxAttempts` affects a gated message.
+const PULSAR_COUNTS = [
+  { reconciled: 0, maxAttempts: 3 },
+  { reconciled: 9, maxAttempts: 3 },
+  { reconciled: 0, maxAttempts: 1 },
+];
+for (const { reconciled, maxAttempts } of PULSAR_COUNTS) {
+  test(`Pulsar: a gated message is dropped or dead-lettered after ${reconciled} earlier deliveries, with maxAttempts ${maxAttempts}`, () => {
+    const settlementWith = (options: Parameters<typeof decideOn>[2]): string =>
+      decideOn("pulsar shared", GATED, { ...options, maxAttempts }, { reconciled }).kind;
+    assert.equal(settlementWith({ onUnknownUrn: "delete" }), "ack");
+    assert.equal(settlementWith({ onUnknownUrn: "fail" }), "ack");
+    assert.equal(settlementWith({ onUnknownUrn: "dead_letter" }), "deadLetter");
+    assert.equal(settlementWith({ deadLetter: true }), "deadLetter");
+  });
+}
+
+test("Pulsar: a message is requeued if its dead letter cannot be written", () => {
   assert.equal(decideOn("pulsar shared", { kind: "writeFailed" }).kind, "return");
 });
 
-test("Kafka, gated: raw record, dropped, or uncommitted after a failed write", () => {
+test("Kafka: a gated message is dead-lettered unchanged to shop.dlq", () => {
   const { text, queue } = recordOf(decideOn("kafka", GATED, { deadLetter: true }));
-  assert.deepEqual([text, queue], [sampleBodyWith({}), "shop.dlq"]);
+  assert.equal(text, SAMPLE_BODY);
+  assert.equal(queue, "shop.dlq");
+});
+
+test("Kafka: a gated message is dropped if dead-lettering is off", () => {
   assert.equal(decideOn("kafka", GATED).kind, "ack");
+});
+
+test("Kafka: a message stays uncommitted if its dead letter cannot be written", () => {
   assert.equal(decideOn("kafka", { kind: "writeFailed" }).kind, "return");
+});
+
+test("Kafka: a version header with a null value passes the gate", () => {
   assert.equal(versionGate(null), "pass");
 });
 
 // Contract: G20.
-test("RabbitMQ has no gate: a body of another version is poison", () => {
+test("RabbitMQ has no version gate, so a body with version 2 is dead-lettered as poison", () => {
   const body = sampleBodyWith({
     meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
   });
   assert.equal(readEnvelope(body).validate().versionSupported, false);
-  const settlement = decideOn(
-    "rabbitmq",
-    { kind: "poison", cause: "CAUSE" },
-    { deadLetter: true },
-    {
-      body,
-    },
-  );
+  const poison = { kind: "poison", cause: "CAUSE" } as const;
+  const settlement = decideOn("rabbitmq", poison, { deadLetter: true }, { body });
   assert.equal(recordOf(settlement).reason, "poison");
+});
+
+test("RabbitMQ: a message with a supported version is not dropped on its first failure", () => {
   assert.notEqual(decideOn("rabbitmq", FAILED_OUTCOME).kind, "ack");
 });

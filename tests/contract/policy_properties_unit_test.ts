@@ -116,11 +116,14 @@ test("decide() returns equal decisions for the same input, and does not modify t
   });
 });
 
-test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs", () => {
+test("decide() keeps every wait finite and every local delay within retry.maxLocalDelayMs, unless a write failed", () => {
   assertForAllInputs(({ outcome, delivery, options }, broker, policy) => {
     const { settlement, localDelayMs, requestedMs } = decide(outcome, delivery, policy, options);
     // The pause after a failed write comes from the policy, and may exceed `maxLocalDelayMs`.
-    const limitMs = Math.max(policy.writeFailed.localDelayMs, options.retry.maxLocalDelayMs);
+    // A retry on a broker that cannot retry is treated as a failed write.
+    const isFailedWrite = outcome.kind === "writeFailed" ||
+      (policy.retry === "impossible" && settlement.kind === "return");
+    const limitMs = isFailedWrite ? policy.writeFailed.localDelayMs : options.retry.maxLocalDelayMs;
     const localReport = `${broker}: the local delay is ${localDelayMs} ms`;
     assert(Number.isInteger(localDelayMs) && localDelayMs >= 0, localReport);
     assert(localDelayMs <= limitMs, `${localReport}, over the limit of ${limitMs} ms`);
@@ -224,7 +227,11 @@ test("the dead letter of a poison message contains the original body (C112, C113
     assert.equal(record.dead_letter.reason, "poison", broker);
     assert.equal(record.dead_letter.original_queue, "shop-eu", broker);
     // A JSON object gets `dead_letter` appended, and is not wrapped in `raw`.
-    if (record.raw === undefined) return;
+    if (record.raw === undefined) {
+      delete record.dead_letter;
+      assert.deepEqual(record, JSON.parse(text(delivery.body)), broker);
+      return;
+    }
     const recordedBody = record.raw_encoding === "base64"
       ? Uint8Array.from(atob(record.raw), (c) => c.charCodeAt(0))
       : bytes(record.raw);

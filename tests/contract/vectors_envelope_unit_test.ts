@@ -179,6 +179,13 @@ test("a body of ten million opening brackets is poison, and is dead-lettered at 
 test("make() trims ASCII whitespace from the URN and the trace id", () => {
   assert.equal(EnvelopeCodec.make("\f urn:babel:a:b\v", {}).job, "urn:babel:a:b");
   assert.equal(EnvelopeCodec.make("u", {}, { traceId: " t1\t" }).trace_id, "t1");
+
+  const whitespace = " \t\n\v\f\r";
+  const padded = EnvelopeCodec.make(`${whitespace}u${whitespace}`, {}, {
+    traceId: `${whitespace}t1${whitespace}`,
+  });
+  assert.equal(padded.job, "u");
+  assert.equal(padded.trace_id, "t1");
 });
 
 test("make() does not trim an em space or a byte order mark from the URN", () => {

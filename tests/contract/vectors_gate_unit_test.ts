@@ -16,6 +16,7 @@ import { versionGate } from "../../core/version_gate.ts";
 import { mergeHeaders, sanitizeHeaders } from "../../core/headers.ts";
 import { readEnvelope } from "../../core/reading.ts";
 import { test } from "../fixtures/harness.ts";
+import { POLICIES } from "./decisions.ts";
 import {
   decideOn,
   FAILED_OUTCOME,
@@ -226,6 +227,9 @@ test("Kafka: a version header with a null value passes the gate", () => {
 
 // Contract: G20.
 test("RabbitMQ has no version gate, so a body with version 2 is dead-lettered as poison", () => {
+  // Only the policy of a transport with a gate has `gatedOff`.
+  assert.equal(POLICIES["rabbitmq"]!.gatedOff, undefined);
+
   const body = sampleBodyWith({
     meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
   });

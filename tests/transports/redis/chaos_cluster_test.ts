@@ -1,5 +1,6 @@
 /**
- * Crashes on a Redis Cluster: of workers, and of its nodes.
+ * Tests that `transports/redis/` loses no message on a Redis Cluster when workers are killed or all
+ * nodes restart. The nodes persist their data.
  *
  * @module
  * @level long
@@ -25,7 +26,7 @@ for (const layout of LAYOUTS) {
     await playOnRedis(options(), (scenario) => killUnderLoad(scenario));
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
-  test(`${layout}: a worker continues after all nodes were restarted`, async () => {
+  test(`${layout}: a worker handles every message although all cluster nodes restart`, async () => {
     await playOnRedis(options(), async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });

@@ -1,5 +1,6 @@
 /**
- * A server that refuses: out of memory, or a key of the wrong type.
+ * Tests a running worker on `transports/redis/` while the server refuses commands, because it is
+ * out of memory or because a queue's key holds a string instead of a list.
  *
  * @module
  * @level short
@@ -20,62 +21,66 @@ const redis = brokerOfFile(
 );
 const TIMEOUT_MS = 120_000;
 
-/** Sets or removes a memory limit that refuses every write. */
-function limitMemory(scenario: Scenario, limit: "1" | "0"): Promise<unknown> {
+/** Sets `maxmemory`. With "1" (byte) the server is out of memory, and "0" removes the limit. */
+function setMaxMemory(scenario: Scenario, limit: "1" | "0"): Promise<unknown> {
   return scenario.withServer((client) => client.call("CONFIG", "SET", "maxmemory", limit));
 }
 
 for (const layout of LAYOUTS) {
   test(
-    `${layout}: a server out of memory refuses publishes, takes acks, and continues`,
+    `${layout}: acks succeed while the server is out of memory, and publishes fail until it has room`,
     async () => {
       await playOnRedis({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
         const seen = recorder();
         const bq = scenario.client({ concurrency: 1, onEvent: seen });
-        const done: unknown[] = [];
-        let begun = false;
-        const goOn = Promise.withResolvers<void>();
+        const handled: unknown[] = [];
+        let hasStarted = false;
+        const mayFinish = Promise.withResolvers<void>();
         bq.handle(URN, async ({ n }) => {
-          begun = true;
-          if (n === 0) await goOn.promise;
-          done.push(n);
+          hasStarted = true;
+          if (n === 0) await mayFinish.promise;
+          handled.push(n);
         });
         await bq.publish(URN, { n: 0 });
         const run = bq.run();
-        await eventually(() => begun);
-        await limitMemory(scenario, "1");
+        await eventually(() => hasStarted);
+
+        // The server runs out of memory while message 0 is being handled.
+        await setMaxMemory(scenario, "1");
         try {
           await assert.rejects(bq.publish(URN, { n: 1 }, { timeoutMs: 5_000 }), (error: Error) => {
             assert.match(`${error.message} ${error.cause}`, /OOM|memory/);
             return true;
           });
-          goOn.resolve();
+          mayFinish.resolve();
           await eventually(async () => await scenario.size() === 0);
           assert.deepEqual(seen.of("settleFailed"), []);
         } finally {
-          await limitMemory(scenario, "0");
+          await setMaxMemory(scenario, "0");
         }
+
+        // The server has room again.
         await bq.publish(URN, { n: 2 });
-        await eventually(() => done.includes(2));
+        await eventually(() => handled.includes(2));
         await bq.stop();
         await run;
-        assert.deepEqual(done, [0, 2]);
+        assert.deepEqual(handled, [0, 2]);
         assert.equal(await scenario.size(), 0);
       });
     },
     { ignore, timeoutMs: TIMEOUT_MS },
   );
 
-  test(`${layout}: a server that is out of memory is drained`, async () => {
+  test(`${layout}: a worker drains its queue while the server is out of memory`, async () => {
     await playOnRedis({ layout, port: redis().port, retryAfter: 600 }, async (scenario) => {
       await scenario.publish(0, 100);
-      await limitMemory(scenario, "1");
+      await setMaxMemory(scenario, "1");
       let worker: WorkerProcess;
       try {
         worker = await scenario.worker({ concurrency: 4 });
         await scenario.drained();
       } finally {
-        await limitMemory(scenario, "0");
+        await setMaxMemory(scenario, "0");
       }
       assert.equal((await worker.stop()).code, 0);
       const { lost, duplicates } = await scenario.outcome();
@@ -84,7 +89,7 @@ for (const layout of LAYOUTS) {
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
   test(
-    `${layout}: a queue of the wrong type is reported, refused, and worked when it is gone`,
+    `${layout}: publishes and receives fail until a queue key of the wrong type is deleted`,
     async () => {
       await playOnRedis({ layout, port: redis().port }, async (scenario) => {
         const seen = recorder();
@@ -94,25 +99,27 @@ for (const layout of LAYOUTS) {
           assert.match(`${error.message} ${error.cause}`, /WRONGTYPE/);
           return true;
         });
-        const done: unknown[] = [];
-        bq.handle(URN, ({ n }) => void done.push(n));
+        const handled: unknown[] = [];
+        bq.handle(URN, ({ n }) => void handled.push(n));
         const run = bq.run();
         const failed = await seen.waitFor("receiveFailed");
         assert.match(failed.error.message, /WRONGTYPE/);
-        assert.ok(failed.backOffMs > 0);
+        assert.ok(failed.backOffMs > 0, `the backoff is ${failed.backOffMs} ms`);
+
+        // The same worker recovers once the key is deleted.
         await scenario.withServer((client) => client.call("DEL", scenario.key));
         await bq.publish(URN, { n: 2 });
-        await eventually(() => done.includes(2));
+        await eventually(() => handled.includes(2));
         await bq.stop();
         await run;
-        assert.deepEqual(done, [2]);
+        assert.deepEqual(handled, [2]);
       });
     },
     { ignore, timeoutMs: TIMEOUT_MS },
   );
 
   test(
-    `${layout}: a dead-letter queue of the wrong type keeps the message until it is gone`,
+    `${layout}: a failed message stays in its queue until a dead-letter key of the wrong type is deleted`,
     async () => {
       await playOnRedis({ layout, port: redis().port, retryAfter: 2 }, async (scenario) => {
         const seen = recorder();
@@ -126,6 +133,8 @@ for (const layout of LAYOUTS) {
         await seen.waitFor("writeFailed");
         assert.deepEqual(seen.of("deadLettered"), []);
         assert.notEqual(await scenario.size(), 0);
+
+        // Once the key is deleted, the dead letter can be written.
         await scenario.withServer((client) => client.call("DEL", scenario.deadKey));
         await seen.waitFor("deadLettered");
         await eventually(async () => await scenario.size() === 0);

@@ -1,5 +1,6 @@
 /**
- * A server restarts under running workers, and no confirmed message is lost.
+ * Runs the shared broker crash suite on `transports/redis/`: no confirmed message may be lost when
+ * the server fails under running workers. A _blow_ is one such fault, for example a restart.
  *
  * @module
  * @level short
@@ -18,18 +19,19 @@ const ignore = await absentRedis({ own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ persistent: true }));
 const CONCURRENCY = 8;
 
-/** Commands that any logged-in client can send. */
-const COMMANDS: readonly Blow<Scenario>[] = [
+/** Faults that any logged-in client can cause with a command. */
+const COMMAND_FAULTS: readonly Blow<Scenario>[] = [
   {
     title: "ordered to close every connection",
     platforms: ["deno"],
     strike: (scenario) =>
       scenario.withServer(async (client) => {
-        assert.ok(Number(await client.call("CLIENT", "KILL", "TYPE", "normal")) > 0);
+        const closedCount = Number(await client.call("CLIENT", "KILL", "TYPE", "normal"));
+        assert.ok(closedCount > 0, `CLIENT KILL closed ${closedCount} connections`);
       }),
   },
   {
-    title: "ordered to forget its scripts",
+    title: "ordered to flush its script cache",
     platforms: ["deno"],
     strike: (scenario) => scenario.withServer((client) => client.call("SCRIPT", "FLUSH")),
   },
@@ -38,13 +40,13 @@ const COMMANDS: readonly Blow<Scenario>[] = [
 for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
   const blows = standardFaultsOf(fixture, {
-    restarted: "restarted, its scripts forgotten",
+    restarted: "restarted with an empty script cache",
     downMs: 1_500,
-    frozen: "frozen for twice the time of a reservation",
+    frozen: "frozen for twice the length of a lease",
     frozenMs: 4_000,
   });
   brokerCrashTests(fixture, {
-    blows: [...blows, ...COMMANDS],
+    blows: [...blows, ...COMMAND_FAULTS],
     titleOf: (blow, platform) =>
       `${layout}, ${platform}: a worker continues after the server was ${blow}`,
     concurrency: CONCURRENCY,

@@ -1,5 +1,6 @@
 /**
- * Connections that are cut, at the worst moment, and servers that cannot be reached.
+ * Runs the shared socket suite on `transports/redis/`. A proxy cuts, stalls or refuses connections,
+ * including between a command and its reply.
  *
  * @module
  * @level short
@@ -20,26 +21,27 @@ const ignore = await absentRedis({ own: true });
 const redis = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 /** Returns true when a request writes to this queue. */
-function calls(text: string, { queue }: Scenario): boolean {
+function writesToQueue(text: string, { queue }: Scenario): boolean {
   return /EVAL|RPUSH|ZADD/i.test(text) && text.includes(queue);
 }
 
 for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
 
-  uncertainPublishTest(fixture, calls);
+  uncertainPublishTest(fixture, writesToQueue);
 
   proxyTest(
     fixture,
-    "calls of a worker whose answers were cut off lose nothing",
+    "a worker loses no message when its connection is repeatedly cut before a reply",
     (scenario, proxy) => {
-      const request = (bytes: Uint8Array): boolean => calls(latinText(bytes), scenario);
-      return cutOverAndOver(scenario, 10, () => proxy.cutAnswer({ request }));
+      const request = (bytes: Uint8Array): boolean => writesToQueue(latinText(bytes), scenario);
+      const maxAttempts = 10;
+      return cutOverAndOver(scenario, maxAttempts, () => proxy.cutAnswer({ request }));
     },
   );
 
   socketTests(fixture, {
-    cut: "a worker whose waiting connection was cut",
+    cut: "a worker whose blocking connection was cut",
     stalled: "its connections were stalled",
     broker: "server",
   });

@@ -1,5 +1,6 @@
 /**
- * Crashes on Valkey: of workers, and of the server.
+ * Tests that `transports/redis/` loses no message on Valkey when workers are killed or the server
+ * restarts. The server persists its data.
  *
  * @module
  * @level long
@@ -23,7 +24,7 @@ for (const layout of LAYOUTS) {
     );
   }, { ignore, timeoutMs: TIMEOUT_MS });
 
-  test(`${layout}: a worker continues after Valkey was restarted`, async () => {
+  test(`${layout}: a worker handles every message although Valkey restarts`, async () => {
     await playOnRedis({ layout, port: valkey().port }, async (scenario) => {
       await scenario.publish(0, 200);
       const worker = await scenario.worker({ handlerMs: 10 });

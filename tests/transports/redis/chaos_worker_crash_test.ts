@@ -1,5 +1,9 @@
 /**
- * Kills Redis workers at each step of a message.
+ * Tests that `transports/redis/` loses no message when a worker is killed at any step of handling
+ * it.
+ *
+ * A message that was in flight during two crashes is a _suspect_. Workers run suspects in groups,
+ * and finally alone, to find the one that causes the crashes (`runtime/isolation/`).
  *
  * @module
  * @level long
@@ -18,7 +22,8 @@ const redis = brokerOfFile(ignore, () => startRedis());
 for (const layout of LAYOUTS) {
   const fixture = redisFixture(ignore, layout, redis);
 
-  // A kill between a write and its answer cannot write twice: record and settle are one step.
+  // One script writes a dead letter and settles its message, so a kill between the write and its
+  // reply cannot duplicate the dead letter.
   // Contract: C172, G52, R92, R93.
   workerCrashTests(fixture, `${layout}: nothing is lost when a Redis worker is killed`, {
     recordedTwice: 0,
@@ -28,23 +33,29 @@ for (const layout of LAYOUTS) {
 
   scenarioTest(
     fixture,
-    `${layout}: a crash loop ends, and takes no neighbour`,
+    `${layout}: a message that keeps crashing workers is dead-lettered, and no other message is`,
     async (scenario) => {
       await scenario.publish(0, 12);
-      const options = { concurrency: 8, handlerMs: 20, dieOn: 2, maxAttempts: 2 };
-      const waits: Promise<boolean>[] = [];
-      let last = await scenario.worker(options);
-      for (let deaths = 1;; deaths++) {
-        waits.push(scenario.drained().then(() => false));
-        if (!await Promise.race([last.ended.then(() => true), waits.at(-1)])) break;
-        // Two crashes make eight suspects, up to three end a group, and two more show the cause.
-        assert.ok(deaths <= 7, "the loop goes on");
-        last = await scenario.worker(options);
+      const crashingSerial = 2;
+      const options = { concurrency: 8, handlerMs: 20, dieOn: crashingSerial, maxAttempts: 2 };
+
+      // Replace each worker that crashes, until the queue is drained.
+      const drainWaits: Promise<boolean>[] = [];
+      let worker = await scenario.worker(options);
+      for (let crashes = 1;; crashes++) {
+        drainWaits.push(scenario.drained().then(() => false));
+        const hasCrashed = await Promise.race([worker.ended.then(() => true), drainWaits.at(-1)]);
+        if (!hasCrashed) break;
+        // Two crashes make the eight messages in flight suspects. Up to three more happen in groups
+        // of suspects, and two more while the crashing message runs alone.
+        assert.ok(crashes <= 7, `${crashes} workers have crashed`);
+        worker = await scenario.worker(options);
       }
-      await Promise.allSettled(waits);
-      assert.equal((await last.stop()).code, 0);
+      await Promise.allSettled(drainWaits);
+
+      assert.equal((await worker.stop()).code, 0);
       const { lost, dead } = await scenario.outcome();
-      assert.deepEqual({ lost, dead }, { lost: [], dead: [2] });
+      assert.deepEqual({ lost, dead }, { lost: [], dead: [crashingSerial] });
     },
   );
 
@@ -53,18 +64,20 @@ for (const layout of LAYOUTS) {
     `${layout}: nothing is lost when a Redis worker is killed while it stops`,
     async (scenario) => {
       await scenario.publish(0, 40);
-      // The last handlers hang, so that the worker is still busy however late the test looks.
+      // The last handlers hang, so that the worker is still busy however late the test checks.
       const first = await scenario.worker({ concurrency: 8, handlerMs: 500, hangFrom: 32 });
       await eventually(() => first.done.size >= 8 && first.begun.size > first.done.size);
       first.askToStop();
       await eventually(() => first.lines.includes("stopping"));
       await first.kill();
+
       const second = await scenario.worker({ concurrency: 8 });
       await scenario.drained();
       assert.equal((await second.stop()).code, 0);
       const { lost, duplicates, dead } = await scenario.outcome();
       assert.deepEqual({ lost, dead }, { lost: [], dead: [] });
-      assert.ok(duplicates.length <= 16, `duplicates ${duplicates}`);
+      // The budget for duplicates is twice the killed worker's concurrency.
+      assert.ok(duplicates.length <= 16, `these messages ran more than once: ${duplicates}`);
     },
   );
 }

@@ -1,5 +1,9 @@
 /**
- * Connections that are silent, refused, or lead to a server that is not the master any more.
+ * Tests how `transports/redis/connection.ts` and `receiving/blocking_connection.ts` handle a server
+ * that is silent, refuses commands or connections, or is no longer the master.
+ *
+ * A _silent_ server keeps its sockets open but never replies. A _dial_ is one connection attempt.
+ * The _blocking connection_ is a worker's second connection, on which it waits for messages.
  *
  * @module
  * @level short
@@ -10,7 +14,7 @@ import { type AddressInfo, createServer, type Socket } from "node:net";
 import { setImmediate } from "node:timers";
 import { BabelQueue } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
-import { redis, type RedisClient, type RedisOptions } from "@bq/redis";
+import { redis, type RedisClient, type RedisOptions, type RedisTransport } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import {
@@ -32,19 +36,29 @@ const LAYOUTS = ["legacy", "zset"] as const;
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-/** A running worker with its handled messages and its events. */
-interface Working {
+/** The number of the message that `withWorker` publishes to check that its worker runs. */
+const WARM_UP = -1;
+
+interface RunningWorker {
   readonly bq: BabelQueue;
   readonly queue: string;
+  /** How often each message was handled, by its number `n`. Includes `WARM_UP`. */
   readonly handled: Map<number, number>;
+  /** One line per event: its type, code, message and error message. */
   readonly events: string[];
 }
 
-async function working(
+interface WorkerOptions {
+  /** Runs in the handler, before the message counts as handled. */
+  readonly handle?: (n: number) => Promise<void>;
+  readonly shutdownTimeoutMs?: number;
+}
+
+/** Starts a worker on a new queue, and calls `run` once it has handled the `WARM_UP` message. */
+async function withWorker(
   options: RedisOptions,
-  run: (scenario: Working) => Promise<void>,
-  handle: (n: number) => Promise<void> = async () => {},
-  shutdownTimeoutMs: number = 30_000,
+  run: (worker: RunningWorker) => Promise<void>,
+  { handle = async () => {}, shutdownTimeoutMs = 30_000 }: WorkerOptions = {},
 ): Promise<void> {
   const queue = freshQueue();
   const events: string[] = [];
@@ -67,10 +81,10 @@ async function working(
     handled.set(n, (handled.get(n) ?? 0) + 1);
   });
   const stop = new AbortController();
-  await bq.publish(URN, { n: -1 });
+  await bq.publish(URN, { n: WARM_UP });
   const running = bq.run({ signal: stop.signal });
   try {
-    await eventually(() => handled.has(-1));
+    await eventually(() => handled.has(WARM_UP));
     await run({ bq, queue, handled, events });
   } finally {
     stop.abort();
@@ -91,123 +105,170 @@ async function withProxy(
   }
 }
 
+function open(transport: RedisTransport): Promise<void> {
+  return transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit() {} });
+}
+
+/** The server has no replica, so requiring one makes it refuse every write with NOREPLICAS. */
+async function refuseWrites(admin: RespClient, refuse: boolean): Promise<void> {
+  await admin.call("CONFIG", "SET", "min-replicas-to-write", refuse ? "1" : "0");
+}
+
+/** Counts the queue's ready and in-flight messages. */
+async function countUnsettled(
+  url: string,
+  layout: "legacy" | "zset",
+  queue: string,
+): Promise<number> {
+  const transport = redis({ url, layout });
+  await open(transport);
+  try {
+    const size = await transport.size(queue);
+    return size.ready + (size.inFlight ?? 0);
+  } finally {
+    await transport.close();
+  }
+}
+
 for (const layout of LAYOUTS) {
-  test(`a worker recovers from a peer that accepts and stays silent, ${layout}`, async () => {
+  test(`a worker dials again if its new connection stays silent, ${layout}`, async () => {
     await withProxy((proxy) =>
-      working({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async ({ queue, handled }) => {
-        const side = new BabelQueue(redis({ url: broker().url, layout }), { queue });
+      withWorker({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async ({ queue, handled }) => {
+        const producer = new BabelQueue(redis({ url: broker().url, layout }), { queue });
         proxy.stall();
         proxy.cut();
-        for (let n = 0; n < 10; n++) await side.publish(URN, { n });
-        await side.close();
+        for (let n = 0; n < 10; n++) await producer.publish(URN, { n });
+        await producer.close();
         // Connections that open now stay silent forever.
         await eventually(() => proxy.connections > 0);
         proxy.resumeNew();
-        await eventually(() => handled.size === 11, { timeoutMs: 40_000 });
+        // The ten messages, plus the warm-up message.
+        await eventually(() => assert.equal(handled.size, 11), { timeoutMs: 40_000 });
       })
     );
   }, { ignore, timeoutMs: 90_000 });
 
   test(
-    `a worker leaves a master that becomes a replica and keeps its sockets, ${layout}`,
+    `a worker reconnects if the master becomes a replica without closing its sockets, ${layout}`,
     async () => {
-      const [a, b] = await Promise.all([startRedis({ own: true }), startRedis({ own: true })]);
-      const admin = await RespClient.connect(a.port);
+      const [oldMaster, newMaster] = await Promise.all([
+        startRedis({ own: true }),
+        startRedis({ own: true }),
+      ]);
+      const admin = await RespClient.connect(oldMaster.port);
       try {
         await withProxy(
           (proxy) =>
-            working({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async (scenario) => {
-              await admin.call("REPLICAOF", "127.0.0.1", `${b.port}`);
-              proxy.lead(b.port);
+            withWorker({ url: `redis://127.0.0.1:${proxy.port}`, layout }, async (worker) => {
+              await admin.call("REPLICAOF", "127.0.0.1", `${newMaster.port}`);
+              proxy.lead(newMaster.port);
               await Promise.all(
-                Array.from({ length: 5 }, (_, n) => scenario.bq.publish(URN, { n })),
+                Array.from({ length: 5 }, (_, n) => worker.bq.publish(URN, { n })),
               );
-              await eventually(() => scenario.handled.size === 6);
+              // The five messages, plus the warm-up message.
+              await eventually(() => assert.equal(worker.handled.size, 6));
               assert.ok(
-                scenario.events.some((event) => /^disconnected .*(replica|READONLY)/.test(event)),
+                worker.events.some((event) => /^disconnected .*(replica|READONLY)/.test(event)),
+                `no 'disconnected' event mentions the replica:\n${worker.events.join("\n")}`,
               );
             }),
-          a.port,
+          oldMaster.port,
         );
+
         // An idle worker writes nothing, and still detects the change.
         await admin.call("REPLICAOF", "NO", "ONE");
         await withProxy(
           (proxy) =>
-            working(
+            withWorker(
               { url: `redis://127.0.0.1:${proxy.port}`, layout },
               async ({ queue, handled }) => {
-                await admin.call("REPLICAOF", "127.0.0.1", `${b.port}`);
-                proxy.lead(b.port);
-                const side = new BabelQueue(redis({ url: b.url, layout }), { queue });
-                await side.publish(URN, { n: 1 });
-                await side.close();
+                await admin.call("REPLICAOF", "127.0.0.1", `${newMaster.port}`);
+                proxy.lead(newMaster.port);
+                const producer = new BabelQueue(redis({ url: newMaster.url, layout }), { queue });
+                await producer.publish(URN, { n: 1 });
+                await producer.close();
                 await eventually(() => handled.has(1));
               },
             ),
-          a.port,
+          oldMaster.port,
         );
       } finally {
         await admin.close();
-        await Promise.all([a.stop(), b.stop()]);
+        await Promise.all([oldMaster.stop(), newMaster.stop()]);
       }
     },
     { ignore, timeoutMs: 90_000 },
   );
 
-  test(`an acknowledgement that is refused for a moment is tried again, ${layout}`, async () => {
+  test(`an acknowledgement that is temporarily refused is retried, ${layout}`, async () => {
     const server = await startRedis({ conf: [["min-replicas-to-write", "0"]] });
     const admin = await RespClient.connect(server.port);
-    const { promise: go, resolve: letGo } = Promise.withResolvers<void>();
-    let begun = 0;
+    const mayFinish = Promise.withResolvers<void>();
+    let startedCount = 0;
+    const handle = (n: number): Promise<void> => {
+      if (n === WARM_UP) return Promise.resolve();
+      startedCount++;
+      return mayFinish.promise;
+    };
     const refusedAcks = (): Promise<number> =>
       readInfoCounter(admin, "commandstats", /^cmdstat_[lz]rem:.*rejected_calls=(\d+)/);
     try {
-      await working({ url: server.url, layout, retryAfterMs: 60_000 }, async (scenario) => {
-        for (let n = 0; n < 5; n++) await scenario.bq.publish(URN, { n });
-        await eventually(() => begun > 0);
+      await withWorker({ url: server.url, layout, retryAfterMs: 60_000 }, async (worker) => {
+        for (let n = 0; n < 5; n++) await worker.bq.publish(URN, { n });
+        await eventually(() => startedCount > 0);
+
+        // The handlers finish, and the server refuses three acknowledgements per handler.
         await refuseWrites(admin, true);
-        letGo();
-        await eventually(async () => await refusedAcks() >= 3 * begun);
+        mayFinish.resolve();
+        await eventually(async () => await refusedAcks() >= 3 * startedCount);
+
+        // Writes work again. The five messages and the warm-up message each run only once.
         await refuseWrites(admin, false);
-        await eventually(async () => (await flight(server.url, layout, scenario.queue)) === 0);
-        assert.deepEqual([...scenario.handled.values()], [1, 1, 1, 1, 1, 1]);
-        assert.ok(!scenario.events.some((event) => /^settleFailed|^expired/.test(event)));
-      }, (n) => n < 0 ? Promise.resolve() : (begun++, go));
+        await eventually(async () =>
+          (await countUnsettled(server.url, layout, worker.queue)) === 0
+        );
+        assert.deepEqual([...worker.handled.values()], [1, 1, 1, 1, 1, 1]);
+        const failures = worker.events.filter((event) => /^settleFailed|^expired/.test(event));
+        assert.deepEqual(failures, []);
+      }, { handle });
     } finally {
       await admin.close();
       await server.stop();
     }
   }, { ignore, timeoutMs: 90_000 });
 
-  test(`close() ends within its timeout while the peer is silent, ${layout}`, async () => {
+  test(`close() resolves within its timeout while the server is silent, ${layout}`, async () => {
     await withProxy(async (proxy) => {
-      await working(
+      await withWorker(
         { url: `redis://127.0.0.1:${proxy.port}`, layout },
         async ({ bq, events }) => {
           await eventually(() => events.some((event) => /^handled/.test(event)));
           if (layout === "zset") await untilBlocked(broker().port);
           proxy.stall();
           await bq.publish(URN, { n: 1 }, { timeoutMs: 200 }).catch(() => {});
-          assert.ok(await runningMs(() => bq.close()) < 8_000);
+          const closeMs = await runningMs(() => bq.close());
+          // The limit is `shutdownTimeoutMs` plus a margin.
+          assert.ok(closeMs < 8_000, `close() took ${closeMs} ms`);
           proxy.resume();
         },
-        undefined,
-        2_000,
+        { shutdownTimeoutMs: 2_000 },
       );
     });
   }, { ignore });
 }
 
-test("a publish that a replica refuses is sent again, although its reply comes late", async () => {
+test("a publish that a replica refuses is resent, even if the refusal arrives late", async () => {
   const server = await startRedis({ own: true });
   const inner = await RespClient.connect(server.port);
   let dials = 0;
+  // This client delays replies for the queue "late", and loses those that are pending at a redial.
+  // So after the refusal for "early", the transport must wait for "late" before it redials.
   const client: RedisClient = {
     async call(args) {
-      const dial = dials;
+      const dialsAtSend = dials;
       const [reply] = await Promise.allSettled([inner.call(...args)]);
       if (args[1] === "late") await new Promise((resolve) => setImmediate(resolve));
-      if (dial !== dials) throw new Error("Connection is closed.");
+      if (dialsAtSend !== dials) throw new Error("Connection is closed.");
       if (reply.status === "rejected") throw reply.reason;
       return reply.value as never;
     },
@@ -218,7 +279,7 @@ test("a publish that a replica refuses is sent again, although its reply comes l
   };
   const transport = redis({ client });
   try {
-    await transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit() {} });
+    await open(transport);
     await inner.call("REPLICAOF", "127.0.0.1", `${broker().port}`);
     const queues = ["early", "late"];
     const outcomes = await Promise.all(
@@ -226,7 +287,10 @@ test("a publish that a replica refuses is sent again, although its reply comes l
     );
     assert.deepEqual(outcomes.flat(), [{ status: "confirmed" }, { status: "confirmed" }]);
     assert.equal(dials, 1);
-    for (const queue of queues) assert.equal(await inner.call("LLEN", queue), 1);
+    for (const queue of queues) {
+      const length = await inner.call("LLEN", queue);
+      assert.equal(length, 1, `'${queue}' has ${length} messages`);
+    }
   } finally {
     await transport.close();
     await inner.close();
@@ -234,42 +298,31 @@ test("a publish that a replica refuses is sent again, although its reply comes l
   }
 }, { ignore });
 
-test("the message behind one that is too large is not uncertain", async () => {
-  const server = await startRedis({ conf: [["proto-max-bulk-len", "1mb"]] });
-  const transport = redis(server.url);
-  try {
-    await transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit() {} });
-    const messages = [{ body: new Uint8Array(1_048_577) }, { body: latin("{}") }];
-    const outcomes = await transport.publish(freshQueue(), messages);
-    // The server closes the connection, and its reason may get lost with it.
-    assert.match(
-      outcomes.map(({ status }) => status).join(),
-      /^failed,confirmed$|^uncertain,failed$/,
-    );
-  } finally {
-    await transport.close();
-    await server.stop();
-  }
-}, { ignore });
-
-/** No replica is there, so that every write is refused with NOREPLICAS. */
-async function refuseWrites(admin: RespClient, refuse: boolean): Promise<void> {
-  await admin.call("CONFIG", "SET", "min-replicas-to-write", refuse ? "1" : "0");
-}
-
-async function flight(url: string, layout: "legacy" | "zset", queue: string): Promise<number> {
-  const transport = redis({ url, layout });
-  await transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} });
-  try {
-    const size = await transport.size(queue);
-    return size.ready + (size.inFlight ?? 0);
-  } finally {
-    await transport.close();
-  }
-}
+test(
+  "a message published after an oversized one is confirmed or failed, never uncertain",
+  async () => {
+    const server = await startRedis({ conf: [["proto-max-bulk-len", "1mb"]] });
+    const transport = redis(server.url);
+    try {
+      await open(transport);
+      // The first body is one byte over the server's limit.
+      const messages = [{ body: new Uint8Array(1_048_577) }, { body: latin("{}") }];
+      const outcomes = await transport.publish(freshQueue(), messages);
+      // The server closes the connection, and its error reply may be lost with it.
+      assert.match(
+        outcomes.map(({ status }) => status).join(),
+        /^failed,confirmed$|^uncertain,failed$/,
+      );
+    } finally {
+      await transport.close();
+      await server.stop();
+    }
+  },
+  { ignore },
+);
 
 test(
-  "a refused blocking wait warns and backs off, and messages still arrive",
+  "a worker whose BLPOP is refused warns, backs off, and still receives messages",
   async () => {
     const server = await startRedis({ own: true });
     const admin = await RespClient.connect(server.port);
@@ -277,17 +330,22 @@ test(
       const user = "idle-only";
       await admin.call("ACL", "SETUSER", user, "on", ">secret", "~*", "+@all", "-blpop");
       const url = `redis://${user}:secret@127.0.0.1:${server.port}`;
-      await working({ url, layout: "zset" }, async ({ bq, handled, events }) => {
-        const dialled = (): Promise<number> =>
+      await withWorker({ url, layout: "zset" }, async ({ bq, handled, events }) => {
+        const countDials = (): Promise<number> =>
           readInfoCounter(admin, "stats", /^total_connections_received:(\d+)/);
         await eventually(() => events.some((event) => /wakeConnectionFailed .*NOPERM/.test(event)));
+
         const startMs = systemClock.elapsed();
-        const before = await dialled();
-        await eventually(async () => await dialled() >= before + 4);
+        const before = await countDials();
+        await eventually(async () => await countDials() >= before + 4);
         // The three waits between these dials are at least 200, 400 and 800 ms.
-        assert.ok(systemClock.elapsed() - startMs >= 1_300, "it backs off");
+        const dialingMs = systemClock.elapsed() - startMs;
+        assert.ok(dialingMs >= 1_300, `four dials took only ${dialingMs} ms`);
+
+        // Meanwhile the worker polls every second. The rest of the limit is a margin.
         await bq.publish(URN, { n: 1 });
-        assert.ok(await runningMs(() => eventually(() => handled.has(1))) < 5_000);
+        const deliveryMs = await runningMs(() => eventually(() => handled.has(1)));
+        assert.ok(deliveryMs < 5_000, `the message took ${deliveryMs} ms`);
       });
     } finally {
       await admin.close();
@@ -310,7 +368,8 @@ test(
     try {
       await withProxy(async (proxy) => {
         const url = `redis://127.0.0.1:${proxy.port}`;
-        await working({ url, layout: "zset" }, async ({ bq, handled, events }) => {
+        await withWorker({ url, layout: "zset" }, async ({ bq, handled, events }) => {
+          // Kill only the blocking connection, and send its replacement to the silent server.
           await eventually(async () => {
             const clients = latinText(await admin.call("CLIENT", "LIST") as Uint8Array);
             const id = /^id=(\d+) .*cmd=blpop/m.exec(clients)?.[1];
@@ -318,15 +377,18 @@ test(
             proxy.lead((silent.address() as AddressInfo).port);
             return await admin.call("CLIENT", "KILL", "ID", id) === 1;
           });
+
+          // Meanwhile the worker polls every second. Both time limits include a margin.
           for (let n = 0; n < 3; n++) {
             const tookMs = await runningMs(async () => {
               await bq.publish(URN, { n });
               await eventually(() => handled.has(n));
             });
-            assert.ok(tookMs < 5_000, "it polls meanwhile");
+            assert.ok(tookMs < 5_000, `message ${n} took ${tookMs} ms`);
           }
           await eventually(() => events.some((event) => /wakeConnectionFailed/.test(event)));
-          assert.ok(await runningMs(() => bq.close()) < 10_000, "it ends");
+          const closeMs = await runningMs(() => bq.close());
+          assert.ok(closeMs < 10_000, `close() took ${closeMs} ms`);
         });
       }, server.port);
     } finally {
@@ -346,9 +408,10 @@ test(
     const admin = await RespClient.connect(server.port);
     try {
       await withProxy((proxy) =>
-        working(
+        withWorker(
           { url: `redis://127.0.0.1:${proxy.port}`, layout: "zset" },
           async ({ bq, handled, events }) => {
+            // `admin` occupies the only slot. All the refused dials count as one disconnect.
             await admin.call("CONFIG", "SET", "maxclients", "1");
             proxy.cut();
             await eventually(() =>
@@ -358,6 +421,7 @@ test(
               await readInfoCounter(admin, "stats", /^rejected_connections:(\d+)/) >= 4
             );
             assert.equal(events.filter((event) => /^disconnected/.test(event)).length, 1);
+
             await admin.call("CONFIG", "SET", "maxclients", "100");
             await bq.publish(URN, { n: 1 });
             await eventually(() => handled.has(1));
@@ -371,7 +435,7 @@ test(
   { ignore },
 );
 
-test("the client skips a silent Sentinel", () =>
+test("open() skips a silent Sentinel and uses the next one", () =>
   untilTimersEnd(async () => {
     const sentinel = await startRedisSentinel();
     const silent = await startProxy(sentinel.port);
@@ -379,12 +443,7 @@ test("the client skips a silent Sentinel", () =>
     try {
       const sentinels = [silent.port, sentinel.port].map((port) => ({ host: "127.0.0.1", port }));
       const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
-      await transport.open({
-        clock: systemClock,
-        random: () => 0,
-        bytes: randomBytes,
-        emit: () => {},
-      });
+      await open(transport);
       const [outcome] = await transport.publish(freshQueue(), [{ body: latin("{}") }]);
       assert.equal(outcome!.status, "confirmed");
       await transport.close();
@@ -395,7 +454,7 @@ test("the client skips a silent Sentinel", () =>
   }), { ignore });
 
 test(
-  "an open that no Sentinel answers fails within its dial, and the next one is allowed",
+  "open() rejects within its dial timeout if no Sentinel replies, and can be called again",
   () =>
     untilTimersEnd(async () => {
       const sentinel = await startRedisSentinel();
@@ -404,16 +463,9 @@ test(
       try {
         const sentinels = [{ host: "127.0.0.1", port: silent.port }];
         const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
-        const open = (): Promise<void> =>
-          transport.open({
-            clock: systemClock,
-            random: () => 0,
-            bytes: randomBytes,
-            emit: () => {},
-          });
-        await assert.rejects(open(), { code: "connection", fatal: false });
+        await assert.rejects(open(transport), { code: "connection", fatal: false });
         silent.resume();
-        await open();
+        await open(transport);
         await transport.close();
       } finally {
         await silent.close();
@@ -423,7 +475,7 @@ test(
   { ignore },
 );
 
-test("the error says when the server does not speak Redis", async () => {
+test("open() on an AMQP server reports that it does not speak the Redis protocol", async () => {
   const server = createServer((socket) => {
     socket.on("error", () => {});
     socket.resume();
@@ -434,7 +486,7 @@ test("the error says when the server does not speak Redis", async () => {
   const transport = redis(`redis://127.0.0.1:${port}`);
   try {
     await assert.rejects(
-      transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} }),
+      open(transport),
       /does not speak the Redis protocol/,
     );
   } finally {

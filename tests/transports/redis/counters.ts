@@ -1,5 +1,5 @@
 /**
- * The counters of a Redis server. Tests wait for them to see what a client has tried.
+ * Reads a Redis server's `INFO` counters, which tests poll to see what a client has tried.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * The example of a schedule on several instances.
+ * Tests `examples/cron/croner.ts` with three instances that declare the same schedule on one Redis.
+ * A _tick_ is one occurrence of the schedule, for which the example prints "sent the report".
  *
  * @module
  * @level short
@@ -15,26 +16,32 @@ import { outputOfServices } from "../../fixtures/service.ts";
 const ignore = await absentRedis() || absentPlatforms("bun", "node24");
 const broker = brokerOfFile(ignore, () => startRedis());
 const cwd = fileURLToPath(new URL("../../../examples/cron/", import.meta.url));
-const DENO = ["run", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];
+const DENO_ARGS = ["run", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];
 
 test(
   "instances on three platforms run each tick once, and exit when they are stopped",
   async () => {
-    const place = ["croner.ts", broker().url, freshQueue()];
+    const exampleArgs = ["croner.ts", broker().url, freshQueue()];
     const ticksIn = (text: string): string[] => text.match(/sent the report \S+\n/g) ?? [];
-    let before: number | undefined;
+    // Run until three more ticks have passed after all three instances declared the schedule.
+    let ticksAtStart: number | undefined;
+    const hasEnoughTicks = (text: string): boolean => {
+      if (text.match(/declared/g)?.length !== 3) return false;
+      ticksAtStart ??= ticksIn(text).length;
+      return ticksIn(text).length >= ticksAtStart + 3;
+    };
     const printed = await outputOfServices(
       (["deno", "bun", "node24"] as const).map((platform) => ({
         platform,
         cwd,
-        args: platform === "deno" ? [...DENO, ...place] : place,
+        args: platform === "deno" ? [...DENO_ARGS, ...exampleArgs] : exampleArgs,
       })),
-      (text) =>
-        text.match(/declared/g)?.length === 3 &&
-        ticksIn(text).length >= (before ??= ticksIn(text).length) + 3,
+      hasEnoughTicks,
       140_000,
     );
-    assert.deepEqual(ticksIn(printed), [...new Set(ticksIn(printed))]);
+    const ticks = ticksIn(printed);
+    const distinctTicks = [...new Set(ticks)];
+    assert.deepEqual(ticks, distinctTicks);
   },
   { ignore },
 );

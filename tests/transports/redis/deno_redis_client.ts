@@ -1,6 +1,6 @@
 /**
- * A client with the shape and the behaviour of `@db/redis`, on a real server. The module itself is only
- * on JSR, and the tests install nothing from there.
+ * A stand-in for the `@db/redis` client, which talks to a real server. The real module is only on
+ * JSR, and the tests install nothing from there.
  *
  * @module
  */
@@ -13,9 +13,9 @@ import { bytes, text } from "../../fixtures/bytes.ts";
 type Value = string | number | Uint8Array;
 
 /**
- * Like `@db/redis`, it runs one command at a time, returns text unless it is asked for bytes, keeps the
- * minus sign of an error reply, and reconnects inside a command that failed. It then repeats that command until
- * it succeeds, even when the server refuses it.
+ * Like `@db/redis`, this client runs one command at a time, returns text unless asked for bytes,
+ * and keeps the minus sign of an error reply. If the connection fails during a command, it
+ * reconnects and resends the command up to `maxRetryCount` times, even if the server refuses it.
  */
 export class DenoRedisShape {
   isClosed = false;
@@ -23,7 +23,7 @@ export class DenoRedisShape {
   readonly #maxRetryCount: number;
   #closedByUser = false;
   #connection: RespClient | undefined;
-  #last: Promise<unknown> = Promise.resolve();
+  #lastCommand: Promise<unknown> = Promise.resolve();
 
   constructor(port: number, maxRetryCount: number = 10) {
     this.#port = port;
@@ -35,9 +35,9 @@ export class DenoRedisShape {
     args: Value[] = [],
     options?: { returnUint8Arrays?: boolean },
   ): Promise<unknown> {
-    const reply = this.#last.then(() => this.#run([command, ...args]));
-    this.#last = reply.catch(() => {});
-    return reply.then((answer) => converted(answer, options?.returnUint8Arrays === true));
+    const reply = this.#lastCommand.then(() => this.#run([command, ...args]));
+    this.#lastCommand = reply.catch(() => {});
+    return reply.then((answer) => convertReply(answer, options?.returnUint8Arrays === true));
   }
 
   async close(): Promise<void> {
@@ -66,17 +66,17 @@ export class DenoRedisShape {
         this.isClosed = false;
         return await this.#connection.call(...command);
       } catch {
-        // The module's backoff. An error reply counts as a failed try too.
+        // The real module's backoff. An error reply counts as a failed try too.
         await systemClock.sleep(50);
       }
     }
-    // The module's EOFError has no text.
+    // The real module's EOFError has no text.
     throw new Error();
   }
 }
 
-function converted(answer: Answer, asBytes: boolean): unknown {
-  if (Array.isArray(answer)) return answer.map((one) => converted(one, asBytes));
+function convertReply(answer: Answer, asBytes: boolean): unknown {
+  if (Array.isArray(answer)) return answer.map((element) => convertReply(element, asBytes));
   if (typeof answer === "string") return asBytes ? bytes(answer) : answer;
   if (answer instanceof Uint8Array) return asBytes ? new Uint8Array(answer) : text(answer);
   return answer;

@@ -1,5 +1,5 @@
 /**
- * The examples that need a server, and the quick start of the README.
+ * Runs `examples/redis_*.ts` and the quick start in `README.md` against a real Redis.
  *
  * @module
  * @level short
@@ -30,38 +30,40 @@ exampleTests({
   prints: [/order 1042, attempt 1/, /reminded of order 1042/],
 });
 
-test("the example with threads works and ends by itself on bun", async () => {
-  const place = [url(), freshQueue()];
-  await runExample("bun", "redis_producer.ts", place);
-  const worked = await runExample("bun", "redis_bun_threads.ts", [...place, "2", "4"]);
-  assert.match(worked, /order 1042/);
-  assert.match(worked, /stopped in order/);
+test("redis_bun_threads.ts handles messages and exits by itself, on bun", async () => {
+  const urlAndQueue = [url(), freshQueue()];
+  await runExample("bun", "redis_producer.ts", urlAndQueue);
+  const output = await runExample("bun", "redis_bun_threads.ts", [...urlAndQueue, "2", "4"]);
+  assert.match(output, /order 1042/);
+  assert.match(output, /stopped in order/);
 }, { ignore: ignore || platformPath("bun") === null });
 
-const ENDED = "ended in order";
+/** Printed by a line appended to each main program, to show that it shut down gracefully. */
+const END_MARKER = "ended in order";
 const root = new URL("../../../", import.meta.url);
-const [program = "", failing = ""] = [
+// The README's first sample is a whole program, and its second adds a handler that throws.
+const [program = "", failingHandler = ""] = [
   ...readFileSync(new URL("README.md", root), "utf8").matchAll(/```ts ignore\n([^]*?)```/g),
 ].map(([, code]) => code);
 
-/** Writes a file of the quick start, for this server and this queue, and returns its path. */
-function saved(name: string, code: string, queue: string): string {
+/** Saves a sample, adapted to the test's server and queue, and returns its path. */
+function saveSample(name: string, code: string, queue: string): string {
   const file = new URL(`.out/quick_start/${name}`, root);
   mkdirSync(new URL(".", file), { recursive: true });
-  const here = code.replace("redis://localhost:6379/0", `${broker().url}/0`)
+  const adapted = code.replace("redis://localhost:6379/0", `${broker().url}/0`)
     .replace('queue: "orders"', `queue: "${queue}"`);
-  writeFileSync(file, name === "worker.ts" ? here : `${here}\nconsole.log("${ENDED}");`);
+  writeFileSync(file, name === "worker.ts" ? adapted : `${adapted}\nconsole.log("${END_MARKER}");`);
   return fileURLToPath(file);
 }
 
-/** Runs a program until it has printed each of `awaited`. It must then end in order by SIGTERM. */
-async function runUntil(
+/** Asserts that a program prints all of `expected`, and then stops gracefully on SIGTERM. */
+async function assertPrintsAndStops(
   platform: "deno" | "bun",
   path: string,
-  ...awaited: string[]
+  ...expected: string[]
 ): Promise<void> {
   const flags = ["--no-prompt", "--allow-net=127.0.0.1", "--allow-read", "--ignore-env"];
-  const started = spawn(
+  const child = spawn(
     platformPath(platform)!,
     ["run", ...platform === "deno" ? flags : [], path],
     {
@@ -70,50 +72,56 @@ async function runUntil(
     },
   );
   let printed = "";
-  let isSeen = false;
+  let hasPrintedAll = false;
   const collect = (text: string): void => {
     printed += text;
-    if (isSeen || !awaited.every((line) => printed.includes(line))) return;
-    isSeen = true;
-    started.kill("SIGTERM");
+    if (hasPrintedAll || !expected.every((line) => printed.includes(line))) return;
+    hasPrintedAll = true;
+    child.kill("SIGTERM");
   };
-  started.stdout.setEncoding("utf8").on("data", collect);
-  started.stderr.setEncoding("utf8").on("data", collect);
-  const timer = setTimeout(() => started.kill("SIGKILL"), 60_000);
-  await new Promise((resolve) => started.on("close", resolve));
+  child.stdout.setEncoding("utf8").on("data", collect);
+  child.stderr.setEncoding("utf8").on("data", collect);
+  const timer = setTimeout(() => child.kill("SIGKILL"), 60_000);
+  await new Promise((resolve) => child.on("close", resolve));
   clearTimeout(timer);
-  assert.ok(isSeen && printed.includes(ENDED), printed);
+  assert.ok(hasPrintedAll, `expected all of ${JSON.stringify(expected)} in:\n${printed}`);
+  assert.ok(printed.includes(END_MARKER), `the program did not stop gracefully:\n${printed}`);
 }
 
 for (const platform of IS_SHORT_RUN ? ["deno"] as const : ["deno", "bun"] as const) {
   const options = { ignore: ignore || platformPath(platform) === null };
 
   test(
-    `the quick start of the README handles, retries and redrives a message, on ${platform}`,
+    `the README's quick start handles, retries and redrives a message, on ${platform}`,
     async () => {
       const queue = freshQueue();
-      const withLines = (lines: string): string =>
-        saved("main.ts", program.replace("await bq.run(", `${lines}await bq.run(`), queue);
-      await runUntil(
+      const saveProgramWith = (lines: string): string =>
+        saveSample("main.ts", program.replace("await bq.run(", `${lines}await bq.run(`), queue);
+      await assertPrintsAndStops(
         platform,
-        withLines(failing),
+        saveProgramWith(failingHandler),
         "order 1042\n",
         "payment 1042, attempt 3",
         `${queue}.dlq`,
       );
 
+      // Redrive the dead letter, and run the sample again without its `throw` and its publish.
       assert.equal((await redrive(redis(`${broker().url}/0`), `${queue}.dlq`)).redriven, 1);
-      const mended = failing.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
-      await runUntil(platform, withLines(mended), "payment 1042, attempt 1");
+      const fixedHandler = failingHandler.replace(/^ *(throw|await bq\.publish).*\n/gm, "");
+      await assertPrintsAndStops(
+        platform,
+        saveProgramWith(fixedHandler),
+        "payment 1042, attempt 1",
+      );
     },
     options,
   );
 
-  test(`the program of the README runs unchanged on threads, on ${platform}`, async () => {
+  test(`the README's program runs unchanged on threads, on ${platform}`, async () => {
     const queue = freshQueue();
-    saved("worker.ts", program, queue);
+    saveSample("worker.ts", program, queue);
     const parent = `import { runThreads } from "@bq/core/process";
     await runThreads(new URL("./worker.ts", import.meta.url), { threads: 2 });`;
-    await runUntil(platform, saved("threads.ts", parent, queue), "order 1042\n");
+    await assertPrintsAndStops(platform, saveSample("threads.ts", parent, queue), "order 1042\n");
   }, options);
 }

@@ -1,5 +1,11 @@
 /**
- * Keys of the wrong type, a full server, and connections that break at the worst moment.
+ * Tests publishing, receiving and settling (`transports/redis/publisher.ts`, `subscription.ts` and
+ * `lua/`) when a command fails: a key has the wrong type, the server is out of memory or denies
+ * access, or the connection breaks during a call.
+ *
+ * To _reserve_ a message is to take it from the ready list under a lease. To _migrate_ is to move
+ * due and expired messages back to that list. `SAMPLE_BODY` and `BODY_AFTER_ONE_ATTEMPT` differ
+ * only in `attempts`, and often just serve as two distinct messages.
  *
  * @module
  * @level short
@@ -8,9 +14,9 @@
 import assert from "node:assert/strict";
 import { settleOne } from "@bq/core/testing";
 import { ConnectionError } from "@bq/core";
-import type { Delivery } from "@bq/core/transport";
+import type { PublishOutcome } from "@bq/core/transport";
 import { systemClock } from "@bq/core/codec";
-import { redis, type RedisArgument, type RedisClient } from "@bq/redis";
+import { redis, type RedisArgument, type RedisClient, type RedisTransport } from "@bq/redis";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { BODY_AFTER_ONE_ATTEMPT, SAMPLE_BODY } from "../../contract/vectors.ts";
@@ -34,39 +40,35 @@ async function withFixture(
   }
 }
 
-/** Settles one delivery and reserves in the same tick. */
-async function turn(
-  fixture: Fixture,
-  delivery: Delivery,
-  max: number,
-): Promise<readonly Delivery[]> {
-  const subscription = await fixture.subscription();
-  const settled = settleOne(subscription, delivery, { kind: "ack" });
-  const taken = subscription.receive(max, 0);
-  assert.equal(await settled, "settled");
-  return await taken;
+async function publishSample(transport: RedisTransport, queue: string): Promise<PublishOutcome> {
+  const [outcome] = await transport.publish(queue, [{ body: latin(SAMPLE_BODY) }]);
+  return outcome!;
+}
+
+function assertNonFatalConnectionError(error: unknown): asserts error is ConnectionError {
+  assert.ok(error instanceof ConnectionError, `the error is ${error}`);
+  assert.equal(error.fatal, false);
 }
 
 for (const layout of LAYOUTS) {
   test(
-    `a ready list of the wrong type: publish and receive say so, acks still work, ${layout}`,
+    `if the ready list has the wrong type, publish() and receive() fail but an ack succeeds, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
         await fixture.writeKeys({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("SET", fixture.keys["ready"]!, "no list");
-        const [outcome] = await fixture.transport.publish(fixture.queue, [{
-          body: latin(SAMPLE_BODY),
-        }]);
-        assert.equal(outcome!.status, "failed");
+        const outcome = await publishSample(fixture.transport, fixture.queue);
+        assert.equal(outcome.status, "failed");
         assert.match((outcome as { error: Error }).error.message, /Cannot publish to .*WRONGTYPE/);
+
+        // The acknowledgement and the receive start in the same tick, so they share a script call.
         const subscription = await fixture.subscription();
         const settled = settleOne(subscription, delivery, { kind: "ack" });
         const received = subscription.receive(1, 0);
         assert.equal(await settled, "settled");
         await assert.rejects(received, (error: unknown) => {
-          assert.ok(error instanceof ConnectionError);
-          assert.equal(error.fatal, false);
+          assertNonFatalConnectionError(error);
           assert.match(error.message, /Cannot receive from .*WRONGTYPE/);
           return true;
         });
@@ -75,38 +77,41 @@ for (const layout of LAYOUTS) {
     { ignore },
   );
 
-  test(`a reservation that cannot be written leaves the job where it is, ${layout}`, async () => {
-    for (const max of [1, 5]) {
-      await withFixture(layout, async (fixture) => {
-        await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
-        const place = fixture.keys[layout === "zset" ? "reserved" : "deadlines"]!;
-        await fixture.server.call("SET", place, "no set");
-        await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
-        await fixture.server.call("DEL", place);
-        const { ready, processing } = await fixture.readKeys();
-        assert.deepEqual([ready, processing], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
-      });
-    }
-  }, { ignore });
+  for (const max of [1, 5]) {
+    test(
+      `receive(${max}) leaves messages ready if it cannot store their leases, ${layout}`,
+      async () => {
+        await withFixture(layout, async (fixture) => {
+          await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
+          const leasesKey = fixture.keys[layout === "zset" ? "reserved" : "deadlines"]!;
+          await fixture.server.call("SET", leasesKey, "no set");
+          await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
+          await fixture.server.call("DEL", leasesKey);
+          const { ready, processing } = await fixture.readKeys();
+          assert.deepEqual(ready, [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT]);
+          assert.deepEqual(processing, []);
+        });
+      },
+      { ignore },
+    );
+  }
 
   test(
-    `a full server refuses publishes, and accepts reserves and settles, ${layout}`,
+    `if the server is out of memory, publish() fails but receiving and requeuing succeed, ${layout}`,
     async () => {
       await withFixture(layout, async (fixture) => {
         await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
         const delivery = await fixture.reserveOne();
         await fixture.server.call("CONFIG", "SET", "maxmemory", "1");
         try {
-          const [outcome] = await fixture.transport.publish(fixture.queue, [{
-            body: latin(SAMPLE_BODY),
-          }]);
-          assert.equal(outcome!.status, "failed");
+          const outcome = await publishSample(fixture.transport, fixture.queue);
+          assert.equal(outcome.status, "failed");
           assert.match((outcome as { error: Error }).error.message, /OOM/);
           const others = await fixture.reserve(5);
           assert.equal(others.length, 1);
           const subscription = await fixture.subscription();
-          for (const one of [delivery, ...others]) {
-            assert.equal(await settleOne(subscription, one, { kind: "return" }), "settled");
+          for (const reserved of [delivery, ...others]) {
+            assert.equal(await settleOne(subscription, reserved, { kind: "return" }), "settled");
           }
         } finally {
           await fixture.server.call("CONFIG", "SET", "maxmemory", "0");
@@ -118,61 +123,74 @@ for (const layout of LAYOUTS) {
   );
 }
 
-test("a processing list of the wrong type leaves no deadline behind", async () => {
-  for (const max of [1, 5]) {
+for (const max of [1, 5]) {
+  test(`receive(${max}) stores no deadline if the processing list has the wrong type`, async () => {
     await withFixture("legacy", async (fixture) => {
       await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       await fixture.server.call("SET", fixture.keys["processing"]!, "no list");
       await assert.rejects(fixture.reserve(max), /WRONGTYPE/);
       await fixture.server.call("DEL", fixture.keys["processing"]!);
       const { ready, deadlines } = await fixture.readKeys();
-      assert.deepEqual([ready, deadlines], [[SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], []]);
+      assert.deepEqual(ready, [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT]);
+      assert.deepEqual(deadlines, []);
     });
-  }
-}, { ignore });
+  }, { ignore });
+}
 
-test("a migration into a key of the wrong type removes nothing", async () => {
-  await withFixture("zset", async (fixture) => {
-    await fixture.writeKeys({
-      delayed: [{ member: SAMPLE_BODY, score: 1 }],
-      reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
+test(
+  "a migration into a key of the wrong type removes no delayed or reserved message",
+  async () => {
+    await withFixture("zset", async (fixture) => {
+      // A score is a Unix time, so both messages are long overdue.
+      await fixture.writeKeys({
+        delayed: [{ member: SAMPLE_BODY, score: 1 }],
+        reserved: [{ member: BODY_AFTER_ONE_ATTEMPT, score: 1 }],
+      });
+      for (const key of ["ready", "notify"]) {
+        await fixture.server.call("SET", fixture.keys[key]!, "no list");
+        await assert.rejects(fixture.reserve(), /WRONGTYPE/, `no WRONGTYPE error for '${key}'`);
+        await fixture.server.call("DEL", fixture.keys[key]!);
+        const { delayed, reserved } = await fixture.readKeys();
+        assert.equal(delayed.length, 1, `${delayed.length} delayed after '${key}' failed`);
+        assert.equal(reserved.length, 1, `${reserved.length} reserved after '${key}' failed`);
+      }
+      assert.equal((await fixture.reserve(5)).length, 2);
     });
-    for (const key of ["ready", "notify"]) {
-      await fixture.server.call("SET", fixture.keys[key]!, "no list");
-      await assert.rejects(fixture.reserve(), /WRONGTYPE/);
-      await fixture.server.call("DEL", fixture.keys[key]!);
-      const { delayed, reserved } = await fixture.readKeys();
-      assert.deepEqual([delayed.length, reserved.length], [1, 1]);
-    }
-    assert.equal((await fixture.reserve(5)).length, 2);
-  });
-}, { ignore });
+  },
+  { ignore },
+);
 
-test("a retry copy that cannot be written fails only its own settle", async () => {
-  await withFixture("zset", async (fixture) => {
-    await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], notify: 2 });
-    const [first, second] = await fixture.reserve(2);
-    const before = (await fixture.readKeys()).reserved;
-    await fixture.server.call("SET", fixture.keys["delayed"]!, "no set");
-    const subscription = await fixture.subscription();
-    const retry = {
-      kind: "retry",
-      body: latin(BODY_AFTER_ONE_ATTEMPT),
-      attempts: 1,
-      delayMs: 0,
-    } as const;
-    const failing = settleOne(subscription, first!, retry);
-    const working = settleOne(subscription, second!, { kind: "ack" });
-    await assert.rejects(failing, { code: "settle_write_failed", message: /WRONGTYPE/ });
-    assert.equal(await working, "settled");
-    await fixture.server.call("DEL", fixture.keys["delayed"]!);
-    const kept = (await fixture.readKeys()).reserved;
-    assert.deepEqual(kept, before.filter(({ member }) => member === BODY_AFTER_ONE_ATTEMPT));
-    assert.equal(await settleOne(subscription, first!, retry), "settled");
-  });
-}, { ignore });
+test(
+  "a retry that cannot be written keeps its reservation, and a concurrent ack succeeds",
+  async () => {
+    await withFixture("zset", async (fixture) => {
+      await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT], notify: 2 });
+      const [first, second] = await fixture.reserve(2);
+      const before = (await fixture.readKeys()).reserved;
+      await fixture.server.call("SET", fixture.keys["delayed"]!, "no set");
+      const subscription = await fixture.subscription();
+      const retry = {
+        kind: "retry",
+        body: latin(BODY_AFTER_ONE_ATTEMPT),
+        attempts: 1,
+        delayMs: 0,
+      } as const;
+      const retrying = settleOne(subscription, first!, retry);
+      const acknowledging = settleOne(subscription, second!, { kind: "ack" });
+      await assert.rejects(retrying, { code: "settle_write_failed", message: /WRONGTYPE/ });
+      assert.equal(await acknowledging, "settled");
 
-test("push and tokens are written together or not at all", async () => {
+      // Only `first` is still reserved. Reserving it raised its stored `attempts` to 1.
+      await fixture.server.call("DEL", fixture.keys["delayed"]!);
+      const kept = (await fixture.readKeys()).reserved;
+      assert.deepEqual(kept, before.filter(({ member }) => member === BODY_AFTER_ONE_ATTEMPT));
+      assert.equal(await settleOne(subscription, first!, retry), "settled");
+    });
+  },
+  { ignore },
+);
+
+test("publish() stores no message if it cannot write the wake-up tokens", async () => {
   await withFixture("zset", async (fixture) => {
     await fixture.server.call("SET", fixture.keys["notify"]!, "no list");
     const messages = [{ body: latin(SAMPLE_BODY) }, { body: latin(BODY_AFTER_ONE_ATTEMPT) }];
@@ -184,9 +202,9 @@ test("push and tokens are written together or not at all", async () => {
 }, { ignore });
 
 /** A client whose next call fails on request, before or after the server runs it. */
-class Breaking implements RedisClient {
+class BreakingClient implements RedisClient {
   readonly #inner: RespClient;
-  break: "before" | "behind" | undefined;
+  breakNextCall: "before" | "after" | undefined;
   calls = 0;
 
   constructor(inner: RespClient) {
@@ -195,22 +213,23 @@ class Breaking implements RedisClient {
 
   async call(args: readonly RedisArgument[]): Promise<never> {
     this.calls++;
-    const how = this.break;
-    this.break = undefined;
-    if (how === "before") throw new Error("Connection is closed.");
+    const when = this.breakNextCall;
+    this.breakNextCall = undefined;
+    if (when === "before") throw new Error("Connection is closed.");
     const reply = await this.#inner.call(...args);
-    if (how === "behind") throw new Error("Connection is closed.");
+    if (when === "after") throw new Error("Connection is closed.");
     return reply as never;
   }
 }
 
-async function withBreaking(
+/** Like `withFixture`, but the fixture's transport uses a `BreakingClient`. */
+async function withBreakingClient(
   layout: Layout,
-  run: (fixture: Fixture, client: Breaking) => Promise<void>,
+  run: (fixture: Fixture, client: BreakingClient) => Promise<void>,
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout });
   const connection = await RespClient.connect(broker().port);
-  const client = new Breaking(connection);
+  const client = new BreakingClient(connection);
   const transport = redis({ client, layout });
   try {
     await transport.open({
@@ -229,54 +248,59 @@ async function withBreaking(
 }
 
 for (const layout of LAYOUTS) {
-  for (const how of ["before", "behind"] as const) {
-    test(`a settle whose call breaks ${how} the server is settled once, ${layout}`, async () => {
-      for (const settlement of ["ack", "retry", "deadLetter"] as const) {
-        await withBreaking(layout, async (fixture, client) => {
-          await fixture.writeKeys({ ready: [SAMPLE_BODY] });
-          const delivery = await fixture.reserveOne();
-          const subscription = await fixture.subscription();
-          client.break = how;
-          const settled = settleOne(
-            subscription,
-            delivery,
-            settlement === "ack"
-              ? { kind: "ack" }
-              : settlement === "retry"
-              ? { kind: "retry", body: latin(BODY_AFTER_ONE_ATTEMPT), attempts: 1, delayMs: 0 }
-              : {
+  for (const when of ["before", "after"] as const) {
+    for (const kind of ["ack", "retry", "deadLetter"] as const) {
+      test(
+        `'${kind}' is applied once if the connection breaks ${when} the server runs it, ${layout}`,
+        async () => {
+          await withBreakingClient(layout, async (fixture, client) => {
+            await fixture.writeKeys({ ready: [SAMPLE_BODY] });
+            const delivery = await fixture.reserveOne();
+            const subscription = await fixture.subscription();
+            const settlements = {
+              ack: { kind: "ack" },
+              retry: {
+                kind: "retry",
+                body: latin(BODY_AFTER_ONE_ATTEMPT),
+                attempts: 1,
+                delayMs: 0,
+              },
+              deadLetter: {
                 kind: "deadLetter",
                 record: latin("record"),
                 queue: `${fixture.queue}.dlq`,
                 reason: "failed",
               },
-          );
-          assert.equal(await settled, "settled");
-          const { ready, processing, delayed, reserved } = await fixture.readKeys();
-          assert.deepEqual([processing, reserved], [[], []]);
-          const copies = [...ready, ...delayed.map(({ member }) => member)];
-          assert.deepEqual(copies, settlement === "retry" ? [BODY_AFTER_ONE_ATTEMPT] : []);
-          assert.deepEqual(
-            await fixture.deadLetters(),
-            settlement === "deadLetter" ? ["record"] : [],
-          );
-        });
-      }
-    }, { ignore });
+            } as const;
+            client.breakNextCall = when;
+            assert.equal(await settleOne(subscription, delivery, settlements[kind]), "settled");
+
+            const { ready, processing, delayed, reserved } = await fixture.readKeys();
+            assert.deepEqual({ processing, reserved }, { processing: [], reserved: [] });
+            // A retry's copy goes to the ready list on legacy, and to the delayed set on zset.
+            const copies = [...ready, ...delayed.map(({ member }) => member)];
+            assert.deepEqual(copies, kind === "retry" ? [BODY_AFTER_ONE_ATTEMPT] : []);
+            assert.deepEqual(
+              await fixture.deadLetters(),
+              kind === "deadLetter" ? ["record"] : [],
+            );
+          });
+        },
+        { ignore },
+      );
+    }
   }
 
   test(
-    `a publish whose call breaks behind the server is uncertain, and sent once, ${layout}`,
+    `a publish whose reply is lost is uncertain, and is not resent, ${layout}`,
     async () => {
-      await withBreaking(layout, async (fixture, client) => {
+      await withBreakingClient(layout, async (fixture, client) => {
         await fixture.transport.publish(fixture.queue, [{ body: latin("warm up") }]);
-        client.break = "behind";
-        const calls = client.calls;
-        const [outcome] = await fixture.transport.publish(fixture.queue, [{
-          body: latin(SAMPLE_BODY),
-        }]);
-        assert.equal(outcome!.status, "uncertain");
-        assert.equal(client.calls, calls + 1);
+        client.breakNextCall = "after";
+        const callsBefore = client.calls;
+        const outcome = await publishSample(fixture.transport, fixture.queue);
+        assert.equal(outcome.status, "uncertain");
+        assert.equal(client.calls, callsBefore + 1);
         assert.deepEqual((await fixture.readKeys()).ready, ["warm up", SAMPLE_BODY]);
       });
     },
@@ -284,18 +308,21 @@ for (const layout of LAYOUTS) {
   );
 
   test(
-    `a receive whose call breaks rejects, and the settles beside it are made, ${layout}`,
+    `receive() rejects if the connection breaks, but an ack in the same call still succeeds, ${layout}`,
     async () => {
-      await withBreaking(layout, async (fixture, client) => {
+      await withBreakingClient(layout, async (fixture, client) => {
         await fixture.writeKeys({ ready: [SAMPLE_BODY] });
         const delivery = await fixture.reserveOne();
         const subscription = await fixture.subscription();
-        client.break = "before";
+        client.breakNextCall = "before";
         const settled = settleOne(subscription, delivery, { kind: "ack" });
         const received = subscription.receive(1, 0);
         await assert.rejects(
           received,
-          (error: unknown) => error instanceof ConnectionError && !error.fatal,
+          (error: unknown) => {
+            assertNonFatalConnectionError(error);
+            return true;
+          },
         );
         assert.equal(await settled, "settled");
       });
@@ -304,144 +331,168 @@ for (const layout of LAYOUTS) {
   );
 }
 
-// Contract: R9.
-test("a server that forgets its scripts gets them again", async () => {
-  for (const layout of LAYOUTS) {
+for (const layout of LAYOUTS) {
+  // After NOSCRIPT, the transport sends the script's source with EVAL. Contract: R9.
+  test(`acknowledging, receiving and publishing work after SCRIPT FLUSH, ${layout}`, async () => {
     await withFixture(layout, async (fixture) => {
       await fixture.writeKeys({ ready: [SAMPLE_BODY, BODY_AFTER_ONE_ATTEMPT] });
       const delivery = await fixture.reserveOne();
       await fixture.server.call("SCRIPT", "FLUSH");
-      assert.deepEqual((await turn(fixture, delivery, 1)).map(({ body }) => latinText(body)), [
-        BODY_AFTER_ONE_ATTEMPT,
-      ]);
-      await fixture.server.call("SCRIPT", "FLUSH");
-      const [outcome] = await fixture.transport.publish(fixture.queue, [{
-        body: latin(SAMPLE_BODY),
-      }]);
-      assert.equal(outcome!.status, "confirmed");
-    });
-  }
-}, { ignore });
+      const subscription = await fixture.subscription();
+      const settled = settleOne(subscription, delivery, { kind: "ack" });
+      const received = subscription.receive(1, 0);
+      assert.equal(await settled, "settled");
+      const bodies = (await received).map(({ body }) => latinText(body));
+      assert.deepEqual(bodies, [BODY_AFTER_ONE_ATTEMPT]);
 
-test("wrong credentials are fatal, a server that is not there is not", async () => {
-  const open = (url: string): Promise<void> => {
-    const transport = redis(url);
-    return transport.open({
-      clock: systemClock,
-      random: () => 0,
-      bytes: randomBytes,
-      emit: () => {},
-    }).finally(() => transport.close());
-  };
-  await assert.rejects(open(`redis://unknown:wrong@127.0.0.1:${broker().port}`), {
+      await fixture.server.call("SCRIPT", "FLUSH");
+      const outcome = await publishSample(fixture.transport, fixture.queue);
+      assert.equal(outcome.status, "confirmed");
+    });
+  }, { ignore });
+}
+
+function openAndClose(url: string): Promise<void> {
+  const transport = redis(url);
+  return transport.open({
+    clock: systemClock,
+    random: () => 0,
+    bytes: randomBytes,
+    emit: () => {},
+  }).finally(() => transport.close());
+}
+
+test("open() rejects with a fatal error if the credentials are wrong", async () => {
+  await assert.rejects(openAndClose(`redis://unknown:wrong@127.0.0.1:${broker().port}`), {
     code: "connection",
     fatal: true,
     message: /WRONGPASS/,
   });
-  await assert.rejects(open(`redis://127.0.0.1:${broker().port}/99`), {
+}, { ignore });
+
+test("open() rejects with a fatal error if the database does not exist", async () => {
+  await assert.rejects(openAndClose(`redis://127.0.0.1:${broker().port}/99`), {
     code: "connection",
     fatal: true,
     message: /DB index/,
   });
-  // A user without SELECT must not work on database 0 instead.
+}, { ignore });
+
+test("open() rejects with a fatal error if the user may not SELECT the database", async () => {
+  // The transport must not fall back to database 0.
   const server = await RespClient.connect(broker().port);
   await server.call("ACL", "SETUSER", "no-db", "on", ">secret", "~*", "+@all", "-select");
   await server.close();
-  await assert.rejects(open(`redis://no-db:secret@127.0.0.1:${broker().port}/3`), {
+  await assert.rejects(openAndClose(`redis://no-db:secret@127.0.0.1:${broker().port}/3`), {
     code: "connection",
     fatal: true,
     message: /NOPERM.*select/,
   });
-  await assert.rejects(open("redis://127.0.0.1:1"), {
+}, { ignore });
+
+test("open() rejects with a non-fatal error if the connection is refused", async () => {
+  await assert.rejects(openAndClose("redis://127.0.0.1:1"), {
     code: "connection",
     fatal: false,
     message: /ECONNREFUSED/,
   });
 }, { ignore });
 
-test("a missing permission is a fatal error that names the reason", async () => {
-  const fixture = await Fixture.open(broker().port, { layout: "zset" });
-  const user = `u${crypto.randomUUID().slice(0, 8)}`;
-  await fixture.server.call(
-    "ACL",
-    "SETUSER",
-    user,
-    "on",
-    ">secret",
-    "~*",
-    "+@all",
-    "-evalsha",
-    "-eval",
-  );
-  const transport = redis(`redis://${user}:secret@127.0.0.1:${broker().port}?laravel=1`);
-  try {
-    await transport.open({
-      clock: systemClock,
-      random: () => 0,
-      bytes: randomBytes,
-      emit: () => {},
-    });
-    const [outcome] = await transport.publish(fixture.queue, [{ body: latin(SAMPLE_BODY) }]);
-    assert.equal(outcome!.status, "failed");
-    assert.match((outcome as { error: Error }).error.message, /NOPERM/);
-    const subscription = await transport.subscribe(fixture.queue, {
-      prefetch: 1,
-      receiving: new AbortController().signal,
-      lost: () => {},
-    });
-    await assert.rejects(subscription.receive(1, 0), { code: "connection", fatal: true });
-  } finally {
-    await transport.close();
-    await fixture.server.call("ACL", "DELUSER", user);
-    await fixture.close();
-  }
-}, { ignore });
+test(
+  "if the user may not run scripts, publish() reports NOPERM and receive() fails fatally",
+  async () => {
+    const fixture = await Fixture.open(broker().port, { layout: "zset" });
+    const user = `u${crypto.randomUUID().slice(0, 8)}`;
+    await fixture.server.call(
+      "ACL",
+      "SETUSER",
+      user,
+      "on",
+      ">secret",
+      "~*",
+      "+@all",
+      "-evalsha",
+      "-eval",
+    );
+    const transport = redis(`redis://${user}:secret@127.0.0.1:${broker().port}?laravel=1`);
+    try {
+      await transport.open({
+        clock: systemClock,
+        random: () => 0,
+        bytes: randomBytes,
+        emit: () => {},
+      });
+      const outcome = await publishSample(transport, fixture.queue);
+      assert.equal(outcome.status, "failed");
+      assert.match((outcome as { error: Error }).error.message, /NOPERM/);
+      const subscription = await transport.subscribe(fixture.queue, {
+        prefetch: 1,
+        receiving: new AbortController().signal,
+        lost: () => {},
+      });
+      await assert.rejects(subscription.receive(1, 0), { code: "connection", fatal: true });
+    } finally {
+      await transport.close();
+      await fixture.server.call("ACL", "DELUSER", user);
+      await fixture.close();
+    }
+  },
+  { ignore },
+);
 
-test("a large message is acknowledged like a small one, also when its call breaks", async () => {
-  const body = `{"job":"urn:a:b:c","data":{"pad":"${"x".repeat(50_000)}"},"attempts":0}`;
-  for (const how of [undefined, "before", "behind"] as const) {
-    await withBreaking("zset", async (fixture, client) => {
+for (const when of [undefined, "before", "after"] as const) {
+  const situation = when === undefined
+    ? "on a working connection"
+    : `if the connection breaks ${when} the server runs the ack`;
+  test(`a large message is acknowledged once ${situation}`, async () => {
+    // From 16,384 bytes, zset acknowledges with a plain command instead of a script.
+    const body = `{"job":"urn:a:b:c","data":{"pad":"${"x".repeat(50_000)}"},"attempts":0}`;
+    await withBreakingClient("zset", async (fixture, client) => {
       await fixture.writeKeys({ ready: [body] });
       const delivery = await fixture.reserveOne();
       const subscription = await fixture.subscription();
-      client.break = how;
+      client.breakNextCall = when;
       assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
       assert.deepEqual((await fixture.readKeys()).reserved, []);
       assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "expired");
     });
-  }
-}, { ignore });
-
-test("publishes of one tick share a call, and each has its own outcome", async () => {
-  for (const layout of LAYOUTS) {
-    await withBreaking(layout, async (fixture, client) => {
-      const body = (n: number): Uint8Array => latin(`body ${n}`);
-      await fixture.transport.publish(fixture.queue, [{ body: body(0) }]);
-      const calls = client.calls;
-      const called = new AbortController();
-      const outcomes = [1, 2, 3].map((n) =>
-        fixture.transport.publish(fixture.queue, [{ body: body(n) }], { signal: called.signal })
-      );
-      const late = fixture.transport.publish(fixture.queue, [{ body: body(4) }]);
-      called.abort();
-      const ends = (await Promise.all(outcomes)).map(([outcome]) => outcome!.status);
-      assert.deepEqual(ends, ["failed", "failed", "failed"]);
-      assert.equal((await late)[0]!.status, "confirmed");
-      assert.equal(client.calls, calls + 1);
-      // An aborted publish is not sent.
-      assert.deepEqual((await fixture.readKeys()).ready, ["body 0", "body 4"]);
-    });
-  }
-}, { ignore });
+  }, { ignore });
+}
 
 for (const layout of LAYOUTS) {
   test(
-    `each error about a stream under a queue's name says so, ${layout}`,
+    `publishes in one tick share a call, and only the aborted ones fail, ${layout}`,
+    async () => {
+      await withBreakingClient(layout, async (fixture, client) => {
+        const body = (n: number): Uint8Array => latin(`body ${n}`);
+        await fixture.transport.publish(fixture.queue, [{ body: body(0) }]);
+        const callsBefore = client.calls;
+        const controller = new AbortController();
+        const aborted = [1, 2, 3].map((n) =>
+          fixture.transport.publish(fixture.queue, [{ body: body(n) }], {
+            signal: controller.signal,
+          })
+        );
+        const notAborted = fixture.transport.publish(fixture.queue, [{ body: body(4) }]);
+        controller.abort();
+        const statuses = (await Promise.all(aborted)).map(([outcome]) => outcome!.status);
+        assert.deepEqual(statuses, ["failed", "failed", "failed"]);
+        assert.equal((await notAborted)[0]!.status, "confirmed");
+        assert.equal(client.calls, callsBefore + 1);
+        // An aborted publish is not sent.
+        assert.deepEqual((await fixture.readKeys()).ready, ["body 0", "body 4"]);
+      });
+    },
+    { ignore },
+  );
+
+  test(
+    `if a queue's key holds a Redis Stream, errors mention streams and diagnose() names the key, ${layout}`,
     () =>
       withFixture(layout, async (fixture) => {
         const { server, transport, keys, queue } = fixture;
         await server.call("XADD", keys["ready"]!, "*", "message", "{}");
-        const [outcome] = await transport.publish(queue, [{ body: latin(SAMPLE_BODY) }]);
+        const outcome = await publishSample(transport, queue);
         assert.match((outcome as { error: Error }).error.message, /Redis Stream/);
         await assert.rejects(fixture.reserve(), /Redis Stream/);
         await assert.rejects(transport.size(queue), /Redis Stream/);

@@ -1,5 +1,6 @@
 /**
- * A fixture for one queue: a transport with a fixed clock, and direct access to the keys.
+ * A fixture for one Redis queue: a transport whose clock the test sets, and direct access to the
+ * queue's keys.
  *
  * @module
  */
@@ -13,7 +14,7 @@ import { legacyLayout } from "../../../transports/redis/layouts/legacy.ts";
 import { zsetLayout } from "../../../transports/redis/layouts/zset.ts";
 import { RespClient } from "../../fixtures/brokers/mod.ts";
 
-/** Random bytes, as the client gives them to a transport. */
+/** Returns random bytes, for the context that `Transport.open` takes. */
 export function randomBytes(length: number): Uint8Array {
   return crypto.getRandomValues(new Uint8Array(length));
 }
@@ -24,20 +25,21 @@ export interface Scored {
   readonly score: number;
 }
 
-/** The keys of a queue; bodies as Latin-1 text, so that no byte is lost. */
+/** The contents of a queue's keys. Bodies are Latin-1 text, so that no byte is lost. */
 export interface KeyState {
   readonly ready?: readonly string[];
   readonly processing?: readonly string[];
   readonly delayed?: readonly Scored[];
   readonly reserved?: readonly Scored[];
   readonly deadlines?: readonly Scored[];
+  /** The number of wake-up tokens. */
   readonly notify?: number;
 }
 
 /** Options of a fixture. */
 export interface FixtureOptions extends RedisOptions {
   readonly layout: "legacy" | "zset";
-  /** Random bytes for tokens. */
+  /** Supplies the random bytes of reservation tokens. */
   readonly bytes?: (length: number) => Uint8Array;
   /** Name of the queue; a fresh one by default. */
   readonly queue?: string;
@@ -45,10 +47,11 @@ export interface FixtureOptions extends RedisOptions {
 
 /** One queue, with direct access to its keys. */
 export class Fixture extends QueueFixture {
+  /** A direct connection to Redis, separate from the transport's. */
   readonly server: RespClient;
   readonly transport: RedisTransport;
   readonly options: FixtureOptions;
-  /** The time of the clock, in seconds. */
+  /** The clock's Unix time in seconds. It changes only when a test sets it. */
   now = 1_760_000_000;
   /** Milliseconds that the clock adds to its elapsed time. */
   skippedMs = 0;
@@ -71,7 +74,7 @@ export class Fixture extends QueueFixture {
     });
   }
 
-  /** Sets one up on a server. */
+  /** Creates a fixture on the server at `port`, and opens its transport. */
   static async open(port: number, options: FixtureOptions): Promise<Fixture> {
     const server = await RespClient.connect(port);
     const fixture = new Fixture(server, await RespClient.connect(port), options);
@@ -92,20 +95,20 @@ export class Fixture extends QueueFixture {
     };
   }
 
-  /** Names of the keys. */
+  /** The queue's Redis keys by role, such as `ready`. The roles depend on the layout. */
   get keys(): Readonly<Record<string, string>> {
     return this.options.layout === "zset"
       ? { ...zsetKeys(this.queue, this.options.prefix) }
       : { ...legacyKeys(this.queue, this.options.processingSuffix) };
   }
 
-  /** The dead-letter list. */
+  /** The dead-letter list's key. */
   get deadLetterKey(): string {
     const name = this.dead;
     return this.options.layout === "zset" ? zsetKeys(name, this.options.prefix).ready : name;
   }
 
-  /** The subscription, made when it is first used. */
+  /** Returns the queue's subscription, which is created on first use. */
   async subscription(): Promise<Subscription> {
     return this.#subscription ??= await this.subscribe(this.transport);
   }
@@ -115,21 +118,21 @@ export class Fixture extends QueueFixture {
     return await (await this.subscription()).receive(max, 0);
   }
 
-  /** Reserves one message, which has to be there. */
+  /** Reserves one message, and throws if none is ready. */
   async reserveOne(): Promise<Delivery> {
     const [delivery] = await this.reserve();
     if (delivery === undefined) throw new Error(`Cannot reserve from '${this.queue}': it is empty`);
     return delivery;
   }
 
-  /** Migrates all due messages and reserves none. */
+  /** Moves all due and expired messages to the ready list, without reserving any. */
   async migrate(): Promise<void> {
     const { signal } = new AbortController();
     const options = { prefetch: 1, receiving: signal, lost: () => {}, snapshot: true };
     await (await this.transport.subscribe(this.queue, options)).close();
   }
 
-  /** Migrates due messages with exactly one call. */
+  /** Like `migrate`, but runs the script exactly once, so it moves only one batch. */
   async migrateOnce(): Promise<void> {
     const { migrationBatchSize = -1, layout, prefix = "queues:", retryAfterMs = 90_000 } = this
       .options;
@@ -144,39 +147,39 @@ export class Fixture extends QueueFixture {
     await this.server.call("EVAL", script.source, keys.length, ...keys, ...args);
   }
 
-  /** Writes the keys. */
+  /** Replaces the contents of the queue's keys. Keys that `state` omits are deleted. */
   async writeKeys(state: KeyState): Promise<void> {
     const { server, keys } = this;
     await server.call("DEL", ...Object.values(keys));
-    for (const place of ["ready", "processing"] as const) {
-      for (const member of state[place] ?? []) {
-        await server.call("RPUSH", keys[place]!, latin(member));
+    for (const role of ["ready", "processing"] as const) {
+      for (const member of state[role] ?? []) {
+        await server.call("RPUSH", keys[role]!, latin(member));
       }
     }
-    for (const place of ["delayed", "reserved", "deadlines"] as const) {
-      for (const { member, score } of state[place] ?? []) {
-        await server.call("ZADD", keys[place]!, scoreText(score), latin(member));
+    for (const role of ["delayed", "reserved", "deadlines"] as const) {
+      for (const { member, score } of state[role] ?? []) {
+        await server.call("ZADD", keys[role]!, scoreText(score), latin(member));
       }
     }
     for (let n = 0; n < (state.notify ?? 0); n++) await server.call("RPUSH", keys["notify"]!, "1");
   }
 
-  /** Reads the keys. */
+  /** Reads the queue's keys. A key that the layout does not have reads as empty. */
   async readKeys(): Promise<Required<KeyState>> {
     const { keys } = this;
     return {
       ready: await this.list(keys["ready"]),
       processing: await this.list(keys["processing"]),
-      delayed: await this.#scored(keys["delayed"]),
-      reserved: await this.#scored(keys["reserved"]),
-      deadlines: await this.#scored(keys["deadlines"]),
+      delayed: await this.#readSortedSet(keys["delayed"]),
+      reserved: await this.#readSortedSet(keys["reserved"]),
+      deadlines: await this.#readSortedSet(keys["deadlines"]),
       notify: keys["notify"] === undefined
         ? 0
         : await this.server.call("LLEN", keys["notify"]) as number,
     };
   }
 
-  /** A list, as Latin-1 text. */
+  /** Reads a list as Latin-1 text. */
   async list(key: string | undefined): Promise<string[]> {
     if (key === undefined) return [];
     return (await this.server.call("LRANGE", key, 0, -1) as Uint8Array[]).map(latinText);
@@ -187,17 +190,17 @@ export class Fixture extends QueueFixture {
     return this.list(this.deadLetterKey);
   }
 
-  async #scored(key: string | undefined): Promise<Scored[]> {
+  async #readSortedSet(key: string | undefined): Promise<Scored[]> {
     if (key === undefined) return [];
     const answer = await this.server.call("ZRANGE", key, 0, -1, "WITHSCORES") as Uint8Array[];
-    return Array.from({ length: answer.length / 2 }, (_, at) => ({
-      member: latinText(answer[2 * at]!),
-      score: scoreOf(latinText(answer[2 * at + 1]!)),
+    return Array.from({ length: answer.length / 2 }, (_, index) => ({
+      member: latinText(answer[2 * index]!),
+      score: scoreOf(latinText(answer[2 * index + 1]!)),
     }));
   }
 }
 
-/** UTF-8 text as Latin-1 text, as the fixture shows it. */
+/** Returns a string's UTF-8 bytes as Latin-1 text, the form in which the fixture reports bodies. */
 export function utf8(value: string): string {
   return latinText(bytes(value));
 }

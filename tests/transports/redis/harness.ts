@@ -1,6 +1,6 @@
 /**
- * Redis as the transport suite and the tests beside it use it: both layouts, every client, one server
- * or a cluster.
+ * Sets up Redis for the shared transport suite and related tests: either layout, any supported
+ * client, and a single server or a cluster.
  *
  * @module
  */
@@ -26,7 +26,7 @@ import { DenoRedisShape } from "./deno_redis_client.ts";
 import { randomBytes } from "./fixture.ts";
 import { type Answer, RespClient, type RunningBroker } from "../../fixtures/brokers/mod.ts";
 
-/** The clients that the transport is tested with. `own` is the one it makes by itself. */
+/** The clients that the transport is tested with. `own` is the client that it creates itself. */
 export type ClientKind =
   | "own"
   | "Bun.redis"
@@ -45,12 +45,12 @@ export interface RedisFixture {
   readonly options?: RedisOptions;
 }
 
-/** A lease that a test can wait for, in milliseconds. */
+/** A lease that is short enough for a test to wait until it expires. */
 const SHORT_LEASE_MS = 5_000;
 
 /**
- * Returns the suite's features on Redis. Leases count whole seconds, so a shorter one may end at
- * once.
+ * Returns the suite's features on Redis. Leases count whole seconds, so a shorter `leaseMs` may
+ * expire immediately.
  */
 export function featuresOf(layout: "legacy" | "zset"): SuiteFeatures {
   return {
@@ -64,7 +64,7 @@ export function featuresOf(layout: "legacy" | "zset"): SuiteFeatures {
 }
 
 /** Slow tests whose result does not depend on the client. */
-const SLOW: Readonly<Record<string, string>> = Object.fromEntries([
+const SLOW_TESTS: Readonly<Record<string, string>> = Object.fromEntries([
   "a delayed message comes in its time, or is refused where publishes cannot be delayed",
   "the wait before a retry passes",
   "the wait that a handler asks for passes",
@@ -75,25 +75,25 @@ const SLOW: Readonly<Record<string, string>> = Object.fromEntries([
 ].map((title) => [title, "run with the transport's own client"]));
 
 /**
- * Returns the features for further clients and servers: no slow tests, unless `BQ_TEST_REDIS=all`.
+ * Returns the features for secondary clients and servers: no slow tests unless `BQ_TEST_REDIS=all`.
  */
 export function quickFeatures(layout: "legacy" | "zset"): SuiteFeatures {
   return environment("BQ_TEST_REDIS") === "all"
     ? featuresOf(layout)
-    : { ...featuresOf(layout), quietMs: 100, skip: SLOW };
+    : { ...featuresOf(layout), quietMs: 100, skip: SLOW_TESTS };
 }
 
 /** Prepares Redis for one test of the suite. */
 export function redisHarness(harness: RedisFixture): TransportHarness {
   const { broker, layout, cluster = false } = harness;
   const queues: string[] = [];
-  const closing: (() => unknown)[] = [];
-  // In a cluster a queue and the dead-letter queue that is named for it need the same hash tag.
+  const cleanups: (() => unknown)[] = [];
+  // In a cluster, a queue and its dead-letter queue need the same hash tag.
   const tag = cluster ? `{${freshQueue()}}` : "";
   return {
     transport(options: HarnessTransportOptions = {}) {
       const { given, close } = clientOf(harness);
-      closing.push(close);
+      cleanups.push(close);
       return redis({
         retryAfterMs: options.leaseMs ?? SHORT_LEASE_MS,
         layout,
@@ -122,7 +122,7 @@ export function redisHarness(harness: RedisFixture): TransportHarness {
       await requeueExpired(harness, queue);
     },
     async close() {
-      for (const close of closing) await close();
+      for (const close of cleanups) await close();
     },
   };
 }
@@ -145,10 +145,10 @@ async function requeueExpired(harness: RedisFixture, queue: string): Promise<voi
   await transport.close();
 }
 
-/** Asks the server about a key, beside the transport; in a cluster the node that has it. */
+/** Runs a command on a separate connection. In a cluster, it finds the node that has the key. */
 export async function queryRedis(
   broker: RunningBroker,
-  _key: string,
+  key: string,
   ...command: (string | Uint8Array)[]
 ): Promise<Answer> {
   for (const port of broker.ports) {
@@ -161,26 +161,28 @@ export async function queryRedis(
       await client.close();
     }
   }
-  throw new Error(`Cannot ask about '${_key}': no node has it`);
+  throw new Error(`Cannot query '${key}': no node has it`);
 }
 
-/** A client for a transport. */
+/** The transport options that select a client, and the function that closes that client. */
 export interface Given {
   readonly given: RedisOptions;
   close(): unknown;
 }
 
-/** Makes a client of this kind, and returns its options and its cleanup. */
+/** Creates a client of this kind, and returns its options and its cleanup. */
 export function clientOf({ broker, client = "own", cluster = false }: RedisFixture): Given {
   if (client === "own") {
     const given = cluster ? { cluster: [broker.url] } : { url: broker.url };
     return { given, close: () => {} };
   }
-  const { client: made, close } = cluster ? clusterClient(client, broker) : single(client, broker);
-  return { given: { client: made }, close };
+  const { client: instance, close } = cluster
+    ? clusterClient(client, broker)
+    : singleServerClient(client, broker);
+  return { given: { client: instance }, close };
 }
 
-function single(kind: ClientKind, { url, port }: RunningBroker): {
+function singleServerClient(kind: ClientKind, { url, port }: RunningBroker): {
   client: RedisClientLike;
   close(): unknown;
 } {
@@ -204,7 +206,10 @@ function single(kind: ClientKind, { url, port }: RunningBroker): {
   const options = { lazyConnect: true, disconnectTimeout: 50 };
   const client = kind === "iovalkey" ? new Valkey(url, options) : new Redis(url, options);
   client.on("error", () => {});
-  return { client: kind === "raw" ? raw(client) : client, close: () => ended(client) };
+  return {
+    client: kind === "raw" ? callOnlyClient(client) : client,
+    close: () => disconnect(client),
+  };
 }
 
 function clusterClient(kind: ClientKind, { url }: RunningBroker): {
@@ -217,7 +222,8 @@ function clusterClient(kind: ClientKind, { url }: RunningBroker): {
       defaults: { maintNotifications: "disabled" },
     });
     client.on("error", () => {});
-    // A cluster that is destroyed while it asks for its nodes still connects to them, and never lets go.
+    // If this client is destroyed while it is discovering the nodes, it still connects to them and
+    // never disconnects. So `close` waits for `connect` first.
     const connect = client.connect.bind(client);
     let connecting: Promise<unknown> | undefined;
     client.connect = () => connecting = connect();
@@ -229,18 +235,18 @@ function clusterClient(kind: ClientKind, { url }: RunningBroker): {
   }
   const client = new Cluster([url], { lazyConnect: true });
   client.on("error", () => {});
-  return { client, close: () => ended(client) };
+  return { client, close: () => disconnect(client) };
 }
 
 /** Returns a custom client that has only `call`. */
-function raw(client: IoredisLike): RedisClientLike {
+function callOnlyClient(client: IoredisLike): RedisClientLike {
   const adapted = ioredisClient(client);
   return { call: (args) => adapted.call(args) };
 }
 
-async function ended(client: IoredisLike): Promise<void> {
+async function disconnect(client: IoredisLike): Promise<void> {
   if (client.status === "end" || client.status === "wait") return client.disconnect();
-  const gone = new Promise((resolve) => client.on("end", resolve));
+  const disconnected = new Promise((resolve) => client.on("end", resolve));
   client.disconnect();
-  await gone;
+  await disconnected;
 }

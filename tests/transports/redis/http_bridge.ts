@@ -1,5 +1,6 @@
 /**
- * A bridge from the HTTP format of Upstash to a real Redis.
+ * A local stand-in for Upstash: a _bridge_ that accepts commands in Upstash's HTTP format, and runs
+ * them on a real Redis.
  *
  * @module
  */
@@ -14,22 +15,23 @@ export const TOKEN = "first-token";
 /** A running bridge. */
 export interface Bridge {
   url: string;
-  /** The token that it accepts. */
+  /** The token that the bridge accepts. */
   token: string;
   /** A direct connection to Redis. */
   readonly redis: RespClient;
-  /** The commands that it has run. */
+  /** The commands that the bridge has run. */
   readonly commands: string[][];
   /** Responses for the next requests, which then run no command. */
   readonly faults: Response[];
-  /** Stands between a request and Redis. `run` runs the command, and returns its response. */
+  /** If set, handles each command instead. `run` runs the command, and returns its response. */
   intercept?:
     | ((run: () => Promise<Response>, command: string[]) => Response | Promise<Response>)
     | undefined;
 }
 
-function encoded(answer: Answer): unknown {
-  if (Array.isArray(answer)) return answer.map(encoded);
+/** Encodes a reply's byte strings as base64, except for "OK". */
+function encodeReply(answer: Answer): unknown {
+  if (Array.isArray(answer)) return answer.map(encodeReply);
   if (!(answer instanceof Uint8Array)) return answer;
   const text = toBase64Text(answer);
   return text === btoa("OK") ? "OK" : text;
@@ -54,7 +56,7 @@ export async function withBridge(
     const run = (): Promise<Response> => {
       bridge.commands.push(command);
       return redis.call(...command).then(
-        (answer) => Response.json({ result: encoded(answer) }),
+        (answer) => Response.json({ result: encodeReply(answer) }),
         ({ message }) => Response.json({ error: message }, { status: 400 }),
       );
     };
@@ -64,10 +66,16 @@ export async function withBridge(
 
 /** Starts a bridge that several tests share. */
 export function startBridge(port: number): Promise<{ url: string; close(): Promise<void> }> {
-  return new Promise((started, failed) => {
+  return new Promise((resolve, reject) => {
     const closing = Promise.withResolvers<void>();
-    const close = (): Promise<void> => (closing.resolve(), closed);
-    const closed = withBridge(port, ({ url }) => (started({ url, close }), closing.promise));
-    closed.catch(failed);
+    const close = (): Promise<void> => {
+      closing.resolve();
+      return closed;
+    };
+    const closed = withBridge(port, ({ url }) => {
+      resolve({ url, close });
+      return closing.promise;
+    });
+    closed.catch(reject);
   });
 }

@@ -1,5 +1,6 @@
 /**
- * Our worker and Laravel's own on one Redis.
+ * Runs the shared interoperability suite between `transports/redis/` and a real Laravel worker on
+ * the same server. Laravel uses only the `zset` layout.
  *
  * @module
  * @level short

@@ -1,5 +1,7 @@
 /**
- * Encryption and tracing with the published Python SDK, through a real Redis with retries and dead letters between.
+ * Tests that encryption (`@bq/core/gdpr`) and tracing (`otel/`) interoperate with the published
+ * Python SDK on a real Redis, across retries and dead letters. The _peer_ is a Python process that
+ * publishes or consumes on request.
  *
  * @module
  * @level short
@@ -30,7 +32,7 @@ import { URN, withTracedClient } from "../../otel/traced.ts";
 const ignore = await absentRedis() || await absentPython("rooms");
 const LAYOUTS = ["legacy", "zset"] as const;
 type Layout = typeof LAYOUTS[number];
-/** A retry, a dead letter, another program: each takes its time on a busy machine. */
+/** Generous, because retries, dead letters and the peer are all slow on a busy machine. */
 const TIMEOUT_MS = 120_000;
 
 let broker: RunningBroker | undefined;
@@ -45,12 +47,13 @@ if (!ignore) {
   });
 }
 
+/** Registers a test once per layout, each with its own queue. */
 function test(
   title: string,
-  run: (side: Side) => Promise<void>,
-  only = LAYOUTS as readonly Layout[],
+  run: (setup: Setup) => Promise<void>,
+  layouts = LAYOUTS as readonly Layout[],
 ): void {
-  for (const layout of only) {
+  for (const layout of layouts) {
     register(`Python, ${layout}: ${title}`, async () => {
       const queue = `rooms-${crypto.randomUUID()}`;
       const { url } = broker!;
@@ -64,8 +67,8 @@ function test(
   }
 }
 
-/** One test's view. */
-interface Side {
+/** The layout, queue and peer of one test. */
+interface Setup {
   readonly layout: Layout;
   readonly queue: string;
   readonly peer: Peer;
@@ -73,25 +76,25 @@ interface Side {
 }
 
 const KEY = new Uint8Array(32).map((_, index) => 7 * index);
-const KEY_TEXT = btoa(String.fromCharCode(...KEY));
-const MARK = { "x-gdpr-sensitive": true };
+const KEY_BASE64 = btoa(String.fromCharCode(...KEY));
+const SENSITIVE = { "x-gdpr-sensitive": true };
 const SCHEMA = {
   type: "object",
   properties: {
     email: { type: "string", "x-gdpr-sensitive": "contact" },
-    age: MARK,
-    score: MARK,
-    nothing: MARK,
-    flag: MARK,
-    profile: MARK,
-    addresses: { type: "array", items: { properties: { line: MARK } } },
-    phones: { type: "array", items: MARK },
+    age: SENSITIVE,
+    score: SENSITIVE,
+    nothing: SENSITIVE,
+    flag: SENSITIVE,
+    profile: SENSITIVE,
+    addresses: { type: "array", items: { properties: { line: SENSITIVE } } },
+    phones: { type: "array", items: SENSITIVE },
   },
 };
 const schemas = mapProvider({ [URN]: SCHEMA });
 
-/** A value of each type, text beyond ASCII and what Python and Go escape included. */
-function personal(): JsonObject {
+/** Returns values of every JSON type, with non-ASCII text and characters Python and Go escape. */
+function personalData(): JsonObject {
   return {
     order_id: 1042,
     email: 'Ad\u00e1 "\u{1F600}" <a&b>\u2028@example.com',
@@ -105,9 +108,9 @@ function personal(): JsonObject {
   };
 }
 
-/** A client of ours that encrypts. */
-async function withOurs<T>(
-  { transport, queue }: Side,
+/** Runs `work` with a client that encrypts with `KEY`, which the peer shares. */
+async function withEncryptingClient<T>(
+  { transport, queue }: Setup,
   work: (bq: BabelQueue) => Promise<T>,
   options: BabelQueueOptions = {},
 ): Promise<T> {
@@ -126,10 +129,21 @@ async function withOurs<T>(
   }
 }
 
-/** Takes messages, fails the first ones, and gives what each handler call saw. */
-async function weWork(side: Side, queue: string, count: number, fail = 0): Promise<unknown[]> {
+interface ConsumePlan {
+  /** The number of deliveries to consume. */
+  readonly count: number;
+  /** The handler throws on this many of its first calls. */
+  readonly fail?: number;
+}
+
+/** Consumes with this library, and returns the data that each handler call received. */
+async function consumeHere(
+  setup: Setup,
+  queue: string,
+  { count, fail = 0 }: ConsumePlan,
+): Promise<unknown[]> {
   const seen: unknown[] = [];
-  await withOurs(side, async (bq) => {
+  await withEncryptingClient(setup, async (bq) => {
     bq.handle(URN, (data) => {
       seen.push(data);
       if (seen.length <= fail) throw new Error("asked to fail");
@@ -137,18 +151,23 @@ async function weWork(side: Side, queue: string, count: number, fail = 0): Promi
     for (let n = 0; n < count; n++) {
       await bq.consume({ queue, waitMs: 10_000, maxMessages: 1 });
     }
-  }, { maxAttempts: queue === side.queue ? 2 : 10 });
+  }, { maxAttempts: queue === setup.queue ? 2 : 10 });
   return seen;
 }
 
-function theyWork({ peer }: Side, queue: string, count: number, fail = 0): Promise<unknown[]> {
-  const request = { queue, job: URN, schema: SCHEMA, key: KEY_TEXT, count, fail, tries: 2 };
+/** Like `consumeHere`, but the peer consumes. */
+function consumeInPeer(
+  { peer }: Setup,
+  queue: string,
+  { count, fail = 0 }: ConsumePlan,
+): Promise<unknown[]> {
+  const request = { queue, job: URN, schema: SCHEMA, key: KEY_BASE64, count, fail, tries: 2 };
   return peer.ask<{ seen: unknown[] }>("workProtected", request).then(({ seen }) => seen);
 }
 
-/** Fails unless what waits on a queue is encrypted; gives the text of its data. */
-async function sealed(side: Side, queue: string): Promise<string> {
-  return await withOurs(side, async (bq) => {
+/** Asserts that the queue holds one message, which is encrypted. Returns its `data` as JSON. */
+async function assertEncrypted(setup: Setup, queue: string): Promise<string> {
+  return await withEncryptingClient(setup, async (bq) => {
     const bodies: string[] = [];
     for await (const { body } of bq.peek(queue)) bodies.push(text(body));
     assert.equal(bodies.length, 1);
@@ -158,47 +177,43 @@ async function sealed(side: Side, queue: string): Promise<string> {
   });
 }
 
-test("the peer decrypts our message after retries on both sides and our dead letter", async (side) => {
-  const { queue } = side;
-  await withOurs(side, (bq) => bq.publish(URN, personal()));
-  const first = await sealed(side, queue);
-  assert.deepEqual(await theyWork(side, queue, 1, 1), [personal()]);
-  assert.deepEqual(await weWork(side, queue, 1, 1), [personal()]);
-  assert.equal(
-    await sealed(side, `${queue}.dlq`),
-    first,
-    "the ciphertext is the one that was sent",
-  );
-  assert.deepEqual(await theyWork(side, `${queue}.dlq`, 1), [personal()]);
+test("the peer decrypts our message after it retries it and we dead-letter it", async (setup) => {
+  const { queue } = setup;
+  await withEncryptingClient(setup, (bq) => bq.publish(URN, personalData()));
+  const publishedData = await assertEncrypted(setup, queue);
+
+  // Each side fails one of the two attempts. The dead letter must keep the original ciphertext.
+  assert.deepEqual(await consumeInPeer(setup, queue, { count: 1, fail: 1 }), [personalData()]);
+  assert.deepEqual(await consumeHere(setup, queue, { count: 1, fail: 1 }), [personalData()]);
+  assert.equal(await assertEncrypted(setup, `${queue}.dlq`), publishedData);
+  assert.deepEqual(await consumeInPeer(setup, `${queue}.dlq`, { count: 1 }), [personalData()]);
 });
 
-test("we decrypt the peer's message after retries on both sides and its dead letter", async (side) => {
-  const { queue, peer } = side;
+test("we decrypt the peer's message after we retry it and the peer dead-letters it", async (setup) => {
+  const { queue, peer } = setup;
   await peer.ask("publishProtected", {
     queue,
     job: URN,
-    data: personal(),
+    data: personalData(),
     schema: SCHEMA,
-    key: KEY_TEXT,
+    key: KEY_BASE64,
   });
-  const first = await sealed(side, queue);
-  assert.deepEqual(await weWork(side, queue, 1, 1), [personal()]);
-  assert.deepEqual(await theyWork(side, queue, 1, 1), [personal()]);
-  assert.equal(
-    await sealed(side, `${queue}.dlq`),
-    first,
-    "the ciphertext is the one that was sent",
-  );
-  assert.deepEqual(await weWork(side, `${queue}.dlq`, 1), [personal()]);
+  const publishedData = await assertEncrypted(setup, queue);
+
+  // Each side fails one of the two attempts. The dead letter must keep the original ciphertext.
+  assert.deepEqual(await consumeHere(setup, queue, { count: 1, fail: 1 }), [personalData()]);
+  assert.deepEqual(await consumeInPeer(setup, queue, { count: 1, fail: 1 }), [personalData()]);
+  assert.equal(await assertEncrypted(setup, `${queue}.dlq`), publishedData);
+  assert.deepEqual(await consumeHere(setup, `${queue}.dlq`, { count: 1 }), [personalData()]);
 });
 
-test("neither side decrypts what another key encrypted", async (side) => {
-  const { queue, peer } = side;
-  const key = btoa(String.fromCharCode(...new Uint8Array(32)));
-  const request = { queue, job: URN, data: personal(), schema: SCHEMA, key };
+test("neither side decrypts a message that was encrypted with an unknown key", async (setup) => {
+  const { queue, peer } = setup;
+  const unknownKey = btoa(String.fromCharCode(...new Uint8Array(32)));
+  const request = { queue, job: URN, data: personalData(), schema: SCHEMA, key: unknownKey };
   await peer.ask("publishProtected", request);
-  assert.deepEqual(await weWork(side, queue, 2), []);
-  await withOurs(side, async (bq) => {
+  assert.deepEqual(await consumeHere(setup, queue, { count: 2 }), []);
+  await withEncryptingClient(setup, async (bq) => {
     for await (const { body } of bq.peek(`${queue}.dlq`)) {
       const { dead_letter } = JSON.parse(text(body));
       assert.equal(dead_letter.exception, "DecryptError");
@@ -216,45 +231,59 @@ interface PeerSpan {
   readonly failed: boolean;
 }
 
-test("a trace crosses to the peer and back, over a retry and a dead letter on each side", async (side) => {
-  const { queue, peer, layout, transport } = side;
-  const [back, answer] = [`${queue}-back`, "urn:babel:answer"];
+test("a trace continues to the peer and back, across a retry and a dead letter on each side", async (setup) => {
+  const { queue, peer, layout, transport } = setup;
+  const replyQueue = `${queue}-back`;
+  const replyUrn = "urn:babel:answer";
   await withTracedClient(
     async ({ bq, spans, span }) => {
       await bq.publish(URN, { order_id: 1 });
-      // The peer fails it once, then dead-letters it; from there it is handled and answered.
+
+      // The peer retries and dead-letters the message, then handles the dead letter and replies.
       await peer.ask("workTraced", { queue, job: URN, count: 2, fail: 2, tries: 2 });
-      const dead = { queue: `${queue}.dlq`, nextQueue: back, nextJob: answer };
-      await peer.ask("workTraced", { ...dead, job: URN });
-      const active: (string | undefined)[] = [];
-      const look = (_: unknown, ctx: HandlerContext): void => {
-        active.push(trace.getActiveSpan()?.spanContext().traceId);
-        if (ctx.queue === back) throw new Error("asked to fail");
+      await peer.ask("workTraced", {
+        queue: `${queue}.dlq`,
+        nextQueue: replyQueue,
+        nextJob: replyUrn,
+        job: URN,
+      });
+
+      // The reply fails twice here too, and is then handled from its dead-letter queue.
+      const activeTraceIds: (string | undefined)[] = [];
+      const handleReply = (_: unknown, ctx: HandlerContext): void => {
+        activeTraceIds.push(trace.getActiveSpan()?.spanContext().traceId);
+        if (ctx.queue === replyQueue) throw new Error("asked to fail");
       };
-      bq.handle(answer, look, { queue: back });
-      bq.handle(answer, look, { queue: `${back}.dlq`, maxAttempts: 10 });
-      for (const name of [back, back, `${back}.dlq`]) {
+      bq.handle(replyUrn, handleReply, { queue: replyQueue });
+      bq.handle(replyUrn, handleReply, { queue: `${replyQueue}.dlq`, maxAttempts: 10 });
+      for (const name of [replyQueue, replyQueue, `${replyQueue}.dlq`]) {
         await bq.consume({ queue: name, waitMs: 10_000, maxMessages: 1 });
       }
+
+      // The spans of both sides belong to the trace of the first publish.
       const sent = span(`publish ${URN}`).spanContext();
-      assert.deepEqual(active, Array(3).fill(sent.traceId), "one trace on both sides");
-      const theirs = (await peer.ask<{ spans: PeerSpan[] }>("spans", {})).spans
+      assert.deepEqual(activeTraceIds, Array(3).fill(sent.traceId));
+      const peerSpans = (await peer.ask<{ spans: PeerSpan[] }>("spans", {})).spans
         .filter(({ traceId }) => traceId === sent.traceId);
-      const processed = theirs.filter(({ name }) => name === `process ${URN}`);
-      const answered = theirs.filter(({ name }) => name === `publish ${answer}`);
-      // The list layout carries headers; the zset layout has no place for them. Contract: C253.
-      const carries = layout === "legacy";
-      const stand = await spanIdOf(uuidOf(sent.traceId));
+      const processed = peerSpans.filter(({ name }) => name === `process ${URN}`);
+      const replySpans = peerSpans.filter(({ name }) => name === `publish ${replyUrn}`);
+      // Only the legacy layout stores headers. Without them, the parent span's id is derived from
+      // the trace id. Contract: C253.
+      const storesHeaders = layout === "legacy";
+      const derivedSpanId = await spanIdOf(uuidOf(sent.traceId));
       assert.deepEqual(
-        processed.map(({ parentId, failed }) => [parentId, failed]),
-        [true, true, false].map((failed) => [carries ? sent.spanId : stand, failed]),
+        processed.map(({ parentId, failed }) => ({ parentId, failed })),
+        [true, true, false].map((failed) => ({
+          parentId: storesHeaders ? sent.spanId : derivedSpanId,
+          failed,
+        })),
       );
-      assert.equal(answered.length, 1);
-      assert.equal(answered[0]!.parentId, processed[2]!.spanId);
-      const handled = spans().filter(({ name }) => name === `process ${answer}`);
+      assert.equal(replySpans.length, 1);
+      assert.equal(replySpans[0]!.parentId, processed[2]!.spanId);
+      const handled = spans().filter(({ name }) => name === `process ${replyUrn}`);
       assert.deepEqual(
-        handled.map((one) => one.parentSpanContext?.spanId),
-        Array(3).fill(carries ? answered[0]!.spanId : stand),
+        handled.map(({ parentSpanContext }) => parentSpanContext?.spanId),
+        Array(3).fill(storesHeaders ? replySpans[0]!.spanId : derivedSpanId),
       );
     },
     {},
@@ -269,20 +298,22 @@ for (const layout of LAYOUTS) {
   }, [layout]);
 }
 
-test("the plugin's cipher is the peer's, value by value", async (side) => {
-  const { queue, peer } = side;
+test("AesGcmCipher decrypts each field that the peer encrypted to its JSON text", async (setup) => {
+  const { queue, peer } = setup;
   const cipher = new AesGcmCipher(KEY);
   await peer.ask("publishProtected", {
     queue,
     job: URN,
-    data: personal(),
+    data: personalData(),
     schema: SCHEMA,
-    key: KEY_TEXT,
+    key: KEY_BASE64,
   });
-  const data = JSON.parse(await sealed(side, queue));
-  const opened = async (sealed: string): Promise<string> => text(await cipher.decrypt(sealed));
-  assert.equal(await opened(data.age), "36");
-  assert.equal(await opened(data.nothing), "null");
-  assert.equal(await opened(data.phones[1]), '""');
-  assert.equal(await opened(data.profile), '{"a":{"\\u00e4":[true,""]},"z":1}');
+  const data = JSON.parse(await assertEncrypted(setup, queue));
+  const decrypt = async (ciphertext: string): Promise<string> =>
+    text(await cipher.decrypt(ciphertext));
+  assert.equal(await decrypt(data.age), "36");
+  assert.equal(await decrypt(data.nothing), "null");
+  assert.equal(await decrypt(data.phones[1]), '""');
+  // The peer sorts keys, and escapes non-ASCII characters.
+  assert.equal(await decrypt(data.profile), '{"a":{"\\u00e4":[true,""]},"z":1}');
 }, ["legacy"]);

@@ -1,5 +1,6 @@
 /**
- * Our worker and the published Python SDK's on one Redis, in both layouts.
+ * Runs the shared interoperability suite between `transports/redis/` and the published Python SDK
+ * on the same server, in both layouts.
  *
  * @module
  * @level short

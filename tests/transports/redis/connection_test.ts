@@ -463,7 +463,11 @@ test(
       try {
         const sentinels = [{ host: "127.0.0.1", port: silent.port }];
         const transport = redis({ clientOptions: { sentinels, name: sentinel.name } });
-        await assert.rejects(open(transport), { code: "connection", fatal: false });
+        const openMs = await runningMs(() =>
+          assert.rejects(open(transport), { code: "connection", fatal: false })
+        );
+        // The limit is the dial timeout of 5 s plus a margin.
+        assert.ok(openMs < 8_000, `open() took ${openMs} ms`);
         silent.resume();
         await open(transport);
         await transport.close();

@@ -19,6 +19,7 @@ import { systemClock } from "@bq/core/codec";
 import { redis, type RedisArgument, type RedisClient, type RedisTransport } from "@bq/redis";
 import { latin, latinText } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
+import { freePort } from "../../fixtures/brokers/port.ts";
 import { BODY_AFTER_ONE_ATTEMPT, SAMPLE_BODY } from "../../contract/vectors.ts";
 import { test } from "../../fixtures/harness.ts";
 import { Fixture, randomBytes } from "./fixture.ts";
@@ -206,6 +207,8 @@ class BreakingClient implements RedisClient {
   readonly #inner: RespClient;
   breakNextCall: "before" | "after" | undefined;
   calls = 0;
+  /** The arguments of the last call that broke, as text. */
+  brokenCall = "";
 
   constructor(inner: RespClient) {
     this.#inner = inner;
@@ -215,6 +218,11 @@ class BreakingClient implements RedisClient {
     this.calls++;
     const when = this.breakNextCall;
     this.breakNextCall = undefined;
+    if (when !== undefined) {
+      this.brokenCall = args.map((arg) => arg instanceof Uint8Array ? latinText(arg) : arg).join(
+        " ",
+      );
+    }
     if (when === "before") throw new Error("Connection is closed.");
     const reply = await this.#inner.call(...args);
     if (when === "after") throw new Error("Connection is closed.");
@@ -325,6 +333,9 @@ for (const layout of LAYOUTS) {
           },
         );
         assert.equal(await settled, "settled");
+        // The broken call included the ack, which identifies its message by the stored body.
+        const storedBody = layout === "zset" ? BODY_AFTER_ONE_ATTEMPT : SAMPLE_BODY;
+        assert.ok(client.brokenCall.includes(storedBody), `no ack in: ${client.brokenCall}`);
       });
     },
     { ignore },
@@ -391,7 +402,7 @@ test("open() rejects with a fatal error if the user may not SELECT the database"
 }, { ignore });
 
 test("open() rejects with a non-fatal error if the connection is refused", async () => {
-  await assert.rejects(openAndClose("redis://127.0.0.1:1"), {
+  await assert.rejects(openAndClose(`redis://127.0.0.1:${await freePort()}`), {
     code: "connection",
     fatal: false,
     message: /ECONNREFUSED/,
@@ -481,6 +492,13 @@ for (const layout of LAYOUTS) {
         assert.equal(client.calls, callsBefore + 1);
         // An aborted publish is not sent.
         assert.deepEqual((await fixture.readKeys()).ready, ["body 0", "body 4"]);
+
+        // Two publishes that are both sent also need only one more call.
+        await Promise.all(
+          [5, 6].map((n) => fixture.transport.publish(fixture.queue, [{ body: body(n) }])),
+        );
+        assert.equal(client.calls, callsBefore + 2);
+        assert.deepEqual((await fixture.readKeys()).ready.slice(2), ["body 5", "body 6"]);
       });
     },
     { ignore },

@@ -314,6 +314,10 @@ for (const { server, options } of SERVERS) {
       assert.ok(ttlMs > 0, `the PTTL of '${key}' is ${ttlMs}`);
     }
 
+    // The rate limit counted every delivery, and may have reserved more starts in advance.
+    const starts = Number(await client.hget(`bq:rate:${QUEUE}/${HOUR_MS}`, "used"));
+    assert.ok(starts >= 2 * ids.length, `the rate limit store counted ${starts} starts`);
+
     // Direct calls work too. "two@1-a" is a version of the id "two".
     assert.deepEqual(await store.claim("one", "mine", HOUR_MS), { kind: "claimed" });
     assert.equal((await store.claim("one", "other", HOUR_MS)).kind, "inProgress");

@@ -214,12 +214,19 @@ test("neither side decrypts a message that was encrypted with an unknown key", a
   await peer.ask("publishProtected", request);
   assert.deepEqual(await consumeHere(setup, queue, { count: 2 }), []);
   await withEncryptingClient(setup, async (bq) => {
+    assert.equal((await bq.size(`${queue}.dlq`)).ready, 1);
     for await (const { body } of bq.peek(`${queue}.dlq`)) {
       const { dead_letter } = JSON.parse(text(body));
       assert.equal(dead_letter.exception, "DecryptError");
       assert.match(dead_letter.error, /^Cannot decrypt '[\w.[\]]+': /);
     }
   });
+
+  // The peer also fails both attempts without seeing the data, and dead-letters the message.
+  const peerQueue = `${queue}-peer`;
+  await peer.ask("publishProtected", { ...request, queue: peerQueue });
+  assert.deepEqual(await consumeInPeer(setup, peerQueue, { count: 2 }), []);
+  await assertEncrypted(setup, `${peerQueue}.dlq`);
 });
 
 /** A span as the peer reports it. */

@@ -1,5 +1,9 @@
 /**
- * Ledgers on a Redis Cluster and on Sentinels, with TLS and passwords, through planned and unplanned failovers.
+ * Tests which messages survive failovers on a Redis Cluster and with Sentinels
+ * (`transports/redis/clients/`), using TLS and passwords.
+ *
+ * A _ledger_ records the numbered messages that were confirmed and handled. A message is _lost_ if
+ * its publish was confirmed, but no handler finished it.
  *
  * @module
  * @level long
@@ -22,18 +26,19 @@ import { clusterOptions, sentinelOptions } from "./nodes.ts";
 
 const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
-const PATIENT = { timeoutMs: 90_000 };
+const LONG_WAIT = { timeoutMs: 90_000 };
 const PUBLISH_INTERVAL_MS = 20;
 
 /**
- * Publishes to two queues in turn. A worker takes the first one all the time, and retries every tenth message. The second
- * one is read at the end, so that no message is handled before a failover can erase it.
+ * Publishes to two queues alternately. The live worker consumes the first queue throughout. The
+ * late worker consumes the second only at the end, so that its messages are not handled before a
+ * failover can erase them. Every tenth message fails once, and is retried.
  */
 class Ledger {
   readonly confirmed: Set<number> = new Set();
   readonly handled: Set<unknown> = new Set();
   readonly failures: string[] = [];
-  /** The messages that a master confirmed while its replica was cut off. */
+  /** The messages sent before the crash that are not known to have reached the replica. */
   readonly unreplicated: Set<number> = new Set();
   uncertain = 0;
   /** Number of the next message. */
@@ -42,7 +47,7 @@ class Ledger {
   readonly #workers: readonly [live: BabelQueue, late: BabelQueue];
   readonly #queues: readonly string[];
   readonly #stop: AbortController = new AbortController();
-  readonly #open: Set<Promise<unknown>> = new Set();
+  readonly #pendingPublishes: Set<Promise<unknown>> = new Set();
   #publishing: Promise<void> | undefined;
 
   constructor(fixture: QueueFixture, options: RedisOptions) {
@@ -63,38 +68,38 @@ class Ledger {
 
   async start(): Promise<void> {
     await this.#producer.connect();
-    this.#run(this.#workers[0]);
-    this.#publishing = this.#publish();
+    this.#startWorker(this.#workers[0]);
+    this.#publishing = this.#publishUntilStopped();
   }
 
-  /** Waits until a message that is published from now on is confirmed, and the worker has handled one. */
-  async progress(): Promise<void> {
+  /** Waits until new messages are both confirmed and handled. The 20 messages are a margin. */
+  async waitForProgress(): Promise<void> {
     const from = this.next + 20;
     const isLater = (n: unknown): boolean => Number(n) >= from;
-    await eventually(() => [...this.confirmed].some(isLater), PATIENT);
-    await eventually(() => [...this.handled].some(isLater), PATIENT);
+    await eventually(() => [...this.confirmed].some(isLater), LONG_WAIT);
+    await eventually(() => [...this.handled].some(isLater), LONG_WAIT);
   }
 
-  /** Ends the publishes, empties both queues, and returns the confirmed messages that no handler has finished. */
-  async lost(): Promise<number[]> {
+  /** Stops publishing, drains both queues, and returns the lost messages. */
+  async drainAndFindLost(): Promise<number[]> {
     this.#stop.abort();
     await this.#publishing;
-    await Promise.all(this.#open);
-    this.#run(this.#workers[1]);
+    await Promise.all(this.#pendingPublishes);
+    this.#startWorker(this.#workers[1]);
     await eventually(async () => {
       const sizes = await Promise.all(this.#queues.map((queue) => this.#producer.size(queue)));
       return sizes.every(({ ready, delayed, inFlight }) => !ready && !delayed && !inFlight);
-    }, PATIENT);
+    }, LONG_WAIT);
     return [...this.confirmed].filter((n) => !this.handled.has(n));
   }
 
-  #run(worker: BabelQueue): void {
+  #startWorker(worker: BabelQueue): void {
     worker.run({ concurrency: 10 }).catch((error) => this.failures.push(error.message));
   }
 
-  async #publish(): Promise<void> {
+  async #publishUntilStopped(): Promise<void> {
     const { signal } = this.#stop;
-    for (; !signal.aborted; await systemClock.sleep(PUBLISH_INTERVAL_MS, signal)) {
+    while (!signal.aborted) {
       const n = this.next++;
       const done = this.#producer.publish(URN, { n }, { queue: this.#queues[n % 2]! }).then(
         () => this.confirmed.add(n),
@@ -102,23 +107,27 @@ class Ledger {
           error instanceof PublishUncertainError
             ? this.uncertain++
             : this.failures.push(error.message),
-      ).finally(() => this.#open.delete(done));
-      this.#open.add(done);
+      ).finally(() => this.#pendingPublishes.delete(done));
+      this.#pendingPublishes.add(done);
+      await systemClock.sleep(PUBLISH_INTERVAL_MS, signal);
     }
   }
 }
 
-async function planned(servers: ReplicatedRedis): Promise<void> {
+async function failOverManually(servers: ReplicatedRedis): Promise<void> {
   const { replica } = await servers.settled();
   await servers.failOver();
-  await eventually(() => replica.isMaster(), PATIENT);
+  await eventually(() => replica.isMaster(), LONG_WAIT);
 }
 
-/** The master dies while its replica is behind, and returns as a replica. */
-async function crash(servers: ReplicatedRedis, ledger: Ledger, key: string): Promise<void> {
+/** Kills the master while its replica is lagging, and restarts it after the failover. */
+async function crashMaster(servers: ReplicatedRedis, ledger: Ledger, key: string): Promise<void> {
   const { master, replica } = await servers.settled();
+  // Once the replica acknowledges a new write, it has every message that was confirmed before.
   const replicated = new Set(ledger.confirmed);
   assert.equal(await master.ask(["SET", key, "1"], ["WAIT", 1, 30_000]), "1");
+
+  // Publishing continues while the replica is cut off, and then the master dies.
   await replica.server.pause();
   await master.ask(["CLIENT", "KILL", "TYPE", "replica"]);
   const cutAt = ledger.next;
@@ -126,51 +135,60 @@ async function crash(servers: ReplicatedRedis, ledger: Ledger, key: string): Pro
   await master.server.kill();
   for (let n = 0; n < ledger.next; n++) if (!replicated.has(n)) ledger.unreplicated.add(n);
   replica.server.resume();
-  await eventually(() => replica.isMaster(), PATIENT);
+  await eventually(() => replica.isMaster(), LONG_WAIT);
   await master.server.restart();
 }
 
-/** The master stands still until its replica has taken over. */
-async function freeze(servers: ReplicatedRedis): Promise<void> {
+/** Suspends the master's process until its replica has taken over. */
+async function freezeMaster(servers: ReplicatedRedis): Promise<void> {
   const { master, replica } = await servers.settled();
   await master.server.pause();
-  await eventually(() => replica.isMaster(), PATIENT).finally(() => master.server.resume());
+  await eventually(() => replica.isMaster(), LONG_WAIT).finally(() => master.server.resume());
 }
 
-async function setUp(kind: string): Promise<[ReplicatedRedis, RedisOptions, tag: string]> {
+async function setUp(
+  kind: string,
+): Promise<{ servers: ReplicatedRedis; options: RedisOptions; hashTag: string }> {
   if (kind === "Sentinel") {
     const servers = await startSentinels();
-    return [servers, sentinelOptions(servers), ""];
+    return { servers, options: sentinelOptions(servers), hashTag: "" };
   }
   const servers = await startRedisCluster();
-  return [servers, clusterOptions(servers), servers.tags.pair];
+  return { servers, options: clusterOptions(servers), hashTag: servers.tags.pair };
 }
 
 for (const kind of ["Sentinel", "cluster"]) {
-  for (const [minReplicas, layout] of [[0, "legacy"], [1, "zset"]] as const) {
-    const promise = minReplicas === 0
+  for (
+    const { minReplicas, layout } of [
+      { minReplicas: 0, layout: "legacy" },
+      { minReplicas: 1, layout: "zset" },
+    ] as const
+  ) {
+    const guarantee = minReplicas === 0
       ? "by default, failovers lose only what the replica did not have"
       : "with minReplicas, failovers lose nothing";
-    test(`${kind}: ${promise}`, async () => {
-      const [servers, options, tag] = await setUp(kind);
-      const fixture = new QueueFixture(tag + freshQueue());
+    test(`${kind}: ${guarantee}`, async () => {
+      const { servers, options, hashTag } = await setUp(kind);
+      const fixture = new QueueFixture(hashTag + freshQueue());
       fixture.onClose(servers.stop);
       await fixture.run(async () => {
         const ledger = new Ledger(fixture, { ...options, minReplicas, layout });
-        const blows = [
-          () => planned(servers),
-          () => crash(servers, ledger, `${tag}mark`),
-          // A master that wakes confirms what waited in its sockets, before it learns that it was replaced.
-          ...(minReplicas > 0 ? [() => freeze(servers)] : []),
+        const failovers = [
+          () => failOverManually(servers),
+          () => crashMaster(servers, ledger, `${hashTag}mark`),
+          // A resumed master confirms the writes waiting in its sockets before it learns that it
+          // was replaced, so a freeze is safe only with `minReplicas`.
+          ...(minReplicas > 0 ? [() => freezeMaster(servers)] : []),
         ];
         await ledger.start();
-        await ledger.progress();
-        for (const blow of blows) {
-          await blow();
+        await ledger.waitForProgress();
+        for (const failOver of failovers) {
+          await failOver();
           await servers.settled();
-          await ledger.progress();
+          await ledger.waitForProgress();
         }
-        const lost = await ledger.lost();
+
+        const lost = await ledger.drainAndFindLost();
         const { confirmed, uncertain, failures, unreplicated } = ledger;
         console.log(`${confirmed.size} confirmed, ${uncertain} uncertain, ${lost.length} lost`);
         if (minReplicas > 0) {
@@ -182,7 +200,7 @@ for (const kind of ["Sentinel", "cluster"]) {
           );
         } else {
           assert.deepEqual(lost.filter((n) => !unreplicated.has(n)), []);
-          assert.ok(lost.length > 0, "the crash has erased nothing, so the ledger shows nothing");
+          assert.ok(lost.length > 0, "the crash lost no message, so this run proves nothing");
           assert.deepEqual(failures, []);
         }
       });

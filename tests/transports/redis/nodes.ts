@@ -1,5 +1,6 @@
 /**
- * The options with which a client reaches a cluster or Sentinels that have TLS and passwords.
+ * Builds the `redis()` options for the cluster and Sentinels of `fixtures/brokers/redis_nodes.ts`,
+ * which require TLS and passwords.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import {
   SENTINEL_PASSWORD,
 } from "../../fixtures/brokers/redis_nodes.ts";
 
-/** Names only the first node, as the one endpoint of a hosted cluster does. */
+/** Lists only the first node, like a hosted cluster that has a single endpoint. */
 export function clusterOptions({ nodes, ca }: RunningRedisCluster): RedisOptions {
   return {
     cluster: [`rediss://:${NODE_PASSWORD}@127.0.0.1:${nodes[0]!.port}`],
@@ -20,10 +21,10 @@ export function clusterOptions({ nodes, ca }: RunningRedisCluster): RedisOptions
   };
 }
 
-/** Leaves out the Sentinel that leads the planned failovers. */
+/** Omits the third Sentinel, which leads manual failovers, so the client has to discover it. */
 export function sentinelOptions(
   { sentinels, name, ca }: RunningSentinels,
-  more: RedisOptions["clientOptions"] = {},
+  overrides: RedisOptions["clientOptions"] = {},
 ): RedisOptions {
   return {
     clientOptions: {
@@ -34,7 +35,7 @@ export function sentinelOptions(
       enableTLSForSentinelMode: true,
       sentinelPassword: SENTINEL_PASSWORD,
       sentinelTLS: { ca },
-      ...more,
+      ...overrides,
     },
   };
 }

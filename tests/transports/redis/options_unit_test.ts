@@ -1,11 +1,17 @@
 /**
- * The options that `redis()` accepts and refuses.
+ * Tests how `redis()` validates and resolves its options, URL and client
+ * (`transports/redis/options.ts`, `connecting/url.ts`), and how it computes cluster slots
+ * (`clients/slots.ts`).
+ *
+ * A _raw client_ is an object with a `call()` method. `open()` sends it an `ECHO`, to check that it
+ * preserves binary data. The resolved `retryAfter` is in seconds.
  *
  * @module
  * @level unit
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { BabelQueueError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { redis, type RedisOptions } from "@bq/redis";
@@ -17,53 +23,65 @@ import { randomBytes } from "./fixture.ts";
 
 const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
 
-function refused(options: unknown, message: RegExp): void {
+function assertInvalidOption(options: unknown, message: RegExp): void {
   assert.throws(() => redis(options as RedisOptions), (error: unknown) => {
-    assert.ok(error instanceof BabelQueueError);
+    assert.ok(error instanceof BabelQueueError, `redis() threw ${error}`);
     assert.equal(error.code, "invalid_option");
     assert.match(error.message, message);
     return true;
   });
 }
 
-// Contract: R49, R94.
-test("redis() refuses invalid options, naming option, value and bound", () => {
-  refused({ retryAfterMs: -1 }, /'retryAfterMs' to -1: .* above 1000/);
-  refused({ retryAfterMs: 0 }, /'retryAfterMs' to 0/);
-  refused({ retryAfterMs: NaN }, /'retryAfterMs' to NaN/);
-  refused({ retryAfterMs: "90" }, /'retryAfterMs' to '90'/);
-  refused({ migrationBatchSize: 0 }, /'migrationBatchSize' to 0: .* -1, or an integer/);
-  refused({ migrationBatchSize: -2 }, /'migrationBatchSize' to -2/);
-  refused({ migrationBatchSize: 1.5 }, /'migrationBatchSize' to 1\.5/);
-  refused({ batchSize: 0 }, /'batchSize' to 0/);
-  refused({ batchSize: 1_001 }, /'batchSize' to 1001/);
-  refused({ layout: "sorted" }, /'layout' to 'sorted'/);
-  refused({ reserve: "lua", layout: "zset" }, /'reserve' to 'lua'/);
-  refused({ prefix: 7, layout: "zset" }, /'prefix' to 7/);
-  refused({ processingSuffix: "" }, /'processingSuffix' to ''/);
-  refused({ url: "localhost:6379" }, /'url'/);
-  refused({ url: "http://localhost" }, /'url'/);
-  refused({ cluster: [] }, /'cluster'/);
-  refused({ cluster: ["nowhere"] }, /'cluster\[0\]'/);
-  refused({ retryAfter: 90 }, /'retryAfter': unknown option; valid options are url, client/);
-  refused({ prefix: "x:" }, /'prefix': the legacy layout does not use it.*keyPrefix/);
-  refused({ reserve: "cjson" }, /'reserve': the legacy layout/);
-  refused({ layout: "zset", processingSuffix: ":p" }, /'processingSuffix': the zset layout/);
-  refused({ url: "redis://h", cluster: ["redis://h"] }, /'url' and 'cluster' together/);
-  refused("redis://h?retry_after=-1", /'url retry_after' to '-1'/);
-  refused("redis://h?retry_after=soon", /'url retry_after' to 'soon'/);
-  refused("redis://h?migration_batch_size=0", /'url\.migrationBatchSize' to 0/);
-  refused(null, /options/);
-});
+// The error names the option and, where they apply, its value and bound. Contract: R49, R94.
+const INVALID_OPTIONS: readonly { options: unknown; error: RegExp }[] = [
+  { options: { retryAfterMs: -1 }, error: /'retryAfterMs' to -1: .* above 1000/ },
+  { options: { retryAfterMs: 0 }, error: /'retryAfterMs' to 0/ },
+  { options: { retryAfterMs: NaN }, error: /'retryAfterMs' to NaN/ },
+  { options: { retryAfterMs: "90" }, error: /'retryAfterMs' to '90'/ },
+  { options: { migrationBatchSize: 0 }, error: /'migrationBatchSize' to 0: .* -1, or an integer/ },
+  { options: { migrationBatchSize: -2 }, error: /'migrationBatchSize' to -2/ },
+  { options: { migrationBatchSize: 1.5 }, error: /'migrationBatchSize' to 1\.5/ },
+  { options: { batchSize: 0 }, error: /'batchSize' to 0/ },
+  { options: { batchSize: 1_001 }, error: /'batchSize' to 1001/ },
+  { options: { layout: "sorted" }, error: /'layout' to 'sorted'/ },
+  { options: { reserve: "lua", layout: "zset" }, error: /'reserve' to 'lua'/ },
+  { options: { prefix: 7, layout: "zset" }, error: /'prefix' to 7/ },
+  { options: { processingSuffix: "" }, error: /'processingSuffix' to ''/ },
+  { options: { url: "localhost:6379" }, error: /'url'/ },
+  { options: { url: "http://localhost" }, error: /'url'/ },
+  { options: { cluster: [] }, error: /'cluster'/ },
+  { options: { cluster: ["nowhere"] }, error: /'cluster\[0\]'/ },
+  {
+    options: { retryAfter: 90 },
+    error: /'retryAfter': unknown option; valid options are url, client/,
+  },
+  { options: { prefix: "x:" }, error: /'prefix': the legacy layout does not use it.*keyPrefix/ },
+  { options: { reserve: "cjson" }, error: /'reserve': the legacy layout/ },
+  {
+    options: { layout: "zset", processingSuffix: ":p" },
+    error: /'processingSuffix': the zset layout/,
+  },
+  { options: { url: "redis://h", cluster: ["redis://h"] }, error: /'url' and 'cluster' together/ },
+  { options: "redis://h?retry_after=-1", error: /'url retry_after' to '-1'/ },
+  { options: "redis://h?retry_after=soon", error: /'url retry_after' to 'soon'/ },
+  { options: "redis://h?migration_batch_size=0", error: /'url\.migrationBatchSize' to 0/ },
+  { options: null, error: /options/ },
+];
 
-test("a refused URL is not repeated, since it may hold a password", () => {
+for (const { options, error } of INVALID_OPTIONS) {
+  test(`redis(${inspect(options, { breakLength: Infinity, compact: true })}) throws invalid_option`, () => {
+    assertInvalidOption(options, error);
+  });
+}
+
+test("the error for an invalid URL does not reveal its password", () => {
   assert.throws(() => redis("redis//user:secret@host"), (error: Error) => {
     assert.doesNotMatch(error.message, /secret/);
     return true;
   });
 });
 
-test("R90 a URL says layout, prefix, retry time and batch size, and the client never sees that", () => {
+test("R90 a URL's query sets transport options, which are not passed to the client", () => {
   const url =
     "rediss://u:p@host:7000/3?laravel=yes&prefix=x%3A&retry_after=30&migration_batch_size=5&family=6";
   const resolved = resolveOptions({ url });
@@ -82,11 +100,20 @@ test("R90 a URL says layout, prefix, retry time and batch size, and the client n
   assert.equal(resolved.migrationBatchSize, 5);
 });
 
-test("R90 laravel_compat is another name, false values are none, null means never", () => {
-  assert.equal(resolveOptions({ url: "redis://h?laravel_compat=1" }).layout, "zset");
-  assert.equal(resolveOptions({ url: "redis://h?laravel=0" }).layout, "legacy");
+for (
+  const { url, layout } of [
+    { url: "redis://h?laravel_compat=1", layout: "zset" },
+    { url: "redis://h?laravel=0", layout: "legacy" },
+    { url: "redis://h?prefix=x:", layout: "legacy" },
+  ]
+) {
+  test(`R90 ${url} selects the ${layout} layout`, () => {
+    assert.equal(resolveOptions({ url }).layout, layout);
+  });
+}
+
+test("R90 retry_after=null in a URL turns off the expiry of reservations", () => {
   assert.equal(resolveOptions({ url: "redis://h?retry_after=null" }).retryAfter, null);
-  assert.equal(resolveOptions({ url: "redis://h?prefix=x:" }).layout, "legacy");
 });
 
 test("the error for an invalid laravel_compat value names that key", () => {
@@ -100,11 +127,12 @@ test("an option overrides the URL", () => {
   const url = "redis://h?laravel=1&retry_after=30";
   assert.equal(resolveOptions({ url, layout: "legacy" }).layout, "legacy");
   assert.equal(resolveOptions({ url, retryAfterMs: null }).retryAfter, null);
+  // The time is rounded up to whole seconds.
   assert.equal(resolveOptions({ url, retryAfterMs: 1_500 }).retryAfter, 2);
 });
 
 // Contract: C320, R2.
-test("the defaults are the contract's", () => {
+test("omitted options get the defaults that the contract specifies", () => {
   assert.deepEqual(resolveOptions({}), {
     url: undefined,
     server: { host: "localhost", port: 6379, db: 0 },
@@ -125,31 +153,51 @@ test("the defaults are the contract's", () => {
   });
 });
 
-test("the capabilities show whether there are leases", () => {
+test("capabilities.leases is true unless retryAfterMs is null", () => {
   assert.equal(redis({ retryAfterMs: null }).capabilities.leases, false);
   assert.equal(redis().capabilities.leases, true);
+});
+
+test("policy.broker names the layout", () => {
   assert.equal(redis().policy.broker, "redis-legacy");
   assert.equal(redis({ layout: "zset" }).policy.broker, "redis-zset");
 });
 
-test("a client that turns replies into text is refused at once", () => {
-  const none = (): Promise<unknown> => Promise.resolve(null);
-  refused({ client: { send: none, getBuffer: none } }, /the object has no/);
-  refused({ client: { sendCommand: none, get: none } }, /version 5 or newer/);
-  refused({ client: {} }, /has no callBuffer\(\)/);
-  refused({ client: null }, /must be a Redis client/);
-  refused({ client: "redis://h" }, /must be a Redis client/);
+const replyNull = (): Promise<unknown> => Promise.resolve(null);
+const INVALID_CLIENTS: readonly { what: string; client: unknown; error: RegExp }[] = [
+  {
+    what: "an object with only send() and getBuffer()",
+    client: { send: replyNull, getBuffer: replyNull },
+    error: /the object has no/,
+  },
+  {
+    what: "node-redis before version 5",
+    client: { sendCommand: replyNull, get: replyNull },
+    error: /version 5 or newer/,
+  },
+  { what: "an empty object", client: {}, error: /has no callBuffer\(\)/ },
+  { what: "null", client: null, error: /must be a Redis client/ },
+  { what: "a URL", client: "redis://h", error: /must be a Redis client/ },
+];
+
+for (const { what, client, error } of INVALID_CLIENTS) {
+  test(`redis() throws if the client option is ${what}`, () => {
+    assertInvalidOption({ client }, error);
+  });
+}
+
+test("open() rejects if a raw client corrupts binary data", async () => {
+  const client = { call: () => Promise.resolve(bytes("\ufffd")) };
+  await assert.rejects(redis({ client }).open(CONTEXT), /corrupts binary data/);
 });
 
-test("a raw client that is found to change bytes does not open", async () => {
-  const lossy = { call: () => Promise.resolve(bytes("\ufffd")) };
-  await assert.rejects(redis({ client: lossy }).open(CONTEXT), /corrupts binary data/);
-  const text = { call: () => Promise.resolve("text") };
-  await assert.rejects(redis({ client: text }).open(CONTEXT), /does not return bytes/);
+test("open() rejects if a raw client returns text instead of bytes", async () => {
+  const client = { call: () => Promise.resolve("text") };
+  await assert.rejects(redis({ client }).open(CONTEXT), /does not return bytes/);
 });
 
-test("on a cluster a queue without a hash tag is refused, and the error names the fix", async () => {
-  for (const layout of ["legacy", "zset"] as const) {
+for (const layout of ["legacy", "zset"] as const) {
+  test(`on a cluster, publish() rejects a queue without a hash tag, and names the fix, ${layout}`, async () => {
     let sent = 0;
     const client = {
       cluster: true,
@@ -164,36 +212,46 @@ test("on a cluster a queue without a hash tag is refused, and the error names th
       transport.publish("orders", [{ body: new Uint8Array(1) }]),
       /Cannot use queue 'orders' on a Redis Cluster: .* name the queue '\{orders\}'/,
     );
-    assert.equal(sent, 1, "nothing but the look at bytes was sent");
+    // The only command is the ECHO from `open()`.
+    assert.equal(sent, 1);
     await transport.close();
-  }
-});
+  });
+}
 
-test("slots are those of Redis", () => {
-  // Values of CLUSTER KEYSLOT.
-  const slots: Readonly<Record<string, number>> = {
-    "": 0,
-    "foo": 12182,
-    "123456789": 12739,
-    "{user1000}.following": slotOf("user1000"),
-    "foo{}{bar}": 8363,
-    "foo{{bar}}zap": 4015,
-    "foo{bar}{zap}": slotOf("bar"),
-    "somekey": 11058,
-    "größe": slotOf("{größe}"),
-  };
-  for (const [key, slot] of Object.entries(slots)) assert.equal(slotOf(key), slot, key);
-});
+// The numbers are the replies of CLUSTER KEYSLOT. If a key has a hash tag, only the tag is hashed.
+const SLOTS = [
+  { key: "", slot: 0 },
+  { key: "foo", slot: 12182 },
+  { key: "123456789", slot: 12739 },
+  { key: "{user1000}.following", slot: slotOf("user1000") },
+  { key: "foo{}{bar}", slot: 8363 },
+  { key: "foo{{bar}}zap", slot: 4015 },
+  { key: "foo{bar}{zap}", slot: slotOf("bar") },
+  { key: "somekey", slot: 11058 },
+  { key: "größe", slot: slotOf("{größe}") },
+];
 
-test("a URL with a parameter that has no effect is refused", () => {
-  refused({ url: "redis://localhost/orders" }, /url path' to '\/orders'.*database number/);
-  refused({ url: "redis://localhost/3/4" }, /url path/);
-  refused({ url: "redis://localhost?laravel=ja" }, /url laravel' to 'ja'/);
-  refused({ url: "redis://localhost?layout=list" }, /'layout' to 'list'/);
-  refused({ url: "redis://localhost?retry_after=1" }, /url retry_after' to '1'.*seconds above 1/);
-});
+for (const { key, slot } of SLOTS) {
+  test(`slotOf("${key}") returns the same slot as Redis`, () => {
+    assert.equal(slotOf(key), slot);
+  });
+}
 
-test("a client that throws is treated like one that rejects", async () => {
+const INVALID_URLS = [
+  { url: "redis://localhost/orders", error: /url path' to '\/orders'.*database number/ },
+  { url: "redis://localhost/3/4", error: /url path/ },
+  { url: "redis://localhost?laravel=ja", error: /url laravel' to 'ja'/ },
+  { url: "redis://localhost?layout=list", error: /'layout' to 'list'/ },
+  { url: "redis://localhost?retry_after=1", error: /url retry_after' to '1'.*seconds above 1/ },
+];
+
+for (const { url, error } of INVALID_URLS) {
+  test(`redis() throws for ${url}, and names the invalid part`, () => {
+    assertInvalidOption({ url }, error);
+  });
+}
+
+test("if a raw client throws synchronously, publish() is uncertain and receive() rejects", async () => {
   const transport = redis({
     client: {
       call([command, argument]) {
@@ -211,9 +269,12 @@ test("a client that throws is treated like one that rejects", async () => {
   await transport.close();
 });
 
-test("credentials need a password, and cannot be used with a ready client", () => {
-  refused({ credentials: { username: "a" } }, /'password' must be a string/);
-  refused(
+test("redis() throws for credentials without a password", () => {
+  assertInvalidOption({ credentials: { username: "a" } }, /'password' must be a string/);
+});
+
+test("redis() throws if both credentials and a client are given", () => {
+  assertInvalidOption(
     { client: { call: () => {} }, credentials: { password: "a" } },
     /handles its own authentication/,
   );

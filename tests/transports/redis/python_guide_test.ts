@@ -1,5 +1,6 @@
 /**
- * The Python service of the guide "Other languages", with the published SDK.
+ * Runs the Python sample of the guide "Other languages" (`docs/guides/`) with the published Python
+ * SDK, and exchanges messages with it through `transports/redis/`.
  *
  * @module
  * @level short
@@ -21,31 +22,36 @@ const ignore = await absentRedis({ own: true }) || await absentPython();
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const URN = "urn:babel:orders:created";
 
-test("the guide's Python service answers an order, and we redrive its dead letter", async () => {
-  const { url } = broker();
-  const code = codeOfManual("guides", "Python", "python").replace(/redis:\/\/[^"]+/, url);
-  const env = { ...process.env, PYTHONPATH: await python() };
-  const service = spawn("python3", ["-B", "-c", code], { env, stdio: "ignore" });
-  const ended = once(service, "close");
-  const bq = new BabelQueue(redis(url), { queue: "shipments", deadLetter: true });
-  const shipped: unknown[] = [];
-  bq.handle("urn:babel:orders:shipped", (data) => void shipped.push(data));
-  const deadLettered = (): Promise<unknown> =>
-    eventually(async () => assert.equal((await bq.size("orders.dlq")).ready, 1), {
-      timeoutMs: 60_000,
-    });
-  try {
-    await bq.publish(URN, { order_id: 7 }, { queue: "orders" });
-    await bq.consume({ maxMessages: 1, waitMs: 60_000 });
-    assert.deepEqual(shipped, [{ order_id: 7 }]);
+test(
+  "the guide's Python service answers an order, and its dead letter can be redriven",
+  async () => {
+    const { url } = broker();
+    const code = codeOfManual("guides", "Python", "python").replace(/redis:\/\/[^"]+/, url);
+    const env = { ...process.env, PYTHONPATH: await python() };
+    const service = spawn("python3", ["-B", "-c", code], { env, stdio: "ignore" });
+    const exited = once(service, "close");
+    const bq = new BabelQueue(redis(url), { queue: "shipments", deadLetter: true });
+    const shipped: unknown[] = [];
+    bq.handle("urn:babel:orders:shipped", (data) => void shipped.push(data));
+    const waitForDeadLetter = (): Promise<unknown> =>
+      eventually(async () => assert.equal((await bq.size("orders.dlq")).ready, 1), {
+        timeoutMs: 60_000,
+      });
+    try {
+      await bq.publish(URN, { order_id: 7 }, { queue: "orders" });
+      await bq.consume({ maxMessages: 1, waitMs: 60_000 });
+      assert.deepEqual(shipped, [{ order_id: 7 }]);
 
-    await bq.publish(URN, { wrong: true }, { queue: "orders" });
-    await deadLettered();
-    assert.equal((await redrive(bq, "orders.dlq")).redriven, 1);
-    await deadLettered();
-  } finally {
-    service.kill("SIGKILL");
-    await ended;
-    await bq.close();
-  }
-}, { ignore });
+      // An order without `order_id` fails in the service, and fails again after the redrive.
+      await bq.publish(URN, { wrong: true }, { queue: "orders" });
+      await waitForDeadLetter();
+      assert.equal((await redrive(bq, "orders.dlq")).redriven, 1);
+      await waitForDeadLetter();
+    } finally {
+      service.kill("SIGKILL");
+      await exited;
+      await bq.close();
+    }
+  },
+  { ignore },
+);

@@ -1,5 +1,6 @@
 /**
- * A worker that changes the keys as Laravel's Redis driver does.
+ * Simulates a worker of Laravel's _stock_ (unmodified) Redis driver. It makes the same changes to a
+ * queue's keys, but needs no PHP, and uses the fixture's clock.
  *
  * @module
  */
@@ -9,7 +10,7 @@ import type { Fixture } from "./fixture.ts";
 import { RETRY_AFTER } from "./layouts/model.ts";
 import type { Released, Taken, ThirdWorker } from "./third_worker.ts";
 
-/** Our own script with the effect that a Laravel worker has on the keys. Contract: R4, R12. */
+/** Reserves the first job and increments its `attempts`, as Laravel does. Contract: R4, R12. */
 const POP = `local job = redis.call('LPOP', KEYS[1])
 if not job then return false end
 local counted = cjson.decode(job)
@@ -28,15 +29,15 @@ end`;
 const RELEASE = `redis.call('ZREM', KEYS[2], ARGV[1])
 redis.call('ZADD', KEYS[1], ARGV[2], ARGV[1])`;
 
-/** A worker of the stock driver: it does not gate what it settles. */
+/** Like Laravel, this worker settles a job without checking that it still has the reservation. */
 export class StockWorker implements ThirdWorker {
   readonly #fixture: Fixture;
-  readonly #batch: number;
+  readonly #migrationBatchSize: number;
   readonly #reserved: string[] = [];
 
   constructor(fixture: Fixture, migrationBatchSize: number) {
     this.#fixture = fixture;
-    this.#batch = migrationBatchSize;
+    this.#migrationBatchSize = migrationBatchSize;
   }
 
   now(): number {
@@ -48,7 +49,7 @@ export class StockWorker implements ThirdWorker {
     const { ready, delayed, reserved, notify } = keys;
     const now = this.now();
     for (const from of [delayed!, reserved!]) {
-      await server.call("EVAL", MIGRATE, 3, from, ready!, notify!, now, this.#batch);
+      await server.call("EVAL", MIGRATE, 3, from, ready!, notify!, now, this.#migrationBatchSize);
     }
     const member = await server.call(
       ...["EVAL", POP, 3, ready!, reserved!, notify!, now + RETRY_AFTER],
@@ -58,15 +59,15 @@ export class StockWorker implements ThirdWorker {
     return { member: latinText(member), job: latinText(member), now };
   }
 
-  async ack(which: number): Promise<string | null> {
-    const [member] = this.#reserved.splice(which, 1);
+  async ack(index: number): Promise<string | null> {
+    const [member] = this.#reserved.splice(index, 1);
     if (member === undefined) return null;
     await this.#fixture.server.call("ZREM", this.#fixture.keys["reserved"]!, latin(member));
     return member;
   }
 
-  async release(which: number): Promise<Released | null> {
-    const [member] = this.#reserved.splice(which, 1);
+  async release(index: number): Promise<Released | null> {
+    const [member] = this.#reserved.splice(index, 1);
     if (member === undefined) return null;
     const { server, keys } = this.#fixture;
     const { delayed, reserved } = keys;

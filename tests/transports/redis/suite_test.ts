@@ -1,6 +1,7 @@
 /**
- * The transport suite on the layout `legacy`. Its redrive shows where the replay marker travels.
- * Contract: C202, R84.
+ * Runs the shared transport test suite on `transports/redis/` with the `legacy` layout.
+ *
+ * The suite's redrive test checks how the replay marker is carried. Contract: C202, R84.
  *
  * @module
  * @level quick
@@ -15,11 +16,11 @@ import { featuresOf, redisHarness } from "./harness.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const testWithRedis: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 const layout = "legacy";
 testTransport(
-  run,
+  testWithRedis,
   `redis, ${layout}`,
   () => redisHarness({ broker: broker(), layout }),
   featuresOf(layout),

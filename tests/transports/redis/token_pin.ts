@@ -1,5 +1,6 @@
 /**
- * Fixed reservation tokens for tests.
+ * Lets a test choose the _token_ of a reservation: the normally random id that the `legacy` layout
+ * stores with the reservation's deadline.
  *
  * @module
  */
@@ -7,18 +8,18 @@
 import type { Delivery } from "@bq/core/transport";
 import { type Fixture, randomBytes } from "./fixture.ts";
 
-/** Random bytes that a test can set, so that it knows the next token. */
+/** A source of random bytes whose next result `reserve()` can set. */
 export class TokenPin {
   #next: Uint8Array | undefined;
 
-  /** The transport's source of tokens. */
+  /** Pass this as the fixture's `bytes` option, from which the transport generates tokens. */
   readonly bytes = (length: number): Uint8Array => {
     const next = this.#next;
     this.#next = undefined;
     return next?.length === length ? next : randomBytes(length);
   };
 
-  /** Returns a delivery with this token. It reserves the value, then restores the keys. */
+  /** Reserves `raw` with the hexadecimal `token`, then restores the queue's previous keys. */
   async reserve(fixture: Fixture, token: string, raw: string): Promise<Delivery> {
     const before = await fixture.readKeys();
     await fixture.writeKeys({ ready: [raw] });
@@ -26,7 +27,7 @@ export class TokenPin {
     const delivery = await fixture.reserveOne();
     const [reservation] = (await fixture.readKeys()).deadlines;
     if (!reservation?.member.startsWith(`${token}:`)) {
-      throw new Error(`Cannot reserve with token '${token}': the transport drew none`);
+      throw new Error(`Cannot reserve with token '${token}': the transport did not use it`);
     }
     await fixture.writeKeys(before);
     return delivery;

@@ -1,5 +1,9 @@
 /**
- * A publish that may have been stored is never reported as failed, also when a given client repeats it by itself.
+ * Tests the outcome of a publish after client errors (`transports/redis/publisher.ts`,
+ * `errors.ts`).
+ *
+ * A publish is _failed_ only if the message was certainly not stored. If any try may have stored
+ * it, the publish is _uncertain_. That includes tries that the user's client repeats by itself.
  *
  * @module
  * @level unit
@@ -11,35 +15,46 @@ import { bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 
+/** How an ioredis `Cluster` reports that its own retries ran out. It quotes only the last error. */
 const GAVE_UP = "Too many Cluster redirections. Last error: ";
-/** A try that the client loses and repeats after its reconnect, and whose repetition is refused. */
+/** Marks an error that arrives after the client has reconnected and resent the command. */
 const RESENT = "resent: ";
 
-const HISTORIES: readonly (readonly [errors: readonly string[], status: string])[] = [
-  [["CLUSTERDOWN The cluster is down"], "failed"],
-  [["READONLY replica", "OOM no memory"], "failed"],
-  [[`${GAVE_UP}Error: Connection is closed.`], "uncertain"],
-  [[`${GAVE_UP}ReplyError: CLUSTERDOWN The cluster is down`], "uncertain"],
-  [[`${GAVE_UP}Error: Connection is closed.`, "CLUSTERDOWN The cluster is down"], "uncertain"],
-  [[`${GAVE_UP}Error: Connection is closed.`, "OOM no memory"], "uncertain"],
-  [[`${RESENT}OOM no memory`], "uncertain"],
-  [[`${RESENT}READONLY replica`, "READONLY replica"], "uncertain"],
+/** `errors` has the client's error for each successive try. */
+const CASES: readonly { errors: readonly string[]; status: string }[] = [
+  { errors: ["CLUSTERDOWN The cluster is down"], status: "failed" },
+  { errors: ["READONLY replica", "OOM no memory"], status: "failed" },
+  { errors: [`${GAVE_UP}Error: Connection is closed.`], status: "uncertain" },
+  { errors: [`${GAVE_UP}ReplyError: CLUSTERDOWN The cluster is down`], status: "uncertain" },
+  {
+    errors: [`${GAVE_UP}Error: Connection is closed.`, "CLUSTERDOWN The cluster is down"],
+    status: "uncertain",
+  },
+  { errors: [`${GAVE_UP}Error: Connection is closed.`, "OOM no memory"], status: "uncertain" },
+  { errors: [`${RESENT}OOM no memory`], status: "uncertain" },
+  { errors: [`${RESENT}READONLY replica`, "READONLY replica"], status: "uncertain" },
 ];
 
-for (const [errors, status] of HISTORIES) {
+for (const { errors, status } of CASES) {
   test(`a publish is ${status} after ${errors.join(", then ")}`, () =>
     new QueueFixture().run(async (fixture) => {
       const deadline = new AbortController();
-      const left = [...errors];
-      let notify: (up: boolean) => void = () => {};
+      const remainingErrors = [...errors];
+      let reportConnection: (up: boolean) => void = () => {};
       const client: RedisClient = {
-        onConnection: (listener) => (notify = listener, () => {}),
+        onConnection(listener) {
+          reportConnection = listener;
+          return () => {};
+        },
         call(args) {
           if (args[0] === "ECHO") return Promise.resolve(args[1]!);
-          const text = left.shift()!;
-          if (text.startsWith(RESENT)) [false, true].forEach((up) => notify(up));
-          // The deadline passes in the pause before the next try.
-          if (left.length === 0) timer = setTimeout(() => deadline.abort());
+          const text = remainingErrors.shift()!;
+          if (text.startsWith(RESENT)) {
+            reportConnection(false);
+            reportConnection(true);
+          }
+          // After the last error, the deadline expires during the pause before the next try.
+          if (remainingErrors.length === 0) timer = setTimeout(() => deadline.abort());
           return Promise.reject(new Error(text.replace(RESENT, "")));
         },
       };
@@ -49,6 +64,7 @@ for (const [errors, status] of HISTORIES) {
       const [outcome] = await transport.publish("q", [{ body: bytes("{}") }], {
         signal: deadline.signal,
       });
-      assert.deepEqual([outcome!.status, left], [status, []]);
+      assert.equal(outcome!.status, status);
+      assert.deepEqual(remainingErrors, []);
     }));
 }

@@ -1,5 +1,5 @@
 /**
- * The transport suite on Valkey.
+ * Runs the shared transport test suite on `transports/redis/` against a Valkey server.
  *
  * @module
  * @level short
@@ -15,11 +15,11 @@ import { assertWakes } from "./wakes.ts";
 
 const ignore = await absentRedis({ kind: "valkey" });
 const broker = brokerOfFile(ignore, () => startRedis({ kind: "valkey" }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const testWithValkey: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
 for (const layout of ["legacy", "zset"] as const) {
   testTransport(
-    secondary(run),
+    secondary(testWithValkey),
     `valkey, ${layout}`,
     () => redisHarness({ broker: broker(), layout }),
     quickFeatures(layout),
@@ -27,7 +27,7 @@ for (const layout of ["legacy", "zset"] as const) {
 }
 
 test(
-  "an idle legacy worker blocks on Valkey",
+  "an idle legacy worker blocks on Valkey, and a publish wakes it",
   () => assertWakes([broker().port], { url: broker().url }),
   { ignore },
 );

@@ -1,5 +1,6 @@
 /**
- * The check that a server lets an idle worker of the legacy layout block, and wakes it.
+ * Checks that an idle worker of the `legacy` layout blocks in `BLMOVE`, and that a publish wakes
+ * it. The Valkey, cluster and Sentinel tests share this check.
  *
  * @module
  */
@@ -11,19 +12,19 @@ import { bytes, latinText } from "../../fixtures/bytes.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { freshQueue, QueueFixture } from "../../fixtures/queue_fixture.ts";
 
-async function blocksOn(port: number): Promise<boolean> {
+async function hasBlockedClient(port: number): Promise<boolean> {
   const server = await RespClient.connect(port);
   return / flags=b .* cmd=blmove /.test(
     await server.text("CLIENT", "LIST").finally(() => server.close()),
   );
 }
 
-/** Publishes when the worker blocks on one of the ports, and expects the messages in their order. */
+/** Asserts that `receive()` blocks on one of `ports`, and then gets two new messages in order. */
 export function assertWakes(ports: readonly number[], options: RedisOptions): Promise<void> {
   return new QueueFixture(`{${freshQueue()}}`).run(async (fixture) => {
     const transport = await fixture.opened(redis(options));
     const waiting = (await fixture.subscribe(transport)).receive(2, 600_000);
-    await eventually(async () => (await Promise.all(ports.map(blocksOn))).includes(true));
+    await eventually(async () => (await Promise.all(ports.map(hasBlockedClient))).includes(true));
     await transport.publish(fixture.queue, [{ body: bytes("a") }, { body: bytes("b") }]);
     assert.deepEqual((await waiting).map(({ body }) => latinText(body)), ["a", "b"]);
   });

@@ -1,5 +1,7 @@
 /**
- * Peek and size.
+ * Tests the transport's `peek()` and `size()` (`transports/redis/admin/browser.ts`, `admin.ts`).
+ *
+ * A _frame_ is the JSON wrapper in which the `legacy` layout stores a body with its headers.
  *
  * @module
  * @level short
@@ -20,17 +22,21 @@ import { Fixture } from "../fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-const FB0 = JSON.stringify({
+const FRAMED_BODY = JSON.stringify({
   __bq_frame: 1,
   headers: { traceparent: SAMPLE_TRACEPARENT },
   body: SAMPLE_BODY,
 });
 
-async function peeked(fixture: Fixture, queue: string, max?: number): Promise<[string, string][]> {
+async function peekMessages(
+  fixture: Fixture,
+  queue: string,
+  max?: number,
+): Promise<{ state: string; body: string }[]> {
   const seen: Peeked[] = [];
   const options = max === undefined ? {} : { max };
-  for await (const one of fixture.transport.peek(queue, options)) seen.push(one);
-  return seen.map(({ state, body }) => [state, latinText(body)]);
+  for await (const message of fixture.transport.peek(queue, options)) seen.push(message);
+  return seen.map(({ state, body }) => ({ state, body: latinText(body) }));
 }
 
 test("peek() and size() show ready, delayed and reserved messages, zset", async () => {
@@ -48,36 +54,40 @@ test("peek() and size() show ready, delayed and reserved messages, zset", async 
       delayed: 1,
       inFlight: 1,
     });
-    assert.deepEqual(await peeked(fixture, fixture.queue), [
-      ["ready", SAMPLE_BODY],
-      ["ready", "not json"],
-      ["delayed", BODY_AFTER_ONE_ATTEMPT],
-      ["inFlight", BODY_AFTER_TWO_ATTEMPTS],
+    assert.deepEqual(await peekMessages(fixture, fixture.queue), [
+      { state: "ready", body: SAMPLE_BODY },
+      { state: "ready", body: "not json" },
+      { state: "delayed", body: BODY_AFTER_ONE_ATTEMPT },
+      { state: "inFlight", body: BODY_AFTER_TWO_ATTEMPTS },
     ]);
-    assert.deepEqual(await peeked(fixture, fixture.queue, 3), [
-      ["ready", SAMPLE_BODY],
-      ["ready", "not json"],
-      ["delayed", BODY_AFTER_ONE_ATTEMPT],
+    assert.deepEqual(await peekMessages(fixture, fixture.queue, 3), [
+      { state: "ready", body: SAMPLE_BODY },
+      { state: "ready", body: "not json" },
+      { state: "delayed", body: BODY_AFTER_ONE_ATTEMPT },
     ]);
+    // Neither method has changed the queue.
     assert.deepEqual(await fixture.readKeys(), before);
   } finally {
     await fixture.close();
   }
 }, { ignore });
 
-test("peek() takes frames apart, legacy", async () => {
+test("peek() splits a frame into its body and headers, legacy", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "legacy" });
   try {
-    await fixture.writeKeys({ ready: [FB0], processing: [BODY_AFTER_ONE_ATTEMPT, FB0] });
+    await fixture.writeKeys({
+      ready: [FRAMED_BODY],
+      processing: [BODY_AFTER_ONE_ATTEMPT, FRAMED_BODY],
+    });
     assert.deepEqual(await fixture.transport.size(fixture.queue), {
       ready: 1,
       delayed: 0,
       inFlight: 2,
     });
-    assert.deepEqual(await peeked(fixture, fixture.queue), [
-      ["ready", SAMPLE_BODY],
-      ["inFlight", BODY_AFTER_ONE_ATTEMPT],
-      ["inFlight", SAMPLE_BODY],
+    assert.deepEqual(await peekMessages(fixture, fixture.queue), [
+      { state: "ready", body: SAMPLE_BODY },
+      { state: "inFlight", body: BODY_AFTER_ONE_ATTEMPT },
+      { state: "inFlight", body: SAMPLE_BODY },
     ]);
     for await (const { headers } of fixture.transport.peek(fixture.queue, { max: 1 })) {
       assert.deepEqual({ ...headers }, { traceparent: SAMPLE_TRACEPARENT });
@@ -88,16 +98,16 @@ test("peek() takes frames apart, legacy", async () => {
 }, { ignore });
 
 for (const layout of ["legacy", "zset"] as const) {
-  test(`a dead-letter queue is a queue like any other, ${layout}`, async () => {
+  test(`peek() and size() show dead letters as ready messages, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     try {
       await fixture.server.call("RPUSH", fixture.deadLetterKey, "record 1", "record 2");
       const queue = fixture.transport.policy.deadLetterQueue(fixture.queue);
       assert.deepEqual(await fixture.transport.size(queue), { ready: 2, delayed: 0, inFlight: 0 });
-      assert.deepEqual(await peeked(fixture, queue), [["ready", "record 1"], [
-        "ready",
-        "record 2",
-      ]]);
+      assert.deepEqual(await peekMessages(fixture, queue), [
+        { state: "ready", body: "record 1" },
+        { state: "ready", body: "record 2" },
+      ]);
     } finally {
       await fixture.close();
     }
@@ -108,17 +118,18 @@ for (const layout of ["legacy", "zset"] as const) {
     try {
       const bodies = Array.from({ length: 250 }, (_, n) => `body ${n}`);
       await fixture.writeKeys({ ready: bodies });
-      assert.deepEqual((await peeked(fixture, fixture.queue)).length, 100);
-      const all = await peeked(fixture, fixture.queue, 1_000);
-      assert.deepEqual(all.map(([, body]) => body), bodies);
-      assert.deepEqual(await peeked(fixture, fixture.queue, 0), []);
+      // `max` defaults to 100.
+      assert.deepEqual((await peekMessages(fixture, fixture.queue)).length, 100);
+      const all = await peekMessages(fixture, fixture.queue, 1_000);
+      assert.deepEqual(all.map(({ body }) => body), bodies);
+      assert.deepEqual(await peekMessages(fixture, fixture.queue, 0), []);
     } finally {
       await fixture.close();
     }
   }, { ignore });
 }
 
-test("a queue that does not exist is empty", async () => {
+test("peek() and size() show a queue that does not exist as empty", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     assert.deepEqual(await fixture.transport.size("nowhere"), {
@@ -126,18 +137,18 @@ test("a queue that does not exist is empty", async () => {
       delayed: 0,
       inFlight: 0,
     });
-    assert.deepEqual(await peeked(fixture, "nowhere"), []);
+    assert.deepEqual(await peekMessages(fixture, "nowhere"), []);
   } finally {
     await fixture.close();
   }
 }, { ignore });
 
-test("a key of the wrong type is an error", async () => {
+test("peek() and size() reject if the queue's key is not a list", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     await fixture.server.call("SET", fixture.keys["ready"]!, "no list");
     await assert.rejects(fixture.transport.size(fixture.queue), /Cannot count .*WRONGTYPE/);
-    await assert.rejects(peeked(fixture, fixture.queue), /Cannot peek at .*WRONGTYPE/);
+    await assert.rejects(peekMessages(fixture, fixture.queue), /Cannot peek at .*WRONGTYPE/);
   } finally {
     await fixture.close();
   }

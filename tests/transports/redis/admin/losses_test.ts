@@ -1,5 +1,9 @@
 /**
- * Each setting with which Redis loses confirmed messages: the loss, and the finding of `diagnose`.
+ * Tests that `diagnose()` reports the settings with which Redis loses confirmed messages
+ * (`transports/redis/admin/diagnose.ts`, `connecting/server_checks.ts`).
+ *
+ * The tests on a real server also cause the loss. A _fault_ is a warning or error from
+ * `diagnose()`, and `waitForLoss(transport, queue, 1)` waits until the queue is empty.
  *
  * @module
  * @level long
@@ -22,56 +26,57 @@ import { publishConfirmed, waitForFault, waitForLoss, withTransports } from "../
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-async function run(...command: [string, ...string[]]): Promise<void> {
+async function sendCommand(...command: [string, ...string[]]): Promise<void> {
   const server = await RespClient.connect(broker().port);
   await server.call(...command).finally(() => server.close());
 }
 
 test(
-  "a time to live deletes a queue",
+  "diagnose() reports a TTL on a queue's key, and the queue is lost when it expires",
   withTransports(async (open) => {
     const transport = await open(redis(broker().url));
     await publishConfirmed(transport, "ttl.dlq", 2);
-    await run("EXPIRE", "ttl.dlq", "3600");
+    await sendCommand("EXPIRE", "ttl.dlq", "3600");
     await waitForFault(transport, "ttl", /^error expiry: the key 'ttl\.dlq' expires in/m);
-    await run("PEXPIRE", "ttl.dlq", "1");
+    await sendCommand("PEXPIRE", "ttl.dlq", "1");
     await waitForLoss(transport, "ttl.dlq", 1);
   }),
   { ignore },
 );
 
 test(
-  "an allkeys policy evicts queues, and is found in a companion too",
+  "an allkeys policy evicts queues, and diagnose() reports it for the transport and the companion",
   withTransports(async (open) => {
     const transport = await open(redis(broker().url));
     const bq = new BabelQueue(memory(), { companion: redisCompanion(broker().url), onEvent() {} });
     try {
       await publishConfirmed(transport, "evicted", 2);
-      await run("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
-      await run("CONFIG", "SET", "maxmemory", "1");
-      await run("CONFIG", "SET", "maxmemory", "0");
+      await sendCommand("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
+      // A limit of one byte forces the eviction, and 0 removes the limit again.
+      await sendCommand("CONFIG", "SET", "maxmemory", "1");
+      await sendCommand("CONFIG", "SET", "maxmemory", "0");
       await waitForLoss(transport, "evicted", 1);
       await waitForFault(transport, "evicted", /^error eviction: /m);
       const findings = (await diagnose(bq)).filter(({ check }) => check.startsWith("companion"));
-      assert.deepEqual(findings.map(({ check, level }) => [check, level]), [
-        ["companionEviction", "error"],
-        ["companionPersistence", "warning"],
+      assert.deepEqual(findings.map(({ check, level }) => ({ check, level })), [
+        { check: "companionEviction", level: "error" },
+        { check: "companionPersistence", level: "warning" },
       ]);
     } finally {
       await bq.close();
-      await run("CONFIG", "SET", "maxmemory-policy", "noeviction");
+      await sendCommand("CONFIG", "SET", "maxmemory-policy", "noeviction");
     }
   }),
   { ignore },
 );
 
 test(
-  "without an append-only file a crash loses a queue",
+  "without an append-only file, diagnose() warns and a crash loses the queue",
   withTransports(async (open) => {
-    const before = await open(redis(broker().url));
-    await publishConfirmed(before, "crashed", 2);
-    await waitForFault(before, "crashed", /^warning persistence: /m);
-    await before.close();
+    const beforeCrash = await open(redis(broker().url));
+    await publishConfirmed(beforeCrash, "crashed", 2);
+    await waitForFault(beforeCrash, "crashed", /^warning persistence: /m);
+    await beforeCrash.close();
     await broker().kill();
     await broker().restart();
     await waitForLoss(await open(redis(broker().url)), "crashed", 1);
@@ -79,22 +84,27 @@ test(
   { ignore },
 );
 
-test("a failed write to the disk is a fault", async () => {
+test("checkServer() reports an error if the server's last write to disk failed", async () => {
   for (const status of ["aof_last_write_status", "rdb_last_bgsave_status"]) {
     const info = `maxmemory_policy:noeviction\r\naof_enabled:1\r\n${status}:err\r\n`;
     const findings = await checkServer(() => Promise.resolve([info]), "queues");
-    assert.equal(findings.find(({ check }) => check === "persistence")?.level, "error");
+    const level = findings.find(({ check }) => check === "persistence")?.level;
+    assert.equal(level, "error", `with ${status}:err, the level is ${level}`);
   }
 });
 
-test("a server whose INFO is silent or strange is not checked, and never ok", async () => {
+test("checkServer() reports missing or unknown INFO values as unchecked, and safe values as ok", async () => {
   for (const info of ["", "maxmemory_policy:eviction\r\nloading:0\r\n"]) {
     const findings = await checkServer(() => Promise.resolve([info]), "queues");
-    assert.deepEqual(findings.map(({ level, unchecked }) => [level, unchecked]), [
-      ["warning", true],
-      ["warning", true],
-    ]);
+    // There is one finding for eviction, and one for persistence.
+    assert.deepEqual(
+      findings.map(({ level, unchecked }) => ({ level, unchecked })),
+      [{ level: "warning", unchecked: true }, { level: "warning", unchecked: true }],
+      `INFO ${JSON.stringify(info)} gave ${JSON.stringify(findings)}`,
+    );
   }
+
+  // A volatile policy evicts only keys that expire, and queues do not.
   const safe = "maxmemory_policy:volatile-lru\r\naof_enabled:1\r\n";
   const findings = await checkServer(() => Promise.resolve([safe]), "queues");
   assert.deepEqual(findings.map(({ level }) => level), ["ok", "ok"]);

@@ -1,5 +1,10 @@
 /**
- * Listing queues, removing messages from a list that moves, and the checks of a server.
+ * Tests the transport's `queues()`, `peek()`, `remove()` and `diagnose()`
+ * (`transports/redis/admin/`).
+ *
+ * `peek()` and `remove()` address messages by list index, and indexes shift when workers take
+ * messages. The tests imitate workers with `LPOP` and `LTRIM`. To detect a shift, a peek remembers
+ * its _anchor_: the first message of the next page.
  *
  * @module
  * @level short
@@ -23,10 +28,11 @@ import { assertFaults, faultsOf, MINUTE_AHEAD, type Open, withTransports } from 
 
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
-const NO_AOF = /^warning persistence: .*appendonly yes/;
+/** The test server has no append-only file, so every diagnosis includes this warning. */
+const NO_AOF_WARNING = /^warning persistence: .*appendonly yes/;
 
 /** Runs a test on an empty server. */
-function onServer(
+function testOnEmptyServer(
   name: string,
   run: (server: RespClient, url: string, open: Open) => Promise<void>,
 ): void {
@@ -41,16 +47,16 @@ function onServer(
   }, { ignore });
 }
 
-const all = (transport: Transport): Promise<Peeked[]> =>
+const peekAll = (transport: Transport): Promise<Peeked[]> =>
   Array.fromAsync(transport.peek!("q", { max: Infinity }));
-const texts = (messages: readonly Peeked[]): string[] =>
+const bodiesOf = (messages: readonly Peeked[]): string[] =>
   messages.map(({ body }) => latinText(body));
-const numbers = (length: number): string[] => Array.from({ length }, (_, n) => `m${n}`);
-const names = async (transport: Transport): Promise<string[]> =>
+const numberedBodies = (length: number): string[] => Array.from({ length }, (_, n) => `m${n}`);
+const queueNames = async (transport: Transport): Promise<string[]> =>
   (await Array.fromAsync(transport.queues!())).sort();
 
-onServer(
-  "queues() lists its own layout and prefix, and no list of another program",
+testOnEmptyServer(
+  "queues() lists the queues in its own layout and prefix, and ignores other programs' keys",
   async (server, url, open) => {
     const legacy = await open(transportFromUrl(url));
     const zset = await open(transportFromUrl(`${url}?layout=zset&prefix=s[1]:`));
@@ -60,75 +66,89 @@ onServer(
     await server.call("RPUSH", "busy:processing", SAMPLE_BODY);
     await zset.publish("now", [{ body: bytes(SAMPLE_BODY) }]);
     await zset.publish("later", [{ body: bytes(SAMPLE_BODY), delayMs: 60_000 }]);
+    // These keys could be queues, but their contents are not messages.
     await server.call("RPUSH", "recent-logins", "anna", '{"data":1}');
     await server.call("ZADD", "s[1]:scores:delayed", 1, "anna");
-    assert.deepEqual(await names(legacy), ["busy", "framed", "orders.dlq"]);
-    assert.deepEqual(await names(zset), ["later", "now"]);
+    assert.deepEqual(await queueNames(legacy), ["busy", "framed", "orders.dlq"]);
+    assert.deepEqual(await queueNames(zset), ["later", "now"]);
     await prefixed.publish("mail", [{ body: bytes(SAMPLE_BODY) }]);
-    assert.deepEqual(await names(prefixed), ["mail"]);
+    assert.deepEqual(await queueNames(prefixed), ["mail"]);
   },
 );
 
-onServer(
-  "remove() finds its messages after workers have moved the list",
+testOnEmptyServer(
+  "remove() finds peeked messages after their indexes have shifted",
   async (server, url, open) => {
     const transport = await open(redis(url));
-    await server.call("RPUSH", "q", ...numbers(20), "twin", "between", "twin");
-    const seen = await all(transport);
+    await server.call("RPUSH", "q", ...numberedBodies(20), "twin", "between", "twin");
+    const peeked = await peekAll(transport);
+
+    // Workers take m0 to m9. Of the chosen messages, only m10, m11 and the second twin remain.
     await server.call("LTRIM", "q", 10, -1);
-    const chosen = [...seen.slice(0, 12), seen[22]!];
+    const chosen = [...peeked.slice(0, 12), peeked[22]!];
     assert.deepEqual(await transport.remove!("q", chosen), chosen.map((_, index) => index >= 10));
-    assert.deepEqual(texts(await all(transport)), [...numbers(20).slice(12), "twin", "between"]);
-    await assert.rejects(transport.remove!("q", [{ ...seen[15]! }]), { code: "invalid_option" });
+    assert.deepEqual(bodiesOf(await peekAll(transport)), [
+      ...numberedBodies(20).slice(12),
+      "twin",
+      "between",
+    ]);
+
+    // `remove()` needs the object that `peek()` returned, and rejects a copy.
+    await assert.rejects(transport.remove!("q", [{ ...peeked[15]! }]), { code: "invalid_option" });
   },
 );
 
-onServer(
+testOnEmptyServer(
   "a peek misses no message while workers and remove() shorten the list",
   async (server, url, open) => {
     const transport = await open(redis(url));
-    await server.call("RPUSH", "q", ...numbers(600));
-    const seen: string[] = [];
+    await server.call("RPUSH", "q", ...numberedBodies(600));
+    const peeked: string[] = [];
     for await (const message of transport.peek("q", { max: Infinity })) {
-      const count = seen.push(latinText(message.body));
+      const count = peeked.push(latinText(message.body));
       if (count % 2 === 0) assert.deepEqual(await transport.remove!("q", [message]), [true]);
       if (count % 10 === 0) await server.call("LPOP", "q");
     }
-    assert.deepEqual(seen, numbers(600));
+    assert.deepEqual(peeked, numberedBodies(600));
   },
 );
 
-onServer(
-  "remove() takes wake-up tokens along, and no delayed message",
+testOnEmptyServer(
+  "remove() removes a ready message with its wake-up token, but not a delayed message",
   async (server, url, open) => {
     const transport = await open(redis({ url, layout: "zset" }));
     await transport.publish("q", [{ body: bytes("a") }, { body: bytes("b") }, {
       body: bytes("c"),
       delayMs: 60_000,
     }]);
-    assert.deepEqual(await transport.remove!("q", (await all(transport)).slice(1)), [true, false]);
+    const readyAndDelayed = (await peekAll(transport)).slice(1);
+    assert.deepEqual(await transport.remove!("q", readyAndDelayed), [true, false]);
+    // Each ready message has one token in the notify list, and only "a" is still ready.
     assert.equal(Number(await server.call("LLEN", "queues:q:notify")), 1);
   },
 );
 
-onServer("remove() works when the memory of the server is full", async (server, url, open) => {
-  const transport = await open(redis(url));
-  await transport.publish(
-    "q",
-    numbers(3).map((body) => ({ body: bytes(body), headers: { a: "b" } })),
-  );
-  const seen = await all(transport);
-  await server.call("CONFIG", "SET", "maxmemory", "1");
-  try {
-    assert.deepEqual(await transport.remove!("q", [seen[1]!]), [true]);
-  } finally {
-    await server.call("CONFIG", "SET", "maxmemory", "0");
-  }
-  assert.deepEqual(texts(await all(transport)), ["m0", "m2"]);
-});
+testOnEmptyServer(
+  "remove() works when the memory of the server is full",
+  async (server, url, open) => {
+    const transport = await open(redis(url));
+    await transport.publish(
+      "q",
+      numberedBodies(3).map((body) => ({ body: bytes(body), headers: { a: "b" } })),
+    );
+    const peeked = await peekAll(transport);
+    await server.call("CONFIG", "SET", "maxmemory", "1");
+    try {
+      assert.deepEqual(await transport.remove!("q", [peeked[1]!]), [true]);
+    } finally {
+      await server.call("CONFIG", "SET", "maxmemory", "0");
+    }
+    assert.deepEqual(bodiesOf(await peekAll(transport)), ["m0", "m2"]);
+  },
+);
 
-onServer(
-  "the documented user may operate, and one without a command loses nothing",
+testOnEmptyServer(
+  "the documented ACL allows the admin methods, and remove() loses nothing if a command is denied",
   async (server, url, open) => {
     await server.call("RPUSH", "q", SAMPLE_BODY, "b", SAMPLE_BODY);
     await server.call("RPUSH", "hidden", SAMPLE_BODY);
@@ -136,45 +156,62 @@ onServer(
       .split(" ");
     await server.call("ACL", "SETUSER", "operator", ...rules);
     const transport = await open(redis(url.replace("//", "//operator:secret@")));
-    assert.deepEqual(await names(transport), ["q"]);
-    assertFaults(await faultsOf(transport, "q"), NO_AOF);
+
+    // The user may access only the keys that start with "q".
+    assert.deepEqual(await queueNames(transport), ["q"]);
+    assertFaults(await faultsOf(transport, "q"), NO_AOF_WARNING);
     assertFaults(
       await faultsOf(transport, "hidden"),
-      NO_AOF,
+      NO_AOF_WARNING,
       /^warning expiry: .*NOPERM/,
       /^error permissions: .*NOPERM/,
     );
-    const seen = await all(transport);
+    const peeked = await peekAll(transport);
+
+    // `remove()` overwrites the messages with LSET, and then deletes them with LREM.
     for (const command of ["lset", "lrem"]) {
       await server.call("ACL", "SETUSER", "operator", ...rules, `-${command}`);
-      await assert.rejects(transport.remove!("q", seen), /Cannot remove from 'q'/);
-      assert.deepEqual(texts(await all(transport)), [SAMPLE_BODY, "b", SAMPLE_BODY]);
+      await assert.rejects(
+        transport.remove!("q", peeked),
+        /Cannot remove from 'q'/,
+        `without ${command}, remove() did not reject as expected`,
+      );
+      const remaining = bodiesOf(await peekAll(transport));
+      assert.deepEqual(
+        remaining,
+        [SAMPLE_BODY, "b", SAMPLE_BODY],
+        `without ${command}, the queue has ${remaining}`,
+      );
     }
     assert.match((await faultsOf(transport, "q")).at(-1)!, /^error permissions: .*LREM q/);
+
+    // With both commands allowed again, the same messages can be removed.
     await server.call("ACL", "SETUSER", "operator", ...rules);
-    assert.deepEqual(await transport.remove!("q", seen), [true, true, true]);
+    assert.deepEqual(await transport.remove!("q", peeked), [true, true, true]);
   },
 );
 
-onServer(
-  "diagnose() names eviction, the clock, and the wrong layout or prefix",
+testOnEmptyServer(
+  "diagnose() reports an eviction policy, clock skew, and a wrong layout or prefix",
   async (server, url, open) => {
     const zset = await open(redis({ url, layout: "zset", prefix: "shop:" }));
     await zset.publish("orders", [{ body: bytes(SAMPLE_BODY) }]);
     await server.call("RPUSH", "mail", SAMPLE_BODY);
-    assertFaults(await faultsOf(zset, "orders"), NO_AOF);
+    assertFaults(await faultsOf(zset, "orders"), NO_AOF_WARNING);
     assertFaults(
       await faultsOf(zset, "mail"),
-      NO_AOF,
+      NO_AOF_WARNING,
       /^error layout: .*to read these messages, use layout=legacy$/,
     );
+
+    // This transport has the wrong layout for "orders", and its clock is 60 s ahead.
     const legacy = await open(redis(url), 60_000);
     await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
     try {
       assertFaults(
         await faultsOf(legacy, "orders"),
         /^error eviction: .*allkeys-lru.*noeviction/,
-        NO_AOF,
+        NO_AOF_WARNING,
         MINUTE_AHEAD,
         /^error layout: 'orders' .*to read these messages, use layout=zset&prefix=shop:$/,
       );
@@ -184,8 +221,8 @@ onServer(
   },
 );
 
-/** Counts the calls of one command during some work. */
-async function callsOf(server: RespClient, name: string, work: () => Promise<unknown>) {
+/** Returns how often the server runs the command `name` during `work`. */
+async function countCalls(server: RespClient, name: string, work: () => Promise<unknown>) {
   await server.call("CONFIG", "RESETSTAT");
   await work();
   const info = latinText(await server.call("INFO", "commandstats") as Uint8Array);
@@ -193,60 +230,82 @@ async function callsOf(server: RespClient, name: string, work: () => Promise<unk
 }
 
 for (const layout of ["legacy", "zset"] as const) {
-  onServer(
-    `a cheap count keeps the list of queues only among many keys, ${layout}`,
+  testOnEmptyServer(
+    `stats({ cheap: true }) caches the queue list only if the server has many keys, ${layout}`,
     (server, url) =>
       withClient({ transport: redis({ url, layout }) }, async ({ bq, clock }) => {
-        const shown = async (cheap = true) =>
+        const readyCounts = async ({ cheap } = { cheap: true }) =>
           (await stats(bq, { cheap })).map(({ queue, ready }) => `${queue} ${ready}`);
-        assert.deepEqual(await shown(), []);
-        await bq.publish(URN, {}, { queue: "a.dlq" });
-        assert.deepEqual(await shown(), ["a 0"]);
 
+        // With few keys, nothing is cached, so a new queue appears immediately.
+        assert.deepEqual(await readyCounts(), []);
+        await bq.publish(URN, {}, { queue: "a.dlq" });
+        assert.deepEqual(await readyCounts(), ["a 0"]);
+
+        // 58,000 keys take 12 SCANs of 5,000 keys. A list that takes more than 10 is cached.
         await server.call("EVAL", "for n = 1, 58000 do redis.call('SET', n, 1) end", 0);
-        assert.equal(await callsOf(server, "scan", shown), 12);
+        assert.equal(await countCalls(server, "scan", readyCounts), 12);
         await whyEmpty(bq, ["a"]);
         assert.equal(
-          await callsOf(server, "scan", () => shown().then(() => whyEmpty(bq, ["a"]))),
+          await countCalls(server, "scan", () => readyCounts().then(() => whyEmpty(bq, ["a"]))),
           0,
         );
+
+        // The counts are current, but "b" appears only when the cache expires, after 12 × 500 ms.
         for (const queue of ["a", "b"]) await bq.publish(URN, {}, { queue });
-        assert.deepEqual(await shown(), ["a 1"]);
+        assert.deepEqual(await readyCounts(), ["a 1"]);
         await clock.advance(6_000);
-        assert.deepEqual(await shown(), ["a 1", "b 1"]);
+        assert.deepEqual(await readyCounts(), ["a 1", "b 1"]);
+
+        // Without `cheap`, the cache is bypassed.
         await bq.publish(URN, {}, { queue: "c" });
-        assert.deepEqual(await shown(false), ["a 1", "b 1", "c 1"]);
+        assert.deepEqual(await readyCounts({ cheap: false }), ["a 1", "b 1", "c 1"]);
       }),
   );
 }
 
-for (const move of [["LPOP", "q", 3], ["LPOP", "q", 10], ["LPUSH", "q", "requeued"]]) {
-  onServer(`a peek needs no LPOS beside ${move.join(" ")}`, async (server, url, open) => {
-    const transport = await open(redis(url));
-    await server.call("RPUSH", "q", ...numbers(2_000));
-    const seen: string[] = [];
-    const searches = await callsOf(server, "lpos", async () => {
-      for await (const { body } of transport.peek("q", { max: Infinity })) {
-        const count = seen.push(latinText(body));
-        if (move[0] === "LPOP" ? count % 10 === 0 : count === 300) await server.call(...move);
-      }
-    });
-    assert.equal(searches, 0);
-    assert.deepEqual([...new Set(seen)].filter((text) => text !== "requeued"), numbers(2_000));
-    if (move[0] === "LPOP") assert.equal(seen.length, 2_000);
-  });
+const CONCURRENT_COMMANDS = [["LPOP", "q", 3], ["LPOP", "q", 10], ["LPUSH", "q", "requeued"]];
+
+for (const command of CONCURRENT_COMMANDS) {
+  const isPop = command[0] === "LPOP";
+  testOnEmptyServer(
+    `peek() misses no message and sends no LPOS if '${command.join(" ")}' shifts the list`,
+    async (server, url, open) => {
+      const transport = await open(redis(url));
+      await server.call("RPUSH", "q", ...numberedBodies(2_000));
+      const peeked: string[] = [];
+      const lposCalls = await countCalls(server, "lpos", async () => {
+        for await (const { body } of transport.peek("q", { max: Infinity })) {
+          const count = peeked.push(latinText(body));
+          const shouldShift = isPop ? count % 10 === 0 : count === 300;
+          if (shouldShift) await server.call(...command);
+        }
+      });
+      assert.equal(lposCalls, 0);
+      assert.deepEqual(
+        [...new Set(peeked)].filter((text) => text !== "requeued"),
+        numberedBodies(2_000),
+      );
+      if (isPop) assert.equal(peeked.length, 2_000);
+    },
+  );
 }
 
-onServer(
-  "a peek takes no equal message for the one that a worker has taken",
+testOnEmptyServer(
+  "if a worker takes the anchor, peek() does not skip ahead to an identical message",
   async (server, url, open) => {
     const transport = await open(redis(url));
-    const stored = numbers(1_000).map((text, at) => [16, 32, 900].includes(at) ? "equal" : text);
+    // The first page has 16 messages, so the anchor is at index 16.
+    const stored = numberedBodies(1_000).map((text, at) =>
+      [16, 32, 900].includes(at) ? "equal" : text
+    );
     await server.call("RPUSH", "q", ...stored);
-    const seen: string[] = [];
+    const peeked: string[] = [];
     for await (const { body } of transport.peek("q", { max: Infinity })) {
-      if (seen.push(latinText(body)) === 16) await server.call("LPOP", "q", 17);
+      peeked.push(latinText(body));
+      // Workers take the first page and the anchor.
+      if (peeked.length === 16) await server.call("LPOP", "q", 17);
     }
-    assert.deepEqual(seen, stored.toSpliced(16, 1));
+    assert.deepEqual(peeked, stored.toSpliced(16, 1));
   },
 );

@@ -1,5 +1,9 @@
 /**
- * The warnings about Laravel's key prefix and about eviction.
+ * Tests two warnings that a worker emits (`transports/redis/admin/admin.ts`).
+ *
+ * `foreignPrefix` means that the queue has messages under a key prefix that the worker does not
+ * read, such as Laravel's. `eviction` means that the server may evict queues when its memory is
+ * full.
  *
  * @module
  * @level short
@@ -21,8 +25,11 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const URN = "urn:babel:orders:created";
 
-/** Warnings of a worker on an idle queue, until one holds `expected`; without it, after some rounds of waiting. */
-async function warnings(
+/**
+ * Runs a worker on an idle queue, and returns its warnings. It stops at the first warning that
+ * contains `expected`, or after three empty `consume()` calls if no warning is expected.
+ */
+async function collectWarnings(
   queue: string,
   options: RedisOptions,
   expected?: string,
@@ -42,8 +49,11 @@ async function warnings(
     onEvent,
   });
   bq.handle(URN, () => {});
-  if (expected === undefined) { for (let n = 0; n < 3; n++) await bq.consume({ waitMs: 300 }); }
-  else await bq.run({ signal: stop.signal });
+  if (expected === undefined) {
+    for (let n = 0; n < 3; n++) await bq.consume({ waitMs: 300 });
+  } else {
+    await bq.run({ signal: stop.signal });
+  }
   await bq.close();
   return found;
 }
@@ -58,26 +68,27 @@ async function withServer(run: (server: RespClient) => Promise<void>): Promise<v
 }
 
 for (
-  const [layout, key] of [
-    ["zset", "laravel_database_queues:"],
-    ["zset", "laravel-database-queues:"],
-    ["legacy", "laravel_database_queues:"],
-    ["legacy", "queues:"],
+  const { layout, prefix } of [
+    { layout: "zset", prefix: "laravel_database_queues:" },
+    { layout: "zset", prefix: "laravel-database-queues:" },
+    { layout: "legacy", prefix: "laravel_database_queues:" },
+    { layout: "legacy", prefix: "queues:" },
   ] as const
 ) {
-  for (const delayed of [false, true]) {
+  for (const state of ["ready", "delayed"]) {
     test(
-      `a ${layout} worker on an empty queue names '${key}' once, ${delayed ? "delayed" : "ready"}`,
+      `an idle ${layout} worker warns once about a ${state} message under the prefix '${prefix}'`,
       async () => {
         const queue = freshQueue();
         await withServer(async (server) => {
-          if (delayed) await server.call("ZADD", `${key}${queue}:delayed`, "99999999999", "{}");
-          else await server.call("RPUSH", key + queue, "{}");
-          const found = await warnings(queue, { layout }, "foreignPrefix");
-          const about = found.filter((text) => text.includes("foreignPrefix"));
-          assert.equal(about.length, 1);
-          assert.ok(about[0]!.includes(`prefix '${key}'`), about[0]);
-          await server.call("DEL", key + queue, `${key}${queue}:delayed`);
+          if (state === "delayed") {
+            await server.call("ZADD", `${prefix}${queue}:delayed`, "99999999999", "{}");
+          } else await server.call("RPUSH", prefix + queue, "{}");
+          const found = await collectWarnings(queue, { layout }, "foreignPrefix");
+          const prefixWarnings = found.filter((text) => text.includes("foreignPrefix"));
+          assert.equal(prefixWarnings.length, 1);
+          assert.ok(prefixWarnings[0]!.includes(`prefix '${prefix}'`), prefixWarnings[0]);
+          await server.call("DEL", prefix + queue, `${prefix}${queue}:delayed`);
         });
       },
       { ignore },
@@ -85,54 +96,60 @@ for (
   }
 }
 
-test("a worker on an empty queue does not warn", async () => {
-  for (const layout of ["legacy", "zset"] as const) {
-    assert.deepEqual(await warnings(freshQueue(), { layout }), []);
-  }
-}, { ignore });
+for (const layout of ["legacy", "zset"] as const) {
+  test(`a ${layout} worker does not warn if its queue is empty under every prefix`, async () => {
+    assert.deepEqual(await collectWarnings(freshQueue(), { layout }), []);
+  }, { ignore });
+}
 
-test("a worker warns of a server that evicts keys of any kind, and of no other", async () => {
+test("a worker warns about the eviction policy allkeys-lru, but not volatile-lru", async () => {
   await withServer(async (server) => {
     try {
       await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
-      const [text] = await warnings(freshQueue(), { layout: "zset" }, "eviction");
+      const [text] = await collectWarnings(freshQueue(), { layout: "zset" }, "eviction");
       assert.match(text!, /'allkeys-lru'.*'noeviction'/);
+
+      // A volatile policy evicts only keys that expire, and queues do not.
       await server.call("CONFIG", "SET", "maxmemory-policy", "volatile-lru");
-      assert.deepEqual(await warnings(freshQueue(), { layout: "zset" }), []);
+      assert.deepEqual(await collectWarnings(freshQueue(), { layout: "zset" }), []);
     } finally {
       await server.call("CONFIG", "SET", "maxmemory-policy", "noeviction");
     }
   });
 }, { ignore });
 
-test("a worker runs although the server refuses both checks", async () => {
-  await withServer(async (server) => {
-    await server.call(
-      "ACL",
-      "SETUSER",
-      "narrow",
-      "on",
-      ">secret",
-      "~*",
-      "&*",
-      "+@all",
-      "-info",
-      "-exists",
-    );
-    try {
-      await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
-      const url = broker().url.replace("redis://", "redis://narrow:secret@");
-      const queue = freshQueue();
-      const bq = new BabelQueue(redis({ url }), { queue, deadLetter: true });
-      let handled = 0;
-      bq.handle(URN, () => void handled++);
-      await bq.publish(URN, {});
-      while (handled === 0) await bq.consume({ waitMs: 200 });
-      await bq.close();
-      assert.equal(handled, 1);
-    } finally {
-      await server.call("CONFIG", "SET", "maxmemory-policy", "noeviction");
-      await server.call("ACL", "DELUSER", "narrow");
-    }
-  });
-}, { ignore });
+test(
+  "a worker handles messages even if the ACL denies the INFO and EXISTS of its checks",
+  async () => {
+    await withServer(async (server) => {
+      await server.call(
+        "ACL",
+        "SETUSER",
+        "narrow",
+        "on",
+        ">secret",
+        "~*",
+        "&*",
+        "+@all",
+        "-info",
+        "-exists",
+      );
+      try {
+        await server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru");
+        const url = broker().url.replace("redis://", "redis://narrow:secret@");
+        const queue = freshQueue();
+        const bq = new BabelQueue(redis({ url }), { queue, deadLetter: true });
+        let handled = 0;
+        bq.handle(URN, () => void handled++);
+        await bq.publish(URN, {});
+        while (handled === 0) await bq.consume({ waitMs: 200 });
+        await bq.close();
+        assert.equal(handled, 1);
+      } finally {
+        await server.call("CONFIG", "SET", "maxmemory-policy", "noeviction");
+        await server.call("ACL", "DELUSER", "narrow");
+      }
+    });
+  },
+  { ignore },
+);

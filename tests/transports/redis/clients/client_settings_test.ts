@@ -1,5 +1,10 @@
 /**
- * Clients and servers as applications already have them: prefixes, automatic pipelines, numbers as text, Redis 6.0.
+ * Tests the client adapters (`transports/redis/clients/`) with setups that an application may
+ * already have: `keyPrefix`, auto-pipelining, `stringNumbers`, a process that gets frozen, and
+ * Redis 6.0.
+ *
+ * A `setting` warning reports a client setting that has no effect
+ * (`connecting/ignored_settings.ts`).
  *
  * @module
  * @level short
@@ -28,8 +33,8 @@ const URN = "urn:babel:orders:created";
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-/** Returns options for a client on a new queue, and the list that gets its warnings of one code. */
-function watching(code: string) {
+/** Returns client options for a new queue, and an array that collects the warnings with `code`. */
+function recordWarnings(code: string) {
   const warnings: string[] = [];
   const onEvent = (event: object): void => {
     if (Object(event).code === code) warnings.push(Object(event).message);
@@ -37,35 +42,45 @@ function watching(code: string) {
   return { warnings, options: { queue: freshQueue(), deadLetter: true, onEvent } };
 }
 
-test("a client's keyPrefix gets a warning exactly when the keys lack it", async () => {
+test("a client's keyPrefix causes a warning only if the client does not apply it", async () => {
   const { url } = broker();
   const keyPrefix = "shop:";
-  const plain = new Redis(url);
+  const unprefixed = new Redis(url);
   const rows = [
-    [new Redis(url, { keyPrefix }), 0],
-    [new Valkey(url, { keyPrefix, enableAutoPipelining: true }), 0],
-    [new Valkey(url, { keyPrefix }), 1],
-    [await createClient({ url, keyPrefix }).connect(), 1],
+    { name: "ioredis", client: new Redis(url, { keyPrefix }), appliesPrefix: true },
+    {
+      name: "iovalkey with auto-pipelining",
+      client: new Valkey(url, { keyPrefix, enableAutoPipelining: true }),
+      appliesPrefix: true,
+    },
+    { name: "iovalkey", client: new Valkey(url, { keyPrefix }), appliesPrefix: false },
+    {
+      name: "node-redis",
+      client: await createClient({ url, keyPrefix }).connect(),
+      appliesPrefix: false,
+    },
   ] as const;
   try {
-    for (const [client, lost] of rows) {
-      const { warnings, options } = watching("setting");
+    for (const { name, client, appliesPrefix } of rows) {
+      const { warnings, options } = recordWarnings("setting");
       const bq = new BabelQueue(redis(client), options);
       try {
         await bq.publish(URN, {});
-        assert.equal(await plain.llen((lost ? "" : keyPrefix) + options.queue), 1);
-        assert.equal(warnings.length, lost);
+        const key = (appliesPrefix ? keyPrefix : "") + options.queue;
+        const length = await unprefixed.llen(key);
+        assert.equal(length, 1, `${name}: '${key}' has ${length} messages`);
+        assert.equal(warnings.length, appliesPrefix ? 0 : 1, `${name}: warnings [${warnings}]`);
       } finally {
         await bq.close();
       }
     }
   } finally {
-    await Promise.all([plain.quit(), ...rows.map(([client]) => client.quit())]);
+    await Promise.all([unprefixed.quit(), ...rows.map(({ client }) => client.quit())]);
   }
 }, { ignore });
 
-test("a companion warns of its own ignored setting", async () => {
-  const { warnings, options } = watching("setting");
+test("a companion warns if its URL and clientOptions.db name different databases", async () => {
+  const { warnings, options } = recordWarnings("setting");
   const companion = redisCompanion(`${broker().url}/0`, { clientOptions: { db: 3 } });
   const bq = new BabelQueue(redis(broker().url), { ...options, companion });
   try {
@@ -77,17 +92,26 @@ test("a companion warns of its own ignored setting", async () => {
   }
 }, { ignore });
 
-for (const [name, Client] of [["ioredis", Redis], ["iovalkey", Valkey]] as const) {
-  test(`jobs run in the automatic pipelines of ${name}, and a hash is read as a list`, async () => {
+for (
+  const { name, Client } of [{ name: "ioredis", Client: Redis }, {
+    name: "iovalkey",
+    Client: Valkey,
+  }] as const
+) {
+  test(`${name} with auto-pipelining runs jobs, and returns HGETALL as a flat list`, async () => {
     const client = new (Client as typeof Redis)(broker().url, { enableAutoPipelining: true });
     try {
-      const { options } = watching("setting");
+      const { options } = recordWarnings("setting");
       const bq = new BabelQueue(redis(client), { ...options, companion: true });
       try {
         const jobs = new Jobs(bq);
         const id = await jobs.publish(URN, {});
-        const [earlier] = await Promise.all([client.llen(options.queue), bq.publish(URN, {})]);
-        assert.equal(earlier, 1, "a publish overtakes no earlier command");
+        // The publish must not overtake the LLEN, which therefore counts only the job.
+        const [lengthBeforePublish] = await Promise.all([
+          client.llen(options.queue),
+          bq.publish(URN, {}),
+        ]);
+        assert.equal(lengthBeforePublish, 1);
         jobs.handle(URN, () => "né");
         void bq.run();
         assert.equal(await jobs.result(id), "né");
@@ -103,7 +127,7 @@ for (const [name, Client] of [["ioredis", Redis], ["iovalkey", Valkey]] as const
   }, { ignore });
 }
 
-test("scripts reach their nodes on a cluster of iovalkey with automatic pipelines", async () => {
+test("an iovalkey Cluster with auto-pipelining sends each script to the right node", async () => {
   const cluster = await startRedisCluster();
   const client = new ValkeyCluster([{
     host: "127.0.0.1",
@@ -130,7 +154,7 @@ test("scripts reach their nodes on a cluster of iovalkey with automatic pipeline
   }
 }, { ignore });
 
-test("with stringNumbers, a dead letter does not count as expired", async () => {
+test("with stringNumbers, dead-lettering a message is not reported as expired", async () => {
   const events: string[] = [];
   const queue = freshQueue();
   const bq = new BabelQueue(redis(`${broker().url}?stringNumbers=1`), {
@@ -149,44 +173,53 @@ test("with stringNumbers, a dead letter does not count as expired", async () => 
   }
 }, { ignore });
 
-test("a job is read and cancelled after a freeze in which the connection has died", async () => {
-  const proxy = await startProxy(broker().port);
-  const { now } = Date;
-  try {
-    const { options } = watching("setting");
-    const transport = redis(`redis://127.0.0.1:${proxy.port}`);
-    const bq = new BabelQueue(transport, { ...options, companion: true });
+test(
+  "status() and cancel() work on a job after the connection died in a frozen process",
+  async () => {
+    const proxy = await startProxy(broker().port);
+    const { now } = Date;
     try {
-      const jobs = new Jobs(bq);
-      const id = await jobs.publish(URN, {});
-      const thawAfter = (ms: number): void => {
-        Date.now = () => now() + ms;
-        proxy.cut();
-      };
-      thawAfter(60_000);
-      assert.equal((await jobs.status(id))?.state, "waiting");
-      thawAfter(120_000);
-      await jobs.cancel(id);
-      await eventually(async () => (await jobs.status(id))?.state === "cancelled");
+      const { options } = recordWarnings("setting");
+      const transport = redis(`redis://127.0.0.1:${proxy.port}`);
+      const bq = new BabelQueue(transport, { ...options, companion: true });
+      try {
+        const jobs = new Jobs(bq);
+        const id = await jobs.publish(URN, {});
+        // Simulates resuming a frozen process: the clock has jumped, and the connection is dead.
+        const thawAfter = (ms: number): void => {
+          Date.now = () => now() + ms;
+          proxy.cut();
+        };
+        thawAfter(60_000);
+        assert.equal((await jobs.status(id))?.state, "waiting");
+        thawAfter(120_000);
+        await jobs.cancel(id);
+        await eventually(async () => (await jobs.status(id))?.state === "cancelled");
+      } finally {
+        await bq.close();
+      }
     } finally {
-      await bq.close();
+      Date.now = now;
+      await proxy.close();
     }
-  } finally {
-    Date.now = now;
-    await proxy.close();
-  }
-}, { ignore });
+  },
+  { ignore },
+);
 
 test(
-  "without LMOVE, the worker and the diagnosis of the legacy layout name Redis 6.2",
+  "without LMOVE, consume() and diagnose() ask for Redis 6.2, but only in the legacy layout",
   async () => {
-    const old = await startRedis({ conf: [["rename-command", "LMOVE hidden"]] });
+    const oldServer = await startRedis({ conf: [["rename-command", "LMOVE hidden"]] });
     try {
       for (const layout of ["legacy", "zset"] as const) {
-        const bq = new BabelQueue(redis(old.url, { layout }), watching("setting").options);
+        const bq = new BabelQueue(
+          redis(oldServer.url, { layout }),
+          recordWarnings("setting").options,
+        );
         try {
           await bq.handle(URN, () => {}).publish(URN, {});
-          assert.equal(/Redis 6\.2/.test(JSON.stringify(await diagnose(bq))), layout === "legacy");
+          const findings = JSON.stringify(await diagnose(bq));
+          assert.equal(/Redis 6\.2/.test(findings), layout === "legacy", `${layout}: ${findings}`);
           const consumed = bq.consume({ waitMs: 0 });
           if (layout === "legacy") await assert.rejects(consumed, /Redis 6\.2/);
           else assert.equal((await consumed).handled, 1);
@@ -195,7 +228,7 @@ test(
         }
       }
     } finally {
-      await old.stop();
+      await oldServer.stop();
     }
   },
   { ignore },

@@ -1,5 +1,5 @@
 /**
- * The transport suite on each supported client.
+ * Runs the shared transport test suite on each client adapter in `transports/redis/clients/`.
  *
  * @module
  * @level short
@@ -18,8 +18,8 @@ type Layout = "legacy" | "zset";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-/** Each client on one layout; with `BQ_TEST_REDIS=all` on both, the slow tests included. */
-const CLIENTS: Readonly<Record<Exclude<ClientKind, "own" | "Bun.redis">, Layout>> = {
+/** Each client is tested on a single layout. `BQ_TEST_REDIS=all` adds the other, and slow tests. */
+const LAYOUT_BY_CLIENT: Readonly<Record<Exclude<ClientKind, "own" | "Bun.redis">, Layout>> = {
   ioredis: "zset",
   iovalkey: "legacy",
   "node-redis": "zset",
@@ -27,28 +27,29 @@ const CLIENTS: Readonly<Record<Exclude<ClientKind, "own" | "Bun.redis">, Layout>
   raw: "legacy",
 };
 
-for (const [client, layout] of Object.entries(CLIENTS) as [ClientKind, Layout][]) {
+for (const [client, defaultLayout] of Object.entries(LAYOUT_BY_CLIENT) as [ClientKind, Layout][]) {
   // The parser of iovalkey keeps a timer for a while after a large reply.
   const sanitize = client !== "iovalkey";
-  const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore, sanitize });
+  const testWithRedis: typeof test = (name, fn, options) =>
+    test(name, fn, { ...options, ignore, sanitize });
   const layouts: readonly Layout[] = environment("BQ_TEST_REDIS") === "all"
     ? ["legacy", "zset"]
-    : [layout];
-  for (const one of layouts) {
+    : [defaultLayout];
+  for (const layout of layouts) {
     testTransport(
-      secondary(run),
-      `redis, ${client}, ${one}`,
-      () => redisHarness({ broker: broker(), layout: one, client }),
-      quickFeatures(one),
+      secondary(testWithRedis),
+      `redis, ${client}, ${layout}`,
+      () => redisHarness({ broker: broker(), layout, client }),
+      quickFeatures(layout),
     );
   }
 }
 
-// The scripts of both layouts get a wrapper on this client.
+// Bun's adapter wraps the Lua scripts to preserve binary replies, so test both layouts' scripts.
 for (const layout of IS_BUN ? ["legacy", "zset"] as const : []) {
-  const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+  const testWithRedis: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
   testTransport(
-    secondary(run),
+    secondary(testWithRedis),
     `redis, Bun.redis, ${layout}`,
     () => redisHarness({ broker: broker(), layout, client: "Bun.redis" }),
     quickFeatures(layout),

@@ -1,5 +1,6 @@
 /**
- * A client for one server that was given a node of a cluster.
+ * Tests the errors for a URL that points to a cluster node when the `cluster` option is not set
+ * (`transports/redis/errors.ts`, `admin/listing.ts`).
  *
  * @module
  * @level short
@@ -18,40 +19,44 @@ const ignore = await absentRedis({ cluster: true });
 const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));
 const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
 
-/** Publishes to each queue and returns the errors. */
-async function problems(queues: readonly string[]): Promise<string[]> {
+/** Publishes to each queue and returns the error messages. Asserts that each error is fatal. */
+async function collectPublishErrors(queues: readonly string[]): Promise<string[]> {
   const transport = redis({ url: broker().url, layout: "zset" });
   try {
     await transport.open(CONTEXT);
-    const found: string[] = [];
+    const messages: string[] = [];
     for (const queue of queues) {
       const [outcome] = await transport.publish(queue, [{ body: latin("{}") }]);
       if (outcome!.status === "confirmed") continue;
       const { error } = outcome as { error: Error };
-      assert.ok(error instanceof ConnectionError && error.fatal);
-      found.push(error.message);
+      assert.ok(
+        error instanceof ConnectionError && error.fatal,
+        `${queue}: expected a fatal ConnectionError, but got ${error}`,
+      );
+      messages.push(error.message);
     }
-    return found;
+    return messages;
   } finally {
     await transport.close();
   }
 }
 
-test(
-  "a single-server client on a cluster node gets an error that names the missing option",
-  async () => {
-    const [untagged, ...rest] = await problems(["orders"]);
-    assert.deepEqual(rest, []);
-    assert.match(untagged!, /CROSSSLOT.*option 'cluster' and put a hash tag.*'\{orders\}'/);
-    // Of three nodes, one has the slot; the others say where it is.
-    const tagged = await problems(Array.from({ length: 12 }, (_, n) => `{orders-${n}}`));
-    assert.ok(tagged.length > 0);
-    for (const message of tagged) assert.match(message, /MOVED.*option 'cluster'/);
-  },
-  { ignore },
-);
+test("a publish without a hash tag fails with advice to set 'cluster' and add a tag", async () => {
+  const [message, ...rest] = await collectPublishErrors(["orders"]);
+  assert.deepEqual(rest, []);
+  assert.match(message!, /CROSSSLOT.*option 'cluster' and put a hash tag.*'\{orders\}'/);
+}, { ignore });
 
-test("one node of a cluster refuses to list only its own queues", async () => {
+test("a publish to a queue on another node fails with advice to set 'cluster'", async () => {
+  // The cluster has three nodes, so some of these 12 queues belong to another node.
+  const messages = await collectPublishErrors(
+    Array.from({ length: 12 }, (_, n) => `{orders-${n}}`),
+  );
+  assert.ok(messages.length > 0, "every publish was confirmed");
+  for (const message of messages) assert.match(message, /MOVED.*option 'cluster'/);
+}, { ignore });
+
+test("queues() rejects on a cluster node, instead of listing only that node's queues", async () => {
   const transport = redis(broker().url);
   try {
     await transport.open(CONTEXT);

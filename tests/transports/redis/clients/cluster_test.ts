@@ -1,5 +1,8 @@
 /**
- * The transport suite on a Redis Cluster.
+ * Runs the shared transport test suite on a Redis Cluster of three nodes, and tests how cluster
+ * clients block and close (`transports/redis/clients/`).
+ *
+ * The client `own` is the one that the transport creates when the user passes none.
  *
  * @module
  * @level short
@@ -20,17 +23,23 @@ import { assertWakes } from "../wakes.ts";
 const ignore = await absentRedis({ cluster: true });
 const broker = brokerOfFile(ignore, () => startRedis({ cluster: true }));
 
-for (const [client, layout] of [["own", "zset"], ["node-redis", "legacy"]] as const) {
-  const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+for (
+  const { client, layout } of [
+    { client: "own", layout: "zset" },
+    { client: "node-redis", layout: "legacy" },
+  ] as const
+) {
+  const testWithCluster: typeof test = (name, fn, options) =>
+    test(name, fn, { ...options, ignore });
   testTransport(
-    secondary(run),
+    secondary(testWithCluster),
     `redis cluster, ${client}, ${layout}`,
     () => redisHarness({ broker: broker(), layout, client, cluster: true }),
     quickFeatures(layout),
   );
 }
 
-test("the close of a cluster client waits for its slowest node", async () => {
+test("close() on an ioredis Cluster waits until its slowest node has disconnected", async () => {
   const cluster = new Cluster([{ host: "127.0.0.1", port: broker().port }], {
     lazyConnect: true,
     redisOptions: { disconnectTimeout: 200 },
@@ -39,7 +48,7 @@ test("the close of a cluster client waits for its slowest node", async () => {
   await client.connect?.();
   const nodes = cluster.nodes();
   await Promise.all(nodes.map((node) => node.ping()));
-  // This node never hears of the close, so its socket stays open until the timeout.
+  // This node's socket ignores `end()`, so it stays open until `disconnectTimeout`.
   const { stream } = nodes[0]!;
   stream.end = () => stream;
   await client.close?.();
@@ -57,7 +66,7 @@ test("a node-redis cluster that is closed while it connects keeps no node", asyn
 }, { ignore });
 
 for (const client of ["own", "node-redis"] as const) {
-  test(`an idle legacy worker blocks on a cluster, ${client}`, async () => {
+  test(`an idle legacy worker blocks on a cluster, and a publish wakes it, ${client}`, async () => {
     const { given, close } = clientOf({
       broker: broker(),
       layout: "legacy",

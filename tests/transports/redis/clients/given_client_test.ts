@@ -1,5 +1,9 @@
 /**
- * The user's own client: the transport never closes it, and reports when it has ended.
+ * Tests the transport with a client that the user passes in (`transports/redis/connection.ts`,
+ * `clients/`). The transport never closes such a client, and reports when it is permanently closed.
+ *
+ * The proxy's `stall()` holds back all bytes, `resumeNew()` lets only new connections through, and
+ * `cut()` drops the open connections. `DenoRedisShape` stands in for `@db/redis`.
  *
  * @module
  * @level short
@@ -40,7 +44,7 @@ async function withProxy(
   }
 }
 
-test("a first open that times out does not close the user's client", async () => {
+test("a first open() that times out does not close the user's client", async () => {
   await withProxy(async (proxy) => {
     proxy.stall();
     const client = new Redis(`redis://127.0.0.1:${proxy.port}`, { lazyConnect: true });
@@ -50,6 +54,8 @@ test("a first open that times out does not close the user's client", async () =>
     const context = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
     await assert.rejects(transport.open(context, { signal }));
     assert.notEqual(client.status, "end");
+
+    // Once the server answers, the same client works.
     proxy.resume();
     await transport.open(context);
     const [outcome] = await transport.publish(freshQueue(), [{ body: latin("{}") }]);
@@ -59,7 +65,7 @@ test("a first open that times out does not close the user's client", async () =>
   });
 }, { ignore });
 
-test("a user's client that is closed permanently is a fatal error", async () => {
+test("run() and publish() reject once the user's client is permanently closed", async () => {
   const client = new Redis(broker().url, { lazyConnect: true, retryStrategy: () => null });
   client.on("error", () => {});
   const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });
@@ -73,44 +79,52 @@ test("a user's client that is closed permanently is a fatal error", async () => 
 }, { ignore });
 
 for (const kind of ["ioredis", "node-redis"]) {
-  test(`${kind}: a client that its user closes and connects again works again`, async () => {
-    const { url } = broker();
-    const client = kind === "ioredis"
-      ? new Redis(url, { lazyConnect: true })
-      : createClient({ url });
-    client.on("error", () => {});
-    const close = async (): Promise<void> => {
-      if (!(client instanceof Redis)) return client.destroy();
-      client.disconnect();
-      await eventually(() => client.status === "end");
-    };
-    const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });
-    bq.handle(URN, () => {});
-    try {
-      await bq.connect();
-      for (let round = 0; round < 2; round++) {
-        await close();
-        await assert.rejects(bq.publish(URN, {}), /permanently closed/);
-        await client.connect();
-        await bq.publish(URN, {}, { timeoutMs: 10_000 });
+  test(
+    `${kind}: publish() works again after the user closes and reconnects the client`,
+    async () => {
+      const { url } = broker();
+      const client = kind === "ioredis"
+        ? new Redis(url, { lazyConnect: true })
+        : createClient({ url });
+      client.on("error", () => {});
+      const closeClient = async (): Promise<void> => {
+        if (!(client instanceof Redis)) return client.destroy();
+        client.disconnect();
+        await eventually(() => client.status === "end");
+      };
+      const bq = new BabelQueue(redis({ client }), { queue: freshQueue(), onEvent: () => {} });
+      bq.handle(URN, () => {});
+      try {
+        await bq.connect();
+        for (let round = 0; round < 2; round++) {
+          await closeClient();
+          await assert.rejects(bq.publish(URN, {}), /permanently closed/);
+          await client.connect();
+          await bq.publish(URN, {}, { timeoutMs: 10_000 });
+        }
+        // Each round stored only its second message.
+        assert.equal((await bq.consume({ waitMs: 0 })).handled, 2);
+      } finally {
+        await bq.close();
+        await closeClient();
       }
-      assert.equal((await bq.consume({ waitMs: 0 })).handled, 2);
-    } finally {
-      await bq.close();
-      await close();
-    }
-  }, { ignore });
+    },
+    { ignore },
+  );
 }
 
-for (const goesOn of [true, false]) {
-  test(`node-redis with a socketTimeout ${goesOn ? "and" : "without"} a strategy`, async () => {
+for (const hasReconnectStrategy of [true, false]) {
+  const result = hasReconnectStrategy
+    ? "the worker recovers if there is a reconnectStrategy"
+    : "run() rejects if there is no reconnectStrategy";
+  test(`node-redis: after a socketTimeout, ${result}`, async () => {
     await withProxy(async (proxy) => {
       const client = createClient({
         url: `redis://127.0.0.1:${proxy.port}`,
         maintNotifications: "disabled",
         socket: {
           socketTimeout: 3_000,
-          ...(goesOn
+          ...(hasReconnectStrategy
             ? { reconnectStrategy: (tries: number) => Math.min(50 * 2 ** tries, 2_000) }
             : {}),
         },
@@ -125,12 +139,14 @@ for (const goesOn of [true, false]) {
         const running = bq.run({ signal: stop.signal });
         running.catch(() => {});
         await eventually(() => handled.length === 1);
-        let dialled = false;
-        client.once("connect", () => dialled = true);
+
+        // The server goes silent until the client either reconnects or gives up.
+        let hasReconnected = false;
+        client.once("connect", () => hasReconnected = true);
         proxy.stall();
-        await eventually(() => dialled || !client.isOpen);
+        await eventually(() => hasReconnected || !client.isOpen);
         proxy.resumeNew();
-        if (goesOn) {
+        if (hasReconnectStrategy) {
           await bq.publish(URN, { n: 1 });
           await eventually(() => handled.length === 2);
         } else await assert.rejects(running, { code: "connection", message: /permanently closed/ });
@@ -144,7 +160,7 @@ for (const goesOn of [true, false]) {
 }
 
 test(
-  "a user's client that reconnects to a silent peer is made to dial again",
+  "if the user's client reconnects to a silent server, the transport makes it reconnect again",
   () =>
     withProxy((proxy) =>
       new QueueFixture().run(async (fixture) => {
@@ -158,6 +174,8 @@ test(
         const transport = await fixture.opened(redis({ client }), {
           emit: ({ type }) => events.push(type),
         });
+
+        // The client's next connection is accepted, but never gets a reply.
         proxy.stall();
         proxy.cut();
         await eventually(() => client.status === "connect" && proxy.connections > 0);
@@ -171,7 +189,7 @@ test(
 );
 
 test(
-  "@db/redis: error replies are understood, and the client stays open",
+  "@db/redis: publish() recognizes error replies, and close() leaves the client open",
   () =>
     new QueueFixture().run(async (fixture) => {
       const client = new DenoRedisShape(broker().port);
@@ -179,8 +197,12 @@ test(
       const transport = await fixture.opened(redis({ client, layout: "zset" }));
       const publish = async (): Promise<string> =>
         (await transport.publish(fixture.queue, [{ body: latin("{}") }]))[0]!.status;
+
+      // After NOSCRIPT, the transport sends the script again.
       await client.sendCommand("SCRIPT", ["FLUSH"]);
       assert.equal(await publish(), "confirmed");
+
+      // WRONGTYPE is a reply from the server, so the publish is failed rather than uncertain.
       await client.sendCommand("SET", [`queues:${fixture.queue}`, "not a list"]);
       assert.equal(await publish(), "failed");
       await transport.close();
@@ -190,7 +212,7 @@ test(
 );
 
 test(
-  "@db/redis: a worker survives a reconnect, and ends when the client gives up",
+  "@db/redis: a worker survives a reconnect, and run() rejects when the client gives up",
   () =>
     withProxy((proxy) =>
       new QueueFixture().run(async (fixture) => {
@@ -200,16 +222,17 @@ test(
         let handled = 0;
         bq.handle(URN, () => void handled++);
         await bq.connect();
-        const ended = assert.rejects(bq.run(), {
+        const runRejected = assert.rejects(bq.run(), {
           code: "connection",
           message: /permanently closed/,
         });
         proxy.cut();
         await bq.publish(URN, {});
         await eventually(() => handled > 0);
-        // The client gives up for good only when its last dial fails.
+
+        // The client gives up permanently only when its last connection attempt fails.
         await proxy.close();
-        await ended;
+        await runRejected;
       })
     ),
   { ignore },

@@ -1,11 +1,17 @@
 /**
- * A cluster and Sentinels with TLS and passwords: their errors, an outage of one master, and `minReplicas`.
+ * Tests configuration errors, failovers and `minReplicas` on a cluster and with Sentinels
+ * (`transports/redis/clients/cluster.ts`, `sentinels.ts`, `replica_wait.ts`).
+ *
+ * The tests share their servers, which require TLS and passwords. The _pair_ is a master and its
+ * replica, and each test's queue is stored on it. A publish is _uncertain_ if the message may or
+ * may not have been stored.
  *
  * @module
  * @level long
  */
 
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { redis, type RedisOptions, transportFromUrl } from "@bq/redis";
 import { Cluster, Redis } from "ioredis";
 import { absentRedis, aroundFile } from "../../../fixtures/brokers/mod.ts";
@@ -28,46 +34,85 @@ let cluster: RunningRedisCluster;
 let sentinels: RunningSentinels;
 if (!ignore) {
   aroundFile(
-    async () =>
-      void ([cluster, sentinels] = await Promise.all([startRedisCluster(), startSentinels()])),
+    async () => {
+      [cluster, sentinels] = await Promise.all([startRedisCluster(), startSentinels()]);
+    },
     async () => void await Promise.all([cluster?.stop(), sentinels?.stop()]),
   );
 }
 
-function run(name: string, work: (fixture: QueueFixture) => Promise<void>, sanitize = true): void {
+function testOnNodes(
+  name: string,
+  work: (fixture: QueueFixture) => Promise<void>,
+  { sanitize } = { sanitize: true },
+): void {
   const fixture = (): QueueFixture => new QueueFixture(cluster.tags.pair + freshQueue());
   test(name, () => fixture().run(work), { ignore, sanitize, timeoutMs: 180_000 });
 }
 
-run("a certificate of a cluster that is not trusted names the option", async (fixture) => {
-  const message = /not trusted.*'clientOptions.tls.ca'/;
-  for (const tls of [undefined, { ca: cluster.ca }]) {
-    const options = { ...clusterOptions(cluster), clientOptions: { tls } };
-    await assert.rejects(fixture.opened(redis(options)), { fatal: true, message });
-  }
-});
+testOnNodes(
+  "open() rejects an untrusted cluster certificate, and names the option to set",
+  async (fixture) => {
+    const message = /not trusted.*'clientOptions.tls.ca'/;
+    for (const tls of [undefined, { ca: cluster.ca }]) {
+      const options = { ...clusterOptions(cluster), clientOptions: { tls } };
+      await assert.rejects(
+        fixture.opened(redis(options)),
+        { fatal: true, message },
+        `expected a fatal ${message} with ${tls ? "a CA but no servername" : "no TLS options"}`,
+      );
+    }
+  },
+);
 
-run("an error about Sentinels names the option that is wrong", async (fixture) => {
-  const mistakes: readonly (readonly [RedisOptions["clientOptions"], RegExp])[] = [
-    [{ sentinelPassword: undefined }, /Sentinel at .*NOAUTH.*'clientOptions.sentinelPassword'/],
-    [{ sentinelPassword: "wrong" }, /Sentinel at .*WRONGPASS.*'clientOptions.sentinelPassword'/],
-    [{ sentinelTLS: undefined }, /Sentinel at .*needs TLS, set 'clientOptions.sentinelTLS'/],
-    [{ sentinelTLS: {} }, /Sentinel at .*not trusted.*'clientOptions.sentinelTLS.ca'/],
-    [{ name: "other" }, /unknown master name 'other'; check 'clientOptions.name'/],
-    [{ enableTLSForSentinelMode: undefined }, /needs TLS.*enableTLSForSentinelMode/],
-    [{ tls: {} }, /not trusted.*'clientOptions.tls.ca'/],
-    [{ password: "wrong" }, /WRONGPASS.*'credentials'/],
-    [
-      { sentinels: [{ host: "127.0.0.1", port: sentinels.sentinels[0]!.server.port }] },
-      /does not use TLS, so remove 'clientOptions.sentinelTLS'/,
-    ],
-  ];
-  for (const [wrong, message] of mistakes) {
-    await assert.rejects(fixture.opened(redis(sentinelOptions(sentinels, wrong))), { message });
-  }
-});
+testOnNodes(
+  "open() rejects a wrong Sentinel configuration, and names the option to fix",
+  async (fixture) => {
+    const mistakes: readonly { overrides: RedisOptions["clientOptions"]; message: RegExp }[] = [
+      {
+        overrides: { sentinelPassword: undefined },
+        message: /Sentinel at .*NOAUTH.*'clientOptions.sentinelPassword'/,
+      },
+      {
+        overrides: { sentinelPassword: "wrong" },
+        message: /Sentinel at .*WRONGPASS.*'clientOptions.sentinelPassword'/,
+      },
+      {
+        overrides: { sentinelTLS: undefined },
+        message: /Sentinel at .*needs TLS, set 'clientOptions.sentinelTLS'/,
+      },
+      {
+        overrides: { sentinelTLS: {} },
+        message: /Sentinel at .*not trusted.*'clientOptions.sentinelTLS.ca'/,
+      },
+      {
+        overrides: { name: "other" },
+        message: /unknown master name 'other'; check 'clientOptions.name'/,
+      },
+      {
+        overrides: { enableTLSForSentinelMode: undefined },
+        message: /needs TLS.*enableTLSForSentinelMode/,
+      },
+      { overrides: { tls: {} }, message: /not trusted.*'clientOptions.tls.ca'/ },
+      { overrides: { password: "wrong" }, message: /WRONGPASS.*'credentials'/ },
+      {
+        overrides: {
+          sentinels: [{ host: "127.0.0.1", port: sentinels.sentinels[0]!.server.port }],
+        },
+        message: /does not use TLS, so remove 'clientOptions.sentinelTLS'/,
+      },
+    ];
+    for (const { overrides, message } of mistakes) {
+      const opening = fixture.opened(redis(sentinelOptions(sentinels, overrides)));
+      await assert.rejects(
+        opening.then(() => assert.fail(`open() accepted ${inspect(overrides)}`)),
+        { message },
+      );
+    }
+  },
+);
 
-run(
+testOnNodes(
   "a user who may not subscribe on the Sentinels gets a warning, and still follows a failover",
   async (fixture) => {
     const rules = ["on", ">pw", "+hello", "+sentinel|get-master-addr-by-name"];
@@ -83,52 +128,71 @@ run(
     const { bq, seen } = fixture.clientOn(redis(sentinelOptions(sentinels, login)));
     await bq.connect();
     await seen.waitFor(() => seen.of("warning").length > 0);
+
+    // Without a subscription, the transport finds the new master by polling.
     await sentinels.failOver();
     await eventually(() => seen.of("connected").length > 0 && seen.of("disconnected").length > 0);
     assert.match(seen.of("disconnected")[0]!.error!.message, /the Sentinels reported a new master/);
     assert.deepEqual(seen.of("warning").map(({ code }) => code), ["setting"]);
     assert.match(seen.of("warning")[0]!.message, /NOPERM.*\+subscribe/);
+
+    // Let the failover finish before the next test.
     await eventually(async () => !await sentinels.pair[0].isMaster());
     await sentinels.settled();
   },
 );
 
-run(
-  "a publish that the old master takes after a failover has begun is uncertain",
+testOnNodes(
+  "a publish that the old master accepts after a failover has begun is uncertain",
   async (fixture) => {
     const { master, replica } = await sentinels.settled();
     const transport = await fixture.opened(redis(sentinelOptions(sentinels)));
+    // Wait until the transport subscribes to the five failover events on the leading Sentinel.
     await eventually(async () =>
       / sub=5 /.test(await sentinels.sentinels[2]!.ask(["CLIENT", "LIST"]))
     );
+
+    // The old master holds back the publish until its replica has been promoted.
     await master.ask(["CLIENT", "PAUSE", 60_000, "WRITE"]);
-    const late = transport.publish(fixture.queue, MESSAGE);
+    const pendingPublish = transport.publish(fixture.queue, MESSAGE);
     await sentinels.failOver();
     await eventually(() => replica.isMaster());
     await master.ask(["CLIENT", "UNPAUSE"]);
-    assert.equal((await late)[0]!.status, "uncertain");
+    assert.equal((await pendingPublish)[0]!.status, "uncertain");
+
+    // Only the next publish reaches the new master.
     assert.deepEqual(await transport.publish(fixture.queue, MESSAGE), [{ status: "confirmed" }]);
     assert.equal(await replica.ask(["LLEN", fixture.queue]), "1");
+
+    // Let the failover finish before the next test.
     await eventually(async () => !await master.isMaster());
     await sentinels.settled();
   },
 );
 
-run("a given client that does not follow its Sentinels causes a warning", async (fixture) => {
-  for (const failoverDetector of [false, true]) {
-    const { clientOptions } = sentinelOptions(sentinels, { failoverDetector });
-    const client = new Redis({ ...clientOptions, lazyConnect: true } as never);
-    fixture.onClose(() => client.disconnect());
-    const { bq, seen } = fixture.clientOn(redis({ client }));
-    await bq.connect();
-    const warned = seen.of("warning").map(({ message }) => /failoverDetector/.test(message));
-    assert.deepEqual(warned, failoverDetector ? [] : [true]);
-  }
-}, false);
+testOnNodes(
+  "a user's Sentinel client causes a warning unless it sets failoverDetector",
+  async (fixture) => {
+    for (const failoverDetector of [false, true]) {
+      const { clientOptions } = sentinelOptions(sentinels, { failoverDetector });
+      const client = new Redis({ ...clientOptions, lazyConnect: true } as never);
+      fixture.onClose(() => client.disconnect());
+      const { bq, seen } = fixture.clientOn(redis({ client }));
+      await bq.connect();
+      const warnings = seen.of("warning").map(({ message }) => message);
+      assert.deepEqual(
+        warnings.map((message) => /failoverDetector/.test(message)),
+        failoverDetector ? [] : [true],
+        `with failoverDetector: ${failoverDetector}, the warnings are [${warnings}]`,
+      );
+    }
+  },
+  { sanitize: false },
+);
 
 // Contract: R96.
-run(
-  "without its replica a stored message is uncertain, and the next is not stored",
+testOnNodes(
+  "with minReplicas and a paused replica, one publish is uncertain, and the next is not stored",
   async (fixture) => {
     const { master, replica } = await cluster.settled();
     const transport = await fixture.opened(redis({ ...clusterOptions(cluster), minReplicas: 1 }));
@@ -143,14 +207,17 @@ run(
         await publish(),
         /^uncertain .*the master accepted the write, but only 0 of the 1 required/,
       );
-      const waits = async (): Promise<number> =>
+
+      // The transport now sends WAIT before it writes. Abort the next publish after a few WAITs.
+      const countWaitCalls = async (): Promise<number> =>
         Number(/cmdstat_wait:calls=(\d+)/.exec(await master.ask(["INFO", "commandstats"]))![1]);
-      const before = await waits();
+      const waitCallsBefore = await countWaitCalls();
       const deadline = new AbortController();
-      const held = publish(deadline.signal);
-      await eventually(async () => await waits() > before + 2);
+      const blockedPublish = publish(deadline.signal);
+      await eventually(async () => await countWaitCalls() > waitCallsBefore + 2);
       deadline.abort();
-      assert.doesNotMatch(await held, /^confirmed/);
+      assert.doesNotMatch(await blockedPublish, /^confirmed/);
+      // The master has only the confirmed message and the uncertain one.
       assert.equal((await transport.size(fixture.queue)).ready, 2);
     } finally {
       replica.server.resume();
@@ -159,67 +226,87 @@ run(
   },
 );
 
-run("minReplicas without the right to WAIT fails before it stores", async (fixture) => {
-  const rules = ["on", ">pw", "~*", "+@all", "-wait"];
-  for (const node of cluster.nodes) await node.ask(["ACL", "SETUSER", "hasty", ...rules]);
-  const credentials = { username: "hasty", password: "pw" };
-  const { bq } = fixture.clientOn(
-    redis({ ...clusterOptions(cluster), credentials, minReplicas: 1 }),
-  );
-  await assert.rejects(bq.publish(URN, {}), { fatal: true, message: /NOPERM.*'wait'/ });
-  assert.equal((await bq.size(fixture.queue)).ready, 0);
-  assert.throws(() => redis({ minReplicas: -1 }), { code: "invalid_option" });
-  assert.throws(() => transportFromUrl("redis://localhost?min_replicas=x"), /minReplicas/);
-  const client = { call: () => Promise.resolve(null) };
-  assert.throws(() => redis({ client, minReplicas: 1 }), /'client' and 'minReplicas'/);
-});
+testOnNodes(
+  "with minReplicas, publish() rejects and stores nothing if the ACL denies WAIT",
+  async (fixture) => {
+    const rules = ["on", ">pw", "~*", "+@all", "-wait"];
+    for (const node of cluster.nodes) await node.ask(["ACL", "SETUSER", "hasty", ...rules]);
+    const credentials = { username: "hasty", password: "pw" };
+    const { bq } = fixture.clientOn(
+      redis({ ...clusterOptions(cluster), credentials, minReplicas: 1 }),
+    );
+    await assert.rejects(bq.publish(URN, {}), { fatal: true, message: /NOPERM.*'wait'/ });
+    assert.equal((await bq.size(fixture.queue)).ready, 0);
 
-for (const own of [true, false]) {
-  const whose = own ? "the transport's client" : "a given ioredis Cluster";
-  run(`publishes and settles wait for a cluster's failover, ${whose}`, async (fixture) => {
-    const { master, replica } = await cluster.settled();
-    const given = (): Cluster => {
-      const client = new Cluster(cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })), {
-        lazyConnect: true,
-        redisOptions: { password: NODE_PASSWORD, tls: { ca: cluster.ca, servername: "localhost" } },
+    // An invalid use of `minReplicas` throws when the transport is created.
+    assert.throws(() => redis({ minReplicas: -1 }), { code: "invalid_option" });
+    assert.throws(() => transportFromUrl("redis://localhost?min_replicas=x"), /minReplicas/);
+    const client = { call: () => Promise.resolve(null) };
+    assert.throws(() => redis({ client, minReplicas: 1 }), /'client' and 'minReplicas'/);
+  },
+);
+
+for (const isOwnClient of [true, false]) {
+  const whose = isOwnClient ? "the transport's client" : "a user's ioredis Cluster";
+  testOnNodes(
+    `publishes and acknowledgements wait for a cluster's failover, ${whose}`,
+    async (fixture) => {
+      const { master, replica } = await cluster.settled();
+      const createUserClient = (): Cluster => {
+        const client = new Cluster(cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })), {
+          lazyConnect: true,
+          redisOptions: {
+            password: NODE_PASSWORD,
+            tls: { ca: cluster.ca, servername: "localhost" },
+          },
+        });
+        client.on("error", () => {});
+        fixture.onClose(() => client.disconnect());
+        return client;
+      };
+      const transport = redis(
+        isOwnClient ? clusterOptions(cluster) : { client: createUserClient() },
+      );
+      const { bq, seen } = fixture.clientOn(transport);
+      const killed = Promise.withResolvers<void>();
+      fixture.onClose(killed.resolve);
+      const started: unknown[] = [];
+      bq.handle(URN, async ({ n }) => {
+        started.push(n);
+        await killed.promise;
       });
-      client.on("error", () => {});
-      fixture.onClose(() => client.disconnect());
-      return client;
-    };
-    const transport = redis(own ? clusterOptions(cluster) : { client: given() });
-    const { bq, seen } = fixture.clientOn(transport);
-    const killed = Promise.withResolvers<void>();
-    fixture.onClose(killed.resolve);
-    const runs: unknown[] = [];
-    bq.handle(URN, async ({ n }) => {
-      runs.push(n);
-      await killed.promise;
-    });
-    await bq.publish(URN, { n: 1 });
-    void bq.run({ concurrency: 2 });
-    await eventually(() => runs.length === 1);
-    await master.ask(["SET", `${cluster.tags.pair}mark`, "1"], ["WAIT", 1, 30_000]);
-    // The failover cannot begin before the replica runs again.
-    await replica.server.pause();
-    await master.server.kill();
-    if (own) {
-      await seen.waitFor(() => seen.of("disconnected").length === 1);
-      await assert.rejects(transport.size(fixture.queue), /Cannot reach Redis/);
-      await assert.rejects(Array.fromAsync(transport.queues!()), { code: "connection" });
-      await bq.publish(URN, {}, { queue: cluster.tags.other + freshQueue() });
-    }
-    killed.resolve();
-    const published = bq.publish(URN, { n: 2 });
-    replica.server.resume();
-    await published;
-    await eventually(async () => Object.values(await bq.size(fixture.queue)).every((n) => !n));
-    assert.deepEqual(runs, [1, 2]);
-    if (own) {
-      assert.equal(bq.health().ok, true);
-      // The only node in the options is dead, and a new blocking connection still finds the cluster.
-      await eventually(async () => /cmd=blmove/.test(await replica.ask(["CLIENT", "LIST"])));
-    }
-    await master.server.restart();
-  }, own);
+
+      // Message 1 is running, and its reservation has reached the replica.
+      await bq.publish(URN, { n: 1 });
+      void bq.run({ concurrency: 2 });
+      await eventually(() => started.length === 1);
+      await master.ask(["SET", `${cluster.tags.pair}mark`, "1"], ["WAIT", 1, 30_000]);
+
+      // The master dies. The failover cannot begin before the replica is resumed.
+      await replica.server.pause();
+      await master.server.kill();
+      if (isOwnClient) {
+        await seen.waitFor(() => seen.of("disconnected").length === 1);
+        await assert.rejects(transport.size(fixture.queue), /Cannot reach Redis/);
+        await assert.rejects(Array.fromAsync(transport.queues!()), { code: "connection" });
+        // Queues on the other masters still work.
+        await bq.publish(URN, {}, { queue: cluster.tags.other + freshQueue() });
+      }
+
+      // The acknowledgement of message 1 and the publish of message 2 start during the outage.
+      killed.resolve();
+      const published = bq.publish(URN, { n: 2 });
+      replica.server.resume();
+      await published;
+      await eventually(async () => Object.values(await bq.size(fixture.queue)).every((n) => !n));
+      assert.deepEqual(started, [1, 2]);
+      if (isOwnClient) {
+        assert.equal(bq.health().ok, true);
+        // The only configured node is dead, but a new blocking connection still finds the cluster.
+        await eventually(async () => /cmd=blmove/.test(await replica.ask(["CLIENT", "LIST"])));
+      }
+      await master.server.restart();
+    },
+    { sanitize: isOwnClient },
+  );
 }

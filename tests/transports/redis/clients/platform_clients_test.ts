@@ -1,5 +1,8 @@
 /**
- * The Redis clients of Deno and Bun: a restart of the server, and bytes that are not UTF-8.
+ * Tests the adapters for Deno's and Bun's Redis clients (`transports/redis/clients/deno_redis.ts`,
+ * `bun_redis.ts`) with outages, refused logins, and bodies that are not UTF-8.
+ *
+ * `DenoRedisShape` stands in for `@db/redis`. The `Bun.redis` tests run only on Bun.
  *
  * @module
  * @level short
@@ -29,17 +32,26 @@ const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const onBun = { ignore: ignore || !IS_BUN };
 
 const CLIENTS = [
-  ["@db/redis", () => new DenoRedisShape(broker().port, 100_000), { ignore }],
+  // With 100,000 retries, this client keeps reconnecting throughout the outage.
+  {
+    name: "@db/redis",
+    createClient: () => new DenoRedisShape(broker().port, 100_000),
+    options: { ignore },
+  },
   // This client gives up long before the server is back.
-  ["Bun.redis", () => bunRedis(broker().url, { maxRetries: 1 }), onBun],
+  {
+    name: "Bun.redis",
+    createClient: () => bunRedis(broker().url, { maxRetries: 1 }),
+    options: onBun,
+  },
 ] as const;
 
-for (const [name, open, options] of CLIENTS) {
+for (const { name, createClient, options } of CLIENTS) {
   test(
-    `${name}: a worker reports an outage, and goes on after the restart`,
+    `${name}: a worker reports an outage, and resumes after the server restarts`,
     () =>
       new QueueFixture().run(async (fixture) => {
-        const client = open();
+        const client = createClient();
         fixture.onClose(() => client.close());
         const { bq } = fixture.clientOn(redis(client));
         let handled = 0;
@@ -47,6 +59,8 @@ for (const [name, open, options] of CLIENTS) {
         const running = bq.run();
         await bq.publish(URN, {});
         await eventually(() => handled === 1);
+
+        // The server is down until `health()` reports the outage.
         await broker().kill();
         try {
           await eventually(() => !bq.health().ok && !bq.health().connected);
@@ -67,7 +81,7 @@ const TEXT = new TextEncoder().encode('\ufeff{"text":"é 日本 \ufffd 🙂"}');
 
 for (const layout of ["legacy", "zset"] as const) {
   test(
-    `Bun.redis, ${layout}: a peek and a dead letter have every byte of a body`,
+    `Bun.redis, ${layout}: peek() and dead-lettering preserve every byte of a body`,
     () =>
       new QueueFixture().run(async (fixture) => {
         const transport = redis(bunRedis(broker().url), { layout });
@@ -87,6 +101,7 @@ for (const layout of ["legacy", "zset"] as const) {
         await controlBq.connect();
         await control.publish(other, bodies.map((body) => ({ body })));
         await Promise.all([bq.consume({ waitMs: 0 }), controlBq.consume({ waitMs: 0 })]);
+        // Strips the queue name, timestamps and UUIDs, which differ between the two queues.
         const deadLetters = async (queue: string): Promise<string[]> =>
           (await Array.fromAsync(control.peek(`${queue}.dlq`))).map(({ body }) =>
             String.fromCharCode(...body).replaceAll(queue, "").replace(/\d{13}|[\da-f-]{36}/g, "")
@@ -116,14 +131,15 @@ test(
         await eventually(() => handled.length > 0);
         await bq.close();
         await running;
-        assert.deepEqual(handled, [{ text: "é 日本 🙂" }]);
+        const kind = companion === true ? "companion: true" : "redisCompanion()";
+        assert.deepEqual(handled, [{ text: "é 日本 🙂" }], `${kind}: ${JSON.stringify(handled)}`);
       }
       assert.equal(client.connected, true);
     }),
   onBun,
 );
 
-test("Bun.redis: a wrong password is named", async () => {
+test("Bun.redis: connect() rejects with WRONGPASS if the password is wrong", async () => {
   await queryRedis(broker(), "", "ACL", "SETUSER", "worker", "on", ">right", "~*", "+@all");
   const client = bunRedis(`redis://worker:wrong@127.0.0.1:${broker().port}`);
   const bq = new BabelQueue(redis({ client }));
@@ -131,33 +147,52 @@ test("Bun.redis: a wrong password is named", async () => {
   await bq.close();
 }, onBun);
 
-test("Bun.redis: a refused database ends the worker with the reason", async () => {
-  await queryRedis(broker(), "", "ACL", "SETUSER", "first", "on", ">pw", "~*", "+@all", "-select");
-  const address = `127.0.0.1:${broker().port}`;
-  const cases = [[`${address}/99999`, /DB index/], [`first:pw@${address}/3`, /NOPERM/]] as const;
-  for (const [url, message] of cases) {
-    const bq = new BabelQueue(redis({ client: bunRedis(`redis://${url}`) }), { deadLetter: true });
+const REFUSED_DATABASES = [
+  { what: "the database does not exist", login: "", db: 99999, message: /DB index/ },
+  { what: "the ACL denies SELECT", login: "first:pw@", db: 3, message: /NOPERM/ },
+];
+
+for (const { what, login, db, message } of REFUSED_DATABASES) {
+  test(`Bun.redis: run() rejects with the server's error if ${what}`, async () => {
+    await queryRedis(
+      broker(),
+      "",
+      "ACL",
+      "SETUSER",
+      "first",
+      "on",
+      ">pw",
+      "~*",
+      "+@all",
+      "-select",
+    );
+    const url = `redis://${login}127.0.0.1:${broker().port}/${db}`;
+    const bq = new BabelQueue(redis({ client: bunRedis(url) }), { deadLetter: true });
     bq.handle(URN, () => {});
     await assert.rejects(bq.run(), { code: "connection", fatal: true, message });
     await bq.close();
-  }
-}, onBun);
-
-test("Bun.redis: a store works again after an outage in which the client gave up", async () => {
-  const client = bunRedis(broker().url, { maxRetries: 1 });
-  const store = redisStore(client);
-  await store.remember("before");
-  let gaveUp = false;
-  Object.assign(client, { onclose: () => gaveUp = true });
-  await broker().kill();
-  await eventually(() => gaveUp).finally(() => broker().restart());
-  await store.remember("after");
-  assert.equal(await store.seen("after"), true);
-  client.close();
-}, onBun);
+  }, onBun);
+}
 
 test(
-  "@db/redis: a pool, whose isClosed throws, serves the transport and a store",
+  "Bun.redis: redisStore() works again after an outage in which the client gave up",
+  async () => {
+    const client = bunRedis(broker().url, { maxRetries: 1 });
+    const store = redisStore(client);
+    await store.remember("before");
+    let gaveUp = false;
+    Object.assign(client, { onclose: () => gaveUp = true });
+    await broker().kill();
+    await eventually(() => gaveUp).finally(() => broker().restart());
+    await store.remember("after");
+    assert.equal(await store.seen("after"), true);
+    client.close();
+  },
+  onBun,
+);
+
+test(
+  "@db/redis: the transport and redisStore() work with a pool, whose isClosed getter throws",
   () =>
     new QueueFixture().run(async (fixture) => {
       const single = new DenoRedisShape(broker().port);
@@ -180,7 +215,7 @@ test(
 );
 
 test(
-  "the platform's client: a worker reports a silent connection, and replaces it",
+  "Bun.redis or @db/redis: a worker reports a silent connection, and replaces it",
   () =>
     new QueueFixture().run(async (fixture) => {
       const proxy = await startProxy(broker().port);
@@ -194,6 +229,8 @@ test(
       const { bq: publisher } = fixture.clientOn(redis(broker().url));
       const running = bq.handle(URN, () => {}).run();
       await bq.connect();
+
+      // The open connections go silent forever, but new connections work.
       proxy.stall();
       proxy.resumeNew();
       await eventually(() => seen.of("disconnected").length > 0, { timeoutMs: 40_000 });

@@ -303,8 +303,9 @@ testWithLaravel(
     assert.equal((await bq.consume({ maxMessages: 1, waitMs: 60_000 })).handled, 1);
     assert.deepEqual(warnings("uncountable"), []);
 
-    // `publishRaw()` stores the same body unchanged.
+    // `publishRaw()` stores the same body unchanged. A delay below one second uses a timer.
     await bq.publishRaw(queue, bytes(WITHOUT_ATTEMPTS), { delayMs: 50 });
+    assert.deepEqual(warnings("uncountable"), []);
     assert.equal((await bq.consume({ maxMessages: 1, waitMs: 60_000 })).deadLettered, 1);
     assert.equal(warnings("uncountable").length, 1);
   },

@@ -89,9 +89,10 @@ test("peek() splits a frame into its body and headers, legacy", async () => {
       { state: "inFlight", body: BODY_AFTER_ONE_ATTEMPT },
       { state: "inFlight", body: SAMPLE_BODY },
     ]);
-    for await (const { headers } of fixture.transport.peek(fixture.queue, { max: 1 })) {
-      assert.deepEqual({ ...headers }, { traceparent: SAMPLE_TRACEPARENT });
-    }
+    const peeked = await Array.fromAsync(fixture.transport.peek(fixture.queue, { max: 1 }));
+    assert.deepEqual(peeked.map(({ headers }) => ({ ...headers })), [{
+      traceparent: SAMPLE_TRACEPARENT,
+    }]);
   } finally {
     await fixture.close();
   }
@@ -123,6 +124,16 @@ for (const layout of ["legacy", "zset"] as const) {
       const all = await peekMessages(fixture, fixture.queue, 1_000);
       assert.deepEqual(all.map(({ body }) => body), bodies);
       assert.deepEqual(await peekMessages(fixture, fixture.queue, 0), []);
+
+      // Later pages are read on demand, so they include a change made after the first message.
+      const peeked: string[] = [];
+      for await (const { body } of fixture.transport.peek(fixture.queue, { max: 1_000 })) {
+        peeked.push(latinText(body));
+        if (peeked.length === 1) {
+          await fixture.server.call("LSET", fixture.keys["ready"]!, -1, "changed");
+        }
+      }
+      assert.equal(peeked.at(-1), "changed");
     } finally {
       await fixture.close();
     }

@@ -125,6 +125,7 @@ testOnEmptyServer(
     assert.deepEqual(await transport.remove!("q", readyAndDelayed), [true, false]);
     // Each ready message has one token in the notify list, and only "a" is still ready.
     assert.equal(Number(await server.call("LLEN", "queues:q:notify")), 1);
+    assert.deepEqual(bodiesOf(await peekAll(transport)), ["a", "c"]);
   },
 );
 

@@ -26,7 +26,7 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const URN = "urn:babel:orders:created";
 
 /**
- * Runs a worker on an idle queue, and returns its warnings. It stops at the first warning that
+ * Runs a worker on an idle queue, and returns its warnings. It stops soon after a warning that
  * contains `expected`, or after three empty `consume()` calls if no warning is expected.
  */
 async function collectWarnings(
@@ -53,6 +53,10 @@ async function collectWarnings(
     for (let n = 0; n < 3; n++) await bq.consume({ waitMs: 300 });
   } else {
     await bq.run({ signal: stop.signal });
+    // Give the warning a chance to repeat. The prefix check starts after an idle wait, and takes
+    // up to four round trips.
+    await bq.consume({ waitMs: 30 });
+    for (let n = 0; n < 4; n++) await bq.size(queue);
   }
   await bq.close();
   return found;

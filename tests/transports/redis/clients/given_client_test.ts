@@ -52,7 +52,7 @@ test("a first open() that times out does not close the user's client", async () 
     const transport = redis({ client });
     const signal = AbortSignal.timeout(500);
     const context = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
-    await assert.rejects(transport.open(context, { signal }));
+    await assert.rejects(transport.open(context, { signal }), { name: "TimeoutError" });
     assert.notEqual(client.status, "end");
 
     // Once the server answers, the same client works.

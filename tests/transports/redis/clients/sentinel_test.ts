@@ -1,5 +1,7 @@
 /**
- * Discovery of the master and failover with Sentinel.
+ * Tests master discovery and failover with Sentinel (`transports/redis/clients/sentinels.ts`).
+ *
+ * The tests share one master, one replica, and one Sentinel that monitors them.
  *
  * @module
  * @level short
@@ -37,58 +39,72 @@ function sentinelTest(name: string, work: () => Promise<void>): void {
 }
 
 for (const layout of ["zset", "legacy"] as const) {
-  sentinelTest(`finds the master and works there, ${layout}`, async () => {
-    const { port, name } = sentinel!;
-    const connection = { sentinels: [{ host: "127.0.0.1", port }], name };
-    const bq = new BabelQueue(redis({ clientOptions: connection, layout }), {
-      queue: freshQueue(),
-      onEvent: () => {},
-    });
-    let handled = 0;
-    bq.handle(URN, () => void handled++);
-    await bq.publish(URN, {});
-    await bq.consume({ maxMessages: 1, waitMs: 20_000 });
-    assert.equal(handled, 1);
-    await bq.close();
-  });
+  sentinelTest(
+    `a client finds the master, and publishes and consumes there (${layout})`,
+    async () => {
+      const { port, name } = sentinel!;
+      const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
+      const bq = new BabelQueue(redis({ clientOptions, layout }), {
+        queue: freshQueue(),
+        onEvent: () => {},
+      });
+      let handled = 0;
+      bq.handle(URN, () => void handled++);
+      await bq.publish(URN, {});
+      await bq.consume({ maxMessages: 1, waitMs: 20_000 });
+      assert.equal(handled, 1);
+      await bq.close();
+    },
+  );
 }
 
-sentinelTest("a worker without minReplicas warns that a failover can lose messages", async () => {
-  const { port, name, master } = sentinel!;
-  const server = await RespClient.connect(master.port);
-  await eventually(async () => /state=online/.test(await server.text("INFO", "replication")))
-    .finally(() => server.close());
-  for (const minReplicas of [1, 0]) {
-    const warnings: string[] = [];
-    const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
-    const bq = new BabelQueue(redis({ clientOptions, minReplicas }), {
-      queue: freshQueue(),
-      onEvent: (event) =>
-        event.type === "warning" && event.code === "promiseLimited" && warnings.push(event.message),
-    });
-    bq.handle(URN, () => {});
-    for (let round = 0; round < 2; round++) await bq.consume({ waitMs: 0 });
-    await eventually(() => warnings.length >= 1 - minReplicas).finally(() => bq.close());
-    assert.deepEqual(
-      warnings.map((text) => /set 'minReplicas'/.test(text)),
-      minReplicas ? [] : [true],
-    );
-  }
-});
+for (
+  const { minReplicas, result, warningCount } of [
+    { minReplicas: 1, result: "does not warn", warningCount: 0 },
+    { minReplicas: 0, result: "warns once", warningCount: 1 },
+  ]
+) {
+  sentinelTest(
+    `a worker with minReplicas ${minReplicas} ${result} that a failover can lose messages`,
+    async () => {
+      const { port, name, master } = sentinel!;
+      const server = await RespClient.connect(master.port);
+      // Wait until the master reports its replica.
+      await eventually(async () => /state=online/.test(await server.text("INFO", "replication")))
+        .finally(() => server.close());
 
-sentinelTest("an idle legacy worker blocks on the master", () => {
+      const warnings: string[] = [];
+      const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
+      const bq = new BabelQueue(redis({ clientOptions, minReplicas }), {
+        queue: freshQueue(),
+        onEvent: (event) => {
+          if (event.type === "warning" && event.code === "promiseLimited") {
+            warnings.push(event.message);
+          }
+        },
+      });
+      bq.handle(URN, () => {});
+      for (let round = 0; round < 2; round++) await bq.consume({ waitMs: 0 });
+      await eventually(() => warnings.length >= warningCount).finally(() => bq.close());
+      assert.equal(warnings.length, warningCount, `the warnings are ${JSON.stringify(warnings)}`);
+      for (const warning of warnings) assert.match(warning, /set 'minReplicas'/);
+    },
+  );
+}
+
+sentinelTest("an idle legacy worker blocks on the master, and a publish wakes it", () => {
   const { port, name, master } = sentinel!;
   return assertWakes([master.port], {
     clientOptions: { sentinels: [{ host: "127.0.0.1", port }], name },
   });
 });
 
-sentinelTest("the error names an unknown master as the reason", async () => {
-  const connection = {
+sentinelTest("open() rejects an unknown master name, and gives that as the reason", async () => {
+  const clientOptions = {
     sentinels: [{ host: "127.0.0.1", port: sentinel!.port }],
     name: "unknown",
   };
-  const transport = redis({ clientOptions: connection });
+  const transport = redis({ clientOptions });
   await assert.rejects(
     transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} }),
     { code: "connection", message: /Cannot connect to Redis: .*[Ss]entinel/ },
@@ -96,34 +112,36 @@ sentinelTest("the error names an unknown master as the reason", async () => {
   await transport.close();
 });
 
-sentinelTest("TLS options that do not reach the master cause a warning", async () => {
+sentinelTest("connect() warns if `tls` is set without `enableTLSForSentinelMode`", async () => {
   const { port, name } = sentinel!;
   const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name, tls: {} };
   const warnings: string[] = [];
   const bq = new BabelQueue(redis({ clientOptions }), {
-    onEvent: (event) => event.type === "warning" && warnings.push(`${event.code} ${event.message}`),
+    onEvent: (event) => {
+      if (event.type === "warning") warnings.push(`${event.code} ${event.message}`);
+    },
   });
   await bq.connect().finally(() => bq.close());
   assert.match(warnings.join("\n"), /^setting .*enableTLSForSentinelMode'$/);
 });
 
-// The last test of the file: the master that it began with stays down.
+// This test must be the last in the file, because it kills the shared master.
 sentinelTest(
   "when the master dies the worker continues with its replica, and nothing is lost",
   async () => {
     const { port, name, master, replica, masterPort } = sentinel!;
-    const connection = { sentinels: [{ host: "127.0.0.1", port }], name };
+    const clientOptions = { sentinels: [{ host: "127.0.0.1", port }], name };
     const queue = freshQueue();
-    const transport = redis({ clientOptions: connection, layout: "zset", retryAfterMs: 2_000 });
+    const transport = redis({ clientOptions, layout: "zset", retryAfterMs: 2_000 });
     const bq = new BabelQueue(transport, { queue, onEvent: () => {} });
     const handled = new Set<unknown>();
-    const { promise: dead, resolve } = Promise.withResolvers<void>();
+    const masterKilled = Promise.withResolvers<void>();
     bq.handle(URN, async ({ n }) => {
-      if (n === 1) await dead;
+      if (n === 1) await masterKilled.promise;
       handled.add(n);
     });
     const stop = new AbortController();
-    const work = bq.run({ concurrency: 1, signal: stop.signal });
+    const running = bq.run({ concurrency: 1, signal: stop.signal });
     await bq.publish(URN, { n: 1 });
     await bq.publish(URN, { n: 2 });
     await eventually(async () => (await transport.size(queue)).inFlight === 1);
@@ -133,18 +151,21 @@ sentinelTest(
     await server.call("SET", `${queue}:mark`, "1");
     assert.equal(await server.call("WAIT", 1, 20_000), 1);
     await server.close();
+
+    // The master dies while message 1 is in flight and message 2 is waiting.
     await master.kill();
-    resolve();
+    masterKilled.resolve();
     await eventually(async () => await masterPort() === replica.port);
     await eventually(() => handled.has(1) && handled.has(2));
     await eventually(() => bq.publish(URN, { n: 3 }));
     await eventually(() => handled.has(3));
-    // A message whose ack was lost is redelivered only when its lease ends.
+
+    // A message whose ack was lost is redelivered only when its lease expires.
     await eventually(async () => Object.values(await transport.size(queue)).every((n) => n === 0));
     stop.abort();
-    await work;
+    await running;
     const { ready, delayed, inFlight } = await transport.size(queue);
-    assert.deepEqual([ready, delayed, inFlight], [0, 0, 0]);
+    assert.deepEqual({ ready, delayed, inFlight }, { ready: 0, delayed: 0, inFlight: 0 });
     await bq.close();
   },
 );

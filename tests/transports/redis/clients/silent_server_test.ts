@@ -1,5 +1,9 @@
 /**
- * The detection of a server that stops replying.
+ * Tests how the transport detects a server that stops replying (`clients/reply_watchdog.ts` and
+ * `connection.ts` in `transports/redis/`).
+ *
+ * While commands are pending, the watchdog _checks_ for progress every 2.5 s. It normally times out
+ * after four silent checks in a row, which is 10 s.
  *
  * @module
  * @level short
@@ -25,126 +29,152 @@ import { randomBytes } from "../fixture.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-/** Makes a clock whose sleeps the test ends. */
-function stepped(): { clock: Clock; slept: number[]; step(): Promise<void> } {
-  const slept: number[] = [];
+/** Creates a clock for a watchdog. `runCheck()` finishes the current sleep, so one check runs. */
+function createManualClock(): { clock: Clock; sleeps: number[]; runCheck(): Promise<void> } {
+  const sleeps: number[] = [];
   let wake: () => void = () => {};
   const clock: Clock = {
     ...systemClock,
     sleep: (ms, signal) => {
-      slept.push(ms);
+      sleeps.push(ms);
       return new Promise((resolve) => {
         wake = resolve;
         signal?.addEventListener("abort", () => resolve(), { once: true });
       });
     },
   };
-  const step = async (): Promise<void> => {
+  const runCheck = async (): Promise<void> => {
     wake();
     for (let turn = 0; turn < 5; turn++) await Promise.resolve();
   };
-  return { clock, slept, step };
+  return { clock, sleeps, runCheck };
 }
 
-test("a connection is broken when pending commands get no reply for ten seconds", async () => {
-  const { clock, slept, step } = stepped();
-  const silent: string[] = [];
-  const ended = new AbortController();
-  const watch = new ReplyWatchdog(clock, ended.signal, ({ message }) => silent.push(message));
-  watch.recordSent();
-  for (let look = 0; look < 3; look++) await step();
-  // Any reply counts, because replies arrive in order.
-  watch.recordSent();
-  watch.recordAnswer();
-  for (let look = 0; look < 4; look++) await step();
-  assert.deepEqual(silent, []);
-  await step();
-  assert.deepEqual(silent, ["Cannot reach Redis: no answer within 10000 ms"]);
-  watch.recordAnswer();
-  const looks = slept.length;
-  await step();
-  assert.equal(slept.length, looks, "no command is pending, so the checks stop");
-  watch.recordSent();
-  assert.equal(slept.length, looks + 1);
-  ended.abort();
-  await step();
-  assert.equal(slept.length, looks + 1);
+test("the watchdog times out after 10 s without a reply, and checks only while commands are pending", async () => {
+  const { clock, sleeps, runCheck } = createManualClock();
+  const timeouts: string[] = [];
+  const stop = new AbortController();
+  const watchdog = new ReplyWatchdog(clock, stop.signal, ({ message }) => timeouts.push(message));
+  watchdog.recordSent();
+  for (let check = 0; check < 3; check++) await runCheck();
+
+  // Any reply is progress, because replies arrive in order. The next check sees the reply, so the
+  // fifth check is the fourth silent one.
+  watchdog.recordSent();
+  watchdog.recordAnswer();
+  for (let check = 0; check < 4; check++) await runCheck();
+  assert.deepEqual(timeouts, []);
+  await runCheck();
+  assert.deepEqual(timeouts, ["Cannot reach Redis: no answer within 10000 ms"]);
+
+  // The last pending command is answered.
+  watchdog.recordAnswer();
+  const sleepCount = sleeps.length;
+  await runCheck();
+  assert.equal(sleeps.length, sleepCount, "no command is pending, so the checks stop");
+
+  // A new command restarts the checks, and the signal stops them.
+  watchdog.recordSent();
+  assert.equal(sleeps.length, sleepCount + 1);
+  stop.abort();
+  await runCheck();
+  assert.equal(sleeps.length, sleepCount + 1);
 });
 
-test("a reply that is still arriving is no silence", async () => {
-  const { clock, step } = stepped();
-  let [bytes, broken] = [0, 0];
-  new ReplyWatchdog(clock, AbortSignal.any([]), () => broken++, () => bytes).recordSent();
-  for (; bytes < 100; await step()) bytes++;
-  assert.equal(broken, 0);
-  for (let look = 0; look < 4; look++) await step();
-  assert.equal(broken, 1);
+test("the watchdog does not time out until a reply's bytes stop arriving", async () => {
+  const { clock, runCheck } = createManualClock();
+  let bytesRead = 0;
+  let timeoutCount = 0;
+  new ReplyWatchdog(clock, AbortSignal.any([]), () => timeoutCount++, () => bytesRead).recordSent();
+  while (bytesRead < 100) {
+    bytesRead++;
+    await runCheck();
+  }
+  assert.equal(timeoutCount, 0);
+
+  for (let check = 0; check < 4; check++) await runCheck();
+  assert.equal(timeoutCount, 1);
 });
 
-test("only the oldest large command gets time for its upload", async () => {
-  const { clock, step } = stepped();
-  const silent: string[] = [];
-  const watch = new ReplyWatchdog(
+test("the watchdog allows extra upload time only for the oldest large pending command", async () => {
+  const { clock, runCheck } = createManualClock();
+  const timeouts: string[] = [];
+  const watchdog = new ReplyWatchdog(
     clock,
     AbortSignal.any([]),
-    ({ message }) => silent.push(message),
+    ({ message }) => timeouts.push(message),
   );
   const commands = [5, 1, 5].map((megabytes) => ["RPUSH", new Uint8Array(megabytes * 1_000_000)]);
-  for (const command of commands) watch.recordSent(command);
-  watch.recordAnswer(commands[0]);
-  for (let look = 0; look < 15; look++) await step();
-  assert.deepEqual(silent, ["Cannot reach Redis: no answer within 35000 ms"]);
-});
+  for (const command of commands) watchdog.recordSent(command);
+  watchdog.recordAnswer(commands[0]);
 
-test("a transport reconnects to a silent server and loses nothing", async () => {
-  const proxy = await startProxy(broker().port);
-  const queue = freshQueue();
-  const transport = redis({ url: `redis://127.0.0.1:${proxy.port}`, layout: "zset" });
-  const events: string[] = [];
-  // The clock runs fast only while the server is silent, so a slow machine breaks nothing.
-  let speed = 1;
-  const sleep: Clock["sleep"] = (ms, signal) => systemClock.sleep(ms / speed, signal);
-  await transport.open({
-    clock: { ...systemClock, sleep },
-    random: () => 0,
-    bytes: randomBytes,
-    emit: ({ type, ...rest }) => events.push(`${type} ${(rest as { error?: Error }).error ?? ""}`),
-  });
-  try {
-    const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
-    const subscription = await transport.subscribe(queue, options);
-    await transport.publish(queue, [{ body: latin("{}") }]);
-    const [delivery] = await subscription.receive(1, 0);
-    proxy.stall();
-    speed = 50;
-    const settled = settleOne(subscription, delivery!, { kind: "ack" });
-    await eventually(() => events.some((event) => /^disconnected .*no answer within/.test(event)));
-    speed = 1;
-    proxy.resume();
-    await eventually(() => events.at(-1) === "connected ");
-    assert.equal(await settled, "settled");
-    const { ready, inFlight } = await transport.size(queue);
-    assert.deepEqual([ready, inFlight], [0, 0]);
-  } finally {
-    await transport.close();
-    await proxy.close();
-  }
-}, { ignore });
-
-test("a client that shows no progress gets twice the time after a timeout, for ten minutes", async () => {
-  const { clock, step } = stepped();
-  const limits: number[] = [];
-  let nowMs = 0;
-  const silent = ({ message }: Error) => limits.push(Number(/\d+/.exec(message)));
-  new ReplyWatchdog({ ...clock, elapsed: () => nowMs }, AbortSignal.any([]), silent).recordSent();
-  while (limits.length < 3) await step();
-  nowMs = 600_000;
-  while (limits.length < 4) await step();
-  assert.deepEqual(limits, [10_000, 20_000, 40_000, 10_000]);
+  // The oldest pending command now has 1 MB, and gets one extra check per 100 kB. One check sees
+  // the reply, and then 4 + 10 silent checks take 35 s.
+  for (let check = 0; check < 15; check++) await runCheck();
+  assert.deepEqual(timeouts, ["Cannot reach Redis: no answer within 35000 ms"]);
 });
 
 test(
-  "the first publishes after a freeze are confirmed once, although the connection has died",
+  "the transport reconnects after the server goes silent, and completes a pending ack",
+  async () => {
+    const proxy = await startProxy(broker().port);
+    const queue = freshQueue();
+    const transport = redis({ url: `redis://127.0.0.1:${proxy.port}`, layout: "zset" });
+    const events: string[] = [];
+    // The clock runs fast only while the server is silent, so a slow machine breaks nothing.
+    let speed = 1;
+    const sleep: Clock["sleep"] = (ms, signal) => systemClock.sleep(ms / speed, signal);
+    await transport.open({
+      clock: { ...systemClock, sleep },
+      random: () => 0,
+      bytes: randomBytes,
+      emit: ({ type, ...rest }) =>
+        events.push(`${type} ${(rest as { error?: Error }).error ?? ""}`),
+    });
+    try {
+      const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
+      const subscription = await transport.subscribe(queue, options);
+      await transport.publish(queue, [{ body: latin("{}") }]);
+      const [delivery] = await subscription.receive(1, 0);
+
+      // The server goes silent just before the ack.
+      proxy.stall();
+      speed = 50;
+      const settled = settleOne(subscription, delivery!, { kind: "ack" });
+      await eventually(() =>
+        events.some((event) => /^disconnected .*no answer within/.test(event))
+      );
+
+      // The server replies again.
+      speed = 1;
+      proxy.resume();
+      await eventually(() => events.at(-1) === "connected ");
+      assert.equal(await settled, "settled");
+      const { ready, inFlight } = await transport.size(queue);
+      assert.deepEqual({ ready, inFlight }, { ready: 0, inFlight: 0 });
+    } finally {
+      await transport.close();
+      await proxy.close();
+    }
+  },
+  { ignore },
+);
+
+test("if a client does not count received bytes, each timeout doubles the limit for ten minutes", async () => {
+  const { clock, runCheck } = createManualClock();
+  const limitsMs: number[] = [];
+  let nowMs = 0;
+  const recordLimit = ({ message }: Error) => limitsMs.push(Number(/\d+/.exec(message)));
+  new ReplyWatchdog({ ...clock, elapsed: () => nowMs }, AbortSignal.any([]), recordLimit)
+    .recordSent();
+  while (limitsMs.length < 3) await runCheck();
+  nowMs = 600_000;
+  while (limitsMs.length < 4) await runCheck();
+  assert.deepEqual(limitsMs, [10_000, 20_000, 40_000, 10_000]);
+});
+
+test(
+  "if the connection dies while the process is frozen, the next publishes are confirmed and stored once",
   async () => {
     const proxy = await startProxy(broker().port);
     const queue = freshQueue();
@@ -153,6 +183,8 @@ test(
     const clock: Clock = { ...systemClock, now: () => systemClock.now() + frozenMs };
     await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
     try {
+      // The open connection stays silent forever, but new ones work. The clock jumps as it does
+      // after a freeze, so the transport probes the connection before it writes.
       proxy.stall();
       proxy.resumeNew();
       frozenMs = 600_000;

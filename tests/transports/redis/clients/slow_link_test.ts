@@ -1,5 +1,8 @@
 /**
- * A message that needs longer than the timeout of a reply for each way over a slow link.
+ * Tests that the watchdog does not mistake a slow transfer for a silent server
+ * (`transports/redis/clients/reply_watchdog.ts`).
+ *
+ * The message takes 15 s in each direction, which is longer than the reply timeout of 10 s.
  *
  * @module
  * @level long
@@ -23,8 +26,11 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const BYTES_PER_MS = 100;
 
-/** It reads at once, as a router with a large buffer does, so the sender sees nothing of the delay. */
-function trickle(from: Socket, to: Socket): void {
+/**
+ * Forwards data at `BYTES_PER_MS`. It reads immediately, like a router with a large buffer, so the
+ * sender cannot see the delay.
+ */
+function forwardSlowly(from: Socket, to: Socket): void {
   let sent = Promise.resolve();
   from.on("error", () => {}).on("close", () => to.destroy()).on("data", (bytes: Uint8Array) => {
     sent = sent.then(async () => {
@@ -40,8 +46,8 @@ for (const name of IS_BUN ? ["ioredis", "Bun.redis"] : ["ioredis"]) {
     async () => {
       const link = createServer((client) => {
         const server = connect(broker().port, "127.0.0.1");
-        trickle(client, server);
-        trickle(server, client);
+        forwardSlowly(client, server);
+        forwardSlowly(server, client);
       });
       await once(link.listen(0, "127.0.0.1"), "listening");
       const seen = recorder();

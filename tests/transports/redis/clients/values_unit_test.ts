@@ -1,5 +1,8 @@
 /**
- * A value becomes a string only where the string has the same bytes.
+ * Tests the conversion of message bytes to strings (`transports/redis/layouts/values.ts`).
+ *
+ * ioredis encodes strings faster than bytes. A batch of values is converted only if all of them are
+ * ASCII, so that no byte changes, and if their average size is at most 4,096 bytes.
  *
  * @module
  * @level unit
@@ -10,26 +13,29 @@ import { copyValues, toArguments } from "../../../../transports/redis/layouts/va
 import { bytes } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-test("small ASCII values become strings", () => {
+test("toArguments() and copyValues() convert small ASCII values to strings", () => {
   const texts = ["{}", "", "\0\r\n\x7f"];
   const values = texts.map((text) => bytes(text));
   assert.deepEqual(toArguments(values), texts);
   assert.deepEqual(copyValues(values), texts.map((text) => ({ bytes: bytes(text), text })));
 });
 
-test("other characters, malformed bytes and large values stay bytes", () => {
-  const cases = [
-    [bytes("a"), bytes("é")],
-    [bytes("\uFEFFa")],
-    [Uint8Array.of(0x61, 0xff)],
-    [Uint8Array.of(0xc3), Uint8Array.of(0xa9)],
-    [bytes("a".repeat(5_000))],
-  ];
-  for (const values of cases) {
+const UNCONVERTED_BATCHES = [
+  { what: "a batch with one non-ASCII value", values: [bytes("a"), bytes("é")] },
+  { what: "a value with a byte order mark", values: [bytes("\uFEFFa")] },
+  { what: "malformed UTF-8", values: [Uint8Array.of(0x61, 0xff)] },
+  {
+    what: "a character split across two values",
+    values: [Uint8Array.of(0xc3), Uint8Array.of(0xa9)],
+  },
+  { what: "a large ASCII value", values: [bytes("a".repeat(5_000))] },
+];
+for (const { what, values } of UNCONVERTED_BATCHES) {
+  test(`toArguments() and copyValues() keep ${what} as bytes`, () => {
     assert.deepEqual(toArguments(values), values);
     assert.deepEqual(
       copyValues(values),
       values.map((value) => ({ bytes: value, text: undefined })),
     );
-  }
-});
+  });
+}

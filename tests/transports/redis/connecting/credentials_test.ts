@@ -1,5 +1,8 @@
 /**
- * The option `credentials`: fixed, or a function that every dial calls.
+ * Tests the `credentials` option (`connecting/` and `connection.ts` in `transports/redis/`). It is
+ * either a fixed login, or a function that is called on every _dial_ (connection attempt).
+ *
+ * The last tests cover dead letters that exceed a server's size limit (`receiving/settler.ts`).
  *
  * @module
  * @level short
@@ -26,7 +29,7 @@ const single = brokerOfFile(ignore, () => startRedis({ own: true }));
 const cluster = brokerOfFile(ignore, () => startRedis({ own: true, cluster: true }));
 
 /** Runs a command on each of the nodes, and returns the replies as one text. */
-async function onNodes(ports: readonly number[], ...command: string[]): Promise<string> {
+async function runOnNodes(ports: readonly number[], ...command: string[]): Promise<string> {
   const replies = await Promise.all(ports.map(async (port) => {
     const server = await RespClient.connect(port);
     return await server.text(...command).finally(() => server.close());
@@ -34,13 +37,22 @@ async function onNodes(ports: readonly number[], ...command: string[]): Promise<
   return replies.join("\n");
 }
 
-async function setPassword(ports: readonly number[], password: string): Promise<void> {
-  await onNodes(ports, "ACL", "SETUSER", username, "reset", "on", "+@all", "~*", `>${password}`);
+function urlWithWrongLogin(): string {
+  return withLogin(single().url, ["other", "old"]);
 }
 
-for (const [kind, broker] of [["one server", single], ["a cluster", cluster]] as const) {
+async function setPassword(ports: readonly number[], password: string): Promise<void> {
+  await runOnNodes(ports, "ACL", "SETUSER", username, "reset", "on", "+@all", "~*", `>${password}`);
+}
+
+for (
+  const { kind, broker } of [
+    { kind: "one server", broker: single },
+    { kind: "a cluster", broker: cluster },
+  ]
+) {
   test(
-    `a password is rotated three times under load and no message is lost, ${kind}`,
+    `no message is lost if the password is rotated three times under load on ${kind}`,
     () =>
       new QueueFixture(`{${freshQueue()}}`).run(async (fixture) => {
         const { url, ports } = broker();
@@ -65,39 +77,45 @@ for (const [kind, broker] of [["one server", single], ["a cluster", cluster]] as
         bq.handle(URN, ({ n }) => void handled.add(n));
         await bq.connect();
         bq.run({ concurrency: 8 }).catch((error) => errors.push(error));
-        let publishing = true;
+
+        let isPublishing = true;
         const load = (async () => {
-          for (let n = 0; publishing && errors.length === 0; n++) {
+          for (let n = 0; isPublishing && errors.length === 0; n++) {
             await bq.publish(URN, { n }).then(
               () => confirmed.push(n),
-              (error) => error instanceof PublishUncertainError || errors.push(error),
+              (error) => {
+                // A publish may be in flight when the test kills its connection.
+                if (!(error instanceof PublishUncertainError)) errors.push(error);
+              },
             );
           }
         })();
-        const progress = async (): Promise<void> => {
+        const assertMakesProgress = async (): Promise<void> => {
           const before = handled.size;
           await eventually(() => handled.size > before + 50 || errors.length > 0);
           assert.deepEqual(errors, []);
         };
+
         try {
-          await progress();
-          for (const next of ["secret-1", "secret-2", "secret-3"]) {
-            await setPassword(ports, next);
+          await assertMakesProgress();
+          for (const newPassword of ["secret-1", "secret-2", "secret-3"]) {
+            await setPassword(ports, newPassword);
             const before = dials;
             // The secret store lags behind the server, so the server refuses some dials.
-            await onNodes(ports, "CLIENT", "KILL", "USER", username);
+            await runOnNodes(ports, "CLIENT", "KILL", "USER", username);
             await eventually(() => dials >= before + 3);
-            password = next;
-            await progress();
+            password = newPassword;
+            await assertMakesProgress();
           }
         } finally {
-          publishing = false;
+          isPublishing = false;
           await load;
         }
+
         await eventually(() => confirmed.every((n) => handled.has(n)));
         // The blocking connection has logged in with the new password too.
         await eventually(async () =>
-          /cmd=blpop user=rotating/.test(await onNodes(ports, "CLIENT", "LIST"))
+          /cmd=blpop user=rotating/.test(await runOnNodes(ports, "CLIENT", "LIST"))
         );
         assert.deepEqual(errors, []);
       }),
@@ -106,16 +124,35 @@ for (const [kind, broker] of [["one server", single], ["a cluster", cluster]] as
 }
 
 test(
-  "credentials override the URL, and a refused first login is fatal",
+  "`credentials` overrides the login in the URL",
   () =>
     new QueueFixture().run(async (fixture) => {
       await setPassword(single().ports, "right");
-      const url = withLogin(single().url, ["other", "old"]);
+      const url = urlWithWrongLogin();
       await fixture.opened(redis({ url, credentials: { username, password: "right" } }));
+    }),
+  { ignore },
+);
+
+test(
+  "open() rejects with a fatal error if the first login is refused",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      await setPassword(single().ports, "right");
+      const url = urlWithWrongLogin();
       await assert.rejects(
         fixture.opened(redis({ url, credentials: () => ({ username, password: "wrong" }) })),
         { code: "connection", fatal: true, message: /WRONGPASS/ },
       );
+    }),
+  { ignore },
+);
+
+test(
+  "open() rejects with a non-fatal error if the `credentials` function fails",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const url = urlWithWrongLogin();
       await assert.rejects(
         fixture.opened(
           redis({ url, credentials: () => Promise.reject(new Error("vault is down")) }),
@@ -140,47 +177,58 @@ test(
       const clock = { ...systemClock, elapsed: () => systemClock.elapsed() + aheadMs };
       const transport = redis({ url, credentials: { username, password: "right" } });
       const subscription = await fixture.subscribe(await fixture.opened(transport, { clock }));
-      const failure = () => subscription.receive(1, 0).then(() => undefined, (error) => error);
-      const refuse = async () => {
+      const receiveError = () => subscription.receive(1, 0).then(() => undefined, (error) => error);
+      const refuseLoginAndAssertNotFatal = async () => {
         await setPassword(ports, "not yet loaded");
-        await onNodes(ports, "CLIENT", "KILL", "USER", username);
-        await eventually(async () => /WRONGPASS/.test((await failure())?.message));
-        assert.equal((await failure()).fatal, false);
+        await runOnNodes(ports, "CLIENT", "KILL", "USER", username);
+        await eventually(async () => /WRONGPASS/.test((await receiveError())?.message));
+        assert.equal((await receiveError()).fatal, false);
       };
-      await refuse();
+
+      // The server refuses the login, and then accepts it again.
+      await refuseLoginAndAssertNotFatal();
       await setPassword(ports, "right");
-      await eventually(async () => await failure() === undefined);
+      await eventually(async () => await receiveError() === undefined);
+
+      // The successful login reset the 30 s, so a later refusal is not fatal at first.
       aheadMs += 30_000;
-      await refuse();
+      await refuseLoginAndAssertNotFatal();
+
+      // This refusal lasts for 30 s.
       aheadMs += 30_000;
-      await eventually(async () => (await failure()).fatal);
+      await eventually(async () => (await receiveError()).fatal);
     }),
   { ignore },
 );
 
-const LIMITS = [["proto-max-bulk-len", "1mb", 800_000], [
-  "client-query-buffer-limit",
-  "2mb",
-  1_800_000,
-]] as const;
-for (const [limit, size, bytes] of LIMITS) {
+// Each body fits within the limit, but its dead-letter record is about a third larger.
+const SIZE_LIMITS = [
+  { limit: "proto-max-bulk-len", size: "1mb", bodyBytes: 800_000 },
+  { limit: "client-query-buffer-limit", size: "2mb", bodyBytes: 1_800_000 },
+];
+for (const { limit, size, bodyBytes } of SIZE_LIMITS) {
   test(
-    `a record beyond ${limit} leaves the unchanged bytes in the dead-letter queue`,
+    `if a dead-letter record exceeds ${limit}, the original body is dead-lettered instead`,
     () =>
       new QueueFixture().run(async (fixture) => {
         const { url, ports } = single();
-        await onNodes(ports, "CONFIG", "SET", limit, size);
-        fixture.onClose(() => onNodes(ports, "CONFIG", "SET", limit, "512mb"));
+        await runOnNodes(ports, "CONFIG", "SET", limit, size);
+        fixture.onClose(() => runOnNodes(ports, "CONFIG", "SET", limit, "512mb"));
         const { bq, seen } = fixture.clientOn(redis(url), { deadLetter: true });
-        // The record of a poison message holds it in base64.
-        const body = new Uint8Array(bytes).fill(0xff);
+        // This body is poison and is not UTF-8, so its record contains it in base64.
+        const body = new Uint8Array(bodyBytes).fill(0xff);
         await bq.publishRaw(fixture.queue, body);
         void bq.run();
         await seen.waitFor(() => seen.of("deadLettered").length === 1);
         assert.deepEqual(seen.of("warning").map(({ code }) => code).at(-1), "tooLarge");
         assert.deepEqual(seen.of("disconnected"), []);
         const [record] = await Array.fromAsync(bq.peek(fixture.dead));
-        assert.ok(Buffer.from(body).equals(record!.body));
+        assert.ok(
+          Buffer.from(body).equals(record!.body),
+          `the dead letter (${
+            record!.body.length
+          } bytes) differs from the body (${bodyBytes} bytes)`,
+        );
       }),
     { ignore },
   );

@@ -1,5 +1,9 @@
 /**
- * A user who may not run one of the scripts' commands: nothing is lost, and all goes on afterwards.
+ * Tests that the Lua scripts lose no message if the ACL forbids one of their commands
+ * (`transports/redis/lua/`). Redis does not roll back a script that fails halfway.
+ *
+ * A _restricted_ worker, whose user may not run the command, does as much as it can. An _admin_
+ * worker with all permissions must then be able to handle every remaining message.
  *
  * @module
  * @level short
@@ -21,8 +25,8 @@ const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
 const URN = "urn:babel:orders:created";
-const MESSAGES = 12;
-/** Leases and delays end only when the test moves the clock. */
+const MESSAGE_COUNT = 12;
+/** Leases and delays expire only when the test moves the clock. */
 const LEASE_MS = 3_600_000;
 const DELAY_MS = 600_000;
 /** Every command with which a script adds or removes a value. */
@@ -30,17 +34,18 @@ const COMMANDS = ["rpush", "lrem", "ltrim", "lpos", "zadd", "zrem", "zremrangeby
 
 for (const layout of ["legacy", "zset"] as const) {
   for (const command of COMMANDS) {
-    test(`a user who may not ${command} loses no message, ${layout}`, async () => {
+    test(`no message is lost if the worker's user may not run ${command} (${layout})`, async () => {
       const { port } = broker();
       const queue = `forbidden-${command}`;
       const user = `${layout}-no-${command}`;
       const server = await RespClient.connect(port);
-      const seen = new Set<number>();
+      const handled = new Set<number>();
+      const failedOnce = new Set<number>();
       let aheadMs = 0;
-      let unsettled = 0;
-      const client = (who: string): BabelQueue => {
+      let failedSettles = 0;
+      const createClient = (userInfo: string): BabelQueue => {
         const transport: RedisOptions = {
-          url: `redis://${who}127.0.0.1:${port}`,
+          url: `redis://${userInfo}127.0.0.1:${port}`,
           layout,
           retryAfterMs: LEASE_MS,
         };
@@ -52,38 +57,41 @@ for (const layout of ["legacy", "zset"] as const) {
           pollTimeoutMs: 100,
           shutdownTimeoutMs: 2_000,
           clock: { ...systemClock, now: () => Date.now() + aheadMs },
-          onEvent: ({ type }) => void (type === "settleFailed" && unsettled++),
+          onEvent: ({ type }) => {
+            if (type === "settleFailed") failedSettles++;
+          },
         };
         return new BabelQueue(redis(transport), options).handle(URN, (data) => {
-          // A third of them fail once, so that retries are tried too.
+          // A third of the messages fail once, so that the test covers retries too.
           const id = data["n"] as number;
-          if (id % 3 === 0 && !seen.has(id + 1_000)) {
-            seen.add(id + 1_000);
+          if (id % 3 === 0 && !failedOnce.has(id)) {
+            failedOnce.add(id);
             throw new Error("once");
           }
-          seen.add(id);
+          handled.add(id);
         });
       };
-      const admin = client("");
-      const remaining = async (): Promise<number> => {
+      const admin = createClient("");
+      const countRemaining = async (): Promise<number> => {
         const { ready, delayed, inFlight } = await admin.transport.size!(queue);
         return ready + delayed + inFlight;
       };
       try {
-        await admin.publishMany(Array.from({ length: MESSAGES }, (_, n) => ({
+        await admin.publishMany(Array.from({ length: MESSAGE_COUNT }, (_, n) => ({
           message: URN,
           data: { n },
           ...(layout === "zset" && n % 2 === 0 ? { delayMs: DELAY_MS } : {}),
         })));
-        // These messages stay reserved until their lease ends.
+        // These messages stay reserved until their leases expire.
         const { signal } = new AbortController();
         const lost = (): void => {};
-        const left = await admin.transport.subscribe(queue, {
+        const abandoningSubscription = await admin.transport.subscribe(queue, {
           prefetch: 5,
           receiving: signal,
           lost,
         });
-        const { length: abandoned } = await left.receive(5, 0);
+        const { length: abandoned } = await abandoningSubscription.receive(5, 0);
+
         await server.call(
           "ACL",
           "SETUSER",
@@ -96,27 +104,32 @@ for (const layout of ["legacy", "zset"] as const) {
           "+@all",
           `-${command}`,
         );
-        const restricted = client(`${user}:pw@`);
-        let ended = false;
-        const run = restricted.run().catch(() => {}).finally(() => ended = true);
-        /** Waits until the worker has stopped at its error, or has tried all but that many messages. */
-        const workedDownTo = (count: number): Promise<boolean> =>
-          eventually(async () => ended || await remaining() - unsettled <= count);
-        await workedDownTo(abandoned + (layout === "zset" ? MESSAGES / 2 : 0));
+        const restricted = createClient(`${user}:pw@`);
+        let hasStopped = false;
+        const restrictedRun = restricted.run().catch(() => {}).finally(() => hasStopped = true);
+        /** Waits until the worker has failed, or has tried all but `count` messages. */
+        const waitUntilUntriedAtMost = (count: number): Promise<boolean> =>
+          eventually(async () => hasStopped || await countRemaining() - failedSettles <= count);
+
+        // The restricted worker gets the ready messages, then the delayed ones (half of the
+        // messages, on zset only), and then the abandoned ones.
+        await waitUntilUntriedAtMost(abandoned + (layout === "zset" ? MESSAGE_COUNT / 2 : 0));
         aheadMs += 2 * DELAY_MS;
-        await workedDownTo(abandoned);
+        await waitUntilUntriedAtMost(abandoned);
         aheadMs += 2 * LEASE_MS;
-        await workedDownTo(0);
+        await waitUntilUntriedAtMost(0);
         await restricted.close();
-        await run;
+        await restrictedRun;
+
+        // Any leases that the restricted worker left expire, and the admin worker takes over.
         aheadMs += 2 * LEASE_MS;
-        const working = admin.run();
+        const adminRun = admin.run();
         await eventually(() =>
-          Array.from({ length: MESSAGES }, (_, n) => n).every((n) => seen.has(n))
+          Array.from({ length: MESSAGE_COUNT }, (_, n) => n).every((n) => handled.has(n))
         );
-        await eventually(async () => await remaining() === 0);
+        await eventually(async () => await countRemaining() === 0);
         await admin.stop();
-        await working;
+        await adminRun;
         assert.equal((await admin.transport.size!(`${queue}.dlq`)).ready, 0);
       } finally {
         await admin.close();

@@ -1,5 +1,8 @@
 /**
- * The warnings about settings that have no effect. Nothing is dialled.
+ * Tests the warnings about settings that have no effect
+ * (`transports/redis/connecting/ignored_settings.ts`). No test opens a connection.
+ *
+ * The word "secret" marks the values that a warning must not quote.
  *
  * @module
  * @level unit
@@ -13,52 +16,143 @@ import { test } from "../../../fixtures/harness.ts";
 const client = { call: () => Promise.resolve(null) };
 const sentinel = { sentinels: [{ host: "s" }], name: "main" };
 
-test("a setting without effect gets one warning, which quotes no value", () => {
-  const rows: readonly (readonly [object, RegExp])[] = [
-    [
-      { connection: { host: "secret", port: 1, password: "secret" } },
-      /'host', 'port' in .*default URL/,
-    ],
-    [{ clientOptions: { ...sentinel, db: 3 } }, /'db'.*default URL/],
-    [{ connection: { url: "redis://:secret@h" } }, /setting 'url'/],
-    [{ connection: client }, /pass it as 'client'/],
-    [{ url: "redis://h/3", clientOptions: { db: 0 } }, /'db'.*overridden by the URL/],
-    [{ url: "redis://:secret1@h", clientOptions: { password: "secret2" } }, /'password'/],
-    [{ clientOptions: { database: 3 } }, /'database'/],
-    [{ clientOptions: { socket: { tls: true } } }, /'socket.tls'.*rediss:/],
-    [{ cluster: ["redis://h"], clientOptions: { redisOptions: { tls: {} } } }, /'redisOptions'/],
-    [{ clientOptions: { ca: "secret" } }, /'ca'.*rediss:/],
-    [{ clientOptions: { prefix: "secret" } }, /'prefix'.*keyPrefix/],
-    [{ clientOptions: { socket: { path: "secret" } } }, /'socket.path'/],
-    [{ clientOptions: { ssl: true } }, /'ssl'.*rediss:/],
-    [{ url: "rediss://h", clientOptions: { tls: null } }, /not use TLS/],
-    [{ cluster: ["rediss://h"], clientOptions: { tls: false } }, /not use TLS/],
-    [{ cluster: ["redis://a", "rediss://b"] }, /not use TLS/],
-    [{ cluster: ["redis://h?keyPrefix=secret"] }, /'clientOptions.keyPrefix'/],
-    [{ cluster: ["redis://h/3"] }, /'db'/],
-    [{ cluster: ["redis://h"], clientOptions: { host: "other", port: 6379 } }, /setting 'host' in/],
-    [{ client, clientOptions: { keyPrefix: "secret" } }, /'keyPrefix'.*when you pass 'client'/],
-  ];
-  for (const [options, expected] of rows) {
+const IGNORED_SETTINGS: readonly { what: string; options: object; warning: RegExp }[] = [
+  {
+    what: "a host and port that the default URL overrides",
+    options: { connection: { host: "secret", port: 1, password: "secret" } },
+    warning: /'host', 'port' in .*default URL/,
+  },
+  {
+    what: "a Sentinel database that the default URL overrides",
+    options: { clientOptions: { ...sentinel, db: 3 } },
+    warning: /'db'.*default URL/,
+  },
+  {
+    what: "a URL in `connection`",
+    options: { connection: { url: "redis://:secret@h" } },
+    warning: /setting 'url'/,
+  },
+  {
+    what: "a client in `connection`",
+    options: { connection: client },
+    warning: /pass it as 'client'/,
+  },
+  {
+    what: "a database that the URL overrides",
+    options: { url: "redis://h/3", clientOptions: { db: 0 } },
+    warning: /'db'.*overridden by the URL/,
+  },
+  {
+    what: "a password that the URL overrides",
+    options: { url: "redis://:secret1@h", clientOptions: { password: "secret2" } },
+    warning: /'password'/,
+  },
+  { what: "`database`", options: { clientOptions: { database: 3 } }, warning: /'database'/ },
+  {
+    what: "`socket.tls`",
+    options: { clientOptions: { socket: { tls: true } } },
+    warning: /'socket.tls'.*rediss:/,
+  },
+  {
+    what: "`redisOptions` on a cluster",
+    options: { cluster: ["redis://h"], clientOptions: { redisOptions: { tls: {} } } },
+    warning: /'redisOptions'/,
+  },
+  {
+    what: "`ca` outside `tls`",
+    options: { clientOptions: { ca: "secret" } },
+    warning: /'ca'.*rediss:/,
+  },
+  {
+    what: "`prefix`",
+    options: { clientOptions: { prefix: "secret" } },
+    warning: /'prefix'.*keyPrefix/,
+  },
+  {
+    what: "`socket.path`",
+    options: { clientOptions: { socket: { path: "secret" } } },
+    warning: /'socket.path'/,
+  },
+  { what: "`ssl`", options: { clientOptions: { ssl: true } }, warning: /'ssl'.*rediss:/ },
+  {
+    what: "`tls: null` with a rediss:// URL",
+    options: { url: "rediss://h", clientOptions: { tls: null } },
+    warning: /not use TLS/,
+  },
+  {
+    what: "`tls: false` with a rediss:// cluster",
+    options: { cluster: ["rediss://h"], clientOptions: { tls: false } },
+    warning: /not use TLS/,
+  },
+  {
+    what: "a cluster with TLS only in its second URL",
+    options: { cluster: ["redis://a", "rediss://b"] },
+    warning: /not use TLS/,
+  },
+  {
+    what: "`keyPrefix` in a cluster URL",
+    options: { cluster: ["redis://h?keyPrefix=secret"] },
+    warning: /'clientOptions.keyPrefix'/,
+  },
+  { what: "a database in a cluster URL", options: { cluster: ["redis://h/3"] }, warning: /'db'/ },
+  {
+    what: "a host that no cluster URL has",
+    options: { cluster: ["redis://h"], clientOptions: { host: "other", port: 6379 } },
+    warning: /setting 'host' in/,
+  },
+  {
+    what: "`keyPrefix` alongside `client`",
+    options: { client, clientOptions: { keyPrefix: "secret" } },
+    warning: /'keyPrefix'.*when you pass 'client'/,
+  },
+];
+for (const { what, options, warning } of IGNORED_SETTINGS) {
+  test(`ignoredSettings() warns once about ${what}, and quotes no value`, () => {
     const warnings = ignoredSettings(resolveOptions(options));
-    assert.equal(warnings.length, 1, JSON.stringify(options));
-    assert.match(warnings[0]!, expected);
+    assert.equal(warnings.length, 1, `the warnings are ${JSON.stringify(warnings)}`);
+    assert.match(warnings[0]!, warning);
     assert.doesNotMatch(warnings[0]!, /secret/);
-  }
+  });
+}
+
+test("resolveOptions() reports `db` in the query as unused if the URL's path has a database", () => {
   assert.deepEqual(resolveOptions({ url: "redis://h/0?db=3" }).unusedKeys, ["db"]);
 });
 
-test("a setting that applies, repeats the URL or is off gets no warning", () => {
-  const rows: readonly object[] = [
-    {},
-    { clientOptions: sentinel },
-    { connection: { host: "localhost", port: "6379", db: 0, password: "p" } },
-    { connection: { host: "", db: null, ssl: false, tls: false, socket: {} } },
-    { url: "redis://h", clientOptions: { url: "redis://h", db: 3, keyPrefix: "a:" } },
-    { url: "rediss://h", clientOptions: { tls: { ca: "pem" }, socket: { tls: true } } },
-    { url: "rediss://h", clientOptions: { tls: undefined } },
-    { cluster: ["rediss://h/0"], clientOptions: { keyPrefix: "a:", tls: null } },
-    { client, clientOptions: { keyPrefix: undefined } },
-  ];
-  for (const options of rows) assert.deepEqual(ignoredSettings(resolveOptions(options)), []);
-});
+const HARMLESS_SETTINGS: readonly { what: string; options: object }[] = [
+  { what: "empty options", options: {} },
+  { what: "Sentinel settings", options: { clientOptions: sentinel } },
+  {
+    what: "settings that repeat the default URL",
+    options: { connection: { host: "localhost", port: "6379", db: 0, password: "p" } },
+  },
+  {
+    what: "settings that are empty or off",
+    options: { connection: { host: "", db: null, ssl: false, tls: false, socket: {} } },
+  },
+  {
+    what: "settings that repeat or add to the URL",
+    options: { url: "redis://h", clientOptions: { url: "redis://h", db: 3, keyPrefix: "a:" } },
+  },
+  {
+    what: "TLS settings with a rediss:// URL",
+    options: { url: "rediss://h", clientOptions: { tls: { ca: "pem" }, socket: { tls: true } } },
+  },
+  {
+    what: "`tls: undefined` with a rediss:// URL",
+    options: { url: "rediss://h", clientOptions: { tls: undefined } },
+  },
+  {
+    what: "database 0, `keyPrefix` and `tls: null` on a cluster",
+    options: { cluster: ["rediss://h/0"], clientOptions: { keyPrefix: "a:", tls: null } },
+  },
+  {
+    what: "an undefined setting alongside `client`",
+    options: { client, clientOptions: { keyPrefix: undefined } },
+  },
+];
+for (const { what, options } of HARMLESS_SETTINGS) {
+  test(`ignoredSettings() does not warn about ${what}`, () => {
+    assert.deepEqual(ignoredSettings(resolveOptions(options)), []);
+  });
+}

@@ -1,5 +1,5 @@
 /**
- * Logins from the URL.
+ * Tests logging in with the user and password in a Redis URL (`transports/redis/connecting/`).
  *
  * @module
  * @level short
@@ -33,43 +33,60 @@ async function addUser(ports: readonly number[], [user, password]: Login): Promi
   }
 }
 
+/** Logins with characters that must be percent-encoded in a URL. */
 const LOGINS: readonly Login[] = [...ODD_LOGINS, ["a@b:c/d%e+f#g?h&i=j", "pass word"]];
 
-test("every user and password that a URL can carry logs in, percent-encoded", async () => {
-  for (const login of LOGINS) {
-    await addUser([broker().port], login);
-    const bq = new BabelQueue(redis(withLogin(broker().url, login)));
-    await bq.publish(URN, {});
-    await bq.close();
-    const wrong = new BabelQueue(redis(withLogin(broker().url, [login[0], `${login[1]}x`])));
-    await assert.rejects(wrong.connect(), /WRONGPASS/);
-    await wrong.close();
-  }
-}, { ignore });
+for (const login of LOGINS) {
+  const [user, password] = login;
+  test(
+    `a URL logs in as '${user}' with the password '${password}', but not with a wrong one`,
+    async () => {
+      await addUser([broker().port], login);
+      const bq = new BabelQueue(redis(withLogin(broker().url, login)));
+      await bq.publish(URN, {});
+      await bq.close();
 
-test("the error of a refused login does not hold the password", async () => {
+      const wrong = new BabelQueue(redis(withLogin(broker().url, [user, `${password}x`])));
+      await assert.rejects(wrong.connect(), /WRONGPASS/);
+      await wrong.close();
+    },
+    { ignore },
+  );
+}
+
+test("the error of a refused login does not contain the password", async () => {
   const bq = new BabelQueue(redis(withLogin(broker().url, ["nobody", "hunter2"])));
-  const shown = inspect(await bq.connect().catch((error) => error), { depth: 9 });
-  assert.doesNotMatch(shown, /hunter2/);
-  assert.match(shown, /WRONGPASS/);
+  const printedError = inspect(await bq.connect().catch((error) => error), { depth: 9 });
+  assert.doesNotMatch(printedError, /hunter2/);
+  assert.match(printedError, /WRONGPASS/);
   await bq.close();
 }, { ignore });
 
-test("credentials warn of a password in the URL, and keep its user without a warning", async () => {
-  const [username, password] = ODD_LOGINS[0]!;
-  await addUser([broker().port], [username, password]);
-  for (const [inUrl, expected] of [["old", ["setting"]], ["", []]] as const) {
-    const codes: string[] = [];
-    const url = withLogin(broker().url, [username, inUrl]);
-    const bq = new BabelQueue(redis({ url, credentials: { password } }), {
-      onEvent: (event) => void (event.type === "warning" && codes.push(event.code)),
-    });
-    await bq.connect().finally(() => bq.close());
-    assert.deepEqual(codes, expected);
-  }
-}, { ignore });
+const URL_PASSWORDS = [
+  { result: "warns if the URL has a password too", urlPassword: "old", warnings: ["setting"] },
+  { result: "does not warn if the URL has no password", urlPassword: "", warnings: [] },
+];
+for (const { result, urlPassword, warnings } of URL_PASSWORDS) {
+  test(
+    `connect() uses the URL's user with the password in 'credentials', and ${result}`,
+    async () => {
+      const [username, password] = ODD_LOGINS[0]!;
+      await addUser([broker().port], [username, password]);
+      const codes: string[] = [];
+      const url = withLogin(broker().url, [username, urlPassword]);
+      const bq = new BabelQueue(redis({ url, credentials: { password } }), {
+        onEvent: (event) => {
+          if (event.type === "warning") codes.push(event.code);
+        },
+      });
+      await bq.connect().finally(() => bq.close());
+      assert.deepEqual(codes, warnings);
+    },
+    { ignore },
+  );
+}
 
-test("the user of a cluster's first URL logs in to every node", async () => {
+test("the login in a cluster's first URL is used for every node", async () => {
   const login = ODD_LOGINS[0]!;
   await addUser(cluster().ports, login);
   for (const port of cluster().ports) {
@@ -78,6 +95,7 @@ test("the user of a cluster's first URL logs in to every node", async () => {
     await server.close();
   }
   const bq = new BabelQueue(redis({ cluster: [withLogin(cluster().url, login)] }));
+  // The hash tags spread the queues over the nodes, which now refuse anonymous clients.
   for (const queue of ["{a}", "{b}", "{c}", "{d}", "{e}", "{f}"]) {
     await bq.publish(URN, {}, { queue });
   }

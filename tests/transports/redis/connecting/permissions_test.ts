@@ -1,5 +1,8 @@
 /**
- * The documented permissions, and the errors when one is missing.
+ * Tests the "Permissions" section of `docs/brokers/redis.md` against a real server, and the errors
+ * for a missing permission (`transports/redis/errors.ts`).
+ *
+ * _Crash marks_ count the crashes of each message, in a separate key (`lua/parts/crashes.lua`).
  *
  * @module
  * @level short
@@ -28,17 +31,20 @@ const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 const URN = "urn:babel:orders:created";
 const DOCS = readFileSync(new URL("../../../../docs/brokers/redis.md", import.meta.url), "utf8");
 const PERMISSIONS = /\n## Permissions\n([^]*?)\n## /.exec(DOCS)?.[1] ?? "";
-const RULES = /ACL SETUSER \S+ (.+)/.exec(PERMISSIONS)?.[1] ?? "";
+const DOCUMENTED_ACL_RULES = /ACL SETUSER \S+ (.+)/.exec(PERMISSIONS)?.[1] ?? "";
 const CONTEXT = { clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} };
 
-test("the documentation names every command that is sent", () => {
-  const named = new Set(PERMISSIONS.match(/\b[A-Z]{3,}\b/g));
+test("the Permissions section lists every command that the transport sends", () => {
+  const documented = new Set(PERMISSIONS.match(/\b[A-Z]{3,}\b/g));
   const sources = Object.values(scripts)
     .map(({ source }) => source).join("\n");
-  const called = [...sources.matchAll(/redis\.p?call\('([A-Z]+)'/g)].map((match) => match[1]!);
-  assert.ok(called.length > 20);
+  const scriptCommands = [...sources.matchAll(/redis\.p?call\('([A-Z]+)'/g)].map((match) =>
+    match[1]!
+  );
+  // This loose bound only shows that the pattern still matches the scripts.
+  assert.ok(scriptCommands.length > 20, `found only ${scriptCommands.length} calls in the scripts`);
   const sent = [
-    ...called,
+    ...scriptCommands,
     "ZCARD",
     "LLEN",
     "ECHO",
@@ -55,88 +61,113 @@ test("the documentation names every command that is sent", () => {
     "SENTINEL",
     "SUBSCRIBE",
   ];
-  assert.deepEqual([...new Set(sent)].filter((command) => !named.has(command)), []);
+  assert.deepEqual([...new Set(sent)].filter((command) => !documented.has(command)), []);
 });
 
-/** Waits for the `INFO` that a client sends at intervals. */
-async function untilRoleCheck(): Promise<void> {
+/** Waits for the next `INFO` with which the transport periodically checks the server's role. */
+async function waitForRoleCheck(): Promise<void> {
   const server = await RespClient.connect(broker().port);
-  let own = 0;
-  const checks = async (): Promise<number> =>
-    await readInfoCounter(server, "commandstats", /^cmdstat_info:calls=(\d+)/) - own++;
+  // Reading the counter is an `INFO` call too, so those calls are subtracted.
+  let ownCalls = 0;
+  const countRoleChecks = async (): Promise<number> => {
+    const allCalls = await readInfoCounter(server, "commandstats", /^cmdstat_info:calls=(\d+)/);
+    const roleChecks = allCalls - ownCalls;
+    ownCalls++;
+    return roleChecks;
+  };
   try {
-    const before = await checks();
-    await eventually(async () => await checks() > before);
+    const before = await countRoleChecks();
+    await eventually(async () => await countRoleChecks() > before);
   } finally {
     await server.close();
   }
 }
 
 for (const layout of ["zset", "legacy"] as const) {
-  test(`the documented user can do everything without a warning, ${layout}`, async () => {
-    const rules = layout === "zset" ? RULES : RULES.replace("~queues:", "~");
-    assert.match(rules, /~(queues:)?orders\*/);
-    const server = await RespClient.connect(broker().port);
-    await server.call("ACL", "SETUSER", `${layout}-worker`, "reset", ...rules.split(" "));
-    await server.close();
-    const url = `redis://${layout}-worker:secret@127.0.0.1:${broker().port}`;
-    const warned: unknown[] = [];
-    const { warn } = console;
-    console.warn = (...what: unknown[]) => warned.push(...what);
-    try {
-      const transport = redis({ url, layout });
-      let aheadMs = 0;
-      const clock = { ...systemClock, now: () => Date.now() + aheadMs };
-      const bq = new BabelQueue(transport, {
-        queue: "orders",
-        deadLetter: true,
-        maxAttempts: 2,
-        clock,
-      });
-      let calls = 0;
-      bq.handle(URN, async ({ fails }) => {
-        calls++;
-        if (calls === 1) await untilRoleCheck();
-        if (fails) throw new Error("asked to");
-      });
-      await bq.publish(URN, { fails: true });
-      const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
-      const subscription = await transport.subscribe("orders", options);
-      const [delivery] = await subscription.receive(1, 0);
-      aheadMs = 10_000;
-      assert.ok((await subscription.extend!(delivery!))! > delivery!.leaseUntilMs!);
-      await subscription.close();
-      if (layout === "zset") await bq.publish(URN, { fails: false }, { delayMs: 1_000 });
-      const stop = new AbortController();
-      const work = bq.run({ signal: stop.signal });
-      const dead = async (): Promise<number> => (await transport.size("orders.dlq")).ready;
-      await eventually(async () => await dead() === 1 && calls === (layout === "zset" ? 3 : 2));
-      stop.abort();
-      await work;
-      assert.equal((await Array.fromAsync(transport.peek("orders.dlq"))).length, 1);
-      assert.equal(await transport.requeueUnexpiring("orders"), 0);
-      await bq.close();
-    } finally {
-      console.warn = warn;
-    }
-    const warnings = warned.filter((what) =>
-      !/failed|dead-letter|deadLettered/i.test(String(what))
-    );
-    assert.deepEqual(warnings, []);
-  }, { ignore });
+  test(
+    `the documented ACL user can publish, extend, retry, dead-letter and peek without a warning (${layout})`,
+    async () => {
+      const rules = layout === "zset"
+        ? DOCUMENTED_ACL_RULES
+        : DOCUMENTED_ACL_RULES.replace("~queues:", "~");
+      assert.match(rules, /~(queues:)?orders\*/);
+      const server = await RespClient.connect(broker().port);
+      await server.call("ACL", "SETUSER", `${layout}-worker`, "reset", ...rules.split(" "));
+      await server.close();
+      const url = `redis://${layout}-worker:secret@127.0.0.1:${broker().port}`;
+      const consoleWarnings: unknown[] = [];
+      const { warn } = console;
+      console.warn = (...what: unknown[]) => consoleWarnings.push(...what);
+      try {
+        const transport = redis({ url, layout });
+        let aheadMs = 0;
+        const clock = { ...systemClock, now: () => Date.now() + aheadMs };
+        const bq = new BabelQueue(transport, {
+          queue: "orders",
+          deadLetter: true,
+          maxAttempts: 2,
+          clock,
+        });
+        let calls = 0;
+        bq.handle(URN, async ({ fails }) => {
+          calls++;
+          if (calls === 1) await waitForRoleCheck();
+          if (fails) throw new Error("asked to");
+        });
+
+        // Publish a message, and extend its lease.
+        await bq.publish(URN, { fails: true });
+        const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
+        const subscription = await transport.subscribe("orders", options);
+        const [delivery] = await subscription.receive(1, 0);
+        aheadMs = 10_000;
+        const extendedUntilMs = await subscription.extend!(delivery!);
+        assert.ok(
+          extendedUntilMs! > delivery!.leaseUntilMs!,
+          `extend() moved the lease from ${delivery!.leaseUntilMs} to ${extendedUntilMs}`,
+        );
+        await subscription.close();
+
+        // The failing message runs twice and is dead-lettered. On zset, a delayed message runs too.
+        if (layout === "zset") await bq.publish(URN, { fails: false }, { delayMs: 1_000 });
+        const stop = new AbortController();
+        const running = bq.run({ signal: stop.signal });
+        const countDeadLetters = async (): Promise<number> =>
+          (await transport.size("orders.dlq")).ready;
+        await eventually(async () =>
+          await countDeadLetters() === 1 && calls === (layout === "zset" ? 3 : 2)
+        );
+        stop.abort();
+        await running;
+
+        assert.equal((await Array.fromAsync(transport.peek("orders.dlq"))).length, 1);
+        assert.equal(await transport.requeueUnexpiring("orders"), 0);
+        await bq.close();
+      } finally {
+        console.warn = warn;
+      }
+
+      // Warnings about the failing handler are expected.
+      const warnings = consoleWarnings.filter((what) =>
+        !/failed|dead-letter|deadLettered/i.test(String(what))
+      );
+      assert.deepEqual(warnings, []);
+    },
+    { ignore },
+  );
 }
 
 /** The keys that release 0.3.0 needed for a queue `Q`. */
 const FORMER_KEYS = {
-  legacy: ["", ":processing", ":processing:deadlines"].map((end) => `Q${end}`),
-  zset: ["", ":reserved", ":reserved:scratch", ":delayed", ":notify*"].map((end) =>
-    `queues:Q${end}`
+  legacy: ["", ":processing", ":processing:deadlines"].map((suffix) => `Q${suffix}`),
+  zset: ["", ":reserved", ":reserved:scratch", ":delayed", ":notify*"].map((suffix) =>
+    `queues:Q${suffix}`
   ),
 };
 
 for (const layout of ["zset", "legacy"] as const) {
   test(
-    `a user without the key of the crash marks works on and gets one warning, ${layout}`,
+    `a worker without access to the crash marks keeps working, and warns once (${layout})`,
     async () => {
       const keys = FORMER_KEYS[layout].flatMap((key) =>
         ["narrow", "narrow.dlq"].map((queue) => `~${key.replace("Q", queue)}`)
@@ -146,32 +177,38 @@ for (const layout of ["zset", "legacy"] as const) {
       const url = `redis://${layout}-narrow:secret@127.0.0.1:${broker().port}`;
       const warnings: { code: string; message: string }[] = [];
       let aheadMs = 0;
-      const clientOf = (): BabelQueue =>
+      const createClient = (): BabelQueue =>
         new BabelQueue(redis({ url, layout }), {
           queue: "narrow",
           deadLetter: true,
           clock: { ...systemClock, now: () => Date.now() + aheadMs },
-          onEvent: (event) => void (event.type === "warning" && warnings.push(event)),
+          onEvent: (event) => {
+            if (event.type === "warning") warnings.push(event);
+          },
         });
-      const [bq, tool] = [clientOf(), clientOf()];
+      const bq = createClient();
+      const tool = createClient();
       const crashing = redis({ url, layout });
       try {
         const handled: unknown[] = [];
         bq.handle(URN, ({ n }) => void handled.push(n));
         await bq.publish(URN, { n: 0 });
-        // The lease of this delivery ends without a settle, so the worker's first reserve recovers it.
+
+        // Message 0 is reserved and never settled. Its lease expires, and the worker recovers it.
         await crashing.open(CONTEXT);
         const options = { prefetch: 1, receiving: new AbortController().signal, lost: () => {} };
-        assert.equal((await (await crashing.subscribe("narrow", options)).receive(1, 0)).length, 1);
+        const subscription = await crashing.subscribe("narrow", options);
+        assert.equal((await subscription.receive(1, 0)).length, 1);
         aheadMs = 3_600_000;
-        const work = bq.run({ concurrency: 2 });
-        await Promise.race([work, eventually(() => handled.length === 1)]);
-        // This one comes to a worker that waits on its blocking connection.
+        const running = bq.run({ concurrency: 2 });
+        await Promise.race([running, eventually(() => handled.length === 1)]);
+
+        // Message 1 arrives while the worker waits on its blocking connection.
         await eventually(async () =>
           await readInfoCounter(server, "clients", /^blocked_clients:(\d+)/) > 0
         );
         await bq.publish(URN, { n: 1 });
-        await Promise.race([work, eventually(() => handled.length === 2)]);
+        await Promise.race([running, eventually(() => handled.length === 2)]);
         await bq.stop();
         assert.deepEqual(
           { handled, codes: warnings.map(({ code }) => code), size: await bq.size() },
@@ -183,11 +220,12 @@ for (const layout of ["zset", "legacy"] as const) {
         );
         assert.match(warnings[0]!.message, /is denied access to the key '\S*narrow:\w+:crashes'/);
 
+        // The admin operations work too, and `diagnose()` reports the missing permission.
         assert.equal(await (bq.transport as RedisTransport).requeueUnexpiring("narrow"), 0);
         const findings = await diagnose(tool, { queues: ["narrow"] });
-        const rights = findings.filter(({ check }) => check === "permissions");
-        assert.deepEqual(rights.map(({ level }) => level), ["warning"]);
-        assert.match(rights[0]!.message, /:crashes'/);
+        const permissionFindings = findings.filter(({ check }) => check === "permissions");
+        assert.deepEqual(permissionFindings.map(({ level }) => level), ["warning"]);
+        assert.match(permissionFindings[0]!.message, /:crashes'/);
       } finally {
         await Promise.all([bq.close(), tool.close(), crashing.close(), server.close()]);
       }
@@ -196,7 +234,8 @@ for (const layout of ["zset", "legacy"] as const) {
   );
 }
 
-async function refused(transport: RedisTransport, message: RegExp): Promise<void> {
+/** Asserts that opening the transport or its first receive fails with a fatal error. */
+async function assertFailsFatally(transport: RedisTransport, message: RegExp): Promise<void> {
   try {
     await assert.rejects(async () => {
       await transport.open(CONTEXT);
@@ -209,19 +248,37 @@ async function refused(transport: RedisTransport, message: RegExp): Promise<void
   }
 }
 
-test("a forbidden command is fatal, and named as far as the server names it", async () => {
-  const server = await RespClient.connect(broker().port);
-  const url = (user: string): string =>
-    `redis://${user}:secret@127.0.0.1:${broker().port}?laravel=1`;
-  const user = ["on", ">secret", "~*", "+@all"];
-  await server.call("ACL", "SETUSER", "no-evalsha", ...user, "-evalsha");
-  await refused(redis(url("no-evalsha")), /Cannot receive from 'orders': NOPERM .*'evalsha'/);
-  await server.call("ACL", "SETUSER", "no-lindex", ...user, "-zcount");
-  await refused(redis(url("no-lindex")), /Cannot receive from 'orders': .*(zcount|'Permissions')/);
-  await server.close();
-}, { ignore });
+const FORBIDDEN_COMMANDS = [
+  {
+    command: "evalsha",
+    names: "the command",
+    error: /Cannot receive from 'orders': NOPERM .*'evalsha'/,
+  },
+  // A script runs this command, and not every server reports which command it refused to a script.
+  {
+    command: "zcount",
+    names: "the command or the docs",
+    error: /Cannot receive from 'orders': .*(zcount|'Permissions')/,
+  },
+];
+for (const { command, names, error } of FORBIDDEN_COMMANDS) {
+  test(
+    `if ${command} is forbidden, receive() rejects with a fatal error that names ${names}`,
+    async () => {
+      const server = await RespClient.connect(broker().port);
+      const user = `no-${command}`;
+      await server.call("ACL", "SETUSER", user, "on", ">secret", "~*", "+@all", `-${command}`);
+      await assertFailsFatally(
+        redis(`redis://${user}:secret@127.0.0.1:${broker().port}?laravel=1`),
+        error,
+      );
+      await server.close();
+    },
+    { ignore },
+  );
+}
 
-test("a server in protected mode is a fatal error with the server's text", async () => {
+test("a server in protected mode causes a fatal error that quotes the server's reply", async () => {
   // Protected mode accepts loopback clients, so the test imitates the refusal.
   const denying = createServer((socket) => {
     socket.on("error", () => {}).resume();
@@ -229,7 +286,7 @@ test("a server in protected mode is a fatal error with the server's text", async
   });
   await new Promise<void>((resolve) => denying.listen(0, "127.0.0.1", resolve));
   const { port } = denying.address() as { port: number };
-  await refused(
+  await assertFailsFatally(
     redis(`redis://127.0.0.1:${port}`),
     /Cannot connect to Redis: DENIED .*protected mode/,
   );

@@ -1,5 +1,8 @@
 /**
- * Redis over TLS, and the errors of wrong TLS settings.
+ * Tests Redis over TLS, and the errors for wrong TLS settings (`transports/redis/connecting/`).
+ *
+ * The server accepts plain connections on `broker().port`, and TLS on that port plus `TLS_OFFSET`.
+ * A _front_ is a proxy between the client and the server.
  *
  * @module
  * @level short
@@ -37,62 +40,73 @@ const ignore = await absentRedis({ own: true }) || await absent("openssl", async
   certificates = await makeCertificates();
 });
 const broker = brokerOfFile(ignore, () => startRedis({ tls: certificates }));
-const run: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
+const testWithBroker: typeof test = (name, fn, options) => test(name, fn, { ...options, ignore });
 
-function url(): string {
+function tlsUrl(): string {
   return `rediss://127.0.0.1:${broker().port + TLS_OFFSET}`;
 }
 
 /** Returns the options that trust the test's certificate authority. */
-function trusting(): { readonly clientOptions: RedisOptions["clientOptions"] & object } {
+function trustTestCa(): { readonly clientOptions: RedisOptions["clientOptions"] & object } {
   return { clientOptions: { tls: { ca: certificates.ca } } };
 }
 
 testTransport(
-  secondary(run),
+  secondary(testWithBroker),
   "redis over TLS",
   () =>
     redisHarness({
-      broker: { ...broker(), url: url() },
+      broker: { ...broker(), url: tlsUrl() },
       layout: "zset",
-      options: trusting(),
+      options: trustTestCa(),
     }),
   quickFeatures("zset"),
 );
 
-test("a body of a megabyte comes whole over TLS, with either client", async () => {
+/** Publishes and consumes a body of about 1 MB, and asserts that it arrives unchanged. */
+async function assertLargeBodyArrives(options: RedisOptions): Promise<void> {
+  const text = "caf\u00e9 ".repeat(180_000);
+  const bq = new BabelQueue(redis(options), { queue: freshQueue(), onEvent: () => {} });
+  let received: unknown;
+  bq.handle(URN, (data) => received = data["text"]);
+  await bq.publish(URN, { text });
+  await bq.consume({ maxMessages: 1, waitMs: 20_000 });
+  assert.ok(
+    received === text,
+    `the text differs: sent ${text.length} characters, received ${String(received).length}`,
+  );
+  await bq.close();
+}
+
+test("a 1 MB body arrives unchanged over TLS with ioredis", async () => {
+  await assertLargeBodyArrives({ url: tlsUrl(), ...trustTestCa() });
+}, { ignore });
+
+test("a 1 MB body arrives unchanged over TLS with node-redis", async () => {
   const client = createClient({
-    url: url(),
+    url: tlsUrl(),
     maintNotifications: "disabled",
     socket: { tls: true, ca: certificates.ca },
   });
   client.on("error", () => {});
-  const text = "caf\u00e9 ".repeat(180_000);
-  for (const options of [{ url: url(), ...trusting() }, { client }] as RedisOptions[]) {
-    const bq = new BabelQueue(redis(options), { queue: freshQueue(), onEvent: () => {} });
-    let came: unknown;
-    bq.handle(URN, (data) => came = data["text"]);
-    await bq.publish(URN, { text });
-    await bq.consume({ maxMessages: 1, waitMs: 20_000 });
-    assert.equal(came === text, true);
-    await bq.close();
-  }
+  await assertLargeBodyArrives({ client } as RedisOptions);
   client.destroy();
 }, { ignore });
 
 test("a worker continues after its TLS connections were cut", async () => {
   const queue = freshQueue();
   const events: string[] = [];
-  const bq = new BabelQueue(redis({ url: url(), layout: "zset", ...trusting() }), {
+  const bq = new BabelQueue(redis({ url: tlsUrl(), layout: "zset", ...trustTestCa() }), {
     queue,
     onEvent: ({ type }) => events.push(type),
   });
   const handled: unknown[] = [];
   bq.handle(URN, ({ n }) => handled.push(n));
   const stop = new AbortController();
-  const work = bq.run({ signal: stop.signal });
+  const running = bq.run({ signal: stop.signal });
   await bq.publish(URN, { n: 1 });
   await eventually(() => handled.length === 1);
+
   const server = await RespClient.connect(broker().port);
   await server.call("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes");
   await server.close();
@@ -100,7 +114,7 @@ test("a worker continues after its TLS connections were cut", async () => {
   await bq.publish(URN, { n: 2 });
   await eventually(() => handled.includes(2));
   stop.abort();
-  await work;
+  await running;
   await bq.close();
 }, { ignore });
 
@@ -108,51 +122,65 @@ test("a worker recovers from a peer that never answers the TLS handshake", async
   await withFront(broker().port + TLS_OFFSET, async (front) => {
     const queue = freshQueue();
     const bq = new BabelQueue(
-      redis({ url: `rediss://127.0.0.1:${front.port}`, layout: "zset", ...trusting() }),
+      redis({ url: `rediss://127.0.0.1:${front.port}`, layout: "zset", ...trustTestCa() }),
       { queue, onEvent: () => {} },
     );
     const handled: unknown[] = [];
     bq.handle(URN, ({ n }) => handled.push(n));
     const stop = new AbortController();
-    const work = bq.run({ signal: stop.signal });
+    const running = bq.run({ signal: stop.signal });
     await bq.publish(URN, { n: 1 });
     await eventually(() => handled.length === 1);
-    const { came } = front;
+
+    // The worker is disconnected, and its next connection gets no reply.
+    const connectionsBefore = front.came;
     front.to = "silence";
     front.cut();
-    await eventually(() => front.came > came);
+    await eventually(() => front.came > connectionsBefore);
+
+    // Later connections reach the server again.
     front.to = broker().port + TLS_OFFSET;
     await bq.publish(URN, { n: 2 });
     await eventually(() => handled.includes(2));
     stop.abort();
-    await work;
+    await running;
     await bq.close();
   });
 }, { ignore });
 
-async function open(options: RedisOptions): Promise<void> {
+async function openAndClose(options: RedisOptions): Promise<void> {
   const transport = redis(options);
   await transport.open(context()).finally(() => transport.close());
 }
 
-test("an unknown authority or a wrong name is fatal, and the error names the option", async () => {
-  const expected = {
-    code: "connection",
-    fatal: true,
-    message: /not trusted.*clientOptions.tls.ca/,
-  };
-  await assert.rejects(open({ url: url() }), expected);
+const UNTRUSTED_CERTIFICATE_ERROR = {
+  code: "connection",
+  fatal: true,
+  message: /not trusted.*clientOptions.tls.ca/,
+};
+
+test("an unknown certificate authority causes a fatal error that names the option", async () => {
+  await assert.rejects(openAndClose({ url: tlsUrl() }), UNTRUSTED_CERTIFICATE_ERROR);
+}, { ignore });
+
+test("a certificate for another host causes a fatal error that names the option", async () => {
   const tls = { ca: certificates.ca, servername: "other.example" };
-  await assert.rejects(open({ url: url(), clientOptions: { tls } }), expected);
+  await assert.rejects(
+    openAndClose({ url: tlsUrl(), clientOptions: { tls } }),
+    UNTRUSTED_CERTIFICATE_ERROR,
+  );
 }, { ignore });
 
 test(
   "a scheme that does not match the port gives an error that names the other scheme",
   async () => {
     await Promise.all([
-      assert.rejects(open({ url: url().replace("rediss", "redis") }), /needs TLS, use rediss:/),
       assert.rejects(
-        open({ url: `rediss://127.0.0.1:${broker().port}` }),
+        openAndClose({ url: tlsUrl().replace("rediss", "redis") }),
+        /needs TLS, use rediss:/,
+      ),
+      assert.rejects(
+        openAndClose({ url: `rediss://127.0.0.1:${broker().port}` }),
         /not use TLS, so use redis:/,
       ),
     ]);
@@ -160,15 +188,17 @@ test(
   { ignore },
 );
 
-test("a peer that only closes the connection gets no advice to turn TLS off", async () => {
+test("if a peer only closes the connection, the error does not advise turning TLS off", async () => {
   const server = createServer((socket) => socket.destroy());
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const url = `rediss://127.0.0.1:${(server.address() as AddressInfo).port}`;
   try {
     for (const options of [{ url }, { cluster: [url] }]) {
-      await assert.rejects(open(options), ({ message }: Error) => {
-        assert.match(message, /check the host and port/);
-        return !message.includes("redis://");
+      await assert.rejects(openAndClose(options), ({ message }: Error) => {
+        const failure = `with ${JSON.stringify(options)}, the error is: ${message}`;
+        assert.match(message, /check the host and port/, failure);
+        assert.ok(!message.includes("redis://"), failure);
+        return true;
       });
     }
   } finally {
@@ -176,9 +206,9 @@ test("a peer that only closes the connection gets no advice to turn TLS off", as
   }
 });
 
-// On Deno the tests may reach only the address 127.0.0.1, and no name.
+// On Deno the tests may reach only the address 127.0.0.1, and no host name.
 test(
-  "a cluster works whose certificate has only the name in the URL",
+  "every cluster node is reachable if the certificate has only the URL's host name",
   () =>
     new QueueFixture().run(async (fixture) => {
       const { nodes, ca, tags, stop } = await startRedisCluster();
@@ -188,35 +218,40 @@ test(
       for (const tag of Object.values(tags)) {
         const queue = tag + freshQueue();
         await bq.publish(URN, {}, { queue });
-        assert.equal((await bq.size(queue)).ready, 1);
+        const { ready } = await bq.size(queue);
+        assert.equal(ready, 1, `'${queue}' has ${ready} ready messages`);
       }
     }),
   { ignore: ignore || "Deno" in globalThis },
 );
 
-test("the handshake names the host, or the name in the options", async () => {
-  const names: string[] = [];
-  const { cert, key, ca } = certificates;
-  const front = createTlsServer({
-    cert,
-    key,
-    SNICallback(name, done) {
-      names.push(name);
-      done(null, createSecureContext({ cert, key }));
-    },
-  }, (socket) => {
-    const server = connect(broker().port, "127.0.0.1");
-    socket.on("error", () => server.destroy()).pipe(server);
-    server.on("error", () => socket.destroy()).pipe(socket);
-  });
-  await new Promise<void>((resolve) => front.listen(0, "127.0.0.1", resolve));
-  const url = `rediss://localhost:${(front.address() as AddressInfo).port}`;
-  try {
-    await open({ url, clientOptions: { family: 4, tls: { ca } } });
-    const tls = { servername: "other.example", ca, checkServerIdentity: () => undefined };
-    await open({ url, clientOptions: { family: 4, tls } });
-  } finally {
-    await new Promise((resolve) => front.close(resolve));
-  }
-  assert.deepEqual([...new Set(names)], ["localhost", "other.example"]);
-}, { ignore: ignore || "Deno" in globalThis || "Bun" in globalThis });
+test(
+  "the TLS handshake sends the URL's host as the server name, unless `servername` is set",
+  async () => {
+    const serverNames: string[] = [];
+    const { cert, key, ca } = certificates;
+    const front = createTlsServer({
+      cert,
+      key,
+      SNICallback(name, done) {
+        serverNames.push(name);
+        done(null, createSecureContext({ cert, key }));
+      },
+    }, (socket) => {
+      const server = connect(broker().port, "127.0.0.1");
+      socket.on("error", () => server.destroy()).pipe(server);
+      server.on("error", () => socket.destroy()).pipe(socket);
+    });
+    await new Promise<void>((resolve) => front.listen(0, "127.0.0.1", resolve));
+    const url = `rediss://localhost:${(front.address() as AddressInfo).port}`;
+    try {
+      await openAndClose({ url, clientOptions: { family: 4, tls: { ca } } });
+      const tls = { servername: "other.example", ca, checkServerIdentity: () => undefined };
+      await openAndClose({ url, clientOptions: { family: 4, tls } });
+    } finally {
+      await new Promise((resolve) => front.close(resolve));
+    }
+    assert.deepEqual([...new Set(serverNames)], ["localhost", "other.example"]);
+  },
+  { ignore: ignore || "Deno" in globalThis || "Bun" in globalThis },
+);

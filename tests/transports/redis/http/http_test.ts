@@ -1,5 +1,8 @@
 /**
- * Publishes over HTTP to a real Redis, and compares the result with that of the TCP transport.
+ * Tests publishing to Redis over HTTP (`transports/redis/http/`).
+ *
+ * The _bridge_ is a local HTTP gateway in Upstash's format in front of a real Redis. It answers
+ * the next requests with the responses in `bridge.faults`, if any, and runs no command for them.
  *
  * @module
  * @level short
@@ -37,60 +40,72 @@ function httpTest(
   test(`Redis over HTTP: ${title}`, () => withBridge(broker().port, run), { ignore });
 }
 
-function over({ url, token }: Bridge, more: Partial<RedisHttpOptions> = {}): Transport {
-  return redisHttp({ url, credentials: { token }, ...more });
+function httpTransport(
+  { url, token }: Bridge,
+  overrides: Partial<RedisHttpOptions> = {},
+): Transport {
+  return redisHttp({ url, credentials: { token }, ...overrides });
 }
 
-httpTest("the client of Upstash works with the bridge", async (bridge, fixture) => {
-  const { url, token } = bridge;
-  const upstash = new Upstash({
-    url,
-    token,
-    enableAutoPipelining: false,
-    enableTelemetry: false,
-    responseEncoding: "base64",
-  });
-  await fixture.clientOn(over(bridge)).bq.publishRaw(fixture.queue, bytes("é😀"));
-  assert.deepEqual(await upstash.lrange(fixture.queue, 0, -1), ["é😀"]);
-  await assert.rejects(upstash.incr(fixture.queue), /WRONGTYPE/);
-});
+httpTest(
+  "Upstash's own client can read a published body and a Redis error through the bridge",
+  async (bridge, fixture) => {
+    const { url, token } = bridge;
+    const upstash = new Upstash({
+      url,
+      token,
+      enableAutoPipelining: false,
+      enableTelemetry: false,
+      responseEncoding: "base64",
+    });
+    await fixture.clientOn(httpTransport(bridge)).bq.publishRaw(fixture.queue, bytes("é😀"));
+    assert.deepEqual(await upstash.lrange(fixture.queue, 0, -1), ["é😀"]);
+    await assert.rejects(upstash.incr(fixture.queue), /WRONGTYPE/);
+  },
+);
 
 for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }] as const) {
-  const zset = options.layout === "zset";
-
-  httpTest(`${options.layout} has the keys, bytes and warnings of TCP`, async (bridge, fixture) => {
-    const write = async (transport: Transport) => {
-      const warnings: string[] = [];
-      await fixture.opened(transport, {
-        clock: fakeClock(),
-        emit: (event) => event.type === "warning" && warnings.push(event.code),
-      });
-      await bridge.redis.call("FLUSHALL");
-      const outcomes = await transport.publish("shop", [
-        { body: bytes(SAMPLE_BODY) },
-        { body: bytes(BODY_AFTER_ONE_ATTEMPT), headers: { tenant: "ž" } },
-        { body: bytes("\ufeff\0é😀\\") },
-        { body: bytes(BODY_AFTER_TWO_ATTEMPTS), delayMs: zset ? 1_500 : 0 },
-      ]);
-      assert.ok(outcomes.every(({ status }) => status === "confirmed"));
-      const keys = (await bridge.redis.list("KEYS", "*")).sort();
-      const values = await Promise.all(keys.map((key) => bridge.redis.call("DUMP", key)));
-      return { keys, values, warnings };
-    };
-    const http = await write(over(bridge, options));
-    assert.deepEqual(http, await write(redis({ url: broker().url, ...options })));
-    assert.deepEqual(
-      http.keys,
-      zset ? ["app:shop", "app:shop:delayed", "app:shop:notify"] : ["shop"],
-    );
-    assert.deepEqual(http.warnings, zset ? ["headersDropped", "uncountable"] : []);
-  });
+  const isZset = options.layout === "zset";
 
   httpTest(
-    `${options.layout}: a worker handles a batch of one request in order`,
+    `${options.layout}: publish() produces the same keys, bytes and warnings as over TCP`,
+    async (bridge, fixture) => {
+      const publishAndDump = async (transport: Transport) => {
+        const warnings: string[] = [];
+        await fixture.opened(transport, {
+          clock: fakeClock(),
+          emit: (event) => {
+            if (event.type === "warning") warnings.push(event.code);
+          },
+        });
+        await bridge.redis.call("FLUSHALL");
+        const outcomes = await transport.publish("shop", [
+          { body: bytes(SAMPLE_BODY) },
+          { body: bytes(BODY_AFTER_ONE_ATTEMPT), headers: { tenant: "ž" } },
+          { body: bytes("\ufeff\0é😀\\") },
+          { body: bytes(BODY_AFTER_TWO_ATTEMPTS), delayMs: isZset ? 1_500 : 0 },
+        ]);
+        assert.deepEqual(outcomes.filter(({ status }) => status !== "confirmed"), []);
+        const keys = (await bridge.redis.list("KEYS", "*")).sort();
+        const values = await Promise.all(keys.map((key) => bridge.redis.call("DUMP", key)));
+        return { keys, values, warnings };
+      };
+      const http = await publishAndDump(httpTransport(bridge, options));
+      assert.deepEqual(http, await publishAndDump(redis({ url: broker().url, ...options })));
+      assert.deepEqual(
+        http.keys,
+        isZset ? ["app:shop", "app:shop:delayed", "app:shop:notify"] : ["shop"],
+      );
+      // The zset layout cannot store the second message's headers, or count the third's attempts.
+      assert.deepEqual(http.warnings, isZset ? ["headersDropped", "uncountable"] : []);
+    },
+  );
+
+  httpTest(
+    `${options.layout}: publishMany() sends one request, and a worker handles the messages in order`,
     async (bridge, fixture) => {
       const numbers = Array.from({ length: 50 }, (_, n) => n);
-      const producer = fixture.clientOn(over(bridge, options)).bq;
+      const producer = fixture.clientOn(httpTransport(bridge, options)).bq;
       await producer.publishMany(numbers.map((n) => ({ message: SAMPLE_URN, data: { n } })));
       assert.equal(bridge.commands.length, 1);
       const handled: unknown[] = [];
@@ -101,82 +116,119 @@ for (const options of [{ layout: "legacy" }, { layout: "zset", prefix: "app:" }]
   );
 }
 
-httpTest("a body that is not UTF-8 fails alone", async (bridge, fixture) => {
-  const transport = await fixture.opened(over(bridge));
-  const messages = [bytes(SAMPLE_BODY), Uint8Array.of(0xff), bytes(BODY_AFTER_ONE_ATTEMPT)].map((
-    body,
-  ) => ({ body }));
-  const outcomes = await transport.publish(fixture.queue, messages);
-  assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
-  assert.deepEqual(await bridge.redis.list("LRANGE", fixture.queue, 0, -1), [
-    SAMPLE_BODY,
-    BODY_AFTER_ONE_ATTEMPT,
-  ]);
+httpTest(
+  "a body that is not UTF-8 fails, and the rest of its batch is published",
+  async (bridge, fixture) => {
+    const transport = await fixture.opened(httpTransport(bridge));
+    const bodies = [bytes(SAMPLE_BODY), Uint8Array.of(0xff), bytes(BODY_AFTER_ONE_ATTEMPT)];
+    const messages = bodies.map((body) => ({ body }));
+    const outcomes = await transport.publish(fixture.queue, messages);
+    assert.deepEqual(outcomes.map(({ status }) => status), ["confirmed", "failed", "confirmed"]);
+    assert.deepEqual(await bridge.redis.list("LRANGE", fixture.queue, 0, -1), [
+      SAMPLE_BODY,
+      BODY_AFTER_ONE_ATTEMPT,
+    ]);
+  },
+);
+
+const FAILED_RESPONSES = [
+  { status: 502, body: "Bad Gateway", code: "publish_uncertain" },
+  { status: 200, body: "<html>a login page</html>", code: "publish_uncertain" },
+  { status: 404, body: "", code: "publish_failed" },
+  { status: 301, body: "", code: "publish_failed" },
+  { status: 400, body: '{"error":"ERR max requests limit exceeded"}', code: "publish_failed" },
+  { status: 400, body: '{"error":"NOPERM this user has no permissions"}', code: "connection" },
+];
+
+httpTest(
+  "publish() maps each failed response to an error code, and retries only a 429",
+  async (bridge, fixture) => {
+    const { bq } = fixture.clientOn(httpTransport(bridge));
+    for (const { status, body, code } of FAILED_RESPONSES) {
+      bridge.faults.push(new Response(body, { status }));
+      await assert.rejects(
+        bq.publish(SAMPLE_URN, {}),
+        { code },
+        `the response ${status} '${body}' must cause '${code}'`,
+      );
+    }
+
+    // The same client still works, and only the throttled publish reaches the queue.
+    bridge.faults.push(new Response("", { status: 429 }), new Response("", { status: 429 }));
+    await bq.publish(SAMPLE_URN, {});
+    assert.equal(await bridge.redis.call("LLEN", fixture.queue), 1);
+  },
+);
+
+httpTest(
+  "publish() fails with Redis's error if the queue's key is not a list",
+  async (bridge, fixture) => {
+    const { bq } = fixture.clientOn(httpTransport(bridge));
+    await bridge.redis.call("SET", fixture.queue, "text");
+    await assert.rejects(bq.publish(SAMPLE_URN, {}), {
+      code: "publish_failed",
+      message: /WRONGTYPE/,
+    });
+  },
+);
+
+httpTest("publish() rejects a delay on the default layout", async (bridge, fixture) => {
+  const { bq } = fixture.clientOn(httpTransport(bridge));
+  await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 1 }), { code: "unsupported" });
 });
 
-httpTest("each answer has its outcome, and only throttling is retried", async (bridge, fixture) => {
-  const { bq } = fixture.clientOn(over(bridge));
-  const answers = [
-    [502, "Bad Gateway", "publish_uncertain"],
-    [200, "<html>a login page</html>", "publish_uncertain"],
-    [404, "", "publish_failed"],
-    [301, "", "publish_failed"],
-    [400, '{"error":"ERR max requests limit exceeded"}', "publish_failed"],
-    [400, '{"error":"NOPERM this user has no permissions"}', "connection"],
-  ] as const;
-  for (const [status, body, code] of answers) {
-    bridge.faults.push(new Response(body, { status }));
-    await assert.rejects(bq.publish(SAMPLE_URN, {}), { code }, `${status} ${body}`);
-  }
-  bridge.faults.push(new Response("", { status: 429 }), new Response("", { status: 429 }));
-  await bq.publish(SAMPLE_URN, {});
-  assert.equal(await bridge.redis.call("LLEN", fixture.queue), 1);
-  await bridge.redis.call("SET", fixture.queue, "text");
-  await assert.rejects(bq.publish(SAMPLE_URN, {}), {
-    code: "publish_failed",
-    message: /WRONGTYPE/,
-  });
-  await assert.rejects(bq.publish(SAMPLE_URN, {}, { delayMs: 1 }), { code: "unsupported" });
+httpTest("run() rejects, and suggests the TCP transport", async (bridge, fixture) => {
+  const { bq } = fixture.clientOn(httpTransport(bridge));
   await assert.rejects(
     bq.run(),
     /'@bq\/redis\/http' can only publish; to run a worker, use '@bq\/redis'/,
   );
 });
 
-httpTest("a function follows a rotated token, and a fixed token fails", async (bridge, fixture) => {
-  let calls = 0;
-  const credentials = () => ++calls === 2 ? Promise.reject(new Error("vault down")) : bridge;
-  const rotating = fixture.clientOn(over(bridge, { credentials })).bq;
-  const fixed = fixture.clientOn(over(bridge)).bq;
-  await rotating.publish(SAMPLE_URN, {});
-  bridge.token = "second-token";
-  await rotating.publish(SAMPLE_URN, {});
-  await assert.rejects(fixed.publish(SAMPLE_URN, {}), {
-    fatal: true,
-    message: /401: check the token/,
-  });
-  assert.deepEqual([calls, bridge.commands.length], [3, 2]);
-});
+httpTest(
+  "after a token rotation, a `credentials` function still works and a fixed token fails",
+  async (bridge, fixture) => {
+    let calls = 0;
+    const credentials = () => {
+      calls++;
+      // The bridge serves as the credentials, because it has the current `token`.
+      return calls === 2 ? Promise.reject(new Error("vault down")) : bridge;
+    };
+    const rotating = fixture.clientOn(httpTransport(bridge, { credentials })).bq;
+    const fixed = fixture.clientOn(httpTransport(bridge)).bq;
+    await rotating.publish(SAMPLE_URN, {});
 
-test("Redis over HTTP: a wrong option is refused, and the error contains no secret", () => {
-  const valid = { url: "https://host", credentials: { token: "hunter2" } };
-  const mistakes = [
-    { url: undefined },
-    { url: "rediss://default:hunter2@host" },
-    { url: "https://default:hunter2@host" },
-    { credentials: undefined },
-    { credentials: "hunter2" },
-    { credentials: { token: "hunter2\nx" } },
-    { prefix: "app:" },
-  ];
-  for (const mistake of mistakes) {
+    bridge.token = "second-token";
+    await rotating.publish(SAMPLE_URN, {});
+    await assert.rejects(fixed.publish(SAMPLE_URN, {}), {
+      fatal: true,
+      message: /401: check the token/,
+    });
+    // The function is called for each of the two publishes, and once more after it failed.
+    assert.equal(calls, 3);
+    assert.equal(bridge.commands.length, 2);
+  },
+);
+
+const INVALID_OPTIONS = [
+  { what: "a missing URL", mistake: { url: undefined } },
+  { what: "a rediss:// URL", mistake: { url: "rediss://default:hunter2@host" } },
+  { what: "a URL with a login", mistake: { url: "https://default:hunter2@host" } },
+  { what: "missing credentials", mistake: { credentials: undefined } },
+  { what: "credentials that are a string", mistake: { credentials: "hunter2" } },
+  { what: "a token with a line break", mistake: { credentials: { token: "hunter2\nx" } } },
+  { what: "a prefix without the zset layout", mistake: { prefix: "app:" } },
+];
+for (const { what, mistake } of INVALID_OPTIONS) {
+  test(`Redis over HTTP: the error for ${what} names the option, but not the secret`, () => {
+    const valid = { url: "https://host", credentials: { token: "hunter2" } };
     const message = new RegExp(`^(?!.*hunter2).*'${Object.keys(mistake)}'`);
     assert.throws(() => redisHttp({ ...valid, ...mistake } as never), {
       code: "invalid_option",
       message,
     });
-  }
-});
+  });
+}
 
 httpTest("requests that are throttled together share one backoff", async (bridge) => {
   const clock = fakeClock();
@@ -193,15 +245,24 @@ httpTest("requests that are throttled together share one backoff", async (bridge
     );
   }));
   assert.equal(connection.up, false);
+  // This is long enough for the first backoff, but not for the eighth in a row.
   await clock.advance(100);
   assert.equal(connection.up, true);
 });
 
-httpTest("a gateway without a route is an outage for the outbox", async (bridge, fixture) => {
-  const { bq } = fixture.clientOn(over(bridge));
-  for (const status of [302, 404, 405, 413]) {
-    bridge.faults.push(new Response("", { status }));
-    const error = await bq.publish(SAMPLE_URN, {}).catch((error) => error);
-    assert.equal(classifyFailure(error, true) === "outage", status !== 413, `${status}`);
-  }
-});
+httpTest(
+  "the outbox treats a missing route (302, 404, 405) as an outage, but not a 413",
+  async (bridge, fixture) => {
+    const { bq } = fixture.clientOn(httpTransport(bridge));
+    for (const status of [302, 404, 405, 413]) {
+      bridge.faults.push(new Response("", { status }));
+      const error = await bq.publish(SAMPLE_URN, {}).catch((error) => error);
+      const kind = classifyFailure(error, true);
+      assert.equal(
+        kind === "outage",
+        status !== 413,
+        `status ${status} is classified as '${kind}'`,
+      );
+    }
+  },
+);

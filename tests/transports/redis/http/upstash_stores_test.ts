@@ -1,5 +1,9 @@
 /**
- * The stores of idempotency and rate limits on Upstash's client, with a new client for each pushed message.
+ * Tests the Redis stores for idempotency and rate limits on Upstash's HTTP client
+ * (`redis_store.ts` in `features/idempotency/` and `features/rate_limit/`).
+ *
+ * Each message is pushed to a new client, as in a serverless function, so the clients share state
+ * only through Redis. The _bridge_ is a local HTTP gateway in Upstash's format.
  *
  * @module
  * @level short
@@ -20,12 +24,15 @@ const URN = "urn:babel:contacts:sync";
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis({ own: true }));
 
-function bodyOf(data: { throttled?: true } = {}): string {
+function newBody(data: { throttled?: true } = {}): string {
   return EnvelopeCodec.encode(EnvelopeCodec.make(URN, data, { queue: "contacts" }));
 }
 
-/** Pushes each body to a client of its own, under a shared limit of two starts. */
-async function push({ url, token }: Bridge, bodies: readonly string[]): Promise<object> {
+/** Pushes each body to a new client. The clients share a rate limit of two handler runs. */
+async function pushToNewClients(
+  { url, token }: Bridge,
+  bodies: readonly string[],
+): Promise<object> {
   const queue = crypto.randomUUID();
   const statuses: string[] = [];
   let runs = 0;
@@ -53,17 +60,28 @@ async function push({ url, token }: Bridge, bodies: readonly string[]): Promise<
   return { runs, statuses };
 }
 
-const repeated = bodyOf();
-for (
-  const [shared, bodies, expected] of [
-    ["handled ids", [repeated, repeated], { runs: 1, statuses: ["done", "done"] }],
-    ["a limit", [bodyOf(), bodyOf(), bodyOf()], { runs: 2, statuses: ["done", "done", "retry"] }],
-    ["a pause", [bodyOf({ throttled: true }), bodyOf()], { runs: 1, statuses: ["retry", "retry"] }],
-  ] as const
-) {
-  test(`requests share ${shared} through Upstash's client`, async () => {
+const duplicate = newBody();
+const CASES = [
+  {
+    result: "skips a message that another client has handled",
+    bodies: [duplicate, duplicate],
+    expected: { runs: 1, statuses: ["done", "done"] },
+  },
+  {
+    result: "defers a message after other clients have used up the rate limit",
+    bodies: [newBody(), newBody(), newBody()],
+    expected: { runs: 2, statuses: ["done", "done", "retry"] },
+  },
+  {
+    result: "defers a message after another client's handler threw RateLimitError",
+    bodies: [newBody({ throttled: true }), newBody()],
+    expected: { runs: 1, statuses: ["retry", "retry"] },
+  },
+];
+for (const { result, bodies, expected } of CASES) {
+  test(`with stores on Upstash, a client ${result}`, async () => {
     await withBridge(broker().port, async (bridge) => {
-      assert.deepEqual(await push(bridge, bodies), expected);
+      assert.deepEqual(await pushToNewClients(bridge, bodies), expected);
     });
   }, { ignore });
 }

@@ -1,5 +1,9 @@
 /**
- * The warning about headers that a layout drops.
+ * Tests the warnings about headers and keys that Redis cannot store
+ * (`transports/redis/publisher.ts` and `runtime/publish/publish_warnings.ts`).
+ *
+ * The zset layout stores no headers. The legacy layout wraps the headers and the body in JSON,
+ * which works only for a UTF-8 body.
  *
  * @module
  * @level short
@@ -17,28 +21,43 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const URN = "urn:babel:orders:created";
 
-for (const layout of ["zset", "legacy"] as const) {
-  const what = layout === "zset" ? "are dropped with one warning" : "travel without a warning";
+const LAYOUTS = [
+  {
+    layout: "zset",
+    result: "drops headers, and warns once",
+    expectedNames: ["", "", "", ""],
+    warningCount: 1,
+  },
+  {
+    layout: "legacy",
+    result: "delivers headers without a warning",
+    expectedNames: ["", "tenant", "tenant", "tenant"],
+    warningCount: 0,
+  },
+] as const;
+for (const { layout, result, expectedNames, warningCount } of LAYOUTS) {
   // Contract: C305, G8, G8a, R5.
-  test(`headers ${what}, ${layout}`, async () => {
+  test(`the ${layout} layout ${result}`, async () => {
     const seen = recorder();
     const bq = new BabelQueue(redis({ url: broker().url, layout }), {
       queue: freshQueue(),
       deadLetter: true,
       onEvent: seen,
     });
-    const came: string[] = [];
-    bq.handle(URN, (_, { headers }) => came.push(Object.keys(headers).join()));
+    const headerNames: string[] = [];
+    bq.handle(URN, (_, { headers }) => headerNames.push(Object.keys(headers).join()));
+
+    // Both layouts ignore a header with an empty name, without a warning.
     await bq.publish(URN, {}, { headers: { "": "blank" } });
     assert.deepEqual(seen.of("warning"), []);
+
     for (let n = 0; n < 3; n++) await bq.publish(URN, {}, { headers: { tenant: "7" } });
     await bq.consume({ maxMessages: 4 });
-    const dropped = layout === "zset";
-    assert.deepEqual(came, dropped ? ["", "", "", ""] : ["", "tenant", "tenant", "tenant"]);
+    assert.deepEqual(headerNames, expectedNames);
     const warnings = seen.of("warning").map(({ code, message }) => `${code}: ${message}`);
-    assert.equal(warnings.length, dropped ? 1 : 0);
-    if (dropped) {
-      assert.match(warnings[0]!, /headersDropped: the headers of a message published to 'q-/);
+    assert.equal(warnings.length, warningCount, `the warnings are ${JSON.stringify(warnings)}`);
+    for (const warning of warnings) {
+      assert.match(warning, /headersDropped: the headers of a message published to 'q-/);
     }
     await bq.close();
   }, { ignore });
@@ -53,7 +72,8 @@ test(
       const body = Uint8Array.of(0x7b, 0xff);
       await bq.publishRaw(fixture.queue, body);
       assert.deepEqual(seen.of("warning"), []);
-      for (const _ of [1, 2]) {
+
+      for (let n = 0; n < 2; n++) {
         await bq.publishRaw(fixture.queue, body, { headers: { tenant: "7" } });
       }
       assert.deepEqual(seen.of("warning").map(({ code }) => code), ["headersDropped"]);
@@ -65,7 +85,7 @@ test(
 );
 
 test(
-  "a key, for which Redis has no place, is dropped with a warning",
+  "publish() drops a message's `key` with a warning, because Redis cannot store it",
   () =>
     new QueueFixture().run(async (fixture) => {
       const { bq, seen } = fixture.clientOn(redis(broker().url));

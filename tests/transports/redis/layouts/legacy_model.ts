@@ -1,5 +1,8 @@
 /**
- * The legacy layout as it is meant: lists and a map. Members are Latin-1 text.
+ * An in-memory model of the legacy layout (`transports/redis/layouts/legacy.ts`), which `play.ts`
+ * compares with a real server.
+ *
+ * A reservation's _member_ is `token:value`. Values are Latin-1 text, and times are in seconds.
  *
  * @module
  */
@@ -8,28 +11,31 @@ import assert from "node:assert/strict";
 import { RETRY_AFTER } from "./model.ts";
 import type { KeyState, Scored } from "../fixture.ts";
 
-/** One queue. */
+/** The expected state of one queue. Settling returns false if the reservation no longer exists. */
 export class LegacyModel {
   readonly ready: string[] = [];
   readonly processing: string[] = [];
-  /** By `token:raw`. */
+  /** When each lease expires, by member. */
   readonly deadlines: Map<string, number> = new Map();
   readonly dead: string[] = [];
-  readonly #batch: number;
+  readonly #migrationBatchSize: number;
 
   constructor(migrationBatchSize: number) {
-    this.#batch = migrationBatchSize;
+    this.#migrationBatchSize = migrationBatchSize;
   }
 
   push(body: string): void {
     this.ready.push(body);
   }
 
+  /** Requeues messages whose leases have expired. A negative batch size means no limit. */
   sweep(now: number): void {
     const due = sorted(this.deadlines).filter(([, score]) => score <= Math.floor(now));
-    for (const [member] of this.#batch < 0 ? due : due.slice(0, this.#batch)) {
+    for (
+      const [member] of this.#migrationBatchSize < 0 ? due : due.slice(0, this.#migrationBatchSize)
+    ) {
       this.deadlines.delete(member);
-      if (this.#end(member, "first")) this.ready.push(rawOf(member));
+      if (this.#removeFromProcessing(member, "first")) this.ready.push(storedValueOf(member));
     }
   }
 
@@ -38,16 +44,19 @@ export class LegacyModel {
     return this.ready.length === 0 && ![...this.deadlines.values()].some((score) => score <= now);
   }
 
-  /** Takes one job with a token of another worker's; `member` is what it took, or null. */
+  /** Records a reserve by the third worker. `member` is null if that worker found no job. */
   reserveForeign(now: number, member: string | null): void {
     const job = this.ready.shift();
     if (job === undefined || member === null) return assert.equal(member, job ?? null);
-    assert.equal(rawOf(member), job);
+    assert.equal(storedValueOf(member), job);
     this.processing.push(job);
     this.deadlines.set(member, now + RETRY_AFTER);
   }
 
-  /** Takes up to `max` jobs; the tokens are those of the members that are new, in their order. */
+  /**
+   * Reserves up to `max` jobs. The model takes their tokens from the new members in `actual`, the
+   * server's deadlines. The test's tokens count up, so sorting puts them in the order of the jobs.
+   */
   reserve(
     max: number,
     now: number,
@@ -56,20 +65,28 @@ export class LegacyModel {
     const jobs = this.ready.splice(0, max);
     const members = actual.map(({ member }) => member)
       .filter((member) => !this.deadlines.has(member)).sort();
-    assert.equal(members.length, jobs.length, "a new member for every job");
-    return jobs.map((job, at) => {
-      const member = members[at]!;
-      assert.equal(rawOf(member), job, "the member of the job");
+    assert.equal(
+      members.length,
+      jobs.length,
+      `the server has ${members.length} new members for ${jobs.length} jobs`,
+    );
+    return jobs.map((job, index) => {
+      const member = members[index]!;
+      assert.equal(
+        storedValueOf(member),
+        job,
+        `the member '${member}' does not belong to the job '${job}'`,
+      );
       this.processing.push(job);
       this.deadlines.set(member, Math.floor(now) + RETRY_AFTER);
       return [job, member];
     });
   }
 
-  /** Of identical values the one that was reserved last ends; other programs end the first. */
+  /** Among identical values, this library removes the last, and other SDKs remove the first. */
   ack(member: string, which: "first" | "last" = "last"): boolean {
     if (!this.deadlines.delete(member)) return false;
-    this.#end(member, which);
+    this.#removeFromProcessing(member, which);
     return true;
   }
 
@@ -79,7 +96,7 @@ export class LegacyModel {
     return true;
   }
 
-  /** Every release of this layout is gated. */
+  /** On this layout, other SDKs also requeue a message only if its reservation still exists. */
   releaseForeign(member: string, payload: string): void {
     if (this.ack(member, "first")) this.ready.push(payload);
   }
@@ -93,12 +110,12 @@ export class LegacyModel {
   extend(member: string, now: number): number | null {
     const score = this.deadlines.get(member);
     if (score === undefined) return null;
-    const later = Math.max(score, Math.floor(now) + RETRY_AFTER);
-    this.deadlines.set(member, later);
-    return later;
+    const deadline = Math.max(score, Math.floor(now) + RETRY_AFTER);
+    this.deadlines.set(member, deadline);
+    return deadline;
   }
 
-  /** Fails unless the keys are what they should be. */
+  /** Asserts that the server's keys and dead letters match the model. */
   check(actual: Required<KeyState>, dead: readonly string[]): void {
     assert.deepEqual(
       {
@@ -116,18 +133,22 @@ export class LegacyModel {
     );
   }
 
-  #end(member: string, which: "first" | "last"): boolean {
-    const raw = rawOf(member);
-    const at = which === "first" ? this.processing.indexOf(raw) : this.processing.lastIndexOf(raw);
-    if (at >= 0) this.processing.splice(at, 1);
-    return at >= 0;
+  #removeFromProcessing(member: string, which: "first" | "last"): boolean {
+    const value = storedValueOf(member);
+    const index = which === "first"
+      ? this.processing.indexOf(value)
+      : this.processing.lastIndexOf(value);
+    if (index >= 0) this.processing.splice(index, 1);
+    return index >= 0;
   }
 }
 
-function rawOf(member: string): string {
+/** Removes the 32-character token and the colon from a member. */
+function storedValueOf(member: string): string {
   return member.slice(33);
 }
 
+/** Orders entries as a Redis sorted set does: by score, and then by member. */
 function sorted(set: ReadonlyMap<string, number>): [string, number][] {
   return [...set].sort(([left, leftScore], [right, rightScore]) =>
     leftScore - rightScore || (left < right ? -1 : 1)

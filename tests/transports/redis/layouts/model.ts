@@ -1,5 +1,8 @@
 /**
- * The shared parts of the model-based tests.
+ * Generates the inputs of `model_test.ts`, and defines what `play.ts` and the models share.
+ *
+ * A _history_ is a random sequence of steps on one queue. Two workers use this library, and an
+ * optional _third worker_ behaves like another SDK.
  *
  * @module
  */
@@ -11,10 +14,21 @@ import type { Fixture } from "../fixture.ts";
 /** Seconds that a reservation lasts in a history. */
 export const RETRY_AFTER = 10;
 
-/** The settlements of a history. */
-export type How = "ack" | "retry" | "return" | "deadLetter";
+/** The ways in which a history can settle a delivery. */
+export type SettlementKind = "ack" | "retry" | "return" | "deadLetter";
 
-/** One step of a history. It picks its delivery when it runs. */
+/**
+ * One step of a history. `which` is an index into the worker's unsettled deliveries at the time
+ * when the step runs.
+ *
+ * - `push` and `delay` publish a message, without or with a delay.
+ * - `clock` moves one worker's clock `by` seconds, possibly backwards.
+ * - `work` settles some deliveries, and reserves up to `max` messages.
+ * - `extend` extends a lease.
+ * - `twice` tries to acknowledge and extend a delivery that is already settled.
+ * - `crash` makes a worker forget its unsettled deliveries.
+ * - `stock` is an action of the third worker.
+ */
 export type Step =
   | { readonly do: "push"; readonly kind: "canonical" | "short" | "poison" | "again" }
   | { readonly do: "delay"; readonly delayMs: number }
@@ -23,7 +37,7 @@ export type Step =
     readonly do: "work";
     readonly worker: number;
     readonly max: number;
-    readonly settles: readonly Choice[];
+    readonly settles: readonly SettleChoice[];
   }
   | { readonly do: "extend"; readonly worker: number; readonly which: number }
   | { readonly do: "twice"; readonly worker: number }
@@ -31,9 +45,9 @@ export type Step =
   | { readonly do: "stock"; readonly verb: "pop" | "ack" | "release"; readonly which: number };
 
 /** Which of a worker's deliveries is settled, and how. */
-export interface Choice {
+export interface SettleChoice {
   readonly which: number;
-  readonly how: How;
+  readonly how: SettlementKind;
   readonly delayMs: number;
 }
 
@@ -41,7 +55,7 @@ export interface Choice {
 export interface History {
   readonly steps: readonly Step[];
   readonly migrationBatchSize: number;
-  /** Lead of the second worker's clock, in seconds. */
+  /** How far the second worker's clock is ahead, in seconds. */
   readonly skew: number;
 }
 
@@ -49,19 +63,19 @@ const worker = fc.nat({ max: 1 });
 const which = fc.nat({ max: 9 });
 const choice = fc.record({
   which,
-  how: fc.constantFrom<How>("ack", "ack", "retry", "return", "deadLetter"),
+  how: fc.constantFrom<SettlementKind>("ack", "ack", "retry", "return", "deadLetter"),
   delayMs: fc.constantFrom(0, 0, 400, 3_000),
 });
 
-/** Histories; `stock` lets a third worker do what Laravel's own scripts do, and leaves poison out. */
-export function histories(stock: boolean, delays: boolean): fc.Arbitrary<History> {
-  const kinds = stock
+/** Generates histories. Those with a third worker contain no poison messages. */
+export function histories(hasThirdWorker: boolean, hasDelays: boolean): fc.Arbitrary<History> {
+  const kinds = hasThirdWorker
     ? fc.constantFrom("canonical", "short", "again")
     : fc.constantFrom("canonical", "canonical", "short", "poison", "again");
   const push = fc.record({ do: fc.constant("push"), kind: kinds });
   const step = fc.oneof(
     { weight: 4, arbitrary: push },
-    ...(delays
+    ...(hasDelays
       ? [{
         weight: 2,
         arbitrary: fc.record({ do: fc.constant("delay"), delayMs: fc.nat({ max: 4_000 }) }),
@@ -87,7 +101,7 @@ export function histories(stock: boolean, delays: boolean): fc.Arbitrary<History
     { weight: 1, arbitrary: fc.record({ do: fc.constant("extend"), worker, which }) },
     { weight: 1, arbitrary: fc.record({ do: fc.constant("twice"), worker }) },
     { weight: 1, arbitrary: fc.record({ do: fc.constant("crash"), worker }) },
-    ...(stock
+    ...(hasThirdWorker
       ? [{
         weight: 3,
         arbitrary: fc.record({
@@ -108,23 +122,23 @@ export function histories(stock: boolean, delays: boolean): fc.Arbitrary<History
 /** An unsettled delivery. */
 export interface ReservedDelivery {
   readonly delivery: Delivery;
-  /** The member that stands for it. */
+  /** The sorted-set member that records its reservation. */
   readonly member: string;
 }
 
 /** A worker of a history. */
-export interface Hand {
+export interface WorkerState {
   readonly fixture: Fixture;
   reserved: ReservedDelivery[];
-  /** The last one that was settled. */
-  last: Delivery | undefined;
+  /** The delivery that this worker settled most recently. */
+  lastSettled: Delivery | undefined;
 }
 
-/** Makes and records the bodies of a history. */
+/** Creates and records the bodies of a history. */
 export class Bodies {
   readonly pushed: string[] = [];
 
-  /** The next body of a kind. */
+  /** Returns the next body. The kind `again` repeats an earlier body, if there is one. */
   next(kind: "canonical" | "short" | "poison" | "again"): string {
     const number = this.pushed.length;
     const body = kind === "again" && number > 0
@@ -132,7 +146,7 @@ export class Bodies {
       : kind === "poison"
       ? `not json ${number}`
       : kind === "short"
-      // Its end is not canonical, so that cjson counts it.
+      // `attempts` is not the last field, so the zset script must increment it with cjson.
       ? `{"attempts":0,"job":"urn:a:b:m${number}"}`
       : `{"job":"urn:a:b:m${number}","data":{"n":${number}},"attempts":0}`;
     this.pushed.push(body);
@@ -140,17 +154,17 @@ export class Bodies {
   }
 }
 
-/** Returns true when the zset script cannot count a body. */
+/** Returns true when the zset script cannot increment a body's `attempts`. */
 export function isPoison(body: string): boolean {
   return body.startsWith("not json");
 }
 
-/** Returns the identity of a body, without its count. */
+/** Returns a value that identifies a message, whatever its `attempts`. */
 export function identityOf(body: string): string {
   return isPoison(body) ? body : JSON.parse(body).job;
 }
 
-/** Deliveries counted in a body. */
+/** Returns the number of deliveries that a body records. */
 export function attemptsOf(body: string): number {
   return JSON.parse(body).attempts;
 }

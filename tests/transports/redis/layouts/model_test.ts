@@ -1,8 +1,12 @@
 /**
- * Random histories of one queue, each step checked against a model: two workers with clocks of
- * their own, batches, settles that travel with a reserve, extensions, crashes, duplicates, and in
- * some a third worker: one that does what Laravel's own scripts do, or Laravel itself, or the
- * Python SDK. Contract: R68.
+ * Tests both queue layouts (`transports/redis/layouts/` and `lua/`) against in-memory models.
+ *
+ * A _history_ is a random sequence of steps on one queue (`model.ts`). Two workers with separate
+ * clocks reserve batches, settle in the same call as a reserve, extend leases, crash and receive
+ * duplicates. After each step, the server's keys must match the model (`play.ts`).
+ *
+ * Some histories add a _third worker_: an imitation of Laravel's scripts, real Laravel, or the
+ * Python SDK. The last two are _peers_, which run in separate processes. Contract: R68.
  *
  * @module
  * @level short
@@ -29,72 +33,71 @@ import type { Peer } from "../../../fixtures/interop/peer.ts";
 import { absentPython, startPython } from "../../../fixtures/interop/python.ts";
 import { Fixture } from "../fixture.ts";
 import { histories, type History, RETRY_AFTER } from "./model.ts";
-import { Play } from "./play.ts";
+import { HistoryPlayer } from "./play.ts";
 import { StockWorker } from "../stock_laravel.ts";
 import { PeerWorker, type ThirdWorker } from "../third_worker.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
-/** Histories of each kind. */
+/** The number of histories in a test without a peer. */
 const RUNS = Number(environment("BQ_MODEL_RUNS") ?? (IS_SHORT_RUN ? 80 : 400));
-/** Histories with a real worker of another implementation beside ours. */
+/** The number of histories in a test with a peer. */
 const PEER_RUNS = Number(environment("BQ_MODEL_PEER_RUNS") ?? (IS_SHORT_RUN ? 20 : 100));
 const NOW = 1_760_000_000;
 
-/** The setting of a group of histories. */
-interface Beside {
+/** How one test runs its histories. */
+interface Setup {
   /** Number of histories. */
   readonly runs: number;
-  /** True when a third worker takes part. */
-  readonly third: boolean;
-  /** True when some histories limit the migration. */
-  readonly limits: boolean;
+  readonly hasThirdWorker: boolean;
+  /** Whether a history may set `migrationBatchSize`. Otherwise it is -1, which means no limit. */
+  readonly canLimitMigration: boolean;
   /** Start time of the clocks, in seconds. */
   now(): number;
-  /** The third one, on a queue. */
-  worker(fixture: Fixture, history: History): ThirdWorker;
+  createThirdWorker(fixture: Fixture, history: History): ThirdWorker;
 }
 
-const ALONE: Beside = {
+const WITHOUT_THIRD_WORKER: Setup = {
   runs: RUNS,
-  third: false,
-  limits: true,
+  hasThirdWorker: false,
+  canLimitMigration: true,
   now: () => NOW,
-  worker: (fixture, { migrationBatchSize }) => new StockWorker(fixture, migrationBatchSize),
+  createThirdWorker: (fixture, { migrationBatchSize }) =>
+    new StockWorker(fixture, migrationBatchSize),
 };
-const STOCK: Beside = { ...ALONE, third: true };
+const WITH_LARAVEL_SCRIPTS: Setup = { ...WITHOUT_THIRD_WORKER, hasThirdWorker: true };
 
-/** A real worker: its clock is the machine's, and it migrates everything that is due. */
-function beside(peer: () => Peer, recounts: boolean): Beside {
+/** A peer uses the machine's clock, and always migrates every message that is due. */
+function withPeer(peer: () => Peer, { recountsOnRelease }: { recountsOnRelease: boolean }): Setup {
   return {
     runs: PEER_RUNS,
-    third: true,
-    limits: false,
+    hasThirdWorker: true,
+    canLimitMigration: false,
     now: () => Math.floor(Date.now() / 1_000),
-    worker: (fixture) => new PeerWorker(peer(), fixture, RETRY_AFTER, recounts),
+    createThirdWorker: (fixture) => new PeerWorker(peer(), fixture, RETRY_AFTER, recountsOnRelease),
   };
 }
 
 function modelTest(
   name: string,
   layout: "legacy" | "zset",
-  { runs, third, limits, now, worker }: Beside,
+  { runs, hasThirdWorker, canLimitMigration, now, createThirdWorker }: Setup,
   skip: boolean = ignore,
 ): void {
   test(name, async () => {
     // Tokens count up, so that equal deadlines are swept in the order of the reservations.
-    let drawn = 0;
+    let nextToken = 0;
     const bytes = (length: number): Uint8Array => {
-      const chance = new Uint8Array(length);
-      const view = new DataView(chance.buffer);
-      for (let at = 0; at < length; at += 16) view.setUint32(at + 12, drawn++);
-      return chance;
+      const tokens = new Uint8Array(length);
+      const view = new DataView(tokens.buffer);
+      for (let offset = 0; offset < length; offset += 16) view.setUint32(offset + 12, nextToken++);
+      return tokens;
     };
     await loadScripts();
     await fc.assert(
-      fc.asyncProperty(histories(third, layout === "zset"), async (drawnHistory) => {
-        drawn = 0;
-        const history = limits ? drawnHistory : { ...drawnHistory, migrationBatchSize: -1 };
+      fc.asyncProperty(histories(hasThirdWorker, layout === "zset"), async (generated) => {
+        nextToken = 0;
+        const history = canLimitMigration ? generated : { ...generated, migrationBatchSize: -1 };
         const options = {
           layout,
           bytes,
@@ -104,9 +107,14 @@ function modelTest(
         const first = await Fixture.open(broker().port, options);
         const second = await Fixture.open(broker().port, { ...options, queue: first.queue });
         try {
-          const play = new Play([first, second], history, worker(first, history), now());
-          await play.play(history.steps);
-          await play.drain();
+          const player = new HistoryPlayer(
+            [first, second],
+            history,
+            createThirdWorker(first, history),
+            now(),
+          );
+          await player.play(history.steps);
+          await player.drainAndAssertNothingLost();
         } finally {
           await second.close();
           await first.close();
@@ -117,7 +125,7 @@ function modelTest(
   }, { ignore: skip, timeoutMs: 300_000 });
 }
 
-/** Load the scripts first: an unknown script is sent twice, which changes the order. */
+/** Preloads the scripts, because a call to an unknown script is sent again, out of order. */
 async function loadScripts(): Promise<void> {
   const server = await RespClient.connect(broker().port);
   for (const { source } of [LEGACY_DEAD_LETTER, LEGACY_WORK, ZSET_DEAD_LETTER, ZSET_WORK]) {
@@ -126,15 +134,19 @@ async function loadScripts(): Promise<void> {
   await server.close();
 }
 
-modelTest("histories of the legacy layout are those of the model", "legacy", ALONE);
-modelTest("histories of the zset layout are those of the model", "zset", ALONE);
 modelTest(
-  "histories of the zset layout beside Laravel's own scripts are those of the model",
+  "the legacy layout matches its model in random histories",
+  "legacy",
+  WITHOUT_THIRD_WORKER,
+);
+modelTest("the zset layout matches its model in random histories", "zset", WITHOUT_THIRD_WORKER);
+modelTest(
+  "the zset layout matches its model in random histories alongside Laravel's own scripts",
   "zset",
-  STOCK,
+  WITH_LARAVEL_SCRIPTS,
 );
 
-/** A peer of the file, on the server of the file. */
+/** Starts a peer on this file's server before the tests, and closes it after them. */
 function peerOfFile(skip: boolean, start: (url: string) => Promise<Peer>): () => Peer {
   let peer: Peer | undefined;
   if (!skip) {
@@ -150,17 +162,17 @@ const noLaravel = ignore || await absentLaravel();
 const noPython = ignore || await absentPython();
 const laravel = peerOfFile(noLaravel, startLaravel);
 modelTest(
-  "histories of the zset layout beside real Laravel are those of the model",
+  "the zset layout matches its model in random histories alongside real Laravel",
   "zset",
-  beside(laravel, false),
+  withPeer(laravel, { recountsOnRelease: false }),
   noLaravel,
 );
 for (const layout of ["zset", "legacy"] as const) {
   const python = peerOfFile(noPython, (url) => startPython(url, layout));
   modelTest(
-    `histories of the ${layout} layout beside the Python SDK are those of the model`,
+    `the ${layout} layout matches its model in random histories alongside the Python SDK`,
     layout,
-    beside(python, true),
+    withPeer(python, { recountsOnRelease: true }),
     noPython,
   );
 }

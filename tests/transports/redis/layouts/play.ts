@@ -1,5 +1,6 @@
 /**
- * Runs one history on a server, and compares each step with the model.
+ * Runs a _history_ (a random sequence of steps, see `model.ts`) on a real server for
+ * `model_test.ts`. Each step is also applied to an in-memory model, which the server must match.
  *
  * @module
  */
@@ -14,84 +15,91 @@ import { LegacyModel } from "./legacy_model.ts";
 import {
   attemptsOf,
   Bodies,
-  type Choice,
-  type Hand,
   type History,
   identityOf,
   isPoison,
   type ReservedDelivery,
   RETRY_AFTER,
+  type SettleChoice,
   type Step,
+  type WorkerState,
 } from "./model.ts";
 import { PeerWorker, SecondPassedError, type ThirdWorker } from "../third_worker.ts";
 import { ZsetModel } from "./zset_model.ts";
 
 type Model = ZsetModel | LegacyModel;
 
-/** One history being played. */
-export class Play {
-  readonly hands: readonly Hand[];
+/** Plays one history on the server and on the model. */
+export class HistoryPlayer {
+  readonly workers: readonly WorkerState[];
   readonly model: Model;
   readonly bodies: Bodies = new Bodies();
-  readonly #ended: Set<string> = new Set();
-  readonly #third: ThirdWorker;
-  readonly #now: number;
+  /** The identities of the messages that have been acknowledged or dead-lettered. */
+  readonly #finished: Set<string> = new Set();
+  readonly #thirdWorker: ThirdWorker;
+  readonly #startSeconds: number;
 
   constructor(
     fixtures: readonly [Fixture, Fixture],
     history: History,
-    third: ThirdWorker,
+    thirdWorker: ThirdWorker,
     now: number,
   ) {
     const { migrationBatchSize, skew } = history;
     this.model = fixtures[0].options.layout === "zset"
       ? new ZsetModel(migrationBatchSize)
       : new LegacyModel(migrationBatchSize);
-    this.#now = now;
+    this.#startSeconds = now;
     fixtures[0].now = now;
     fixtures[1].now = now + skew;
-    this.hands = fixtures.map((fixture) => ({ fixture, reserved: [], last: undefined }));
-    this.#third = third;
+    this.workers = fixtures.map((fixture) => ({ fixture, reserved: [], lastSettled: undefined }));
+    this.#thirdWorker = thirdWorker;
   }
 
   async play(steps: readonly Step[]): Promise<void> {
     try {
       for (const step of steps) {
-        await this.#step(step);
-        await this.check();
+        await this.#runStep(step);
+        await this.assertMatchesModel();
       }
     } catch (error) {
-      // The model cannot predict the rest of this history. The test still checks that nothing is
-      // lost.
+      // If the second changed during a peer's call, the model cannot predict the rest of this
+      // history. The test still checks that nothing is lost.
       if (!(error instanceof SecondPassedError)) throw error;
     }
   }
 
-  /** Checks that nothing is lost: a later worker finishes every message. */
-  async drain(): Promise<void> {
-    const hand = this.hands[0]!;
-    hand.fixture.now = this.#now + 1_000_000;
-    const subscription = await hand.fixture.subscription();
-    for (let idle = 0; idle < 2;) {
+  /** Drains the queue after all leases and delays expire. Every message must then be finished. */
+  async drainAndAssertNothingLost(): Promise<void> {
+    const worker = this.workers[0]!;
+    worker.fixture.now = this.#startSeconds + 1_000_000;
+    const subscription = await worker.fixture.subscription();
+    for (let emptyReceives = 0; emptyReceives < 2;) {
       const taken = await subscription.receive(50, 0);
-      idle = taken.length === 0 ? idle + 1 : 0;
+      emptyReceives = taken.length === 0 ? emptyReceives + 1 : 0;
       for (const delivery of taken) {
-        this.#ended.add(identityOf(latinText(delivery.body)));
+        this.#finished.add(identityOf(latinText(delivery.body)));
         await settleOne(subscription, delivery, { kind: "ack" });
       }
     }
-    const { ready, processing, delayed, reserved, deadlines } = await hand.fixture.readKeys();
-    assert.deepEqual([ready, processing, delayed, reserved, deadlines], [[], [], [], [], []]);
+    const { ready, processing, delayed, reserved, deadlines } = await worker.fixture.readKeys();
+    assert.deepEqual({ ready, processing, delayed, reserved, deadlines }, {
+      ready: [],
+      processing: [],
+      delayed: [],
+      reserved: [],
+      deadlines: [],
+    });
     const pushed = new Set(this.bodies.pushed.map(identityOf));
-    assert.deepEqual(this.#ended, pushed, "what was pushed, and what was ended");
+    assert.deepEqual(this.#finished, pushed);
   }
 
-  async check(): Promise<void> {
-    const { fixture } = this.hands[0]!;
+  async assertMatchesModel(): Promise<void> {
+    const { fixture } = this.workers[0]!;
     this.model.check(await fixture.readKeys(), await fixture.deadLetters());
   }
 
-  async #step(step: Step): Promise<void> {
+  async #runStep(step: Step): Promise<void> {
     switch (step.do) {
       case "push": {
         const body = this.bodies.next(step.kind);
@@ -102,29 +110,29 @@ export class Play {
         const body = this.bodies.next("canonical");
         await this.#publish(body, step.delayMs);
         if (step.delayMs === 0) return this.model.push(body);
-        const { fixture } = this.hands[0]!;
+        const { fixture } = this.workers[0]!;
         const score = Math.floor(fixture.now) + Math.ceil(step.delayMs / 1_000);
         return (this.model as ZsetModel).delay(body, score);
       }
       case "clock":
-        this.hands[step.worker]!.fixture.now += step.by;
+        this.workers[step.worker]!.fixture.now += step.by;
         return;
       case "work":
-        return await this.#work(this.hands[step.worker]!, step.max, step.settles);
+        return await this.#settleAndReserve(this.workers[step.worker]!, step.max, step.settles);
       case "extend":
-        return await this.#extend(this.hands[step.worker]!, step.which);
+        return await this.#extend(this.workers[step.worker]!, step.which);
       case "twice":
-        return await this.#twice(this.hands[step.worker]!);
+        return await this.#assertCannotSettleAgain(this.workers[step.worker]!);
       case "crash":
-        this.hands[step.worker]!.reserved = [];
+        this.workers[step.worker]!.reserved = [];
         return;
       case "stock":
-        return await this.#foreign(step.verb, step.which);
+        return await this.#runThirdWorker(step.verb, step.which);
     }
   }
 
   async #publish(body: string, delayMs = 0): Promise<void> {
-    const { fixture } = this.hands[0]!;
+    const { fixture } = this.workers[0]!;
     const [outcome] = await fixture.transport.publish(fixture.queue, [{
       body: latin(body),
       delayMs,
@@ -132,47 +140,55 @@ export class Play {
     assert.equal(outcome!.status, "confirmed");
   }
 
-  /** Settles and reserves in one tick, so that all of it is one call. */
-  async #work(hand: Hand, max: number, choices: readonly Choice[]): Promise<void> {
-    const subscription = await hand.fixture.subscription();
+  /** Settles and reserves in one tick, so that the transport combines them into one script call. */
+  async #settleAndReserve(
+    worker: WorkerState,
+    max: number,
+    choices: readonly SettleChoice[],
+  ): Promise<void> {
+    const subscription = await worker.fixture.subscription();
     const settles = choices.flatMap((choice) => {
-      const [reserved] = hand.reserved.splice(choice.which, 1);
+      const [reserved] = worker.reserved.splice(choice.which, 1);
       return reserved
-        ? [{ reserved, settlement: settlementOf(hand.fixture, reserved, choice) }]
+        ? [{ reserved, settlement: settlementOf(worker.fixture, reserved, choice) }]
         : [];
     });
-    const answers = settles.map(({ reserved, settlement }) =>
+    const results = settles.map(({ reserved, settlement }) =>
       settleOne(subscription, reserved.delivery, settlement)
     );
-    const taking = max > 0 ? subscription.receive(max, 0) : undefined;
-    // A record has its own call, which is sent before the fused call.
+    const receiving = max > 0 ? subscription.receive(max, 0) : undefined;
+    // Each dead letter has its own call, which is sent before the combined call.
     const expected = new Map<ReservedDelivery, boolean>();
-    const alone = settles.filter(({ settlement }) => settlement.kind === "deadLetter");
-    for (
-      const { reserved, settlement } of [
-        ...alone,
-        ...settles.filter((one) => !alone.includes(one)),
-      ]
-    ) {
-      expected.set(reserved, this.#settle(hand, reserved, settlement));
+    const deadLetters = settles.filter(({ settlement }) => settlement.kind === "deadLetter");
+    const others = settles.filter(({ settlement }) => settlement.kind !== "deadLetter");
+    for (const { reserved, settlement } of [...deadLetters, ...others]) {
+      expected.set(reserved, this.#settleInModel(worker, reserved, settlement));
     }
-    const wantedAnswers = settles.map(({ reserved }) =>
+    const expectedResults = settles.map(({ reserved }) =>
       expected.get(reserved) ? "settled" : "expired"
     );
-    assert.deepEqual(await Promise.all(answers), wantedAnswers);
-    if (taking === undefined) return;
-    const taken = await taking;
-    this.#requeueDue(hand.fixture.now);
-    const { reserved, deadlines } = await hand.fixture.readKeys();
+    assert.deepEqual(await Promise.all(results), expectedResults);
+
+    if (receiving === undefined) return;
+    const taken = await receiving;
+    this.#requeueDue(worker.fixture.now);
+    const { reserved, deadlines } = await worker.fixture.readKeys();
     const actual = [...reserved, ...deadlines];
-    const wanted = this.model.reserve(max, hand.fixture.now, actual);
-    assert.deepEqual(taken.map(({ body }) => latinText(body)), wanted.map(([job]) => job));
-    taken.forEach((delivery, at) => {
-      const [job, member] = wanted[at]!;
-      const poison = hand.fixture.options.layout === "zset" && isPoison(job);
-      assert.equal(delivery.undecodable ?? false, poison, "whether it is poison");
-      assert.equal(delivery.leaseUntilMs, (Math.floor(hand.fixture.now) + RETRY_AFTER) * 1_000);
-      hand.reserved.push({ delivery, member });
+    const expectedReservations = this.model.reserve(max, worker.fixture.now, actual);
+    assert.deepEqual(
+      taken.map(({ body }) => latinText(body)),
+      expectedReservations.map(([job]) => job),
+    );
+    taken.forEach((delivery, index) => {
+      const [job, member] = expectedReservations[index]!;
+      const poison = worker.fixture.options.layout === "zset" && isPoison(job);
+      assert.equal(
+        delivery.undecodable ?? false,
+        poison,
+        `'undecodable' is ${delivery.undecodable} for '${job}'`,
+      );
+      assert.equal(delivery.leaseUntilMs, (Math.floor(worker.fixture.now) + RETRY_AFTER) * 1_000);
+      worker.reserved.push({ delivery, member });
     });
   }
 
@@ -181,24 +197,29 @@ export class Play {
     else this.model.sweep(now);
   }
 
-  #settle(hand: Hand, { delivery, member }: ReservedDelivery, settlement: Settlement): boolean {
-    hand.last = delivery;
+  /** Returns false if the model no longer has the reservation. */
+  #settleInModel(
+    worker: WorkerState,
+    { delivery, member }: ReservedDelivery,
+    settlement: Settlement,
+  ): boolean {
+    worker.lastSettled = delivery;
     const body = latinText(delivery.body);
     switch (settlement.kind) {
       case "ack": {
-        const done = this.model.ack(member);
-        if (done) this.#ended.add(identityOf(body));
-        return done;
+        const isSettled = this.model.ack(member);
+        if (isSettled) this.#finished.add(identityOf(body));
+        return isSettled;
       }
       case "deadLetter": {
-        const done = this.model.deadLetter(member, latinText(settlement.record));
-        if (done) this.#ended.add(identityOf(body));
-        return done;
+        const isSettled = this.model.deadLetter(member, latinText(settlement.record));
+        if (isSettled) this.#finished.add(identityOf(body));
+        return isSettled;
       }
       case "retry":
       case "return": {
         const delayMs = settlement.kind === "retry" ? settlement.delayMs : 0;
-        const score = Math.floor(hand.fixture.now) + Math.ceil(delayMs / 1_000);
+        const score = Math.floor(worker.fixture.now) + Math.ceil(delayMs / 1_000);
         const payload = settlement.kind === "retry" ? latinText(settlement.body) : body;
         return this.model.release(member, payload, score);
       }
@@ -207,49 +228,49 @@ export class Play {
     }
   }
 
-  async #extend(hand: Hand, which: number): Promise<void> {
-    const reserved = hand.reserved[which];
+  async #extend(worker: WorkerState, which: number): Promise<void> {
+    const reserved = worker.reserved[which];
     if (reserved === undefined) return;
-    const until = await (await hand.fixture.subscription()).extend!(reserved.delivery);
-    const expected = this.model.extend(reserved.member, hand.fixture.now);
-    assert.equal(until, expected === null ? null : expected * 1_000);
-    // Its lease has ended for good, even if a message of the same bytes is reserved later.
-    if (until === null) hand.reserved.splice(which, 1);
+    const leaseUntilMs = await (await worker.fixture.subscription()).extend!(reserved.delivery);
+    const expected = this.model.extend(reserved.member, worker.fixture.now);
+    assert.equal(leaseUntilMs, expected === null ? null : expected * 1_000);
+    // The lease is lost permanently, even if an identical message is reserved later.
+    if (leaseUntilMs === null) worker.reserved.splice(which, 1);
   }
 
-  async #twice(hand: Hand): Promise<void> {
-    if (hand.last === undefined) return;
-    const subscription = await hand.fixture.subscription();
-    assert.equal(await settleOne(subscription, hand.last, { kind: "ack" }), "expired");
-    assert.equal(await subscription.extend!(hand.last), null);
+  async #assertCannotSettleAgain(worker: WorkerState): Promise<void> {
+    if (worker.lastSettled === undefined) return;
+    const subscription = await worker.fixture.subscription();
+    assert.equal(await settleOne(subscription, worker.lastSettled, { kind: "ack" }), "expired");
+    assert.equal(await subscription.extend!(worker.lastSettled), null);
   }
 
-  async #foreign(verb: "pop" | "ack" | "release", which: number): Promise<void> {
+  async #runThirdWorker(verb: "pop" | "ack" | "release", which: number): Promise<void> {
     const { model } = this;
-    const third = this.#third;
+    const thirdWorker = this.#thirdWorker;
     if (verb === "pop") {
-      // A real one would wait for a message.
-      if (third instanceof PeerWorker && model.idleAt(third.now())) return;
-      const taken = await third.pop();
-      const now = taken?.now ?? third.now();
+      // A real peer would block until a message arrives.
+      if (thirdWorker instanceof PeerWorker && model.idleAt(thirdWorker.now())) return;
+      const taken = await thirdWorker.pop();
+      const now = taken?.now ?? thirdWorker.now();
       this.#requeueDue(now);
       return model.reserveForeign(now, taken?.member ?? null);
     }
     if (verb === "ack") {
-      const member = await third.ack(which);
+      const member = await thirdWorker.ack(which);
       if (member !== null && model.ack(member, "first")) {
-        this.#ended.add(identityOf(bodyOf(member)));
+        this.#finished.add(identityOf(bodyOf(member)));
       }
       return;
     }
-    const released = await third.release(which);
+    const released = await thirdWorker.release(which);
     if (released === null) return;
     const { member, payload, now } = released;
     model.releaseForeign(member, payload, now);
   }
 }
 
-/** A member without the token before it. */
+/** Returns a member's body. A legacy member starts with a 32-character token and a colon. */
 function bodyOf(member: string): string {
   return member.startsWith("{") ? member : member.slice(33);
 }
@@ -257,7 +278,7 @@ function bodyOf(member: string): string {
 function settlementOf(
   fixture: Fixture,
   { delivery }: ReservedDelivery,
-  { how, delayMs }: Choice,
+  { how, delayMs }: SettleChoice,
 ): Settlement {
   const body = latinText(delivery.body);
   switch (how) {

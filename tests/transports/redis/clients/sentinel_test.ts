@@ -107,7 +107,10 @@ sentinelTest("open() rejects an unknown master name, and gives that as the reaso
   const transport = redis({ clientOptions });
   await assert.rejects(
     transport.open({ clock: systemClock, random: () => 0, bytes: randomBytes, emit: () => {} }),
-    { code: "connection", message: /Cannot connect to Redis: .*[Ss]entinel/ },
+    {
+      code: "connection",
+      message: /Cannot connect to Redis: .*[Ss]entinel.*unknown master name 'unknown'/,
+    },
   );
   await transport.close();
 });

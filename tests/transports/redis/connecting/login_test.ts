@@ -18,6 +18,7 @@ import {
   startRedis,
   withLogin,
 } from "../../../fixtures/brokers/mod.ts";
+import { text } from "../../../fixtures/bytes.ts";
 import { test } from "../../../fixtures/harness.ts";
 
 const ignore = await absentRedis({ own: true });
@@ -79,7 +80,16 @@ for (const { result, urlPassword, warnings } of URL_PASSWORDS) {
           if (event.type === "warning") codes.push(event.code);
         },
       });
-      await bq.connect().finally(() => bq.close());
+      const server = await RespClient.connect(broker().port);
+      try {
+        await bq.connect();
+        // The server also accepts anonymous clients, so connecting does not prove the login.
+        const clients = text(await server.call("CLIENT", "LIST") as Uint8Array);
+        assert.ok(clients.includes(` user=${username}`), `the server's clients are:\n${clients}`);
+      } finally {
+        await bq.close();
+        await server.close();
+      }
       assert.deepEqual(codes, warnings);
     },
     { ignore },

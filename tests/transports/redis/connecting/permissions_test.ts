@@ -149,7 +149,9 @@ for (const layout of ["zset", "legacy"] as const) {
 
       // Warnings about the failing handler are expected.
       const warnings = consoleWarnings.filter((what) =>
-        !/failed|dead-letter|deadLettered/i.test(String(what))
+        !/^BabelQueue (failed: error=Error: asked to|deadLettered: reason=failed) /.test(
+          String(what),
+        )
       );
       assert.deepEqual(warnings, []);
     },

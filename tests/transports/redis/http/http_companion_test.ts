@@ -237,13 +237,13 @@ httpTest("`companion: true` throws an error that suggests redisHttpCompanion", (
 });
 
 httpTest(
-  "a delayed publish without a companion rejects, and suggests the zset layout",
+  "a delayed publish without a companion rejects, and suggests a companion or the zset layout",
   async (bridge) => {
     const server = serverOptions(bridge);
     const bq = new BabelQueue(redisHttp(server), { onEvent() {} });
     await assert.rejects(
       publishDelayed(bq).finally(() => bq.close()),
-      /set `layout: 'zset'` here and in the workers/,
+      /`companion: redisHttpCompanion\(server\)`.*set `layout: 'zset'` here and in the workers/,
     );
   },
 );

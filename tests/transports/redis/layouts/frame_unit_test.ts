@@ -89,8 +89,8 @@ test("frame() leaves a body bare if it is not UTF-8", () => {
 });
 
 test("frame() leaves a body bare if there is no usable header", () => {
-  assert.equal(frame(bytes("x"), { a: "", "": "b" }).length, 1);
-  assert.equal(frame(bytes("x"), undefined).length, 1);
+  assert.deepEqual(frame(bytes("x"), { a: "", "": "b" }), bytes("x"));
+  assert.deepEqual(frame(bytes("x"), undefined), bytes("x"));
 });
 
 test("unframe() reverses frame()", () => {

@@ -164,6 +164,7 @@ legacyTest(
     const { processing, deadlines } = await fixture.readKeys();
     assert.deepEqual({ processing, deadlines }, { processing: [], deadlines: [] });
     assert.equal(await ack(fixture, delivery), "expired");
+    assert.deepEqual(await fixture.readKeys(), EMPTY_KEYS);
   },
 );
 

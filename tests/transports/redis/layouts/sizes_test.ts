@@ -1,5 +1,6 @@
 /**
- * A failing message is counted alike whatever its size, on both layouts.
+ * Tests that a failing message's attempts are counted the same way at every body size, on both
+ * Redis layouts (`transports/redis/layouts/`). Large bodies take different code paths.
  *
  * @module
  * @level short
@@ -20,7 +21,7 @@ const URN = "urn:babel:orders:created";
 for (const layout of ["legacy", "zset"] as const) {
   for (const size of [1_000, 200_000, 5_000_000]) {
     test(
-      `a message of ${size} bytes that fails has attempts 1, 2, 3 and a record, ${layout}`,
+      `${layout}: a failing message of ${size} bytes is dead-lettered after its three attempts`,
       async () => {
         const queue = freshQueue();
         const attempts: number[] = [];
@@ -38,6 +39,7 @@ for (const layout of ["legacy", "zset"] as const) {
           attempts.push(ctx.attempt);
           throw new Error("failed");
         });
+
         await bq.publish(URN, { pad: "x".repeat(size) });
         await bq.run({ signal: stop.signal });
         const records: { attempts: number; dead_letter: { attempts: number } }[] = [];
@@ -45,8 +47,15 @@ for (const layout of ["legacy", "zset"] as const) {
           records.push(JSON.parse(text(body)));
         }
         await bq.close();
+
         assert.deepEqual(attempts, [1, 2, 3]);
-        assert.deepEqual(records.map((one) => [one.attempts, one.dead_letter.attempts]), [[3, 3]]);
+        assert.deepEqual(
+          records.map((record) => ({
+            inBody: record.attempts,
+            inDeadLetter: record.dead_letter.attempts,
+          })),
+          [{ inBody: 3, inDeadLetter: 3 }],
+        );
       },
       { ignore },
     );

@@ -1,5 +1,10 @@
 /**
- * The zset layout as it is meant: lists and maps. Members are Latin-1 text.
+ * An in-memory model of the zset layout (`transports/redis/layouts/zset.ts`). `play.ts` applies
+ * each step of a generated history to both the model and Redis, and compares the results.
+ *
+ * A _job_ is an entry of the ready list. Its _member_ is its entry in the reserved set, which has
+ * `attempts` raised by one unless the job is poison. Both are Latin-1 text. Times and scores are
+ * Unix seconds.
  *
  * @module
  */
@@ -8,17 +13,18 @@ import assert from "node:assert/strict";
 import { attemptsOf, identityOf, isPoison, RETRY_AFTER } from "./model.ts";
 import type { KeyState, Scored } from "../fixture.ts";
 
-/** One queue. */
+/** The expected contents of one queue's keys. */
 export class ZsetModel {
   readonly ready: string[] = [];
   readonly delayed: Map<string, number> = new Map();
   readonly reserved: Map<string, number> = new Map();
   readonly dead: string[] = [];
+  /** The number of wake-up tokens. */
   notify = 0;
-  readonly #batch: number;
+  readonly #migrationBatchSize: number;
 
   constructor(migrationBatchSize: number) {
-    this.#batch = migrationBatchSize;
+    this.#migrationBatchSize = migrationBatchSize;
   }
 
   push(body: string): void {
@@ -30,10 +36,11 @@ export class ZsetModel {
     this.delayed.set(body, score);
   }
 
+  /** Moves due jobs and expired reservations to the ready list. */
   migrate(now: number): void {
     for (const from of [this.delayed, this.reserved]) {
-      const due = sorted(from).filter(([, score]) => score <= Math.floor(now));
-      const moved = this.#batch < 0 ? due : due.slice(0, this.#batch);
+      const due = sortByScore(from).filter(([, score]) => score <= Math.floor(now));
+      const moved = this.#migrationBatchSize < 0 ? due : due.slice(0, this.#migrationBatchSize);
       for (const [member] of moved) {
         from.delete(member);
         this.push(member);
@@ -42,8 +49,8 @@ export class ZsetModel {
   }
 
   /**
-   * Takes up to `max` jobs. It finds a member that cjson made among the server's members: it must
-   * equal the job with one more attempt.
+   * Reserves up to `max` jobs. The model cannot predict the bytes of a member that Redis re-encodes
+   * with cjson, so it looks such a member up in `actual`, the server's reserved set.
    */
   reserve(
     max: number,
@@ -54,7 +61,7 @@ export class ZsetModel {
     this.notify = Math.max(0, this.notify - jobs.length);
     return jobs.map((job) => {
       const deadline = Math.floor(now) + RETRY_AFTER;
-      const member = this.#counted(job, actual, deadline);
+      const member = this.#expectedMember(job, actual, deadline);
       this.reserved.set(member, deadline);
       return [job, member];
     });
@@ -62,11 +69,13 @@ export class ZsetModel {
 
   /** Returns true when a reserve would find nothing. */
   idleAt(now: number): boolean {
-    const due = [...this.delayed.values(), ...this.reserved.values()].some((score) => score <= now);
-    return this.ready.length === 0 && !due;
+    const hasDueMember = [...this.delayed.values(), ...this.reserved.values()].some((score) =>
+      score <= now
+    );
+    return this.ready.length === 0 && !hasDueMember;
   }
 
-  /** Takes one job as a worker does whose members are all cjson's; `member` is what it took, or null. */
+  /** Records that another SDK's worker reserved `member`, or found no job if it is null. */
   reserveForeign(now: number, member: string | null): void {
     const job = this.ready.shift();
     if (job === undefined || member === null) return assert.equal(member, job ?? null);
@@ -106,7 +115,7 @@ export class ZsetModel {
     return later;
   }
 
-  /** Fails unless the keys are what they should be. */
+  /** Asserts that the server's keys and dead letters match the model. */
   check(actual: Required<KeyState>, dead: readonly string[]): void {
     assert.deepEqual(
       {
@@ -118,32 +127,32 @@ export class ZsetModel {
       },
       {
         ready: this.ready,
-        delayed: sorted(this.delayed),
-        reserved: sorted(this.reserved),
+        delayed: sortByScore(this.delayed),
+        reserved: sortByScore(this.reserved),
         notify: this.notify,
         dead: this.dead,
       },
     );
   }
 
-  #counted(job: string, actual: readonly Scored[], deadline: number): string {
+  #expectedMember(job: string, actual: readonly Scored[], deadline: number): string {
     if (isPoison(job)) return job;
     const canonical = /^(.*,"attempts":)(0|[1-9][0-9]*)\}$/.exec(job);
     if (canonical) return `${canonical[1]}${Number(canonical[2]) + 1}}`;
-    const counts = actual.filter(({ member }) =>
+    const candidates = actual.filter(({ member }) =>
       !isPoison(member) && identityOf(member) === identityOf(job) &&
       attemptsOf(member) === attemptsOf(job) + 1
     );
     // Prefer the new member. An equal member may have merged with an older one.
-    const found = counts.find(({ member }) => !this.reserved.has(member)) ??
-      counts.find(({ score }) => score === deadline);
-    assert.ok(found !== undefined, `no member counts '${job}'`);
+    const found = candidates.find(({ member }) => !this.reserved.has(member)) ??
+      candidates.find(({ score }) => score === deadline);
+    assert.ok(found !== undefined, `no reserved member is '${job}' with one more attempt`);
     return found.member;
   }
 }
 
-/** By score, equal scores by bytes, as a sorted set has them. */
-function sorted(set: ReadonlyMap<string, number>): [string, number][] {
+/** Orders the entries as a Redis sorted set does: by score, and then by bytes. */
+function sortByScore(set: ReadonlyMap<string, number>): [string, number][] {
   return [...set].sort(([left, leftScore], [right, rightScore]) =>
     leftScore - rightScore || (left < right ? -1 : 1)
   );

@@ -1,5 +1,11 @@
 /**
- * Worked cases of the contract on the zset layout.
+ * Tests the zset layout (`transports/redis/layouts/zset.ts` and its Lua scripts) against worked
+ * examples of the contract.
+ *
+ * Reserving a _job_ moves it from the ready list to the reserved set. Its entry there, the
+ * _member_, has `attempts` raised by one. The script either re-encodes the job with _cjson_,
+ * Redis's JSON library, or _splices_ in the new digits. A _migration_ moves due jobs to the ready
+ * list. `notify` is the number of wake-up tokens for idle workers.
  *
  * @module
  * @level short
@@ -25,10 +31,12 @@ import { Fixture, type FixtureOptions, utf8 } from "../fixture.ts";
 
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
+/** The fixture's initial time, in Unix seconds. */
 const NOW = 1_760_000_000;
+const DEFAULT_LEASE_SECONDS = 90;
 
-/** Tests a vector on its own queue, by default with Laravel's exact members. */
-function vector(
+/** Registers a test with its own queue. By default it reserves with cjson, as Laravel does. */
+function testOnQueue(
   name: string,
   run: (fixture: Fixture) => Promise<void>,
   options: Partial<FixtureOptions> = {},
@@ -66,7 +74,7 @@ async function deadLetter(fixture: Fixture, delivery: Delivery, record: string):
 }
 
 // Contract: G1.
-vector("a publish appends the body and one wake-up token", async (fixture) => {
+testOnQueue("publish() appends the body and one wake-up token", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
   const { ready, notify } = await fixture.readKeys();
   assert.deepEqual(ready, [SAMPLE_BODY]);
@@ -74,7 +82,7 @@ vector("a publish appends the body and one wake-up token", async (fixture) => {
 });
 
 // Contract: R5.
-vector("headers are dropped without an error", async (fixture) => {
+testOnQueue("publish() drops headers without an error", async (fixture) => {
   const headers = { traceparent: SAMPLE_TRACEPARENT };
   const [outcome] = await fixture.transport.publish(fixture.queue, [{
     body: bytes(SAMPLE_BODY),
@@ -85,47 +93,58 @@ vector("headers are dropped without an error", async (fixture) => {
 });
 
 // Contract: C163.
-test("a delay is rounded up, now is rounded down", () => {
+test("delayedScore() rounds a delay up, and the current time down, to whole seconds", () => {
   assert.equal(delayedScore(NOW * 1_000, 200), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_000), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_010), NOW + 2);
 });
 
 // Contract: G55.
-vector("a delayed member is due at its second and not before", async (fixture) => {
-  await fixture.writeKeys({ delayed: [{ member: SAMPLE_BODY, score: NOW + 2 }] });
-  fixture.now = NOW + 1.999;
-  assert.deepEqual(await fixture.reserve(), []);
-  assert.deepEqual((await fixture.readKeys()).delayed, [{ member: SAMPLE_BODY, score: NOW + 2 }]);
-  fixture.now = NOW + 2;
-  assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
-});
+testOnQueue(
+  "a delayed job is delivered once the clock reaches its score, and not before",
+  async (fixture) => {
+    await fixture.writeKeys({ delayed: [{ member: SAMPLE_BODY, score: NOW + 2 }] });
+    fixture.now = NOW + 1.999;
+    assert.deepEqual(await fixture.reserve(), []);
+    assert.deepEqual((await fixture.readKeys()).delayed, [{ member: SAMPLE_BODY, score: NOW + 2 }]);
+    fixture.now = NOW + 2;
+    assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
+  },
+);
 
-vector("a pop gives the raw job and reserves it counted", async (fixture) => {
-  await fixture.writeKeys({ ready: [SAMPLE_BODY], notify: 1 });
-  fixture.now = NOW + 0.9;
-  const delivery = await fixture.reserveOne();
-  assert.equal(latinText(delivery.body), SAMPLE_BODY);
-  const { ready, reserved, notify } = await fixture.readKeys();
-  assert.deepEqual(ready, []);
-  assert.equal(notify, 0);
-  assert.equal(reserved[0]!.score, NOW + 90);
-  const member = JSON.parse(reserved[0]!.member);
-  assert.deepEqual(member, { ...JSON.parse(SAMPLE_BODY), attempts: 1, data: { id: 7, tags: {} } });
-});
+testOnQueue(
+  "a reserve delivers the job unchanged, and stores a member with one more attempt",
+  async (fixture) => {
+    await fixture.writeKeys({ ready: [SAMPLE_BODY], notify: 1 });
+    fixture.now = NOW + 0.9;
+    const delivery = await fixture.reserveOne();
+    assert.equal(latinText(delivery.body), SAMPLE_BODY);
+    const { ready, reserved, notify } = await fixture.readKeys();
+    assert.deepEqual(ready, []);
+    assert.equal(notify, 0);
+    assert.equal(reserved[0]!.score, NOW + DEFAULT_LEASE_SECONDS);
+    const member = JSON.parse(reserved[0]!.member);
+    // cjson re-encodes the empty array `tags` as an empty object.
+    assert.deepEqual(member, {
+      ...JSON.parse(SAMPLE_BODY),
+      attempts: 1,
+      data: { id: 7, tags: {} },
+    });
+  },
+);
 
-vector("the spliced member differs from the job in its count alone", async (fixture) => {
+testOnQueue("a spliced member differs from its job only in attempts", async (fixture) => {
   await fixture.writeKeys({ ready: [SAMPLE_BODY], notify: 1 });
   const delivery = await fixture.reserveOne();
   assert.equal(latinText(delivery.body), SAMPLE_BODY);
   assert.deepEqual((await fixture.readKeys()).reserved, [{
     member: BODY_AFTER_ONE_ATTEMPT,
-    score: NOW + 90,
+    score: NOW + DEFAULT_LEASE_SECONDS,
   }]);
 }, { reserve: "splice" });
 
 // Contract: R40.
-vector("the second ack of a delivery is expired", async (fixture) => {
+testOnQueue("acknowledging a delivery a second time returns 'expired'", async (fixture) => {
   await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const subscription = await fixture.subscription();
@@ -135,14 +154,14 @@ vector("the second ack of a delivery is expired", async (fixture) => {
 });
 
 // Contract: R18.
-vector(
-  "a settle names the member exactly as the script returned it",
+testOnQueue(
+  "a delivery can be acknowledged even if cjson changed other bytes of its member",
   async (fixture) => {
     const body = sampleBodyWith({ data: '"data":{"id":7,"tags":[],"path":"a/b"}' });
     await fixture.writeKeys({ ready: [body] });
     const delivery = await fixture.reserveOne();
-    const [member] = (await fixture.readKeys()).reserved;
-    assert.notEqual(member!.member, body.replace('"attempts":0', '"attempts":1'));
+    const [reservation] = (await fixture.readKeys()).reserved;
+    assert.notEqual(reservation!.member, body.replace('"attempts":0', '"attempts":1'));
     assert.equal(
       await settleOne(await fixture.subscription(), delivery, { kind: "ack" }),
       "settled",
@@ -150,77 +169,95 @@ vector(
   },
 );
 
-vector("a failure below the cap waits in :delayed, with its own bytes", async (fixture) => {
-  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
-  const delivery = await fixture.reserveOne();
-  fixture.now = NOW + 5.1;
-  assert.equal(await retry(fixture, delivery, 1), "settled");
-  const { reserved, delayed } = await fixture.readKeys();
-  assert.deepEqual(reserved, []);
-  assert.deepEqual(delayed, [{ member: BODY_AFTER_ONE_ATTEMPT, score: NOW + 5 }]);
-  assert.equal(latinText((await fixture.reserveOne()).body), BODY_AFTER_ONE_ATTEMPT);
-});
+testOnQueue(
+  "a retry stores its body unchanged in the delayed set, and is delivered from there",
+  async (fixture) => {
+    await fixture.writeKeys({ ready: [SAMPLE_BODY] });
+    const delivery = await fixture.reserveOne();
+    fixture.now = NOW + 5.1;
+    assert.equal(await retry(fixture, delivery, 1), "settled");
+    const { reserved, delayed } = await fixture.readKeys();
+    assert.deepEqual(reserved, []);
+    assert.deepEqual(delayed, [{ member: BODY_AFTER_ONE_ATTEMPT, score: NOW + 5 }]);
+    assert.equal(latinText((await fixture.reserveOne()).body), BODY_AFTER_ONE_ATTEMPT);
+  },
+);
 
-test("three failures, then the record with both counts at 3", async () => {
-  const fixture = await Fixture.open(broker().port, { layout: "zset" });
-  const seen = recorder();
-  const bq = new BabelQueue(
-    redis({ url: broker().url, layout: "zset" }),
-    { queue: fixture.queue, deadLetter: true, maxAttempts: 3, onEvent: seen },
-  );
-  try {
-    const counts: [number, number][] = [];
-    bq.handle("urn:babel:shop:paid", (_, ctx) => {
-      counts.push([ctx.envelope.attempts, ctx.attempt]);
-      throw new Error("fails always");
-    });
-    await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
-    await bq.consume();
-    await bq.close();
-    assert.deepEqual(counts, [[0, 1], [1, 2], [2, 3]]);
-    const [record] = await fixture.deadLetters();
-    const { attempts, dead_letter } = JSON.parse(record!);
-    assert.equal(attempts, 3);
-    assert.equal(dead_letter.attempts, 3);
-    assert.equal(await fixture.server.call("LLEN", `${fixture.deadLetterKey}:notify`), 1);
-  } finally {
-    await bq.close();
-    await fixture.close();
-  }
-}, { ignore });
+test(
+  "a job that fails three times is dead-lettered with 3 attempts in body and dead_letter",
+  async () => {
+    const fixture = await Fixture.open(broker().port, { layout: "zset" });
+    const seen = recorder();
+    const bq = new BabelQueue(
+      redis({ url: broker().url, layout: "zset" }),
+      { queue: fixture.queue, deadLetter: true, maxAttempts: 3, onEvent: seen },
+    );
+    try {
+      const runs: { attemptsInBody: number; attempt: number }[] = [];
+      bq.handle("urn:babel:shop:paid", (_, ctx) => {
+        runs.push({ attemptsInBody: ctx.envelope.attempts, attempt: ctx.attempt });
+        throw new Error("fails always");
+      });
+      await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
+      await bq.consume();
+      await bq.close();
+
+      assert.deepEqual(runs, [
+        { attemptsInBody: 0, attempt: 1 },
+        { attemptsInBody: 1, attempt: 2 },
+        { attemptsInBody: 2, attempt: 3 },
+      ]);
+      const [record] = await fixture.deadLetters();
+      const { attempts, dead_letter } = JSON.parse(record!);
+      assert.equal(attempts, 3);
+      assert.equal(dead_letter.attempts, 3);
+      assert.equal(await fixture.server.call("LLEN", `${fixture.deadLetterKey}:notify`), 1);
+    } finally {
+      await bq.close();
+      await fixture.close();
+    }
+  },
+  { ignore },
+);
 
 // Contract: R41.
-vector("a release whose reservation is gone writes nothing", async (fixture) => {
-  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
-  const delivery = await fixture.reserveOne();
-  await fixture.writeKeys({});
-  assert.equal(await retry(fixture, delivery, 1), "expired");
-  assert.deepEqual((await fixture.readKeys()).delayed, []);
-});
+testOnQueue(
+  "a retry returns 'expired' and writes nothing if the reservation is gone",
+  async (fixture) => {
+    await fixture.writeKeys({ ready: [SAMPLE_BODY] });
+    const delivery = await fixture.reserveOne();
+    await fixture.writeKeys({});
+    assert.equal(await retry(fixture, delivery, 1), "expired");
+    assert.deepEqual((await fixture.readKeys()).delayed, []);
+  },
+);
 
 // Contract: R45.
-vector("a record whose reservation is gone is not written", async (fixture) => {
-  await fixture.writeKeys({ ready: [SAMPLE_BODY] });
-  const delivery = await fixture.reserveOne();
-  await fixture.writeKeys({});
-  assert.equal(await deadLetter(fixture, delivery, "{}"), "expired");
-  assert.deepEqual(await fixture.deadLetters(), []);
-});
+testOnQueue(
+  "dead-lettering returns 'expired' and writes nothing if the reservation is gone",
+  async (fixture) => {
+    await fixture.writeKeys({ ready: [SAMPLE_BODY] });
+    const delivery = await fixture.reserveOne();
+    await fixture.writeKeys({});
+    assert.equal(await deadLetter(fixture, delivery, "{}"), "expired");
+    assert.deepEqual(await fixture.deadLetters(), []);
+  },
+);
 
 for (
-  const [label, set] of [
-    ["by default", {}],
-    ["with dead-lettering", { deadLetter: true }],
-    ["where unknown URNs are deleted", { onUnknownUrn: "delete" }],
-    ["switched off", { deadLetter: false }],
+  const { when, options } of [
+    { when: "by default", options: {} },
+    { when: "with deadLetter: true", options: { deadLetter: true } },
+    { when: "even with onUnknownUrn: 'delete'", options: { onUnknownUrn: "delete" } },
+    { when: "even with deadLetter: false", options: { deadLetter: false } },
   ] as const
 ) {
   // Contract: R44, R50.
-  test(`poison becomes a record ${label}`, async () => {
+  test(`a poison message is dead-lettered ${when}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout: "zset", reserve: "cjson" });
     const bq = new BabelQueue(
       redis({ url: broker().url, layout: "zset", reserve: "cjson" }),
-      { queue: fixture.queue, onEvent: () => {}, ...set },
+      { queue: fixture.queue, onEvent: () => {}, ...options },
     );
     try {
       let calls = 0;
@@ -239,123 +276,147 @@ for (
   }, { ignore });
 }
 
-/** Bodies of which the pop makes an equal pair: what the script cannot count is poison. */
-const EQUAL_PAIRS: Readonly<Record<string, string>> = {
-  "text": "not json",
-  "an empty element": "",
-  "no attempts": sampleBodyWith({ attempts: "" }),
-  "attempts null": sampleBodyWith({ attempts: '"attempts":null' }),
-  "attempts true": sampleBodyWith({ attempts: '"attempts":true' }),
-  "attempts as text": sampleBodyWith({ attempts: '"attempts":"abc"' }),
-  "attempts as a list": sampleBodyWith({ attempts: '"attempts":[1]' }),
-  "R36 attempts as a numeric text": sampleBodyWith({ attempts: '"attempts":"3"' }),
-  "a number beyond every double": sampleBodyWith({ data: '"data":{"n":1e400}' }),
-  "1,001 levels": `${'{"attempts":0,"a":'}${"[".repeat(1_000)}${"]".repeat(1_000)}}`,
-  "attempts that cjson prints as they are": '{"attempts":1e+17}',
+/** Bodies whose `attempts` the script cannot raise, by description. */
+const UNCOUNTABLE_BODIES: Readonly<Record<string, string>> = {
+  "plain text": "not json",
+  "an empty body": "",
+  "a body without attempts": sampleBodyWith({ attempts: "" }),
+  "a body whose attempts is null": sampleBodyWith({ attempts: '"attempts":null' }),
+  "a body whose attempts is true": sampleBodyWith({ attempts: '"attempts":true' }),
+  "a body whose attempts is a string": sampleBodyWith({ attempts: '"attempts":"abc"' }),
+  "a body whose attempts is an array": sampleBodyWith({ attempts: '"attempts":[1]' }),
+  "a body whose attempts is a numeric string (R36)": sampleBodyWith({ attempts: '"attempts":"3"' }),
+  "a body with a number too large for a double": sampleBodyWith({ data: '"data":{"n":1e400}' }),
+  "a body nested 1,001 levels deep": `${'{"attempts":0,"a":'}${"[".repeat(1_000)}${
+    "]".repeat(1_000)
+  }}`,
+  "a body whose attempts is so large that adding 1 changes nothing": '{"attempts":1e+17}',
   "a header frame": JSON.stringify({
     __bq_frame: 1,
     headers: { traceparent: SAMPLE_TRACEPARENT },
     body: SAMPLE_BODY,
   }),
-  "R33 half a surrogate pair": sampleBodyWith({ data: '"data":{"n":"\\ud800"}' }),
+  "a body with half a surrogate pair (R33)": sampleBodyWith({ data: '"data":{"n":"\\ud800"}' }),
 };
-for (const [label, body] of Object.entries(EQUAL_PAIRS)) {
+for (const [label, body] of Object.entries(UNCOUNTABLE_BODIES)) {
   // Contract: C49.
-  vector(`${label} is poison, and its member is the raw job`, async (fixture) => {
-    await fixture.writeKeys({ ready: [utf8(body)] });
-    const delivery = await fixture.reserveOne();
-    assert.equal(delivery.undecodable, true);
-    assert.equal(latinText(delivery.body), utf8(body));
-    assert.deepEqual((await fixture.readKeys()).reserved, [{
-      member: utf8(body),
-      score: NOW + 90,
-    }]);
-    assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
-    assert.deepEqual(await fixture.deadLetters(), ['{"record":1}']);
-    assert.deepEqual((await fixture.readKeys()).reserved, []);
-  });
+  testOnQueue(
+    `${label} is reserved unchanged as poison, and can be dead-lettered`,
+    async (fixture) => {
+      await fixture.writeKeys({ ready: [utf8(body)] });
+      const delivery = await fixture.reserveOne();
+      assert.equal(delivery.undecodable, true);
+      assert.equal(latinText(delivery.body), utf8(body));
+      assert.deepEqual((await fixture.readKeys()).reserved, [{
+        member: utf8(body),
+        score: NOW + DEFAULT_LEASE_SECONDS,
+      }]);
+      assert.equal(await deadLetter(fixture, delivery, '{"record":1}'), "settled");
+      assert.deepEqual(await fixture.deadLetters(), ['{"record":1}']);
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
+    },
+  );
 }
 
-vector("an unequal pair may be poison all the same", async (fixture) => {
-  await fixture.writeKeys({ ready: ['{"x":1,"attempts":0}', '{"attempts":0x10}'] });
-  for (const expected of ['{"x":1,"attempts":0}', '{"attempts":0x10}']) {
-    const delivery = await fixture.reserveOne();
-    assert.equal(latinText(delivery.body), expected);
-    const [reserved] = (await fixture.readKeys()).reserved;
-    assert.notEqual(reserved!.member, expected);
-    assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
-    assert.deepEqual((await fixture.readKeys()).reserved, []);
-  }
-});
+testOnQueue(
+  "a poison job can be dead-lettered even if the script raised its attempts",
+  async (fixture) => {
+    await fixture.writeKeys({ ready: ['{"x":1,"attempts":0}', '{"attempts":0x10}'] });
+    for (const expected of ['{"x":1,"attempts":0}', '{"attempts":0x10}']) {
+      const delivery = await fixture.reserveOne();
+      assert.equal(latinText(delivery.body), expected);
+      const [reserved] = (await fixture.readKeys()).reserved;
+      assert.notEqual(reserved!.member, expected);
+      assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
+      assert.deepEqual((await fixture.readKeys()).reserved, []);
+    }
+  },
+);
 
-vector("999 levels are popped and counted", async (fixture) => {
-  const body = `{"attempts":0,"a":${"[".repeat(999)}${"]".repeat(999)}}`;
-  await fixture.writeKeys({ ready: [body] });
-  assert.equal((await fixture.reserveOne()).undecodable, undefined);
-});
+testOnQueue(
+  "a body with 999 nested arrays is decoded, and its attempt is counted",
+  async (fixture) => {
+    const body = `{"attempts":0,"a":${"[".repeat(999)}${"]".repeat(999)}}`;
+    await fixture.writeKeys({ ready: [body] });
+    assert.equal((await fixture.reserveOne()).undecodable, undefined);
+  },
+);
 
 // Contract: C59, R32.
-vector("a recovered copy is cjson's, a retry copy is not", async (fixture) => {
-  const body = sampleBodyWith({ data: '"data":{"n":123456789012345}' });
-  await fixture.writeKeys({ ready: [body] });
-  const delivery = await fixture.reserveOne();
-  assert.match((await fixture.readKeys()).reserved[0]!.member, /1\.2345678901234e\+14/);
-  await retry(fixture, delivery, 1);
-  assert.match((await fixture.readKeys()).delayed[0]!.member, /"n":123456789012345\}/);
-});
+testOnQueue(
+  "cjson rounds a 15-digit number in the member, but a retry keeps every digit",
+  async (fixture) => {
+    const body = sampleBodyWith({ data: '"data":{"n":123456789012345}' });
+    await fixture.writeKeys({ ready: [body] });
+    const delivery = await fixture.reserveOne();
+    assert.match((await fixture.readKeys()).reserved[0]!.member, /1\.2345678901234e\+14/);
+    await retry(fixture, delivery, 1);
+    assert.match((await fixture.readKeys()).delayed[0]!.member, /"n":123456789012345\}/);
+  },
+);
 
-vector("a recovered copy keeps its digits where it was spliced", async (fixture) => {
-  const body = sampleBodyWith({ data: '"data":{"n":123456789012345678,"m":1.0,"path":"a/b"}' });
-  await fixture.writeKeys({ ready: [body] });
-  await fixture.reserveOne();
-  fixture.now = NOW + 90;
-  const again = await fixture.reserveOne();
-  assert.equal(latinText(again.body), body.replace('"attempts":0', '"attempts":1'));
-}, { reserve: "splice" });
+testOnQueue(
+  "a spliced job keeps every digit when it is redelivered after its lease expires",
+  async (fixture) => {
+    const body = sampleBodyWith({ data: '"data":{"n":123456789012345678,"m":1.0,"path":"a/b"}' });
+    await fixture.writeKeys({ ready: [body] });
+    await fixture.reserveOne();
+    fixture.now = NOW + DEFAULT_LEASE_SECONDS;
+    const redelivery = await fixture.reserveOne();
+    assert.equal(latinText(redelivery.body), body.replace('"attempts":0', '"attempts":1'));
+  },
+  { reserve: "splice" },
+);
 
-vector("a migration moves what is due, in order, with a token each", async (fixture) => {
-  const due = Array.from({ length: 250 }, (_, at) => ({
-    member: `item-${String(at).padStart(3, "0")}`,
-    score: 1000 + (at % 3),
-  }));
-  const later = [{ member: "later", score: 1003 }, { member: "never", score: Infinity }];
-  await fixture.writeKeys({ delayed: [...due, ...later] });
-  fixture.now = 1002;
-  await fixture.migrate();
-  const { ready, delayed, notify } = await fixture.readKeys();
-  const sorted = due.toSorted((left, right) =>
-    left.score - right.score || (left.member < right.member ? -1 : 1)
-  );
-  assert.deepEqual(ready, sorted.map(({ member }) => member));
-  assert.deepEqual(delayed, later);
-  assert.equal(notify, 250);
-});
+testOnQueue(
+  "a migration moves only the due jobs, in score order, with one wake-up token each",
+  async (fixture) => {
+    const due = Array.from({ length: 250 }, (_, index) => ({
+      member: `item-${String(index).padStart(3, "0")}`,
+      score: 1000 + (index % 3),
+    }));
+    const later = [{ member: "later", score: 1003 }, { member: "never", score: Infinity }];
+    await fixture.writeKeys({ delayed: [...due, ...later] });
+    fixture.now = 1002;
+    await fixture.migrate();
+    const { ready, delayed, notify } = await fixture.readKeys();
+    const sorted = due.toSorted((left, right) =>
+      left.score - right.score || (left.member < right.member ? -1 : 1)
+    );
+    assert.deepEqual(ready, sorted.map(({ member }) => member));
+    assert.deepEqual(delayed, later);
+    assert.equal(notify, 250);
+  },
+);
 
-vector("the batch size bounds one migration", async (fixture) => {
+testOnQueue("one migration moves at most migrationBatchSize jobs", async (fixture) => {
   const due = Array.from({ length: 25 }, (_, at) => ({ member: `item-${at}`, score: 1000 }));
   await fixture.writeKeys({ delayed: due });
-  const moved: number[] = [];
+  const readyCounts: number[] = [];
   for (let n = 0; n < 3; n++) {
     await fixture.migrateOnce();
-    moved.push((await fixture.readKeys()).ready.length);
+    readyCounts.push((await fixture.readKeys()).ready.length);
   }
-  assert.deepEqual(moved, [10, 20, 25]);
+  assert.deepEqual(readyCounts, [10, 20, 25]);
 }, { migrationBatchSize: 10 });
 
 // Contract: R46.
-vector("a record that cannot be written leaves the member where it is", async (fixture) => {
+testOnQueue("a job stays reserved if its dead letter cannot be written", async (fixture) => {
   await fixture.writeKeys({ ready: [SAMPLE_BODY] });
   const delivery = await fixture.reserveOne();
   const before = await fixture.readKeys();
+
+  // The write fails while the dead-letter key has the wrong type.
   await fixture.server.call("SET", fixture.deadLetterKey, "no list");
   await assert.rejects(deadLetter(fixture, delivery, "{}"), { code: "settle_write_failed" });
   assert.deepEqual(await fixture.readKeys(), before);
+
   await fixture.server.call("DEL", fixture.deadLetterKey);
   assert.equal(await deadLetter(fixture, delivery, "{}"), "settled");
 });
 
 // Contract: R20.
-test("a member that falls due while a worker blocks is received", async () => {
+test("a blocked receive() gets a delayed job that becomes due", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   const transport = redis({ url: broker().url, layout: "zset" });
   try {
@@ -376,8 +437,8 @@ test("a member that falls due while a worker blocks is received", async () => {
     fixture.now += 2;
     const [delivery] = await waiting;
     assert.equal(latinText(delivery!.body), SAMPLE_BODY);
-    const log = await fixture.server.text("INFO", "commandstats");
-    assert.match(log, /cmdstat_blpop/);
+    const commandStats = await fixture.server.text("INFO", "commandstats");
+    assert.match(commandStats, /cmdstat_blpop/);
     await settleOne(subscription, delivery!, { kind: "ack" });
   } finally {
     await transport.close();
@@ -385,7 +446,7 @@ test("a member that falls due while a worker blocks is received", async () => {
   }
 }, { ignore });
 
-test("an unknown URN under dead_letter is dropped where the queue is opted out", async () => {
+test("onUnknownUrn: 'dead_letter' drops the message if deadLetter.queue is null", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   const bq = new BabelQueue(redis({ url: broker().url, layout: "zset" }), {
     queue: fixture.queue,
@@ -405,7 +466,7 @@ test("an unknown URN under dead_letter is dropped where the queue is opted out",
 }, { ignore });
 
 // Contract: R3.
-test("a hash tag keeps every key of a queue together, the dead-letter queue's too", () => {
+test("a queue's hash tag appears in all of its keys, and in its dead-letter queue's key", () => {
   assert.deepEqual(zsetKeys("{shop}"), {
     ready: "queues:{shop}",
     delayed: "queues:{shop}:delayed",
@@ -417,44 +478,57 @@ test("a hash tag keeps every key of a queue together, the dead-letter queue's to
 });
 
 // Contract: C175, R7, R43.
-vector("bytes that are no UTF-8 pass through every step", async (fixture) => {
-  const body = '{"a":"\xff\x00\xfe","attempts":0}';
-  await fixture.writeKeys({ ready: [body] });
-  const delivery = await fixture.reserveOne();
-  assert.equal(latinText(delivery.body), body);
-  assert.equal(
-    await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
-    "settled",
-  );
-  assert.deepEqual((await fixture.readKeys()).delayed.map(({ member }) => member), [body]);
-}, { reserve: "splice" });
-
-vector("a batch reserves each job as a pop of one would", async (fixture) => {
-  const bodies = [
-    SAMPLE_BODY,
-    "not json",
-    BODY_AFTER_TWO_ATTEMPTS,
-    sampleBodyWith({ attempts: '"attempts":9' }),
-    `${SAMPLE_BODY} `,
-  ];
-  await fixture.writeKeys({ ready: bodies, notify: 7 });
-  const taken = await fixture.reserve(10);
-  assert.deepEqual(taken.map(({ body }) => latinText(body)), bodies);
-  const { ready, reserved, notify } = await fixture.readKeys();
-  assert.deepEqual(ready, []);
-  assert.equal(notify, 2);
-  assert.equal(reserved.length, 5);
-  assert.ok(reserved.some(({ member }) => member.endsWith('"attempts":10}')));
-  for (const delivery of taken) {
+testOnQueue(
+  "a body that is not valid UTF-8 is reserved and requeued unchanged",
+  async (fixture) => {
+    const body = '{"a":"\xff\x00\xfe","attempts":0}';
+    await fixture.writeKeys({ ready: [body] });
+    const delivery = await fixture.reserveOne();
+    assert.equal(latinText(delivery.body), body);
     assert.equal(
-      await settleOne(await fixture.subscription(), delivery, { kind: "ack" }),
+      await settleOne(await fixture.subscription(), delivery, { kind: "return" }),
       "settled",
     );
-  }
-  assert.deepEqual((await fixture.readKeys()).reserved, []);
-}, { reserve: "splice" });
+    assert.deepEqual((await fixture.readKeys()).delayed.map(({ member }) => member), [body]);
+  },
+  { reserve: "splice" },
+);
 
-vector("bytes that are not UTF-8 are published and settled unchanged", async (fixture) => {
+testOnQueue(
+  "a batch of spliced, re-encoded and poison jobs is reserved as single jobs would be",
+  async (fixture) => {
+    const bodies = [
+      SAMPLE_BODY,
+      "not json",
+      BODY_AFTER_TWO_ATTEMPTS,
+      sampleBodyWith({ attempts: '"attempts":9' }),
+      `${SAMPLE_BODY} `,
+    ];
+    await fixture.writeKeys({ ready: bodies, notify: 7 });
+    const deliveries = await fixture.reserve(10);
+    assert.deepEqual(deliveries.map(({ body }) => latinText(body)), bodies);
+    const { ready, reserved, notify } = await fixture.readKeys();
+    assert.deepEqual(ready, []);
+    // Each of the five jobs consumes one of the seven wake-up tokens.
+    assert.equal(notify, 2);
+    assert.equal(reserved.length, 5);
+    assert.ok(
+      reserved.some(({ member }) => member.endsWith('"attempts":10}')),
+      `no member has 10 attempts: ${JSON.stringify(reserved)}`,
+    );
+
+    for (const delivery of deliveries) {
+      assert.equal(
+        await settleOne(await fixture.subscription(), delivery, { kind: "ack" }),
+        "settled",
+      );
+    }
+    assert.deepEqual((await fixture.readKeys()).reserved, []);
+  },
+  { reserve: "splice" },
+);
+
+testOnQueue("bytes that are not UTF-8 are published and settled unchanged", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: latin("\xff\x00\xfe\x80\n\r") }]);
   assert.deepEqual((await fixture.readKeys()).ready, ["\xff\x00\xfe\x80\n\r"]);
 });

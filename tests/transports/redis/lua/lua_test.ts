@@ -1,5 +1,7 @@
 /**
- * The Lua sources and the generated scripts.
+ * Checks the conventions of the Lua sources in `transports/redis/lua/`, and that the scripts which
+ * `tools/lua.ts` generates from them are up to date. Files in `parts/` are fragments that the
+ * scripts include.
  *
  * @module
  * @level short
@@ -16,7 +18,7 @@ const FILES = readdirSync(FOLDER, { recursive: true, encoding: "utf8" }).filter(
   file.endsWith(".lua")
 );
 
-test("the generated scripts are those of lua/*.lua", async () => {
+test("the generated scripts are up to date with lua/*.lua", async () => {
   const { code, stderr } = await child("deno", [
     "run",
     "--allow-read",
@@ -27,24 +29,24 @@ test("the generated scripts are those of lua/*.lua", async () => {
   assert.equal(code, 0, stderr);
 }, { ignore: platformPath("deno") === null });
 
-test("every script says what it is for, its keys, its arguments, its result and what is atomic", () => {
+test("every script documents its purpose, keys, arguments, result and atomicity", () => {
   for (const name of FILES) {
     const source = readFileSync(FOLDER + name, "utf8");
-    assert.match(source, /^-- [A-Z]/, name);
+    assert.match(source, /^-- [A-Z]/, `${name} does not start with a comment`);
     if (name.startsWith("parts")) continue;
-    for (const part of ["KEYS", "Returns", "Atomic"]) {
-      assert.match(source, new RegExp(`^-- ${part} `, "m"), `${name}: ${part}`);
+    for (const heading of ["KEYS", "Returns", "Atomic"]) {
+      assert.match(source, new RegExp(`^-- ${heading} `, "m"), `${name} has no '${heading}' line`);
     }
-    if (source.includes("ARGV")) assert.match(source, /^-- ARGV /m, `${name}: ARGV`);
+    if (source.includes("ARGV")) assert.match(source, /^-- ARGV /m, `${name} has no 'ARGV' line`);
   }
 });
 
 // Contract: R9.
-test("no script names a key by itself", () => {
+test("no script passes a hard-coded key to a Redis command", () => {
   for (const name of FILES) {
     const source = readFileSync(FOLDER + name, "utf8");
     for (const [call] of source.matchAll(/redis\.p?call\('[A-Z]+', *'[^']*'/g)) {
-      assert.fail(`${name}: ${call}`);
+      assert.fail(`${name} hard-codes a key in ${call}`);
     }
   }
 });

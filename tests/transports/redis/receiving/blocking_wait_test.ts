@@ -1,5 +1,10 @@
 /**
- * The blocking wait of an idle worker, and the reserve that follows it.
+ * Tests how an idle worker waits on the zset layout (`transports/redis/receiving/token_wait.ts`).
+ *
+ * The worker runs `BLPOP` on a second, _blocking connection_ until a publisher pushes a wake-up
+ * _token_ to the notify key. The script that reserves messages is pipelined after the `BLPOP`. When
+ * receiving stops, the worker ends the `BLPOP` by pushing to a private _cancel key_, because
+ * disconnecting could lose a reply that carries messages.
  *
  * @module
  * @level short
@@ -24,6 +29,7 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const body = (n: number): string => `{"job":"urn:a:b:c","n":${n},"attempts":0}`;
 const FOREVER_MS = 600_000;
+const DEFAULT_LEASE_SECONDS = 90;
 
 /** A client that records its commands and can delay its replies. */
 class RecordingClient implements RedisClient {
@@ -31,15 +37,16 @@ class RecordingClient implements RedisClient {
   readonly #inner: Promise<RespClient>;
   readonly sent: string[] = [];
   /** The timeouts of its BLPOP commands, in seconds. */
-  readonly slices: number[] = [];
-  readonly copies: RecordingClient[] = [];
+  readonly blockTimeouts: number[] = [];
+  readonly duplicates: RecordingClient[] = [];
   /** Replies wait for this promise. */
-  hold: Promise<void> = Promise.resolve();
-  cut = false;
-  closed = false;
-  /** A copy connects when this has resolved. */
+  repliesReleased: Promise<void> = Promise.resolve();
+  /** While true, every command fails. */
+  isCut = false;
+  isClosed = false;
+  /** `connect()` waits for this promise. A duplicate inherits it. */
   connecting: Promise<void> = Promise.resolve();
-  /** When false, a BLPOP has no timeout on the server, so it cannot end between two steps of a test. */
+  /** If false, BLPOP is sent without a timeout, so that it cannot return between two test steps. */
   timesOut = false;
 
   constructor(port: number) {
@@ -50,12 +57,12 @@ class RecordingClient implements RedisClient {
   async call(args: readonly RedisArgument[]): Promise<never> {
     this.sent.push(String(args[0]));
     if (args[0] === "BLPOP") {
-      this.slices.push(Number(args.at(-1)));
+      this.blockTimeouts.push(Number(args.at(-1)));
       if (!this.timesOut) args = args.with(-1, "0");
     }
-    if (this.cut) throw new Error("the connection is cut");
+    if (this.isCut) throw new Error("the connection is cut");
     const answer = await (await this.#inner).call(...args);
-    await this.hold;
+    await this.repliesReleased;
     return answer as never;
   }
 
@@ -67,12 +74,12 @@ class RecordingClient implements RedisClient {
     const copy = new RecordingClient(this.#port);
     copy.connecting = this.connecting;
     copy.timesOut = this.timesOut;
-    this.copies.push(copy);
+    this.duplicates.push(copy);
     return copy;
   }
 
   async close(): Promise<void> {
-    this.closed = true;
+    this.isClosed = true;
     await (await this.#inner).close();
   }
 }
@@ -82,11 +89,11 @@ interface Scenario {
   readonly client: RecordingClient;
   readonly subscription: Subscription;
   /** The connection that blocks, once there is one. */
-  readonly blocking: () => RecordingClient;
+  readonly blockingClient: () => RecordingClient;
   readonly receiving: AbortController;
 }
 
-async function scenario(
+async function withSubscription(
   run: (scenario: Scenario) => Promise<void>,
   options: RedisOptions = {},
 ): Promise<void> {
@@ -106,7 +113,13 @@ async function scenario(
       receiving: receiving.signal,
       lost: () => {},
     });
-    await run({ fixture, client, subscription, receiving, blocking: () => client.copies.at(-1)! });
+    await run({
+      fixture,
+      client,
+      subscription,
+      receiving,
+      blockingClient: () => client.duplicates.at(-1)!,
+    });
   } finally {
     await transport.close();
     await fixture.close();
@@ -114,36 +127,40 @@ async function scenario(
   }
 }
 
-async function isBlocked(fixture: Fixture): Promise<void> {
+async function untilBlocked(fixture: Fixture): Promise<void> {
   await eventually(async () => {
     const clients = await fixture.server.text("CLIENT", "LIST");
     assert.equal(clients.match(/ cmd=blpop /g)?.length, 1);
   });
 }
 
-async function wakes(fixture: Fixture): Promise<number> {
+async function countCancelKeys(fixture: Fixture): Promise<number> {
   return (await fixture.server.list("KEYS", `${fixture.keys["notify"]}:*`)).length;
 }
 
-const bodies = (deliveries: readonly Delivery[]): string[] =>
+const bodiesOf = (deliveries: readonly Delivery[]): string[] =>
   deliveries.map(({ body }) => latinText(body));
 
 test(
-  "the reply on the blocking connection carries several messages",
+  "a blocked receive() gets several messages without a command on the main connection",
   () =>
-    scenario(async ({ fixture, client, subscription, blocking }) => {
+    withSubscription(async ({ fixture, client, subscription, blockingClient }) => {
       const waiting = subscription.receive(8, FOREVER_MS);
-      await isBlocked(fixture);
-      const before = client.sent.length;
+      await untilBlocked(fixture);
+      const sentBefore = client.sent.length;
       await fixture.transport.publish(
         fixture.queue,
         [0, 1, 2].map((n) => ({ body: latin(body(n)) })),
       );
-      const taken = await waiting;
-      assert.deepEqual(bodies(taken), [body(0), body(1), body(2)]);
-      assert.equal(client.sent.length, before, client.sent.join());
-      assert.deepEqual(blocking().sent.slice(-2), ["BLPOP", "EVALSHA"]);
-      for (const delivery of taken) {
+      const deliveries = await waiting;
+      assert.deepEqual(bodiesOf(deliveries), [body(0), body(1), body(2)]);
+      assert.equal(
+        client.sent.length,
+        sentBefore,
+        `the main connection sent ${client.sent.join()}`,
+      );
+      assert.deepEqual(blockingClient().sent.slice(-2), ["BLPOP", "EVALSHA"]);
+      for (const delivery of deliveries) {
         assert.equal(await settleOne(subscription, delivery, { kind: "ack" }), "settled");
       }
       assert.deepEqual((await fixture.readKeys()).reserved, []);
@@ -154,86 +171,102 @@ test(
 test(
   "a reservation at the end of a blocking wait gets a full lease",
   () =>
-    scenario(async ({ fixture, subscription }) => {
+    withSubscription(async ({ fixture, subscription }) => {
       fixture.now = 1_760_000_000.9;
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
       const [delivery] = await waiting;
       const { score } = (await fixture.readKeys()).reserved[0]!;
-      assert.equal(score, 1_760_000_001 + 90);
+      // The lease counts from the latest time at which the one-second wait can end, rounded down.
+      assert.equal(score, 1_760_000_001 + DEFAULT_LEASE_SECONDS);
       assert.equal(delivery!.leaseUntilMs, score * 1_000);
     }),
   { ignore },
 );
 
 test(
-  "a stop ends the wait by a wake, not by dropping the connection",
+  "stopping ends a blocked receive() through the cancel key, and keeps the connection",
   () =>
-    scenario(async ({ fixture, subscription, receiving, blocking }) => {
+    withSubscription(async ({ fixture, subscription, receiving, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      const [used, sent] = [blocking(), blocking().sent.length];
+      await untilBlocked(fixture);
+      const original = blockingClient();
+      const sentBefore = original.sent.length;
+
       receiving.abort();
       assert.deepEqual(await waiting, []);
-      assert.equal(blocking(), used);
-      assert.equal(used.sent.length, sent);
-      assert.equal(await used.call(["PING"]), "PONG");
-      assert.equal(await wakes(fixture), 0);
+      assert.equal(blockingClient(), original);
+      assert.equal(original.sent.length, sentBefore);
+      assert.equal(await original.call(["PING"]), "PONG");
+      assert.equal(await countCancelKeys(fixture), 0);
       assert.deepEqual(await subscription.receive(1, FOREVER_MS), []);
     }),
   { ignore },
 );
 
-test("a message that arrives during the stop is delivered or stays in the queue", async () => {
-  for (let round = 0; round < 60; round++) {
-    await scenario(async ({ fixture, subscription, receiving }) => {
-      const waiting = subscription.receive(1, FOREVER_MS);
-      if (round % 2 === 0) await isBlocked(fixture);
-      const published = fixture.transport.publish(fixture.queue, [{ body: latin(body(round)) }]);
-      for (let turn = 0; turn < round % 7; turn++) await Promise.resolve();
-      receiving.abort();
-      const taken = await waiting;
-      await published;
-      const { ready, reserved } = await fixture.readKeys();
-      assert.equal(taken.length + ready.length, 1);
-      assert.equal(reserved.length, taken.length);
-      await subscription.close();
-      const after = await fixture.readKeys();
-      assert.deepEqual(after.reserved, []);
-      assert.equal(after.ready.length + after.delayed.length, 1);
-    });
-  }
-}, { ignore });
+test(
+  "a message that arrives while receiving stops is delivered or stays in the queue",
+  async () => {
+    // The rounds vary the timing of the race between the publish and the stop.
+    for (let round = 0; round < 60; round++) {
+      await withSubscription(async ({ fixture, subscription, receiving }) => {
+        const waiting = subscription.receive(1, FOREVER_MS);
+        if (round % 2 === 0) await untilBlocked(fixture);
+        const published = fixture.transport.publish(fixture.queue, [{ body: latin(body(round)) }]);
+        for (let turn = 0; turn < round % 7; turn++) await Promise.resolve();
+        receiving.abort();
+        const deliveries = await waiting;
+        await published;
+        const { ready, reserved } = await fixture.readKeys();
+        const afterStop = `round ${round}: ${deliveries.length} delivered, ` +
+          `${ready.length} ready, ${reserved.length} reserved`;
+        assert.equal(deliveries.length + ready.length, 1, afterStop);
+        assert.equal(reserved.length, deliveries.length, afterStop);
+
+        await subscription.close();
+        const keys = await fixture.readKeys();
+        const afterClose = `round ${round}, after close(): ${JSON.stringify(keys)}`;
+        assert.deepEqual(keys.reserved, [], afterClose);
+        assert.equal(keys.ready.length + keys.delayed.length, 1, afterClose);
+      });
+    }
+  },
+  { ignore },
+);
 
 test(
   "a message that arrives after a forced close returns to the queue",
   () =>
-    scenario(async ({ fixture, subscription, blocking }) => {
+    withSubscription(async ({ fixture, subscription, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      const reserved = Promise.withResolvers<void>();
-      blocking().hold = reserved.promise;
+      await untilBlocked(fixture);
+
+      // Redis reserves the message, but its reply is delayed until after the close.
+      const release = Promise.withResolvers<void>();
+      blockingClient().repliesReleased = release.promise;
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
       await eventually(async () => assert.equal((await fixture.readKeys()).reserved.length, 1));
       await subscription.close({ signal: AbortSignal.abort() });
       assert.deepEqual(await waiting, []);
-      reserved.resolve();
+
+      release.resolve();
       await eventually(async () => {
         const { reserved, ready } = await fixture.readKeys();
-        assert.deepEqual([reserved.length, ready.length], [0, 1]);
+        assert.equal(reserved.length, 0);
+        assert.equal(ready.length, 1);
       });
     }),
   { ignore },
 );
 
 test(
-  "a stop that cannot wake drops the connection",
+  "stopping drops the blocking connection if the push to the cancel key fails",
   () =>
-    scenario(async ({ fixture, client, subscription, receiving }) => {
+    withSubscription(async ({ fixture, client, subscription, receiving }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      client.cut = true;
+      await untilBlocked(fixture);
+      client.isCut = true;
       receiving.abort();
       assert.deepEqual(await waiting, []);
       await eventually(async () => {
@@ -244,31 +277,36 @@ test(
 );
 
 test(
-  "a wait that ignores its wake loses its connection",
+  "stopping drops the blocking connection if BLPOP does not reply within 2 s",
   () =>
-    scenario(async ({ fixture, subscription, receiving, blocking }) => {
+    withSubscription(async ({ fixture, subscription, receiving, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      blocking().hold = new Promise(() => {});
+      await untilBlocked(fixture);
+      blockingClient().repliesReleased = new Promise(() => {});
       const startMs = systemClock.elapsed();
       receiving.abort();
       assert.deepEqual(await waiting, []);
-      assert.ok(systemClock.elapsed() - startMs >= 1_900);
+      // The bound is the 2 s timeout, less a margin.
+      const waitedMs = systemClock.elapsed() - startMs;
+      assert.ok(waitedMs >= 1_900, `receive() returned after ${waitedMs} ms`);
     }),
   { ignore },
 );
 
 test(
-  "without deadlines nothing is reserved on a connection that may be dropped",
+  "with retryAfterMs: null, nothing is reserved on the blocking connection",
   () =>
-    scenario(async ({ fixture, subscription, receiving, blocking }) => {
+    withSubscription(async ({ fixture, subscription, receiving, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
-      assert.deepEqual(bodies(await waiting), [body(0)]);
-      assert.ok(blocking().sent.every((command) => command === "BLPOP"));
+      assert.deepEqual(bodiesOf(await waiting), [body(0)]);
+      // Without a lease, a message whose reply was lost would stay reserved forever.
+      const { sent } = blockingClient();
+      assert.ok(sent.every((command) => command === "BLPOP"), `the commands were ${sent.join()}`);
+
       const idle = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       receiving.abort();
       assert.deepEqual(await idle, []);
     }, { retryAfterMs: null }),
@@ -278,38 +316,38 @@ test(
 test(
   "messages arrive although the notify key has the wrong type",
   () =>
-    scenario(async ({ fixture, subscription }) => {
+    withSubscription(async ({ fixture, subscription }) => {
       await fixture.server.call("SET", fixture.keys["notify"]!, "no list");
       const waiting = subscription.receive(1, FOREVER_MS);
       await fixture.server.call("RPUSH", fixture.keys["ready"]!, latin(body(0)));
-      assert.deepEqual(bodies(await waiting), [body(0)]);
+      assert.deepEqual(bodiesOf(await waiting), [body(0)]);
     }),
   { ignore },
 );
 
 test(
-  "a delayed message comes when it is due, though the wait began before",
+  "a blocked receive() gets a delayed message that becomes due",
   () =>
-    scenario(async ({ fixture, client, subscription }) => {
+    withSubscription(async ({ fixture, client, subscription }) => {
       client.timesOut = true;
       await fixture.writeKeys({ delayed: [{ member: body(0), score: 1_760_000_001 }] });
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       fixture.now += 1;
-      assert.deepEqual(bodies(await waiting), [body(0)]);
+      assert.deepEqual(bodiesOf(await waiting), [body(0)]);
     }),
   { ignore },
 );
 
 test(
-  "a server that forgot its scripts between two waits loses nothing",
+  "a blocked receive() gets its message even if the server's script cache was flushed",
   () =>
-    scenario(async ({ fixture, subscription }) => {
+    withSubscription(async ({ fixture, subscription }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       await fixture.server.call("SCRIPT", "FLUSH");
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
-      assert.deepEqual(bodies(await waiting), [body(0)]);
+      assert.deepEqual(bodiesOf(await waiting), [body(0)]);
     }),
   { ignore },
 );
@@ -317,24 +355,24 @@ test(
 test(
   "a full batch wakes the next receive without a token",
   () =>
-    scenario(async ({ fixture, subscription, blocking }) => {
+    withSubscription(async ({ fixture, subscription, blockingClient }) => {
       const waiting = [subscription.receive(1, FOREVER_MS), subscription.receive(1, FOREVER_MS)];
-      await isBlocked(fixture);
-      // The wait takes one token, and the reserve behind it the other one.
+      await untilBlocked(fixture);
+      // BLPOP takes one token and the pipelined reserve takes the other, so none is left.
       await fixture.transport.publish(fixture.queue, [0, 1].map((n) => ({ body: latin(body(n)) })));
-      assert.deepEqual(bodies((await Promise.all(waiting)).flat()), [body(0), body(1)]);
-      assert.equal(blocking().sent.filter((command) => command === "BLPOP").length, 1);
+      assert.deepEqual(bodiesOf((await Promise.all(waiting)).flat()), [body(0), body(1)]);
+      assert.equal(blockingClient().sent.filter((command) => command === "BLPOP").length, 1);
     }),
   { ignore },
 );
 
 test(
-  "a user without EXPIRE stops without a loss",
+  "stopping keeps the blocking connection even if the user may not run EXPIRE",
   () =>
-    scenario(async ({ fixture, subscription, receiving, blocking }) => {
+    withSubscription(async ({ fixture, subscription, receiving, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      const used = blocking();
+      await untilBlocked(fixture);
+      const original = blockingClient();
       await fixture.server.call("ACL", "SETUSER", "default", "-expire");
       try {
         receiving.abort();
@@ -342,63 +380,71 @@ test(
       } finally {
         await fixture.server.call("ACL", "SETUSER", "default", "+@all");
       }
-      assert.equal(used.closed, false);
+      assert.equal(original.isClosed, false);
     }),
   { ignore },
 );
 
 test(
-  "a connection that cannot even be closed is replaced",
+  "a lost blocking connection is replaced even if its close() rejects",
   () =>
-    scenario(async ({ fixture, subscription, blocking }) => {
+    withSubscription(async ({ fixture, subscription, blockingClient }) => {
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
-      const bad = blocking();
-      await bad.close();
-      bad.close = () => Promise.reject(new Error("no"));
-      await eventually(() => assert.notEqual(blocking(), bad));
+      await untilBlocked(fixture);
+      const broken = blockingClient();
+      await broken.close();
+      broken.close = () => Promise.reject(new Error("no"));
+      await eventually(() => assert.notEqual(blockingClient(), broken));
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
-      assert.deepEqual(bodies(await waiting), [body(0)]);
+      assert.deepEqual(bodiesOf(await waiting), [body(0)]);
     }),
   { ignore },
 );
 
 test(
-  "a lease starts after the blocking connection is up",
+  "the time spent opening the blocking connection does not shorten the lease",
   () =>
-    scenario(async ({ fixture, client, subscription }) => {
-      const standing = Promise.withResolvers<void>();
-      client.connecting = standing.promise;
+    withSubscription(async ({ fixture, client, subscription }) => {
+      const connected = Promise.withResolvers<void>();
+      client.connecting = connected.promise;
       const waiting = subscription.receive(1, FOREVER_MS);
-      await eventually(() => client.copies.length === 1);
+      await eventually(() => client.duplicates.length === 1);
       fixture.now += 5;
-      standing.resolve();
-      await isBlocked(fixture);
+      connected.resolve();
+      await untilBlocked(fixture);
       await fixture.transport.publish(fixture.queue, [{ body: latin(body(0)) }]);
       await waiting;
       const { score } = (await fixture.readKeys()).reserved[0]!;
-      assert.ok(score >= fixture.now + 90, `${score}`);
+      assert.ok(
+        score >= fixture.now + DEFAULT_LEASE_SECONDS,
+        `the lease has ${score - fixture.now} s left`,
+      );
     }),
   { ignore },
 );
 
 test(
-  "R19 a wait blocks for a second at a time, and no longer than the receive has",
+  "R19 each BLPOP blocks for at most a second, and no longer than the receive's timeout",
   () =>
-    scenario(async ({ fixture, client, subscription, receiving, blocking }) => {
+    withSubscription(async ({ fixture, client, subscription, receiving, blockingClient }) => {
       client.timesOut = true;
       assert.deepEqual(await subscription.receive(1, 500), []);
       // A slow machine may not block at all.
-      for (const slice of client.copies[0]?.slices ?? []) {
-        assert.ok(slice > 0 && slice <= 0.5, `${slice} s`);
+      for (const seconds of client.duplicates[0]?.blockTimeouts ?? []) {
+        assert.ok(seconds > 0 && seconds <= 0.5, `a BLPOP had a timeout of ${seconds} s`);
       }
+
       const waiting = subscription.receive(1, FOREVER_MS);
-      await isBlocked(fixture);
+      await untilBlocked(fixture);
       // The first wait is shorter when it includes the dial.
-      await eventually(() => assert.equal(blocking().slices.at(-1), 1));
+      await eventually(() => assert.equal(blockingClient().blockTimeouts.at(-1), 1));
       receiving.abort();
       assert.deepEqual(await waiting, []);
-      assert.ok(blocking().slices.every((slice) => slice <= 1));
+      const { blockTimeouts } = blockingClient();
+      assert.ok(
+        blockTimeouts.every((seconds) => seconds <= 1),
+        `the BLPOP timeouts were ${blockTimeouts.join()} s`,
+      );
     }),
   { ignore },
 );

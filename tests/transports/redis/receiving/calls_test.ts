@@ -1,5 +1,8 @@
 /**
- * The number and the size of the calls that a worker makes.
+ * Tests how many Redis calls the transport sends, and how much each one carries
+ * (`transports/redis/receiving/fused_calls.ts`, `subscription.ts` and `publisher.ts`).
+ *
+ * One script call (`EVALSHA`) can both settle deliveries and reserve the next messages.
  *
  * @module
  * @level short
@@ -25,11 +28,11 @@ import { assertScrapeCost } from "../../../fixtures/scrapes.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const LAYOUTS = ["legacy", "zset"] as const;
-const body = (n: number, bytes = 0): string =>
-  `{"job":"urn:a:b:c","data":{"n":${n},"pad":"${"x".repeat(bytes)}"},"attempts":0}`;
+const body = (n: number, paddingBytes = 0): string =>
+  `{"job":"urn:a:b:c","data":{"n":${n},"pad":"${"x".repeat(paddingBytes)}"},"attempts":0}`;
 
-/** A client that counts its calls. */
-class Counted implements RedisClient {
+/** A client that records the name of each command. */
+class RecordingClient implements RedisClient {
   readonly #inner: RespClient;
   calls: string[] = [];
 
@@ -43,14 +46,14 @@ class Counted implements RedisClient {
   }
 }
 
-async function counted(
+async function withSubscription(
   layout: typeof LAYOUTS[number],
   options: { readonly batchSize?: number; readonly prefetch?: number },
-  run: (fixture: Fixture, client: Counted, subscription: Subscription) => Promise<void>,
+  run: (fixture: Fixture, client: RecordingClient, subscription: Subscription) => Promise<void>,
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout });
   const connection = await RespClient.connect(broker().port);
-  const client = new Counted(connection);
+  const client = new RecordingClient(connection);
   const { batchSize = 64, prefetch = 10 } = options;
   const transport = redis({ client, layout, batchSize });
   try {
@@ -74,8 +77,8 @@ async function counted(
 }
 
 for (const layout of LAYOUTS) {
-  test(`settles travel with the receive of the same tick, ${layout}`, async () => {
-    await counted(layout, {}, async (fixture, client, subscription) => {
+  test(`acknowledgements share one call with a receive() in the same tick, ${layout}`, async () => {
+    await withSubscription(layout, {}, async (fixture, client, subscription) => {
       await fixture.writeKeys({ ready: Array.from({ length: 9 }, (_, n) => body(n)) });
       let leased: readonly Delivery[] = await subscription.receive(3, 0);
       client.calls = [];
@@ -86,75 +89,99 @@ for (const layout of LAYOUTS) {
         leased = await subscription.receive(3, 0);
         assert.deepEqual(await Promise.all(settling), ["settled", "settled", "settled"]);
       }
+      // Each of the two rounds is one call.
       assert.deepEqual(client.calls, ["EVALSHA", "EVALSHA"]);
     });
   }, { ignore });
 
-  test(`an idle worker sends its settles at once, all in one call, ${layout}`, async () => {
-    await counted(layout, {}, async (fixture, client, subscription) => {
-      await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
-      const leased = await subscription.receive(5, 0);
-      client.calls = [];
-      await Promise.all(
-        leased.map((delivery) => settleOne(subscription, delivery, { kind: "ack" })),
-      );
-      assert.deepEqual(client.calls, ["EVALSHA"]);
-    });
-  }, { ignore });
+  test(
+    `without a receive(), one tick's acknowledgements are sent immediately in one call, ${layout}`,
+    async () => {
+      await withSubscription(layout, {}, async (fixture, client, subscription) => {
+        await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+        const leased = await subscription.receive(5, 0);
+        client.calls = [];
+        await Promise.all(
+          leased.map((delivery) => settleOne(subscription, delivery, { kind: "ack" })),
+        );
+        assert.deepEqual(client.calls, ["EVALSHA"]);
+      });
+    },
+    { ignore },
+  );
 
   test(`one call reserves about 256 KB at most, and at least one message, ${layout}`, async () => {
-    await counted(layout, {}, async (fixture, _, subscription) => {
+    await withSubscription(layout, {}, async (fixture, _, subscription) => {
       const large = [body(0, 400_000), body(1, 120_000), body(2, 120_000), body(3, 120_000)];
       await fixture.writeKeys({ ready: large });
       const sizes: number[][] = [];
       for (let n = 0; n < 3; n++) {
         sizes.push((await subscription.receive(10, 0)).map(({ body }) => body.length));
       }
-      const lengths = large.map((one) => one.length);
+      const lengths = large.map(({ length }) => length);
+      // The first body exceeds the limit by itself. Two of the others fit in a call, but not three.
       assert.deepEqual(sizes, [[lengths[0]], [lengths[1], lengths[2]], [lengths[3]]]);
     });
   }, { ignore });
 
   test(
-    `batchSize bounds a call, and more receives at a time make up for it, ${layout}`,
+    `batchSize limits each receive(), and full batches raise maxConcurrentReceives, ${layout}`,
     async () => {
-      await counted(layout, { batchSize: 2, prefetch: 50 }, async (fixture, _, subscription) => {
-        assert.equal(subscription.receiveBatchSize, 2);
-        await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
-        const steps: number[][] = [];
-        for (let call = 0; call < 4; call++) {
-          const { length } = await subscription.receive(5, 0);
-          steps.push([length, subscription.maxConcurrentReceives]);
-        }
-        assert.deepEqual(steps, [[2, 3], [2, 4], [1, 4], [0, 2]]);
-      });
-      await counted(layout, { prefetch: 1 }, (_fixture, _client, subscription) => {
-        assert.equal(subscription.maxConcurrentReceives, 2);
-        return Promise.resolve();
-      });
+      await withSubscription(
+        layout,
+        { batchSize: 2, prefetch: 50 },
+        async (fixture, _, subscription) => {
+          assert.equal(subscription.receiveBatchSize, 2);
+          await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
+          const steps: { received: number; maxConcurrent: number }[] = [];
+          for (let call = 0; call < 4; call++) {
+            const { length } = await subscription.receive(5, 0);
+            steps.push({ received: length, maxConcurrent: subscription.maxConcurrentReceives });
+          }
+          // The limit starts at 2. A full batch adds 1, and an empty receive resets it.
+          assert.deepEqual(steps, [
+            { received: 2, maxConcurrent: 3 },
+            { received: 2, maxConcurrent: 4 },
+            { received: 1, maxConcurrent: 4 },
+            { received: 0, maxConcurrent: 2 },
+          ]);
+        },
+      );
     },
     { ignore },
   );
 
-  test(`1,000 settles of one tick are settled, ${layout}`, async () => {
-    await counted(layout, { batchSize: 1_000 }, async (fixture, _, subscription) => {
+  test(`maxConcurrentReceives starts at 2 even with a prefetch of 1, ${layout}`, async () => {
+    await withSubscription(layout, { prefetch: 1 }, (_fixture, _client, subscription) => {
+      assert.equal(subscription.maxConcurrentReceives, 2);
+      return Promise.resolve();
+    });
+  }, { ignore });
+
+  test(`1,000 settlements in the same tick all succeed, ${layout}`, async () => {
+    await withSubscription(layout, { batchSize: 1_000 }, async (fixture, _, subscription) => {
       await fixture.writeKeys({ ready: Array.from({ length: 1_000 }, (_, n) => body(n)) });
       const leased = await subscription.receive(1_000, 0);
       assert.equal(leased.length, 1_000);
-      const answers = leased.map((delivery, n) =>
+      const settling = leased.map((delivery, n) =>
         settleOne(subscription, delivery, n % 3 === 0 ? { kind: "return" } : { kind: "ack" })
       );
-      assert.ok((await Promise.all(answers)).every((answer) => answer === "settled"));
+      assert.deepEqual((await Promise.all(settling)).filter((result) => result !== "settled"), []);
       const { ready, processing, delayed, reserved, deadlines } = await fixture.readKeys();
-      assert.deepEqual([processing, reserved, deadlines], [[], [], []]);
+      assert.deepEqual({ processing, reserved, deadlines }, {
+        processing: [],
+        reserved: [],
+        deadlines: [],
+      });
+      // Every third message was returned: numbers 0, 3, and so on up to 999.
       assert.equal(ready.length + delayed.length, 334);
     });
   }, { ignore });
 
-  test(`a worker with 1,000 messages makes far fewer calls than messages, ${layout}`, async () => {
+  test(`a worker handles 1,000 messages in fewer than 200 calls, ${layout}`, async () => {
     const fixture = await Fixture.open(broker().port, { layout });
     const connection = await RespClient.connect(broker().port);
-    const client = new Counted(connection);
+    const client = new RecordingClient(connection);
     const bq = new BabelQueue(redis({ client, layout }), {
       queue: fixture.queue,
       deadLetter: true,
@@ -163,7 +190,8 @@ for (const layout of LAYOUTS) {
     try {
       let handled = 0;
       bq.handle("urn:babel:shop:paid", () => {
-        if (++handled === 1_000) stop.abort();
+        handled++;
+        if (handled === 1_000) stop.abort();
       });
       for (let n = 0; n < 1_000; n++) {
         await fixture.server.call(
@@ -175,9 +203,14 @@ for (const layout of LAYOUTS) {
       client.calls = [];
       await bq.run({ concurrency: 50, signal: stop.signal });
       assert.equal(handled, 1_000);
+      // 200 is a budget, and not an exact count.
       assert.ok(client.calls.length < 200, `${client.calls.length} calls`);
       const { ready, processing, reserved } = await fixture.readKeys();
-      assert.deepEqual([ready, processing, reserved], [[], [], []]);
+      assert.deepEqual({ ready, processing, reserved }, {
+        ready: [],
+        processing: [],
+        reserved: [],
+      });
     } finally {
       await bq.close();
       await fixture.close();
@@ -185,11 +218,11 @@ for (const layout of LAYOUTS) {
     }
   }, { ignore });
 
-  test(`one publish of many messages is few calls, in order, ${layout}`, async () => {
-    await counted(layout, {}, async (fixture, _, __) => {
+  test(`publish() writes 2,500 messages in order, in a few calls, ${layout}`, async () => {
+    await withSubscription(layout, {}, async (fixture) => {
       const messages = Array.from({ length: 2_500 }, (_, n) => ({ body: latin(body(n)) }));
       const outcomes = await fixture.transport.publish(fixture.queue, messages);
-      assert.ok(outcomes.every(({ status }) => status === "confirmed"));
+      assert.deepEqual(outcomes.filter(({ status }) => status !== "confirmed"), []);
       const { ready } = await fixture.readKeys();
       assert.deepEqual(ready, messages.map((_, n) => body(n)));
     });
@@ -204,6 +237,7 @@ test("one publish writes delayed and immediate messages to their own keys", asyn
     assert.deepEqual(outcomes.map(({ status }) => status), Array(4).fill("confirmed"));
     const { ready, delayed, notify } = await fixture.readKeys();
     assert.deepEqual(ready, [body(0), body(2)]);
+    // The fixture's time is 1,760,000,000 s, and the delay of 1.5 s is rounded up.
     assert.deepEqual(delayed, [1, 3].map((n) => ({ member: body(n), score: 1_760_000_002 })));
     assert.equal(notify, 2);
   } finally {
@@ -212,18 +246,22 @@ test("one publish writes delayed and immediate messages to their own keys", asyn
 }, { ignore });
 
 for (const layout of LAYOUTS) {
-  test(`${layout}: a scrape is two calls, whatever the backlog`, async () => {
-    const connection = await RespClient.connect(broker().port);
-    const client = new Counted(connection);
-    const bq = new BabelQueue(redis({ client, layout }));
-    try {
-      await assertScrapeCost(bq, crypto.randomUUID(), {
-        count: () => client.calls.length,
-        requests: 2,
-      });
-    } finally {
-      await bq.close();
-      connection.close();
-    }
-  }, { ignore });
+  test(
+    `${layout}: a metrics scrape takes two calls, whatever the size of the backlog`,
+    async () => {
+      const connection = await RespClient.connect(broker().port);
+      const client = new RecordingClient(connection);
+      const bq = new BabelQueue(redis({ client, layout }));
+      try {
+        await assertScrapeCost(bq, crypto.randomUUID(), {
+          count: () => client.calls.length,
+          requests: 2,
+        });
+      } finally {
+        await bq.close();
+        connection.close();
+      }
+    },
+    { ignore },
+  );
 }

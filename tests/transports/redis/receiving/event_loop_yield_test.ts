@@ -1,5 +1,7 @@
 /**
- * Batches that arrive together are delivered in separate turns of the event loop.
+ * Tests that batches whose replies arrive together are delivered in separate event-loop turns
+ * (`BatchYield` in `transports/redis/receiving/fused_calls.ts`). This lets Redis run the worker's
+ * next call while the worker handles the next batch. Each batch here has one message.
  *
  * @module
  * @level short
@@ -23,25 +25,27 @@ import { Fixture, randomBytes } from "../fixture.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 const body = (n: number): string => `{"job":"urn:a:b:c","n":${n},"attempts":0}`;
-const turn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-/** A client that collects three replies and resolves them together. */
-class Together implements RedisClient {
+/** While `isGrouping` is set, this client collects three replies and resolves them together. */
+class ReplyGroupingClient implements RedisClient {
   readonly #inner: RespClient;
-  readonly #reserved: (() => void)[] = [];
-  holding = false;
-  sent = 0;
+  readonly #heldReplies: (() => void)[] = [];
+  isGrouping = false;
+  callCount = 0;
 
   constructor(inner: RespClient) {
     this.#inner = inner;
   }
 
   async call(args: Parameters<RedisClient["call"]>[0]): Promise<never> {
-    this.sent++;
+    this.callCount++;
     const answer = await this.#inner.call(...args);
-    if (this.holding) {
+    if (this.isGrouping) {
       await new Promise<void>((resolve) => {
-        if (this.#reserved.push(resolve) === 3) { for (const go of this.#reserved.splice(0)) go(); }
+        this.#heldReplies.push(resolve);
+        if (this.#heldReplies.length < 3) return;
+        for (const release of this.#heldReplies.splice(0)) release();
       });
     }
     return answer as never;
@@ -49,13 +53,13 @@ class Together implements RedisClient {
 }
 
 /** Runs a test with three ready messages and a client that collects its replies. */
-async function scenario(
+async function withThreeMessages(
   layout: "legacy" | "zset",
-  run: (fixture: Fixture, client: Together, subscription: Subscription) => Promise<void>,
+  run: (fixture: Fixture, client: ReplyGroupingClient, subscription: Subscription) => Promise<void>,
 ): Promise<void> {
   const fixture = await Fixture.open(broker().port, { layout });
   const connection = await RespClient.connect(broker().port);
-  const client = new Together(connection);
+  const client = new ReplyGroupingClient(connection);
   const transport = redis({ client, layout });
   try {
     await transport.open({
@@ -69,11 +73,11 @@ async function scenario(
       receiving: new AbortController().signal,
       lost: () => {},
     });
-    // The server knows the script then.
+    // Load the script now, so that each later receive is exactly one call.
     await subscription.receive(1, 0);
     await fixture.writeKeys({ ready: [0, 1, 2].map(body) });
-    client.holding = true;
-    client.sent = 0;
+    client.isGrouping = true;
+    client.callCount = 0;
     await run(fixture, client, subscription);
   } finally {
     await transport.close();
@@ -84,24 +88,27 @@ async function scenario(
 
 for (const layout of ["legacy", "zset"] as const) {
   test(
-    `the settle of one batch is sent before the next batch is delivered, ${layout}`,
+    `one batch's acknowledgement is sent before the next batch is delivered, ${layout}`,
     () =>
-      scenario(layout, async (_fixture, client, subscription) => {
-        const done: string[] = [];
+      withThreeMessages(layout, async (_fixture, client, subscription) => {
+        const events: string[] = [];
         const receiving = [0, 1, 2].map(async () => {
           const [delivery] = await subscription.receive(1, 0);
           const name = latinText(delivery!.body);
-          done.push(`got ${name}`);
-          client.holding = false;
+          events.push(`got ${name}`);
+          client.isGrouping = false;
           await settleOne(subscription, delivery!, { kind: "ack" });
-          done.push(`settled ${name}`);
+          events.push(`settled ${name}`);
         });
-        while (done.length === 0) await turn();
-        assert.deepEqual(done, [`got ${body(0)}`]);
-        assert.equal(client.sent, 4, "its settle is on its way");
+
+        while (events.length === 0) await nextTurn();
+        assert.deepEqual(events, [`got ${body(0)}`]);
+        // The calls are the three receives and the first acknowledgement.
+        assert.equal(client.callCount, 4);
+
         await Promise.all(receiving);
         assert.deepEqual(
-          done.filter((what) => what.startsWith("got")),
+          events.filter((event) => event.startsWith("got")),
           [0, 1, 2].map((n) => `got ${body(n)}`),
         );
       }),
@@ -110,16 +117,18 @@ for (const layout of ["legacy", "zset"] as const) {
 }
 
 test(
-  "a forced close returns the batches that wait for their turn",
+  "a forced close() requeues the batches that have not been delivered yet",
   () =>
-    scenario("zset", async (fixture, client, subscription) => {
+    withThreeMessages("zset", async (fixture, client, subscription) => {
       const receiving = [0, 1, 2].map(() => subscription.receive(1, 0));
       await receiving[0];
-      client.holding = false;
+      client.isGrouping = false;
       await subscription.close({ signal: AbortSignal.abort() });
       const results = await Promise.allSettled(receiving);
       assert.deepEqual(results.map(({ status }) => status), ["fulfilled", "rejected", "rejected"]);
-      while ((await fixture.readKeys()).reserved.length > 1) await turn();
+
+      // Only the message that was delivered stays reserved.
+      while ((await fixture.readKeys()).reserved.length > 1) await nextTurn();
       assert.equal((await fixture.readKeys()).ready.length, 2);
     }),
   { ignore },

@@ -1,5 +1,7 @@
 /**
- * An idle worker blocks on the zset layout, and polls where its client has no second connection.
+ * Tests how `receive()` waits on an empty queue (`transports/redis/receiving/idle_wait.ts` and
+ * `blocking_connection.ts`). It blocks on a second connection, or polls if the client cannot open
+ * one. The "raw" client and the fixture's own client cannot, so they poll.
  *
  * @module
  * @level short
@@ -22,64 +24,72 @@ const broker = brokerOfFile(ignore, () => startRedis());
 const BODY = bytes('{"job":"urn:a:b:c","attempts":0}');
 
 /** Counts the clients that are blocked on the server. */
-async function blocked(fixture: Fixture): Promise<number> {
+async function countBlockedClients(fixture: Fixture): Promise<number> {
   return (await fixture.server.text("CLIENT", "LIST")).split("\n")
     .filter((line) => / cmd=blpop /.test(line)).length;
 }
 
 for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[]) {
   // Contract: R91.
-  test(`an idle worker blocks on a connection of its own, ${client}`, async () => {
-    const fixture = await Fixture.open(broker().port, { layout: "zset" });
-    const { given, close } = clientOf({ broker: broker(), layout: "zset", client });
-    const transport = redis({ layout: "zset", ...given });
-    const receiving = new AbortController();
-    try {
-      await transport.open({
-        clock: systemClock,
-        random: () => 0,
-        bytes: randomBytes,
-        emit: () => {},
-      });
-      const subscription = await transport.subscribe(fixture.queue, {
-        prefetch: 1,
-        receiving: receiving.signal,
-        lost: () => {},
-      });
-      const waiting = subscription.receive(1, 600_000);
-      await eventually(async () => assert.equal(await blocked(fixture), 1));
-      await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
-      const [delivery] = await waiting;
-      assert.equal(latinText(delivery!.body), latinText(BODY));
-      await settleOne(subscription, delivery!, { kind: "ack" });
-      const idle = subscription.receive(1, 600_000);
-      await eventually(async () => assert.equal(await blocked(fixture), 1));
-      receiving.abort();
-      assert.deepEqual(await idle, []);
-      await subscription.close();
-      await eventually(async () => assert.equal(await blocked(fixture), 0));
-    } finally {
-      await transport.close();
-      await close();
-      await fixture.close();
-    }
-  }, { ignore });
+  test(
+    `${client} client: receive() blocks on a second connection until a message or a stop`,
+    async () => {
+      const fixture = await Fixture.open(broker().port, { layout: "zset" });
+      const { given, close } = clientOf({ broker: broker(), layout: "zset", client });
+      const transport = redis({ layout: "zset", ...given });
+      const receiving = new AbortController();
+      try {
+        await transport.open({
+          clock: systemClock,
+          random: () => 0,
+          bytes: randomBytes,
+          emit: () => {},
+        });
+        const subscription = await transport.subscribe(fixture.queue, {
+          prefetch: 1,
+          receiving: receiving.signal,
+          lost: () => {},
+        });
+
+        // A message ends the first wait.
+        const waiting = subscription.receive(1, 600_000);
+        await eventually(async () => assert.equal(await countBlockedClients(fixture), 1));
+        await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
+        const [delivery] = await waiting;
+        assert.equal(latinText(delivery!.body), latinText(BODY));
+        await settleOne(subscription, delivery!, { kind: "ack" });
+
+        // Stopping ends the second wait.
+        const idle = subscription.receive(1, 600_000);
+        await eventually(async () => assert.equal(await countBlockedClients(fixture), 1));
+        receiving.abort();
+        assert.deepEqual(await idle, []);
+        await subscription.close();
+        await eventually(async () => assert.equal(await countBlockedClients(fixture), 0));
+      } finally {
+        await transport.close();
+        await close();
+        await fixture.close();
+      }
+    },
+    { ignore },
+  );
 }
 
-test("a client without a second connection polls", async () => {
+test("receive() polls for a message if the client has no second connection", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
     const waiting = (await fixture.subscription()).receive(1, 600_000);
     await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
     assert.equal((await waiting).length, 1);
-    assert.equal(await blocked(fixture), 0);
+    assert.equal(await countBlockedClients(fixture), 0);
   } finally {
     await fixture.close();
   }
 }, { ignore });
 
-/** Makes a clock that records its sleeps and ends them at once. */
-function counting(): { clock: Clock; slept: number[] } {
+/** Creates a clock that records its sleeps and finishes them immediately. */
+function recordingClock(): { clock: Clock; slept: number[] } {
   const slept: number[] = [];
   let elapsed = 0;
   return {
@@ -97,31 +107,36 @@ function counting(): { clock: Clock; slept: number[] } {
 }
 
 /** Opens on the system clock, so that the dial has its real timeout, then changes the clock. */
-async function openWith(transport: RedisTransport, later: Clock): Promise<void> {
+async function openWithClock(transport: RedisTransport, clockAfterOpen: Clock): Promise<void> {
   const clock = { ...systemClock };
   await transport.open({ clock, random: () => 0, bytes: randomBytes, emit: () => {} });
-  Object.assign(clock, later);
+  Object.assign(clock, clockAfterOpen);
 }
 
 test(
-  "polling grows from 100 to 1,000 ms, ends at its deadline, and resets after a message",
+  "the polling interval doubles from 100 to 1,000 ms, fits the timeout, and resets on a message",
   async () => {
     const queue = freshQueue();
     const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "raw" });
     const transport = redis({ layout: "legacy", ...given });
-    const { clock, slept } = counting();
+    const { clock, slept } = recordingClock();
     try {
-      await openWith(transport, clock);
+      await openWithClock(transport, clock);
       const subscription = await transport.subscribe(queue, {
         prefetch: 1,
         receiving: new AbortController().signal,
         lost: () => {},
       });
+
+      // The last sleep is cut to the 500 ms that remain of the 5 s.
       assert.deepEqual(await subscription.receive(1, 5_000), []);
       assert.deepEqual(slept, [100, 200, 400, 800, 1000, 1000, 1000, 500]);
+
       // The backoff continues across receives.
       await subscription.receive(1, 1_000);
       assert.deepEqual(slept.slice(8), [1000]);
+
+      // A message resets the backoff.
       await transport.publish(queue, [{ body: BODY }]);
       const [delivery] = await subscription.receive(1, 1_000);
       await settleOne(subscription, delivery!, { kind: "ack" });
@@ -135,28 +150,28 @@ test(
   { ignore },
 );
 
-test("a receive that filled its slots wakes the one that sleeps", async () => {
+test("a receive() that gets a full batch wakes another receive() that is sleeping", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "legacy" });
   const { given, close } = clientOf({ broker: broker(), layout: "legacy", client: "raw" });
   const transport = redis({ layout: "legacy", ...given });
-  const sleeps: (() => void)[] = [];
+  const sleepResolvers: (() => void)[] = [];
   const sleep: Clock["sleep"] = (_, signal) =>
     new Promise((resolve) => {
-      sleeps.push(resolve);
+      sleepResolvers.push(resolve);
       signal?.addEventListener("abort", () => resolve(), { once: true });
     });
   try {
-    await openWith(transport, { ...systemClock, sleep });
+    await openWithClock(transport, { ...systemClock, sleep });
     const subscription = await transport.subscribe(fixture.queue, {
       prefetch: 2,
       receiving: new AbortController().signal,
       lost: () => {},
     });
     const waiting = [subscription.receive(1, 600_000), subscription.receive(1, 600_000)];
-    await eventually(() => sleeps.length === 1);
+    await eventually(() => sleepResolvers.length === 1);
     for (let n = 0; n < 2; n++) await fixture.server.call("RPUSH", fixture.keys["ready"]!, BODY);
     // The test ends only the first sleep. The transport aborts the second.
-    sleeps[0]!();
+    sleepResolvers[0]!();
     assert.equal((await Promise.all(waiting)).flat().length, 2);
   } finally {
     await transport.close();

@@ -1,5 +1,8 @@
 /**
- * Each unreadable member becomes one record with its exact bytes, and the next message is handled.
+ * Tests poison messages on both Redis layouts (`transports/redis/layouts/` and `policy.ts`). Each
+ * must become one dead letter (_record_) with its exact bytes, and must not block the next message.
+ * A _member_ is a message as it is stored in a list or sorted set.
+ *
  * Contract: R34–R39, R50–R52, R78.
  *
  * @module
@@ -19,21 +22,21 @@ import { Fixture, type KeyState, utf8 } from "../fixture.ts";
 const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
-/** A member of a foreign program: it has a count and no job. */
-const STRANGER = '{"id":"2XB7","attempts":81441}';
+/** A member written by an unrelated program. It has `attempts`, but no `job`. */
+const FOREIGN_MEMBER = '{"id":"2XB7","attempts":81441}';
 
-const counted = (attempts: string): string => `{"id":"2XB7","attempts":${attempts}}`;
+const memberWithAttempts = (attempts: string): string => `{"id":"2XB7","attempts":${attempts}}`;
 
 /**
- * More members without a job, as Latin-1 text. They differ, because a sorted set merges equal
- * bytes.
+ * More members without a job, as Latin-1 text. They are all distinct, because a sorted set merges
+ * equal members.
  */
-const KIN: readonly string[] = [
-  // Counts at the limits of the splice, of doubles and of integers.
+const POISON_MEMBERS: readonly string[] = [
+  // Values of `attempts` at the limits of the script's digit replacement, doubles and integers.
   ...["0", "8", "9", "99999999999999", "999999999999999", "1000000000000000", "9007199254740993"],
   ...["123456789012345678901234567890", "1e15", "1.5", "1.0", "-1", "-0", '"81441"', "1e400"],
   ...["null", "{}", "[81441]"],
-].map(counted).concat([
+].map(memberWithAttempts).concat([
   '{"attempts":81441,"id":"2XB7"}',
   ' {"id":"2XB7","attempts":81441}\n',
   '{"id":"2XB7"}',
@@ -52,38 +55,39 @@ const KIN: readonly string[] = [
   utf8('\ufeff{"id":"2XB7","attempts":81441}'),
 ]);
 
+/** The reservation token that precedes a message in the legacy layout's set of deadlines. */
 const TOKEN = "0123456789abcdef0123456789abcdef:";
-/** Due long ago, in their order. */
-const inSet = (members: readonly string[]): { member: string; score: number }[] =>
-  members.map((member, at) => ({ member, score: at + 1 }));
+/** Gives the members ascending scores that are long past. */
+const asOverdue = (members: readonly string[]): { member: string; score: number }[] =>
+  members.map((member, index) => ({ member, score: index + 1 }));
 
-/** A place where a member may lie, and the keys that put these there. */
-interface Place {
+/** Where the members are stored when the worker starts. */
+interface StorageLocation {
   readonly layout: "legacy" | "zset";
-  readonly holding: (members: readonly string[]) => KeyState;
-  /** Members that this place cannot deliver. */
-  readonly except?: string;
+  readonly toKeyState: (members: readonly string[]) => KeyState;
+  /** A member that cannot be delivered from this location. */
+  readonly undeliverable?: string;
 }
 
-const PLACES: Readonly<Record<string, Place>> = {
-  "zset, ready": { layout: "zset", holding: (ready) => ({ ready }) },
+const LOCATIONS: Readonly<Record<string, StorageLocation>> = {
+  "zset, ready": { layout: "zset", toKeyState: (ready) => ({ ready }) },
   "zset, due in :delayed": {
     layout: "zset",
-    holding: (members) => ({ delayed: inSet(members) }),
+    toKeyState: (members) => ({ delayed: asOverdue(members) }),
   },
   "zset, expired in :reserved": {
     layout: "zset",
-    holding: (members) => ({ reserved: inSet(members) }),
+    toKeyState: (members) => ({ reserved: asOverdue(members) }),
   },
-  "legacy, ready": { layout: "legacy", holding: (ready) => ({ ready }) },
+  "legacy, ready": { layout: "legacy", toKeyState: (ready) => ({ ready }) },
   "legacy, expired in :processing": {
     layout: "legacy",
-    holding: (processing) => ({
+    toKeyState: (processing) => ({
       processing,
-      deadlines: inSet(processing.map((member) => TOKEN + member)),
+      deadlines: asOverdue(processing.map((member) => TOKEN + member)),
     }),
-    // With no byte behind its token it is malformed to the sweep of every SDK. Contract: R68.
-    except: "",
+    // Every SDK treats a deadline with nothing after its token as malformed. Contract: R68.
+    undeliverable: "",
   },
 };
 
@@ -96,11 +100,12 @@ function bodyInRecord(record: string): string {
   return `${object.replace(/,$/, "")}}`;
 }
 
-/** White space around an object is no part of its record. Contract: C116. */
-const kept = (body: string): string => body.replace(/^\s+(?=\{)|(?<=\})\s+$/g, "");
+/** A record omits the whitespace around a JSON object. Contract: C116. */
+const trimAroundObject = (body: string): string => body.replace(/^\s+(?=\{)|(?<=\})\s+$/g, "");
 
-async function recordsEach(
-  { layout, holding }: Place,
+/** Consumes `members` and then a valid message, and asserts that only the latter is handled. */
+async function assertDeadLettersEach(
+  { layout, toKeyState }: StorageLocation,
   members: readonly string[],
   options: RedisOptions,
 ): Promise<void> {
@@ -113,38 +118,51 @@ async function recordsEach(
   try {
     let handled = 0;
     bq.handle(SAMPLE_URN, () => void handled++);
-    await fixture.writeKeys(holding([...members, SAMPLE_BODY]));
+    await fixture.writeKeys(toKeyState([...members, SAMPLE_BODY]));
     await bq.consume({ waitMs: 0 });
 
-    assert.equal(handled, 1, "the good message behind them is handled once");
+    assert.equal(handled, 1, `the valid message was handled ${handled} times`);
     const records = await fixture.deadLetters();
-    assert.deepEqual(records.map(bodyInRecord).sort(), members.map(kept).sort());
+    assert.deepEqual(records.map(bodyInRecord).sort(), members.map(trimAroundObject).sort());
     for (const record of records) {
       const { dead_letter } = JSON.parse(text(latin(record)));
+      assert.equal(dead_letter.original_queue, fixture.queue, `wrong original_queue in ${record}`);
       // The layout has no count outside the body, and the count in a poison body is ignored.
-      assert.deepEqual([dead_letter.original_queue, dead_letter.attempts], [fixture.queue, 0]);
+      assert.equal(dead_letter.attempts, 0, `wrong dead_letter.attempts in ${record}`);
     }
     assert.equal(seen.of("poison").length, members.length);
-    const { notify: _, ...left } = await fixture.readKeys();
-    assert.deepEqual(Object.values(left).flat(), [], "nothing waits, and nothing is in flight");
+    const { notify: _, ...remaining } = await fixture.readKeys();
+    assert.deepEqual(Object.values(remaining).flat(), []);
   } finally {
     await bq.close();
     await fixture.close();
   }
 }
 
-for (const [name, place] of Object.entries(PLACES)) {
-  const ways: readonly RedisOptions[] = place.layout === "legacy"
+for (const [name, location] of Object.entries(LOCATIONS)) {
+  const optionSets: readonly RedisOptions[] = location.layout === "legacy"
     ? [{}]
     : [{ reserve: "splice" }, { reserve: "cjson" }];
-  for (const options of ways) {
+  for (const options of optionSets) {
     const where = [name, ...Object.values(options)].join(", ");
-    test(`a member without a job becomes one record and stops nothing: ${where}`, async () => {
-      await recordsEach(place, [STRANGER], options);
-    }, { ignore });
+    test(
+      `a message without a job is dead-lettered, and the next one is handled: ${where}`,
+      async () => {
+        await assertDeadLettersEach(location, [FOREIGN_MEMBER], options);
+      },
+      { ignore },
+    );
 
-    test(`many members without a job become one record each: ${where}`, async () => {
-      await recordsEach(place, KIN.filter((member) => member !== place.except), options);
-    }, { ignore });
+    test(
+      `each of many poison messages is dead-lettered once, with its bytes: ${where}`,
+      async () => {
+        await assertDeadLettersEach(
+          location,
+          POISON_MEMBERS.filter((member) => member !== location.undeliverable),
+          options,
+        );
+      },
+      { ignore },
+    );
   }
 }

@@ -1,5 +1,7 @@
 /**
- * The window of a worker on Redis.
+ * Tests a worker's _window_ on Redis: the messages that it has received but not yet settled
+ * (`transports/redis/subscription.ts`). They must keep their order, even if they are requeued. Most
+ * cases come from the shared `window_suite.ts`.
  *
  * @module
  * @level short
@@ -20,48 +22,71 @@ const ignore = await absentRedis();
 const broker = brokerOfFile(ignore, () => startRedis());
 
 for (const layout of LAYOUTS) {
-  const make = (): Transport => redis({ url: broker().url, layout });
-  returnTests(layout, ignore, make);
-  lookAheadTests(layout, ignore, make);
+  const createTransport = (): Transport => redis({ url: broker().url, layout });
+  returnTests(layout, ignore, createTransport);
+  lookAheadTests(layout, ignore, createTransport);
 
-  test(`${layout}: a pause that follows a brief one keeps the order`, async () => {
-    const concurrency = { max: 2, perKey: 1, key: () => "one" };
-    const queue = crypto.randomUUID();
-    const bq = new BabelQueue(make(), { queue, concurrency, onEvent() {} });
-    try {
-      const [first, started] = [Promise.withResolvers<void>(), [] as unknown[]];
-      bq.handle("urn:test:step", ({ n }) => (started.push(n), first.promise));
-      const publish = (...serials: number[]) =>
-        bq.publishMany(serials.map((n) => ({ message: "urn:test:step", data: { n } })));
-      const holds = (count: number) => eventually(() => bq.health().queues[0]?.inFlight === count);
-      await publish(0, 1, 2);
-      const running = bq.run();
+  test(
+    `${layout}: messages keep their order when a second pause() follows a very brief one`,
+    async () => {
+      const concurrency = { max: 2, perKey: 1, key: () => "one" };
+      const queue = crypto.randomUUID();
+      const bq = new BabelQueue(createTransport(), { queue, concurrency, onEvent() {} });
       try {
-        await holds(3);
-        // This pause ends before the open receive does, so 1 and 2 stay with the old subscription.
-        bq.pause();
-        for (let turn = 0; turn < 4; turn++) await undefined;
-        bq.resume();
-        await publish(3, 4);
-        await holds(5);
-        bq.pause();
-        await eventually(async () => (await bq.size()).ready === 4);
-        bq.resume();
+        const unblock = Promise.withResolvers<void>();
+        const started: unknown[] = [];
+        bq.handle("urn:test:step", ({ n }) => {
+          started.push(n);
+          return unblock.promise;
+        });
+        const publish = (...serials: number[]) =>
+          bq.publishMany(serials.map((n) => ({ message: "urn:test:step", data: { n } })));
+        const untilInFlight = (count: number) =>
+          eventually(() => bq.health().queues[0]?.inFlight === count);
+        await publish(0, 1, 2);
+        const running = bq.run();
+        try {
+          await untilInFlight(3);
+
+          // This pause ends before the pending receive does, so messages 1 and 2 stay with the old
+          // subscription.
+          bq.pause();
+          for (let turn = 0; turn < 4; turn++) await undefined;
+          bq.resume();
+          await publish(3, 4);
+          await untilInFlight(5);
+
+          // This pause requeues messages 1 to 4, while message 0 is still running.
+          bq.pause();
+          await eventually(async () => (await bq.size()).ready === 4);
+          bq.resume();
+        } finally {
+          unblock.resolve();
+        }
+        await eventually(() => started.length === 5);
+        assert.deepEqual(started, [0, 1, 2, 3, 4]);
+        await bq.stop();
+        await running;
       } finally {
-        first.resolve();
+        await bq.close();
       }
-      await eventually(() => started.length === 5);
-      assert.deepEqual(started, [0, 1, 2, 3, 4]);
-      await bq.stop();
-      await running;
-    } finally {
-      await bq.close();
-    }
-  }, { ignore });
+    },
+    { ignore },
+  );
 }
 
-test("open receives answer in the server's order when it has to be sent the script", () =>
+/** Builds a reply of `legacy_work.lua`. `settles` has a "1" for each successful settlement. */
+function scriptReply(
+  { settles = "", jobs = [] }: { settles?: string; jobs?: string[] },
+): Uint8Array[] {
+  const problem = "";
+  const kinds = "l".repeat(jobs.length);
+  return [settles, problem, kinds, ...jobs].map((part) => bytes(part));
+}
+
+test("concurrent receives resolve in the server's order when one has to resend the script", () =>
   new QueueFixture().run(async (fixture) => {
+    // The test supplies the reply to each script call.
     const replies: PromiseWithResolvers<Uint8Array[]>[] = [];
     const call = (args: readonly unknown[]): Promise<never> => {
       if (!String(args[0]).startsWith("EVAL")) return Promise.resolve(args[1]) as never;
@@ -72,16 +97,20 @@ test("open receives answer in the server's order when it has to be sent the scri
     const order: string[] = [];
     const receive = async (): Promise<unknown> =>
       order.push(text((await subscription.receive(1, 0))[0]!.body));
+
+    // The first receive is resent after NOSCRIPT. Both receives then get their replies together.
     const first = receive();
     replies[0]!.reject(new Error("NOSCRIPT No matching script"));
     await eventually(() => replies.length === 2);
     const second = receive();
-    replies[1]!.resolve(["", "", "l", "a"].map((one) => bytes(one)));
-    replies[2]!.resolve(["", "", "l", "b"].map((one) => bytes(one)));
+    replies[1]!.resolve(scriptReply({ jobs: ["a"] }));
+    replies[2]!.resolve(scriptReply({ jobs: ["b"] }));
     await Promise.all([first, second]);
+
+    // Closing requeues the two unsettled messages in one more call.
     const closed = subscription.close();
     await eventually(() => replies.length === 4);
-    replies[3]!.resolve(["11", "", ""].map((one) => bytes(one)));
+    replies[3]!.resolve(scriptReply({ settles: "11" }));
     await closed;
     assert.deepEqual(order, ["a", "b"]);
   }));

@@ -97,6 +97,7 @@ test("delayedScore() rounds a delay up, and the current time down, to whole seco
   assert.equal(delayedScore(NOW * 1_000, 200), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_000), NOW + 1);
   assert.equal(delayedScore(NOW * 1_000, 1_010), NOW + 2);
+  assert.equal(delayedScore(NOW * 1_000 + 999, 1_000), NOW + 1);
 });
 
 // Contract: G55.
@@ -339,6 +340,8 @@ testOnQueue(
     const body = `{"attempts":0,"a":${"[".repeat(999)}${"]".repeat(999)}}`;
     await fixture.writeKeys({ ready: [body] });
     assert.equal((await fixture.reserveOne()).undecodable, undefined);
+    const { reserved } = await fixture.readKeys();
+    assert.deepEqual(reserved.map(({ member }) => JSON.parse(member).attempts), [1]);
   },
 );
 
@@ -458,7 +461,8 @@ test("onUnknownUrn: 'dead_letter' drops the message if deadLetter.queue is null"
     await bq.publishRaw(fixture.queue, bytes(SAMPLE_BODY));
     await bq.consume();
     assert.deepEqual(await fixture.deadLetters(), []);
-    assert.deepEqual((await fixture.readKeys()).reserved, []);
+    const { ready, delayed, reserved } = await fixture.readKeys();
+    assert.deepEqual({ ready, delayed, reserved }, { ready: [], delayed: [], reserved: [] });
   } finally {
     await bq.close();
     await fixture.close();
@@ -531,4 +535,9 @@ testOnQueue(
 testOnQueue("bytes that are not UTF-8 are published and settled unchanged", async (fixture) => {
   await fixture.transport.publish(fixture.queue, [{ body: latin("\xff\x00\xfe\x80\n\r") }]);
   assert.deepEqual((await fixture.readKeys()).ready, ["\xff\x00\xfe\x80\n\r"]);
+
+  const delivery = await fixture.reserveOne();
+  const subscription = await fixture.subscription();
+  assert.equal(await settleOne(subscription, delivery, { kind: "return" }), "settled");
+  assert.equal(latinText((await fixture.reserveOne()).body), "\xff\x00\xfe\x80\n\r");
 });

@@ -289,6 +289,7 @@ test(
       // The bound is the 2 s timeout, less a margin.
       const waitedMs = systemClock.elapsed() - startMs;
       assert.ok(waitedMs >= 1_900, `receive() returned after ${waitedMs} ms`);
+      await eventually(() => assert.equal(blockingClient().isClosed, true));
     }),
   { ignore },
 );

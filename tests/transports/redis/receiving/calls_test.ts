@@ -9,6 +9,7 @@
  */
 
 import assert from "node:assert/strict";
+import { setImmediate } from "node:timers";
 import { settleOne } from "@bq/core/testing";
 import { BabelQueue } from "@bq/core";
 import type { Delivery, Subscription } from "@bq/core/transport";
@@ -101,9 +102,13 @@ for (const layout of LAYOUTS) {
         await fixture.writeKeys({ ready: Array.from({ length: 5 }, (_, n) => body(n)) });
         const leased = await subscription.receive(5, 0);
         client.calls = [];
-        await Promise.all(
-          leased.map((delivery) => settleOne(subscription, delivery, { kind: "ack" })),
+        const settling = leased.map((delivery) =>
+          settleOne(subscription, delivery, { kind: "ack" })
         );
+        await new Promise<void>((resolve) => setImmediate(resolve));
+        const callsAfterOneTurn = [...client.calls];
+        await Promise.all(settling);
+        assert.deepEqual(callsAfterOneTurn, ["EVALSHA"]);
         assert.deepEqual(client.calls, ["EVALSHA"]);
       });
     },
@@ -219,9 +224,13 @@ for (const layout of LAYOUTS) {
   }, { ignore });
 
   test(`publish() writes 2,500 messages in order, in a few calls, ${layout}`, async () => {
-    await withSubscription(layout, {}, async (fixture) => {
+    await withSubscription(layout, {}, async (fixture, client) => {
+      const transport = await fixture.opened(redis({ client, layout }));
+      client.calls = [];
       const messages = Array.from({ length: 2_500 }, (_, n) => ({ body: latin(body(n)) }));
-      const outcomes = await fixture.transport.publish(fixture.queue, messages);
+      const outcomes = await transport.publish(fixture.queue, messages);
+      // One call carries 1,000 messages. A fourth call may be needed to load the script.
+      assert.ok(client.calls.length <= 4, `the calls were ${client.calls.join()}`);
       assert.deepEqual(outcomes.filter(({ status }) => status !== "confirmed"), []);
       const { ready } = await fixture.readKeys();
       assert.deepEqual(ready, messages.map((_, n) => body(n)));

@@ -170,7 +170,9 @@ for (const layout of LAYOUTS) {
   testOnLayout("a message that is handled after one crash leaves no mark", async (fixture) => {
     await publish(fixture, 2);
     await fixture.reserve(2);
-    await assertSettles(fixture, await crashAndReserve(fixture), { kind: "ack" });
+    const deliveries = await crashAndReserve(fixture);
+    assert.equal((await findMarkKeys(fixture)).length, 1);
+    await assertSettles(fixture, deliveries, { kind: "ack" });
     assert.deepEqual(await findMarkKeys(fixture), []);
   });
 

@@ -45,6 +45,7 @@ for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[
           bytes: randomBytes,
           emit: () => {},
         });
+        const clientsAfterOpen = await fixture.server.text("CLIENT", "LIST");
         const subscription = await transport.subscribe(fixture.queue, {
           prefetch: 1,
           receiving: receiving.signal,
@@ -54,6 +55,12 @@ for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[
         // A message ends the first wait.
         const waiting = subscription.receive(1, 600_000);
         await eventually(async () => assert.equal(await countBlockedClients(fixture), 1));
+        await eventually(async () => {
+          const clients = await fixture.server.text("CLIENT", "LIST");
+          const blockedId = /^id=(\d+) .* cmd=blpop /m.exec(clients)?.[1];
+          assert.ok(blockedId !== undefined, `no client is blocked: ${clients}`);
+          assert.doesNotMatch(clientsAfterOpen, new RegExp(`^id=${blockedId} `, "m"));
+        });
         await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
         const [delivery] = await waiting;
         assert.equal(latinText(delivery!.body), latinText(BODY));
@@ -79,7 +86,10 @@ for (const client of ["own", "ioredis", "iovalkey", "node-redis"] as ClientKind[
 test("receive() polls for a message if the client has no second connection", async () => {
   const fixture = await Fixture.open(broker().port, { layout: "zset" });
   try {
-    const waiting = (await fixture.subscription()).receive(1, 600_000);
+    const subscription = await fixture.subscription();
+    // Load the script now. The next reserve then precedes the publish on their shared connection.
+    assert.deepEqual(await subscription.receive(1, 0), []);
+    const waiting = subscription.receive(1, 600_000);
     await fixture.transport.publish(fixture.queue, [{ body: BODY }]);
     assert.equal((await waiting).length, 1);
     assert.equal(await countBlockedClients(fixture), 0);

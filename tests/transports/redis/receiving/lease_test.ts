@@ -129,6 +129,7 @@ for (const layout of ["legacy", "zset"] as const) {
       fixture.skippedMs = 3_600_000;
       await snapshot.close();
       assert.deepEqual((await fixture.readKeys())[leaseSet], []);
+      assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
     },
   );
 
@@ -181,7 +182,9 @@ testOnQueue(
       delayed: [{ member: SAMPLE_BODY, score: 1 }],
     });
     assert.equal(latinText((await fixture.reserveOne()).body), SAMPLE_BODY);
-    const { reserved } = await fixture.readKeys();
+    const { ready, reserved } = await fixture.readKeys();
+    // The new reservation equals the expired one, so only the ready list would show a recovery.
+    assert.deepEqual(ready, []);
     assert.ok(
       reserved.some(({ member }) => member === BODY_AFTER_ONE_ATTEMPT),
       `the reserved set is ${JSON.stringify(reserved)}`,

@@ -1,5 +1,8 @@
 /**
- * Checks the warning about a value that a plain function passes to `next`.
+ * Tests the `dataReplaced` warning (`internal/compat/middleware.ts`).
+ *
+ * A value passed to `next` replaces the handler's data. Older middleware may pass one by accident,
+ * as in `.then(next)`, so the client warns about a plain function, but not about a plugin object.
  *
  * @module
  * @level unit
@@ -12,19 +15,42 @@ import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 
-const CASES: readonly [title: string, Middleware | Plugin, data: unknown, warnings: string[]][] = [
-  [".then(next) warns once", (_, next) => Promise.resolve(7).then(next), 7, ["dataReplaced"]],
-  [
-    ".then(next) without a result warns once",
-    (_, next) => Promise.resolve().then(next),
-    undefined,
-    ["dataReplaced"],
-  ],
-  ["next() does not warn", (_, next) => next(), 1, []],
-  ["a plug-in does not warn", { name: "seven", handle: (_, next) => next(7) }, 7, []],
+interface Case {
+  readonly title: string;
+  readonly plugin: Middleware | Plugin;
+  /** The replacement data that the handler receives, or the order's id, 1, if there is none. */
+  readonly data: unknown;
+  readonly warnings: readonly string[];
+}
+
+const CASES: readonly Case[] = [
+  {
+    title: "middleware that passes a value with .then(next) replaces the data, and warns once",
+    plugin: (_, next) => Promise.resolve(7).then(next),
+    data: 7,
+    warnings: ["dataReplaced"],
+  },
+  {
+    title: "middleware that passes undefined with .then(next) replaces the data, and warns once",
+    plugin: (_, next) => Promise.resolve().then(next),
+    data: undefined,
+    warnings: ["dataReplaced"],
+  },
+  {
+    title: "middleware that calls next() keeps the data, and does not warn",
+    plugin: (_, next) => next(),
+    data: 1,
+    warnings: [],
+  },
+  {
+    title: "a plugin that passes a value to next() replaces the data, and does not warn",
+    plugin: { name: "seven", handle: (_, next) => next(7) },
+    data: 7,
+    warnings: [],
+  },
 ];
 
-for (const [title, plugin, data, warnings] of CASES) {
+for (const { title, plugin, data, warnings } of CASES) {
   test(title, () =>
     withClient({}, async ({ bq, seen }) => {
       const got: unknown[] = [];

@@ -1,7 +1,10 @@
 // deno-lint-ignore-file no-explicit-any
 /**
- * Pins the members of a context and of a message. Other releases in the same process read them, so
- * none may be renamed. A new one can collide with a user's field, so it needs a setter or a tilde.
+ * Pins the members of `MessageContext` (`runtime/api/context.ts`) and `PublishMessage`
+ * (`runtime/publish/publish_plugins.ts`).
+ *
+ * Other releases in the same process read these members, so none may be renamed. A new member can
+ * collide with a field that a user's plugin sets, so it needs a setter or a `~` prefix.
  *
  * @module
  * @level unit
@@ -20,7 +23,7 @@ const membersOf = (type: { prototype: object }) =>
   new Set(Object.getOwnPropertyNames(type.prototype));
 const names = (text: string) => new Set(text.split(/\s+/));
 
-test("a context and a message have the pinned members", () => {
+test("MessageContext has exactly the pinned members", () => {
   assert.deepEqual(
     membersOf(MessageContext),
     names(`constructor urn queue messageId traceId traceIdIsNew attempt headers key schedule replay
@@ -28,6 +31,9 @@ test("a context and a message have the pinned members", () => {
       turn hasUserMiddleware lastWrite untimed cleanErrors withRedactedErrors redactError
       keepingTrace with withoutReplay ~run ~origin`),
   );
+});
+
+test("PublishMessage has exactly the pinned members", () => {
   assert.deepEqual(
     membersOf(PublishMessage),
     names(`constructor urn messageId queue traceId meta headers key delayMs unsent data with
@@ -35,10 +41,14 @@ test("a context and a message have the pinned members", () => {
   );
 });
 
-const FIELDS = [["publish", "origin"], ["handle", "runState"], ["handle", "runAbort"]] as const;
+const PLUGIN_FIELDS = [
+  { hook: "publish", field: "origin" },
+  { hook: "handle", field: "runState" },
+  { hook: "handle", field: "runAbort" },
+] as const;
 
-for (const [hook, field] of FIELDS) {
-  test(`a plug-in keeps its own '${field}' around a job`, () =>
+for (const { hook, field } of PLUGIN_FIELDS) {
+  test(`a field '${field}' set in a plugin's ${hook} hook reaches the next plugin, and the job still succeeds`, () =>
     withClient({ companion: true }, async ({ bq }) => {
       const seen: unknown[] = [];
       for (const name of ["outer", "inner"]) {

@@ -1,5 +1,7 @@
 /**
- * Lines of release 0.3.0 that pass a function of the library to `map`, or build a health by hand. They must compile and run.
+ * Checks that code written for release 0.3.0 still compiles and runs. It passes the transport
+ * factories and `size` directly to `map`, which also passes an index and the array, and it builds a
+ * `Health` by hand. These usages are deliberate.
  *
  * @module
  * @level unit
@@ -22,9 +24,9 @@ import { test } from "../fixtures/harness.ts";
 
 const URN = "urn:babel:orders:created";
 
-test("every factory can be given to map", () => {
+test("every transport factory can be passed directly to map()", () => {
   const credentials = { accessKeyId: "test", secretAccessKey: "test" };
-  const made = {
+  const transportsByBroker = {
     redis: [
       ...["redis://127.0.0.1/0", "redis://127.0.0.1/1"].map(redis),
       ...Array.from(new Set(["redis://127.0.0.1/2"]), redis),
@@ -43,17 +45,20 @@ test("every factory can be given to map", () => {
       ...["sb://a:b@127.0.0.1"].map(serviceBusRest),
     ],
   };
-  for (const [broker, transports] of Object.entries(made)) {
+  for (const [broker, transports] of Object.entries(transportsByBroker)) {
     assert.deepEqual([...new Set(transports.map(({ name }) => name))], [broker]);
   }
 });
 
-test("size() of a client and of a transport can be given to map", async () => {
+test("a client's size() can be passed directly to map()", async () => {
   const bq = new BabelQueue(memory());
   await bq.publish(URN, {}, { queue: "mail" });
   const sizes = await Promise.all(["orders", "mail"].map(bq.size, bq));
   await bq.close();
   assert.deepEqual(sizes.map(({ ready }) => ready), [0, 1]);
+});
+
+test("an unopened transport's size(), passed directly to map(), rejects with the queue's name", async () => {
   const unopened = redis();
   await assert.rejects(
     Promise.all(["orders"].map(unopened.size, unopened)),
@@ -61,7 +66,7 @@ test("size() of a client and of a transport can be given to map", async () => {
   );
 });
 
-test("a health that is built by hand needs no window, and health() returns one as a number", async () => {
+test("a hand-built Health may omit 'window', but health() reports it as a number", async () => {
   const bq = new BabelQueue(memory(), { queue: "orders", deadLetter: true });
   const running = Promise.withResolvers<number>();
   bq.handle(URN, () => running.resolve(bq.health().queues[0]!.window));

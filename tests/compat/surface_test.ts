@@ -1,6 +1,8 @@
 /**
- * Checks that every name and member of the releases still exists. A release only adds lines to
- * `surface.txt`. Each becomes a line of a program that has to pass the type checker.
+ * Checks that every public name and member of earlier releases still exists.
+ *
+ * `surface.txt` lists them, and a release only adds lines to it. Each line becomes a line of a
+ * program that must pass the type checker.
  *
  * @module
  * @level short
@@ -12,7 +14,7 @@ import { deno, root } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
 /** The type arguments of the generic types that have no defaults. */
-const ARGUMENTS: Readonly<Record<string, string>> = {
+const TYPE_ARGUMENTS: Readonly<Record<string, string>> = {
   Attached: "<object, unknown>",
   Batcher: "<object>",
   BatcherOptions: "<object>",
@@ -39,15 +41,18 @@ function codeOf(line: string, index: number): string {
   const local = `_${index}`;
   if (member === undefined) return `import type { ${name} as ${local} } from "${from}";`;
   const key = member.startsWith("[") ? member.slice(1, -1) : `"${member}"`;
-  return `export const ${local}: Keys<import("${from}").${name}${ARGUMENTS[name] ?? ""}> = ${key};`;
+  return `export const ${local}: Keys<import("${from}").${name}${
+    TYPE_ARGUMENTS[name] ?? ""
+  }> = ${key};`;
 }
 
 test(
-  "every name and member of each release exists, and the check finds one that does not",
+  "the type checker finds every released name and member, and reports only two invented ones",
   async () => {
     const released = readFileSync(new URL("surface.txt", import.meta.url), "utf8").trim().split(
       "\n",
     );
+    // These lines prove that the check detects a missing name and a missing member.
     const invented = ["@bq/core NoSuchName", "@bq/core BabelQueue.noSuchMember"];
     const lines = [...released, ...invented];
     const program = `${root}.out/surface/program.ts`;
@@ -56,10 +61,10 @@ test(
 
     // `deno check` skips the folder, which the configuration excludes.
     const { output } = await deno(["run", "--check", program]);
-    const lacking = [...output.matchAll(/program\.ts:(\d+):/g)].map(([, at]) =>
+    const missing = [...output.matchAll(/program\.ts:(\d+):/g)].map(([, at]) =>
       lines[Number(at) - 1]
     );
-    assert.deepEqual([...new Set(lacking)].sort(), invented.toSorted(), output);
+    assert.deepEqual([...new Set(missing)].sort(), invented.toSorted(), output);
   },
   { timeoutMs: 600_000 },
 );

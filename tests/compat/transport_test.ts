@@ -1,6 +1,10 @@
 /**
- * Runs a user's wrapper of the deprecated form around a transport of this library, so that both
- * directions of the adapter work at once.
+ * Tests the adapter between the deprecated and current transport interfaces
+ * (`internal/compat/transport.ts`).
+ *
+ * A user's wrapper with the deprecated interface surrounds one of this library's transports, which
+ * exercises both directions of the adapter. The old names are deliberate: `intake` for `receiving`,
+ * and `lanes` for `maxConcurrentReceives`.
  *
  * @module
  * @level short
@@ -12,7 +16,7 @@ import type * as kit from "@bq/core/transport";
 import assert from "node:assert/strict";
 import { test } from "../fixtures/harness.ts";
 
-/** Knows only the words of 8c402c9. */
+/** Wraps `inner` using only the interface of release 0.1.0 (commit 8c402c9). */
 function wrapper(inner: kit.Transport, change: Partial<Subscription> = {}): Transport {
   const { brokerCount: _, ...policy } = inner.policy;
   return {
@@ -48,7 +52,7 @@ testTransport(test, "a wrapper of 8c402c9", () => {
   };
 });
 
-test("a subscription that allows no receive ends the run with an error", async () => {
+test("run() rejects with a fatal error if a subscription has neither lanes nor maxConcurrentReceives", async () => {
   const transport = wrapper(memory(), { lanes: undefined as never });
   const bq = new BabelQueue(transport, { onEvent: () => {} });
   assert.equal(bq.transport, transport);
@@ -56,11 +60,12 @@ test("a subscription that allows no receive ends the run with an error", async (
   await bq.close();
 });
 
-test("either signal ends the receives of a transport of this library", async () => {
-  for (const name of ["intake", "receiving"]) {
+for (const name of ["intake", "receiving"]) {
+  test(`aborting the '${name}' signal makes a pending receive() on memory() return no messages`, async () => {
     const bq = new BabelQueue(memory());
     await bq.connect();
-    const [never, stop] = [new AbortController().signal, new AbortController()];
+    const never = new AbortController().signal;
+    const stop = new AbortController();
     const options = {
       prefetch: 1,
       intake: never,
@@ -72,5 +77,5 @@ test("either signal ends the receives of a transport of this library", async () 
     stop.abort();
     assert.deepEqual(await receive, []);
     await bq.close();
-  }
-});
+  });
+}

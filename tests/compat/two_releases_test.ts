@@ -1,6 +1,7 @@
 /**
- * Runs `Jobs` of one release on the client of another, as in a monorepo. The older release comes
- * from Git's history, so the tests are skipped in a shallow clone.
+ * Runs `Jobs` (`features/jobs/`) of one release on the client of another, as can happen in a
+ * monorepo. The older release comes from Git's history, so the tests are skipped in a shallow
+ * clone.
  *
  * @module
  * @level short
@@ -28,7 +29,7 @@ const SOURCES = [
 ];
 const current = { BabelQueue, memory, Jobs };
 
-async function load(commit: string): Promise<typeof current> {
+async function importRelease(commit: string): Promise<typeof current> {
   const cwd = resolve(".out", "releases", commit);
   mkdirSync(cwd, { recursive: true });
   execFileSync("git", ["archive", "-o", resolve(cwd, "source.tar"), commit, ...SOURCES]);
@@ -39,12 +40,12 @@ async function load(commit: string): Promise<typeof current> {
 
 for (const [version, commit] of Object.entries(RELEASES)) {
   const ignore = spawnSync("git", ["cat-file", "-e", commit]).status !== 0 &&
-    skip(`release ${version}`, "this clone lacks its commit");
+    skip(`release ${version}`, "this clone does not have its commit");
   for (const part of ["client", "Jobs"]) {
     test(
       `jobs succeed, fail, are cancelled and keep their progress with the ${part} of ${version}`,
       async () => {
-        const older = await load(commit);
+        const older = await importRelease(commit);
         const ofClient = part === "client" ? older : current;
         const ofJobs = part === "Jobs" ? older : current;
         const options = { companion: true, deadLetter: true, maxAttempts: 1, onEvent() {} };
@@ -52,6 +53,7 @@ for (const [version, commit] of Object.entries(RELEASES)) {
         bq.use({ name: "new context", handle: (ctx, next) => next(ctx.data) });
         const stop = new AbortController();
         const jobs = new ofJobs.Jobs(bq);
+        // A job's id selects its outcome. The last job reports progress and force-stops the worker.
         jobs.handle(URN, async (_, ctx) => {
           if (ctx.messageId === "succeeds") return "file";
           if (ctx.messageId === "fails") throw new Error("no disk");
@@ -64,16 +66,16 @@ for (const [version, commit] of Object.entries(RELEASES)) {
         for (const messageId of ids) await jobs.publish(URN, {}, { messageId });
         await bq.run({ signal: stop.signal, forceSignal: stop.signal });
 
-        const all = await Promise.all(ids.map((id) => jobs.status(id)));
-        await bq.close();
-        assert.deepEqual(
-          {
-            states: all.map((job) => job?.state),
-            result: all[0]?.result,
-            progress: all[3]?.progress,
-          },
-          { states: ["done", "failed", "cancelled", "waiting"], result: "file", progress: 70 },
+        const [succeeded, failed, cancelled, stopped] = await Promise.all(
+          ids.map((id) => jobs.status(id)),
         );
+        await bq.close();
+        assert.equal(succeeded?.state, "done");
+        assert.equal(succeeded?.result, "file");
+        assert.equal(failed?.state, "failed");
+        assert.equal(cancelled?.state, "cancelled");
+        assert.equal(stopped?.state, "waiting");
+        assert.equal(stopped?.progress, 70);
       },
       { ignore, sanitize: false },
     );

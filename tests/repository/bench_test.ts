@@ -1,5 +1,8 @@
 /**
- * Checks what `deno bench` prints, with and without permissions. It does not look at the figures.
+ * Tests what the benchmarks in `bench/` print, with and without permissions, but not the measured
+ * figures. Also checks that the README's chart is up to date.
+ *
+ * The _reserve_ benchmark measures the Lua script that receives messages from Redis.
  *
  * @module
  * @level short
@@ -18,41 +21,45 @@ interface Row {
   readonly results: readonly { readonly ok?: { readonly usedExplicitTimers: boolean } }[];
 }
 
-const AS_JSON: readonly string[] = ["bench", "--no-check", "--json", "--filter"];
+const JSON_BENCH_ARGS: readonly string[] = ["bench", "--no-check", "--json", "--filter"];
 
-function rowsOf(stdout: string): Row[] {
+function parseRows(stdout: string): Row[] {
   return (JSON.parse(stdout) as { benches: Row[] }).benches;
 }
 
-test("deno bench needs no permission for a group with a baseline, and says how to add the reserve", async () => {
+test("without permissions, deno bench runs a group with its baseline, and explains how to add the reserve benchmark", async () => {
   // A Deno that is spawned by Deno's node:child_process can get permissions without a flag.
   const denied = ["env", "read", "write", "run", "net", "sys", "ffi"].map((name) =>
     `--deny-${name}`
   );
-  const args = [...AS_JSON, "make + encode, text, 2 KB:", ...denied];
+  const args = [...JSON_BENCH_ARGS, "make + encode, text, 2 KB:", ...denied];
   const { code, stdout, stderr } = await child("deno", args);
   assert.equal(code, 0, stderr);
   const group = "make + encode, text / object, stringify, 2 KB";
   assert.deepEqual(
-    rowsOf(stdout).map((row) => [row.group, row.baseline]),
-    [[group, true], [group, false]],
+    parseRows(stdout).map((row) => ({ group: row.group, baseline: row.baseline })),
+    [{ group, baseline: true }, { group, baseline: false }],
   );
   assert.match(stderr, /reserve.*deno bench -A/);
 });
 
-test("deno bench -A measures the reserve of both layouts, and prints only JSON", async () => {
-  const { code, stdout, stderr } = await child("deno", [...AS_JSON, "50 a call", "-A"]);
-  assert.equal(code, 0, stderr);
-  assert.deepEqual(rowsOf(stdout).map(({ name }) => name), [
-    "reserve 1,000 messages, legacy, 50 a call",
-    "reserve 1,000 messages, zset, 50 a call",
-  ]);
-  for (const { name, results } of rowsOf(stdout)) {
-    assert.ok(results[0]?.ok?.usedExplicitTimers, `Deno did not wait for the end of: ${name}`);
-  }
-}, { ignore: await absentRedis() });
+test(
+  "deno bench -A measures the reserve script on both Redis layouts, and prints only JSON",
+  async () => {
+    const { code, stdout, stderr } = await child("deno", [...JSON_BENCH_ARGS, "50 a call", "-A"]);
+    assert.equal(code, 0, stderr);
+    assert.deepEqual(parseRows(stdout).map(({ name }) => name), [
+      "reserve 1,000 messages, legacy, 50 a call",
+      "reserve 1,000 messages, zset, 50 a call",
+    ]);
+    for (const { name, results } of parseRows(stdout)) {
+      assert.ok(results[0]?.ok?.usedExplicitTimers, `Deno did not wait for the end of: ${name}`);
+    }
+  },
+  { ignore: await absentRedis() },
+);
 
-test("the codec's bench, run as a program, prints the documented rows", async () => {
+test("the codec benchmark, run as a program, prints the documented rows", async () => {
   const { code, stdout } = await child("deno", ["run", "bench/codec/codec.bench.ts"]);
   assert.equal(code, 0);
   const page = readFileSync(
@@ -61,7 +68,7 @@ test("the codec's bench, run as a program, prints the documented rows", async ()
   );
   const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## The Lua reserve\n"));
   const titles = /\w[^|\n]* \/ [^|\n]* KB( [a-z.]+)*/g;
-  assert.ok(stdout.match(titles));
+  assert.ok(stdout.match(titles), `the output has no row titles:\n${stdout}`);
   assert.deepEqual(stdout.match(titles), codec.match(titles));
 });
 

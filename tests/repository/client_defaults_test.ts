@@ -1,5 +1,8 @@
 /**
- * Tests that each documented default is the real one.
+ * Tests that each `@default` tag on the options in `runtime/api/` matches what the client does.
+ *
+ * `DEFAULT_CHECKS` has a check for each option of a client method. The fixture's client uses the
+ * queue `shop`.
  *
  * @module
  * @level quick
@@ -32,33 +35,36 @@ const documented = new Map(
     ...documentedDefaults(`runtime/api/${file}.ts`),
   ]).filter(([name]) => !/^(Worker|Resolved)Options\./.test(name)),
 );
-// Both take this option from `FlowOptions`, whose comment says that the client's holds otherwise.
+// `run` and `consume` inherit this option from `FlowOptions`, but default to the client's value.
 for (const call of ["Run", "Consume"]) {
   documented.set(`${call}Options.concurrency`, "the client's concurrency");
 }
 
-test("every option says its default, except where another call's option says it", () => {
-  const silent = [...documented].filter(([, value]) => value === null).map(([name]) => name);
+test("every option documents its default, except those that publishRaw() shares with publish()", () => {
+  const undocumented = [...documented].filter(([, value]) => value === null).map(([name]) => name);
   assert.deepEqual(
-    silent,
+    undocumented,
     ["key", "delayMs", "at", "headers"].map((name) => `PublishRawOptions.${name}`),
   );
 });
 
 // Contract: C126, G48.
-test("a client's documented defaults are the ones it has", () => {
-  const { retry, ...settings } = DEFAULTS;
+test("the flow options have their documented defaults", () => {
   const flow = documentedDefaults("runtime/api/flow_options.ts");
-  assert.deepEqual(
-    ["concurrency", "rateLimit", "circuitBreaker"].map((name) => flow.get(`FlowOptions.${name}`)),
-    ["1", "no limit", "false"],
-  );
+  assert.equal(flow.get("FlowOptions.concurrency"), "1");
+  assert.equal(flow.get("FlowOptions.rateLimit"), "no limit");
+  assert.equal(flow.get("FlowOptions.circuitBreaker"), "false");
   assert.deepEqual(DEFAULT_FLOW, {
     concurrency: 1,
     byKey: undefined,
     rateLimits: [],
     breaker: undefined,
   });
+});
+
+// Contract: C126, G48.
+test("the client and retry options have their documented defaults", () => {
+  const { retry, ...settings } = DEFAULTS;
   const actual: Record<string, unknown> = { ...settings, retry };
   for (const [name, value] of Object.entries(retry)) actual[`RetryOptions.${name}`] = value;
   let checked = 0;
@@ -67,43 +73,49 @@ test("a client's documented defaults are the ones it has", () => {
     if (option === name && !name.startsWith("RetryOptions.")) continue;
     checked++;
     if (option === "clock") {
-      assert.deepEqual([value, actual[option]], ["systemClock", systemClock]);
+      assert.equal(value, "systemClock");
+      assert.deepEqual(actual[option], systemClock);
     } else if (option === "random") {
       assert.equal(value, "Math.random");
     } else if (option === "deadLetter") {
-      // One option stands for three settings.
-      assert.deepEqual([value, actual[option], actual["deadLetterQueue"]], [
-        "undefined",
-        false,
-        undefined,
-      ]);
+      // This option resolves to `deadLetter`, `deadLetterQueue` and `deadLetterSuffix`.
+      assert.equal(value, "undefined");
+      assert.equal(actual[option], false);
+      assert.equal(actual["deadLetterQueue"], undefined);
     } else if (option === "onUnknownUrn") {
-      // Not set is `fail` for an unknown URN, and no word about poison.
-      assert.deepEqual([value, actual[option]], ['"fail"', undefined]);
+      // If unset, it acts as `fail` for an unknown URN, but makes no choice for poison messages.
+      assert.equal(value, '"fail"');
+      assert.equal(actual[option], undefined);
     } else {
-      assert.ok(option in actual, name);
-      assert.deepEqual(evaluated(value!), actual[option], name);
+      assert.ok(option in actual, `${name} is missing from DEFAULTS`);
+      assert.deepEqual({ [name]: actual[option] }, { [name]: parseLiteral(value!) });
     }
   }
+  // `DEFAULTS` has two extra dead-letter settings but no `random`, so it has one key more.
   assert.equal(
     checked + Object.keys(DEFAULT_FLOW).length,
     Object.keys(DEFAULTS).length - 1 + Object.keys(retry).length,
   );
+});
+
+test("resolveOptions() without options returns the defaults and a random number source", () => {
   const { random, ...resolved } = resolveOptions();
   assert.deepEqual(resolved, { ...DEFAULTS, hasStallLimit: false });
   const drawn = Array.from({ length: 100 }, random);
-  assert.ok(drawn.every((chance) => chance >= 0 && chance < 1));
-  assert.ok(new Set(drawn).size > 90);
+  assert.ok(drawn.every((chance) => chance >= 0 && chance < 1), `random() returned ${drawn}`);
+  // The bound is only a margin for repeated values.
+  const distinct = new Set(drawn).size;
+  assert.ok(distinct > 90, `only ${distinct} of 100 values are distinct`);
 });
 
-/** The value of a documented literal. */
-function evaluated(literal: string): unknown {
+/** Parses the JavaScript literal in a `@default` tag. */
+function parseLiteral(literal: string): unknown {
   if (literal === "undefined") return undefined;
   const json = literal.replace(/(\w+):/g, '"$1":');
   return JSON.parse(json);
 }
 
-test("a client without options publishes to and works on 'default'", async () => {
+test("a client without a queue option publishes to and consumes from 'default'", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, queue: undefined as never }, async ({ bq, clock }) => {
     await bq.publish(URN, {});
@@ -113,220 +125,296 @@ test("a client without options publishes to and works on 'default'", async () =>
   });
 });
 
-/** A check of each documented default of a call's options. */
-const BEHAVIOUR: Readonly<
-  Record<
-    string,
-    readonly [
-      documented: string,
-      check: (fixture: ClientFixture<ScriptedTransport>) => Promise<void>,
-    ]
-  >
-> = {
-  "HandleOptions.queue": ["undefined", async ({ bq, transport, clock }) => {
-    const queues: string[] = [];
-    bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
-    for (const queue of ["shop", "video"]) {
-      transport.put(queue);
-      await advanceUntilSettled(bq.consume({ queue, waitMs: 0 }), clock);
-    }
-    assert.deepEqual(queues, ["shop", "video"]);
-  }],
-  "HandleOptions.maxAttempts": ["the client's maxAttempts", async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => {
-      throw new Error("boom");
-    });
-    for (const attempts of ["5", "6"]) transport.put("shop", envelope({ attempts }));
-    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(transport.settlements, ["retry", "ack"]);
-  }],
-  "HandleOptions.onFinalFailure": ["undefined", async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => Promise.reject(new Error("boom")), { maxAttempts: 1 });
-    transport.put("shop");
-    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(transport.settlements, ["ack"]);
-  }],
-  "HandleOptions.retry": [
-    "the client's retry",
-    () =>
+interface DefaultCheck {
+  /** The text of the option's `@default` tag. */
+  readonly value: string;
+  /** Omits the option, and asserts that the client behaves as documented. */
+  readonly check: (fixture: ClientFixture<ScriptedTransport>) => Promise<void>;
+}
+
+/** Non-default client options, so that a check can see that a method inherits them. */
+const CLIENT_OPTIONS = {
+  maxAttempts: 7,
+  handlerTimeoutMs: 7_777,
+  concurrency: 3,
+  pollTimeoutMs: 444,
+};
+
+const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
+  "HandleOptions.queue": {
+    value: "undefined",
+    check: async ({ bq, transport, clock }) => {
+      const queues: string[] = [];
+      bq.handle(URN, (_, ctx) => void queues.push(ctx.queue));
+      for (const queue of ["shop", "video"]) {
+        transport.put(queue);
+        await advanceUntilSettled(bq.consume({ queue, waitMs: 0 }), clock);
+      }
+      assert.deepEqual(queues, ["shop", "video"]);
+    },
+  },
+  "HandleOptions.maxAttempts": {
+    value: "the client's maxAttempts",
+    check: async ({ bq, transport, clock }) => {
+      bq.handle(URN, () => {
+        throw new Error("boom");
+      });
+      // These messages run their 6th and 7th attempts, and the client allows 7.
+      for (const attempts of ["5", "6"]) transport.put("shop", envelope({ attempts }));
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(transport.settlements, ["retry", "ack"]);
+    },
+  },
+  "HandleOptions.onFinalFailure": {
+    value: "undefined",
+    check: async ({ bq, transport, clock }) => {
+      bq.handle(URN, () => Promise.reject(new Error("boom")), { maxAttempts: 1 });
+      transport.put("shop");
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(transport.settlements, ["ack"]);
+    },
+  },
+  "HandleOptions.retry": {
+    value: "the client's retry",
+    check: () =>
       withClient({ retry: { baseMs: 555 } }, async ({ bq, clock, seen }) => {
         bq.handle(URN, () => Promise.reject(new Error("boom")));
         await bq.publish(URN, {});
         await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
         assert.deepEqual(seen.of("retried").map(({ delayMs }) => delayMs), [555]);
       }),
-  ],
-  "HandleOptions.timeoutMs": ["the client's handlerTimeoutMs", async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => hangForever());
-    transport.put("shop");
-    const working = bq.consume({ waitMs: 0, maxMessages: 1 });
-    await clock.advance(7_776);
-    assert.equal(transport.settled.length, 0);
-    await clock.advance(1);
-    assert.deepEqual(transport.settlements, ["retry"]);
-    await advanceUntilSettled(working, clock);
-  }],
-  "HandleOptions.bigint": ["false", async ({ bq, transport, clock }) => {
-    const seen: unknown[] = [];
-    bq.handle(URN, (data) => void seen.push(data.n));
-    transport.put("shop", envelope({ data: '{"n":9007199254740993}' }));
-    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(seen, [9007199254740992]);
-  }],
-  "SendOptions.timeoutMs": ["30000", async ({ bq, transport, clock }) => {
-    let signal: AbortSignal | undefined;
-    transport.script = { publish: (_queue, _messages, given) => (signal = given, hangForever()) };
-    const publishing = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
-    await clock.advance(28_999);
-    assert.equal(signal?.aborted, false);
-    await clock.advance(1);
-    assert.equal(signal?.aborted, true);
-    await clock.advance(1_000);
-    await publishing;
-  }],
-  "SendOptions.signal": ["undefined", async ({ bq, transport }) => {
-    await bq.publish(URN, {});
-    assert.equal(transport.published.length, 1);
-  }],
-  "MessageOptions.queue": [
-    "the definition's queue, or else the client's",
-    async ({ bq, transport }) => {
+  },
+  "HandleOptions.timeoutMs": {
+    value: "the client's handlerTimeoutMs",
+    check: async ({ bq, transport, clock }) => {
+      bq.handle(URN, () => hangForever());
+      transport.put("shop");
+      const working = bq.consume({ waitMs: 0, maxMessages: 1 });
+      // Stop 1 ms before the client's `handlerTimeoutMs`.
+      await clock.advance(7_776);
+      assert.equal(transport.settled.length, 0);
+      await clock.advance(1);
+      assert.deepEqual(transport.settlements, ["retry"]);
+      await advanceUntilSettled(working, clock);
+    },
+  },
+  "HandleOptions.bigint": {
+    value: "false",
+    check: async ({ bq, transport, clock }) => {
+      const seen: unknown[] = [];
+      bq.handle(URN, (data) => void seen.push(data.n));
+      transport.put("shop", envelope({ data: '{"n":9007199254740993}' }));
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      // As a `number`, 2 ** 53 + 1 is rounded to 2 ** 53.
+      assert.deepEqual(seen, [9007199254740992]);
+    },
+  },
+  "SendOptions.timeoutMs": {
+    value: "30000",
+    check: async ({ bq, transport, clock }) => {
+      let signal: AbortSignal | undefined;
+      transport.script = {
+        publish: (_queue, _messages, given) => {
+          signal = given;
+          return hangForever();
+        },
+      };
+      const publishing = assert.rejects(bq.publish(URN, {}), { code: "publish_uncertain" });
+      // The last second of the timeout is a grace period, so the transport's signal aborts at 29 s.
+      await clock.advance(28_999);
+      assert.equal(signal?.aborted, false);
+      await clock.advance(1);
+      assert.equal(signal?.aborted, true);
+      await clock.advance(1_000);
+      await publishing;
+    },
+  },
+  "SendOptions.signal": {
+    value: "undefined",
+    check: async ({ bq, transport }) => {
+      await bq.publish(URN, {});
+      assert.equal(transport.published.length, 1);
+    },
+  },
+  "MessageOptions.queue": {
+    value: "the definition's queue, or else the client's",
+    check: async ({ bq, transport }) => {
       await bq.publish(URN, {});
       await bq.publishMany([{ message: URN, data: {} }]);
       await bq.publish(defineMessage(URN, z.object({}), { queue: "mail" }), {});
       assert.deepEqual(transport.published.map(({ queue }) => queue), ["shop", "shop", "mail"]);
     },
-  ],
-  ...notSent("key", "undefined"),
-  ...notSent("delayMs", "0"),
-  ...notSent("at", "undefined"),
-  ...notSent("cancelable", "false"),
-  ...notSent("headers", "undefined"),
-  "MessageOptions.traceId": ["a new UUID", async ({ bq, transport }) => {
-    for (let n = 0; n < 2; n++) await bq.publish(URN, {});
-    const ids = transport.published.map(({ messages }) =>
-      parseBody(text(messages[0]!.body)).trace_id
-    );
-    for (const id of ids) assert.match(String(id), /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
-    assert.notEqual(ids[0], ids[1]);
-  }],
-  "MessageOptions.messageId": ["a new UUID", async ({ bq }) => {
-    const ids = [await bq.publish(URN, {}), await bq.publish(URN, {})];
-    for (const id of ids) assert.match(id, /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
-    assert.notEqual(ids[0], ids[1]);
-  }],
-  "HandleBatchOptions.maxSize": ["100", async ({ bq, transport, clock }) => {
-    const sizes: number[] = [];
-    bq.handleBatch(URN, ({ length }) => void sizes.push(length));
-    for (let n = 0; n < 101; n++) transport.put("shop");
-    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(sizes, [100, 1]);
-  }],
-  "HandleBatchOptions.maxWaitMs": ["100", async ({ bq, transport, clock }) => {
-    const timesMs: number[] = [];
-    bq.handleBatch(URN, () => void timesMs.push(clock.now() - NOW_MS));
-    transport.put("shop");
-    await advanceUntilSettled(bq.consume(), clock);
-    assert.deepEqual(timesMs, [100]);
-  }],
-  "MessageOptions.meta": ["undefined", async ({ bq, transport }) => {
-    const id = await bq.publish(URN, {});
-    const { meta } = parseBody(text(transport.published[0]!.messages[0]!.body));
-    assert.deepEqual(meta, {
-      id,
-      queue: "shop",
-      lang: "node",
-      schema_version: 1,
-      created_at: NOW_MS,
-    });
-  }],
-  "RunOptions.queue": ["the client's queue", async ({ bq, clock }) => {
-    const running = bq.run();
-    await clock.advance(0);
-    assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop"]);
-    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-  }],
-  "RunOptions.queues": ["the client's queue", async ({ bq, transport, clock }) => {
-    const running = bq.run();
-    await clock.advance(0);
-    assert.deepEqual(transport.receives.map(({ queue }) => queue), ["shop"]);
-    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-  }],
-  "RunOptions.concurrency": ["the client's concurrency", async ({ bq, transport, clock }) => {
-    const running = bq.run({ queues: ["shop", "video"] });
-    await clock.advance(0);
-    assert.deepEqual(transport.receives.map(({ max }) => max), [3, 3]);
-    await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
-  }],
-  "RunOptions.signal": ["undefined", runsUntilStopped],
-  "RunOptions.forceSignal": ["undefined", runsUntilStopped],
-  "ConsumeOptions.queue": ["the client's queue", async ({ bq, transport, clock }) => {
-    await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.equal(transport.receives[0]?.queue, "shop");
-  }],
-  "ConsumeOptions.maxMessages": ["undefined", async ({ bq, transport, clock }) => {
-    bq.handle(URN, () => {});
-    for (let n = 0; n < 50; n++) transport.put("shop");
-    assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 50);
-  }],
-  "ConsumeOptions.waitMs": ["the client's pollTimeoutMs", async ({ bq, transport, clock }) => {
-    await advanceUntilSettled(bq.consume(), clock);
-    assert.deepEqual(transport.receives.map(({ waitMs }) => waitMs), [444]);
-  }],
-  "ConsumeOptions.concurrency": ["the client's concurrency", async ({ bq, transport, clock }) => {
-    await advanceUntilSettled(bq.consume(), clock);
-    assert.deepEqual(transport.receives.map(({ max }) => max), [3]);
-  }],
-  "ConsumeOptions.signal": ["undefined", async ({ bq, clock }) => {
-    assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 0);
-  }],
+  },
+  ...checkThatOptionIsNotSent("key", "undefined"),
+  ...checkThatOptionIsNotSent("delayMs", "0"),
+  ...checkThatOptionIsNotSent("at", "undefined"),
+  ...checkThatOptionIsNotSent("cancelable", "false"),
+  ...checkThatOptionIsNotSent("headers", "undefined"),
+  "MessageOptions.traceId": {
+    value: "a new UUID",
+    check: async ({ bq, transport }) => {
+      for (let n = 0; n < 2; n++) await bq.publish(URN, {});
+      const ids = transport.published.map(({ messages }) =>
+        parseBody(text(messages[0]!.body)).trace_id
+      );
+      for (const id of ids) assert.match(String(id), /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
+      assert.notEqual(ids[0], ids[1]);
+    },
+  },
+  "MessageOptions.messageId": {
+    value: "a new UUID",
+    check: async ({ bq }) => {
+      const ids = [await bq.publish(URN, {}), await bq.publish(URN, {})];
+      for (const id of ids) assert.match(id, /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
+      assert.notEqual(ids[0], ids[1]);
+    },
+  },
+  "HandleBatchOptions.maxSize": {
+    value: "100",
+    check: async ({ bq, transport, clock }) => {
+      const sizes: number[] = [];
+      bq.handleBatch(URN, ({ length }) => void sizes.push(length));
+      for (let n = 0; n < 101; n++) transport.put("shop");
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.deepEqual(sizes, [100, 1]);
+    },
+  },
+  "HandleBatchOptions.maxWaitMs": {
+    value: "100",
+    check: async ({ bq, transport, clock }) => {
+      const timesMs: number[] = [];
+      bq.handleBatch(URN, () => void timesMs.push(clock.now() - NOW_MS));
+      transport.put("shop");
+      await advanceUntilSettled(bq.consume(), clock);
+      assert.deepEqual(timesMs, [100]);
+    },
+  },
+  "MessageOptions.meta": {
+    value: "undefined",
+    check: async ({ bq, transport }) => {
+      const id = await bq.publish(URN, {});
+      const { meta } = parseBody(text(transport.published[0]!.messages[0]!.body));
+      assert.deepEqual(meta, {
+        id,
+        queue: "shop",
+        lang: "node",
+        schema_version: 1,
+        created_at: NOW_MS,
+      });
+    },
+  },
+  "RunOptions.queue": {
+    value: "the client's queue",
+    check: async ({ bq, clock }) => {
+      const running = bq.run();
+      await clock.advance(0);
+      assert.deepEqual(bq.health().queues.map(({ queue }) => queue), ["shop"]);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
+    },
+  },
+  "RunOptions.queues": {
+    value: "the client's queue",
+    check: async ({ bq, transport, clock }) => {
+      const running = bq.run();
+      await clock.advance(0);
+      assert.deepEqual(transport.receives.map(({ queue }) => queue), ["shop"]);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
+    },
+  },
+  "RunOptions.concurrency": {
+    value: "the client's concurrency",
+    check: async ({ bq, transport, clock }) => {
+      const running = bq.run({ queues: ["shop", "video"] });
+      await clock.advance(0);
+      assert.deepEqual(transport.receives.map(({ max }) => max), [3, 3]);
+      await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
+    },
+  },
+  "RunOptions.signal": { value: "undefined", check: assertRunsUntilStopped },
+  "RunOptions.forceSignal": { value: "undefined", check: assertRunsUntilStopped },
+  "ConsumeOptions.queue": {
+    value: "the client's queue",
+    check: async ({ bq, transport, clock }) => {
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+      assert.equal(transport.receives[0]?.queue, "shop");
+    },
+  },
+  "ConsumeOptions.maxMessages": {
+    value: "undefined",
+    check: async ({ bq, transport, clock }) => {
+      bq.handle(URN, () => {});
+      for (let n = 0; n < 50; n++) transport.put("shop");
+      assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 50);
+    },
+  },
+  "ConsumeOptions.waitMs": {
+    value: "the client's pollTimeoutMs",
+    check: async ({ bq, transport, clock }) => {
+      await advanceUntilSettled(bq.consume(), clock);
+      assert.deepEqual(transport.receives.map(({ waitMs }) => waitMs), [444]);
+    },
+  },
+  "ConsumeOptions.concurrency": {
+    value: "the client's concurrency",
+    check: async ({ bq, transport, clock }) => {
+      await advanceUntilSettled(bq.consume(), clock);
+      assert.deepEqual(transport.receives.map(({ max }) => max), [3]);
+    },
+  },
+  "ConsumeOptions.signal": {
+    value: "undefined",
+    check: async ({ bq, clock }) => {
+      assert.equal((await advanceUntilSettled(bq.consume(), clock)).handled, 0);
+    },
+  },
 };
 
-function notSent(member: string, value: string): typeof BEHAVIOUR {
+function checkThatOptionIsNotSent(member: string, value: string): typeof DEFAULT_CHECKS {
   return {
-    [`MessageOptions.${member}`]: [value, async ({ bq, transport }) => {
-      await bq.publish(URN, {});
-      assert.deepEqual(Object.keys(transport.published[0]!.messages[0]!), ["body", "canonical"]);
-    }],
+    [`MessageOptions.${member}`]: {
+      value,
+      check: async ({ bq, transport }) => {
+        await bq.publish(URN, {});
+        assert.deepEqual(Object.keys(transport.published[0]!.messages[0]!), ["body", "canonical"]);
+      },
+    },
   };
 }
 
-async function runsUntilStopped(
+async function assertRunsUntilStopped(
   { bq, clock, transport }: ClientFixture<ScriptedTransport>,
 ): Promise<void> {
-  let over = false;
-  const running = bq.run().finally(() => over = true);
+  let hasStopped = false;
+  const running = bq.run().finally(() => hasStopped = true);
   await clock.advance(3_600_000);
-  assert.equal(over, false);
-  assert.ok(transport.receives.length > 3_000);
+  assert.equal(hasStopped, false);
+  // A loose lower bound for an hour of polls that each wait 444 ms.
+  assert.ok(
+    transport.receives.length > 3_000,
+    `the worker polled ${transport.receives.length} times`,
+  );
   await advanceUntilSettled(Promise.all([bq.stop(), running]), clock);
 }
 
-test("every default of a call is documented and tested", () => {
-  const own = [...documented.keys()].filter((name) =>
+test("DEFAULT_CHECKS covers exactly the documented options of the client's methods", () => {
+  const methodOptions = [...documented.keys()].filter((name) =>
     !/^(BabelQueueOptions|DeadLetterQueueOptions|RetryOptions|PublishRawOptions)\./.test(name)
   );
-  assert.deepEqual(own.sort(), Object.keys(BEHAVIOUR).sort());
+  assert.deepEqual(methodOptions.sort(), Object.keys(DEFAULT_CHECKS).sort());
 });
 
-for (const [name, [value, check]] of Object.entries(BEHAVIOUR)) {
+for (const [name, { value, check }] of Object.entries(DEFAULT_CHECKS)) {
   test(`the default of ${name} is ${value}`, async () => {
     assert.equal(documented.get(name), value);
     const transport = new ScriptedTransport();
-    const settings = {
-      maxAttempts: 7,
-      handlerTimeoutMs: 7_777,
-      concurrency: 3,
-      pollTimeoutMs: 444,
-    };
-    await withClient({ transport, ...settings }, async (fixture) => {
+    await withClient({ transport, ...CLIENT_OPTIONS }, async (fixture) => {
       await fixture.bq.connect();
       await check(fixture);
     });
   });
 }
 
-test("without a strategy an unknown URN fails like any other message", async () => {
+test("without onUnknownUrn, a message with an unknown URN is retried twice and then dropped", async () => {
   await withClient({}, async ({ bq, seen, clock }) => {
     await bq.publish(URN, {});
     const counts = await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
@@ -336,22 +424,25 @@ test("without a strategy an unknown URN fails like any other message", async () 
   });
 });
 
-test("without a prefetch a broker may keep as many messages as there are handlers", async () => {
+test("without a prefetch option, a subscription's prefetch equals its concurrency", async () => {
   const transport = new ScriptedTransport();
   await withClient({ transport, concurrency: 3 }, async ({ bq, clock }) => {
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
     await advanceUntilSettled(bq.consume({ waitMs: 0, concurrency: 8 }), clock);
     assert.deepEqual(transport.subscriptions.map(({ prefetch }) => prefetch), [3, 8]);
   });
-  const other = new ScriptedTransport();
-  await withClient({ transport: other, concurrency: 3, prefetch: 20 }, async ({ bq, clock }) => {
+});
+
+test("an explicit prefetch is used instead of the concurrency", async () => {
+  const transport = new ScriptedTransport();
+  await withClient({ transport, concurrency: 3, prefetch: 20 }, async ({ bq, clock }) => {
     await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
-    assert.deepEqual(other.subscriptions.map(({ prefetch }) => prefetch), [20]);
+    assert.deepEqual(transport.subscriptions.map(({ prefetch }) => prefetch), [20]);
   });
 });
 
 // Contract: C128, G41, G45.
-test("by default a message gets three deliveries and is then dropped", async () => {
+test("by default a failing message gets three deliveries and is then dropped", async () => {
   await withClient({}, async ({ bq, transport, seen, clock }) => {
     bq.handle(URN, () => {
       throw new Error("boom");

@@ -1,5 +1,6 @@
 /**
- * Checks the links, paths, tasks and codes of the documentation against the code.
+ * Checks the README, `docs/` and the other Markdown pages against the code: their links, paths,
+ * tasks, error codes and events. Also tests the API reference's index (`tools/docs/name_index.ts`).
  *
  * @module
  * @level quick
@@ -20,27 +21,29 @@ const pages = filesIn("", ".md");
 const tasks: Readonly<Record<string, string>> = JSON.parse(read("deno.json")).tasks;
 const scripts: Readonly<Record<string, string>> = JSON.parse(read("package.json")).scripts;
 
-test("the README shows a first program, the commands for a clone, the install, and a program that keeps what fails", () => {
+test("the README shows a first program, the commands for a clone, the install, and a program with dead letters", () => {
   const [hello = "", commands = "", install = "", program = ""] = read("README.md").match(
     /```\w[^]*?```/g,
   )!;
   // The tests of the quick start take the `ts ignore` blocks, so the first program must not be one.
   assert.match(hello, /^```ts\n/);
   for (const part of ["memory()", "deadLetter: true", "bq.handle(", "bq.publish("]) {
-    assert.ok(hello.includes(part), part);
+    assert.ok(hello.includes(part), `the first program is missing '${part}'`);
   }
   assert.match(install, /jsr:@bq\/redis/);
   for (const part of ["deadLetter: true", "retry:", "shutdownSignal()"]) {
-    assert.ok(program.includes(part), part);
+    assert.ok(program.includes(part), `the second program is missing '${part}'`);
   }
   assert.match(
     commands,
     /examples\/demo\.ts\nnpm ci && npm test\nnpx deno bench\n/,
   );
-  assert.ok(tasks["demo"] && tasks["test"] && scripts["test"]);
+  assert.ok(tasks["demo"], "deno.json has no task 'demo'");
+  assert.ok(tasks["test"], "deno.json has no task 'test'");
+  assert.ok(scripts["test"], "package.json has no script 'test'");
 });
 
-test("the first screen of the README has a program, what a user gets, and the commands for a clone", () => {
+test("the README's first 30 lines have a program, the main features, and the commands for a clone", () => {
   const screen = read("README.md").split("\n").slice(0, 30).join("\n");
   const features = [
     "retries",
@@ -50,19 +53,29 @@ test("the first screen of the README has a program, what a user gets, and the co
     "fair queues",
     "page",
     "Python",
+    "BabelQueue",
+    "edge",
+    "outbox",
+    "tracing",
+    "encryption",
+    "npm test",
+    "deno bench",
+    "memory()",
+    "node hello.ts",
+    "bun hello.ts",
+    "deno run hello.ts",
+    "demo.ts",
   ];
-  features.push("BabelQueue", "edge", "outbox", "tracing", "encryption", "npm test", "deno bench");
-  features.push("memory()", "node hello.ts", "bun hello.ts", "deno run hello.ts", "demo.ts");
   assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
 });
 
 test("every Redis that a page starts has an append-only file", () => {
   const starts = pages.flatMap((page) => read(page).match(/docker run .* redis:.*/g) ?? []);
-  assert.ok(starts.length >= 2);
+  assert.ok(starts.length >= 2, `only ${starts.length} Docker commands were found`);
   assert.deepEqual(starts.filter((line) => !line.includes("--appendonly yes")), []);
 });
 
-test("a heading of the guides answers each of the terms that people search for", () => {
+test("each common search term appears in a guide's heading", () => {
   const headings = filesIn("docs/guides", ".md").flatMap((page) =>
     read(page).match(/^#+ .*/gm) ?? []
   );
@@ -89,7 +102,7 @@ test("no sample of a guide is wider than 76 columns", () => {
 test("docs/README.md links every page", () => {
   const index = read("docs/README.md");
   const names = pages.flatMap((page) => /^docs\/(?!README|contract\/)(.+)$/.exec(page)?.[1] ?? []);
-  assert.ok(names.length > 25);
+  assert.ok(names.length > 25, `only ${names.length} pages were found`);
   assert.deepEqual(names.filter((name) => !index.includes(`](${name})`)), []);
 });
 
@@ -99,12 +112,14 @@ test("no sample has a call commented out", () => {
 
 test("only the changelog names a release by its commit", () => {
   const commits = read("CHANGELOG.md").match(/(?<=commit `)[0-9a-f]{7}/g) ?? [];
-  assert.ok(commits.length >= 3);
-  const naming = pages.filter((page) => commits.some((commit) => read(page).includes(commit)));
-  assert.deepEqual(naming, ["CHANGELOG.md"]);
+  assert.ok(commits.length >= 3, `only ${commits.length} commits were found`);
+  const pagesWithCommit = pages.filter((page) =>
+    commits.some((commit) => read(page).includes(commit))
+  );
+  assert.deepEqual(pagesWithCommit, ["CHANGELOG.md"]);
 });
 
-test("the page on testing lists every folder of the tests", () => {
+test("docs/contributing/testing.md lists every test folder", () => {
   const page = read("docs/contributing/testing.md");
   const folders = new Set(filesIn("tests", ".ts").map((path) => path.split("/", 2).join("/")));
   assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
@@ -126,9 +141,9 @@ for (const page of pages) {
     for (const [link, path = "", anchor] of read(page).matchAll(/\]\(([^)#\s]*)#?([^)]*)\)/g)) {
       if (/^[a-z]+:/.test(path)) continue;
       const target = new URL(path, new URL(`../../${page}`, import.meta.url));
-      assert.ok(existsSync(target), link);
+      assert.ok(existsSync(target), `${link} points to a missing file`);
       if (anchor && target.href.endsWith(".md")) {
-        assert.ok(anchorsOf(target).includes(anchor), link);
+        assert.ok(anchorsOf(target).includes(anchor), `${link} points to a missing heading`);
       }
     }
   });
@@ -137,16 +152,16 @@ for (const page of pages) {
     const folders = "core|features|internal|runtime|transports|tests|tools|bench|examples|docs";
     const paths = new RegExp(`\`((?:${folders})/[\\w./-]*)\``, "g");
     for (const [, path = ""] of read(page).matchAll(paths)) {
-      assert.ok(existsSync(new URL(`../../${path}`, import.meta.url)), path);
+      assert.ok(existsSync(new URL(`../../${path}`, import.meta.url)), `${path} does not exist`);
     }
   });
 
   test(`the tasks that ${page} names exist`, () => {
     for (const [, name = ""] of read(page).matchAll(/\bdeno task ([a-z][\w:-]*)/g)) {
-      assert.ok(name in tasks, `deno task ${name}`);
+      assert.ok(name in tasks, `deno.json has no task '${name}'`);
     }
     for (const [, name = ""] of read(page).matchAll(/\bnpm run ([a-z][\w:-]*)/g)) {
-      assert.ok(name in scripts, `npm run ${name}`);
+      assert.ok(name in scripts, `package.json has no script '${name}'`);
     }
   });
 }
@@ -162,12 +177,12 @@ function rowsOf(page: string): [name: string, ...cells: string[]][] {
 test("docs/reference/errors.md lists every code, and no other", () => {
   const union = /export type ErrorCode =([^;]*);/.exec(read("core/errors.ts"))?.[1] ?? "";
   const codes = [...union.matchAll(/"(\w+)"/g)].map(([, code]) => `\`${code}\``);
-  assert.ok(codes.length > 10);
+  assert.ok(codes.length > 10, `only ${codes.length} codes were found`);
   const listed = rowsOf(read("docs/reference/errors.md")).map(([name]) => name);
   assert.deepEqual(listed.sort(), codes.sort());
 });
 
-test("docs/reference/errors.md has every exported class of errors in the row of its code", async () => {
+test("docs/reference/errors.md has every exported error class in the row of its code", async () => {
   const entries: string[] = Object.values(JSON.parse(read("deno.json")).exports);
   const modules = await Promise.all(entries.map((entry) => import(`../../${entry}`)));
   const classes = new Set(
@@ -175,14 +190,12 @@ test("docs/reference/errors.md has every exported class of errors in the row of 
       .filter(([, value]) => Object.prototype.isPrototypeOf.call(BabelQueueError, value as object))
       .map(([name]) => name),
   );
-  assert.ok(classes.size > 10);
+  assert.ok(classes.size > 10, `only ${classes.size} error classes were found`);
   const sources = [
     "core/errors.ts",
     "features/redrive/result.ts",
     "features/operations/filter/error.ts",
-  ].map((
-    path,
-  ) => read(path)).join("");
+  ].map(read).join("");
   const codeOf = (name: string) =>
     name === "RateLimitError"
       ? new RateLimitError().code
@@ -203,7 +216,7 @@ test("docs/reference/events.md lists every type of event, and no other", () => {
   assert.deepEqual(rowsOf(events).map(([type]) => type).sort(), types?.sort());
 });
 
-test("the generated docs of the root leave out deprecated and internal names", async () => {
+test("the generated docs of mod.ts omit deprecated and internal names", async () => {
   const { stdout } = await child("deno", ["doc", "--json", "mod.ts"]);
   type Documented = {
     name: string;
@@ -212,14 +225,14 @@ test("the generated docs of the root leave out deprecated and internal names", a
   const [root] = Object.values<{ symbols: Documented[] }>(
     JSON.parse(stdout).nodes,
   );
-  const has = ({ declarations }: Documented, tag: string) =>
+  const hasTag = ({ declarations }: Documented, tag: string) =>
     declarations.some(({ jsDoc }) => jsDoc?.tags?.some(({ kind }) => kind === tag));
-  const shown = root!.symbols.filter((symbol) => !has(symbol, "internal"));
-  assert.deepEqual(shown.filter((symbol) => has(symbol, "deprecated")), []);
+  const shown = root!.symbols.filter((symbol) => !hasTag(symbol, "internal"));
+  assert.deepEqual(shown.filter((symbol) => hasTag(symbol, "deprecated")), []);
   const names = shown.map(({ name }) => name);
-  assert.ok(names.includes("BabelQueue"));
-  const moved = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
-  const hidden = [...moved, "Transport", "poisonBlock", "reemitText"];
+  assert.ok(names.includes("BabelQueue"), `the docs show only ${names}`);
+  const deprecated = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
+  const hidden = [...deprecated, "Transport", "poisonBlock", "reemitText"];
   assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
 });
 
@@ -239,6 +252,8 @@ test("the API reference lists the root's twenty most used names first, and the c
   assert.equal(common!.names.length, 20);
   assert.equal(common!.names[0], "BabelQueue");
   assert.deepEqual(others!.names, ["Health", "Plugin"]);
-  assert.ok(codec!.names.includes("readEnvelope"));
+  assert.ok(codec!.names.includes("readEnvelope"), `the codec group has ${codec!.names}`);
+
+  // Rendering fails if the module comment links a name that is not exported.
   assert.throws(() => renderRootModule({ ...module, names: [] }, source), /'BabelQueue'/);
 });

@@ -1,5 +1,6 @@
 /**
- * Runs the examples that need no broker, and the README's first program, on every platform.
+ * Runs the programs in `examples/` that need no broker, and the README's first program, on every
+ * platform.
  *
  * @module
  * @level short
@@ -19,7 +20,7 @@ const examples = existsSync(folder)
   ).sort()
   : [];
 
-const START: Readonly<Record<Platform, readonly string[]>> = {
+const RUN_ARGS: Readonly<Record<Platform, readonly string[]>> = {
   deno: ["run", "--no-prompt"],
   bun: ["run"],
   node22: [],
@@ -27,44 +28,50 @@ const START: Readonly<Record<Platform, readonly string[]>> = {
 };
 
 /** The Deno permissions of each example; the default is none. */
-const NEEDS: Readonly<Record<string, readonly string[]>> = {
-  // The SDK of OpenTelemetry reads its settings from the environment.
+const DENO_PERMISSIONS: Readonly<Record<string, readonly string[]>> = {
+  // The OpenTelemetry SDK reads its settings from the environment.
   "tracing.ts": ["--allow-env", "--allow-sys=hostname"],
 };
 
-test("there are examples", () => assert.notDeepEqual(examples, []));
+test("examples/ has programs that need no broker", () => assert.notDeepEqual(examples, []));
 
-test("the demo shows messages handled, retried, dead-lettered and looked at", async () => {
+test("the demo shows messages handled, retried, dead-lettered and inspected", async () => {
   const { stdout } = await child("deno", ["run", "--no-prompt", "examples/demo.ts"]);
-  for (
-    const line of [
-      "Publishing three messages",
-      "  handled: order 1042, attempt 1",
-      "  retried: attempt 1 of urn:babel:orders:paid failed",
-      "  handled: payment of order 1042, attempt 2",
-      "  dead-lettered to 'orders.dlq': urn:babel:orders:shipped (failed)",
-      "Looking at 'orders.dlq'",
-    ]
-  ) assert.ok(stdout.split("\n").includes(line), `${line}\n${stdout}`);
+  const expectedLines = [
+    "Publishing three messages",
+    "  handled: order 1042, attempt 1",
+    "  retried: attempt 1 of urn:babel:orders:paid failed",
+    "  handled: payment of order 1042, attempt 2",
+    "  dead-lettered to 'orders.dlq': urn:babel:orders:shipped (failed)",
+    "Looking at 'orders.dlq'",
+  ];
+  for (const line of expectedLines) {
+    assert.ok(stdout.split("\n").includes(line), `'${line}' is missing from:\n${stdout}`);
+  }
   const record = JSON.parse(stdout.slice(stdout.indexOf("\n{\n"), stdout.lastIndexOf("}") + 1));
-  assert.deepEqual([record.attempts, record.dead_letter.reason], [3, "failed"]);
+  assert.equal(record.attempts, 3);
+  assert.equal(record.dead_letter.reason, "failed");
 });
 
-for (const platform of Object.keys(START) as Platform[]) {
+for (const platform of Object.keys(RUN_ARGS) as Platform[]) {
   const ignore = requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'");
   for (const example of examples) {
-    test(`examples/${example} runs on ${platform} and ends by itself`, async () => {
-      const needs = platform === "deno" ? NEEDS[example] ?? [] : [];
-      const ended = await child(platform, [...START[platform], ...needs, `examples/${example}`]);
-      assert.equal(ended.timedOut, false, "it did not end by itself");
-      assert.equal(ended.code, 0, ended.stdout + ended.stderr);
-      assert.notEqual(ended.stdout, "", "it printed nothing");
+    test(`examples/${example} runs on ${platform} and exits by itself`, async () => {
+      const permissions = platform === "deno" ? DENO_PERMISSIONS[example] ?? [] : [];
+      const result = await child(platform, [
+        ...RUN_ARGS[platform],
+        ...permissions,
+        `examples/${example}`,
+      ]);
+      assert.equal(result.timedOut, false, "the example did not exit by itself");
+      assert.equal(result.code, 0, result.stdout + result.stderr);
+      assert.notEqual(result.stdout, "", "the example printed nothing");
     }, { ignore });
   }
 }
 
 for (const platform of ["deno", "bun"] as const) {
-  test(`the test of the shop passes on ${platform}`, async () => {
+  test(`examples/shop/shop_test.ts passes on ${platform}`, async () => {
     const flags = platform === "deno" ? ["--no-check", "--no-prompt"] : ["--timeout", "60000"];
     const args = ["test", ...flags, "./examples/shop/shop_test.ts"];
     const { code, stdout, stderr } = await child(platform, args, { timeoutMs: 90_000 });
@@ -73,8 +80,8 @@ for (const platform of ["deno", "bun"] as const) {
   }, { ignore: requireOrSkip(platform, platformPath(platform) !== null, "run 'npm ci'") });
 }
 
-test("the example of tracing shows one tree: the retry and the mail below the publish", async () => {
-  const args = ["run", "--no-prompt", ...NEEDS["tracing.ts"]!, "examples/tracing.ts"];
+test("the tracing example prints one span tree, with the retry and the mail nested under the publish", async () => {
+  const args = ["run", "--no-prompt", ...DENO_PERMISSIONS["tracing.ts"]!, "examples/tracing.ts"];
   const { stdout } = await child("deno", args);
   assert.deepEqual(stdout.split("\n").filter((line) => /^ +\S/.test(line)), [
     "  process orders (error: the ledger is busy)",

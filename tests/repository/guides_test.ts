@@ -1,6 +1,9 @@
 /**
- * Saves the files of each guide's main path, and runs its worker and its application on a real Redis.
- * Each runs as it is written, and with the settings for production.
+ * Runs the samples in `docs/guides/` on a real Redis, both as written and with the recommended
+ * production settings.
+ *
+ * A guide's _main example_ consists of the samples that have a file name, such as `worker.ts` and
+ * `app.ts`.
  *
  * @module
  * @level short
@@ -16,7 +19,7 @@ import { child, eventually, test } from "../fixtures/harness.ts";
 import { withProductionSettings } from "./production_settings.ts";
 
 /** A text that the worker or the application of each guide prints. */
-const PRINTED = {
+const EXPECTED_OUTPUT = {
   "publishing.md": "shipping 1042",
   "handling.md": "shipping 1042",
   "worker.md": "shipping 1042",
@@ -28,16 +31,16 @@ const PRINTED = {
   "batches.md": "inserting /a",
 };
 
-const RUN = ["run", "--no-prompt", "--allow-net=127.0.0.1", "--allow-env"];
+const RUN_ARGS = ["run", "--no-prompt", "--allow-net=127.0.0.1", "--allow-env"];
 const ignore = await absentRedis({ own: true });
 
-function newFolder(): string {
+function createScratchFolder(): string {
   mkdirSync(`${root}.out/guides`, { recursive: true });
   return mkdtempSync(`${root}.out/guides/`);
 }
 
 /** Returns the code of each whole file of a guide, by the file's name. */
-function filesOf(page: string, url: string): Map<string, string> {
+function readSampleFiles(page: string, url: string): Map<string, string> {
   const files = new Map<string, string>();
   for (const { code } of readSamples(`docs/guides/${page}`)) {
     const name = parseSampleFileName(code);
@@ -46,21 +49,25 @@ function filesOf(page: string, url: string): Map<string, string> {
   return files;
 }
 
+/** Runs the worker and any app until one prints `text`, and asserts that both exit with 0. */
 async function assertPrints(files: Map<string, string>, text: string): Promise<void> {
-  const folder = newFolder();
+  const folder = createScratchFolder();
   for (const [name, code] of files) writeFileSync(`${folder}/${name}`, code);
-  const args = [...RUN, `${folder}/worker.ts`];
+  const args = [...RUN_ARGS, `${folder}/worker.ts`];
   const worker = new Deno.Command(Deno.execPath(), { args, stdout: "piped" }).spawn();
   let printed = "";
   const reading = worker.stdout.pipeThrough(new TextDecoderStream())
     .pipeTo(new WritableStream({ write: (chunk) => void (printed += chunk) }));
   try {
     if (files.has("app.ts")) {
-      const app = await child("deno", [...RUN, `${folder}/app.ts`], { timeoutMs: 90_000 });
+      const app = await child("deno", [...RUN_ARGS, `${folder}/app.ts`], { timeoutMs: 90_000 });
       assert.equal(app.code, 0, app.stderr);
       printed += app.stdout;
     }
-    await eventually(() => assert.ok(printed.includes(text), printed), { timeoutMs: 60_000 });
+    await eventually(
+      () => assert.ok(printed.includes(text), `'${text}' is missing from:\n${printed}`),
+      { timeoutMs: 60_000 },
+    );
   } finally {
     worker.kill("SIGTERM");
     await reading;
@@ -69,36 +76,40 @@ async function assertPrints(files: Map<string, string>, text: string): Promise<v
   assert.equal((await worker.status).code, 0);
 }
 
-for (const [page, text] of Object.entries(PRINTED)) {
-  test(`the main path of ${page} prints '${text}', and its worker stops in order`, async () => {
-    const redis = await startRedis({ own: true });
-    try {
-      const own = filesOf(page, `${redis.url}/0`);
-      const production = filesOf(page, `${redis.url}/1`);
-      production.set("client.ts", withProductionSettings(production.get("client.ts")!));
-      // The programs mostly wait, so both versions run at once, each on its own database.
-      const [asWritten, inProduction] = await Promise.allSettled([
-        assertPrints(own, text),
-        assertPrints(production, text),
-      ]);
-      const passed = { status: "fulfilled", value: undefined };
-      assert.deepEqual({ asWritten, inProduction }, { asWritten: passed, inProduction: passed });
-    } finally {
-      await redis.stop();
-    }
-  }, { ignore });
+for (const [page, text] of Object.entries(EXPECTED_OUTPUT)) {
+  test(
+    `the main example of ${page} prints '${text}', and its worker exits cleanly on SIGTERM`,
+    async () => {
+      const redis = await startRedis({ own: true });
+      try {
+        const original = readSampleFiles(page, `${redis.url}/0`);
+        const production = readSampleFiles(page, `${redis.url}/1`);
+        production.set("client.ts", withProductionSettings(production.get("client.ts")!));
+        // The programs mostly wait, so both versions run concurrently, each on its own database.
+        const [asWritten, inProduction] = await Promise.allSettled([
+          assertPrints(original, text),
+          assertPrints(production, text),
+        ]);
+        const passed = { status: "fulfilled", value: undefined };
+        assert.deepEqual({ asWritten, inProduction }, { asWritten: passed, inProduction: passed });
+      } finally {
+        await redis.stop();
+      }
+    },
+    { ignore },
+  );
 }
 
-test("the guide to testing prints what it says with the settings for production", async () => {
+test("the samples of test-tools.md print their documented output with the production settings", async () => {
   const [handler, publish, ...withClock] = readSamples("docs/guides/test-tools.md")
     .map(({ code }) => code);
   const programs = [handler!, publish!, `${withClock.join("")}await bq.close();`];
-  const folder = newFolder();
+  const folder = createScratchFolder();
   try {
     let printed = "";
     for (const program of programs) {
       writeFileSync(`${folder}/main.ts`, withProductionSettings(program));
-      const { code, stdout, stderr } = await child("deno", [...RUN, `${folder}/main.ts`]);
+      const { code, stdout, stderr } = await child("deno", [...RUN_ARGS, `${folder}/main.ts`]);
       assert.equal(code, 0, stderr);
       printed += stripVTControlCharacters(stdout);
     }

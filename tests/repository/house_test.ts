@@ -1,5 +1,5 @@
 /**
- * Tests the project's own lint rules.
+ * Tests the project's own lint rules (`tools/house/`).
  *
  * @module
  * @level short
@@ -10,95 +10,194 @@ import { fileURLToPath } from "node:url";
 import plugin from "../../tools/house/plugin.ts";
 import { test } from "../fixtures/harness.ts";
 
-/** The rules that a source text breaks when it stands at a path. */
-function broken(path: string, source: string): string[] {
+/** Lints `source` as if it were the file at `path`, and returns the rules that it violates. */
+function violatedRules(path: string, source: string): string[] {
   const file = fileURLToPath(new URL(`../../${path}`, import.meta.url));
   return Deno.lint.runPlugin(plugin, file, source).map(({ id }) => id.replace("house/", ""));
 }
 
-const CASES: readonly [rule: string, path: string, source: string][] = [
-  ["layers", "core/a.ts", `import { x } from "../runtime/api/options.ts"; export { x };`],
-  ["layers", "core/a.ts", `export * from "../runtime/api/options.ts";`],
-  ["layers", "core/a.ts", `export type X = 1; const y = import("../runtime/api/options.ts");`],
-  ["layers", "core/a.ts", `import process from "node:process";`],
-  ["layers", "core/a.ts", `import { z } from "zod";`],
-  ["layers", "runtime/a.ts", `import { z } from "zod";`],
-  ["layers", "runtime/a.ts", `import { memory } from "../transports/memory/mod.ts";`],
-  ["layers", "runtime/a.ts", `import { App } from "../mod.ts";`],
-  ["layers", "runtime/a.ts", `import { x } from "../tests/harness.ts";`],
-  ["layers", "runtime/a.ts", `import { x } from "../core/layout.ts";`],
-  ["layers", "runtime/a.ts", `import { x } from "@bq/core";`],
-  ["layers", "runtime/a.ts", `import { x } from "../core/scan";`],
-  ["layers", "transports/redis/a.ts", `import { x } from "../transports/kafka/mod.ts";`],
-  ["layers", "transports/memory/a.ts", `import { x } from "../../runtime/api/options.ts";`],
-  ["layers", "transports/kit/a.ts", `import { x } from "../../runtime/api/options.ts";`],
-  ["layers", "transports/redis/a.ts", `import { x } from "../../runtime/babel_queue.ts";`],
-  ["layers", "transports/redis/a.ts", `import { createClient } from "npm:redis@6";`],
-  ["layers", "transports/redis/a.ts", `import { BabelQueue } from "@bq/core";`],
-  ["layers", "runtime/api/a.ts", `import { x } from "../delivery/decide.ts";`],
-  ["layers", "runtime/flow/a.ts", `import { x } from "../worker/worker.ts";`],
-  ["layers", "runtime/worker/a.ts", `import { x } from "../babel_queue.ts";`],
-  ["layers", "features/companion/store/a.ts", `import type { X } from "../timers/timer.ts";`],
-  ["layers", "features/companion/fair/a.ts", `import { x } from "../schedules/scheduler.ts";`],
-  ["layers", "features/operations/reading/a.ts", `import { x } from "../changing/jobs.ts";`],
-  ["layers", "transports/redis/clients/a.ts", `import { x } from "../connecting/connect.ts";`],
-  ["layers", "transports/pulsar/receiving/a.ts", `import { x } from "../admin/diagnose.ts";`],
-  ["layers", "transports/kafka/subscription.ts", `import { x } from "./admin/admin.ts";`],
-  ["layers", "cli/commands/a.ts", `import { x } from "../run.ts";`],
-  ["layers", "cli/a.ts", `import { x } from "./unlisted/b.ts";`],
-  ["layers", "internal/util/a.ts", `import { x } from "../../transports/kit/rules.ts";`],
-  ["layers", "features/edge/a.ts", `import { x } from "../webhook/mod.ts";`],
-  ["time", "core/a.ts", `export const f = () => Date.now();`],
-  ["time", "core/a.ts", `export const f = () => new Date();`],
-  ["time", "runtime/a.ts", `export const f = () => setTimeout(f, 1);`],
-  ["time", "runtime/a.ts", `export const f = () => globalThis.setTimeout(f, 1);`],
-  ["time", "runtime/a.ts", `export const f = () => Math.random();`],
-  ["time", "runtime/a.ts", `export const f = () => performance.now();`],
-  ["time", "runtime/a.ts", `export const f = () => AbortSignal.timeout(1);`],
-  ["time", "transports/redis/a.ts", `export const f = () => crypto.randomUUID();`],
-  ["layers", "gdpr/a.ts", `import { x } from "../features/schema/directory.ts";`],
-  ["layers", "transports/memory/a.ts", `import { x } from "../../core/errors.ts";`],
-  ["files", "core/_private.ts", `export {};`],
-  ["files", "core/camelCase.ts", `export {};`],
-  ["files", "core/a.ts", `export default 1;`],
-  ["files", "core/mod.ts", `export const x = 1;`],
-  ["files", "core/a.ts", `// ${"TO"}DO: later`],
-  ["purity", "core/a.ts", `console.log(1);`],
-  ["purity", "core/a.ts", `let count = 0; export const f = () => count++;`],
-  ["purity", "runtime/a.ts", `export let state = 1;`],
-  [
-    "portable",
-    "runtime/a.ts",
-    `export async function f(x: AsyncDisposable) { await using y = x; }`,
-  ],
-  ["portable", "core/a.ts", `export const f = (x: Uint8Array) => x.toBase64();`],
-  ["portable", "runtime/a.ts", `export const f = (x: AbortSignal) => AbortSignal.any([x]);`],
-  ["portable", "transports/redis/a.ts", `export const f = AbortSignal.any([]);`],
+const VIOLATIONS = [
+  {
+    rule: "layers",
+    path: "core/a.ts",
+    source: `import { x } from "../runtime/api/options.ts"; export { x };`,
+  },
+  { rule: "layers", path: "core/a.ts", source: `export * from "../runtime/api/options.ts";` },
+  {
+    rule: "layers",
+    path: "core/a.ts",
+    source: `export type X = 1; const y = import("../runtime/api/options.ts");`,
+  },
+  { rule: "layers", path: "core/a.ts", source: `import process from "node:process";` },
+  { rule: "layers", path: "core/a.ts", source: `import { z } from "zod";` },
+  { rule: "layers", path: "runtime/a.ts", source: `import { z } from "zod";` },
+  {
+    rule: "layers",
+    path: "runtime/a.ts",
+    source: `import { memory } from "../transports/memory/mod.ts";`,
+  },
+  { rule: "layers", path: "runtime/a.ts", source: `import { App } from "../mod.ts";` },
+  { rule: "layers", path: "runtime/a.ts", source: `import { x } from "../tests/harness.ts";` },
+  { rule: "layers", path: "runtime/a.ts", source: `import { x } from "../core/layout.ts";` },
+  { rule: "layers", path: "runtime/a.ts", source: `import { x } from "@bq/core";` },
+  { rule: "layers", path: "runtime/a.ts", source: `import { x } from "../core/scan";` },
+  {
+    rule: "layers",
+    path: "transports/redis/a.ts",
+    source: `import { x } from "../transports/kafka/mod.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/memory/a.ts",
+    source: `import { x } from "../../runtime/api/options.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/kit/a.ts",
+    source: `import { x } from "../../runtime/api/options.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/redis/a.ts",
+    source: `import { x } from "../../runtime/babel_queue.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/redis/a.ts",
+    source: `import { createClient } from "npm:redis@6";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/redis/a.ts",
+    source: `import { BabelQueue } from "@bq/core";`,
+  },
+  {
+    rule: "layers",
+    path: "runtime/api/a.ts",
+    source: `import { x } from "../delivery/decide.ts";`,
+  },
+  { rule: "layers", path: "runtime/flow/a.ts", source: `import { x } from "../worker/worker.ts";` },
+  { rule: "layers", path: "runtime/worker/a.ts", source: `import { x } from "../babel_queue.ts";` },
+  {
+    rule: "layers",
+    path: "features/companion/store/a.ts",
+    source: `import type { X } from "../timers/timer.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "features/companion/fair/a.ts",
+    source: `import { x } from "../schedules/scheduler.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "features/operations/reading/a.ts",
+    source: `import { x } from "../changing/jobs.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/redis/clients/a.ts",
+    source: `import { x } from "../connecting/connect.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/pulsar/receiving/a.ts",
+    source: `import { x } from "../admin/diagnose.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/kafka/subscription.ts",
+    source: `import { x } from "./admin/admin.ts";`,
+  },
+  { rule: "layers", path: "cli/commands/a.ts", source: `import { x } from "../run.ts";` },
+  { rule: "layers", path: "cli/a.ts", source: `import { x } from "./unlisted/b.ts";` },
+  {
+    rule: "layers",
+    path: "internal/util/a.ts",
+    source: `import { x } from "../../transports/kit/rules.ts";`,
+  },
+  { rule: "layers", path: "features/edge/a.ts", source: `import { x } from "../webhook/mod.ts";` },
+  { rule: "time", path: "core/a.ts", source: `export const f = () => Date.now();` },
+  { rule: "time", path: "core/a.ts", source: `export const f = () => new Date();` },
+  { rule: "time", path: "runtime/a.ts", source: `export const f = () => setTimeout(f, 1);` },
+  {
+    rule: "time",
+    path: "runtime/a.ts",
+    source: `export const f = () => globalThis.setTimeout(f, 1);`,
+  },
+  { rule: "time", path: "runtime/a.ts", source: `export const f = () => Math.random();` },
+  { rule: "time", path: "runtime/a.ts", source: `export const f = () => performance.now();` },
+  { rule: "time", path: "runtime/a.ts", source: `export const f = () => AbortSignal.timeout(1);` },
+  {
+    rule: "time",
+    path: "transports/redis/a.ts",
+    source: `export const f = () => crypto.randomUUID();`,
+  },
+  {
+    rule: "layers",
+    path: "gdpr/a.ts",
+    source: `import { x } from "../features/schema/directory.ts";`,
+  },
+  {
+    rule: "layers",
+    path: "transports/memory/a.ts",
+    source: `import { x } from "../../core/errors.ts";`,
+  },
+  { rule: "files", path: "core/_private.ts", source: `export {};` },
+  { rule: "files", path: "core/camelCase.ts", source: `export {};` },
+  { rule: "files", path: "core/a.ts", source: `export default 1;` },
+  { rule: "files", path: "core/mod.ts", source: `export const x = 1;` },
+  { rule: "files", path: "core/a.ts", source: `// ${"TO"}DO: later` },
+  { rule: "purity", path: "core/a.ts", source: `console.log(1);` },
+  { rule: "purity", path: "core/a.ts", source: `let count = 0; export const f = () => count++;` },
+  { rule: "purity", path: "runtime/a.ts", source: `export let state = 1;` },
+  {
+    rule: "portable",
+    path: "runtime/a.ts",
+    source: `export async function f(x: AsyncDisposable) { await using y = x; }`,
+  },
+  {
+    rule: "portable",
+    path: "core/a.ts",
+    source: `export const f = (x: Uint8Array) => x.toBase64();`,
+  },
+  {
+    rule: "portable",
+    path: "runtime/a.ts",
+    source: `export const f = (x: AbortSignal) => AbortSignal.any([x]);`,
+  },
+  {
+    rule: "portable",
+    path: "transports/redis/a.ts",
+    source: `export const f = AbortSignal.any([]);`,
+  },
 ];
 
-for (const [rule, path, source] of CASES) {
-  test(`the rule '${rule}' refuses in ${path}: ${source.trim().slice(0, 60)}`, () => {
-    assert.deepEqual(broken(path, source), [rule]);
+for (const { rule, path, source } of VIOLATIONS) {
+  test(`the lint rule '${rule}' rejects this code in ${path}: ${source.trim().slice(0, 60)}`, () => {
+    assert.deepEqual(violatedRules(path, source), [rule]);
   });
 }
 
-const FINE: readonly [path: string, source: string][] = [
-  ["core/clock.ts", `export const f = () => Date.now();`],
-  ["core/a.ts", `import { f } from "./scan.ts"; export const g = f(new Date(5));`],
-  ["runtime/a.ts", `import { x } from "../core/errors.ts"; export { x };`],
-  [
-    "transports/redis/a.ts",
-    `import { x } from "@bq/core/transport"; import { createClient } from "redis";`,
-  ],
-  ["transports/memory/a.ts", `import { x } from "../../internal/util/option_checks.ts";`],
-  ["features/process/a.ts", `import process from "node:process";`],
-  ["runtime/worker/a.ts", `import { x } from "../flow/gate.ts"; export { x };`],
-  ["tests/a_test.ts", `console.log(Date.now());`],
-  ["mod.ts", `export { memory } from "./transports/memory/mod.ts";`],
+const ALLOWED = [
+  { path: "core/clock.ts", source: `export const f = () => Date.now();` },
+  { path: "core/a.ts", source: `import { f } from "./scan.ts"; export const g = f(new Date(5));` },
+  { path: "runtime/a.ts", source: `import { x } from "../core/errors.ts"; export { x };` },
+  {
+    path: "transports/redis/a.ts",
+    source: `import { x } from "@bq/core/transport"; import { createClient } from "redis";`,
+  },
+  {
+    path: "transports/memory/a.ts",
+    source: `import { x } from "../../internal/util/option_checks.ts";`,
+  },
+  { path: "features/process/a.ts", source: `import process from "node:process";` },
+  { path: "runtime/worker/a.ts", source: `import { x } from "../flow/gate.ts"; export { x };` },
+  { path: "tests/a_test.ts", source: `console.log(Date.now());` },
+  { path: "mod.ts", source: `export { memory } from "./transports/memory/mod.ts";` },
 ];
 
-for (const [path, source] of FINE) {
-  test(`the rules accept in ${path}: ${source}`, () => {
-    assert.deepEqual(broken(path, source), []);
+for (const { path, source } of ALLOWED) {
+  test(`the lint rules accept this code in ${path}: ${source}`, () => {
+    assert.deepEqual(violatedRules(path, source), []);
   });
 }

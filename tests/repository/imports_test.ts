@@ -1,5 +1,6 @@
 /**
- * Checks that published files import no undeclared package, and that their imports form no circle.
+ * Checks that the folders in `DEPENDENCY_FREE_FOLDERS` import no third-party package, and that the
+ * published source files have no import cycle.
  *
  * @module
  * @level quick
@@ -11,7 +12,7 @@ import { dirname, join } from "node:path";
 import { PUBLISHED_FOLDERS } from "../../tools/house/folders.ts";
 import { test } from "../fixtures/harness.ts";
 
-const FOLDERS = [
+const DEPENDENCY_FREE_FOLDERS = [
   "core",
   "runtime",
   "features/process",
@@ -23,7 +24,7 @@ const FOLDERS = [
   "transports/memory",
 ];
 
-/** Returns the imports of a source text, those of types included. */
+/** Returns the imports of a source text, including type imports. */
 function importsOf(text: string): string[] {
   const code = text.replaceAll(/\/\*[^]*?\*\/|^\s*\/\/.*$/gm, "");
   const statements =
@@ -37,7 +38,7 @@ function bareImports(text: string): string[] {
   return importsOf(text).filter((name) => !name.startsWith("."));
 }
 
-test("bareImports() sees every way to import", () => {
+test("bareImports() finds static imports, dynamic imports and re-exports, but ignores comments and strings", () => {
   const text = `import "a";
 import {
   x,
@@ -51,42 +52,52 @@ say('install it: import { z } from "no"');`;
   assert.deepEqual(bareImports(text), ["a", "b", "c", "d"]);
 });
 
-// Contract: C237: tracing, as everything in the core, is made without the package that it works with.
-for (const folder of FOLDERS) {
-  test(`${folder}/ imports no package`, () => {
+// Like the rest of the core, tracing does not import the package that it integrates with.
+// Contract: C237.
+for (const folder of DEPENDENCY_FREE_FOLDERS) {
+  test(`${folder}/ imports no third-party package`, () => {
     const files = readdirSync(folder, { recursive: true, encoding: "utf8" })
       .filter((name) => name.endsWith(".ts"));
     assert.notDeepEqual(files, []);
     for (const name of files) {
       const found = bareImports(readFileSync(join(folder, name), "utf8"))
         .filter((item) => !item.startsWith("node:") && !item.startsWith("@bq/core"));
-      assert.deepEqual(found, [], name);
+      assert.deepEqual(found, [], `${name} imports ${found}`);
     }
   });
 }
 
-/** Returns circles of a graph: at least one where there is any. */
-function circlesOf(imports: ReadonlyMap<string, readonly string[]>): string[][] {
-  const circles: string[][] = [];
+/** Returns at least one cycle if the graph has any, but not necessarily all of them. */
+function findCycles(imports: ReadonlyMap<string, readonly string[]>): string[][] {
+  const cycles: string[][] = [];
   const visited = new Set<string>();
   const visit = (path: string, trail: readonly string[]): void => {
-    if (trail.includes(path)) circles.push(trail.slice(trail.indexOf(path)));
+    if (trail.includes(path)) cycles.push(trail.slice(trail.indexOf(path)));
     if (visited.has(path)) return;
     visited.add(path);
     for (const next of imports.get(path) ?? []) visit(next, [...trail, path]);
   };
   for (const path of imports.keys()) visit(path, []);
-  return circles;
+  return cycles;
 }
 
-test("circlesOf() finds circles of any length, and none in a diamond", () => {
-  const of = (graph: Record<string, string[]>) => circlesOf(new Map(Object.entries(graph)));
-  assert.deepEqual(of({ a: ["b"], b: ["a"] }), [["a", "b"]]);
-  assert.deepEqual(of({ a: ["b"], b: ["c"], c: ["d"], d: ["b"] }), [["b", "c", "d"]]);
-  assert.deepEqual(of({ a: ["b", "c"], b: ["d"], c: ["d"] }), []);
-});
+const GRAPHS: readonly { what: string; graph: Record<string, string[]>; cycles: string[][] }[] = [
+  { what: "a cycle of two files", graph: { a: ["b"], b: ["a"] }, cycles: [["a", "b"]] },
+  {
+    what: "a cycle of three files",
+    graph: { a: ["b"], b: ["c"], c: ["d"], d: ["b"] },
+    cycles: [["b", "c", "d"]],
+  },
+  { what: "no cycle in a diamond", graph: { a: ["b", "c"], b: ["d"], c: ["d"] }, cycles: [] },
+];
 
-test("the imports of source files form no circle, those of types included", () => {
+for (const { what, graph, cycles } of GRAPHS) {
+  test(`findCycles() finds ${what}`, () => {
+    assert.deepEqual(findCycles(new Map(Object.entries(graph))), cycles);
+  });
+}
+
+test("the imports of source files form no cycle, including type imports", () => {
   const files = PUBLISHED_FOLDERS.flatMap((folder) =>
     folder.endsWith(".ts")
       ? [folder]
@@ -96,7 +107,12 @@ test("the imports of source files form no circle, those of types included", () =
     path,
     importsOf(readFileSync(path, "utf8")).map((name) => join(dirname(path), name)),
   ]));
+  // Check one known import, because a graph without edges would have no cycle either.
   const sqs = "transports/sqs";
-  assert.ok(imports.get(join(sqs, "options.ts"))?.includes(join(sqs, "client.ts")));
-  assert.deepEqual(circlesOf(imports), []);
+  const optionsImports = imports.get(join(sqs, "options.ts"));
+  assert.ok(
+    optionsImports?.includes(join(sqs, "client.ts")),
+    `${sqs}/options.ts imports only ${optionsImports}`,
+  );
+  assert.deepEqual(findCycles(imports), []);
 });

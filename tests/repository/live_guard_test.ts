@@ -1,5 +1,6 @@
 /**
- * Tests that credentials alone never make `deno task test:live` use an account.
+ * Tests that credentials alone never make `deno task test:live` (`tests/live/`) use a cloud
+ * account. The user must also opt in with a `BQ_LIVE_*` variable. A local server stands in for AWS.
  *
  * @module
  * @level short
@@ -9,7 +10,7 @@ import assert from "node:assert/strict";
 import { child, test } from "../fixtures/harness.ts";
 import { withHttp } from "../fixtures/http.ts";
 
-test("with credentials but no variable, test:live fails, names both and sends nothing", async () => {
+test("with credentials but no opt-in, test:live fails, names both opt-in variables and sends no request", async () => {
   let requests = 0;
   const refuse = (): Response => {
     requests++;

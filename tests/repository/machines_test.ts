@@ -1,5 +1,6 @@
 /**
- * Checks that the tools depend neither on the name of the clone's folder nor on the machine's settings.
+ * Checks that the scripts in `tools/` depend neither on the name of the clone's folder nor on the
+ * machine's settings.
  *
  * @module
  * @level quick
@@ -12,7 +13,7 @@ import { child, test } from "../fixtures/harness.ts";
 
 const read = (path: string): string => readFileSync(root + path, "utf8");
 
-const COPIED = ["tools/shell.ts", "tools/house/folders.ts", "tests/fixtures/child.ts"];
+const COPIED_FILES = ["tools/shell.ts", "tools/house/folders.ts", "tests/fixtures/child.ts"];
 const PROGRAM = `
 import { deno } from "./tools/shell.ts";
 import { place } from "./tools/house/folders.ts";
@@ -24,11 +25,11 @@ console.log(JSON.stringify({ output, path, node: platformPath("node22") }));
 `;
 
 for (const task of ["test", "tool"]) {
-  test(`the task '${task}' copes with a space, an umlaut, FORCE_COLOR and no npm packages`, async () => {
+  test(`the tools run with the flags of task '${task}' despite a space and an umlaut in the path, FORCE_COLOR and no npm packages`, async () => {
     mkdirSync(`${root}.out`, { recursive: true });
     const cwd = mkdtempSync(`${root}.out/für alle `);
     try {
-      for (const path of COPIED) cpSync(root + path, `${cwd}/${path}`);
+      for (const path of COPIED_FILES) cpSync(root + path, `${cwd}/${path}`);
       writeFileSync(`${cwd}/program.ts`, PROGRAM);
       const flags: string[] = JSON.parse(read("deno.json")).tasks[task].match(/--\S+/g);
       const args = ["run", "--no-config", ...flags, "program.ts"];
@@ -44,7 +45,10 @@ for (const task of ["test", "tool"]) {
   });
 }
 
-test("the repository overrides Git's line ends and NODE_ENV", () => {
+test(".gitattributes forces LF line endings", () => {
   assert.match(read(".gitattributes"), /^\* text=auto eol=lf$/m);
+});
+
+test(".npmrc includes development dependencies regardless of NODE_ENV", () => {
   assert.match(read(".npmrc"), /^include=dev$/m);
 });

@@ -1,5 +1,9 @@
 /**
- * Checks that `deno.json` and `package.json` agree in every package.
+ * Checks that `deno.json` and `package.json` agree in every package, and pins their dependencies,
+ * tasks and settings.
+ *
+ * The _root_ is the package at the top of the repository, `@bq/core`. The other packages are
+ * _members_ of its workspace.
  *
  * @module
  * @level quick
@@ -28,8 +32,8 @@ interface Manifest {
   readonly publish?: { readonly include: readonly string[] };
 }
 
-/** The settings that the other gates rely on; without them they would check less and say nothing. */
-const SETTINGS = {
+/** Without these settings, the type check, the linter and the tests would silently check less. */
+const STRICT_SETTINGS = {
   compilerOptions: {
     strict: true,
     noUncheckedIndexedAccess: true,
@@ -44,7 +48,7 @@ const SETTINGS = {
     plugins: ["./tools/house/plugin.ts"],
     rules: { tags: ["recommended", "jsr"] },
   },
-  // The negated pattern takes the samples of the documentation in; it leaves out no test.
+  // The negated pattern includes the documentation's samples. It excludes no test.
   test: {
     exclude: ["!.out/samples/", "!.out/tutorial/", "!.out/unit/"],
     sanitizeOps: true,
@@ -63,12 +67,15 @@ const cli: Manifest = JSON.parse(read("cli/package.json"));
 const brokerFolders = members.filter((path) => path.startsWith("transports/"));
 const brokers = brokerFolders.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
 
-/** Before version 1, a caret allows no later minor version. A specifier of Deno cannot have two bounds. */
-const BEFORE_ONE: Readonly<Record<string, string>> = {
+/**
+ * The npm range for each Deno specifier below version 1. They differ because a caret would allow no
+ * later minor version, and a Deno specifier cannot have two bounds.
+ */
+const PRE_1_0_RANGES: Readonly<Record<string, string>> = {
   "npm:@platformatic/wasm-utils@0": ">=0.2.1 <1",
 };
 
-/** The entry points of the other packages, as subpaths of the root. The command's program is the root's `bin`. */
+/** The members' entry points, as subpaths of the root. The CLI's program is the root's `bin`. */
 const subpaths = Object.fromEntries(
   members.flatMap((folder) => {
     const { name, exports }: Manifest = JSON.parse(read(`${folder}/package.json`));
@@ -81,42 +88,42 @@ const subpaths = Object.fromEntries(
   }),
 );
 
-/** Packages of other people: everything but this repository's own names. */
-function foreign(ranges: Readonly<Record<string, string>>): [name: string, range: string][] {
+/** Returns the dependencies that are not packages of this repository. */
+function thirdParty(ranges: Readonly<Record<string, string>>): [name: string, range: string][] {
   return Object.entries(ranges).filter(([name]) => !name.startsWith("@bq/"));
 }
 
 for (const folder of ["", ...members.map((path) => `${path}/`)]) {
-  const here: Manifest = JSON.parse(read(`${folder}deno.json`));
+  const deno: Manifest = JSON.parse(read(`${folder}deno.json`));
   const npm: Manifest = JSON.parse(read(`${folder}package.json`));
 
-  test(`${folder}deno.json and package.json ask for the same packages in the same ranges`, () => {
-    const imports = foreign(here.imports ?? {}).map(([name, target]) => {
+  test(`${folder}deno.json and package.json depend on the same packages in the same ranges`, () => {
+    const imports = thirdParty(deno.imports ?? {}).map(([name, target]) => {
       // An alias, such as `postgres-3`, is the whole specifier in both files.
       if (!target.startsWith(`npm:${name}@`)) return [name, target] as const;
-      if (target in BEFORE_ONE) return [name, BEFORE_ONE[target]] as const;
-      assert.ok(target.startsWith(`npm:${name}@^`), `${name}: ${target}`);
+      if (target in PRE_1_0_RANGES) return [name, PRE_1_0_RANGES[target]] as const;
+      assert.ok(target.startsWith(`npm:${name}@^`), `${name} has no caret range: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
     assert.deepEqual(
       Object.fromEntries(imports),
       Object.fromEntries(
-        foreign((folder === "" ? development.devDependencies : npm.dependencies) ?? {}),
+        thirdParty((folder === "" ? development.devDependencies : npm.dependencies) ?? {}),
       ),
     );
   });
 
   test(`${folder}deno.json and package.json agree on name, version and exports`, () => {
-    assert.equal(npm.name, here.name);
-    assert.equal(npm.version, here.version);
-    assert.deepEqual(npm.exports, folder === "" ? { ...here.exports, ...subpaths } : here.exports);
+    assert.equal(npm.name, deno.name);
+    assert.equal(npm.version, deno.version);
+    assert.deepEqual(npm.exports, folder === "" ? { ...deno.exports, ...subpaths } : deno.exports);
   });
 
-  test(`${folder}package.json asks for the same engines as the core`, () => {
+  test(`${folder}package.json requires the same engines as the core`, () => {
     assert.deepEqual(npm.engines, packageJson.engines);
   });
 
-  test(`${folder}package.json asks for the core as a peer, in this repository's version`, () => {
+  test(`${folder}package.json depends on the core only as a peer, at this repository's version`, () => {
     const range = folder === "" ? undefined : `^${packageJson.version}`;
     assert.equal(npm.peerDependencies?.["@bq/core"], range);
     assert.equal(npm.dependencies?.["@bq/core"], undefined);
@@ -133,7 +140,7 @@ test("the root has the client of every broker as an optional peer, in any versio
     {},
     ...brokers.map(({ dependencies, peerDependencies = {} }) => ({
       ...dependencies,
-      ...Object.fromEntries(foreign(peerDependencies)),
+      ...Object.fromEntries(thirdParty(peerDependencies)),
     })),
   );
   assert.deepEqual(
@@ -146,12 +153,12 @@ test("the root has the client of every broker as an optional peer, in any versio
   );
 });
 
-test("from a registry, the command fetches its clients of SQL in the ranges of its peers", () => {
+test("from a registry, the CLI fetches its SQL clients in the ranges of its peer dependencies", () => {
   const fetched = read("cli/setup/companions.ts").matchAll(/"npm:(\w+)@([^"/]+)/g);
   const { peerDependencies = {} } = cli;
   assert.deepEqual(
     Object.fromEntries([...fetched].map(([, name, range]) => [name, range])),
-    Object.fromEntries(foreign(peerDependencies)),
+    Object.fromEntries(thirdParty(peerDependencies)),
   );
 });
 
@@ -161,7 +168,7 @@ test("an install from a git URL needs only the compiler to build", () => {
 });
 
 // Contract: C319. `deno task pack` checks that the packed core has none of them.
-test("the root has the command's dependencies, and none of its own", () => {
+test("the root has the CLI's dependencies, and none of its own", () => {
   assert.deepEqual(packageJson.dependencies, cli.dependencies);
 });
 
@@ -170,25 +177,32 @@ test("the root's only program is babelqueue, because bq would hide Google's in n
   assert.match(read(packageJson.bin!["babelqueue"]!), /^#!\/usr\/bin\/env bun\n/);
 });
 
-test("the changelog begins with the package's version, or with what is not released yet", () => {
+test("the changelog begins with the package's version, or with 'Unreleased'", () => {
   const [, newest] = /^## \[?([^\],\s]+)/m.exec(read("CHANGELOG.md")) ?? [];
-  assert.ok(newest === denoJson.version || newest === "Unreleased", newest);
+  assert.ok(
+    newest === denoJson.version || newest === "Unreleased",
+    `the first section is '${newest}'`,
+  );
 });
 
-test("every npm script runs the deno task of its name", () => {
+test("every npm script runs the deno task of the same name", () => {
   for (const [name, command] of Object.entries(packageJson.scripts ?? {})) {
     // npm runs it before Deno is installed.
     if (name === "prepare") continue;
     assert.ok(denoJson.tasks?.[name], `no deno task '${name}'`);
-    const same = command === `deno task ${name}` ||
+    const runsTask = command === `deno task ${name}` ||
       command.replace(/^npx -y deno@\S+/, "deno") === denoJson.tasks?.[name];
-    assert.ok(same, `${name}: ${command}`);
+    assert.ok(runsTask, `the script '${name}' runs '${command}'`);
   }
 });
 
-test("every task names the permissions it needs", () => {
+test("no task grants all permissions", () => {
   for (const [name, command] of Object.entries(denoJson.tasks ?? {})) {
-    assert.doesNotMatch(command, /(^| )(-A|--allow-all)( |$)/, name);
+    assert.doesNotMatch(
+      command,
+      /(^| )(-A|--allow-all)( |$)/,
+      `the task '${name}' runs '${command}'`,
+    );
   }
 });
 
@@ -200,40 +214,47 @@ test("every file that a task names exists", () => {
   }
 });
 
-test("the compiler, the linter and the tests are as strict as they were set", () => {
+test("the compiler, the linter and the tests keep their strict settings", () => {
   const { compilerOptions, lint, test: { include: _, ...tests } } = JSON.parse(read("deno.json"));
-  assert.deepEqual({ compilerOptions, lint, test: tests }, SETTINGS);
-  const { lib, ...web } = JSON.parse(read("tools/check/web.json")).compilerOptions;
-  assert.deepEqual([lib, web], [["esnext", "webworker"], SETTINGS.compilerOptions]);
+  assert.deepEqual({ compilerOptions, lint, test: tests }, STRICT_SETTINGS);
 });
 
-test("the core publishes its entry points and its rooms, and nothing else", () => {
+test("the web type check uses only the ESNext and web worker libraries, with the same strict settings", () => {
+  const { lib, ...web } = JSON.parse(read("tools/check/web.json")).compilerOptions;
+  assert.deepEqual(lib, ["esnext", "webworker"]);
+  assert.deepEqual(web, STRICT_SETTINGS.compilerOptions);
+});
+
+test("the core publishes its entry points and its source folders, and nothing else", () => {
   const included = denoJson.publish?.include ?? [];
-  const covers = (path: string): boolean =>
-    included.some((one) => one === path || (one.endsWith("/") && path.startsWith(one)));
+  const isPublished = (path: string): boolean =>
+    included.some((entry) => entry === path || (entry.endsWith("/") && path.startsWith(entry)));
   const entries = Object.values(denoJson.exports).map((path) => path.replace("./", ""));
   for (const path of [...entries, "core/mod.ts", "README.md", "LICENSE"]) {
-    assert.ok(covers(path), path);
+    assert.ok(isPublished(path), `${path} is not published`);
   }
-  for (
-    const path of [
-      "tests/fixtures/harness.ts",
-      "tools/test/main.ts",
-      "transports/redis/mod.ts",
-      ".ci/run",
-    ]
-  ) {
-    assert.ok(!covers(path), path);
+  const excluded = [
+    "tests/fixtures/harness.ts",
+    "tools/test/main.ts",
+    "transports/redis/mod.ts",
+    ".ci/run",
+  ];
+  for (const path of excluded) {
+    assert.ok(!isPublished(path), `${path} is published`);
   }
 });
 
-test("the top of each broker's package has the same source files", () => {
-  const same =
+test("every broker package has the same top-level source files", () => {
+  const expected =
     "client connection errors message mod options policy publisher subscription transport";
   assert.equal(brokerFolders.length, 7);
   for (const folder of brokerFolders) {
     const names = readdirSync(new URL(`../../${folder}`, import.meta.url))
       .filter((name) => name.endsWith(".ts") && !["compat.ts", "internals.ts"].includes(name));
-    assert.deepEqual(names.sort(), same.split(" ").map((name) => `${name}.ts`), folder);
+    assert.deepEqual(
+      names.sort(),
+      expected.split(" ").map((name) => `${name}.ts`),
+      `${folder} has ${names}`,
+    );
   }
 });

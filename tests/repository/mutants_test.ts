@@ -1,5 +1,9 @@
 /**
- * The known faults cover each trait that the runtime reads, and do not depend on the format of the source.
+ * Checks that the mutants in `tests/runtime/traits/` cover each trait that `runtime/` reads, and
+ * that applying a mutant (`tests/simulation/with_fault.ts`) does not depend on formatting.
+ *
+ * A _mutant_ is a deliberate bug that a test must detect. A _trait_ is a field of a transport's
+ * policy or capabilities.
  *
  * @module
  * @level short
@@ -21,8 +25,8 @@ import {
   withFault,
 } from "../simulation/with_fault.ts";
 
-/** The names under which the runtime has a policy or the capabilities. */
-const TRAITS = /^(#?policy|capabilities|SettlementPolicy|Capabilities)$/;
+/** Matches the runtime's variable and type names for a policy or the capabilities. */
+const TRAIT_OWNER = /^(#?policy|capabilities|SettlementPolicy|Capabilities)$/;
 
 const read = (file: string): string => readFileSync(root + file, "utf8");
 
@@ -31,17 +35,17 @@ function formatted(code: string, ...options: string[]): string {
   return execFileSync(Deno.execPath(), args, { input: code, encoding: "utf8" });
 }
 
-/** Returns the reads of a trait: `policy.field`, and the first use of each name that was destructured from a policy. */
-function readsOfTraits(code: string): Token[] {
+/** Finds each `policy.field`, and the first use of each name destructured from a policy. */
+function findTraitReads(code: string): Token[] {
   const tokens = tokensOf(code);
   const textAt = (at: number): string => tokens[at]?.text ?? "";
   return tokens.flatMap((token, at) => {
-    if (textAt(at - 1) === "." && TRAITS.test(textAt(at - 2))) return [token];
+    if (textAt(at - 1) === "." && TRAIT_OWNER.test(textAt(at - 2))) return [token];
     if (token.text !== "}" || !/^[=:]$/.test(textAt(at + 1))) return [];
     // The value or the type of the pattern, such as `this.#policy`, ends here.
     let last = at + 2;
     while (textAt(last + 1) === ".") last += 2;
-    if (!TRAITS.test(textAt(last))) return [];
+    if (!TRAIT_OWNER.test(textAt(last))) return [];
     const first = tokens.findLastIndex(({ depth }, before) => before < at && depth === token.depth);
     const names = tokens.slice(first + 1, at).map(({ text }) => text).join("").split(",")
       .map((field) => /^(?:\w+:)?(\w+)/.exec(field)?.[1]);
@@ -57,20 +61,20 @@ function readsOfTraits(code: string): Token[] {
   });
 }
 
-test("each read of a policy or a capability in the runtime has a fault", () => {
+test("each read of a policy or a capability in the runtime has a mutant", () => {
   const files = filesIn("runtime", ".ts");
   const uncovered = files.flatMap((file) => {
     const code = read(file);
     const places = TRAIT_MUTANTS.filter((mutant) => mutant.file === file)
       .map((mutant) => placeOfFault(mutant, code));
-    return readsOfTraits(code)
+    return findTraitReads(code)
       .filter((token) => !places.some(({ from, to }) => from <= token.from && token.to <= to))
       .map(({ text, from }) => `${file}:${code.slice(0, from).split("\n").length} reads ${text}`);
   });
   assert.deepEqual(uncovered, [], `add to tests/runtime/traits/mutants/:\n${uncovered.join("\n")}`);
 });
 
-test("the search for reads of traits finds fields, destructured names and parameters", () => {
+test("findTraitReads() finds fields, destructured names and parameters", () => {
   const code = `
     function a({ shutdown: kind }: SettlementPolicy) { return kind; }
     function b() {
@@ -80,30 +84,34 @@ test("the search for reads of traits finds fields, destructured names and parame
       return returnCounts && maxLookAhead > retry && transport.capabilities.keys;
     }`;
   assert.deepEqual(
-    readsOfTraits(code).map(({ text }) => text),
+    findTraitReads(code).map(({ text }) => text),
     ["kind", "returnCounts", "maxLookAhead", "options", "keys"],
   );
 });
 
-test("each fault of a trait names a unit test file", () => {
+test("each trait mutant's killedBy names a unit test file", () => {
   for (const file of new Set(TRAIT_MUTANTS.map(({ killedBy }) => killedBy))) {
-    // The tool copies no other tests.
+    // `deno task mutants` copies no other tests.
     assert.match(file, /^tests\/(contract|runtime|simulation)\//);
     assert.match(read(file), /^ \* @level unit$/m, `${file} is not a unit test`);
   }
 });
 
-test("every known fault finds its place in a source of another format", () => {
+test("every mutant still applies after its source file is reformatted", () => {
   const all: Mutant[] = [...MUTANTS, ...TRAIT_MUTANTS];
   for (const [file, mutants] of Map.groupBy(all, ({ file }) => file)) {
     const code = read(file);
-    const other = formatted(code, "--line-width=40", "--use-tabs", "--single-quote");
-    assert.notEqual(other, code);
-    const bare = (text: string): string => text.replace(/[\s,"'\\|{}]/g, "");
-    const grows = (mutant: Mutant, text: string): number =>
-      bare(withFault(mutant, text)).length - bare(text).length;
+    const reformatted = formatted(code, "--line-width=40", "--use-tabs", "--single-quote");
+    assert.notEqual(reformatted, code);
+    const stripFormatting = (text: string): string => text.replace(/[\s,"'\\|{}]/g, "");
+    const addedLength = (mutant: Mutant, text: string): number =>
+      stripFormatting(withFault(mutant, text)).length - stripFormatting(text).length;
     for (const mutant of mutants) {
-      assert.equal(grows(mutant, other), grows(mutant, code), mutant.name);
+      assert.equal(
+        addedLength(mutant, reformatted),
+        addedLength(mutant, code),
+        `'${mutant.name}' makes a different edit after ${file} is reformatted`,
+      );
     }
   }
 });

@@ -1,5 +1,5 @@
 /**
- * The NestJS example, compiled as Nest projects are, and run without a build on Bun.
+ * Runs `examples/nestjs` on Node after compiling it with `tsc`, and on Bun without a build.
  *
  * @module
  * @level short
@@ -10,6 +10,7 @@ import { root } from "../../tools/shell.ts";
 import { absentPlatforms, child, test } from "../fixtures/harness.ts";
 import { outputOfServices, type Service } from "../fixtures/service.ts";
 
+/** Stops the service during a handler, and asserts that it finishes before the mailer closes. */
 async function assertDrains(service: Service): Promise<void> {
   const printed = await outputOfServices([service], (text) => text.includes("mailing"));
   assert.equal(printed, "mailing order 1042\nmailed order 1042\nmailer closed\n");
@@ -38,5 +39,5 @@ test(
   { ignore: absentPlatforms("node22", "node24") },
 );
 
-test("NestJS on Bun does the same", () =>
+test("NestJS on Bun injects the client, and a SIGTERM drains the worker before providers close", () =>
   assertDrains({ platform: "bun", args: ["main.ts"], cwd: `${root}examples/nestjs` }));

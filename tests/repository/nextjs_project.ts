@@ -1,5 +1,6 @@
 /**
- * A copy of the Next.js example outside the checkout, and the programs that run in it. It needs Node.
+ * Copies `examples/nextjs` to a folder outside the checkout, and runs programs there for
+ * `nextjs_test.ts`. Requires Node.
  *
  * @module
  */
@@ -22,11 +23,11 @@ export default { ...config, experimental: { agentUpgrade: false } };
 export interface Program {
   readonly child: ChildProcess;
   readonly exitCode: Promise<number | null>;
-  /** What it has printed so far. */
+  /** Returns the program's stdout and stderr so far. */
   output(): string;
 }
 
-/** The copy. `remove` ends its programs and deletes it. */
+/** A temporary copy of the example. `remove` kills its programs and deletes it. */
 export class NextProject {
   readonly #scratch = mkdtempSync(`${tmpdir()}/bq-nextjs-`);
   readonly #folder = `${this.#scratch}/app`;
@@ -42,7 +43,7 @@ export class NextProject {
     writeFileSync(`${this.#folder}/${file}`, text);
   }
 
-  /** Makes a repository of the library's working tree, committed or not, and returns its URL. */
+  /** Commits the library's working tree to a temporary repository, and returns its URL. */
   async gitUrl(): Promise<string> {
     const repository = `${this.#scratch}/repository.git`;
     const git = ["git", "-C", root, "--git-dir", repository, "--work-tree", root];
@@ -76,7 +77,7 @@ export class NextProject {
     return program;
   }
 
-  /** Runs a program that has to succeed. */
+  /** Runs a program to completion, and throws unless it exits with 0. */
   async run(...command: string[]): Promise<void> {
     const program = this.start(...command);
     if (await program.exitCode !== 0) {

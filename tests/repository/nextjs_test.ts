@@ -1,6 +1,6 @@
 /**
- * The Next.js example: installed from a git URL, built for production, and used in Chromium.
- * Run it with `deno task test node22 -- <file>`.
+ * Tests `examples/nextjs`: installs the library from a git URL, builds the app for production, and
+ * uses it in Chromium. Run this file with `deno task test node22 -- <file>`.
  *
  * @module
  * @level long
@@ -45,7 +45,7 @@ for (const { name, install, worker } of SETUPS) {
         await project.run(NEXT, "build");
         const key = randomBytes(32).toString("base64");
         project.write(".env.local", `BQ_URL=${redis.url}\nQUEUE_KEY=${key}\n`);
-        await checkApplication(project, worker, redis.url);
+        await assertApplicationWorks(project, worker, redis.url);
       } finally {
         await project.remove();
         await redis.stop();
@@ -55,7 +55,7 @@ for (const { name, install, worker } of SETUPS) {
   );
 }
 
-async function checkApplication(
+async function assertApplicationWorks(
   project: NextProject,
   workerCommand: readonly string[],
   redisUrl: string,
@@ -69,12 +69,14 @@ async function checkApplication(
     await page.goto("/reports/unknown");
     await page.getByText("does not exist").waitFor();
 
+    // No worker is running yet, so the job stays in Redis, with its address encrypted.
     await startReport(page, "ada@example.com", 2);
     await page.getByText("waiting").waitFor();
-    const stored = await waitingMessage(redisUrl);
+    const stored = await readWaitingMessage(redisUrl);
     assert.match(stored, /email/);
     assert.doesNotMatch(stored, /ada@example\.com/);
 
+    // The worker decrypts the address and finishes the job.
     const worker = project.start(...workerCommand);
     await page.getByText("Sent 2 pages").waitFor();
     assert.equal(await progressOf(page), 1);
@@ -120,7 +122,7 @@ async function progressOf(page: Page): Promise<number> {
   return Number(await page.getByRole("progressbar").getAttribute("value"));
 }
 
-async function waitingMessage(redisUrl: string): Promise<string> {
+async function readWaitingMessage(redisUrl: string): Promise<string> {
   const client = new Redis(redisUrl);
   try {
     return await client.lindex("reports", 0) ?? "";

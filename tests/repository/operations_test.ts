@@ -1,6 +1,8 @@
 /**
- * Follows the pages on operations on a real Redis. Each test builds an incident, runs the `console` blocks of its
- * sections, and compares what they print. A `…` stands for any text.
+ * Runs the procedures in `docs/operations/` on a real Redis.
+ *
+ * Each test sets up an incident, runs the commands in a section's `console` blocks, and compares
+ * their output with the page. On a page, `…` matches any text.
  *
  * @module
  * @level short
@@ -22,10 +24,10 @@ import { eventually, test } from "../fixtures/harness.ts";
 const ORDER = "urn:babel:orders:created";
 const EXPORT = "urn:babel:orders:export";
 const MAIL = "urn:babel:mail:send";
-const HOUR = 3_600_000;
+const HOUR_MS = 3_600_000;
 const ignore = await absentRedis({ own: true });
 
-/** Returns the commands between a heading and the next one, each with the output that the page shows. */
+/** Returns the commands in a section, each with the output that the page shows. */
 function stepsOf(page: string, heading: string) {
   const sections = readFileSync(`${root}docs/operations/${page}.md`, "utf8").split(/^#+ /m);
   const section = sections.find((text) => text.startsWith(`${heading}\n`)) ?? "";
@@ -35,7 +37,7 @@ function stepsOf(page: string, heading: string) {
 }
 
 /** Hides what differs from run to run: times, workers' names, and the widths of their columns. */
-function stable(output: string): string {
+function normalizeOutput(output: string): string {
   return output
     .replace(/\d{4}-\S+Z/g, "<time>")
     .replace(/(?<= )<?[\d.]+(s|m| ms| seconds?| minutes?)\b/g, "<duration>")
@@ -45,7 +47,7 @@ function stable(output: string): string {
 }
 
 function patternOf(shown: string): RegExp {
-  const parts = stable(shown).split(/\s*…\s*/);
+  const parts = normalizeOutput(shown).split(/\s*…\s*/);
   return new RegExp(`^${parts.map(RegExp.escape).join("[^]*")}$`);
 }
 
@@ -66,8 +68,8 @@ class Shop {
     });
   }
 
-  /** Runs a command line, and agrees if `bq` asks. The shell runs what stands before a pipe. */
-  async type(line: string): Promise<string> {
+  /** Runs a `bq` command line, and confirms any prompt. A shell runs the part before a pipe. */
+  async runLine(line: string): Promise<string> {
     const [, source, words] = /^(?:(.*) \| )?bq (.*)$/.exec(line)!;
     const args = words!.match(/'[^']*'|\S+/g)!.map((word) => word.replaceAll("'", ""));
     const input = source ? (await run("sh", ["-c", source], { cwd: this.#cwd })).stdout : "y\n";
@@ -94,15 +96,16 @@ class Shop {
     return screen;
   }
 
-  async follow(page: string, heading: string): Promise<void> {
+  /** Runs a section's commands, and asserts that each prints what the page shows. */
+  async assertSection(page: string, heading: string): Promise<void> {
     for (const { line, shown } of stepsOf(page, heading)) {
-      const printed = await this.type(line);
+      const printed = await this.runLine(line);
       const difference = `${page}.md shows\n$ ${line}\n${shown}but it prints\n${printed}`;
-      assert.match(stable(printed), patternOf(shown), difference);
+      assert.match(normalizeOutput(printed), patternOf(shown), difference);
     }
   }
 
-  /** Runs a worker until `body` has ended. */
+  /** Runs a worker until `body` has finished. */
   async withWorker(body: () => Promise<unknown>): Promise<void> {
     const stop = new AbortController();
     const running = this.bq.run({ signal: stop.signal });
@@ -115,8 +118,8 @@ class Shop {
   }
 }
 
-function incident(name: string, queue: string, body: (shop: Shop) => Promise<void>) {
-  test(`the manual ${name}`, async () => {
+function testIncident(name: string, queue: string, body: (shop: Shop) => Promise<void>) {
+  test(`following the manual ${name}`, async () => {
     const server = await startRedis({ own: true });
     const shop = new Shop(server.url, queue);
     try {
@@ -128,38 +131,44 @@ function incident(name: string, queue: string, body: (shop: Shop) => Promise<voi
   }, { ignore, timeoutMs: 120_000 });
 }
 
-incident("explains a backlog, and finds and redrives what fails", "orders", async (shop) => {
-  for (let order = 1; order <= 120; order++) {
-    const currency = order < 118 ? "EUR" : "EURO";
-    await shop.bq.publish(ORDER, { order, currency }, { messageId: `order-${order}` });
-  }
-  await shop.follow("cli", "Connect to your broker");
-  await shop.follow("backlog", "Why is this queue growing?");
+testIncident(
+  "explains a backlog, and finds and redrives the failed messages",
+  "orders",
+  async (shop) => {
+    // 120 orders wait without a worker. The last three have an invalid currency.
+    for (let order = 1; order <= 120; order++) {
+      const currency = order < 118 ? "EUR" : "EURO";
+      await shop.bq.publish(ORDER, { order, currency }, { messageId: `order-${order}` });
+    }
+    await shop.assertSection("cli", "Connect to your broker");
+    await shop.assertSection("backlog", "Why is this queue growing?");
 
-  let paymentsAreDown = true;
-  const paid: number[] = [];
-  shop.bq.handle(ORDER, ({ order, currency }) => {
-    if (currency !== "EUR") throw new Error("unknown currency");
-    if (paymentsAreDown && Number(order) <= 40) throw new Error("payment timeout");
-    paid.push(Number(order));
-  });
-  await shop.withWorker(async () => {
-    // The counts arrive with the worker's next report.
-    await eventually(() => shop.follow("backlog", "Find the failing handler"), {
-      timeoutMs: 60_000,
+    // A worker starts. The first 40 orders also fail, until payments recover.
+    let paymentsAreDown = true;
+    const paid: number[] = [];
+    shop.bq.handle(ORDER, ({ order, currency }) => {
+      if (currency !== "EUR") throw new Error("unknown currency");
+      if (paymentsAreDown && Number(order) <= 40) throw new Error("payment timeout");
+      paid.push(Number(order));
     });
-    await shop.follow("find", "Search by id");
-    await shop.follow("find", "Search by content");
-    await shop.follow("dead-letters", "Retry what failed");
-    paymentsAreDown = false;
-    await shop.follow("dead-letters", "Redrive dead letters");
-    await shop.follow("dead-letters", "Correct wrong data");
-    await eventually(() => new Set(paid).size === 120);
-  });
-  assert.equal(paid.length, 120);
-});
+    await shop.withWorker(async () => {
+      // The counts arrive with the worker's next report.
+      await eventually(() => shop.assertSection("backlog", "Find the failing handler"), {
+        timeoutMs: 60_000,
+      });
+      await shop.assertSection("find", "Search by id");
+      await shop.assertSection("find", "Search by content");
+      await shop.assertSection("dead-letters", "Retry what failed");
+      paymentsAreDown = false;
+      await shop.assertSection("dead-letters", "Redrive dead letters");
+      await shop.assertSection("dead-letters", "Correct wrong data");
+      await eventually(() => new Set(paid).size === 120);
+    });
+    assert.equal(paid.length, 120);
+  },
+);
 
-incident("retries a job", "orders", async (shop) => {
+testIncident("retries a failed job, which then succeeds", "orders", async (shop) => {
   const jobs = new Jobs(shop.bq);
   let diskIsFull = true;
   jobs.handle(EXPORT, () => {
@@ -169,43 +178,44 @@ incident("retries a job", "orders", async (shop) => {
   const id = await jobs.publish(EXPORT, {}, { messageId: "export-7" });
   await shop.withWorker(() => assert.rejects(jobs.result(id), /disk full/));
   diskIsFull = false;
-  await shop.follow("dead-letters", "Retry a job");
+  await shop.assertSection("dead-letters", "Retry a job");
   await shop.withWorker(async () => assert.equal(await jobs.result(id), "orders.csv"));
 });
 
-incident("pauses a worker for a migration", "orders", async (shop) => {
+testIncident("pauses a worker for a migration", "orders", async (shop) => {
   shop.bq.handle(ORDER, () => {});
   await shop.withWorker(async () => {
-    await eventually(async () => assert.match(await shop.type("bq workers orders"), /0\/1/));
-    await shop.follow("maintenance", "Pause for a migration");
+    await eventually(async () => assert.match(await shop.runLine("bq workers orders"), /0\/1/));
+    await shop.assertSection("maintenance", "Pause for a migration");
   });
 });
 
-incident("empties a queue, and restores one message", "mail", async (shop) => {
+testIncident("empties a queue, and restores one message", "mail", async (shop) => {
   for (const n of [1, 2, 3]) await shop.bq.publish(MAIL, { n }, { messageId: `mail-${n}` });
-  await shop.bq.publish(MAIL, { n: 4 }, { delayMs: HOUR });
-  await shop.follow("maintenance", "Empty a queue");
-  assert.deepEqual((await shop.type("bq peek mail")).match(/mail-\d/g), ["mail-2"]);
+  await shop.bq.publish(MAIL, { n: 4 }, { delayMs: HOUR_MS });
+  await shop.assertSection("maintenance", "Empty a queue");
+  assert.deepEqual((await shop.runLine("bq peek mail")).match(/mail-\d/g), ["mail-2"]);
 });
 
-incident("renames a queue, whose cancelled job stays cancelled", "mail", async (shop) => {
+testIncident("renames a queue, whose cancelled job stays cancelled", "mail", async (shop) => {
   const jobs = new Jobs(shop.bq);
   for (const n of [1, 2, 3]) await jobs.publish(MAIL, { n }, { messageId: `mail-${n}` });
   await jobs.cancel("mail-2");
-  await shop.follow("maintenance", "Move or rename a queue");
+  await shop.assertSection("maintenance", "Move or rename a queue");
   const sent: unknown[] = [];
   jobs.handle(MAIL, ({ n }) => void sent.push(n));
   await shop.bq.consume({ queue: "letters", waitMs: 0 });
   assert.deepEqual(sent, [1, 3]);
 });
 
-incident("erases the messages of one customer only", "mail", async (shop) => {
+testIncident("erases the messages of one customer only", "mail", async (shop) => {
   for (const customer of [4711, 47110]) {
-    for (const options of [{}, {}, { delayMs: HOUR }, { queue: "mail.dlq" }]) {
+    for (const options of [{}, {}, { delayMs: HOUR_MS }, { queue: "mail.dlq" }]) {
       await shop.bq.publish(MAIL, { customer }, options);
     }
   }
-  await shop.follow("personal-data", "Erase a customer");
-  const left = await shop.type("bq peek mail") + await shop.type("bq peek mail.dlq");
-  assert.deepEqual(left.match(/(?<="customer":)\d+/g), Array(4).fill("47110"));
+  await shop.assertSection("personal-data", "Erase a customer");
+  const remaining = await shop.runLine("bq peek mail") + await shop.runLine("bq peek mail.dlq");
+  // The other customer's id begins with the erased id, 4711. All four of their messages remain.
+  assert.deepEqual(remaining.match(/(?<="customer":)\d+/g), Array(4).fill("47110"));
 });

@@ -1,5 +1,10 @@
 /**
- * Follows the manual's procedures for personal data on a real Redis, with the code and the commands of its pages.
+ * Runs the procedures in `docs/guides/gdpr.md` and `docs/operations/personal-data.md` on a real
+ * Redis, using the code and commands on those pages.
+ *
+ * A _marked_ field has `x-gdpr-sensitive` in its schema, and a _clear_ field is unencrypted. In a
+ * _rolling deploy_, two releases of a service run concurrently. `ADA` is the customer whose data is
+ * copied or erased. `BOB`'s id begins with hers, and his data must be unaffected.
  *
  * @module
  * @level short
@@ -23,18 +28,20 @@ import type { AsyncLocalStorage } from "node:async_hooks";
 import { readFileSync, rmSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { root } from "../../tools/shell.ts";
-import { folderWith, folderWithConfig, type Ran, runBq as command } from "../cli/command.ts";
+import { folderWith, folderWithConfig, type Ran, runBq } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { text } from "../fixtures/bytes.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { withHttp } from "../fixtures/http.ts";
 
 const GUIDE = "guides/gdpr";
-const ANSWERS = "operations/personal-data";
+const OPERATIONS_PAGE = "operations/personal-data";
 const USER = "urn:babel:users:created";
 const ADA = { customer: 4711, email: "ada@example.com", phone: "555 0100" };
 const BOB = { customer: 47110, email: "bob@example.com", phone: "555 0101" };
-const HOUR = 3_600_000;
+const HOUR_MS = 3_600_000;
+/** The CLI's exit code if `--reveal` lists a message that it cannot decrypt. */
+const CANNOT_DECRYPT = 3;
 const KEY = "01".repeat(32);
 const NEW_KEY = "02".repeat(32);
 const cipher = new AesGcmCipher(KEY);
@@ -49,16 +56,16 @@ function schemaMarking(fields: string[]) {
   };
 }
 
-function marking(...fields: string[]) {
+function providerMarking(...fields: string[]) {
   return mapProvider({ [USER]: schemaMarking(fields) });
 }
 
 function encryptingEmail(cipher: Cipher): Release {
-  return (bq) => bq.use(gdpr({ schemas: marking("email"), cipher }));
+  return (bq) => bq.use(gdpr({ schemas: providerMarking("email"), cipher }));
 }
 
 /** Returns the matches between a heading and the next one. */
-function quote(page: string, heading: string, pattern: RegExp): RegExpMatchArray {
+function findInSection(page: string, heading: string, pattern: RegExp): RegExpMatchArray {
   const sections = readFileSync(`${root}docs/${page}.md`, "utf8").split(/^#+ /m);
   const matches = sections.find((section) => section.startsWith(`${heading}\n`))?.match(pattern);
   assert.ok(matches, `${page}.md has no ${pattern} under '${heading}'`);
@@ -69,7 +76,7 @@ const SAMPLE = /(?<=```ts ignore\n)[^]*?(?=```)/g;
 const INLINE_PLUGIN = /(?<=`)gdpr\(.*?\)(?=`)/g;
 const COMMAND_ARGUMENTS = /(?<=^(?:\$ )?bq ).*?(?= >|$)/gm;
 
-/** Makes a release of a sample without types. It sees `names` in place of its imports. */
+/** Creates a release from a sample that has no type annotations. `names` replaces its imports. */
 function releaseOf(sample: string, names: object): Release {
   const scope = { gdpr, mapProvider, USER, cipher, ...names };
   const run = new Function("bq", ...Object.keys(scope), sample.replace(/^import .*/gm, ""));
@@ -104,13 +111,13 @@ class Service {
   }
 
   /** Runs the commands of a section, with the cipher in their config. */
-  async follow(heading: string, cipher: Cipher, ...flags: string[]): Promise<Ran[]> {
-    const cwd = folderWithConfig({ schemas: marking("email"), cipher });
+  async runSection(heading: string, cipher: Cipher, ...flags: string[]): Promise<Ran[]> {
+    const cwd = folderWithConfig({ schemas: providerMarking("email"), cipher });
     const env = { BQ_URL: this.url, BQ_COMPANION: this.url };
     const results: Ran[] = [];
-    for (const line of quote(ANSWERS, heading, COMMAND_ARGUMENTS)) {
+    for (const line of findInSection(OPERATIONS_PAGE, heading, COMMAND_ARGUMENTS)) {
       const words = line.split(" ").map((word) => word.replace(/^'(.*)'$/, "$1"));
-      results.push(await command([...words, ...flags], { cwd, env }));
+      results.push(await runBq([...words, ...flags], { cwd, env }));
     }
     rmSync(cwd, { recursive: true });
     return results;
@@ -121,8 +128,8 @@ class Service {
   }
 }
 
-function procedure(name: string, body: (service: Service) => Promise<void>): void {
-  test(`the manual ${name}`, async () => {
+function testProcedure(name: string, body: (service: Service) => Promise<void>): void {
+  test(`following the manual ${name}`, async () => {
     const server = await startRedis({ own: true });
     const service = new Service(server.url);
     try {
@@ -134,14 +141,14 @@ function procedure(name: string, body: (service: Service) => Promise<void>): voi
   }, { ignore, timeoutMs: 120_000 });
 }
 
-async function stored(
+async function peekBodies(
   bq: BabelQueue,
   queue: string,
 ): Promise<{ data: JsonObject; dead_letter?: { error: string } }[]> {
   return await Array.fromAsync(bq.peek(queue), ({ body }) => JSON.parse(text(body)));
 }
 
-/** Runs a worker until `body` has ended. */
+/** Runs a worker until `body` has finished. */
 async function withWorker(bq: BabelQueue, body: () => Promise<unknown>): Promise<void> {
   const stop = new AbortController();
   await Promise.all([bq.run({ signal: stop.signal }), body().finally(() => stop.abort())]);
@@ -153,8 +160,11 @@ interface Step {
   readonly clear: string[];
 }
 
-/** Runs each step beside the next. Each instance has its own queue, so that both get messages from both. */
-async function rollOut(service: Service, steps: Step[]): Promise<void> {
+/**
+ * Runs each release alongside the next, and asserts that both can handle messages from both, with
+ * the expected fields unencrypted. Each instance has its own queue, so that it gets both messages.
+ */
+async function assertRollsOut(service: Service, steps: Step[]): Promise<void> {
   for (let deploy = 1; deploy < steps.length; deploy++) {
     const instances = steps.slice(deploy - 1, deploy + 1).map(({ release, clear }, index) => {
       const queue = `deploy${deploy}-instance${index}`;
@@ -162,7 +172,7 @@ async function rollOut(service: Service, steps: Step[]): Promise<void> {
     });
     await Promise.all(instances.map(async ({ bq: worker, queue }) => {
       for (const { bq } of instances) await bq.publish(USER, ADA, { queue });
-      const clear = (await stored(worker, queue)).map(({ data }) =>
+      const clear = (await peekBodies(worker, queue)).map(({ data }) =>
         (["email", "phone"] as const).filter((name) => data[name] === ADA[name])
       );
       const handled: unknown[] = [];
@@ -170,18 +180,22 @@ async function rollOut(service: Service, steps: Step[]): Promise<void> {
       await worker.consume({ waitMs: 0 });
       assert.deepEqual(
         { queue, handled, clear },
-        { queue, handled: [ADA, ADA], clear: instances.map((one) => one.clear) },
+        { queue, handled: [ADA, ADA], clear: instances.map((instance) => instance.clear) },
       );
     }));
   }
 }
 
-procedure("turns encryption on in rolling deploys", async (service) => {
-  const [reading] = quote(GUIDE, "Turn encryption on while messages are queued", INLINE_PLUGIN);
+testProcedure("turns encryption on in rolling deploys", async (service) => {
+  const [reading] = findInSection(
+    GUIDE,
+    "Turn encryption on while messages are queued",
+    INLINE_PLUGIN,
+  );
   const writing = reading.replace("encrypt: false", "");
   const strict = writing.replace("acceptClear: true", "acceptClear: false");
-  const names = { schemas: marking("email", "phone") };
-  await rollOut(service, [
+  const names = { schemas: providerMarking("email", "phone") };
+  await assertRollsOut(service, [
     { release() {}, clear: ["email", "phone"] },
     { release: releaseOf(`bq.use(${reading})`, names), clear: ["email", "phone"] },
     { release: releaseOf(`bq.use(${writing})`, names), clear: [] },
@@ -189,82 +203,98 @@ procedure("turns encryption on in rolling deploys", async (service) => {
   ]);
 });
 
-procedure("adds a mark in rolling deploys, and keeps the old field encrypted", async (service) => {
-  const [twoPlugins] = quote(GUIDE, "Add a mark later", SAMPLE);
-  const [writing] = quote(GUIDE, "Add a mark later", INLINE_PLUGIN);
-  const strict = writing.replace("acceptClear: true", "acceptClear: false");
-  const names = { schemas: marking("email", "phone") };
-  await rollOut(service, [
-    { release: encryptingEmail(cipher), clear: ["phone"] },
-    { release: releaseOf(twoPlugins, { schemas: marking("email") }), clear: ["phone"] },
-    { release: releaseOf(`bq.use(${writing})`, names), clear: [] },
-    { release: releaseOf(`bq.use(${strict})`, names), clear: [] },
-  ]);
-});
+testProcedure(
+  "marks a second field in rolling deploys, and keeps the old field encrypted",
+  async (service) => {
+    const [twoPlugins] = findInSection(GUIDE, "Add a mark later", SAMPLE);
+    const [writing] = findInSection(GUIDE, "Add a mark later", INLINE_PLUGIN);
+    const strict = writing.replace("acceptClear: true", "acceptClear: false");
+    const names = { schemas: providerMarking("email", "phone") };
+    await assertRollsOut(service, [
+      { release: encryptingEmail(cipher), clear: ["phone"] },
+      { release: releaseOf(twoPlugins, { schemas: providerMarking("email") }), clear: ["phone"] },
+      { release: releaseOf(`bq.use(${writing})`, names), clear: [] },
+      { release: releaseOf(`bq.use(${strict})`, names), clear: [] },
+    ]);
+  },
+);
 
 const ring = (current: string) => keyRing({ current, keys: { old: KEY, new: NEW_KEY } });
 
-procedure("rotates a key in rolling deploys", async (service) => {
+testProcedure("rotates a key in rolling deploys", async (service) => {
   const ciphers = [cipher, ring("old"), ring("new"), new AesGcmCipher(NEW_KEY)];
-  await rollOut(
+  await assertRollsOut(
     service,
-    ciphers.map((one) => ({ release: encryptingEmail(one), clear: ["phone"] })),
+    ciphers.map((stepCipher) => ({ release: encryptingEmail(stepCipher), clear: ["phone"] })),
   );
 });
 
-procedure("finds each place that still needs an old key", async (service) => {
-  const exitCodes = async () => {
-    const [timers, peek, dlq] = await service.follow(
-      "Retire an old key",
-      new AesGcmCipher(NEW_KEY),
-    );
-    return { timers: timers?.code, peek: peek?.code, dlq: dlq?.code };
-  };
-  const before = service.start(encryptingEmail(cipher));
-  const after = service.start(encryptingEmail(ring("new")));
-  after.handle(USER, ({ customer }) => {
-    if (customer === ADA.customer) throw new Error("no such mailbox");
-  });
+testProcedure(
+  "finds the messages, dead letters, timers and schedules that still need an old key",
+  async (service) => {
+    const exitCodes = async () => {
+      const [timers, peek, dlq] = await service.runSection(
+        "Retire an old key",
+        new AesGcmCipher(NEW_KEY),
+      );
+      return { timers: timers?.code, peek: peek?.code, dlq: dlq?.code };
+    };
+    const oldRelease = service.start(encryptingEmail(cipher));
+    const newRelease = service.start(encryptingEmail(ring("new")));
+    newRelease.handle(USER, ({ customer }) => {
+      if (customer === ADA.customer) throw new Error("no such mailbox");
+    });
 
-  // The old message comes after more messages than `peek` lists by default.
-  for (let n = 0; n < 25; n++) await after.publish(USER, BOB);
-  await after.publish(USER, BOB, { delayMs: HOUR });
-  await before.publish(USER, ADA);
-  assert.deepEqual(await exitCodes(), { timers: 0, peek: 3, dlq: 0 });
-  await after.consume({ waitMs: 0 });
-  assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: 3 });
-  await before.publish(USER, ADA, { delayMs: HOUR });
-  assert.deepEqual(await exitCodes(), { timers: 3, peek: 3, dlq: 3 });
-  await service.follow("Erase a customer", cipher, "--yes");
-  assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: 0 });
+    // The old message comes after more messages than `peek` lists by default.
+    for (let n = 0; n < 25; n++) await newRelease.publish(USER, BOB);
+    await newRelease.publish(USER, BOB, { delayMs: HOUR_MS });
+    await oldRelease.publish(USER, ADA);
+    assert.deepEqual(await exitCodes(), { timers: 0, peek: CANNOT_DECRYPT, dlq: 0 });
 
-  const tick = new Date(Date.now() + HOUR);
-  const rule = { nextRun: (from: Date) => from < tick ? tick : null };
-  await before.schedule("digest", rule, USER, ADA);
-  await before.close();
-  await after.schedule("digest", rule, USER, ADA);
-  assert.deepEqual(await exitCodes(), { timers: 3, peek: 3, dlq: 0 });
-});
+    // The old message fails, and becomes a dead letter.
+    await newRelease.consume({ waitMs: 0 });
+    assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: CANNOT_DECRYPT });
 
-procedure("copies the data of one customer only", async (service) => {
+    // A delayed message is listed by both `timers list` and `peek`, until it is erased.
+    await oldRelease.publish(USER, ADA, { delayMs: HOUR_MS });
+    assert.deepEqual(await exitCodes(), {
+      timers: CANNOT_DECRYPT,
+      peek: CANNOT_DECRYPT,
+      dlq: CANNOT_DECRYPT,
+    });
+    await service.runSection("Erase a customer", cipher, "--yes");
+    assert.deepEqual(await exitCodes(), { timers: 0, peek: 0, dlq: 0 });
+
+    // A schedule's next message keeps the old key, even after the new release declares it again.
+    const tick = new Date(Date.now() + HOUR_MS);
+    const rule = { nextRun: (from: Date) => from < tick ? tick : null };
+    await oldRelease.schedule("digest", rule, USER, ADA);
+    await oldRelease.close();
+    await newRelease.schedule("digest", rule, USER, ADA);
+    assert.deepEqual(await exitCodes(), { timers: CANNOT_DECRYPT, peek: CANNOT_DECRYPT, dlq: 0 });
+  },
+);
+
+testProcedure("copies the data of one customer only", async (service) => {
   const bq = service.start(encryptingEmail(cipher));
   for (const user of [ADA, BOB]) {
     for (let n = 0; n < 25; n++) await bq.publish(USER, user);
-    await bq.publish(USER, user, { delayMs: HOUR });
+    await bq.publish(USER, user, { delayMs: HOUR_MS });
   }
-  const [copy] = await service.follow("Copy a customer's data", cipher);
+  const [copy] = await service.runSection("Copy a customer's data", cipher);
   const copied = copy!.stdout.trim().split("\n").map((line) => JSON.parse(line).data);
+  // Ada has 25 ready messages and one delayed message.
   assert.deepEqual(copied, Array(26).fill(ADA));
 });
 
 function importErasure() {
-  const [sample] = quote(ANSWERS, "Erase a customer", SAMPLE);
+  const [sample] = findInSection(OPERATIONS_PAGE, "Erase a customer", SAMPLE);
   return importSample<{ eraseJobs(jobs: Jobs, ids: string[], tries?: number): Promise<void> }>(
     sample,
   );
 }
 
-procedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
+testProcedure("erases a customer's done, failed, waiting and delayed jobs", async (service) => {
   const { eraseJobs } = await importErasure();
   const bq = service.start(encryptingEmail(cipher));
   const jobs = new Jobs(bq);
@@ -272,41 +302,45 @@ procedure("erases a customer's done, failed, waiting and delayed jobs", async (s
     if (fails) throw new Error(`cannot call ${phone}`);
     return { phone };
   });
-  const other = await jobs.publish(USER, BOB);
+  const bobsJob = await jobs.publish(USER, BOB);
   const ids = [await jobs.publish(USER, ADA), await jobs.publish(USER, { ...ADA, fails: true })];
   await bq.consume({ waitMs: 0 });
   ids.push(await jobs.publish(USER, ADA));
-  ids.push(await jobs.publish(USER, ADA, { delayMs: HOUR }));
-  const traces = async () => {
+  ids.push(await jobs.publish(USER, ADA, { delayMs: HOUR_MS }));
+  const countPersonalData = async () => {
     const statuses = await Promise.all(ids.map((id) => jobs.status(id)));
     const { ready, delayed } = await bq.size();
     const records = statuses.filter((status) => JSON.stringify(status).includes(ADA.phone)).length;
-    return { records, ready, delayed, dead: (await stored(bq, "mail.dlq")).length };
+    return { records, ready, delayed, dead: (await peekBodies(bq, "mail.dlq")).length };
   };
-  assert.deepEqual(await traces(), { records: 2, ready: 1, delayed: 1, dead: 1 });
+  // Two job records contain the phone number: one in its result, and one in its error.
+  assert.deepEqual(await countPersonalData(), { records: 2, ready: 1, delayed: 1, dead: 1 });
 
-  await service.follow("Erase a customer", cipher, "--yes");
+  await service.runSection("Erase a customer", cipher, "--yes");
   await eraseJobs(jobs, ids);
-  assert.deepEqual(await traces(), { records: 0, ready: 0, delayed: 0, dead: 0 });
-  assert.deepEqual(await jobs.result(other), { phone: BOB.phone });
+  assert.deepEqual(await countPersonalData(), { records: 0, ready: 0, delayed: 0, dead: 0 });
+  assert.deepEqual(await jobs.result(bobsJob), { phone: BOB.phone });
 });
 
-procedure("names a job whose message was purged, and erases those after it", async (service) => {
-  const { eraseJobs } = await importErasure();
-  const bq = service.start(encryptingEmail(cipher));
-  const jobs = new Jobs(bq);
-  jobs.handle(USER, ({ phone }) => ({ phone }));
-  const done = await jobs.publish(USER, ADA);
-  await bq.consume({ waitMs: 0 });
-  const purged = await jobs.publish(USER, ADA);
-  const messages = await Array.fromAsync(bq.transport.peek!("mail", { max: 1 }));
-  assert.deepEqual(await bq.transport.remove!("mail", messages), [true]);
+testProcedure(
+  "reports a job whose message was purged, and still erases the later jobs",
+  async (service) => {
+    const { eraseJobs } = await importErasure();
+    const bq = service.start(encryptingEmail(cipher));
+    const jobs = new Jobs(bq);
+    jobs.handle(USER, ({ phone }) => ({ phone }));
+    const done = await jobs.publish(USER, ADA);
+    await bq.consume({ waitMs: 0 });
+    const purged = await jobs.publish(USER, ADA);
+    const messages = await Array.fromAsync(bq.transport.peek!("mail", { max: 1 }));
+    assert.deepEqual(await bq.transport.remove!("mail", messages), [true]);
 
-  await assert.rejects(eraseJobs(jobs, [purged, done], 1), {
-    message: `Erase these jobs again later: ${purged}`,
-  });
-  assert.equal(await jobs.result(done), undefined);
-});
+    await assert.rejects(eraseJobs(jobs, [purged, done], 1), {
+      message: `Erase these jobs again later: ${purged}`,
+    });
+    assert.equal(await jobs.result(done), undefined);
+  },
+);
 
 /** A client with the page's cipher, and the state of its key service. */
 interface CustomerKeys {
@@ -315,15 +349,15 @@ interface CustomerKeys {
   readonly plugin: Plugin;
   readonly customer: AsyncLocalStorage<string>;
   readonly keys: Map<number, string>;
-  /** Replies that the service gives first. */
+  /** Responses that the key service returns before it serves keys again. */
   readonly faults: Response[];
 }
 
-function keyProcedure(
+function testWithCustomerKeys(
   name: string,
   body: (given: CustomerKeys, service: Service) => Promise<void>,
 ): void {
-  procedure(name, async (service) => {
+  testProcedure(name, async (service) => {
     const keys = new Map([[ADA.customer, "03".repeat(32)], [BOB.customer, "04".repeat(32)]]);
     const faults: Response[] = [];
     const reply = (request: Request): Response => {
@@ -331,7 +365,7 @@ function keyProcedure(
       return faults.shift() ?? new Response(key, { status: key ? 200 : 404 });
     };
     await withHttp(reply, async (url) => {
-      const [file, plugins] = quote(ANSWERS, "A key for each customer", SAMPLE);
+      const [file, plugins] = findInSection(OPERATIONS_PAGE, "A key for each customer", SAMPLE);
       const env = JSON.stringify({ QUEUE_KEY: KEY, KEY_SERVICE: url });
       const exported = await importSample<Pick<CustomerKeys, "cipher" | "customer">>(
         file.replace(/^import \{ env \}.*/m, `const env = ${env};`),
@@ -339,7 +373,7 @@ function keyProcedure(
       const untyped = plugins!.replace(": typeof inner", "").replace("!(", "(");
       const release = releaseOf(`${untyped} return encryption;`, {
         ...exported,
-        schemas: marking("email"),
+        schemas: providerMarking("email"),
       });
       const bq = service.start(() => {});
       await body({ ...exported, bq, plugin: release(bq) as Plugin, keys, faults }, service);
@@ -347,8 +381,8 @@ function keyProcedure(
   });
 }
 
-keyProcedure(
-  "deletes one customer's key, and the other messages run",
+testWithCustomerKeys(
+  "deletes one customer's key, so that only their message is dead-lettered",
   async ({ bq, keys }, service) => {
     const guest = { email: "guest@example.com" };
     await Promise.all([ADA, BOB, guest].map((user) => bq.publish(USER, user)));
@@ -360,7 +394,7 @@ keyProcedure(
     bq.handle(USER, (user) => void handled.add(user));
     await bq.consume({ waitMs: 0 });
     assert.deepEqual(handled, new Set([BOB, guest, earlier]));
-    const [dead] = await stored(bq, "mail.dlq");
+    const [dead] = await peekBodies(bq, "mail.dlq");
     assert.match(String(dead?.data.email), /^4711:[\w+/=]{40,}$/);
     assert.match(
       String(dead?.dead_letter?.error),
@@ -369,7 +403,7 @@ keyProcedure(
   },
 );
 
-keyProcedure(
+testWithCustomerKeys(
   "fails a handler that publishes for a deleted key, without a stall",
   async ({ bq, keys }) => {
     keys.delete(ADA.customer);
@@ -377,30 +411,36 @@ keyProcedure(
     bq.handle(USER, () => bq.publish(USER, ADA));
     await bq.publish(USER, BOB);
     await bq.consume({ waitMs: 0 });
-    const [dead] = await stored(bq, "mail.dlq");
+    const [dead] = await peekBodies(bq, "mail.dlq");
     assert.match(String(dead?.dead_letter?.error), /the customer has no key/);
   },
 );
 
-keyProcedure("keeps the customer's key in an edit", async ({ bq, plugin }, { url }) => {
-  await bq.publish(USER, ADA, { queue: "mail.dlq" });
-  const cwd = folderWithConfig({ url, plugins: [plugin] });
-  await command("dlq edit mail.dlq --to mail --set language=en --yes".split(" "), { cwd });
-  const [edited] = await stored(bq, "mail");
-  assert.match(String(edited?.data.email), /^4711:/);
-});
+testWithCustomerKeys(
+  "keeps the customer's key when a dead letter is edited",
+  async ({ bq, plugin }, { url }) => {
+    await bq.publish(USER, ADA, { queue: "mail.dlq" });
+    const cwd = folderWithConfig({ url, plugins: [plugin] });
+    await runBq("dlq edit mail.dlq --to mail --set language=en --yes".split(" "), { cwd });
+    const [edited] = await peekBodies(bq, "mail");
+    assert.match(String(edited?.data.email), /^4711:/);
+  },
+);
 
-keyProcedure("uses no attempt while the key service fails or hangs", async ({ bq, faults }) => {
-  await bq.publish(USER, ADA);
-  const endless = new Response(new ReadableStream());
-  faults.push(new Response("", { status: 500 }), new Response("<html>"), endless);
-  const handled: unknown[] = [];
-  bq.handle(USER, (user) => void handled.push(user));
-  await withWorker(bq, () => eventually(() => handled.length > 0, { timeoutMs: 60_000 }));
-  assert.deepEqual({ handled, faults }, { handled: [ADA], faults: [] });
-});
+testWithCustomerKeys(
+  "uses no attempt while the key service fails or hangs",
+  async ({ bq, faults }) => {
+    await bq.publish(USER, ADA);
+    const endless = new Response(new ReadableStream());
+    faults.push(new Response("", { status: 500 }), new Response("<html>"), endless);
+    const handled: unknown[] = [];
+    bq.handle(USER, (user) => void handled.push(user));
+    await withWorker(bq, () => eventually(() => handled.length > 0, { timeoutMs: 60_000 }));
+    assert.deepEqual({ handled, faults }, { handled: [ADA], faults: [] });
+  },
+);
 
-keyProcedure(
+testWithCustomerKeys(
   "encrypts a job's result with its customer's key",
   async ({ bq, cipher, customer, keys }) => {
     const schema = schemaMarking(["email"]);

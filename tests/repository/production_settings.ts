@@ -1,5 +1,6 @@
 /**
- * Gives a sample the settings that "Running in production" recommends, as that page has them.
+ * Applies the settings that `docs/operations/production.md` recommends to a sample. The settings
+ * are read from that page.
  *
  * @module
  */
@@ -8,9 +9,12 @@ import assert from "node:assert/strict";
 import { readSamples } from "../../tools/docs/samples.ts";
 
 const page = readSamples("docs/operations/production.md")[0]!.code;
-const ofClient = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];
-const ofJobs = /new Jobs\(bq, (\{.*\})\);/.exec(page)?.[1];
-assert.ok(ofClient && ofJobs, "production.md has no settings for the client or for jobs");
+const clientSettings = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];
+const jobsSettings = /new Jobs\(bq, (\{.*\})\);/.exec(page)?.[1];
+assert.ok(
+  clientSettings && jobsSettings,
+  "production.md has no settings for the client or for jobs",
+);
 
 /**
  * A sample keeps its queue and the options that it teaches, but not the `deadLetter` and `retry`
@@ -22,12 +26,12 @@ import { Console } from "node:console";
 
 function productionBabelQueue(BabelQueue, transport, { deadLetter, retry, ...own } = {}) {
   const console = new Console(process.stderr);
-  const { queue, ...recommended } = ${ofClient};
+  const { queue, ...recommended } = ${clientSettings};
   return new BabelQueue(transport, { ...recommended, ...own });
 }
 
 function productionJobs(Jobs, bq, own) {
-  return new Jobs(bq, { ...${ofJobs}, ...own });
+  return new Jobs(bq, { ...${jobsSettings}, ...own });
 }
 `;
 

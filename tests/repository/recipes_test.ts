@@ -1,5 +1,9 @@
 /**
- * Runs the recipes as the page has them, and with the settings for production.
+ * Runs the samples in `docs/guides/recipes.md`, both as written and with the recommended production
+ * settings.
+ *
+ * Each test appends a _scenario_ to a recipe: code that uses the recipe's variables and prints the
+ * outcome as JSON.
  *
  * @module
  * @level short
@@ -22,8 +26,8 @@ const CLIENT = `${TRANSPORT}
 const bq = new BabelQueue(transport, { companion: true, deadLetter: true, onEvent() {} });
 `;
 
-/** Delivers one order twice, and one whose handler fails after the insert, because its next message is refused. */
-const USE = `
+/** Delivers order 1 twice. Order 2 fails after its insert, because a plugin rejects its mail. */
+const TRANSACTION_SCENARIO = `
 await pool.query("CREATE TABLE invoices (order_id integer NOT NULL)");
 bq.use({
   name: "refusal",
@@ -42,16 +46,21 @@ await bq.close();
 await pool.end();
 `;
 
-/** Three workers meet one tenant's backlog. Its jobs end only when all workers want its locks, and another tenant has run. */
-const FLEET = `
+/**
+ * Three workers share one tenant's backlog of 400 messages. Its handlers finish only after every
+ * worker has tried to take its locks and another tenant has run. The recipe's `CAP` is 2.
+ */
+const TENANT_CAP_SCENARIO = `
 import { memory, MemoryStore } from "@bq/core";
 const store = new MemoryStore();
 const pools = [1, 2, 3].map(() => new pg.Pool({ connectionString: "postgres://app@db/shop", max: SLOTS }));
 const other = Promise.withResolvers<void>();
-let [running, most, done] = [0, 0, 0];
+let running = 0;
+let maxRunning = 0;
+let done = 0;
 const fleet = pools.map((pool) => worker(memory({ store }), pool, async (tenant) => {
   if (tenant === "small") return other.resolve();
-  most = Math.max(most, ++running);
+  maxRunning = Math.max(maxRunning, ++running);
   await other.promise;
   running--;
   done++;
@@ -63,14 +72,14 @@ await fleet[0].publish("urn:babel:shops:sync", { tenant: "small" });
 while (done < 400) await sleep(10);
 await Promise.all([...fleet.map((bq) => bq.close()), ...runs]);
 await Promise.all(pools.map((pool) => pool.end()));
-console.log(JSON.stringify({ most, done }));
+console.log(JSON.stringify({ maxRunning, done }));
 `;
 
 /**
- * The first sweep never gets from a publish to its update, as after a kill. The scheduled ones then meet
- * that row again, a broken rule, and a rule that its customer changes in the middle of a sweep.
+ * The first sweep hangs between a publish and its update, as if it had been killed. The scheduled
+ * sweeps then find that row again, an invalid rule, and a rule that changes during a sweep.
  */
-const SWEEPS = `
+const SWEEP_SCENARIO = `
 import * as core from "@bq/core";
 import * as feature from "@bq/core/jobs";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -110,9 +119,9 @@ await db.end();
 const ignore = await absentSql("postgres");
 
 test(
-  "the recipe with Drizzle writes and publishes once, or not at all",
+  "the transaction recipe writes and publishes once for a duplicate, and not at all for a failure",
   () =>
-    assertPrints(CLIENT + recipe("Handle, write and publish") + USE, {
+    assertPrints(CLIENT + recipe("Handle, write and publish") + TRANSACTION_SCENARIO, {
       invoices: [{ order_id: 1 }],
       published: 1,
     }),
@@ -120,22 +129,27 @@ test(
 );
 
 test(
-  "the recipe with a lock keeps one cap in a fleet, and lets another tenant pass",
-  () => assertPrints(recipe("One cap for a tenant") + FLEET, { most: 2, done: 400 }),
+  "the tenant cap recipe enforces one cap across three workers, and does not block another tenant",
+  () =>
+    assertPrints(recipe("One cap for a tenant") + TENANT_CAP_SCENARIO, {
+      maxRunning: 2,
+      done: 400,
+    }),
   { ignore },
 );
 
 test(
-  "the recipe with a sweep runs each due time once, and keeps a customer's change",
+  "the schedule sweep recipe runs each due time once, and keeps a customer's change",
   () =>
-    assertPrints(recipe("Schedules set at run time") + SWEEPS, {
+    assertPrints(recipe("Schedules set at run time") + SWEEP_SCENARIO, {
       runs: ["broken", "changed", "cut off"],
+      // The years for "cut off", "broken" and "changed". The invalid rule keeps its old due time.
       dueIn: [2998, 1970, 2999],
     }),
   { ignore },
 );
 
-test("the recipe with two queues sends a reset while newsletters fill their slots", () => {
+test("the priority recipe sends a reset mail while newsletters fill their slots", () => {
   const program = `${CLIENT}
     const reset = Promise.withResolvers();
     const send = (to) => to === "reader" ? reset.promise : reset.resolve(to);
@@ -145,11 +159,15 @@ test("the recipe with two queues sends a reset while newsletters fill their slot
     await bq.publish("urn:babel:mail:reset", { to: "ada" }, { queue: "urgent" });
     reset.promise.then(() => bq.close());
     ${recipe("Priority")}
-    console.log(JSON.stringify([await reset.promise, Newsletter.queue, Reset.queue]));`;
-  return assertPrints(program, ["ada", "bulk", "urgent"]);
+    console.log(JSON.stringify({
+      sentTo: await reset.promise,
+      newsletterQueue: Newsletter.queue,
+      resetQueue: Reset.queue,
+    }));`;
+  return assertPrints(program, { sentTo: "ada", newsletterQueue: "bulk", resetQueue: "urgent" });
 });
 
-test("the recipe with several services reaches each, and retries only the one that fails", () => {
+test("the fan-out recipe reaches each service, and retries only the one that fails", () => {
   const program = `${CLIENT}${recipe("Fan out")}
     const runs = { billing: [], shipping: [] };
     const retried = Promise.withResolvers();
@@ -168,7 +186,7 @@ test("the recipe with several services reaches each, and retries only the one th
   return assertPrints(program, { billing: [1042, 1042], shipping: [1042] });
 });
 
-test("the recipe with two schemas handles the old shape and the new", () => {
+test("the schema change recipe handles the old shape and the new", () => {
   const program = `${CLIENT}${recipe("Change a schema")}
     const invited = [];
     const send = (to) => invited.push(to);
@@ -180,7 +198,7 @@ test("the recipe with two schemas handles the old shape and the new", () => {
   return assertPrints(program, ["ada", "bob"]);
 });
 
-test("the recipe with plans delays only the tenant that is over its limit", () => {
+test("the per-plan limit recipe delays only the tenant that is over its limit", () => {
   const program = `${TRANSPORT}${recipe("A different limit")}
     const served = [];
     bq.handle("urn:babel:reports:export", ({ tenant }) => void served.push(tenant));
@@ -190,10 +208,11 @@ test("the recipe with plans delays only the tenant that is over its limit", () =
     await bq.consume({ waitMs: 0 });
     console.log(JSON.stringify({ served, delayed: (await bq.size()).delayed }));
     await bq.close();`;
+  // The free plan allows 2 messages per hour, and the pro plan 100.
   return assertPrints(program, { served: ["ada", "ada", "bob", "bob", "bob"], delayed: 1 });
 });
 
-test("the recipe with a progress bar streams a job up to its result", () => {
+test("the progress bar recipe streams a job's status, ending with its result", () => {
   const program = `${CLIENT}${recipe("A progress bar")}
     jobs.handle("urn:babel:users:export", ({ user }) => user + ".csv");
     const running = bq.run();
@@ -206,7 +225,7 @@ test("the recipe with a progress bar streams a job up to its result", () => {
   return assertPrints(program, { state: "done", result: "7.csv" });
 });
 
-test("the recipe with a failed part fails the parent, and a redrive finishes both", () => {
+test("the failed part recipe fails the parent job, and a redrive finishes both", () => {
   const program = `${CLIENT}${recipe("Fail a parent")}
     import { redrive } from "@bq/core/redrive";
     import { drain } from "@bq/core/testing";
@@ -236,7 +255,10 @@ function recipe(heading: string): string {
   return code;
 }
 
-/** Runs a program as it is, and with the settings for production. It gets PostgreSQL if it names it. */
+/**
+ * Asserts that a program prints `expected`, both as written and with the production settings.
+ * Starts PostgreSQL if the program contains the recipes' database URL.
+ */
 async function assertPrints(program: string, expected: object): Promise<void> {
   const url = "postgres://app@db/shop";
   const database = program.includes(url) ? await startSql("postgres", { own: true }) : undefined;
@@ -248,7 +270,14 @@ async function assertPrints(program: string, expected: object): Promise<void> {
       if (database) await dropTables(database.url);
       writeFileSync(file, database ? version.replace(url, database.url) : version);
       const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
-      assert.deepEqual([code, stdout], [0, `${JSON.stringify(expected)}\n`], stderr);
+      const settings = version === program ? "its own settings" : "the production settings";
+      const expectedOutput = `${JSON.stringify(expected)}\n`;
+      assert.equal(code, 0, `with ${settings}, the program exited with ${code}:\n${stderr}`);
+      assert.equal(
+        stdout,
+        expectedOutput,
+        `with ${settings}, expected ${expectedOutput}but got ${stdout}${stderr}`,
+      );
     }
   } finally {
     rmSync(folder, { recursive: true });

@@ -1,6 +1,7 @@
 /**
- * Compares the reference of the client with the declarations in the source. `client_defaults_test.ts` compares their
- * `@default` tags with what the client does.
+ * Compares the tables in `docs/reference/client.md` with the declarations in the source, mostly in
+ * `runtime/api/`. `client_defaults_test.ts` compares their `@default` tags with what the client
+ * does.
  *
  * @module
  * @level quick
@@ -27,7 +28,7 @@ const sectionOf = (heading: string): string =>
   sections.find((text) => text.startsWith(`${heading}\n`))!;
 const namesIn = (text: string): string[] => text.match(/(?<=`)\w+/g) ?? [];
 
-/** Returns the second cell of each name in the table under a heading. */
+/** Maps each name in a section's table to its second column, which for an option is the default. */
 function listed(heading: string): Defaults {
   const rows = [...sectionOf(heading).matchAll(/^\| (`.*?) +\| (.*?) +\|/gm)];
   return Object.fromEntries(
@@ -55,6 +56,7 @@ function declared(type: string): Defaults {
   return Object.fromEntries([...inherited, ...own]);
 }
 
+/** In `run` and `consume`, the flow options default to the client's values. */
 const flow = Object.fromEntries(
   Object.keys(declared("FlowOptions")).map((name) => [name, "the client's"]),
 );
@@ -86,11 +88,14 @@ for (const [heading, expected] of Object.entries(TABLES)) {
   });
 }
 
-test("the reference has the options of handleBatch and publishRaw", () => {
+test("the reference has the options of handleBatch()", () => {
   assert.deepEqual(
     { ...listed("handle"), ...listed("handleBatch") },
     declared("HandleBatchOptions"),
   );
+});
+
+test("the reference has the options of publishRaw()", () => {
   assert.deepEqual(
     namesIn(sectionOf("publishRaw")).sort(),
     Object.keys(declared("PublishRawOptions")).sort(),

@@ -1,5 +1,8 @@
 /**
- * The steps of a release, on the repository's own files, in memory.
+ * Tests the release scripts (`tools/release/`) on an in-memory copy of the repository's files.
+ *
+ * `withVersion` sets a new version. `rewriteForRegistry` rewrites the install instructions for the
+ * _first publication_ to JSR.
  *
  * @module
  * @level short
@@ -26,20 +29,21 @@ test("every manifest and page names the current version", () => {
 });
 
 test("a release leaves the old version only where earlier releases are the subject", () => {
-  const raised = withVersion(texts, "99.0.0", DATE);
+  const released = withVersion(texts, "99.0.0", DATE);
   const old = new RegExp(`(?<![\\d.])${version.replaceAll(".", "\\.")}(?!\\d)`);
-  const left = [...raised.keys()]
+  const withOldVersion = [...released.keys()]
     .filter((path) =>
       !describesPastReleases(path) && !/^(docs\/(contributing|contract)|tests)\//.test(path)
     )
-    .filter((path) => old.test(raised.get(path)!.replace(/"npm:.*/g, "")));
-  assert.deepEqual(left, []);
-  assert.equal(raised.get("CHANGELOG.md"), `## 99.0.0, ${DATE}\n\n## ${version}\n`);
-  assert.deepEqual(findTagMismatches(raised, "v99.0.0"), []);
+    .filter((path) => old.test(released.get(path)!.replace(/"npm:.*/g, "")));
+  assert.deepEqual(withOldVersion, []);
+  assert.equal(released.get("CHANGELOG.md"), `## 99.0.0, ${DATE}\n\n## ${version}\n`);
+  assert.deepEqual(findTagMismatches(released, "v99.0.0"), []);
 });
 
 test("a release moves the previous upgrade steps to the older page, and links them", () => {
-  const [page, older] = ["docs/upgrading.md", "docs/upgrading-older.md"];
+  const page = "docs/upgrading.md";
+  const older = "docs/upgrading-older.md";
   const anchor = `#from-${version.replaceAll(".", "")}`;
   const before = new Map(texts).set("docs/a.md", `[steps](upgrading.md${anchor})`);
   const after = withVersion(before, "99.0.0", DATE);
@@ -50,11 +54,13 @@ test("a release moves the previous upgrade steps to the older page, and links th
   assert.deepEqual(after.get(page)!.match(/^## From \d.*/gm), ["## From 99.0.0"]);
   assert.equal(after.get("docs/a.md"), `[steps](upgrading-older.md${anchor})`);
 
+  // The table of older releases gets a new first row, with the section's risks.
   const rowsOf = (files: ReadonlyMap<string, string>) => files.get(page)!.match(/^\| \[.*/gm)!;
   const [, risks] = /Risks to data:\*\* (.+)/.exec(section)!;
   const row = `| [${version}](upgrading-older.md${anchor}) | ${risks} |`;
   assert.deepEqual(rowsOf(after), [row, ...rowsOf(texts)]);
 
+  // The next release moves the new, unedited section, which has no risks.
   const next = withVersion(new Map(after).set("CHANGELOG.md", "## Unreleased"), "99.1.0", DATE);
   assert.equal(rowsOf(next)[0], "| [99.0.0](upgrading-older.md#from-9900) | None. |");
 });
@@ -66,30 +72,45 @@ test("the table of older releases links every section of their page, in order", 
   );
 });
 
-test("a release refuses upgrade steps that it cannot move", () => {
-  const page = texts.get("docs/upgrading.md")!;
-  for (
-    const { removed, error } of [
-      { removed: `## From ${version}`, error: /has no section 'From X\.Y\.Z'/ },
-      { removed: "**Risks to data:**", error: /has no line 'Risks to data:'/ },
-      { removed: /^\|.*\n/gm, error: /has no table of older releases/ },
-    ]
-  ) {
+const INCOMPLETE_UPGRADE_PAGES = [
+  {
+    what: "section for the current version",
+    removed: `## From ${version}`,
+    error: /has no section 'From X\.Y\.Z'/,
+  },
+  {
+    what: "line on risks to data",
+    removed: "**Risks to data:**",
+    error: /has no line 'Risks to data:'/,
+  },
+  {
+    what: "table of older releases",
+    removed: /^\|.*\n/gm,
+    error: /has no table of older releases/,
+  },
+];
+
+for (const { what, removed, error } of INCOMPLETE_UPGRADE_PAGES) {
+  test(`withVersion() throws if docs/upgrading.md has no ${what}`, () => {
+    const page = texts.get("docs/upgrading.md")!;
     const changed = new Map(texts).set("docs/upgrading.md", page.replace(removed, ""));
     assert.throws(() => withVersion(changed, "99.0.0", DATE), error);
+  });
+}
+
+test("findTagMismatches() reports files with another version, and an undated changelog", () => {
+  const mismatches = findTagMismatches(texts, "v99.0.0").join("\n");
+  for (const path of ["cli/package.json", "version.ts", "install.md", "CHANGELOG.md"]) {
+    assert.ok(mismatches.includes(path), `${path} is missing from:\n${mismatches}`);
   }
 });
 
-test("the check of a tag finds another version, an undated changelog and a stale page", () => {
-  const faults = findTagMismatches(texts, "v99.0.0").join("\n");
-  for (const path of ["cli/package.json", "version.ts", "install.md", "CHANGELOG.md"]) {
-    assert.ok(faults.includes(path), path);
-  }
+test("unpublishedPages() finds a page that still calls the packages unpublished", () => {
   const stale = new Map([["a.md", "The packages are not published yet."]]);
   assert.deepEqual(unpublishedPages(stale), ["a.md"]);
 });
 
-test("after the first publication, each README and the first pages install from the registry", () => {
+test("after the first publication, each README and the getting-started pages install from the registry", () => {
   const published = rewriteForRegistry(texts, REPOSITORY);
   assert.deepEqual(unpublishedPages(published), []);
   for (const { folder, config: { name } } of packages()) {
@@ -99,23 +120,35 @@ test("after the first publication, each README and the first pages install from 
   for (const page of ["install", "tutorial"]) {
     assert.match(published.get(`docs/getting-started/${page}.md`)!, /^deno add jsr:@bq\/core/m);
   }
+
+  // A second rewrite changes nothing.
   assert.deepEqual(rewriteForRegistry(published, REPOSITORY), published);
 });
 
 test("the first publication keeps every heading, so links still lead to them", () => {
   for (const [path, page] of rewriteForRegistry(texts, REPOSITORY)) {
     const headings = texts.get(path)!.match(/(?<=^#*)# .*\n/gm) ?? [];
-    assert.deepEqual(headings.filter((heading) => !page.includes(heading)), [], path);
+    const lost = headings.filter((heading) => !page.includes(heading));
+    assert.deepEqual(lost, [], `${path} lost these headings: ${lost}`);
   }
 });
 
-test("a release refuses a bad version or address, and a page that has lost its passage", () => {
+test("withVersion() throws for a version that is not X.Y.Z", () => {
   assert.throws(() => withVersion(texts, "v1", DATE), /form X\.Y\.Z/);
+});
+
+test("withVersion() throws if the changelog has no Unreleased section", () => {
   assert.throws(
     () => withVersion(withVersion(texts, "99.0.0", DATE), "99.0.1", DATE),
     /Unreleased/,
   );
+});
+
+test("rewriteForRegistry() throws if the repository is not a URL", () => {
   assert.throws(() => rewriteForRegistry(texts, "owner/bq"), /Cannot link/);
+});
+
+test("rewriteForRegistry() throws if a page is missing the passage to replace", () => {
   const changed = new Map([["README.md", "# Other words"]]);
   assert.throws(() => rewriteForRegistry(changed, REPOSITORY), /Cannot rewrite README\.md/);
 });

@@ -1,5 +1,6 @@
 /**
- * Checks the syntax of the samples on the oldest platform, and that the daily methods have one.
+ * Checks that the documentation's samples (`tools/docs/samples.ts`) parse on the oldest platform,
+ * Node 22, and that each commonly used method of `BabelQueue` and `Jobs` has an example.
  *
  * @module
  * @level short
@@ -22,7 +23,9 @@ for (const { path, line, code } of JSON.parse(fs.readFileSync(0, "utf8"))) {
 
 test("Node 22 parses every sample of the pages and doc comments", async () => {
   const samples = listDocuments().flatMap(readSamples);
-  for (const kind of [".md", ".ts"]) assert.ok(samples.some(({ path }) => path.endsWith(kind)));
+  for (const kind of [".md", ".ts"]) {
+    assert.ok(samples.some(({ path }) => path.endsWith(kind)), `no ${kind} file has a sample`);
+  }
   const { code, stdout, stderr } = await child("node22", [
     "--experimental-vm-modules",
     "-e",
@@ -42,17 +45,18 @@ const RARE_METHODS = {
 const METHOD = /^((?: {2}(?:\/\*\*| \*|\/\/).*\n)*) {2}(?:async )?\*?(?!constructor)(\w+)[<(]/gm;
 
 for (const [path, rare] of Object.entries(RARE_METHODS)) {
-  test(`each daily method of ${path} has an example that runs and calls it`, () => {
+  test(`each commonly used method of ${path} has an example that runs and calls it`, () => {
     const text = readFileSync(root + path, "utf8");
     const methods = [
       ...text.slice(text.indexOf("\nexport class ")).split("\n}\n")[0]!.matchAll(METHOD),
     ];
-    assert.ok(methods.some(([, , name]) => name === "publish"));
-    const shown = methods.filter(([, comment, name]) =>
+    const names = methods.map(([, , name]) => name);
+    assert.ok(names.includes("publish"), `only these methods were found: ${names}`);
+    const withExample = methods.filter(([, comment, name]) =>
       new RegExp(`@example .*\\n.*\`\`\`ts\\n[^]*\\b(bq|jobs)\\.${name}[<(]`).test(comment!)
     ).map(([, , name]) => name);
     // The overloads of a method share one example.
-    const without = methods.map(([, , name]) => name).filter((name) => !shown.includes(name));
-    assert.deepEqual(without, rare);
+    const withoutExample = names.filter((name) => !withExample.includes(name));
+    assert.deepEqual(withoutExample, rare);
   });
 }

@@ -1,5 +1,9 @@
 /**
- * Tests which jobs each test command runs, and the URLs with which a user adds a broker.
+ * Tests which jobs each test command selects (`tools/test/selection.ts`), and the URLs with which a
+ * user supplies a running broker (`tools/test/named_brokers.ts`).
+ *
+ * A _job_ is one test process. The _quick_ run (`npm test`) and `--rest` together make up the
+ * _short_ run.
  *
  * @module
  * @level short
@@ -37,7 +41,7 @@ test("the short run has every file up to its level, and each unit test once on D
   assert.deepEqual(filesAt("quick", "short").filter((file) => !run.has(file)), []);
 });
 
-test("the quick run meets each platform, and needs only Redis and the conformance suite", () => {
+test("the quick run covers each platform, and needs only Redis and the conformance suite", () => {
   const { jobs } = select([]);
   assert.deepEqual(
     new Set(jobs.flatMap(({ target: file }) => requiredServers(file, true))),
@@ -47,52 +51,80 @@ test("the quick run meets each platform, and needs only Redis and the conformanc
     new Set(jobs.map(({ runner }) => runner.platform)),
     new Set(["deno", "bun", "node22"]),
   );
-  assert.ok(jobs.some(({ target: file }) => file === "tests/platforms/workerd_test.ts"));
+  assert.ok(
+    jobs.some(({ target: file }) => file === "tests/platforms/workerd_test.ts"),
+    "the quick run is missing the workerd test",
+  );
 });
 
-test("the URL of a broker adds its suite to the quick run, and nothing else", () => {
+test("setting a broker's URL adds its suite to the quick run, and nothing else", () => {
   const added = jobsOf([], ["redis", "rabbitmq"]).filter((job) => !jobsOf([]).includes(job));
   assert.deepEqual(added, ["deno tests/transports/rabbitmq/suite_test.ts"]);
 });
 
-test("with the URL of a Redis, the files that must start their own belong to the rest", () => {
+test("setting the Redis URL moves a file that starts its own Redis from the quick run to --rest", () => {
   const job = "deno tests/features/companion/store_redis_test.ts";
-  assert.ok(jobsOf([]).includes(job));
-  assert.ok(jobsOf(["--rest"], ["redis"]).includes(job));
+  assert.ok(jobsOf([]).includes(job), `the quick run is missing '${job}'`);
+  assert.ok(jobsOf(["--rest"], ["redis"]).includes(job), `--rest is missing '${job}'`);
 });
 
-test("an unknown argument, two runs at once and a choice without files are refused", () => {
-  assert.throws(() => select(["--shrot"]), /'--shrot': choose from --quick, --rest/);
-  assert.throws(() => select(["--quick", "--all"]), /choose one/);
-  assert.throws(() => select(["--quick", "node24"]), /no test file fits/);
-});
+const INVALID_ARGUMENTS = [
+  {
+    what: "an unknown argument",
+    args: ["--shrot"],
+    error: /'--shrot': choose from --quick, --rest/,
+  },
+  { what: "two run flags", args: ["--quick", "--all"], error: /choose one/ },
+  { what: "arguments that match no file", args: ["--quick", "node24"], error: /no test file fits/ },
+];
 
-test("a broker's URL may say localhost and omit its port", () => {
-  assert.equal(normalizeBrokerUrl("redis", "redis://localhost/0"), "redis://127.0.0.1:6379");
-  assert.equal(
-    normalizeBrokerUrl("rabbitmq", "amqp://me:pw@localhost:1/v"),
-    "amqp://me:pw@127.0.0.1:1/v",
-  );
-  assert.equal(normalizeBrokerUrl("sqs", "http://localhost:4566"), "http://127.0.0.1:4566");
-});
+for (const { what, args, error } of INVALID_ARGUMENTS) {
+  test(`select() throws for ${what}`, () => {
+    assert.throws(() => select(args), error);
+  });
+}
 
-test("a URL that the tests cannot follow is refused, and its password is not printed", () => {
-  const refusals = {
-    "localhost:6379": /must be a URL/,
-    "redis://cache.invalid": /on this machine/,
-    "rediss://localhost": /begin with redis:/,
-    "redis://localhost/3": /database 0/,
-    "redis://:secret@localhost": /^(?!.*secret).*without a password/,
-  };
-  for (const [url, why] of Object.entries(refusals)) {
-    assert.throws(() => normalizeBrokerUrl("redis", url), why);
-  }
-});
+const VALID_URLS = [
+  { broker: "redis", url: "redis://localhost/0", normalized: "redis://127.0.0.1:6379" },
+  {
+    broker: "rabbitmq",
+    url: "amqp://me:pw@localhost:1/v",
+    normalized: "amqp://me:pw@127.0.0.1:1/v",
+  },
+  { broker: "sqs", url: "http://localhost:4566", normalized: "http://127.0.0.1:4566" },
+];
 
-test("a folder does not select the tests that use a cloud account", () => {
-  for (const args of [["--", "tests"], ["--short", "--", "tests"], ["deno", "--", "tests"]]) {
+for (const { broker, url, normalized } of VALID_URLS) {
+  test(`normalizeBrokerUrl() converts ${url} to ${normalized}`, () => {
+    assert.equal(normalizeBrokerUrl(broker, url), normalized);
+  });
+}
+
+const INVALID_REDIS_URLS = [
+  { what: "no scheme", url: "localhost:6379", error: /must be a URL/ },
+  { what: "a remote host", url: "redis://cache.invalid", error: /on this machine/ },
+  { what: "TLS", url: "rediss://localhost", error: /begin with redis:/ },
+  { what: "a database other than 0", url: "redis://localhost/3", error: /database 0/ },
+  {
+    what: "a password, and does not print it",
+    url: "redis://:secret@localhost",
+    error: /^(?!.*secret).*without a password/,
+  },
+];
+
+for (const { what, url, error } of INVALID_REDIS_URLS) {
+  test(`normalizeBrokerUrl() rejects a Redis URL with ${what}`, () => {
+    assert.throws(() => normalizeBrokerUrl("redis", url), error);
+  });
+}
+
+for (const args of [["--", "tests"], ["--short", "--", "tests"], ["deno", "--", "tests"]]) {
+  test(`selecting a folder with '${args.join(" ")}' omits the tests that use a cloud account`, () => {
     const jobs = jobsOf(args);
-    assert.ok(jobs.includes("deno tests/repository/selection_test.ts"));
+    assert.ok(
+      jobs.includes("deno tests/repository/selection_test.ts"),
+      `this file is not among the ${jobs.length} selected jobs`,
+    );
     assert.deepEqual(jobs.filter((job) => job.includes("tests/live/")), []);
-  }
-});
+  });
+}

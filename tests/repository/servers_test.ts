@@ -1,5 +1,6 @@
 /**
- * Tests how the test runner gets its servers, and what it says on a machine that cannot install them.
+ * Tests how the test runner finds and installs servers (`tools/test/servers.ts` and
+ * `tests/fixtures/brokers/install.ts`), and what it reports on a machine that cannot install them.
  *
  * @module
  * @level short
@@ -15,16 +16,17 @@ import { COMPLETE } from "../fixtures/brokers/packages.ts";
 import { shell } from "../fixtures/brokers/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
 
-async function inFolder(work: (folder: string) => Promise<void>): Promise<void> {
+async function withScratchFolder(work: (folder: string) => Promise<void>): Promise<void> {
   const folder = `${root}.out/servers-${crypto.randomUUID()}`;
   mkdirSync(folder, { recursive: true });
   await work(folder).finally(() => rmSync(folder, { recursive: true }));
 }
 
-test("a file needs the servers that it or its helpers ask for", () => {
+test("requiredServers() returns the servers that a file or its imports use", () => {
   assert.deepEqual(requiredServers("tests/repository/count_test.ts", true), []);
   assert.deepEqual(requiredServers("tests/contract/policy_suite_test.ts", true), ["conformance"]);
-  assert.ok(requiredServers("tests/promises/kafka_test.ts", true).includes("redis"));
+  const kafkaServers = requiredServers("tests/promises/kafka_test.ts", true);
+  assert.ok(kafkaServers.includes("redis"), `the Kafka test needs only ${kafkaServers}`);
 });
 
 test("only the long run installs RabbitMQ 3", () => {
@@ -35,14 +37,19 @@ test("only the long run installs RabbitMQ 3", () => {
 
 test("a job that waits for its server lets later jobs go first, and still runs", async () => {
   const ran: string[] = [];
-  let asked = 0;
-  const isReady = (job: string): boolean => job === "codec" || ++asked > 2;
+  let kafkaChecks = 0;
+  const isReady = (job: string): boolean => {
+    if (job === "codec") return true;
+    // Kafka is not ready at the start, nor when the codec job finishes.
+    kafkaChecks++;
+    return kafkaChecks > 2;
+  };
   await runAll(["kafka", "codec"], (job) => Promise.resolve(void ran.push(job)), 1, isReady);
   assert.deepEqual(ran, ["codec", "kafka"]);
 });
 
-test("of two installations into one folder, the first stays and the second leaves nothing", () =>
-  inFolder(async (folder) => {
+test("if two installations target one folder, the first is kept and the second leaves no files", () =>
+  withScratchFolder(async (folder) => {
     const script = `set -e; target=$1/server part=$1/$2.part; mkdir -p "$part/$2"; ${COMPLETE}`;
     for (const name of ["first", "second"]) {
       assert.equal((await shell(script, folder, name)).code, 0);
@@ -51,7 +58,7 @@ test("of two installations into one folder, the first stays and the second leave
   }));
 
 /** Runs a program on a machine that has a shell, an empty cache, and the scripts in `folder`. */
-async function onBareMachine(folder: string, args: string[], env: Record<string, string> = {}) {
+async function runOnBareMachine(folder: string, args: string[], env: Record<string, string> = {}) {
   const { denoDir } = JSON.parse((await child("deno", ["info", "--json"])).stdout);
   await shell('ln -s "$(command -v sh)" "$1"', folder);
   return await child("deno", ["run", "-A", ...args], {
@@ -60,7 +67,7 @@ async function onBareMachine(folder: string, args: string[], env: Record<string,
   });
 }
 
-/** Makes the user of that machine root, with an `apt-get` that only records its calls. */
+/** Fakes a root user and an `apt-get` that fails. Returns a function that reads its calls. */
 function recordApt(folder: string): () => string {
   const script = (name: string, body: string) =>
     writeFileSync(`${folder}/${name}`, `#!/bin/sh\n${body}\n`, { mode: 0o755 });
@@ -70,7 +77,7 @@ function recordApt(folder: string): () => string {
   return () => readFileSync(`${folder}/calls`, "utf8");
 }
 
-const REDIS_SUITE = [
+const REDIS_SUITE_ARGS = [
   "tools/test/main.ts",
   "--quick",
   "bun",
@@ -78,10 +85,10 @@ const REDIS_SUITE = [
   "tests/transports/redis/suite_test.ts",
 ];
 
-test("without Redis the quick run passes, leaves the system alone, and names the cure", () =>
-  inFolder(async (folder) => {
+test("without Redis the quick run passes, does not call apt-get, and explains how to get Redis", () =>
+  withScratchFolder(async (folder) => {
     const calls = recordApt(folder);
-    const { code, stdout } = await onBareMachine(folder, REDIS_SUITE);
+    const { code, stdout } = await runOnBareMachine(folder, REDIS_SUITE_ARGS);
     assert.deepEqual({ code, calls: calls() }, { code: 0, calls: "" }, stdout);
     assert.match(stdout, /^1\/1 bun tests\/transports\/redis\/suite_test.ts /m);
     assert.match(stdout, /needs redis: .*BQ_TEST_APT=1.*BQ_TEST_REDIS_URL/);
@@ -91,37 +98,41 @@ test("without Redis the quick run passes, leaves the system alone, and names the
     );
   }));
 
-test("BQ_TEST_APT=1 and the installer's own command ask for system packages", () =>
-  inFolder(async (folder) => {
+test("apt-get is called with BQ_TEST_APT=1 or by running the installer, but not with BQ_REQUIRE_BROKERS=1", () =>
+  withScratchFolder(async (folder) => {
     const calls = recordApt(folder);
-    await onBareMachine(folder, REDIS_SUITE, { BQ_REQUIRE_BROKERS: "1" });
+    await runOnBareMachine(folder, REDIS_SUITE_ARGS, { BQ_REQUIRE_BROKERS: "1" });
     assert.equal(calls(), "");
-    await onBareMachine(folder, REDIS_SUITE, { BQ_TEST_APT: "1" });
+    await runOnBareMachine(folder, REDIS_SUITE_ARGS, { BQ_TEST_APT: "1" });
     assert.match(calls(), /^install .* redis-server$/m);
-    await onBareMachine(folder, ["tests/fixtures/brokers/install.ts", "chromium"]);
+    await runOnBareMachine(folder, ["tests/fixtures/brokers/install.ts", "chromium"]);
     assert.match(calls(), /^install .* chromium /m);
   }));
 
 test(
-  "a broker whose URL is set is tested and not installed; a dead one stops the run",
+  "a broker whose URL is set is tested and not installed, and the run stops if it is unreachable",
   () =>
-    inFolder(async (folder) => {
+    withScratchFolder(async (folder) => {
       const calls = recordApt(folder);
       const redis = await startRedis({ own: true });
       const env = { BQ_TEST_APT: "1", BQ_TEST_REDIS_URL: `redis://localhost:${redis.port}/0` };
-      const { code, stdout } = await onBareMachine(folder, REDIS_SUITE, env).finally(redis.stop);
+      const { code, stdout } = await runOnBareMachine(folder, REDIS_SUITE_ARGS, env).finally(
+        redis.stop,
+      );
       assert.deepEqual({ code, calls: calls() }, { code: 0, calls: "" }, stdout);
       assert.match(stdout, /quick run met redis\./);
-      const { stderr } = await onBareMachine(folder, REDIS_SUITE, env);
+
+      // Redis has stopped, but its URL is still set.
+      const { stderr } = await runOnBareMachine(folder, REDIS_SUITE_ARGS, env);
       assert.match(stderr, /Cannot use BQ_TEST_REDIS_URL: nothing listens/);
     }),
   { ignore: await absentRedis({ own: true }) },
 );
 
 test("without a package manager a run passes, names the broker and counts the skips", () =>
-  inFolder(async (folder) => {
+  withScratchFolder(async (folder) => {
     const file = "tests/transports/rabbitmq/publishing/alarm_test.ts";
-    const { code, stdout } = await onBareMachine(folder, [
+    const { code, stdout } = await runOnBareMachine(folder, [
       "tools/test/main.ts",
       "--short",
       "--",
@@ -133,7 +144,7 @@ test("without a package manager a run passes, names the broker and counts the sk
     assert.match(stdout, /docker compose up.*\n0 passed, 0 failed, [1-9]\d* skipped\n$/);
   }));
 
-test("the variables for Docker name exactly the ports of compose.yaml", () => {
+test("compose.env names exactly the ports of compose.yaml", () => {
   const ports = (path: string, pattern: RegExp): string[] =>
     readFileSync(root + path, "utf8").match(pattern)!.sort();
   assert.deepEqual(

@@ -1,5 +1,6 @@
 /**
- * The checks of the site's links and search, its tabs, and the place of its generator.
+ * Tests the documentation site's link check (`tools/docs/site_links.ts`), and its search check and
+ * platform tabs (`tools/site/.vitepress/`).
  *
  * @module
  * @level short
@@ -15,7 +16,8 @@ import { test } from "../fixtures/harness.ts";
 const read = (path: string): string =>
   readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
 
-function faultsOf(page: string, style: string = ""): string[] {
+/** Checks a small site under `/bq/` that has this page and this stylesheet. */
+function badLinksIn(page: string, style: string = ""): string[] {
   const files = {
     "index.html": '<h2 id="start">',
     "guides/jobs.html": page,
@@ -25,48 +27,92 @@ function faultsOf(page: string, style: string = ""): string[] {
   return findBadLinks(new Map(Object.entries(files)), "/bq/");
 }
 
-test("links within the site and to other hosts pass", () => {
+test("findBadLinks() accepts valid links within the site, and links to other hosts", () => {
   const page =
     '<a href="../#start"><a class="x" href="/bq/guides/jobs.html"><a href="https://example.com/">' +
     '<link rel="icon" href="data:,"><link href="/bq/assets/style.css">';
   assert.deepEqual(
-    faultsOf(page, `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`),
+    badLinksIn(page, `a{src:url(font.woff2);mask:url("data:image/svg+xml,<a/>")}`),
     [],
   );
 });
 
-const FAULTS: readonly (readonly [page: string, style: string, fault: RegExp])[] = [
-  ['<a href="flow.html">', "", /guides\/jobs\.html: 'flow\.html' leads nowhere/],
-  ['<a href="/index.html">', "", /leads nowhere/],
-  ['<a href="../index.html#end">', "", /has no such anchor/],
-  ['<a href="file:///src/mod.ts">', "", /is a file of this machine/],
-  ['<img alt="" src="chart.svg">', "", /leads nowhere/],
-  ['<script src="https://example.com/a.js">', "", /is loaded from another host/],
-  ["", "a{src:url(//example.com/a.woff2)}", /is loaded from another host/],
-  ["", '@import "https://example.com/a.css";', /is loaded from another host/],
+const BAD_LINKS = [
+  {
+    what: "a link to a missing page",
+    page: '<a href="flow.html">',
+    style: "",
+    error: /guides\/jobs\.html: 'flow\.html' leads nowhere/,
+  },
+  {
+    what: "a link outside the base path",
+    page: '<a href="/index.html">',
+    style: "",
+    error: /leads nowhere/,
+  },
+  {
+    what: "a link to a missing anchor",
+    page: '<a href="../index.html#end">',
+    style: "",
+    error: /has no such anchor/,
+  },
+  {
+    what: "a link to a local file",
+    page: '<a href="file:///src/mod.ts">',
+    style: "",
+    error: /is a file of this machine/,
+  },
+  {
+    what: "a missing image",
+    page: '<img alt="" src="chart.svg">',
+    style: "",
+    error: /leads nowhere/,
+  },
+  {
+    what: "a script from another host",
+    page: '<script src="https://example.com/a.js">',
+    style: "",
+    error: /is loaded from another host/,
+  },
+  {
+    what: "a font from another host",
+    page: "",
+    style: "a{src:url(//example.com/a.woff2)}",
+    error: /is loaded from another host/,
+  },
+  {
+    what: "a stylesheet from another host",
+    page: "",
+    style: '@import "https://example.com/a.css";',
+    error: /is loaded from another host/,
+  },
 ];
 
-for (const [page, style, fault] of FAULTS) {
-  test(`the check of the site finds ${page || style}`, () => {
-    assert.match(faultsOf(page, style).join("\n"), fault);
+for (const { what, page, style, error } of BAD_LINKS) {
+  test(`findBadLinks() reports ${what}`, () => {
+    assert.match(badLinksIn(page, style).join("\n"), error);
   });
 }
 
-test("the check of the search wants a phrase's page among the first three hits", () => {
+test("faultsOfSearch() reports a phrase whose page is not among the first three hits", () => {
   const hits = ["a", "b", "c", "d"].map((page) => ({ id: `/docs/${page}.html#top` }));
   assert.deepEqual(faultsOfSearch(() => hits, { c: ["third"], d: ["fourth"] }), [
     "The search for 'fourth' misses docs/d.md, and finds /docs/a.html#top, /docs/b.html#top, /docs/c.html#top",
   ]);
 });
 
-test("no package and no workspace installs the generator of the site", () => {
+test("VitePress is a dependency of tools/site only, not of the workspace", () => {
   assert.match(read("tools/site/package.json"), /"vitepress"/);
   for (const path of ["package.json", "package-lock.json", "deno.lock"]) {
-    assert.doesNotMatch(read(path), /vitepress|tools\/site/, path);
+    assert.doesNotMatch(
+      read(path),
+      /vitepress|tools\/site/,
+      `${path} mentions VitePress or tools/site`,
+    );
   }
 });
 
-const block = (mark: string, code: string): string => `\`\`\`${mark}\n${code}\n\`\`\``;
+const block = (language: string, code: string): string => `\`\`\`${language}\n${code}\n\`\`\``;
 
 test("a sample that imports a broker has a tab for each platform, with its own import", () => {
   const line = 'import { redis } from "@bq/redis";';
@@ -82,17 +128,17 @@ test("a sample that imports a broker has a tab for each platform, with its own i
   );
 });
 
-test("a page whose imports are right for all its readers keeps its programs", () => {
+test("withTabs(page, false) leaves a sample that imports a broker unchanged", () => {
   const page = block("ts ignore", 'import { redis } from "@bq/redis";');
   assert.equal(withTabs(page, false), page);
 });
 
-test("commands for all three platforms become tabs, and other blocks stay as they are", () => {
-  assert.ok(
-    withTabs(block("sh", "deno a.ts\nbun a.ts\nnode a.ts")).includes(
-      block("sh [Bun]", "bun a.ts"),
-    ),
-  );
+test("commands for all three platforms become tabs", () => {
+  const page = withTabs(block("sh", "deno a.ts\nbun a.ts\nnode a.ts"));
+  assert.ok(page.includes(block("sh [Bun]", "bun a.ts")), page);
+});
+
+test("blocks without a broker import or a command for each platform get no tabs", () => {
   const plain = [
     block("sh", "npm ci\ndeno bench"),
     block("sh", "bun add a\nnpm install a\npnpm add a"),

@@ -1,6 +1,9 @@
 /**
- * Follows the tutorial on a real Redis. It saves each sample under the name in its first line. For each `text` block,
- * it runs the file that the paragraph above names: to its end after "Run", and until Ctrl-C after "Start".
+ * Follows `docs/getting-started/tutorial.md` on a real Redis.
+ *
+ * A _step_ is a sample or a `text` block. A sample is saved under the file name in its first line.
+ * A `text` block is the expected output of the file named in the paragraph above it. After "Run",
+ * that file runs to completion. After "Start", it runs until Ctrl-C.
  *
  * @module
  * @level short
@@ -23,13 +26,16 @@ import {
 import { absentPython, python } from "../fixtures/interop/python.ts";
 
 const page = readFileSync(`${root}docs/getting-started/tutorial.md`, "utf8");
-const SAMPLE = /^```(?:ts ignore|python)\n(?:\/\/|#) (?<saved>\S+)\n(?<code>[^]*?)^```/;
+const SAMPLE = /^```(?:ts ignore|python)\n(?:\/\/|#) (?<saveAs>\S+)\n(?<code>[^]*?)^```/;
 const RUN = /^(?<verb>Run|Start) `(?<file>\S+)`.*\n\n```text\n(?<output>[^]*?)\n```/;
 const steps = [...page.matchAll(new RegExp(`${SAMPLE.source}|${RUN.source}`, "gm"))].map((
   { groups },
 ) => groups!);
 
-/** Returns the page's command for a file. Deno reaches only loopback, and leaves the types to the check of all samples. */
+/**
+ * Returns the page's command for a file. On Deno, it limits the network to loopback, and skips the
+ * type check, because all samples are type-checked separately.
+ */
 function commandOf(platform: Platform, file: string): string[] {
   if (file.endsWith(".py")) return ["python3", file];
   const example = file.endsWith(".test.ts") ? file : "worker.ts";
@@ -40,12 +46,12 @@ function commandOf(platform: Platform, file: string): string[] {
   return [platformPath(platform)!, ...args, ...platform === "deno" ? ["--no-check"] : [], file];
 }
 
-/** Asserts that a program prints the lines, and ends without an error. */
+/** Asserts that a program prints the lines, and exits without an error. */
 async function assertPrints(
   [program, ...args]: string[],
   cwd: string,
   lines: string,
-  interrupt: boolean,
+  shouldInterrupt: boolean,
 ): Promise<void> {
   const inherited = ["PATH", "HOME", "DENO_DIR", "XDG_CACHE_HOME"].map((
     name,
@@ -55,39 +61,41 @@ async function assertPrints(
     ...program === "python3" && { PYTHONPATH: await python(), PYTHONDONTWRITEBYTECODE: "1" },
     NO_COLOR: "1",
   };
-  const started = spawn(program!, args, { cwd, env, stdio: ["ignore", "pipe", "pipe"] });
+  const subprocess = spawn(program!, args, { cwd, env, stdio: ["ignore", "pipe", "pipe"] });
   let stdout = "";
   let stderr = "";
-  let ended = false;
-  started.stdout.setEncoding("utf8").on("data", (text) => stdout += text);
-  started.stderr.setEncoding("utf8").on("data", (text) => stderr += text);
-  const closed = new Promise((resolve) => started.on("close", resolve)).then(() => ended = true);
+  let hasExited = false;
+  subprocess.stdout.setEncoding("utf8").on("data", (text) => stdout += text);
+  subprocess.stderr.setEncoding("utf8").on("data", (text) => stderr += text);
+  const closed = new Promise((resolve) => subprocess.on("close", resolve)).then(() =>
+    hasExited = true
+  );
   try {
-    await eventually(() => ended || stdout.includes(lines), { timeoutMs: 60_000 });
-    // After `started.kill`, Deno reports the signal in place of the exit code.
-    if (interrupt && !ended) Deno.kill(started.pid!, "SIGINT");
-    await eventually(() => ended);
-    assert.ok(stdout.includes(lines));
-    assert.equal(started.exitCode, 0);
+    await eventually(() => hasExited || stdout.includes(lines), { timeoutMs: 60_000 });
+    // After `subprocess.kill`, Deno reports the signal in place of the exit code.
+    if (shouldInterrupt && !hasExited) Deno.kill(subprocess.pid!, "SIGINT");
+    await eventually(() => hasExited);
+    assert.ok(stdout.includes(lines), `the output was:\n${stdout}`);
+    assert.equal(subprocess.exitCode, 0);
   } catch (cause) {
     throw new Error(
-      `${args.at(-1)} should print\n${lines}\nand end. It printed\n${stdout}${stderr}`,
+      `${args.at(-1)} should print\n${lines}\nand exit. It printed\n${stdout}${stderr}`,
       { cause },
     );
   } finally {
-    if (!ended) started.kill("SIGKILL");
+    if (!hasExited) subprocess.kill("SIGKILL");
     await closed;
   }
 }
 
-test("every sample and every output of the tutorial is a step", () => {
+test("every sample and every output of the tutorial is parsed as a step", () => {
   assert.equal(steps.length, page.match(/^```(ts|python|text)/gm)!.length);
 });
 
 const absent = await absentRedis({ own: true }) || await absentPython();
 
 for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
-  test(`the programs of the tutorial print what it says on ${platform}`, async () => {
+  test(`the tutorial's programs print their documented output on ${platform}`, async () => {
     // `test.exclude` in `deno.json` lets `deno test` see this folder.
     mkdirSync(`${root}.out/tutorial`, { recursive: true });
     const folder = mkdtempSync(`${root}.out/tutorial/shop-`);
@@ -96,7 +104,7 @@ for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
       if (platform !== "deno") {
         writeFileSync(`${folder}/package.json`, /save `(.*)` as `package.json`/.exec(page)![1]!);
       }
-      for (const { saved, code, verb, file, output } of steps) {
+      for (const { saveAs, code, verb, file, output } of steps) {
         if (code === undefined) {
           await assertPrints(commandOf(platform, file!), folder, output!, verb === "Start");
           continue;
@@ -104,7 +112,7 @@ for (const platform of testedPlatforms(["deno", "bun", "node22"])) {
         const source = platform === "deno"
           ? code
           : code.replace(/"\S+"; \/\/ on Bun and Node: /, "");
-        writeFileSync(`${folder}/${saved}`, source.replace(/redis:\/\/[^"]+/g, redis.url));
+        writeFileSync(`${folder}/${saveAs}`, source.replace(/redis:\/\/[^"]+/g, redis.url));
       }
     } finally {
       await redis.stop();

@@ -27,6 +27,7 @@ const URN = "urn:babel:orders:created";
 test("every transport factory can be passed directly to map()", () => {
   const credentials = { accessKeyId: "test", secretAccessKey: "test" };
   const transportsByBroker = {
+    memory: [{}, { leaseMs: 60_000 }].map(memory),
     redis: [
       ...["redis://127.0.0.1/0", "redis://127.0.0.1/1"].map(redis),
       ...Array.from(new Set(["redis://127.0.0.1/2"]), redis),

@@ -114,6 +114,9 @@ test("the samples of test-tools.md print their documented output with the produc
       printed += stripVTControlCharacters(stdout);
     }
     assert.equal(printed, '1 [ 1042 ]\nurn:babel:mail:send { to: "ada" }\nreminded\n1\n');
+    // The page shows each line of output in a comment after its statement.
+    const documented = [...programs.join("").matchAll(/(?:console\.log.*\/\/|prints:) (.*)/g)];
+    assert.deepEqual(printed.trimEnd().split("\n"), documented.map(([, line]) => line));
   } finally {
     rmSync(folder, { recursive: true });
   }

@@ -11,6 +11,7 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
+import { isInFolders, place, PUBLISHED_FOLDERS } from "../../tools/house/folders.ts";
 import { test } from "../fixtures/harness.ts";
 
 interface Manifest {
@@ -242,6 +243,12 @@ test("the core publishes its entry points and its source folders, and nothing el
   for (const path of excluded) {
     assert.ok(!isPublished(path), `${path} is published`);
   }
+
+  const isSource = (entry: string): boolean =>
+    /(\/|\.ts)$/.test(entry) && isInFolders(place(entry).folder, PUBLISHED_FOLDERS);
+  const otherFiles = included.filter((entry) => !isSource(entry));
+  assert.deepEqual(otherFiles.sort(), ["CHANGELOG.md", "LICENSE", "README.md", "deno.json"]);
+  assert.deepEqual(members.filter((folder) => isPublished(`${folder}/`)), []);
 });
 
 test("every broker package has the same top-level source files", () => {

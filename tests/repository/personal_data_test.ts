@@ -31,6 +31,7 @@ import { root } from "../../tools/shell.ts";
 import { folderWith, folderWithConfig, type Ran, runBq } from "../cli/command.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { text } from "../fixtures/bytes.ts";
+import { NO_COUNTS } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { withHttp } from "../fixtures/http.ts";
 
@@ -408,9 +409,16 @@ testWithCustomerKeys(
   async ({ bq, keys }) => {
     keys.delete(ADA.customer);
     await assert.rejects(bq.publish(USER, ADA), NonRetriableError);
-    bq.handle(USER, () => bq.publish(USER, ADA));
+    let handlerCalls = 0;
+    bq.handle(USER, () => {
+      handlerCalls++;
+      return bq.publish(USER, ADA);
+    });
     await bq.publish(USER, BOB);
-    await bq.consume({ waitMs: 0 });
+    const counts = await bq.consume({ waitMs: 0 });
+    // A worker that mistook the error for an outage would requeue or rerun the message.
+    assert.deepEqual(counts, { ...NO_COUNTS, failed: 1, deadLettered: 1 });
+    assert.equal(handlerCalls, 1);
     const [dead] = await peekBodies(bq, "mail.dlq");
     assert.match(String(dead?.dead_letter?.error), /the customer has no key/);
   },

@@ -114,8 +114,11 @@ test("after the first publication, each README and the getting-started pages ins
   const published = rewriteForRegistry(texts, REPOSITORY);
   assert.deepEqual(unpublishedPages(published), []);
   for (const { folder, config: { name } } of packages()) {
+    // The CLI is the only package without a README.
     const readme = published.get(`${folder}README.md`);
-    if (readme) assert.match(readme, new RegExp(`^deno add .*jsr:${name}\\b`, "m"));
+    if (folder === "cli/" && !readme) continue;
+    assert.ok(readme, `${name} has no README`);
+    assert.match(readme, new RegExp(`^deno add .*jsr:${name}\\b`, "m"));
   }
   for (const page of ["install", "tutorial"]) {
     assert.match(published.get(`docs/getting-started/${page}.md`)!, /^deno add jsr:@bq\/core/m);

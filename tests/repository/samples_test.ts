@@ -52,6 +52,7 @@ for (const [path, rare] of Object.entries(RARE_METHODS)) {
     ];
     const names = methods.map(([, , name]) => name);
     assert.ok(names.includes("publish"), `only these methods were found: ${names}`);
+    // The test runner's `documentation` job runs each `ts` block, but no `ts ignore` block.
     const withExample = methods.filter(([, comment, name]) =>
       new RegExp(`@example .*\\n.*\`\`\`ts\\n[^]*\\b(bq|jobs)\\.${name}[<(]`).test(comment!)
     ).map(([, , name]) => name);

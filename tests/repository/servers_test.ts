@@ -123,8 +123,10 @@ test(
       assert.match(stdout, /quick run met redis\./);
 
       // Redis has stopped, but its URL is still set.
-      const { stderr } = await runOnBareMachine(folder, REDIS_SUITE_ARGS, env);
-      assert.match(stderr, /Cannot use BQ_TEST_REDIS_URL: nothing listens/);
+      const unreachable = await runOnBareMachine(folder, REDIS_SUITE_ARGS, env);
+      assert.match(unreachable.stderr, /Cannot use BQ_TEST_REDIS_URL: nothing listens/);
+      // The runner exits with 2 if it cannot start, and with 1 if a test fails.
+      assert.equal(unreachable.code, 2);
     }),
   { ignore: await absentRedis({ own: true }) },
 );

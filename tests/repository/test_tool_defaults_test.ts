@@ -8,9 +8,10 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { BabelQueue, memory } from "@bq/core";
+import { BabelQueue, defineMessage, memory } from "@bq/core";
 import type { PeekOptions, QueueSize, SizeOptions } from "@bq/core/transport";
 import { drain, fakeClock, inject, recorder } from "@bq/core/testing";
+import { z } from "zod";
 import { bytes } from "../fixtures/bytes.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { documentedDefaults } from "./documented.ts";
@@ -129,6 +130,11 @@ const DEFAULT_CHECKS: Readonly<Record<string, DefaultCheck>> = {
       const bq = new BabelQueue(transport, { queue: "mail" });
       await drain(bq);
       assert.equal(transport.receives[0]?.queue, "mail");
+
+      bq.handle(defineMessage(URN, z.object({}), { queue: "orders" }), () => {});
+      await drain(bq);
+      const drainedQueues = new Set(transport.receives.map(({ queue }) => queue));
+      assert.deepEqual(drainedQueues, new Set(["mail", "orders"]));
       await bq.close();
     },
   },

@@ -66,7 +66,7 @@ export const TEST_FILES: ReadonlyMap<string, Tags> = new Map(
   ]),
 );
 
-/** Every runner. Test files run without type checks, because `deno task check` covers them. */
+/** Every runner. Test files run without type checks; see `type_assertions_test.ts` for those. */
 export const RUNNERS: readonly Runner[] = [
   // The unit tests, with no permissions.
   {

@@ -1,6 +1,12 @@
 /**
- * Worked cases on what never meets a handler, and on who decides the route, on the memory
- * transport.
+ * Tests the contract's examples of how a worker chooses a handler, and of messages that reach no
+ * handler (`runtime/delivery/examine.ts`). The memory transport stands in for each broker.
+ *
+ * A _poison_ body is not a valid envelope. A message is _gated_ if its broker metadata names an
+ * unsupported schema version. A _native route_ is a URN in the broker metadata.
+ *
+ * The fixture registers its handler for `SAMPLE_URN`. `calls` has the `[data, attempt]` of each
+ * call to that handler, and `seen` records the worker's events.
  *
  * @module
  * @level unit
@@ -37,54 +43,73 @@ import {
   sampleBodyWith,
 } from "./vectors.ts";
 
-const nested = (lists: number): string =>
-  `{"job":"${SAMPLE_URN}","data":{"a":${"[".repeat(lists)}${"]".repeat(lists)}}}`;
+/** The nesting limit is 1,000 levels. The envelope and `data` take two, which leaves 998 arrays. */
+const bodyWithNestedArrays = (arrays: number): string =>
+  `{"job":"${SAMPLE_URN}","data":{"a":${"[".repeat(arrays)}${"]".repeat(arrays)}}}`;
 
-/** Returns a record without its cause, which the contract does not fix. */
+/** Replaces the cause in a dead letter with `CAUSE`, because the contract does not specify it. */
 const withoutCause = (record: string): string =>
   record.replace(/(Undecodable BabelQueue body: )[^"\\]*/, "$1CAUSE");
 
-test("the worker writes the record of every kind of poison", async () => {
-  const poison: (string | Uint8Array)[] = [
-    '{"x":1}',
-    "{}",
-    "not json",
-    "",
-    "[1,2]",
-    new Uint8Array([...bytes('{"a":"'), 0xff, ...bytes('","attempts":0}')]),
-    '{"n":12345678901234567890}',
-    sampleBodyWith({ data: '"data":{"a":[{"n":-2e999}]}' }),
-    sampleBodyWith({ data: `"data":{"n":${"9".repeat(400)}}` }),
-    nested(999),
-    '{"x":1,"dead_letter":{}}',
-    ' \t{"x" : 1, "x":2}\n',
-    '\ufeff{"job":"urn:babel:shop:paid"}',
-    sampleBodyWith({ data: '"data":{"a":"\\ud800"}', attempts: '"attempts":"1"' }),
+test("a worker dead-letters every kind of poison body without calling the handler", async () => {
+  const poison: { what: string; body: string | Uint8Array }[] = [
+    { what: "an object without a URN", body: '{"x":1}' },
+    { what: "an empty object", body: "{}" },
+    { what: "plain text", body: "not json" },
+    { what: "an empty body", body: "" },
+    { what: "an array", body: "[1,2]" },
+    {
+      what: "invalid UTF-8",
+      body: new Uint8Array([...bytes('{"a":"'), 0xff, ...bytes('","attempts":0}')]),
+    },
+    { what: "a long integer and no URN", body: '{"n":12345678901234567890}' },
+    {
+      what: "an overflowing exponent",
+      body: sampleBodyWith({ data: '"data":{"a":[{"n":-2e999}]}' }),
+    },
+    {
+      what: "an overflowing integer",
+      body: sampleBodyWith({ data: `"data":{"n":${"9".repeat(400)}}` }),
+    },
+    { what: "one level of nesting too many", body: bodyWithNestedArrays(999) },
+    { what: "a dead_letter field and no URN", body: '{"x":1,"dead_letter":{}}' },
+    { what: "whitespace, a repeated field and no URN", body: ' \t{"x" : 1, "x":2}\n' },
+    { what: "a byte order mark", body: '\ufeff{"job":"urn:babel:shop:paid"}' },
+    {
+      what: "a lone surrogate, and attempts as a string",
+      body: sampleBodyWith({ data: '"data":{"a":"\\ud800"}', attempts: '"attempts":"1"' }),
+    },
   ];
   await withFixture(
     { deadLetter: true },
     succeedingHandler,
     async ({ bq, transport, seen, calls }) => {
-      for (const body of poison) await inject(bq, QUEUE, body);
+      for (const { body } of poison) await inject(bq, QUEUE, body);
       assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, poison.length);
       const records = await queuedBodies(transport, DLQ);
-      assert.deepEqual(records.map(withoutCause), poison.map((body) => poisonText(body, 0, QUEUE)));
+      assert.deepEqual(
+        records.map((record, index) => ({
+          what: poison[index]?.what,
+          record: withoutCause(record),
+        })),
+        poison.map(({ what, body }) => ({ what, record: poisonText(body, 0, QUEUE) })),
+      );
       assert.equal(seen.of("poison").length, poison.length);
       assert.equal(calls.length, 0);
     },
   );
 });
 
-test("the largest legal nesting and an underflow meet the handler", async () => {
+test("a body at the nesting limit and a body whose number underflows to 0 are both handled", async () => {
   await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
-    await inject(bq, QUEUE, nested(998));
+    await inject(bq, QUEUE, bodyWithNestedArrays(998));
     await inject(bq, QUEUE, sampleBodyWith({ data: '"data":{"n":3e-999}' }));
     assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
     assert.deepEqual(calls[1], [{ n: 0 }, 1]);
   });
 });
 
-test("an unknown URN under strategy dead_letter is written as it came", async () => {
+test("onUnknownUrn 'dead_letter' dead-letters the original body without counting an attempt", async () => {
   await withFixture({ onUnknownUrn: "dead_letter" }, null, async ({ bq, transport }) => {
     await inject(bq, QUEUE, SAMPLE_BODY);
     assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, 1);
@@ -94,19 +119,39 @@ test("an unknown URN under strategy dead_letter is written as it came", async ()
   });
 });
 
-/** Policy, dead-letter queue, and what becomes of a gated message without one; memory has no native place. */
-const GATING = {
-  "SQS": [sqsPolicy(), `${QUEUE}-dlq`, "left"],
-  "Service Bus": [serviceBusPolicy(), DLQ, null],
-  "Pulsar": [pulsarPolicy({ subscriptionType: "Shared" }), DLQ, "dropped"],
-  "Kafka": [kafkaPolicy({ tiers: true }), DLQ, "dropped"],
-  "Artemis": [artemisPolicy(), DLQ, "dropped"],
-} as const;
+/**
+ * The brokers that have a version gate. `eventWithoutDlq` is the event for a gated message if
+ * `deadLetter` is off. It is null for Service Bus, because the memory transport has no native
+ * dead-letter queue to test that case with.
+ */
+const GATING_BROKERS = [
+  { broker: "SQS", policy: sqsPolicy(), deadLetterQueue: `${QUEUE}-dlq`, eventWithoutDlq: "left" },
+  {
+    broker: "Service Bus",
+    policy: serviceBusPolicy(),
+    deadLetterQueue: DLQ,
+    eventWithoutDlq: null,
+  },
+  {
+    broker: "Pulsar",
+    policy: pulsarPolicy({ subscriptionType: "Shared" }),
+    deadLetterQueue: DLQ,
+    eventWithoutDlq: "dropped",
+  },
+  {
+    broker: "Kafka",
+    policy: kafkaPolicy({ tiers: true }),
+    deadLetterQueue: DLQ,
+    eventWithoutDlq: "dropped",
+  },
+  { broker: "Artemis", policy: artemisPolicy(), deadLetterQueue: DLQ, eventWithoutDlq: "dropped" },
+] as const;
 
-for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
+for (const { broker, policy, deadLetterQueue, eventWithoutDlq } of GATING_BROKERS) {
+  const gatingTransport = (): MemoryTransport => memoryWithTraits({ schemaVersion: "2" }, policy);
+
   // Contract: G20.
-  test(`the worker of ${broker} settles a gated body unread`, async () => {
-    const gated = (): MemoryTransport => memoryWithTraits({ schemaVersion: "2" }, policy);
+  test(`${broker}: a gated message is dead-lettered unchanged, without being decoded`, async () => {
     await withFixture(
       { deadLetter: true },
       succeedingHandler,
@@ -118,61 +163,66 @@ for (const [broker, [policy, deadLetterQueue, off]] of Object.entries(GATING)) {
         assert.equal(seen.of("poison").length, 0);
         assert.equal(calls.length, 0);
       },
-      gated(),
-    );
-    if (off === null) return;
-    await withFixture(
-      { onUnknownUrn: "release" },
-      succeedingHandler,
-      async ({ bq, transport, seen, calls }) => {
-        await inject(bq, QUEUE, SAMPLE_BODY);
-        await bq.consume(UNTIL_EMPTY);
-        assert.equal(seen.of(off).length, 1);
-        assert.equal(calls.length, 0);
-        assert.deepEqual(await queuedBodies(transport, deadLetterQueue), []);
-      },
-      gated(),
+      gatingTransport(),
     );
   });
 
-  test(`the worker of ${broker} validates a body that passes the gate`, async () => {
-    const body = sampleBodyWith({
-      meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+  if (eventWithoutDlq !== null) {
+    test(`${broker}: a gated message is ${eventWithoutDlq} if deadLetter is off`, async () => {
+      await withFixture(
+        { onUnknownUrn: "release" },
+        succeedingHandler,
+        async ({ bq, transport, seen, calls }) => {
+          await inject(bq, QUEUE, SAMPLE_BODY);
+          await bq.consume(UNTIL_EMPTY);
+          assert.equal(seen.of(eventWithoutDlq).length, 1);
+          assert.equal(calls.length, 0);
+          assert.deepEqual(await queuedBodies(transport, deadLetterQueue), []);
+        },
+        gatingTransport(),
+      );
     });
-    for (const schemaVersion of [undefined, "", "\t\n\v\f\r ", "1"]) {
-      const open = memoryWithTraits({ schemaVersion }, policy);
+  }
+
+  for (const schemaVersion of [undefined, "", "\t\n\v\f\r ", "1"]) {
+    const label = JSON.stringify(schemaVersion);
+    test(`${broker}: version ${label} passes the gate, but a body of version 2 is then poison`, async () => {
+      const version2Body = sampleBodyWith({
+        meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
+      });
+      const transport = memoryWithTraits({ schemaVersion }, policy);
       await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, seen, calls }) => {
         await inject(bq, QUEUE, SAMPLE_BODY);
-        await inject(bq, QUEUE, body);
+        await inject(bq, QUEUE, version2Body);
         await bq.consume(UNTIL_EMPTY);
-        assert.equal(calls.length, 1, JSON.stringify(schemaVersion));
+        assert.equal(calls.length, 1);
         assert.deepEqual(seen.of("deadLettered").map(({ reason }) => reason), ["poison"]);
-      }, open);
-    }
-  });
+      }, transport);
+    });
+  }
 }
 
 // Contract: G50.
-test("a native route decides, the body stays, and one event reports the mismatch", async () => {
-  const alias = "urn:babel:alias:x";
-  const routed = memoryWithTraits({ route: ` ${alias}\t` });
+test("a native route overrides the body's URN with one warning, and a retry keeps the body's URN", async () => {
+  const nativeRoute = "urn:babel:alias:x";
+  const routedTransport = memoryWithTraits({ route: ` ${nativeRoute}\t` });
   await withFixture({}, failingHandler, async ({ bq, transport, seen, calls }) => {
-    const urns: [string, string][] = [];
-    bq.handle(alias, (_, ctx) => {
-      urns.push([ctx.urn, ctx.envelope.job]);
+    const urns: { routedBy: string; inBody: string }[] = [];
+    bq.handle(nativeRoute, (_, ctx) => {
+      urns.push({ routedBy: ctx.urn, inBody: ctx.envelope.job });
       throw new Error("boom");
     });
     await inject(bq, QUEUE, SAMPLE_BODY);
     await bq.consume(ONE_DELIVERY);
-    assert.deepEqual(urns, [[alias, SAMPLE_URN]]);
+    assert.deepEqual(urns, [{ routedBy: nativeRoute, inBody: SAMPLE_URN }]);
     assert.equal(calls.length, 0);
     const mismatches = seen.of("warning").filter(({ code }) => code === "routeMismatch");
     assert.equal(mismatches.length, 1);
     assert.deepEqual(await queuedBodies(transport, QUEUE), [BODY_AFTER_ONE_ATTEMPT]);
-  }, routed);
+  }, routedTransport);
 });
 
-test("a blank native route leaves the decision to the body", async () => {
+test("a message with a blank native route is routed by its body, with no routeMismatch warning", async () => {
   await withFixture({}, succeedingHandler, async ({ bq, seen, calls }) => {
     await inject(bq, QUEUE, SAMPLE_BODY);
     await bq.consume(UNTIL_EMPTY);
@@ -181,7 +231,7 @@ test("a blank native route leaves the decision to the body", async () => {
   }, memoryWithTraits({ route: " \t" }));
 });
 
-test("a native route gives no identity to a body that has none", async () => {
+test("a body without a URN is poison even if the message has a native route", async () => {
   await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, seen, calls }) => {
     await inject(bq, QUEUE, '{"x":1}');
     await bq.consume(UNTIL_EMPTY);

@@ -1,5 +1,13 @@
 /**
- * Worked cases that need a worker, on the memory transport.
+ * Tests the contract's examples of how a worker validates and settles messages (`runtime/delivery/`
+ * and `runtime/settle/`), on the memory transport.
+ *
+ * A _poison_ body is not a valid envelope. A _retry copy_ is the body that is queued again after a
+ * failure, with `attempts` increased. `maxAttempts` is 3 by default.
+ *
+ * The fixture registers its handler for `SAMPLE_URN`. `calls` has the `[data, attempt]` of each
+ * call to that handler, and `seen` records the worker's events. `failingHandler` throws
+ * `Error("boom")`. The `meta.queue` of `SAMPLE_BODY` is `shop`.
  *
  * @module
  * @level unit
@@ -29,7 +37,15 @@ import {
   sampleBodyWith,
 } from "./vectors.ts";
 
-test("a publish with blank riders is a publish without riders", async () => {
+/** Asserts that `record` is `body` with a `dead_letter` field whose reason is `poison`. */
+function assertIsPoisonRecord(record: string | undefined, body: string): void {
+  assert.ok(
+    record?.startsWith(`${body.slice(0, -1)},"dead_letter":{"reason":"poison",`),
+    `the dead letter is ${record}`,
+  );
+}
+
+test("publish() omits a header with an empty value, and sends a header that has a value", async () => {
   await withFixture({}, null, async ({ bq, transport }) => {
     await bq.publish(SAMPLE_URN, {}, { headers: { a: "" } });
     await bq.publish(SAMPLE_URN, {}, { headers: { traceparent: SAMPLE_TRACEPARENT } });
@@ -40,7 +56,7 @@ test("a publish with blank riders is a publish without riders", async () => {
 });
 
 // Contract: C36.
-test("a body of another version never meets a handler", async () => {
+test("a body with schema_version 2 is dead-lettered as poison without reaching the handler", async () => {
   const body = sampleBodyWith({
     meta: META_MEMBER.replace('"schema_version":1', '"schema_version":2'),
   });
@@ -48,13 +64,13 @@ test("a body of another version never meets a handler", async () => {
     await inject(bq, QUEUE, body);
     assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, 1);
     const [record] = await queuedBodies(transport, DLQ);
-    assert.ok(record!.startsWith(`${body.slice(0, -1)},"dead_letter":{"reason":"poison",`));
+    assertIsPoisonRecord(record, body);
     assert.equal(calls.length, 0);
   });
 });
 
 // Contract: C333, G42.
-test("a failed acknowledgement after success is reported and nothing else", async () => {
+test("a failed acknowledgement emits settleFailed, and causes no retry, requeue or dead letter", async () => {
   const transport = memoryWithFailingSettles(({ kind }) =>
     kind === "ack" ? new Error("channel gone") : undefined
   );
@@ -64,13 +80,13 @@ test("a failed acknowledgement after success is reported and nothing else", asyn
     assert.equal(calls.length, 1);
     assert.equal(seen.of("settleFailed")[0]?.error.message, "channel gone");
     for (const type of ["retried", "released", "returned", "deadLettered"] as const) {
-      assert.equal(seen.of(type).length, 0, type);
+      assert.equal(seen.of(type).length, 0, `the worker emitted '${type}'`);
     }
     assert.deepEqual(await queuedBodies(transport, DLQ), []);
   }, transport);
 });
 
-test("the retry copy keeps unknown members", async () => {
+test("a retry copy keeps unknown fields, both in meta and at the top level", async () => {
   const body = sampleBodyWith({ meta: META_MEMBER.replace("}", ',"vendor_flag":true}') })
     .replace(/\}$/, ',"extra_top":"x"}');
   await withFixture({}, failingHandler, async ({ bq, transport }) => {
@@ -84,9 +100,9 @@ test("the retry copy keeps unknown members", async () => {
 
 // Contract: C111, C141, C332, G36.
 test("a failed dead-letter write keeps the message, and the worker continues", async () => {
-  let broken = true;
+  let isDlqBroken = true;
   const transport = memoryWithFailingSettles(({ kind }) =>
-    kind === "deadLetter" && broken ? new SettleWriteError("no space") : undefined
+    kind === "deadLetter" && isDlqBroken ? new SettleWriteError("no space") : undefined
   );
   await withFixture(
     { deadLetter: true, maxAttempts: 1 },
@@ -98,7 +114,9 @@ test("a failed dead-letter write keeps the message, and the worker continues", a
       assert.equal(seen.of("writeFailed")[0]?.error.message, "no space");
       assert.deepEqual(await queuedBodies(transport, QUEUE), [SAMPLE_BODY]);
       assert.deepEqual(await queuedBodies(transport, DLQ), []);
-      broken = false;
+
+      // The dead-letter queue recovers. The body was requeued unchanged, so attempt 1 runs again.
+      isDlqBroken = false;
       await bq.consume(UNTIL_EMPTY);
       assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 1]);
       assert.deepEqual(await queuedBodies(transport, QUEUE), []);
@@ -112,25 +130,27 @@ test("a failed dead-letter write keeps the message, and the worker continues", a
   );
 });
 
-test("wrongly spelled integers are poison, odd ones reach the handler", async () => {
-  const attempts = (literal: string): string =>
+test("an integer field that is not a plain integer in range is poison, but negative attempts are valid", async () => {
+  const bodyWithAttempts = (literal: string): string =>
     sampleBodyWith({ attempts: `"attempts":${literal}` });
   await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
     const poison = [
-      ...["4.0", "3E1", '"2"', "10000000000000000000"].map(attempts),
+      ...["4.0", "3E1", '"2"', "10000000000000000000"].map(bodyWithAttempts),
       sampleBodyWith({ meta: META_MEMBER.replace("1760000000123", "1.76e12") }),
       sampleBodyWith({ meta: META_MEMBER.replace('"schema_version":1', '"schema_version":1E0') }),
     ];
     for (const body of poison) await inject(bq, QUEUE, body);
     assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, poison.length);
     assert.equal(calls.length, 0);
-    for (const literal of ["-0", "-7"]) await inject(bq, QUEUE, attempts(literal));
+
+    // A negative count is read as 0, so each of these messages is on attempt 1.
+    for (const literal of ["-0", "-7"]) await inject(bq, QUEUE, bodyWithAttempts(literal));
     assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
     assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 1]);
   });
 });
 
-test("an incomplete body is handled with one warning, unless the worker is strict", async () => {
+test("a body with null data and no trace_id or meta reaches the handler, with one warning", async () => {
   const body = sampleBodyWith({ trace: "", data: '"data":null', meta: "" });
   let traceId = "";
   let meta: unknown;
@@ -143,16 +163,22 @@ test("an incomplete body is handled with one warning, unless the worker is stric
     await bq.consume(ONE_DELIVERY);
     assert.deepEqual(calls, [[null, 1]]);
     assert.deepEqual(meta, {});
+    // The worker generates a version 4 UUID in place of the missing trace id.
     assert.match(traceId, /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{18}/);
     const warnings = seen.of("warning").filter(({ code }) => code === "incompleteEnvelope");
     assert.equal(warnings.length, 1);
-    for (const member of ["trace_id", "data", "meta"]) {
-      assert.ok(warnings[0]!.message.includes(member), member);
+    const { message } = warnings[0]!;
+    for (const field of ["trace_id", "data", "meta"]) {
+      assert.ok(message.includes(field), `the warning does not name ${field}: ${message}`);
     }
     assert.deepEqual(await queuedBodies(transport, QUEUE), [
       body.replace('"attempts":0', '"attempts":1'),
     ]);
   });
+});
+
+test("a strict worker dead-letters a body with null data and no trace_id or meta as poison", async () => {
+  const body = sampleBodyWith({ trace: "", data: '"data":null', meta: "" });
   await withFixture(
     { strict: true, deadLetter: true },
     succeedingHandler,
@@ -161,62 +187,79 @@ test("an incomplete body is handled with one warning, unless the worker is stric
       await bq.consume(UNTIL_EMPTY);
       assert.equal(calls.length, 0);
       const [record] = await queuedBodies(transport, DLQ);
-      assert.ok(record!.startsWith(`${body.slice(0, -1)},"dead_letter":{"reason":"poison",`));
+      assertIsPoisonRecord(record, body);
     },
   );
 });
 
-test("the worker routes on the alias and warns once", async () => {
-  const rows: [string, string[]][] = [
-    [`"job":7,"urn":"${SAMPLE_URN}"`, ["jobIgnored"]],
-    [`"job":" \\r","urn":"${SAMPLE_URN}"`, []],
-    [`"job":"${SAMPLE_URN}","urn":" "`, ["urnAlias"]],
-  ];
-  for (const [job, codes] of rows) {
+// A body's `urn` field is an alias of `job`.
+for (
+  const { what, job, warnings } of [
+    {
+      what: "by urn if job is a number, and warns with jobIgnored",
+      job: `"job":7,"urn":"${SAMPLE_URN}"`,
+      warnings: ["jobIgnored"],
+    },
+    {
+      what: "by urn if job is blank, and does not warn",
+      job: `"job":" \\r","urn":"${SAMPLE_URN}"`,
+      warnings: [],
+    },
+    {
+      what: "by job if urn is blank, and warns with urnAlias",
+      job: `"job":"${SAMPLE_URN}","urn":" "`,
+      warnings: ["urnAlias"],
+    },
+  ]
+) {
+  test(`a worker routes ${what}`, async () => {
     await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, seen, calls }) => {
       await inject(bq, QUEUE, sampleBodyWith({ job }));
       await bq.consume(UNTIL_EMPTY);
-      assert.equal(calls.length, 1, job);
-      assert.deepEqual(seen.of("warning").map(({ code }) => code), codes, job);
+      assert.equal(calls.length, 1);
+      assert.deepEqual(seen.of("warning").map(({ code }) => code), warnings);
     });
-  }
-});
+  });
+}
 
-test("the worker takes the last occurrence, and types of all of them", async () => {
+test("a repeated field takes its last value, but an earlier attempts or data of the wrong type is poison", async () => {
   await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
-    const front = (member: string): string => SAMPLE_BODY.replace("{", `{${member},`);
+    const bodyStartingWith = (member: string): string => SAMPLE_BODY.replace("{", `{${member},`);
     const poison = [
-      front('"attempts":"1"'),
-      front('"data":[1]'),
+      bodyStartingWith('"attempts":"1"'),
+      bodyStartingWith('"data":[1]'),
       sampleBodyWith({ job: `"job":"${SAMPLE_URN}","job":{}` }),
     ];
     for (const body of poison) await inject(bq, QUEUE, body);
     assert.equal((await bq.consume(UNTIL_EMPTY)).deadLettered, 3);
-    await inject(bq, QUEUE, front('"data":{"a":1}'));
+
+    // Both of these bodies are valid. Only the last `job` has to be a string.
+    await inject(bq, QUEUE, bodyStartingWith('"data":{"a":1}'));
     await inject(bq, QUEUE, sampleBodyWith({ job: `"job":{},"job":"${SAMPLE_URN}"` }));
     assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
-    assert.deepEqual(calls, [[{ id: 7, tags: [] }, 1], [{ id: 7, tags: [] }, 1]]);
+    const sampleData = { id: 7, tags: [] };
+    assert.deepEqual(calls, [[sampleData, 1], [sampleData, 1]]);
   });
 });
 
-test("a job repeated behind data decides who handles the message", async () => {
+test("a body that repeats job after data is routed by the second job", async () => {
   const body = sampleBodyWith({ job: '"job":"urn:babel:shop:other"' }).replace(
     ',"meta"',
     `,"job":"${SAMPLE_URN}","meta"`,
   );
   await withFixture({ deadLetter: true }, succeedingHandler, async ({ bq, calls }) => {
-    const others: string[] = [];
+    const otherHandlerCalls: string[] = [];
     bq.handle("urn:babel:shop:other", (_, ctx) => {
-      others.push(ctx.urn);
+      otherHandlerCalls.push(ctx.urn);
     });
     await inject(bq, QUEUE, body);
     assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 1);
-    assert.deepEqual(others, []);
+    assert.deepEqual(otherHandlerCalls, []);
     assert.equal(calls.length, 1);
   });
 });
 
-test("overflowing numbers outside data survive a retry", async () => {
+test("a retry copy keeps an overflowing number that is outside data", async () => {
   const body = sampleBodyWith({ attempts: '"attempts":0,"x":-2e999' });
   await withFixture({}, failingHandler, async ({ bq, transport, calls }) => {
     await inject(bq, QUEUE, body);
@@ -228,21 +271,31 @@ test("overflowing numbers outside data survive a retry", async () => {
   });
 });
 
-test("a saturated count is past the cap, a negative one is the first delivery", async () => {
-  for (const written of ["9007199254740991", "9007199254740993"]) {
-    const body = sampleBodyWith({ attempts: `"attempts":${written}` });
+// The count saturates at `Number.MAX_SAFE_INTEGER`, which is 9007199254740991.
+for (const attempts of ["9007199254740991", "9007199254740993"]) {
+  const body = sampleBodyWith({ attempts: `"attempts":${attempts}` });
+
+  test(`a failed message with attempts ${attempts} is dead-lettered with the maximum count`, async () => {
     await withFixture({ deadLetter: true }, failingHandler, async ({ bq, transport, calls }) => {
       await inject(bq, QUEUE, body);
       await bq.consume(UNTIL_EMPTY);
       assert.equal(calls.length, 1);
       const [record] = await queuedBodies(transport, DLQ);
-      assert.equal(record!.split('"attempts":9007199254740991,').length, 3, record);
+      // The count appears once in the envelope and once in its `dead_letter` field.
+      const occurrences = record!.split('"attempts":9007199254740991,').length - 1;
+      assert.equal(occurrences, 2, `the maximum count appears ${occurrences} times in ${record}`);
     });
+  });
+
+  test(`a failed message with attempts ${attempts} is dropped if deadLetter is off`, async () => {
     await withFixture({ deadLetter: false }, failingHandler, async ({ bq }) => {
       await inject(bq, QUEUE, body);
       assert.equal((await bq.consume(UNTIL_EMPTY)).dropped, 1);
     });
-  }
+  });
+}
+
+test("a message with negative attempts runs as attempt 1, and its retry copy has attempts 1", async () => {
   await withFixture({}, failingHandler, async ({ bq, transport, calls }) => {
     await inject(bq, QUEUE, sampleBodyWith({ attempts: '"attempts":-4' }));
     await bq.consume(ONE_DELIVERY);
@@ -253,7 +306,7 @@ test("a saturated count is past the cap, a negative one is the first delivery", 
   });
 });
 
-test("a failure goes to the tail counted on, the last one to the dead-letter queue", async () => {
+test("a failed message is retried at the back of the queue, and dead-lettered after maxAttempts", async () => {
   const other = sampleBodyWith({ job: '"job":"urn:babel:shop:other"' });
   await withFixture({ deadLetter: true }, failingHandler, async ({ bq, transport, calls }) => {
     bq.handle("urn:babel:shop:other", succeedingHandler);
@@ -264,6 +317,8 @@ test("a failure goes to the tail counted on, the last one to the dead-letter que
       other,
       sampleBodyWith({ attempts: '"attempts":1' }),
     ]);
+
+    // Attempts 2 and 3 fail too.
     await bq.consume(UNTIL_EMPTY);
     assert.deepEqual(calls.map(([, attempt]) => attempt), [1, 2, 3]);
     assert.deepEqual(await queuedBodies(transport, DLQ), [
@@ -274,7 +329,7 @@ test("a failure goes to the tail counted on, the last one to the dead-letter que
   });
 });
 
-test("poison without dead-lettering: three deliveries, then dropped and reported", async () => {
+test("poison is delivered maxAttempts times and then dropped, if deadLetter is off", async () => {
   await withFixture({}, succeedingHandler, async ({ bq, seen, transport, calls }) => {
     await inject(bq, QUEUE, "not json");
     const counts = await bq.consume(UNTIL_EMPTY);

@@ -1,5 +1,10 @@
 /**
- * Runs the conformance sections of each binding but Redis on its broker. Contract: K63, P21, S33, X20.
+ * Tests the transports in `transports/` against the conformance suites, each on its own broker.
+ * Redis is covered by `conformance_test.ts`. Contract: K63, P21, S33, X20.
+ *
+ * A _binding_ is the part of the contract for one broker or integration, such as `amqp` (RabbitMQ)
+ * or `asb` (Service Bus). A _section_ is a named group of cases in a suite's `manifest.json`.
+ * `plan.ts` names the function that checks each section.
  *
  * @module
  * @level short
@@ -50,7 +55,7 @@ const servers: Servers = {
 };
 
 /** For each binding, true if its broker is missing. */
-const ABSENT = new Map([
+const IS_BROKER_ABSENT = new Map([
   ["amqp", noRabbitmq],
   ["artemis", noArtemis],
   ["asb", noServiceBus],
@@ -59,24 +64,25 @@ const ABSENT = new Map([
   ["sqs", noSqs],
 ]);
 
-test("conformance: every binding that needs another broker than Redis has it here", () => {
-  assert.deepEqual(BINDINGS.filter((binding) => !ABSENT.has(binding)), ["redis", "otel"]);
+test("conformance: this file has a broker for every binding except redis and otel", () => {
+  assert.deepEqual(BINDINGS.filter((binding) => !IS_BROKER_ABSENT.has(binding)), ["redis", "otel"]);
 });
 
-function testSuite(label: string, folder: string): void {
+function registerSuiteTests(label: string, folder: string): void {
   const suite = loadSuite(folder);
   for (const section of suite.sections) {
-    const ignore = ABSENT.get(section.scope ?? "");
+    const ignore = IS_BROKER_ABSENT.get(section.scope ?? "");
     if (ignore === undefined) continue;
-    test(`conformance, ${label}: section ${section.name} on its broker`, async () => {
+    test(`conformance, ${label}: section ${section.name} passes on its broker`, async () => {
       const result = await runSection(section, suite, { bindings: BINDINGS, plan: PLAN, servers });
       assert.deepEqual(failuresOf([result]), []);
-      // The contract allows one skip among the bindings. Contract: T4.
-      const skips = section.name === "asb" ? 1 : 0;
-      assert.equal(countOf([result], "pass") + skips, section.cases?.length);
+      // One Service Bus case may be skipped, because JavaScript cannot tell 1.0 from 1.
+      // Contract: T4.
+      const allowedSkips = section.name === "asb" ? 1 : 0;
+      assert.equal(countOf([result], "pass") + allowedSkips, section.cases?.length);
     }, { ignore, timeoutMs: 600_000 });
   }
 }
 
-testSuite("own vectors", OWN_SUITE);
-if (!absentPublicSuite()) testSuite("public suite", PUBLIC_SUITE);
+registerSuiteTests("own vectors", OWN_SUITE);
+if (!absentPublicSuite()) registerSuiteTests("public suite", PUBLIC_SUITE);

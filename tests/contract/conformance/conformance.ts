@@ -1,5 +1,6 @@
 /**
- * One run of a suite on everything that the repository carries.
+ * Loads a conformance suite, runs it for every binding that the library implements, and builds the
+ * results file. `suite.ts` defines the terms.
  *
  * @module
  */
@@ -15,13 +16,13 @@ import { runSuite, type SectionOutcome, type Servers } from "./run.ts";
 import { violations } from "./schema.ts";
 import { loadSuite, type Suite } from "./suite.ts";
 
-/** Folder of the repository. */
+/** The repository's root folder. */
 export const ROOT: string = fileURLToPath(new URL("../../..", import.meta.url));
 
-/** The project's own vectors. */
+/** The folder of the project's own suite, which has the same format as the public suite. */
 export const OWN_SUITE: string = fileURLToPath(new URL("../own_suite", import.meta.url));
 
-/** A run, whole. */
+/** The inputs and outcomes of a finished run. */
 export interface ConformanceRun {
   readonly suite: Suite;
   readonly bindings: readonly string[];
@@ -29,7 +30,7 @@ export interface ConformanceRun {
   readonly results: Results;
 }
 
-/** Runs the suite in a folder on everything the repository carries. */
+/** Runs the suite in `folder`, and asserts that the results match the suite's results schema. */
 export async function conformance(
   folder: string,
   servers: Servers = {},
@@ -37,16 +38,20 @@ export async function conformance(
   const suite = loadSuite(folder);
   const bindings = BINDINGS;
   const sections = await runSuite(suite, { bindings, plan: PLAN, servers });
-  const about: unknown = JSON.parse(readFileSync(resolve(ROOT, "package.json"), "utf8"));
-  assert.ok(isRecord(about), "package.json holds no object");
+  const packageJson: unknown = JSON.parse(readFileSync(resolve(ROOT, "package.json"), "utf8"));
+  assert.ok(isRecord(packageJson), "package.json is not a JSON object");
   const results = resultsOf({
-    sdk: string(about, "name"),
-    version: string(about, "version"),
+    sdk: string(packageJson, "name"),
+    version: string(packageJson, "version"),
     conformanceVersion: suite.version,
     generatedAt: new Date(),
     bindings,
   }, sections);
-  const wrong = violations(results, suite.resultsSchema);
-  assert.deepEqual(wrong, [], "the results file does not follow its schema");
+  const schemaViolations = violations(results, suite.resultsSchema);
+  assert.deepEqual(
+    schemaViolations,
+    [],
+    `the results file violates its schema: ${schemaViolations.join("; ")}`,
+  );
   return { suite, bindings, sections, results };
 }

@@ -1,6 +1,11 @@
 /**
- * Runs the project's own vectors always, and the public suite where it is at hand or pip can fetch it.
- * Redis is the only server here; `brokers_test.ts` adds what needs another one. Contract: C86.
+ * Tests `core/`, `runtime/` and `transports/` against two conformance suites. The project's _own
+ * vectors_ (`../own_suite`) always run. The _public suite_, which all SDKs share, runs if it is
+ * available locally or pip can fetch it. Contract: C86.
+ *
+ * A _section_ is a named group of cases, and `plan.ts` names the function that checks it. A section
+ * is _in scope_ if it belongs to `core` or to a binding that the library implements. This file
+ * starts only Redis; `brokers_test.ts` runs the cases that need another server.
  *
  * @module
  * @level quick
@@ -23,65 +28,95 @@ const noRedis = await absentRedis();
 const broker = brokerOfFile(noRedis, () => startRedis());
 const servers: Servers = noRedis ? {} : { redis: () => Promise.resolve(broker().port) };
 
-const runs = new Map<string, Promise<ConformanceRun>>();
+const runsByFolder = new Map<string, Promise<ConformanceRun>>();
 
-function runOf(folder: string): Promise<ConformanceRun> {
-  const run = runs.get(folder) ?? conformance(folder, servers);
-  runs.set(folder, run);
+function runSuiteOnce(folder: string): Promise<ConformanceRun> {
+  const run = runsByFolder.get(folder) ?? conformance(folder, servers);
+  runsByFolder.set(folder, run);
   return run;
 }
 
-/** Every section waits for the one run of its suite. */
-const WHOLE_RUN = { timeoutMs: 600_000 };
+/** The tests of a suite share one run, so any of them may have to wait for the whole suite. */
+const WHOLE_SUITE_TIMEOUT = { timeoutMs: 600_000 };
 
-function testSuite(label: string, folder: string): void {
+function registerSuiteTests(label: string, folder: string): void {
   for (const { name, cases } of loadSuite(folder).sections) {
-    test(`conformance, ${label}: section ${name}`, async () => {
-      const { sections } = await runOf(folder);
+    test(`conformance, ${label}: section ${name} has no failing case`, async () => {
+      const { sections } = await runSuiteOnce(folder);
       const section = sections.find((candidate) => candidate.name === name);
       assert.ok(section !== undefined, "the section did not run");
       assert.deepEqual(failuresOf([section]), []);
-      assert.equal(section.outcomes.length, cases?.length, "a case without a result");
+      assert.equal(
+        section.outcomes.length,
+        cases?.length,
+        `${section.outcomes.length} of ${cases?.length} cases have an outcome`,
+      );
       for (const { id, status, reason } of section.outcomes) {
-        if (status === "skip") assert.match(reason ?? "", /ADR-[0-9]{4}/, id);
+        if (status === "skip") {
+          assert.match(
+            reason ?? "",
+            /ADR-[0-9]{4}/,
+            `${id} is skipped without a decision record: ${reason}`,
+          );
+        }
       }
-    }, WHOLE_RUN);
+    }, WHOLE_SUITE_TIMEOUT);
   }
 
   test(`conformance, ${label}: the results list exactly the sections in scope`, async () => {
-    const { bindings, sections, results } = await runOf(folder);
+    const { bindings, sections, results } = await runSuiteOnce(folder);
     assert.deepEqual(results.bindings, bindings);
     for (const { name, scope } of sections) {
-      const claimed = scope === "core" || bindings.includes(scope);
-      assert.equal(Object.hasOwn(results.sections, name), claimed, name);
+      const isInScope = scope === "core" || bindings.includes(scope);
+      const isListed = Object.hasOwn(results.sections, name);
+      assert.equal(
+        isListed,
+        isInScope,
+        `${name} (scope ${scope}) is ${isListed ? "in" : "missing from"} the results`,
+      );
     }
-  }, WHOLE_RUN);
+  }, WHOLE_SUITE_TIMEOUT);
 
-  test(`conformance, ${label}: the two skips of the contract and no other (T4)`, async () => {
-    const { sections } = await runOf(folder);
-    const skipped = sections.flatMap(({ name, outcomes }) =>
-      outcomes.filter(({ status }) => status === "skip").map(({ reason }) => `${name}: ${reason}`)
-    );
-    assert.deepEqual(skipped.map((skip) => skip.slice(0, skip.indexOf(": ADR-") + 10)).sort(), [
-      "asb: ADR-0037",
-      "encode_reject: ADR-0031",
-    ]);
-  }, WHOLE_RUN);
+  test(
+    `conformance, ${label}: exactly the two cases that the contract allows are skipped (T4)`,
+    async () => {
+      const { sections } = await runSuiteOnce(folder);
+      const skipped = sections.flatMap(({ name, outcomes }) =>
+        outcomes.filter(({ status }) => status === "skip").map(({ reason }) => `${name}: ${reason}`)
+      );
+      const citations = skipped.map((skip) =>
+        skip.slice(0, skip.indexOf(": ADR-") + ": ADR-NNNN".length)
+      );
+      assert.deepEqual(citations.sort(), [
+        "asb: ADR-0037",
+        "encode_reject: ADR-0031",
+      ]);
+    },
+    WHOLE_SUITE_TIMEOUT,
+  );
 }
 
-testSuite("own vectors", OWN_SUITE);
+registerSuiteTests("own vectors", OWN_SUITE);
 
-test("the project's own vectors cover every section of scope core", () => {
+test("the project's own vectors cover every core section, with at least 4 cases each", () => {
   const own = loadSuite(OWN_SUITE).sections;
   const core = own.filter(({ scope }) => scope === "core");
-  for (const { name, cases } of core) assert.ok((cases?.length ?? 0) >= 4, name);
-  for (const { name } of own) assert.ok(Object.hasOwn(PLAN, name), name);
+  for (const { name, cases } of core) {
+    const caseCount = cases?.length ?? 0;
+    assert.ok(caseCount >= 4, `section ${name} has only ${caseCount} cases`);
+  }
+});
+
+test("every section of the project's own vectors is in the plan", () => {
+  for (const { name } of loadSuite(OWN_SUITE).sections) {
+    assert.ok(Object.hasOwn(PLAN, name), `section ${name} is not in the plan`);
+  }
 });
 
 if (!absentPublicSuite()) {
-  testSuite("public suite", PUBLIC_SUITE);
+  registerSuiteTests("public suite", PUBLIC_SUITE);
 
-  test("the suite's own example of a results file follows its schema", () => {
+  test("the public suite's example results file matches the results schemas of both suites", () => {
     const suite = loadSuite(PUBLIC_SUITE);
     const example: unknown = JSON.parse(
       text(suite.read("schema/results.example.json")),
@@ -90,15 +125,15 @@ if (!absentPublicSuite()) {
     assert.deepEqual(violations(example, loadSuite(OWN_SUITE).resultsSchema), []);
   });
 
-  test("conformance: the plan names no section that the public suite lacks", () => {
+  test("conformance: every section in the plan exists in the public suite", () => {
     const names = loadSuite(PUBLIC_SUITE).sections.map(({ name }) => name);
-    // A suite before 1.10 has this section only through an extract.
+    // Before version 1.10, this section comes only from an extract of a later suite (`loadSuite`).
     names.push("payload_schema_keywords");
     assert.deepEqual(Object.keys(PLAN).filter((name) => !names.includes(name)), []);
   });
 
-  test("the project's own vectors copy no file of the public suite", () => {
-    const digest = (folder: string, path: string): string => text(loadSuite(folder).read(path));
+  test("no file of the project's own vectors is a copy of the public suite's file at the same path", () => {
+    const readText = (folder: string, path: string): string => text(loadSuite(folder).read(path));
     const own = loadSuite(OWN_SUITE);
     const paths = new Set(
       own.sections.flatMap(({ cases = [] }) => cases.map(({ value }) => value["file"]))
@@ -106,7 +141,11 @@ if (!absentPublicSuite()) {
     );
     for (const path of paths) {
       if (!existsSync(resolve(PUBLIC_SUITE, path))) continue;
-      assert.notEqual(digest(OWN_SUITE, path), digest(PUBLIC_SUITE, path), path);
+      assert.notEqual(
+        readText(OWN_SUITE, path),
+        readText(PUBLIC_SUITE, path),
+        `${path} is identical in both suites`,
+      );
     }
   });
 }

@@ -1,6 +1,6 @@
 /**
- * Reading of JSON test data: narrowing with messages, RFC 6901 pointers and a comparison that keeps
- * JSON types apart.
+ * Helpers for reading conformance cases: accessors that assert a JSON type, RFC 6901 pointers, and
+ * a comparison that distinguishes JSON types.
  *
  * @module
  */
@@ -15,35 +15,35 @@ export function isRecord(value: unknown): value is JsonRecord {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** A member that has to be an object. */
+/** Returns a member, and asserts that it is an object. */
 export function record(owner: JsonRecord, name: string): JsonRecord {
   const value = member(owner, name);
-  assert.ok(isRecord(value), `the case's '${name}' is no object`);
+  assert.ok(isRecord(value), `the case's '${name}' is not an object`);
   return value;
 }
 
-/** A member that has to be a string. */
+/** Returns a member, and asserts that it is a string. */
 export function string(owner: JsonRecord, name: string): string {
   const value = member(owner, name);
-  assert.ok(typeof value === "string", `the case's '${name}' is no string`);
+  assert.ok(typeof value === "string", `the case's '${name}' is not a string`);
   return value;
 }
 
-/** A member that has to be a number. */
+/** Returns a member, and asserts that it is a number. */
 export function number(owner: JsonRecord, name: string): number {
   const value = member(owner, name);
-  assert.ok(typeof value === "number", `the case's '${name}' is no number`);
+  assert.ok(typeof value === "number", `the case's '${name}' is not a number`);
   return value;
 }
 
-/** A member that has to be a list; an absent one is empty. */
+/** Returns a member, and asserts that it is an array. An absent or null member is read as `[]`. */
 export function list(owner: JsonRecord, name: string): readonly unknown[] {
   const value = member(owner, name) ?? [];
-  assert.ok(Array.isArray(value), `the case's '${name}' is no list`);
+  assert.ok(Array.isArray(value), `the case's '${name}' is not an array`);
   return value;
 }
 
-/** An own member; undefined when absent, also for names that every object inherits. */
+/** Returns an own member, or undefined. Inherited members such as `toString` count as absent. */
 export function member(owner: JsonRecord, name: string): unknown {
   return Object.hasOwn(owner, name) ? owner[name] : undefined;
 }
@@ -54,15 +54,17 @@ export type Found = { readonly found: true; readonly value: unknown } | { readon
 /** Follows an RFC 6901 pointer. */
 export function follow(document: unknown, pointer: string): Found {
   if (pointer === "") return { found: true, value: document };
-  assert.ok(pointer.startsWith("/"), `'${pointer}' is no JSON pointer`);
-  let at: unknown = document;
+  assert.ok(pointer.startsWith("/"), `'${pointer}' is not a JSON pointer`);
+  let current: unknown = document;
   for (const part of pointer.slice(1).split("/")) {
     const name = part.replaceAll("~1", "/").replaceAll("~0", "~");
-    if (typeof at !== "object" || at === null || !Object.hasOwn(at, name)) return { found: false };
-    if (Array.isArray(at) && !/^(?:0|[1-9][0-9]*)$/.test(name)) return { found: false };
-    at = (at as JsonRecord)[name];
+    if (typeof current !== "object" || current === null || !Object.hasOwn(current, name)) {
+      return { found: false };
+    }
+    if (Array.isArray(current) && !/^(?:0|[1-9][0-9]*)$/.test(name)) return { found: false };
+    current = (current as JsonRecord)[name];
   }
-  return { found: true, value: at };
+  return { found: true, value: current };
 }
 
 /**
@@ -80,7 +82,7 @@ export function sameJson(left: unknown, right: unknown): boolean {
     names.every((name) => Object.hasOwn(right, name) && sameJson(left[name], right[name]));
 }
 
-/** Fails unless both values are the same JSON. */
+/** Asserts that two JSON values are equal. `what` names the value in the failure message. */
 export function assertSameJson(actual: unknown, expected: unknown, what: string): void {
   assert.ok(
     sameJson(actual, expected),
@@ -88,9 +90,9 @@ export function assertSameJson(actual: unknown, expected: unknown, what: string)
   );
 }
 
-/** Fails unless every pointer of `expected` holds its value in the document. */
+/** Asserts that the document has each value of `expected`, which maps JSON pointers to values. */
 export function assertPreserved(document: unknown, expected: unknown, what: string): void {
-  assert.ok(isRecord(expected), "the expected pointers are no object");
+  assert.ok(isRecord(expected), "the expected pointers are not an object");
   for (const [pointer, value] of Object.entries(expected)) {
     const result = follow(document, pointer);
     assert.ok(result.found, `${what}: nothing at ${pointer}`);
@@ -98,10 +100,10 @@ export function assertPreserved(document: unknown, expected: unknown, what: stri
   }
 }
 
-/** Fails when one of the pointers leads anywhere. */
+/** Asserts that the document has no value at any of the pointers. */
 export function assertAbsent(document: unknown, pointers: readonly unknown[], what: string): void {
   for (const pointer of pointers) {
-    assert.ok(typeof pointer === "string", "a pointer is no string");
-    assert.ok(!follow(document, pointer).found, `${what}: ${pointer} is there`);
+    assert.ok(typeof pointer === "string", "a pointer is not a string");
+    assert.ok(!follow(document, pointer).found, `${what}: ${pointer} should be absent`);
   }
 }

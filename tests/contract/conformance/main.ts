@@ -1,13 +1,16 @@
 /**
- * Runs a conformance suite, prints what became of every section and writes the results file.
+ * Implements `deno task conformance`: runs a conformance suite, prints the outcome of every
+ * section, and writes the results file.
  *
- * `BQ_CONFORMANCE_DIR` names the folder of the suite (default: the project's own vectors beside this
- * folder), `BQ_RESULTS` the results file (default `.out/results.json`). What needs a server is tried on
- * one that is started for it, or named by `BQ_TEST_REDIS_URL` and its like; without one those cases have no result,
- * and with `BQ_REQUIRE_REDIS` they fail.
+ * `BQ_CONFORMANCE_DIR` names the suite's folder (default `../own_suite`), and `BQ_RESULTS` names
+ * the results file (default `.out/results.json`).
  *
- * The suite knows three results, pass, fail and skip, and wants every case of every section in scope.
- * A wrong answer, an unknown section or a missing section makes the program fail.
+ * A case that needs a server starts one, or uses the server named by a variable such as
+ * `BQ_TEST_REDIS_URL`. If the server is unavailable, the case has no result, or fails if a variable
+ * such as `BQ_REQUIRE_REDIS` is set.
+ *
+ * The suite expects a result (pass, fail or skip) for every case of every section in scope. The
+ * program fails if a case fails, or if a section is unknown or missing.
  *
  * @module
  */
@@ -31,11 +34,14 @@ import {
 import { startPeer } from "../../transports/azure-service-bus/peer/mod.ts";
 
 const folder = resolve(process.env["BQ_CONFORMANCE_DIR"] || OWN_SUITE);
-const file = resolve(process.env["BQ_RESULTS"] || resolve(ROOT, ".out/results.json"));
+const resultsFile = resolve(process.env["BQ_RESULTS"] || resolve(ROOT, ".out/results.json"));
 const started: RunningBroker[] = [];
 
-/** A broker that is started once, if it can be had. */
-function once(start: () => Promise<RunningBroker>): () => Promise<RunningBroker | undefined> {
+/**
+ * Returns a function that starts the broker on its first call. The function resolves to undefined
+ * if the broker is unavailable.
+ */
+function lazyBroker(start: () => Promise<RunningBroker>): () => Promise<RunningBroker | undefined> {
   let broker: Promise<RunningBroker | undefined> | undefined;
   return () =>
     broker ??= start().then((running) => {
@@ -47,13 +53,13 @@ function once(start: () => Promise<RunningBroker>): () => Promise<RunningBroker 
     });
 }
 
-const artemis = once(() => startArtemis());
-const kafka = once(() => startKafka());
-const pulsar = once(() => startPulsar());
-const redis = once(() => startRedis());
-const rabbitmq = once(() => startRabbitmq());
-const sqs = once(() => startSqs());
-const serviceBus = once(() => startPeer());
+const artemis = lazyBroker(() => startArtemis());
+const kafka = lazyBroker(() => startKafka());
+const pulsar = lazyBroker(() => startPulsar());
+const redis = lazyBroker(() => startRedis());
+const rabbitmq = lazyBroker(() => startRabbitmq());
+const sqs = lazyBroker(() => startSqs());
+const serviceBus = lazyBroker(() => startPeer());
 const servers: Servers = {
   serviceBus: async () => (await serviceBus())?.url,
   artemis: async () => (await artemis())?.url,
@@ -66,7 +72,7 @@ const servers: Servers = {
 const { suite, bindings, sections, results } = await conformance(folder, servers);
 await Promise.all(started.map((broker) => broker.stop()));
 for (const line of reportOf(suite, sections, bindings)) console.log(line);
-mkdirSync(dirname(file), { recursive: true });
-writeFileSync(file, `${JSON.stringify(results, null, 2)}\n`);
-console.log(`results: ${file}`);
+mkdirSync(dirname(resultsFile), { recursive: true });
+writeFileSync(resultsFile, `${JSON.stringify(results, null, 2)}\n`);
+console.log(`results: ${resultsFile}`);
 process.exitCode = failuresOf(sections).length === 0 ? 0 : 1;

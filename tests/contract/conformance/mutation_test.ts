@@ -1,6 +1,9 @@
 /**
- * The checks themselves under test: a case whose expectation is altered must fail. What a check does
- * not look at would pass unnoticed.
+ * Tests the conformance checks in `checks/`, to find expectations that a check ignores.
+ *
+ * A _mutant_ is a copy of a case from `../own_suite` in which one expected value is altered. The
+ * case's check must fail on every mutant. No server is started, so a case that needs one has the
+ * status `absent`.
  *
  * @module
  * @level short
@@ -14,13 +17,13 @@ import { PLAN } from "./plan.ts";
 import { runSection } from "./run.ts";
 import { loadSuite, type SuiteCase, type SuiteSection } from "./suite.ts";
 
-/** An altered copy of a case, and where it was altered. */
+/** An altered copy of a case, with the path of the altered value. */
 interface Mutant {
-  readonly at: string;
+  readonly path: string;
   readonly value: JsonRecord;
 }
 
-/** Words that have an opposite; any other text is lengthened. */
+/** Replacements for expected keywords. Any other string is altered by appending `~`. */
 const OPPOSITES: ReadonlyMap<unknown, string> = new Map([
   ["ok", "poison"],
   ["poison", "ok"],
@@ -36,46 +39,49 @@ const OPPOSITES: ReadonlyMap<unknown, string> = new Map([
   ["unsettled", "ack"],
 ]);
 
-/** Members that state what has to come out. */
+/** Returns true if a case's member is an expected result rather than an input. */
 const isExpectation = (name: string): boolean =>
   name.startsWith("expect") || ["valid", "forbidden_key", "offending_key"].includes(name);
 
-/** Expectations that no check may read, or that hold only for a case of another kind. */
-function isIdle(section: string, at: string, value: JsonRecord): boolean {
+/** Returns true for an expectation that no check may read, or that does not apply to this case. */
+function isUnusedExpectation(section: string, path: string, value: JsonRecord): boolean {
   const expected = isRecord(value["expect"]) ? value["expect"] : {};
-  // Written for libraries without a dead-letter writer.
-  if (at.endsWith("/outcome_no_writer")) return true;
-  if (section === "poison_dlq" && at === "expect/shape") {
+  // This expectation is for libraries without a dead-letter writer.
+  if (path.endsWith("/outcome_no_writer")) return true;
+  if (section === "poison_dlq" && path === "expect/shape") {
     return expected["shape"] !== "splice_or_wrapper";
   }
   if (expected["shape"] !== "splice_or_wrapper") return false;
-  // One of the two forms applies: the wrapper only beyond the depth that can be spliced.
-  const tooDeep = JSON.stringify(value).includes("a-thousand-and-one-levels");
-  return at.startsWith("expect/splice_") ? tooDeep : at.startsWith("expect/record") && !tooDeep;
+  // The case describes two forms of dead letter, and only one applies. The body is wrapped if it
+  // is nested too deeply for `dead_letter` to be spliced in.
+  const isTooDeep = JSON.stringify(value).includes("a-thousand-and-one-levels");
+  return path.startsWith("expect/splice_")
+    ? isTooDeep
+    : path.startsWith("expect/record") && !isTooDeep;
 }
 
 function* mutants(value: JsonRecord): Generator<Mutant> {
   for (const [name, expected] of Object.entries(value)) {
     if (!isExpectation(name)) continue;
-    for (const { at, altered } of alterations(expected, name)) {
-      yield { at, value: { ...value, [name]: altered } };
+    for (const { path, altered } of alterations(expected, name)) {
+      yield { path, value: { ...value, [name]: altered } };
     }
   }
 }
 
-function* alterations(value: unknown, at: string): Generator<{ at: string; altered: unknown }> {
-  if (typeof value === "boolean") yield { at, altered: !value };
-  else if (typeof value === "number") yield { at, altered: value + 1 };
-  else if (value === null) yield { at, altered: 0 };
-  else if (typeof value === "string") yield { at, altered: OPPOSITES.get(value) ?? `${value}~` };
+function* alterations(value: unknown, path: string): Generator<{ path: string; altered: unknown }> {
+  if (typeof value === "boolean") yield { path, altered: !value };
+  else if (typeof value === "number") yield { path, altered: value + 1 };
+  else if (value === null) yield { path, altered: 0 };
+  else if (typeof value === "string") yield { path, altered: OPPOSITES.get(value) ?? `${value}~` };
   else if (Array.isArray(value)) {
-    // Of a list of pointers that must lead nowhere, one more that leads to the identity.
-    yield { at: `${at}/+`, altered: [...value, "/job"] };
+    // An array may list pointers that must be absent, so add a pointer that exists.
+    yield { path: `${path}/+`, altered: [...value, "/job"] };
   } else if (isRecord(value)) {
     for (const [name, inner] of Object.entries(value)) {
       if (name === "min") continue; // the range's lower end is 0 for every jitter
-      for (const change of alterations(inner, `${at}/${name}`)) {
-        yield { at: change.at, altered: { ...value, [name]: change.altered } };
+      for (const change of alterations(inner, `${path}/${name}`)) {
+        yield { path: change.path, altered: { ...value, [name]: change.altered } };
       }
     }
   }
@@ -83,7 +89,7 @@ function* alterations(value: unknown, at: string): Generator<{ at: string; alter
 
 const suite = loadSuite(OWN_SUITE);
 
-async function outcomeOf(section: SuiteSection, item: SuiteCase, value: JsonRecord) {
+async function runCaseWith(section: SuiteSection, item: SuiteCase, value: JsonRecord) {
   const changed = { ...section, cases: [{ ...item, value }] };
   const { outcomes } = await runSection(changed, suite, {
     bindings: [],
@@ -93,24 +99,31 @@ async function outcomeOf(section: SuiteSection, item: SuiteCase, value: JsonReco
 }
 
 for (const section of suite.sections) {
-  test(`a check of section ${section.name} notices every altered expectation`, async () => {
+  test(`the checks of section ${section.name} fail if any expected value is altered`, async () => {
     const unnoticed: string[] = [];
-    let altered = 0;
-    let reachable = false;
+    let mutantCount = 0;
+    let hasCaseWithoutServer = false;
     for (const item of section.cases ?? []) {
-      const status = await outcomeOf(section, item, item.value);
-      if (status !== "absent") reachable = true;
-      // The checks of Service Bus compare the values before they ask for the peer.
-      if (status !== (section.name === "asb" ? "absent" : "pass")) continue;
-      for (const { at, value } of mutants(item.value)) {
-        if (isIdle(section.name, at, value)) continue;
-        altered++;
-        const status = await outcomeOf(section, item, value);
-        if (status !== "fail") unnoticed.push(`${item.id}: ${at}`);
+      const originalStatus = await runCaseWith(section, item, item.value);
+      if (originalStatus !== "absent") hasCaseWithoutServer = true;
+      // The Service Bus checks compare values before they ask for a server, so their mutants fail
+      // even though the original case is `absent`.
+      if (originalStatus !== (section.name === "asb" ? "absent" : "pass")) continue;
+      for (const { path, value } of mutants(item.value)) {
+        if (isUnusedExpectation(section.name, path, value)) continue;
+        mutantCount++;
+        const status = await runCaseWith(section, item, value);
+        if (status !== "fail") unnoticed.push(`${item.id}: ${path}`);
       }
     }
     assert.deepEqual(unnoticed, []);
-    // Where every case needs a server there is nothing to alter here.
-    assert.equal(altered > 0, reachable, "nothing was altered");
+    // A section has no mutants if all of its cases need a server.
+    assert.equal(
+      mutantCount > 0,
+      hasCaseWithoutServer,
+      `${mutantCount} mutants ran, but ${
+        hasCaseWithoutServer ? "a" : "no"
+      } case runs without a server`,
+    );
   });
 }

@@ -1,5 +1,6 @@
 /**
- * The check of each section, and the bindings that the repository carries.
+ * Maps each section or block of a conformance suite to the function that checks its cases.
+ * `suite.ts` defines these terms.
  *
  * @module
  */
@@ -59,7 +60,7 @@ import { checkTraceparent } from "./checks/traceparent.ts";
 import { checkIdentityVerdict } from "./checks/validation.ts";
 import type { Plan } from "./run.ts";
 
-/** The bindings that the repository carries. */
+/** The bindings that the library implements. `amqp` is RabbitMQ, and `asb` is Service Bus. */
 export const BINDINGS: readonly string[] = [
   "redis",
   "amqp",
@@ -72,7 +73,7 @@ export const BINDINGS: readonly string[] = [
 ];
 
 /** The blocks of `redis_layout` that need a live server. */
-const REDIS_HISTORIES: readonly string[] = [
+const LIVE_REDIS_BLOCKS: readonly string[] = [
   "delayed_score",
   "migrate",
   "reserve",
@@ -90,7 +91,7 @@ const REDIS_HISTORIES: readonly string[] = [
   "legacy_dlq_gate",
 ];
 
-/** Every section of the suite. */
+/** The checks for every section, grouped by scope. */
 export const PLAN: Plan = {
   // core
   cases: { check: checkCase },
@@ -119,7 +120,7 @@ export const PLAN: Plan = {
     blocks: {
       cases: { check: checkRedisKeys },
       ...Object.fromEntries(
-        REDIS_HISTORIES.map((block) => [block, { check: checkRedisHistory }]),
+        LIVE_REDIS_BLOCKS.map((block) => [block, { check: checkRedisHistory }]),
       ),
     },
   },

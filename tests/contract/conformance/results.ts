@@ -1,5 +1,6 @@
 /**
- * The results file of a run, in the suite's own format.
+ * Builds the results file of a conformance run, in the format that the suite's
+ * `schema/results.schema.json` defines.
  *
  * @module
  */
@@ -32,8 +33,8 @@ export interface ResultsHeader {
 }
 
 /**
- * Makes the results file. Sections out of scope are absent, every case of a section in scope is
- * listed unless its server is absent.
+ * Builds the results file. It lists every case of every section in scope, except for cases whose
+ * server is absent.
  */
 export function resultsOf(header: ResultsHeader, sections: readonly SectionOutcome[]): Results {
   return {
@@ -51,9 +52,9 @@ export function resultsOf(header: ResultsHeader, sections: readonly SectionOutco
   };
 }
 
-/** A case whose server is absent gets no entry. */
+/** Returns the case's `[id, result]` entry, or no entry if its server is absent. */
 function resultOf({ id, status, reason }: CaseOutcome): readonly (readonly [string, CaseResult])[] {
   if (status === "absent") return [];
-  const why = reason === undefined || reason === "" ? {} : { reason };
-  return [[id, { status, ...why }]];
+  const reasonField = reason === undefined || reason === "" ? {} : { reason };
+  return [[id, { status, ...reasonField }]];
 }

@@ -1,47 +1,53 @@
 /**
- * Runs a suite through a plan. What is in scope counts for the results file; what belongs to a
- * binding that is not carried runs too, and is only printed.
+ * Runs the cases of a conformance suite. A _plan_ names the function that checks each section or
+ * block; `suite.ts` defines those terms.
+ *
+ * A section is _in scope_ if it belongs to `core` or to one of the run's bindings. Other sections
+ * also run if the plan has a check for them. They are reported, but omitted from the results file.
  *
  * @module
  */
 
 import type { Suite, SuiteCase, SuiteSection } from "./suite.ts";
 
-/** Checks one case: throws when it fails, {@linkcode SkippedCase} when it may be left out. */
+/** Checks one case. Throws if the case fails, or throws {@linkcode SkippedCase} to skip it. */
 export type CaseCheck = (
   item: SuiteCase,
   suite: Suite,
   servers?: Servers,
 ) => void | Promise<void>;
 
-/** Where live servers are; each is asked for when a case needs it, and undefined when there is none. */
+/**
+ * Provides the addresses of live servers. A check calls a method when its case needs that server,
+ * and gets undefined if the server is unavailable.
+ */
 export interface Servers {
-  /** URL of an Artemis. */
+  /** The Artemis broker's URL. */
   artemis?(): Promise<string | undefined>;
-  /** Port of a Kafka on 127.0.0.1. */
+  /** The Kafka broker's port on 127.0.0.1. */
   kafka?(): Promise<number | undefined>;
-  /** WebSocket URL of a Pulsar. */
+  /** The Pulsar broker's WebSocket URL. */
   pulsar?(): Promise<string | undefined>;
-  /** Port of a Redis on 127.0.0.1. */
+  /** The Redis server's port on 127.0.0.1. */
   redis?(): Promise<number | undefined>;
-  /** URL of a RabbitMQ. */
+  /** The RabbitMQ broker's URL. */
   rabbitmq?(): Promise<string | undefined>;
   /** Connection string of the Service Bus test peer. */
   serviceBus?(): Promise<string | undefined>;
-  /** URL of a stand-in of SQS. */
+  /** The SQS emulator's URL. */
   sqs?(): Promise<string | undefined>;
 }
 
 /** The plan of a section or block. */
 export type PlanEntry = { readonly check: CaseCheck };
 
-/** One entry for a whole section, or one a block; `cases` is the section's own list. */
+/** One entry for a whole section, or one per block. The block `cases` is the section's own list. */
 export type SectionPlan = PlanEntry | { readonly blocks: { readonly [block: string]: PlanEntry } };
 
-/** Which section is run by what. */
+/** The checks for each section, by section name. */
 export type Plan = { readonly [section: string]: SectionPlan };
 
-/** Thrown by a check for a case that a decision record allows to leave out. Contract: T4. */
+/** Thrown by a check to skip a case, which a decision record must allow. Contract: T4. */
 export class SkippedCase extends Error {
   /**
    * @param record The decision record, `ADR-NNNN`.
@@ -49,11 +55,14 @@ export class SkippedCase extends Error {
    */
   constructor(record: string, why: string) {
     super(`${record}: ${why}`);
-    if (!/^ADR-[0-9]{4}$/.test(record)) throw new Error(`'${record}' is no decision record`);
+    if (!/^ADR-[0-9]{4}$/.test(record)) throw new Error(`'${record}' is not a decision record`);
   }
 }
 
-/** Thrown by a check that needs a server which is not there and not required: the case gets no result. Contract: T2. */
+/**
+ * Thrown by a check whose server is unavailable and not required. The case then has no entry in the
+ * results file. Contract: T2.
+ */
 export class AbsentServer extends Error {}
 
 /** The result of one case. `absent` means that its server is missing. */
@@ -67,20 +76,20 @@ export interface CaseOutcome {
 export interface SectionOutcome {
   readonly name: string;
   readonly scope: string;
-  /** True if the results file lists it. */
+  /** True if the results file lists the section. */
   readonly inScope: boolean;
   readonly outcomes: readonly CaseOutcome[];
-  /** Why the whole run fails because of this section, beside its failing cases. */
+  /** A problem with the section itself, which fails the run even if no case fails. */
   readonly problem?: string;
 }
 
 /** The options of a run. */
 export interface RunOptions {
-  /** The bindings that are carried; `core` always is. */
+  /** The bindings that are in scope. `core` is always in scope. */
   readonly bindings: readonly string[];
-  /** Which section is run by what. */
+  /** The checks to run. */
   readonly plan: Plan;
-  /** Where live servers are. */
+  /** The live servers that the checks may use. */
   readonly servers?: Servers;
 }
 
@@ -103,31 +112,32 @@ export async function runSection(
   const { name } = section;
   const scope = section.scope ?? "unknown";
   const inScope = scope === "core" || options.bindings.includes(scope);
-  const about = { name, scope, inScope };
+  const header = { name, scope, inScope };
   if (section.scope === undefined) {
-    return { ...about, outcomes: [], problem: "the manifest gives the section no scope" };
+    return { ...header, outcomes: [], problem: "the manifest gives the section no scope" };
   }
   const plan = Object.hasOwn(options.plan, name) ? options.plan[name] : undefined;
   if (section.cases === undefined) {
     return inScope
-      ? { ...about, outcomes: [], problem: "the manifest announces the section and lacks it" }
-      : { ...about, outcomes: [] };
+      ? { ...header, outcomes: [], problem: "the manifest announces the section and lacks it" }
+      : { ...header, outcomes: [] };
   }
-  if (plan === undefined && !inScope) return { ...about, outcomes: [] };
+  if (plan === undefined && !inScope) return { ...header, outcomes: [] };
   const outcomes: CaseOutcome[] = [];
-  const seen = new Set<string>();
+  const seenIds = new Set<string>();
   const problems = new Set<string>();
   if (plan === undefined) problems.add("the runner does not know the section");
   for (const item of section.cases) {
-    if (seen.has(item.id)) problems.add(`two cases are called '${item.id}'`);
-    seen.add(item.id);
+    if (seenIds.has(item.id)) problems.add(`two cases are called '${item.id}'`);
+    seenIds.add(item.id);
     const entry = entryOf(plan, item.block);
-    if (entry === undefined && !inScope) continue; // a later block of a binding that is not carried
+    // A newer suite may add blocks. An unknown block fails only if its section is in scope.
+    if (entry === undefined && !inScope) continue;
     outcomes.push(await runCase(item, suite, entry, options.servers ?? {}));
   }
   return problems.size === 0
-    ? { ...about, outcomes }
-    : { ...about, outcomes, problem: [...problems].join("; ") };
+    ? { ...header, outcomes }
+    : { ...header, outcomes, problem: [...problems].join("; ") };
 }
 
 function entryOf(plan: SectionPlan | undefined, block: string): PlanEntry | undefined {
@@ -167,7 +177,7 @@ export function countOf(
   );
 }
 
-/** Everything that makes a run fail, one line each. */
+/** Returns one line for each section problem and each failed case. */
 export function failuresOf(sections: readonly SectionOutcome[]): readonly string[] {
   return sections.flatMap(({ name, outcomes, problem }) => [
     ...(problem === undefined ? [] : [`${name}: ${problem}`]),

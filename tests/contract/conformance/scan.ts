@@ -1,6 +1,6 @@
 /**
- * A tolerant scanner of JSON text, independent of the library's own, for what `JSON.parse` hides:
- * repeated members, the spelling of a value and the depth.
+ * Scans JSON text for details that `JSON.parse` hides: repeated members, how a value is spelled,
+ * and the nesting depth. The scanner is lenient, and shares no code with the library's scanner.
  *
  * @module
  */
@@ -9,23 +9,23 @@ import assert from "node:assert/strict";
 
 /** One member of an object, as it is spelled. */
 export interface ScannedMember {
-  /** The name, escapes resolved. */
+  /** The member's name, with escapes decoded. */
   readonly name: string;
-  /** The text of the value, without white space around it. */
+  /** The value's source text, without surrounding whitespace. */
   readonly valueText: string;
 }
 
-/** The members of the object that `source` holds, in order, repeated ones included. */
+/** Returns the members of the JSON object in `source`, in order and including repeated members. */
 export function scanMembers(source: string): readonly ScannedMember[] {
   const members: ScannedMember[] = [];
   let at = skipSpace(source, 0);
-  assert.equal(source[at], "{", "the text is no JSON object");
+  assert.equal(source[at], "{", "the text is not a JSON object");
   at = skipSpace(source, at + 1);
   while (source[at] !== "}") {
     const nameEnd = endOfString(source, at);
     const name = JSON.parse(source.slice(at, nameEnd)) as string;
     at = skipSpace(source, nameEnd);
-    assert.equal(source[at], ":", `no colon behind member '${name}'`);
+    assert.equal(source[at], ":", `no colon after member '${name}'`);
     const start = skipSpace(source, at + 1);
     const end = endOfValue(source, start);
     members.push({ name, valueText: source.slice(start, end).trimEnd() });
@@ -33,11 +33,11 @@ export function scanMembers(source: string): readonly ScannedMember[] {
     if (source[at] !== ",") break;
     at = skipSpace(source, at + 1);
   }
-  assert.equal(source[at], "}", "the JSON object does not end");
+  assert.equal(source[at], "}", "the JSON object is not closed");
   return members;
 }
 
-/** The text without the white space between its tokens. */
+/** Removes the whitespace between the tokens of JSON text. */
 export function compact(source: string): string {
   let result = "";
   for (let at = 0; at < source.length;) {
@@ -49,7 +49,7 @@ export function compact(source: string): string {
   return result;
 }
 
-/** The deepest nesting of containers in the text, the root counted as 1. */
+/** Returns the maximum nesting depth of objects and arrays. The root has depth 1. */
 export function depthOf(source: string): number {
   let depth = 0;
   let deepest = 0;
@@ -76,7 +76,7 @@ function endOfString(source: string, from: number): number {
   assert.equal(source[from], '"', `no string at offset ${from}`);
   let at = from + 1;
   while (source[at] !== '"') {
-    assert.ok(at < source.length, `the string at offset ${from} does not end`);
+    assert.ok(at < source.length, `the string at offset ${from} is not closed`);
     at += source[at] === "\\" ? 2 : 1;
   }
   return at + 1;

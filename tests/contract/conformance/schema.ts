@@ -1,6 +1,6 @@
 /**
- * A JSON Schema validator of just the words that the schema of the results file uses. A word it does
- * not know is an error, so that nothing goes unchecked in silence.
+ * A minimal JSON Schema validator for the conformance results file. It supports only the keywords
+ * that the results schema uses, and throws on any other, so that no constraint is silently ignored.
  *
  * @module
  */
@@ -8,106 +8,126 @@
 import assert from "node:assert/strict";
 import { follow, isRecord, type JsonRecord, sameJson } from "./json.ts";
 
-type Rule = (argument: unknown, value: unknown, at: Place) => readonly string[];
+type Rule = (argument: unknown, value: unknown, context: RuleContext) => readonly string[];
 
-interface Place {
+interface RuleContext {
   readonly path: string;
   readonly schema: JsonRecord;
   readonly root: JsonRecord;
 }
 
-/** Every violation, as `<path>: <what is wrong>`; empty when the value is valid. */
+/** Returns every violation as `<path>: <problem>`, or an empty array if the value is valid. */
 export function violations(
   value: unknown,
   schema: JsonRecord,
   root: JsonRecord = schema,
   path: string = "",
 ): readonly string[] {
-  const at = { path, schema, root };
-  return Object.entries(schema).flatMap(([word, argument]) => {
-    const rule = RULES.get(word);
-    assert.ok(rule !== undefined, `Cannot validate: the schema word '${word}' is unknown`);
-    return rule(argument, value, at);
+  const context = { path, schema, root };
+  return Object.entries(schema).flatMap(([keyword, argument]) => {
+    const rule = RULES.get(keyword);
+    assert.ok(rule !== undefined, `Cannot validate: the schema keyword '${keyword}' is unknown`);
+    return rule(argument, value, context);
   });
 }
 
-const nothing: Rule = () => [];
-const wrong = (at: Place, what: string): readonly string[] => [`${at.path || "/"}: ${what}`];
+const ignoreKeyword: Rule = () => [];
+const violation = (
+  context: RuleContext,
+  what: string,
+): readonly string[] => [`${context.path || "/"}: ${what}`];
 
-function child(
+function childViolations(
   value: unknown,
   schema: unknown,
-  at: Place,
+  context: RuleContext,
   name: string | number,
 ): readonly string[] {
-  assert.ok(isRecord(schema), "a schema is no object");
-  return violations(value, schema, at.root, `${at.path}/${name}`);
+  assert.ok(isRecord(schema), "a schema is not an object");
+  return violations(value, schema, context.root, `${context.path}/${name}`);
 }
 
 const RULES: ReadonlyMap<string, Rule> = new Map<string, Rule>([
-  ["$schema", nothing],
-  ["$id", nothing],
-  ["$defs", nothing],
-  ["title", nothing],
-  ["description", nothing],
-  ["format", nothing], // the schema repeats its one format, a date and time, as a pattern
-  ["then", nothing], // belongs to `if`
-  ["type", (type, value, at) => typeOf(value) === type ? [] : wrong(at, `no ${String(type)}`)],
+  ["$schema", ignoreKeyword],
+  ["$id", ignoreKeyword],
+  ["$defs", ignoreKeyword],
+  ["title", ignoreKeyword],
+  ["description", ignoreKeyword],
+  ["format", ignoreKeyword], // The schema's only format, a date and time, also has a `pattern`.
+  ["then", ignoreKeyword], // The rule for `if` applies it.
+  [
+    "type",
+    (type, value, context) =>
+      typeOf(value) === type ? [] : violation(context, `not of type ${String(type)}`),
+  ],
   [
     "enum",
-    (allowed, value, at) =>
-      (allowed as readonly unknown[]).includes(value) ? [] : wrong(at, "not one of the values"),
+    (allowed, value, context) =>
+      (allowed as readonly unknown[]).includes(value)
+        ? []
+        : violation(context, "not an allowed value"),
   ],
-  ["const", (only, value, at) => sameJson(value, only) ? [] : wrong(at, "not the value")],
+  [
+    "const",
+    (only, value, context) =>
+      sameJson(value, only) ? [] : violation(context, "not the required value"),
+  ],
   [
     "minLength",
-    (min, value, at) =>
+    (min, value, context) =>
       typeof value !== "string" || [...value].length >= (min as number)
         ? []
-        : wrong(at, "too short"),
+        : violation(context, "too short"),
   ],
   [
     "pattern",
-    (pattern, value, at) =>
+    (pattern, value, context) =>
       typeof value !== "string" || new RegExp(pattern as string, "u").test(value)
         ? []
-        : wrong(at, `does not match ${String(pattern)}`),
+        : violation(context, `does not match ${String(pattern)}`),
   ],
-  ["required", (names, value, at) =>
+  ["required", (names, value, context) =>
     (names as readonly string[])
       .filter((name) => isRecord(value) && !Object.hasOwn(value, name))
-      .flatMap((name) => wrong(at, `no member '${name}'`))],
-  ["properties", (schemas, value, at) =>
+      .flatMap((name) => violation(context, `no member '${name}'`))],
+  ["properties", (schemas, value, context) =>
     Object.entries(schemas as JsonRecord)
       .filter(([name]) => isRecord(value) && Object.hasOwn(value, name))
-      .flatMap(([name, schema]) => child((value as JsonRecord)[name], schema, at, name))],
-  ["additionalProperties", (schema, value, at) => {
-    const known = Object.keys((at.schema["properties"] ?? {}) as JsonRecord);
+      .flatMap(([name, schema]) =>
+        childViolations((value as JsonRecord)[name], schema, context, name)
+      )],
+  ["additionalProperties", (schema, value, context) => {
+    const known = Object.keys((context.schema["properties"] ?? {}) as JsonRecord);
     return Object.entries(isRecord(value) ? value : {})
       .filter(([name]) => !known.includes(name))
       .flatMap(([name, extra]) =>
-        schema === false ? wrong(at, `unknown member '${name}'`) : child(extra, schema, at, name)
+        schema === false
+          ? violation(context, `unknown member '${name}'`)
+          : childViolations(extra, schema, context, name)
       );
   }],
-  ["items", (schema, value, at) =>
+  ["items", (schema, value, context) =>
     (Array.isArray(value) ? value : [])
-      .flatMap((item, index) => child(item, schema, at, index))],
+      .flatMap((item, index) => childViolations(item, schema, context, index))],
   [
     "uniqueItems",
-    (_, value, at) =>
+    (_, value, context) =>
       Array.isArray(value) && new Set(value).size < value.length
-        ? wrong(at, "a repeated item")
+        ? violation(context, "a repeated item")
         : [],
   ],
-  ["$ref", (reference, value, at) => {
-    const target = follow(at.root, String(reference).replace(/^#/, ""));
+  ["$ref", (reference, value, context) => {
+    const target = follow(context.root, String(reference).replace(/^#/, ""));
     assert.ok(target.found && isRecord(target.value), `no schema at ${String(reference)}`);
-    return violations(value, target.value, at.root, at.path);
+    return violations(value, target.value, context.root, context.path);
   }],
-  ["if", (condition, value, at) => {
-    const then = at.schema["then"];
-    const holds = violations(value, condition as JsonRecord, at.root, at.path).length === 0;
-    return holds && isRecord(then) ? violations(value, then, at.root, at.path) : [];
+  ["if", (condition, value, context) => {
+    const then = context.schema["then"];
+    const isConditionMet =
+      violations(value, condition as JsonRecord, context.root, context.path).length === 0;
+    return isConditionMet && isRecord(then)
+      ? violations(value, then, context.root, context.path)
+      : [];
   }],
 ]);
 

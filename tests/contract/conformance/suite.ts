@@ -1,6 +1,10 @@
 /**
- * A conformance suite as data: a folder with `manifest.json`, `CONFORMANCE_VERSION`, fixtures and
+ * Loads a conformance _suite_: a folder with `manifest.json`, `CONFORMANCE_VERSION`, fixtures and
  * the schema of the results file.
+ *
+ * The manifest groups its test _cases_ into named _sections_, and a section may group them further
+ * into _blocks_. The manifest's `sections` member declares each section's _scope_, which is `core`
+ * or a _binding_: the part of the contract for one broker or integration, such as `kafka`.
  *
  * @module
  */
@@ -11,15 +15,15 @@ import { basename, dirname, resolve } from "node:path";
 import { text } from "../../fixtures/bytes.ts";
 import { isRecord, type JsonRecord, member } from "./json.ts";
 
-/** One case, with everything around it that it may refer to. */
+/** One case, with the enclosing object whose shared values it may use. */
 export interface SuiteCase {
   /** Id in the results file. */
   readonly id: string;
-  /** `cases`, or the sub-key that the case belongs to. */
+  /** The name of the case's block, or `cases` if the case is in the section's own list. */
   readonly block: string;
   /** The case itself. */
   readonly value: JsonRecord;
-  /** The object whose `cases` holds the case: the section, or the sub-key's. */
+  /** The section or block that contains the case. */
   readonly parent: JsonRecord;
 }
 
@@ -27,31 +31,31 @@ export interface SuiteCase {
 export interface SuiteSection {
   /** Name in the manifest. */
   readonly name: string;
-  /** `core` or a binding; undefined when the manifest does not say. */
+  /** `core` or a binding, or undefined if the manifest declares no scope. */
   readonly scope: string | undefined;
-  /** Its cases; undefined when the manifest announces the section and does not hold it. */
+  /** The cases, or undefined if the manifest declares the section but does not contain it. */
   readonly cases: readonly SuiteCase[] | undefined;
 }
 
 /** A suite, ready to run. */
 export interface Suite {
-  /** Where it lies; for messages. */
+  /** The suite's folder, for use in messages. */
   readonly folder: string;
   /** Version of the suite. */
   readonly version: string;
-  /** Its sections, in the manifest's order. */
+  /** The sections, in the manifest's order. */
   readonly sections: readonly SuiteSection[];
   /** Schema of the results file. */
   readonly resultsSchema: JsonRecord;
-  /** The bytes of a file that a case names. */
+  /** Reads a file that a case names, relative to the suite's folder. */
   read(path: string): Uint8Array;
 }
 
 /**
- * Reads the suite in a folder. A folder `<folder>-<version>` beside it is an extract of a later suite: its manifest
- * adds the sections that this one lacks, with the scope `core`.
+ * Loads the suite in a folder. A sibling folder named `<folder>-<version>` is an _extract_ of a
+ * later suite. Sections that only an extract has are added, with the scope `core`.
  *
- * @throws {Error} when the folder holds no suite.
+ * @throws {Error} if the folder has no `manifest.json`.
  */
 export function loadSuite(folder: string): Suite {
   if (!existsSync(resolve(folder, "manifest.json"))) {
@@ -60,13 +64,13 @@ export function loadSuite(folder: string): Suite {
   const read = (path: string): Uint8Array => new Uint8Array(readFileSync(resolve(folder, path)));
   const readJson = (path: string): JsonRecord => {
     const value: unknown = JSON.parse(text(read(path)));
-    assert.ok(isRecord(value), `${path} holds no JSON object`);
+    assert.ok(isRecord(value), `${path} is not a JSON object`);
     return value;
   };
   const sections = [...sectionsOf(readJson("manifest.json"))];
-  for (const extract of extractsOf(folder)) {
+  for (const extract of extractManifestPaths(folder)) {
     for (const [name, section] of Object.entries(readJson(extract))) {
-      if (ABOUT.has(name) || sections.some((known) => known.name === name)) continue;
+      if (METADATA_MEMBERS.has(name) || sections.some((known) => known.name === name)) continue;
       sections.push({ name, scope: "core", cases: casesOf(name, section) });
     }
   }
@@ -79,16 +83,17 @@ export function loadSuite(folder: string): Suite {
   };
 }
 
-/** Returns the paths of the manifests of the extracts beside a suite. */
-function extractsOf(folder: string): readonly string[] {
-  const [parent, prefix] = [dirname(resolve(folder)), `${basename(folder)}-`];
+/** Returns the manifest path of each extract of the suite. See {@linkcode loadSuite}. */
+function extractManifestPaths(folder: string): readonly string[] {
+  const parent = dirname(resolve(folder));
+  const prefix = `${basename(folder)}-`;
   return readdirSync(parent).sort()
     .filter((name) => name.startsWith(prefix) && /^\d+(\.\d+)+$/.test(name.slice(prefix.length)))
     .map((name) => resolve(parent, name, "manifest.json"));
 }
 
-/** Members of a manifest that are no sections. */
-const ABOUT: ReadonlySet<string> = new Set([
+/** The members of a manifest that are not sections. */
+const METADATA_MEMBERS: ReadonlySet<string> = new Set([
   "schema_version",
   "conformance_version",
   "description",
@@ -96,17 +101,17 @@ const ABOUT: ReadonlySet<string> = new Set([
   "exceptions",
 ]);
 
-/** The sections that a manifest announces or holds. */
+/** Returns every section that a manifest declares or contains. */
 export function sectionsOf(manifest: JsonRecord): readonly SuiteSection[] {
-  const announced = member(manifest, "sections");
-  assert.ok(isRecord(announced), "the manifest has no 'sections'");
+  const declarations = member(manifest, "sections");
+  assert.ok(isRecord(declarations), "the manifest has no 'sections'");
   const names = new Set([
-    ...Object.keys(manifest).filter((name) => !ABOUT.has(name)),
-    ...Object.keys(announced),
+    ...Object.keys(manifest).filter((name) => !METADATA_MEMBERS.has(name)),
+    ...Object.keys(declarations),
   ]);
   return [...names].map((name) => {
-    const about = member(announced, name);
-    const scope = isRecord(about) ? member(about, "scope") : undefined;
+    const declaration = member(declarations, name);
+    const scope = isRecord(declaration) ? member(declaration, "scope") : undefined;
     return {
       name,
       scope: typeof scope === "string" ? scope : undefined,
@@ -115,27 +120,30 @@ export function sectionsOf(manifest: JsonRecord): readonly SuiteSection[] {
   });
 }
 
-/** The cases of one section, with the ids that the results file asks for. Contract: T3. */
+/** Returns a section's cases, with the ids that the results file requires. Contract: T3. */
 export function casesOf(name: string, section: unknown): readonly SuiteCase[] {
-  if (Array.isArray(section)) return elements(section, { cases: section }, "cases", `${name}#`, "");
+  if (Array.isArray(section)) {
+    return casesOfList(section, { cases: section }, "cases", `${name}#`, "");
+  }
   assert.ok(isRecord(section), `section '${name}' is neither an object nor a list`);
   const cases: SuiteCase[] = [];
-  const named = !Array.isArray(section["cases"]);
+  const hasNoCaseList = !Array.isArray(section["cases"]);
   for (const [key, value] of Object.entries(section)) {
     if (key === "description" || key === "schema") continue;
     if (key === "cases" && Array.isArray(value)) {
-      cases.push(...elements(value, section, key, `${name}#`, ""));
+      cases.push(...casesOfList(value, section, key, `${name}#`, ""));
     } else if (isRecord(value) && Array.isArray(value["cases"])) {
-      cases.push(...elements(value["cases"], value, key, `${key}/`, `${key}/`));
+      cases.push(...casesOfList(value["cases"], value, key, `${key}/`, `${key}/`));
     } else if (isRecord(value)) {
-      const own = named ? nameOf(value) : undefined;
-      cases.push({ id: own ?? key, block: key, value, parent: section });
+      // A block without a `cases` list is itself one case.
+      const caseName = hasNoCaseList ? nameOf(value) : undefined;
+      cases.push({ id: caseName ?? key, block: key, value, parent: section });
     }
   }
   return cases;
 }
 
-function elements(
+function casesOfList(
   values: readonly unknown[],
   parent: JsonRecord,
   block: string,
@@ -143,7 +151,7 @@ function elements(
   namedPrefix: string,
 ): readonly SuiteCase[] {
   return values.map((value, index) => {
-    assert.ok(isRecord(value), `case ${index} of '${block}' is no object`);
+    assert.ok(isRecord(value), `case ${index} of '${block}' is not an object`);
     const name = nameOf(value);
     const id = name === undefined ? `${unnamedPrefix}${index}` : `${namedPrefix}${name}`;
     return { id, block, value, parent };

@@ -1,5 +1,7 @@
 /**
- * The library's ways to read and to make an envelope, each pair of which has to agree.
+ * Helpers for the conformance checks of the envelope codec (`core/codec.ts`, `core/encode.ts` and
+ * `core/reading.ts`). The library has several ways to encode and decode an envelope. These helpers
+ * run each of them, because their results must agree.
  *
  * @module
  */
@@ -21,17 +23,21 @@ export interface Decoded {
   readonly warnings: readonly EnvelopeWarning[];
 }
 
-/** The bytes of the file that a case names. */
+/** Reads the body from the case's `file`. */
 export function bodyOf(item: SuiteCase, suite: Suite): Uint8Array {
   return suite.read(string(item.value, "file"));
 }
 
-/** Decodes bytes and the same text, which have to agree, and collects the warnings. */
+/** Decodes a body as bytes and as text, and asserts that the envelopes and warnings agree. */
 export function decodeBoth(body: Uint8Array): Decoded {
   const fromBytes = decodeOnce(body);
   const fromText = decodeOnce(text(body));
   assertSameJson(fromText.envelope, fromBytes.envelope, "the envelope decoded from text");
-  assertSameJson(pointers(fromText), pointers(fromBytes), "the warnings of the same text");
+  assertSameJson(
+    pointers(fromText),
+    pointers(fromBytes),
+    "the list of warnings from decoding text",
+  );
   return fromBytes;
 }
 
@@ -42,19 +48,20 @@ function decodeOnce(body: Uint8Array | string): Decoded {
   try {
     envelope = EnvelopeCodec.decode(body, { onWarning });
   } catch (error) {
-    assert.ok(error instanceof Error && error.name === "BabelQueueError", String(error));
+    assert.ok(
+      error instanceof Error && error.name === "BabelQueueError",
+      `decode() threw ${String(error)}, not a BabelQueueError`,
+    );
   }
   return { envelope, warnings };
 }
 
-/** The pointers that the warnings name. */
+/** Returns the JSON pointer of each warning. */
 export function pointers(decoded: Decoded): readonly string[] {
   return decoded.warnings.map(({ pointer }) => pointer);
 }
 
-/**
- * Checks whether the worker finds nothing to complain about before it hands the body to a handler.
- */
+/** Returns true if the body is a valid envelope of a supported version, with no missing field. */
 export function isComplete(body: Uint8Array): boolean {
   const { status, versionSupported, missing } = readEnvelope(body).validate();
   return status === "ok" && versionSupported && missing.length === 0;
@@ -69,17 +76,17 @@ export function encodeAll(value: JsonRecord): readonly string[] {
   const data = (member(value, "data") ?? {}) as JsonObject;
   const queue = string({ queue: "default", ...value }, "queue");
   const traceId = member(value, "trace_id") as string | null | undefined;
-  const traced = traceId === undefined || traceId === null ? {} : { traceId };
+  const traceOption = traceId === undefined || traceId === null ? {} : { traceId };
   const message = {
     getBabelUrn: (): string => urn,
     toPayload: (): JsonObject => data,
     getBabelTraceId: (): string | null | undefined => traceId,
   };
-  const fast = encodeNew(urn, data, { queue, ...traced, nowMs: 1_790_000_000_000 });
+  const fastPathResult = encodeNew(urn, data, { queue, ...traceOption, nowMs: 1_790_000_000_000 });
   return [
-    EnvelopeCodec.encode(EnvelopeCodec.make(urn, data, { queue, ...traced })),
+    EnvelopeCodec.encode(EnvelopeCodec.make(urn, data, { queue, ...traceOption })),
     EnvelopeCodec.encode(EnvelopeCodec.fromMessage(message, queue)),
-    strictText(fast.body),
+    strictText(fastPathResult.body),
   ];
 }
 
@@ -87,7 +94,7 @@ export function encodeAll(value: JsonRecord): readonly string[] {
 export const UUID_V4: RegExp =
   /^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/;
 
-/** Fails unless the pointer holds the value. */
+/** Asserts that the document has the expected value at a JSON pointer. */
 export function assertAt(document: unknown, pointer: string, expected: unknown): void {
   const found = follow(document, pointer);
   assert.ok(found.found, `nothing at ${pointer}`);

@@ -1,6 +1,10 @@
 /**
- * Checks the parts that all bindings share: the blocks `attempts_reconciliation` and
- * `schema_version_gate`, and the section `retry_backoff`.
+ * Conformance checks that need no broker and that the bindings share.
+ *
+ * The `attempts_reconciliation` blocks check how a body's `attempts` is combined with the broker's
+ * delivery count (`core/attempts.ts`). The `schema_version_gate` blocks check which versions in
+ * broker metadata allow a body to be decoded (`core/version_gate.ts`). The `retry_backoff` section
+ * checks retry delays (`runtime/api/retry.ts`).
  *
  * @module
  */
@@ -20,70 +24,81 @@ import { type CaseCheck, SkippedCase } from "../run.ts";
 
 type Counting = Parameters<typeof reconcile>[1];
 
-/** A block `attempts_reconciliation`. Contract: S11, A11, P10, K12, X10. */
+/**
+ * Creates the check for a binding's `attempts_reconciliation` block. `counting` reads the broker's
+ * counts from a case. Contract: S11, A11, P10, K12, X10.
+ */
 function checkReconciliation(counting: (value: JsonRecord) => Counting): CaseCheck {
   return ({ value }) => {
     const attempts = reconcile(number(value, "body_attempts"), counting(value));
-    assert.equal(attempts, number(value, "expected_attempts"), "the reconciled attempts");
+    const expected = number(value, "expected_attempts");
+    assert.equal(attempts, expected, `the reconciled count is ${attempts}, not ${expected}`);
   };
 }
 
-/** Absent stays absent; a number stands for the decimal text that a header or attribute carries. */
-function slot(value: JsonRecord, name: string): string | undefined {
+/** Returns a member as the text of a header or attribute, or undefined if it is absent or null. */
+function headerText(value: JsonRecord, name: string): string | undefined {
   const found = member(value, name);
   return found === null || found === undefined ? undefined : String(found);
 }
 
-function count(value: JsonRecord, name: string): number | undefined {
+function optionalNumber(value: JsonRecord, name: string): number | undefined {
   const found = member(value, name);
   return typeof found === "number" ? found : undefined;
 }
 
-/** The reconciliation of each binding that counts. */
+/** Checks the attempt count, given SQS's approximate receive count. */
 export const checkSqsAttempts: CaseCheck = checkReconciliation((value) =>
-  sqsCounting(slot(value, "approximate_receive_count"))
+  sqsCounting(headerText(value, "approximate_receive_count"))
 );
-/** See {@linkcode checkSqsAttempts}. */
+/** Checks the attempt count, given Service Bus's delivery count. */
 export const checkServiceBusAttempts: CaseCheck = checkReconciliation((value) =>
-  serviceBusCounting(count(value, "delivery_count"))
+  serviceBusCounting(optionalNumber(value, "delivery_count"))
 );
-/** See {@linkcode checkSqsAttempts}. */
+/** Checks the attempt count, given Pulsar's attempts property and redelivery count. */
 export const checkPulsarAttempts: CaseCheck = checkReconciliation((value) =>
-  pulsarCounting(slot(value, "bq_attempts"), count(value, "redelivery_count"))
+  pulsarCounting(headerText(value, "bq_attempts"), optionalNumber(value, "redelivery_count"))
 );
-/** See {@linkcode checkSqsAttempts}. */
+/** Checks the attempt count, given Kafka's attempts header. */
 export const checkKafkaAttempts: CaseCheck = checkReconciliation((value) =>
-  kafkaCounting(slot(value, "header_attempts"))
+  kafkaCounting(headerText(value, "header_attempts"))
 );
-/** See {@linkcode checkSqsAttempts}. */
+/** Checks the attempt count, given Artemis's delivery count. */
 export const checkArtemisAttempts: CaseCheck = checkReconciliation((value) =>
-  artemisCounting(count(value, "delivery_count"))
+  artemisCounting(optionalNumber(value, "delivery_count"))
 );
 
-/** A block `schema_version_gate`. Contract: A12, G22, C76–C78. */
+/** Checks a case of a `schema_version_gate` block. Contract: A12, G22, C76–C78. */
 export const checkGate: CaseCheck = ({ value, parent }, suite) => {
   const body = readEnvelope(suite.read(string(parent, "fixture"))).validate();
-  assert.equal(body.status, "ok", "the body of every case has to be valid");
-  assert.ok(body.versionSupported, "the body of every case has to be valid");
+  assert.equal(body.status, "ok", `the block's fixture is not a valid envelope: ${body.cause}`);
+  assert.ok(body.versionSupported, "the block's fixture has an unsupported schema version");
   if (value["value_type"] === "float" && Number.isInteger(value["value"])) {
     throw new SkippedCase("ADR-0037", "JavaScript has one number type: 1.0 arrives as 1");
   }
   const expected = string(value, "expect");
   assert.ok(expected === "decode" || expected === "reject", `unknown expectation '${expected}'`);
-  const result = expected === "decode" ? "pass" : "gated";
-  for (const native of natives(value)) {
-    assert.equal(versionGate(native), result, `the gate on ${typeof native} ${String(native)}`);
+  const expectedVerdict = expected === "decode" ? "pass" : "gated";
+  for (const native of nativeVersions(value)) {
+    assert.equal(
+      versionGate(native),
+      expectedVerdict,
+      `the ${typeof native} version '${String(native)}' should give '${expectedVerdict}'`,
+    );
   }
 };
 
-/** The forms in which a client may hand over the value: an integer comes in either width. */
-function natives(value: JsonRecord): readonly unknown[] {
+/**
+ * Returns each form in which a broker client may deliver the case's version. An integer may arrive
+ * as a number or a bigint.
+ */
+function nativeVersions(value: JsonRecord): readonly unknown[] {
   if (value["absent"] === true) return [undefined];
   const native = member(value, "value");
   return Number.isInteger(native) ? [native, BigInt(native as number)] : [native];
 }
 
-/** Section `retry_backoff`. Contract: G46, C157–C159. */
+/** Checks a case of the `retry_backoff` section. Contract: G46, C157–C159. */
 export const checkBackoff: CaseCheck = ({ value }) => {
   const jitter = string(value, "retry_jitter");
   assert.ok(jitter === "none" || jitter === "full", `unknown jitter '${jitter}'`);
@@ -97,18 +112,24 @@ export const checkBackoff: CaseCheck = ({ value }) => {
   const expected = range === undefined
     ? { min: number(value, "expect_delay_seconds"), max: number(value, "expect_delay_seconds") }
     : record(value, "expect_delay_range_seconds");
-  assert.ok(isRecord(expected));
+  assert.ok(isRecord(expected), `the expected range is ${JSON.stringify(expected)}`);
   const min = number(expected, "min");
   const max = number(expected, "max");
   for (const random of [0, 0.25, 0.5, 0.999_999]) {
     const seconds = retryDelayMs(retry, number(value, "n"), random) / 1000;
-    const slack = 1e-12 * max; // a factor in seconds and one in milliseconds round differently
+    // Allow for rounding, because the suite computes in seconds and the library in milliseconds.
+    const slack = 1e-12 * max;
     assert.ok(
       seconds >= min - slack && seconds <= max + slack,
-      `${seconds} s, not ${min} to ${max} s`,
+      `with the random value ${random}, the delay is ${seconds} s, not ${min} to ${max} s`,
     );
   }
   if (jitter === "full" && max > 0) {
-    assert.ok(retryDelayMs(retry, number(value, "n"), 0.999_999) > max * 999, "no jitter is drawn");
+    // A random value close to 1 must give more than 99.9 % of `max`, which is in seconds.
+    const longestDelayMs = retryDelayMs(retry, number(value, "n"), 0.999_999);
+    assert.ok(
+      longestDelayMs > max * 999,
+      `full jitter reaches only ${longestDelayMs} ms of ${max} s`,
+    );
   }
 };

@@ -8,6 +8,9 @@
  * - Otherwise, unlimited repeats only after a lost connection or a frozen worker. CPU-bound
  *   handlers do not count as a freeze.
  *
+ * `docs/reference/promises.md` lists the promises. Most findings identify a message by its
+ * _serial_, `n`: its number in publish order.
+ *
  * @module
  */
 
@@ -19,11 +22,11 @@ import { countsCrashes, type SetUp } from "./setups.ts";
 import { COMPANION, killsFromOutside, STORE_KILL, type Trial } from "./trial.ts";
 
 /** What is known at the end of a trial. */
-export interface Books {
+export interface AuditInput {
   readonly plan: Pick<WorkerPlan, "trial" | "culprit">;
   readonly setUp: SetUp;
   readonly ledger: Ledger;
-  /** The bodies in the dead-letter queue, ours and the broker's. */
+  /** The bodies of the dead letters, whether a worker or the broker dead-lettered them. */
   readonly records: readonly string[];
   /** The number of messages that are still on the queue. */
   readonly left: number;
@@ -36,17 +39,17 @@ export interface Finding {
 }
 
 /** Returns the checks that have failed, in the order of the promises. The costs come last. */
-export function audit(books: Books): Finding[] {
-  const checks: ((books: Books) => Findings | Costs)[] = [
+export function audit(input: AuditInput): Finding[] {
+  const checks: ((input: AuditInput) => Findings | Costs)[] = [
     nothingLost,
-    onlyFailuresDie,
+    onlyFailuresAreDeadLettered,
     nothingTwice,
     inOrder,
-    stallsAreTold,
+    stallsAreReported,
     nothingLeaks,
     costsOf,
   ];
-  return checks.flatMap((check) => Object.entries(check(books)))
+  return checks.flatMap((check) => Object.entries(check(input)))
     .filter(([, found]) => found.length > 0)
     .map(([check, found]) => ({ check, found }));
 }
@@ -57,8 +60,11 @@ const DISCONNECTS: readonly Trial["event"][] = [
   STORE_KILL,
 ];
 
-/** Returns true when a lost connection, or a lease that ended while a worker had no CPU, excuses any repeat. */
-export function lostConnection({ plan, ledger }: Pick<Books, "plan" | "ledger">): boolean {
+/**
+ * Returns true if a connection was lost, or a lease may have expired while a worker had no CPU
+ * time. Either excuses any repeat.
+ */
+export function excusesAllRepeats({ plan, ledger }: Pick<AuditInput, "plan" | "ledger">): boolean {
   return DISCONNECTS.includes(plan.trial.event) || ledger.of("frozen").length > 0;
 }
 
@@ -68,71 +74,89 @@ function serialsOf(lines: readonly object[]): number[] {
   return lines.map((line) => (line as { n: number }).n);
 }
 
-function deadOf({ records }: Books): number[] {
+function deadLetterSerials({ records }: AuditInput): number[] {
   return records.map((record) => JSON.parse(record).data.n);
 }
 
-function nothingLost(books: Books): Findings {
-  const kept = new Set([...serialsOf(books.ledger.of("done")), ...deadOf(books)]);
-  return { lost: [...books.ledger.confirmed.values()].filter((n) => !kept.has(n)) };
+/** Promise 1: every confirmed message is handled or dead-lettered. */
+function nothingLost(input: AuditInput): Findings {
+  const kept = new Set([...serialsOf(input.ledger.of("done")), ...deadLetterSerials(input)]);
+  return { lost: [...input.ledger.confirmed.values()].filter((n) => !kept.has(n)) };
 }
 
-function onlyFailuresDie(books: Books): Findings {
-  const { plan: { trial, trial: { event, feature }, culprit }, ledger } = books;
+/** Promise 2: only a message that failed is dead-lettered. No trial may drop a message. */
+function onlyFailuresAreDeadLettered(input: AuditInput): Findings {
+  const { plan: { trial, trial: { event, feature }, culprit }, ledger } = input;
   const hasCulprit = (event === "a killer" && countsCrashes(trial)) || event === "a broken message";
   // Until the circuit has opened, an outage uses attempts.
-  const mayDie = event === "an outage" && feature === "the breaker"
+  const allowedDeadLetters = event === "an outage" && feature === "the breaker"
     ? serialsOf(ledger.of("failed"))
     : hasCulprit
     ? [culprit]
     : killsFromOutside(trial)
-    ? lookGuilty(ledger)
+    ? aloneAtTwoKills(ledger)
     : [];
-  const dead = deadOf(books);
+  const dead = deadLetterSerials(input);
   return {
-    "healthy dead letters": dead.filter((n) => !mayDie.includes(n)),
-    "without a record": hasCulprit && !dead.includes(culprit) ? [culprit] : [],
+    "healthy dead letters": dead.filter((n) => !allowedDeadLetters.includes(n)),
+    "missing from the dead-letter queue": hasCulprit && !dead.includes(culprit) ? [culprit] : [],
     "dropped": ledger.events("dropped").map(({ text }) => text),
   };
 }
 
-/** A message that was the only one running at two kills cannot be told from one that kills its worker. */
-function lookGuilty(ledger: Ledger): number[] {
+/** A message that ran alone during two kills looks the same as one that kills its worker. */
+function aloneAtTwoKills(ledger: Ledger): number[] {
   const alone = runningAtKills(ledger).filter(({ length }) => length === 1).flat();
   return alone.filter((n, at) => alone.indexOf(n) < at);
 }
 
-/** The timers of one release, which arrive twice when their worker dies during it. See docs/reference/delays.md. */
+/**
+ * Maximum number of timers that a worker releases to the broker in one batch, unless due timers
+ * have built up a backlog. If the worker dies during the release, they may arrive twice. See
+ * `docs/reference/delays.md`.
+ */
 const TIMERS_PER_RELEASE = 50;
 
-/** A kill excuses the repeat of a message that the killed worker had handled, for as many as it held. */
-function nothingTwice(books: Books): Findings {
-  if (lostConnection(books)) return {};
-  const { plan: { trial }, setUp, ledger, left } = books;
+/**
+ * Promise 3: nothing runs twice. A kill excuses repeats of messages that the killed worker had
+ * handled, up to the number of messages that it held.
+ */
+function nothingTwice(input: AuditInput): Findings {
+  if (excusesAllRepeats(input)) return {};
+  const { plan: { trial }, setUp, ledger, left } = input;
   const killed = ledger.deaths.map(({ worker }) => worker);
-  // The leases of these trials are short, so a slow broker can end one. The worker must have said so.
+  // Trials with kills have short leases, which can expire if the broker is slow. That excuses a
+  // repeat only if the worker emitted `leaseLost`.
   const lostLeases = (killed.length > 0 ? ledger.events("leaseLost") : [])
     .map(({ worker, messageId }) => `${worker} ${ledger.confirmed.get(messageId!)}`);
-  const ends = [...ledger.of("done"), ...deadOf(books).map((n) => ({ n, worker: Infinity }))]
+  const completions = [
+    ...ledger.of("done"),
+    ...deadLetterSerials(input).map((n) => ({ n, worker: Infinity })),
+  ]
     .filter(({ n, worker }) => !lostLeases.includes(`${worker} ${n}`));
-  const repeated = [...Map.groupBy(ends, ({ n }) => n).values()].flatMap((all) => all.slice(0, -1));
+  // Every completion of a message except the last was followed by a repeat.
+  const repeated = [...Map.groupBy(completions, ({ n }) => n).values()].flatMap((all) =>
+    all.slice(0, -1)
+  );
   const bySurvivors = serialsOf(repeated.filter(({ worker }) => !killed.includes(worker)));
-  // A kill between the write of a copy and the acknowledgement of its original leaves both.
+  // If a worker is killed after it publishes a copy but before it acknowledges the original, both
+  // messages remain.
   const retried = serialsOf(ledger.of("failed"));
   const hasCopies = (n: number): boolean =>
     retried.includes(n) || isDelayed(n, trial) || trial.feature === "the plugins together" ||
     (setUp.requeuesCopies === true && killed.length > 2);
-  // A message chooses its own moment to kill, so the ledger cannot wait for the commit before.
+  // When a message kills its worker, the trial cannot first wait for the background commit.
   const isBounded = !(setUp.commitsLater && trial.event === "a killer");
-  // Any worker can handle the timers of a release that a kill has cut short, also one that holds few and dies later.
+  // If a kill interrupts a release, any worker may handle those timers. That includes a worker that
+  // holds few messages and is killed later.
   const isTimer = (n: number): boolean =>
     isDelayed(n, trial) || (trial.feature === COMPANION && retried.includes(n));
   const releasedAgain = bySurvivors.filter(isTimer);
   const unexcused: number[] = [];
-  for (const number of isBounded ? killed : []) {
-    const own = serialsOf(repeated.filter(({ worker }) => worker === number))
+  for (const killedWorker of isBounded ? killed : []) {
+    const workerRepeats = serialsOf(repeated.filter(({ worker }) => worker === killedWorker))
       .sort((a, b) => Number(isTimer(a)) - Number(isTimer(b)));
-    for (const n of own.slice(ledger.heldBy(number))) {
+    for (const n of workerRepeats.slice(ledger.heldBy(killedWorker))) {
       const isExcused = isTimer(n) && releasedAgain.length < killed.length * TIMERS_PER_RELEASE &&
         releasedAgain.filter((other) => other === n).length < killed.length;
       (isExcused ? releasedAgain : unexcused).push(n);
@@ -147,23 +171,31 @@ function nothingTwice(books: Books): Findings {
 }
 
 /**
- * Where the broker keeps the order of a key, it holds through a kill. Where `perKey` keeps it, the messages that
- * a killed worker held come late, and all others must be in order.
+ * Promise 4: messages with the same key stay in order. If the broker orders keys, that holds even
+ * through a kill. If only `perKey` does, the messages that a killed worker held may run late, and
+ * all others must be in order.
  */
-function inOrder(books: Books): Findings {
-  const { plan: { trial }, setUp, ledger } = books;
-  const hasOneWorker = trial.event !== "clean restarts" && !lostConnection(books);
-  const byWorker = trial.feature === "perKey" && setUp.order === "queue" && hasOneWorker;
-  if (setUp.order !== "key" && !byWorker) return {};
-  const deaths = byWorker ? ledger.deaths : [];
-  let held = deaths.reduce((sum, { worker }) => sum + ledger.heldBy(worker), 0);
-  const unexcused = lateOnes(books).filter((late) => !isQuorumException(books, late)).filter((
-    { n, worker },
-  ) => !deaths.some((death) => death.worker < worker && n < death.published) || held-- <= 0);
+function inOrder(input: AuditInput): Findings {
+  const { plan: { trial }, setUp, ledger } = input;
+  const hasOneWorker = trial.event !== "clean restarts" && !excusesAllRepeats(input);
+  const isOrderedByWorker = trial.feature === "perKey" && setUp.order === "queue" && hasOneWorker;
+  if (setUp.order !== "key" && !isOrderedByWorker) return {};
+  const deaths = isOrderedByWorker ? ledger.deaths : [];
+  let allowance = deaths.reduce((sum, { worker }) => sum + ledger.heldBy(worker), 0);
+  const unexcused: Late[] = [];
+  for (const late of lateMessages(input)) {
+    if (isQuorumException(input, late)) continue;
+    const { n, worker } = late;
+    const mayHaveBeenHeld = deaths.some((death) => death.worker < worker && n < death.published);
+    if (!mayHaveBeenHeld || allowance <= 0) unexcused.push(late);
+    else allowance--;
+  }
   return { "out of order": unexcused.map(({ n, after }) => `${n} after ${after}`) };
 }
 
-/** A message that was handled after a later one of its key. */
+/**
+ * Message `n` was handled after message `after`, which has the same key and was published later.
+ */
 interface Late {
   readonly n: number;
   readonly after: number;
@@ -172,18 +204,25 @@ interface Late {
 }
 
 /**
- * A quorum queue puts a requeued message behind those of an earlier pause, and one that is published at a pause can
- * pass it. The promises name this exception, and the worker must have warned of it.
+ * A quorum queue puts a requeued message after the messages that an earlier pause requeued, and a
+ * message published during a pause can overtake it. This is the documented exception
+ * `rabbitmqQuorumOrder`, and the worker must have warned about it.
  */
-function isQuorumException({ plan: { trial }, ledger }: Books, { after, atMs }: Late): boolean {
+function isQuorumException(
+  { plan: { trial }, ledger }: AuditInput,
+  { after, atMs }: Late,
+): boolean {
   if (trial.setUp !== "rabbitmq quorum" || trial.event !== "pauses") return false;
   const secondPauseAtMs = ledger.events("paused")[1]?.atMs ?? Infinity;
   return (atMs >= secondPauseAtMs || after >= backlogOf(trial)) &&
     ledger.events("warning").some(({ code }) => code === "promiseLimited");
 }
 
-/** A message that has failed or was delayed arrives later, so it is left out. Of the others, the first success counts. */
-function lateOnes({ plan: { trial }, ledger }: Books): Late[] {
+/**
+ * Returns the messages whose first success was out of order. Ignores messages that failed or were
+ * delayed, because they are expected to arrive later.
+ */
+function lateMessages({ plan: { trial }, ledger }: AuditInput): Late[] {
   const seen = new Set(serialsOf(ledger.of("failed")));
   const latest = new Map<string, { n: number; worker: number; atMs: number }>();
   const late: Late[] = [];
@@ -193,17 +232,20 @@ function lateOnes({ plan: { trial }, ledger }: Books): Late[] {
     seen.add(n);
     const { tenant } = bookingOf(n, trial);
     const before = latest.get(tenant);
-    // The clock cannot tell the order of two processes within a millisecond.
-    const isKnown = before?.worker === worker || before?.atMs !== atMs;
-    if (before !== undefined && before.n > n && isKnown) {
+    // Timestamps cannot order the entries of two processes within one millisecond.
+    const isOrderKnown = before?.worker === worker || before?.atMs !== atMs;
+    if (before !== undefined && before.n > n && isOrderKnown) {
       late.push({ n, after: before.n, worker, atMs });
     } else latest.set(tenant, line);
   }
   return late;
 }
 
-/** That a stall is reported at all is what the trial waits for. */
-function stallsAreTold({ ledger }: Books): Findings {
+/**
+ * Promise 5: `health()` and the metric agree with the `stalled` event. The trial has already waited
+ * for the event itself, in `events.ts`.
+ */
+function stallsAreReported({ ledger }: AuditInput): Findings {
   const stalls = ledger.of("stall");
   return {
     "not in health()": stalls
@@ -216,7 +258,8 @@ function stallsAreTold({ ledger }: Books): Findings {
   };
 }
 
-function nothingLeaks({ plan: { trial }, ledger, records }: Books): Findings {
+/** Promise 6: no message has another's data, trace or error, and no decrypted data leaks. */
+function nothingLeaks({ plan: { trial }, ledger, records }: AuditInput): Findings {
   const mixed = ledger.of("begun").filter(({ n, secret, traceId, spanTraceId }) =>
     secret !== bookingOf(n, trial).secret || traceId !== traceIdOf(n) ||
     (spanTraceId !== undefined && spanTraceId !== traceId.replaceAll("-", ""))

@@ -1,5 +1,5 @@
 /**
- * The companion at the URL of a Redis or PostgreSQL server that may be killed.
+ * Creates a companion from the URL of a Redis or PostgreSQL server, which a test may kill.
  *
  * @module
  */

@@ -1,14 +1,21 @@
 /**
- * Counts what the event of a trial has cost the healthy messages.
+ * Counts what a trial's event cost the healthy messages, for `audit.ts`. The checks are:
+ *
+ * - `ran alone`: a worker isolated a message that was in at most one crash.
+ * - `hoarded`: a busy worker kept a message while another worker was idle.
+ * - `starved`: CPU-bound handlers kept the event loop's timers from firing.
+ * - `publisher cut off`, `worker cut off`: the client did not recover from a dropped connection.
  *
  * @module
  */
 
-import type { Books } from "./audit.ts";
+import type { AuditInput } from "./audit.ts";
 import type { Ledger } from "./ledger.ts";
 import { isRateLimit, killsFromOutside } from "./trial.ts";
 
-/** Up to this number or share of the interrupted messages may have no neighbour by chance. */
+/**
+ * This count or share of the interrupted messages, whichever is larger, may run alone by chance.
+ */
 const ALONE_BY_CHANCE = { count: 10, share: 0.1 };
 
 /** The messages or clients that each check has found. */
@@ -21,18 +28,18 @@ export type Costs = Record<
 interface Run {
   readonly n: number;
   readonly worker: number;
-  /** The size of the worker's window at its start. */
+  /** The size of the worker's window when the run started. */
   readonly window: number;
   isAlone: boolean;
   hasEnded: boolean;
 }
 
-export function costsOf(books: Books): Costs {
-  const { hoarded, cutOff } = books.ledger;
+export function costsOf(input: AuditInput): Costs {
+  const { hoarded, cutOff } = input.ledger;
   return {
-    "ran alone": ranAlone(books),
+    "ran alone": ranAlone(input),
     hoarded,
-    starved: books.ledger.of("starved").map(({ forMs }) => `for ${forMs} ms`),
+    starved: input.ledger.of("starved").map(({ forMs }) => `for ${forMs} ms`),
     "publisher cut off": cutOff.filter((client) => client === "publisher"),
     "worker cut off": cutOff.filter((client) => client === "worker"),
   };
@@ -40,17 +47,18 @@ export function costsOf(books: Books): Costs {
 
 /** Returns the messages whose handlers were running, for each kill. */
 export function runningAtKills(ledger: Ledger): number[][] {
-  const open = runsOf(ledger).filter(({ hasEnded }) => !hasEnded);
+  const unfinished = runsOf(ledger).filter(({ hasEnded }) => !hasEnded);
   return ledger.deaths.map((death) =>
-    open.filter(({ worker }) => worker === death.worker).map(({ n }) => n)
+    unfinished.filter(({ worker }) => worker === death.worker).map(({ n }) => n)
   );
 }
 
 /**
- * One crash is no evidence against a message, so it must run beside others as before. A run without a neighbour counts
- * when the worker had room for one message only, or when more of the interrupted messages ran so than chance explains.
+ * Returns the messages that were isolated without cause. One crash is no evidence against a
+ * message, so it must still run concurrently with others. A run that overlapped no other counts if
+ * the worker's window was 1, or if more interrupted messages ran alone than chance explains.
  */
-function ranAlone({ plan: { trial }, ledger }: Books): number[] {
+function ranAlone({ plan: { trial }, ledger }: AuditInput): number[] {
   if (!killsFromOutside(trial) || trial.handlers === 1 || isRateLimit(trial.feature)) return [];
   const crashesOf = (n: number): number =>
     ledger.deaths.filter(({ published }) => n < published).length;
@@ -58,19 +66,19 @@ function ranAlone({ plan: { trial }, ledger }: Books): number[] {
     isAlone && hasEnded && crashesOf(n) <= 1
   );
   const interrupted = new Set(runningAtKills(ledger).flat());
-  const again = alone.filter(({ n }) => interrupted.has(n));
+  const rerunAlone = alone.filter(({ n }) => interrupted.has(n));
   const { count, share } = ALONE_BY_CHANCE;
-  const areTooMany = again.length > Math.max(count, share * interrupted.size);
-  return alone.filter((run) => run.window === 1 || (areTooMany && again.includes(run)))
+  const areTooMany = rerunAlone.length > Math.max(count, share * interrupted.size);
+  return alone.filter((run) => run.window === 1 || (areTooMany && rerunAlone.includes(run)))
     .map(({ n }) => n);
 }
 
 function runsOf({ lines }: Ledger): Run[] {
   const runs: Run[] = [];
-  for (const [worker, own] of Map.groupBy(lines, ({ worker }) => worker)) {
+  for (const [worker, workerLines] of Map.groupBy(lines, ({ worker }) => worker)) {
     let running: Run[] = [];
     let window = Infinity;
-    for (const line of own) {
+    for (const line of workerLines) {
       if (line.is === "window") window = line.size;
       else if (line.is === "begun") {
         const run = { n: line.n, worker, window, isAlone: running.length === 0, hasEnded: false };

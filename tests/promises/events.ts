@@ -1,5 +1,9 @@
 /**
- * What happens to the workers of a trial. Each event begins while handlers wait at the gate and the worker is full.
+ * Implements the disruptive _events_ of the trials.
+ *
+ * Each event begins once a handler has reached the _gate_, where handlers wait for the command
+ * `go`. The _partner_ is the fake service that the handlers call, and a _killer_ is a message that
+ * kills its worker.
  *
  * @module
  */
@@ -12,41 +16,48 @@ import type { Trial } from "./trial.ts";
 import type { Workers } from "./workers.ts";
 
 /** A running trial, as an event sees it. */
-export interface Stage {
+export interface TrialContext {
   readonly trial: Trial;
   readonly setUp: SetUp;
   readonly culprit: number;
   readonly ledger: Ledger;
   readonly workers: Workers;
   readonly store: RunningBroker;
-  /** The workers reach the broker through it. */
+  /** The proxy between the workers and the broker. */
   readonly proxy: Proxy;
-  /** Publishes a few more messages, so that some wait whatever the worker has taken. */
+  /** Publishes a few more messages, so that some are waiting however many the worker has taken. */
   publishMore(): Promise<void>;
-  /** Connects a publisher through the proxy. Returns a function that publishes one message, the same at each call. */
+  /**
+   * Connects a publisher through the proxy. Returns a function that publishes one message, with the
+   * same payload on every call.
+   */
   connectPublisher(): Promise<() => Promise<void>>;
   restartBroker(): Promise<void>;
   /** Counts the messages on the queue. */
   size(): Promise<number>;
 }
 
+/** How many times an event repeats its pause or restart. */
 const ROUNDS = 3;
 
 /**
- * The time for which an idle worker must get nothing before the ledger counts what the busy one keeps, in
- * milliseconds. It is below the lease.
+ * How long the idle worker must get nothing before the trial counts the messages that the busy
+ * worker keeps. This is shorter than the lease.
  */
 const IDLE_TIMEOUT_MS = 25_000;
 
-/** A publisher whose connection was dropped tries again at this interval, in milliseconds. */
+/** How often a publisher retries after its connection is dropped. */
 const PUBLISH_INTERVAL_MS = 1_000;
-/** It counts as cut off after this time, which is over two timeouts of a request on each broker. */
+/** The time that the publisher has to recover. It is over two request timeouts on every broker. */
 const RECOVERY_TIMEOUT_MS = 60_000;
 
-/** Promise 5. A function of Lambda lives only during its calls, so there the trial waits for the cause alone. */
-async function stalls(stage: Stage, cause: string, reason: string): Promise<void> {
-  const { trial, ledger, publishMore } = stage;
-  // On a slow machine, the wait at the gate is a stall already.
+/**
+ * Publishes more messages, and waits until a stall is reported with `reason` (promise 5). A Lambda
+ * function lives only during its invocations, so on Lambda this waits only for the event `cause`.
+ */
+async function waitForStall(context: TrialContext, cause: string, reason: string): Promise<void> {
+  const { trial, ledger, publishMore } = context;
+  // On a slow machine, waiting at the gate is already a stall, so only the reason may change.
   const reports = (): number =>
     [...ledger.of("stall"), ...ledger.of("stallChanged")].filter((line) => line.reason === reason)
       .length;
@@ -58,35 +69,41 @@ async function stalls(stage: Stage, cause: string, reason: string): Promise<void
   );
 }
 
-function someMoreEnd({ ledger }: Stage): Promise<void> {
+function waitForProgress({ ledger }: TrialContext): Promise<void> {
   const goal = ledger.ended.size + 8;
-  return ledger.until("work goes on", () => ledger.ended.size >= goal || ledger.open.length === 0);
+  return ledger.until(
+    "more messages have ended",
+    () => ledger.ended.size >= goal || ledger.unfinished.length === 0,
+  );
 }
 
-async function go({ workers, publishMore }: Stage): Promise<void> {
-  workers.tell("go");
+async function openGateAndPublish({ workers, publishMore }: TrialContext): Promise<void> {
+  workers.broadcast("go");
   await publishMore();
 }
 
-/** Pauses until the stall is reported. The later pauses end at once, unless each one `lasts`. */
-async function pause(stage: Stage, lasts: boolean): Promise<void> {
-  const { ledger, workers } = stage;
-  workers.tell("pause", "go");
-  await stalls(stage, "paused", "manual");
+/**
+ * Pauses and resumes the queue `ROUNDS` times. The first pause lasts until the stall is reported.
+ * Later pauses are lifted immediately, unless `stallsEveryTime` is set.
+ */
+async function pauseRepeatedly(context: TrialContext, stallsEveryTime: boolean): Promise<void> {
+  const { ledger, workers } = context;
+  workers.broadcast("pause", "go");
+  await waitForStall(context, "paused", "manual");
   for (let round = 1; round < ROUNDS; round++) {
-    workers.tell("resume");
-    await someMoreEnd(stage);
+    workers.broadcast("resume");
+    await waitForProgress(context);
     const pauses = ledger.events("paused").length;
-    workers.tell("pause");
-    if (lasts) await stalls(stage, "paused", "manual");
-    await ledger.until("it pauses", () => ledger.events("paused").length > pauses);
+    workers.broadcast("pause");
+    if (stallsEveryTime) await waitForStall(context, "paused", "manual");
+    await ledger.until("the worker pauses", () => ledger.events("paused").length > pauses);
   }
-  workers.tell("resume");
+  workers.broadcast("resume");
 }
 
-/** Kills a worker whose handlers wait at the gate, and then each successor that has got so far. */
-async function kill(stage: Stage, times: number): Promise<void> {
-  const { ledger, workers, setUp, size } = stage;
+/** Kills a worker whose handlers wait at the gate, and then each replacement that gets that far. */
+async function kill(context: TrialContext, times: number): Promise<void> {
+  const { ledger, workers, setUp, size } = context;
   const victim = (): number | undefined =>
     ledger.of("full").find((line) => !ledger.deaths.some(({ worker }) => worker === line.worker))
       ?.worker;
@@ -94,42 +111,51 @@ async function kill(stage: Stage, times: number): Promise<void> {
     await ledger.until("a worker is full", () => victim() !== undefined);
     if (setUp.commitsLater) {
       const held = ledger.heldBy(victim()!);
-      await ledger.until("it has committed", async () => await size() <= ledger.open.length + held);
+      await ledger.until(
+        "the worker has committed its offsets",
+        async () => await size() <= ledger.unfinished.length + held,
+      );
     }
     await workers.kill(victim()!);
   }
-  await go(stage);
+  await openGateAndPublish(context);
 }
 
-/** Starts a second worker whose jobs are quick, and counts what the first one keeps from it. */
-async function helpBusyWorker(stage: Stage): Promise<void> {
-  const { trial, setUp, ledger, workers } = stage;
+/** Starts a second worker with quick handlers, and records what the first worker keeps from it. */
+async function measureHoarding(context: TrialContext): Promise<void> {
+  const { trial, setUp, ledger, workers } = context;
   await workers.start("go");
-  await stage.publishMore();
+  await context.publishMore();
   if (setUp.assignsKeys) {
     // The second worker joins, or begins a rebalance, while the first one is busy.
-    await ledger.until("it has connected", () => ledger.events("connected").some(isSecond));
+    await ledger.until(
+      "the second worker has connected",
+      () => ledger.events("connected").some(isFromSecondWorker),
+    );
     return;
   }
-  const beyondShare = (): number[] => {
+  const excessMessages = (): number[] => {
     const byUnit = Map.groupBy(
-      ledger.open,
+      ledger.unfinished,
       (n) => setUp.order === "key" ? bookingOf(n, trial).tenant : n,
     );
     return [...byUnit.values()].map(([n]) => n!).slice(trial.handlers + (setUp.keepsAhead ?? 0));
   };
-  const isFair = (): boolean => beyondShare().length === 0;
-  await ledger.until("the second worker works", () => isFair() || ledger.of("done").some(isSecond));
+  const isFair = (): boolean => excessMessages().length === 0;
+  await ledger.until(
+    "the second worker has handled a message",
+    () => isFair() || ledger.of("done").some(isFromSecondWorker),
+  );
   await ledger.reaches("the second worker has handled the rest", isFair, IDLE_TIMEOUT_MS);
-  ledger.hoarded.push(...beyondShare());
+  ledger.hoarded.push(...excessMessages());
 }
 
-function isSecond({ worker }: { readonly worker: number }): boolean {
+function isFromSecondWorker({ worker }: { readonly worker: number }): boolean {
   return worker === 1;
 }
 
-/** Returns true when one of the repeated calls of `publish` is confirmed. */
-async function recovers({ ledger }: Stage, publish: () => Promise<void>): Promise<boolean> {
+/** Calls `publish` repeatedly, and returns whether any call is confirmed in time. */
+async function recovers({ ledger }: TrialContext, publish: () => Promise<void>): Promise<boolean> {
   let isConfirmed = false;
   const attempt = (): void => void publish().then(() => isConfirmed = true, () => {});
   const timer = setInterval(attempt, PUBLISH_INTERVAL_MS);
@@ -140,105 +166,114 @@ async function recovers({ ledger }: Stage, publish: () => Promise<void>): Promis
   return isConfirmed;
 }
 
-export const PLAY: Readonly<Record<Trial["event"], (stage: Stage) => Promise<void>>> = {
-  // With `perKey`, each pause lasts until the worker has requeued what waits.
-  pauses: (stage) => pause(stage, stage.trial.feature === "perKey"),
-  "brief pauses": (stage) => pause(stage, false),
-  async "a 429"(stage) {
-    stage.workers.tell("partner limits", "go");
-    await stalls(stage, "paused", "retryAfter");
-    // A message without an order goes back after its third one.
-    const pauses = (): number => stage.ledger.events("paused").length;
-    const isResident = stage.trial.setUp !== "sqs lambda";
-    await stage.ledger.until(
-      "the partner has refused often",
-      () => !isResident || pauses() > ROUNDS,
+export const EVENT_RUNNERS: Readonly<
+  Record<Trial["event"], (context: TrialContext) => Promise<void>>
+> = {
+  // With `perKey`, each pause lasts until the worker has requeued the waiting messages.
+  pauses: (context) => pauseRepeatedly(context, context.trial.feature === "perKey"),
+  "brief pauses": (context) => pauseRepeatedly(context, false),
+  async "a 429"(context) {
+    context.workers.broadcast("partner limits", "go");
+    await waitForStall(context, "paused", "retryAfter");
+    // An unordered message is requeued after its third 429, so wait for more pauses than that.
+    const pauses = (): number => context.ledger.events("paused").length;
+    const isLongLived = context.trial.setUp !== "sqs lambda";
+    await context.ledger.until(
+      `429 responses have paused the queue more than ${ROUNDS} times`,
+      () => !isLongLived || pauses() > ROUNDS,
     );
-    stage.workers.tell("partner works");
+    context.workers.broadcast("partner works");
   },
-  async "clean restarts"(stage) {
-    const { workers } = stage;
+  async "clean restarts"(context) {
+    const { workers } = context;
     const stopped = workers.stopOldest();
-    workers.tell("go");
+    workers.broadcast("go");
     await stopped;
     await workers.start();
     for (let round = 1; round < ROUNDS; round++) {
       await workers.start();
-      await stage.publishMore();
-      await someMoreEnd(stage);
+      await context.publishMore();
+      await waitForProgress(context);
       await workers.stopOldest();
     }
   },
-  async "a killer"(stage) {
-    const { ledger, workers, setUp, culprit } = stage;
-    await go(stage);
-    if (!countsCrashes(stage.trial)) {
-      await ledger.until("it has killed twice", () => ledger.of("kills").length >= 2);
-      return workers.tell("the killer is mended");
+  async "a killer"(context) {
+    const { ledger, workers, setUp, culprit } = context;
+    await openGateAndPublish(context);
+    if (!countsCrashes(context.trial)) {
+      await ledger.until(
+        "the message has killed two workers",
+        () => ledger.of("kills").length >= 2,
+      );
+      return workers.broadcast("the killer is fixed");
     }
     if (!setUp.movesKiller) return;
-    await ledger.until("the others have ended", () => ledger.open.every((n) => n === culprit));
-    await ledger.until("the killer has left the queue", async () => await stage.size() === 0);
+    await ledger.until(
+      "all messages but the killer have ended",
+      () => ledger.unfinished.every((n) => n === culprit),
+    );
+    await ledger.until("the killer has left the queue", async () => await context.size() === 0);
     ledger.ended.add(culprit);
   },
-  "a broken message": go,
-  async "an outage"(stage) {
-    const hasBreaker = stage.trial.feature === "the breaker";
-    stage.workers.tell("partner fails", "go");
-    await stalls(
-      stage,
+  "a broken message": openGateAndPublish,
+  async "an outage"(context) {
+    const hasBreaker = context.trial.feature === "the breaker";
+    context.workers.broadcast("partner fails", "go");
+    await waitForStall(
+      context,
       hasBreaker ? "paused" : "dependencyFailed",
       hasBreaker ? "circuitOpen" : "dependency",
     );
-    stage.workers.tell("partner works");
+    context.workers.broadcast("partner works");
   },
-  async "a restart of the broker"(stage) {
-    stage.workers.tell("go");
-    await stage.restartBroker();
-    await stage.publishMore();
+  async "a restart of the broker"(context) {
+    context.workers.broadcast("go");
+    await context.restartBroker();
+    await context.publishMore();
   },
-  async "a kill of the store"(stage) {
-    const { trial, ledger, store } = stage;
-    await go(stage);
+  async "a kill of the store"(context) {
+    const { trial, ledger, store } = context;
+    await openGateAndPublish(context);
     await store.kill();
     await ledger.until(
-      "the worker has noticed",
+      "the worker warns of companionDown",
       () =>
         trial.setUp === "sqs lambda" ||
         ledger.events("warning").some(({ code }) => code === "companionDown"),
     );
     await store.restart();
-    await stage.publishMore();
+    await context.publishMore();
   },
-  async "a long wait"(stage) {
-    stage.workers.tell("partner limits for long", "go");
-    await stalls(stage, "paused", "retryAfter");
+  async "a long wait"(context) {
+    context.workers.broadcast("partner limits for long", "go");
+    await waitForStall(context, "paused", "retryAfter");
   },
-  "a kill": (stage) => kill(stage, 1),
-  "three kills": (stage) => kill(stage, 3),
-  async "a long job"(stage) {
-    await helpBusyWorker(stage);
-    await go(stage);
+  "a kill": (context) => kill(context, 1),
+  "three kills": (context) => kill(context, 3),
+  async "a long job"(context) {
+    await measureHoarding(context);
+    await openGateAndPublish(context);
   },
-  async "a blocked event loop"(stage) {
-    await helpBusyWorker(stage);
-    stage.workers.unblock();
-    await go(stage);
+  async "a blocked event loop"(context) {
+    await measureHoarding(context);
+    context.workers.unblock();
+    await openGateAndPublish(context);
   },
   // These handlers never await, so they pass the gate.
   "handlers that compute": ({ publishMore }) => publishMore(),
-  async "a silent drop"(stage) {
-    const { ledger, proxy } = stage;
-    const publish = await stage.connectPublisher();
+  async "a silent drop"(context) {
+    const { ledger, proxy } = context;
+    const publish = await context.connectPublisher();
     proxy.forget();
-    await go(stage);
-    const [publishes, works] = await Promise.all([
-      recovers(stage, publish),
-      ledger.reaches("the worker goes on", () => ledger.open.length === 0),
+    await openGateAndPublish(context);
+    const [publisherRecovered, workerRecovered] = await Promise.all([
+      recovers(context, publish),
+      ledger.reaches("the worker has handled every message", () => ledger.unfinished.length === 0),
     ]);
-    if (!publishes) ledger.cutOff.push("publisher");
-    if (!works) ledger.cutOff.push("worker");
-    // A cut is noticed at once, so that the other checks still see a whole trial.
-    if (!publishes || !works) proxy.cut();
+    if (!publisherRecovered) ledger.cutOff.push("publisher");
+    if (!workerRecovered) ledger.cutOff.push("worker");
+    // Clients notice a closed connection immediately. This lets the trial finish, so that the audit
+    // can run its other checks.
+    if (!publisherRecovered || !workerRecovered) proxy.cut();
   },
 };

@@ -1,6 +1,10 @@
 /**
- * Plays a trial of a fair queue. A backlog moves and runs through deploys, pauses, a worker without the option and an
- * outage of the store, where nothing may run twice. A second backlog meets kills, and each may repeat 500 messages.
+ * Runs a trial of a fair queue (`features/companion/fair/`). Workers _move_ a large tenant's
+ * backlog into the companion store, and later _release_ it to the broker. There are two phases:
+ *
+ * - The first backlog goes through deployments, a pause, a worker without `fair`, and a store
+ *   outage. No message may run twice.
+ * - During the second backlog, two workers are killed. Each kill may repeat up to 500 messages.
  *
  * @module
  */
@@ -20,10 +24,11 @@ import { Workers } from "./workers.ts";
 const WORKER = fileURLToPath(new URL("programs/fair_worker.ts", import.meta.url));
 
 const BACKLOG = 1_500;
+/** The limit that `docs/reference/fair-queues.md` documents. */
 const REPEATS_PER_KILL = 500;
 
 /** A running trial. */
-interface Stage {
+interface TrialContext {
   readonly bq: BabelQueue;
   readonly queue: string;
   readonly ledger: Ledger;
@@ -31,72 +36,81 @@ interface Stage {
   readonly store: RunningBroker;
 }
 
-/** Plays the trial on a broker, with a store of its own. It rejects when a check fails. */
-export async function playFair(
+/** Runs the trial, and rejects if a check fails. It kills `store`, which must not be shared. */
+export async function runFairTrial(
   setUp: SetUpName,
   broker: RunningBroker,
   store: RunningBroker,
 ): Promise<void> {
   const trial: Trial = { setUp, feature: COMPANION, event: "three kills", handlers: 10 };
-  const [{ url }, queue] = [broker, `fair-${crypto.randomUUID()}`];
+  const { url } = broker;
+  const queue = `fair-${crypto.randomUUID()}`;
   const place = { trial, url, queue, storeUrl: store.url };
   const ledger = new Ledger();
   const goFile = fileURLToPath(new URL(`../../.out/ledger/${queue}`, import.meta.url));
   const plan = { ...place, directUrl: url, goFile, gateAt: 0, culprit: -1 };
   const workers = new Workers(plan, ledger, WORKER);
   const { bq, close } = await jobClientOf(place);
-  const stage = { bq, queue, ledger, workers, store };
+  const context = { bq, queue, ledger, workers, store };
   try {
     await SET_UP_BY_NAME[setUp].create?.(place);
-    await withoutCrashes(stage);
-    await withKills(stage);
+    await runPhaseWithoutCrashes(context);
+    await runPhaseWithKills(context);
     await workers.stopAll();
-    audit(ledger, await countFairBacklog(bq, queue));
+    assertOutcome(ledger, await countFairBacklog(bq, queue));
   } finally {
     await workers.killAll();
     await close();
   }
 }
 
-async function withoutCrashes(stage: Stage): Promise<void> {
-  const { ledger, workers, store } = stage;
-  await publishBacklog(stage);
+async function runPhaseWithoutCrashes(context: TrialContext): Promise<void> {
+  const { ledger, workers, store } = context;
+  await publishBacklog(context);
   await workers.start();
-  await hasMoved(stage, BACKLOG / 2);
+  await waitUntilMoved(context, BACKLOG / 2);
+
+  // A deployment replaces the worker.
   await workers.start();
-  await Promise.all([workers.stopOldest(), someMoreEnd(stage)]);
+  await Promise.all([workers.stopOldest(), waitForProgress(context)]);
+
+  // A worker without `fair` joins. Both workers pause and resume.
   await workers.start("without fair");
-  workers.tell("pause");
-  await ledger.until("both pause", () => ledger.events("paused").length >= 2);
-  workers.tell("resume");
-  await someMoreEnd(stage);
+  workers.broadcast("pause");
+  await ledger.until("both workers pause", () => ledger.events("paused").length >= 2);
+  workers.broadcast("resume");
+  await waitForProgress(context);
+
+  // The store goes down, and comes back.
   await store.kill();
   await ledger.until(
-    "a worker has noticed",
+    "a worker warns of companionDown",
     () => ledger.events("warning").some(({ code }) => code === "companionDown"),
   );
   await store.restart();
-  await someMoreEnd(stage);
+  await waitForProgress(context);
+
+  // The worker without `fair` finishes the backlog alone.
   await workers.stopOldest();
-  await allEnd(stage);
+  await drainQueue(context);
 }
 
-/** The first kill comes while the backlog moves, and the second while the line is released. */
-async function withKills(stage: Stage): Promise<void> {
-  const { ledger, workers } = stage;
+/** Kills one worker while it moves the backlog, and another while it releases the backlog. */
+async function runPhaseWithKills(context: TrialContext): Promise<void> {
+  const { ledger, workers } = context;
   await workers.stopOldest();
-  workers.tell("wait");
-  await publishBacklog(stage);
+  workers.broadcast("wait");
+  await publishBacklog(context);
   await workers.start();
-  await hasMoved(stage, 1);
+  await waitUntilMoved(context, 1);
   await workers.kill(ledger.spawned - 1);
-  await hasMoved(stage, BACKLOG / 2);
-  await someMoreEnd(stage);
+  await waitUntilMoved(context, BACKLOG / 2);
+  await waitForProgress(context);
   await workers.kill(ledger.spawned - 1);
-  await allEnd(stage);
+  await drainQueue(context);
 }
 
-async function publishBacklog({ bq, ledger }: Stage): Promise<void> {
+async function publishBacklog({ bq, ledger }: TrialContext): Promise<void> {
   const serials = Array.from({ length: BACKLOG }, () => ledger.published++);
   const ids = await bq.publishMany(
     serials.map((n) => ({ message: URNS[0], data: bookingOf(n), traceId: traceIdOf(n) })),
@@ -108,37 +122,49 @@ function bookingOf(n: number): Booking {
   return { n, tenant: n % 100 === 99 ? `small-${n}` : "big", secret: `secret-${n}` };
 }
 
-function hasMoved({ bq, queue, ledger }: Stage, count: number): Promise<void> {
+function waitUntilMoved({ bq, queue, ledger }: TrialContext, count: number): Promise<void> {
   const check = (): Promise<boolean> =>
     countFairBacklog(bq, queue).then((moved) => moved >= count, () => false);
-  return ledger.until(`${count} messages are in the line`, check);
+  return ledger.until(`${count} messages have moved to the store`, check);
 }
 
-function someMoreEnd({ ledger }: Stage): Promise<void> {
+function waitForProgress({ ledger }: TrialContext): Promise<void> {
   const goal = ledger.ended.size + 20;
-  return ledger.until("work goes on", () => ledger.ended.size >= goal || ledger.open.length === 0);
+  return ledger.until(
+    "more messages have ended",
+    () => ledger.ended.size >= goal || ledger.unfinished.length === 0,
+  );
 }
 
-async function allEnd({ bq, ledger, workers }: Stage): Promise<void> {
-  workers.tell("go");
-  await ledger.until("every message has ended", () => ledger.open.length === 0);
+async function drainQueue({ bq, ledger, workers }: TrialContext): Promise<void> {
+  workers.broadcast("go");
+  await ledger.until("every message has ended", () => ledger.unfinished.length === 0);
   await ledger.until("the queue is empty", async () => {
     const size = await bq.size().catch(() => undefined);
     return size?.timers === 0 && size.ready + size.delayed + size.inFlight === 0;
   });
 }
 
-function audit(ledger: Ledger, left: number): void {
+function assertOutcome(ledger: Ledger, leftInStore: number): void {
   const repeats = [...Map.groupBy(ledger.of("done"), ({ n }) => n).values()]
     .flatMap((all) => all.slice(1).map(({ n }) => n));
+  // A worker that got no CPU time may have lost its leases, which excuses repeats.
   const wasFrozen = ledger.of("frozen").length > 0;
   assert.deepEqual({
-    left,
-    ended: [...ledger.events("deadLettered"), ...ledger.events("dropped")].map(({ text }) => text),
+    leftInStore,
+    deadOrDropped: [...ledger.events("deadLettered"), ...ledger.events("dropped")].map(({ text }) =>
+      text
+    ),
     repeatedWithoutCrash: wasFrozen ? [] : repeats.filter((n) => n < BACKLOG),
     repeatedBeyondBound: repeats.slice(ledger.deaths.length * REPEATS_PER_KILL),
     mixedUp: ledger.of("begun").filter(({ n, secret, traceId }) =>
       secret !== bookingOf(n).secret || traceId !== traceIdOf(n)
     ),
-  }, { left: 0, ended: [], repeatedWithoutCrash: [], repeatedBeyondBound: [], mixedUp: [] });
+  }, {
+    leftInStore: 0,
+    deadOrDropped: [],
+    repeatedWithoutCrash: [],
+    repeatedBeyondBound: [],
+    mixedUp: [],
+  });
 }

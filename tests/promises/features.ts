@@ -1,5 +1,5 @@
 /**
- * Sets up a client for each feature of the ledger.
+ * Configures a worker's options, handlers and plugins for each feature in `trial.ts`.
  *
  * @module
  */
@@ -13,7 +13,7 @@ import type { Redis } from "ioredis";
 import { type Booking, type Entry, leaseMsOf, URNS, type WorkerPlan } from "./plan.ts";
 import { COMPANION } from "./trial.ts";
 
-/** The application's work on some messages. It is one call to its partner, which takes all or none. */
+/** Handles a message or a batch with one call to `Partner`, which accepts all items or none. */
 export type Work = (items: readonly { data: Booking; ctx: HandlerContext }[]) => Promise<void>;
 
 const key = ({ data }: { data: Record<string, unknown> }): unknown => data.tenant;
@@ -52,11 +52,15 @@ export function optionsOf({ trial, queue }: WorkerPlan, store?: Redis): BabelQue
   }
 }
 
-export function handle(bq: BabelQueue, { trial: { feature } }: WorkerPlan, work: Work): void {
+export function registerHandlers(
+  bq: BabelQueue,
+  { trial: { feature } }: WorkerPlan,
+  work: Work,
+): void {
   const batched = {
     "batches": URNS,
     "two kinds of batches": URNS,
-    "batches beside a plain handler": [URNS[0]],
+    "batches alongside a plain handler": [URNS[0]],
     "the plugins together": [URNS[0]],
   }[feature as string] ?? [] as readonly string[];
   for (const urn of URNS) {
@@ -68,7 +72,7 @@ export function handle(bq: BabelQueue, { trial: { feature } }: WorkerPlan, work:
   }
 }
 
-/** The publisher encrypts with the same key. */
+/** Creates the plugin that encrypts `secret`. Publishers and workers use the same key. */
 export function encryption(): ReturnType<typeof gdpr> {
   const schema = {
     type: "object",
@@ -78,7 +82,7 @@ export function encryption(): ReturnType<typeof gdpr> {
   return gdpr({ schemas, cipher: new AesGcmCipher(new Uint8Array(32).fill(7)) });
 }
 
-/** Adds tracing, encryption and idempotency. Returns the function that gives the trace of the active span. */
+/** Adds tracing, encryption and idempotency. Returns a getter for the active span's trace id. */
 export async function usePlugins(
   bq: BabelQueue,
   { trial }: WorkerPlan,

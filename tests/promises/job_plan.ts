@@ -1,5 +1,8 @@
 /**
- * The jobs of a trial, as its publishers, its workers and its audit know them.
+ * Defines the jobs that the trial in `jobs.ts` shares with its publisher and worker processes.
+ *
+ * Each _round_ publishes some _single_ jobs, and one _group_: a parent job and the parts that it
+ * waits for. A job's serial, `n`, determines whether it fails.
  *
  * @module
  */
@@ -18,7 +21,7 @@ export const PARENT: string = URNS[1];
 export const PARTS = 60;
 export const SINGLES = 20;
 
-/** The data of a job. One that `hangs` runs until it is cancelled. */
+/** A job's payload. A job with `hangs` runs until it is cancelled. */
 export type Step = { n: number; hangs?: true };
 
 export type JobPlace = Pick<WorkerPlan, "trial" | "url" | "queue" | "storeUrl"> & {
@@ -52,7 +55,7 @@ export async function jobClientOf(
   };
 }
 
-export function failsForGood(n: number): boolean {
+export function failsPermanently(n: number): boolean {
   return n % 25 === 7;
 }
 
@@ -76,7 +79,9 @@ export function parentIdOf(round: number): string {
   return `parent-${round}`;
 }
 
-/** Publishes the single jobs of a round, and then its group. It may be repeated. */
+/**
+ * Publishes a round's single jobs, and then its group. The ids are fixed, so it is safe to retry.
+ */
 export async function publishRound(jobs: Jobs, round: number, deadlineMs?: number): Promise<void> {
   await Promise.all(
     singlesOf(round).map((n) => jobs.publish(STEP, { n }, { messageId: singleIdOf(n) })),

@@ -6,6 +6,8 @@
  * finished or its deadline has passed. At the end, the trial retries the failed jobs, and every job
  * outside a group must succeed. It then erases the groups.
  *
+ * The code under test is in `features/jobs/`. `job_plan.ts` defines _round_, _single_ and _group_.
+ *
  * @module
  */
 
@@ -20,7 +22,7 @@ import { childEnvironment } from "../fixtures/brokers/shell.ts";
 import { eventually, platformPath } from "../fixtures/harness.ts";
 import { withBridge } from "../transports/redis/http_bridge.ts";
 import {
-  failsForGood,
+  failsPermanently,
   jobClientOf,
   type JobPlace,
   parentIdOf,
@@ -39,87 +41,112 @@ import { PERMISSIONS, Workers } from "./workers.ts";
 const WORKER = fileURLToPath(new URL("programs/job_worker.ts", import.meta.url));
 const PUBLISHER = fileURLToPath(new URL("programs/job_publisher.ts", import.meta.url));
 
-/** The rounds whose publish is repeated, and the one that nobody completes, so that its parent waits for its deadline. */
+/** The rounds that are published again after their publisher is killed. */
 const ROUNDS = [0, 1, 2];
-const ABANDONED = 3;
+/** This round is left half published, so its parent must wait for its deadline. */
+const ABANDONED_ROUND = 3;
 const DEADLINE_MS = 3_000;
 /** The serial of the job that is cancelled while it runs. */
-const HANGING = 9_001;
-/** The id that restarts, and its serial in each round. These are slow jobs, so that a kill can meet them. */
-const UNIQUE = { messageId: "unique", restart: "finished" } as const;
-const RESTARTS = ROUNDS.map((round) => 10_000 + 10 * round);
+const HANGING_SERIAL = 9_001;
+/** The publish options of the job that is restarted in each round. */
+const RESTART_OPTIONS = { messageId: "unique", restart: "finished" } as const;
+/** The restarted job's serial in each round. Multiples of 10 are slow, so a kill can hit them. */
+const RESTART_SERIALS = ROUNDS.map((round) => 10_000 + 10 * round);
 /** These jobs fail after the last kill, so nothing excuses a repeat of their retry. */
-const LATE_FAILURES = partsOf(8).filter(failsForGood);
-const ALL_SINGLES = [...[...ROUNDS, ABANDONED].flatMap(singlesOf), ...LATE_FAILURES];
+const LATE_FAILURES = partsOf(8).filter(failsPermanently);
+const ALL_SINGLES = [...[...ROUNDS, ABANDONED_ROUND].flatMap(singlesOf), ...LATE_FAILURES];
 
-/** Plays the trial on a broker, with a store of its own. It rejects when a check fails. */
-export async function playJobs(
+/** Runs the trial, and rejects if a check fails. It restarts `store`, which must not be shared. */
+export async function runJobsTrial(
   setUp: SetUpName,
   broker: RunningBroker,
   store: RunningBroker,
   publishers: "TCP" | "HTTP" = "TCP",
 ): Promise<void> {
   const trial: Trial = { setUp, feature: COMPANION, event: "three kills", handlers: 10 };
-  const [{ url }, queue] = [broker, `jobs-${crypto.randomUUID()}`];
+  const { url } = broker;
+  const queue = `jobs-${crypto.randomUUID()}`;
   const place = { trial, url, queue, storeUrl: store.url };
   const ledger = new Ledger();
   const goFile = fileURLToPath(new URL(`../../.out/ledger/${queue}`, import.meta.url));
   const plan = { ...place, directUrl: url, goFile, gateAt: 0, culprit: -1 };
   const workers = new Workers(plan, ledger, WORKER);
   const { jobs, close } = await jobClientOf(place);
-  const stateOf = (id: string) => jobs.status(id).then((one) => one?.state, () => undefined);
-  const publishing = (work: Publishing) =>
+  const stateOf = (id: string) => jobs.status(id).then((job) => job?.state, () => undefined);
+  const withPublisher = (work: PublishStep) =>
     publishers === "HTTP" ? overHttp(place, store, work) : work(place, jobs);
   try {
     await SET_UP_BY_NAME[setUp].create?.(place);
     await Promise.all([workers.start(), workers.start()]);
     for (const round of ROUNDS) {
-      await publishing(async (place, jobs) => {
+      // A publisher is killed partway through the round, and another publishes it again.
+      await withPublisher(async (place, jobs) => {
         await publishAndDie(place, { round, afterMs: 2 * round });
         await eventually(() => publishRound(jobs, round).then(() => true), { timeoutMs: 30_000 });
       });
       const begun = () => ledger.of("begun").filter(({ n }) => partsOf(round).includes(n));
-      await ledger.until("parts run", () => begun().length >= 10);
-      const data = { n: RESTARTS[round] };
-      await publishing(async (_, jobs) => {
-        await Promise.all([1, 2, 3].map(() => jobs.publish(STEP, data, UNIQUE)));
+      await ledger.until(`10 parts of round ${round} have started`, () => begun().length >= 10);
+
+      // Three concurrent publishes restart the same id, just before the kills.
+      const data = { n: RESTART_SERIALS[round] };
+      await withPublisher(async (_, jobs) => {
+        await Promise.all([1, 2, 3].map(() => jobs.publish(STEP, data, RESTART_OPTIONS)));
       });
-      await Promise.all([workers.kill(begun().at(-1)!.worker), round > 0 && store.restart()]);
+      await Promise.all([
+        workers.kill(begun().at(-1)!.worker),
+        round > 0 ? store.restart() : undefined,
+      ]);
       await ledger.until(
-        "the restart is done",
-        async () => await stateOf(UNIQUE.messageId) === "done",
+        `the restarted job of round ${round} is done`,
+        async () => await stateOf(RESTART_OPTIONS.messageId) === "done",
       );
-      assert.deepEqual(await jobs.result(UNIQUE.messageId), data);
+      assert.deepEqual(await jobs.result(RESTART_OPTIONS.messageId), data);
     }
-    const earliestMs = Date.now() + DEADLINE_MS;
-    await publishing((place) =>
-      publishAndDie(place, { round: ABANDONED, afterMs: 0, deadlineMs: DEADLINE_MS })
+
+    // A publisher is killed, and nobody completes its round.
+    const earliestDeadlineMs = Date.now() + DEADLINE_MS;
+    await withPublisher((place) =>
+      publishAndDie(place, { round: ABANDONED_ROUND, afterMs: 0, deadlineMs: DEADLINE_MS })
     );
 
-    const hanging = await jobs.publish(STEP, { n: HANGING, hangs: true });
-    await ledger.until("a job hangs", async () => await stateOf(hanging) === "running");
-    await publishing(async (_, jobs) => assert.equal(await jobs.cancel(hanging), true));
-    await ledger.until("its handler is aborted", () => ledger.of("turnedAway").length > 0);
+    // Cancelling a running job aborts its handler.
+    const hanging = await jobs.publish(STEP, { n: HANGING_SERIAL, hangs: true });
+    await ledger.until(
+      "the hanging job is running",
+      async () => await stateOf(hanging) === "running",
+    );
+    await withPublisher(async (_, jobs) => assert.equal(await jobs.cancel(hanging), true));
+    await ledger.until(
+      "the cancelled job's handler is aborted",
+      () => ledger.of("turnedAway").length > 0,
+    );
 
+    // The kills are over. Every parent and single job must now reach a final state.
     for (const n of LATE_FAILURES) await jobs.publish(STEP, { n }, { messageId: singleIdOf(n) });
-    const rounds = [...ROUNDS, ABANDONED];
+    const rounds = [...ROUNDS, ABANDONED_ROUND];
     for (const id of [...rounds.map(parentIdOf), ...ALL_SINGLES.map(singleIdOf)]) {
       const hasEnded = async () => ["done", "failed"].includes(await stateOf(id) ?? "");
       await ledger.until(`${id} has ended`, hasEnded);
     }
     await workers.stopAll();
     assert.equal(await stateOf(hanging), "cancelled");
-    await audit(jobs, ledger, earliestMs);
-    await retryFailed(plan, jobs);
-    for (const round of ROUNDS) await erase(jobs, parentIdOf(round));
+    await assertOutcome(jobs, ledger, earliestDeadlineMs);
+    await assertFailedJobsAreRetried(plan, jobs);
+    for (const round of ROUNDS) await assertErases(jobs, parentIdOf(round));
   } finally {
     await workers.killAll();
     await close();
   }
 }
 
-/** Two operators retry at once, and a third one after them. Then a worker starts in which no job is broken. */
-async function retryFailed(plan: Omit<WorkerPlan, "commands">, jobs: Jobs): Promise<void> {
+/**
+ * Two operators retry the failed jobs concurrently, and a third does so afterwards. Then a worker
+ * in which no job is broken must finish every single job, and run each of `LATE_FAILURES` once.
+ */
+async function assertFailedJobsAreRetried(
+  plan: Omit<WorkerPlan, "commands">,
+  jobs: Jobs,
+): Promise<void> {
   const retry = async (): Promise<void> => {
     const { bq, close } = await jobClientOf(plan);
     const { error } = await planRetryJobs(bq, { queue: plan.queue, receive: true })
@@ -130,10 +157,14 @@ async function retryFailed(plan: Omit<WorkerPlan, "commands">, jobs: Jobs): Prom
   const stateOf = async (n: number) => (await jobs.status(singleIdOf(n)))?.state;
   await Promise.all([retry(), retry()]);
   await retry();
-  for (const n of LATE_FAILURES) assert.equal(await stateOf(n), "waiting");
+  for (const n of LATE_FAILURES) {
+    const state = await stateOf(n);
+    assert.equal(state, "waiting", `job ${n} is ${state} after its retry`);
+  }
 
-  const [ledger, mended] = [new Ledger(), { ...plan, isMended: true }];
-  const workers = new Workers(mended, ledger, WORKER);
+  const ledger = new Ledger();
+  const fixedPlan = { ...plan, isFixed: true };
+  const workers = new Workers(fixedPlan, ledger, WORKER);
   try {
     await workers.start();
     for (const n of ALL_SINGLES) {
@@ -147,19 +178,25 @@ async function retryFailed(plan: Omit<WorkerPlan, "commands">, jobs: Jobs): Prom
   assert.deepEqual(runs.sort(), LATE_FAILURES);
 }
 
-/** No kill may have left a record that cannot be erased. */
-async function erase(jobs: Jobs, id: string): Promise<void> {
+/** Erases a group, and asserts that no kill has left a record that cannot be erased. */
+async function assertErases(jobs: Jobs, id: string): Promise<void> {
   const isErased = await jobs.erase(id);
   const statuses = [(await jobs.status(id))!, ...await jobs.parts(id)];
-  assert.deepEqual(statuses.filter((one) => one.result ?? one.progress ?? one.error), []);
+  assert.deepEqual(statuses.filter((job) => job.result ?? job.progress ?? job.error), []);
   // The last worker may have stopped before a retried part, whose message is then still queued.
-  assert.ok(isErased || statuses.some(({ attempt }) => attempt === 0));
+  assert.ok(
+    isErased || statuses.some(({ attempt }) => attempt === 0),
+    `erase() returned ${isErased} for ${id}, although none of its jobs is waiting for a first attempt`,
+  );
 }
 
-type Publishing = (place: JobPlace, jobs: Jobs) => Promise<void>;
+type PublishStep = (place: JobPlace, jobs: Jobs) => Promise<void>;
 
-/** Each step gets a new client, as at the edge, and a new bridge, which would not survive a restart of the store. */
-function overHttp(direct: JobPlace, store: RunningBroker, work: Publishing): Promise<void> {
+/**
+ * Runs `work` with a new HTTP client, as an edge function would. The HTTP bridge to Redis is new
+ * too, because a bridge would not survive a restart of the store.
+ */
+function overHttp(direct: JobPlace, store: RunningBroker, work: PublishStep): Promise<void> {
   return withBridge(store.port, async ({ url, token }) => {
     const place = { ...direct, gateway: { url, credentials: { token } } };
     const { jobs, close } = await jobClientOf(place);
@@ -167,8 +204,8 @@ function overHttp(direct: JobPlace, store: RunningBroker, work: Publishing): Pro
   });
 }
 
-async function publishAndDie(place: JobPlace, how: object): Promise<void> {
-  const args = ["run", ...PERMISSIONS, PUBLISHER, JSON.stringify({ place, ...how })];
+async function publishAndDie(place: JobPlace, options: object): Promise<void> {
+  const args = ["run", ...PERMISSIONS, PUBLISHER, JSON.stringify({ place, ...options })];
   const child = spawn(platformPath("deno")!, args, {
     env: childEnvironment({ AWS_EC2_METADATA_DISABLED: "true" }),
     stdio: ["ignore", "ignore", "inherit"],
@@ -177,38 +214,58 @@ async function publishAndDie(place: JobPlace, how: object): Promise<void> {
   assert.equal(signal, "SIGKILL");
 }
 
-/** @param earliestMs The deadline of the abandoned round is not before this time. */
-async function audit(jobs: Jobs, ledger: Ledger, earliestMs: number): Promise<void> {
+/**
+ * Asserts the jobs' final states, when each parent started, and which handlers and hooks ran.
+ *
+ * @param earliestDeadlineMs A lower bound for the abandoned round's deadline.
+ */
+async function assertOutcome(
+  jobs: Jobs,
+  ledger: Ledger,
+  earliestDeadlineMs: number,
+): Promise<void> {
   const statuses = await Promise.all(ALL_SINGLES.map((n) => jobs.status(singleIdOf(n))));
-  assert.deepEqual(statuses.map((status) => endOf(status!)), ALL_SINGLES.map(expectedEndOf));
+  assert.deepEqual(
+    statuses.map((status) => outcomeOf(status!)),
+    ALL_SINGLES.map(expectedOutcomeOf),
+  );
 
   const runs = ledger.of("parent");
-  assert.deepEqual(new Set(runs.map(({ round }) => round)), new Set([...ROUNDS, ABANDONED]));
+  assert.deepEqual(new Set(runs.map(({ round }) => round)), new Set([...ROUNDS, ABANDONED_ROUND]));
   for (const { round, startedAtMs, parts } of runs) {
-    if (round === ABANDONED) {
-      assert.ok(startedAtMs >= earliestMs, "a parent has started before its deadline");
+    if (round === ABANDONED_ROUND) {
+      assert.ok(
+        startedAtMs >= earliestDeadlineMs,
+        `the parent started at least ${earliestDeadlineMs - startedAtMs} ms before its deadline`,
+      );
       assert.deepEqual(parts.map(({ state }) => state), partsOf(round).map(() => "waiting"));
     } else {
-      assert.deepEqual(parts.map(endOf), partsOf(round).map(expectedEndOf));
+      assert.deepEqual(parts.map(outcomeOf), partsOf(round).map(expectedOutcomeOf));
       const late = parts.filter(({ updatedAtMs }) => updatedAtMs > startedAtMs);
-      assert.deepEqual(late, [], "parts have ended after the start of their parent");
+      assert.deepEqual(
+        late,
+        [],
+        `parent ${round} started at ${startedAtMs}, with parts that ended later: ${
+          JSON.stringify(late)
+        }`,
+      );
     }
   }
 
-  const all = [...ALL_SINGLES, ...RESTARTS, ...ROUNDS.flatMap(partsOf)];
+  const all = [...ALL_SINGLES, ...RESTART_SERIALS, ...ROUNDS.flatMap(partsOf)];
   const serialsOf = (kind: "done" | "failed") => new Set(ledger.of(kind).map(({ n }) => n));
-  assert.deepEqual({ handled: serialsOf("done"), hooked: serialsOf("failed") }, {
-    handled: new Set(all.filter((n) => !failsForGood(n))),
-    hooked: new Set(all.filter(failsForGood)),
+  assert.deepEqual({ handled: serialsOf("done"), passedToOnFinalFailure: serialsOf("failed") }, {
+    handled: new Set(all.filter((n) => !failsPermanently(n))),
+    passedToOnFinalFailure: new Set(all.filter(failsPermanently)),
   });
 }
 
-function endOf({ state, result, error }: JobStatus): object {
+function outcomeOf({ state, result, error }: JobStatus): object {
   return { state, result, error: error?.message };
 }
 
-function expectedEndOf(n: number): object {
-  return failsForGood(n)
+function expectedOutcomeOf(n: number): object {
+  return failsPermanently(n)
     ? { state: "failed", result: undefined, error: `job ${n} is broken` }
     : { state: "done", result: { n }, error: undefined };
 }

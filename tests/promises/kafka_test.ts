@@ -1,5 +1,8 @@
 /**
- * The six promises on Kafka.
+ * Tests the six promises of `docs/reference/promises.md` on Kafka (`transports/kafka/`).
+ *
+ * Each _trial_ disrupts worker processes, and then audits what happened to every message.
+ * `trial.ts` explains the titles, and `audit.ts` explains the findings of a failed trial.
  *
  * @module
  * @level short
@@ -12,6 +15,7 @@ import { ledgerTests } from "./suite.ts";
 
 await ledgerTests("kafka", await absentKafka({ own: true }), async (own) => {
   if (!own) return await startKafka();
+  // Kafka clients connect to the advertised address, so the broker must advertise the proxy.
   const port = await freePort();
   const proxy = await startProxy(port);
   const broker = await startKafka({ proxied: { port, proxyPort: proxy.port } });

@@ -1,5 +1,6 @@
 /**
- * Stands in for the poller of Lambda: it receives, calls the function, and deletes what that did not report.
+ * Stands in for AWS Lambda's SQS poller. It receives a batch, invokes the function, and deletes the
+ * messages that the function did not report in `batchItemFailures`.
  *
  * @module
  */

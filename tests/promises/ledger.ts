@@ -1,5 +1,9 @@
 /**
- * The record of one trial: what was confirmed, and what its workers did with it.
+ * The _ledger_ records one trial: which publishes the broker confirmed, and what the workers did
+ * with each message. The trial waits on the ledger while it runs, and audits it afterwards.
+ *
+ * A message's _serial_ is its number in publish order. A message has _ended_ once it is handled or
+ * dead-lettered. Workers are numbered from 0, in the order in which they start.
  *
  * @module
  */
@@ -7,48 +11,52 @@
 import { systemClock } from "@bq/core/codec";
 import type { Entry } from "./plan.ts";
 
-/** A wait ends when no message ends and no worker dies within this time, in milliseconds. */
+/** A wait times out if no message ends and no worker dies for this long. */
 const PROGRESS_TIMEOUT_MS = 60_000;
-/** The intervals of a check that reads the ledger, and of one that asks the broker, in milliseconds. */
-const READ_INTERVAL_MS = 10;
-const ASK_INTERVAL_MS = 100;
+/** How often to poll a synchronous check, which reads the ledger. */
+const SYNC_POLL_MS = 10;
+/** How often to poll an asynchronous check, which queries a server. */
+const ASYNC_POLL_MS = 100;
 
 type Check = () => boolean | Promise<boolean>;
 
 /** A worker that was killed, by a message or from outside. */
 export interface Death {
   readonly worker: number;
-  /** It cannot have had a message with this serial or a later one. */
+  /** The number of messages published so far. The worker can only have held lower serials. */
   readonly published: number;
 }
 
-/** An entry with its writer and its time. */
+/** An entry, with the worker that wrote it and the time. */
 export type Line<Of = Entry> = Of & { readonly worker: number; readonly atMs: number };
 
 export class Ledger {
   /** The serial of each confirmed message, by its id. */
   readonly confirmed: Map<string, number> = new Map();
-  /** The number of serials that were given to a publish. */
+  /** The number of serials allocated so far, whether or not their publishes were confirmed. */
   published = 0;
   /** The number of worker processes that were started. */
   spawned = 0;
   readonly deaths: Death[] = [];
-  /** The messages that a busy worker kept while another one was idle; of an ordering unit, the first. */
+  /**
+   * The messages that a busy worker kept while another worker was idle. If the broker orders by
+   * key, only the first message of each key is listed.
+   */
   readonly hoarded: number[] = [];
-  /** The clients that did not work again after their connections were dropped. */
+  /** The clients that did not recover after their connections were dropped. */
   readonly cutOff: ("publisher" | "worker")[] = [];
   readonly lines: Line[] = [];
   /** The serials that were handled or reported as dead letters. */
   readonly ended: Set<number> = new Set();
   readonly #byKind: Map<Entry["is"], Line[]> = new Map();
-  #loaded = 0;
+  #loadedWorkers = 0;
   #failure: string | undefined;
 
-  enter(line: Line): void {
+  append(line: Line): void {
     this.lines.push(line);
     if (!this.#byKind.has(line.is)) this.#byKind.set(line.is, []);
     this.#byKind.get(line.is)!.push(line);
-    if (line.is === "event" && line.type === "loaded") this.#loaded++;
+    if (line.is === "event" && line.type === "loaded") this.#loadedWorkers++;
     if (line.is === "done") this.ended.add(line.n);
     if (line.is === "event" && line.type === "deadLettered") {
       this.ended.add(this.confirmed.get(line.messageId!) ?? -1);
@@ -59,7 +67,7 @@ export class Ledger {
     return (this.#byKind.get(kind) ?? []) as Line<Entry & { is: Kind }>[];
   }
 
-  /** Returns the most messages that a worker has had at a time. */
+  /** Returns the peak number of messages that a worker has held or requested at a time. */
   heldBy(number: number): number {
     return this.of("holds").findLast(({ worker }) => worker === number)?.count ?? 0;
   }
@@ -69,44 +77,53 @@ export class Ledger {
   }
 
   /** The confirmed serials that have not ended. */
-  get open(): number[] {
+  get unfinished(): number[] {
     return [...this.confirmed.values()].filter((n) => !this.ended.has(n));
   }
 
-  /** Ends every wait with an error. */
+  /** Makes every current and future wait reject, unless its check passes. */
   giveUp(why: string): void {
     this.#failure ??= why;
   }
 
-  /** Waits for something, for as long as messages keep ending. A crash is a step too; the supervisor bounds them. */
+  /**
+   * Waits until `check` passes, and rejects if progress stops first. Progress means that a message
+   * ends or a worker dies. `Workers` limits the number of deaths.
+   */
   async until(what: string, check: Check): Promise<void> {
     if (await this.reaches(what, check)) return;
-    this.giveUp(`still open: ${this.open}`);
-    throw this.#errorAt(what);
+    this.giveUp(`progress has stopped; unfinished messages: ${this.unfinished}`);
+    throw this.#waitError(what);
   }
 
-  /** Waits as `until` does, but returns false when the progress ends, so that the audit can count what is left. */
+  /**
+   * Like `until`, but returns false if progress stops, so that the audit can count what is left.
+   */
   async reaches(
     what: string,
     check: Check,
     timeoutMs: number = PROGRESS_TIMEOUT_MS,
   ): Promise<boolean> {
-    const stepsNow = (): number => this.ended.size + this.deaths.length;
-    let [steps, sinceMs] = [stepsNow(), Date.now()];
+    const progress = (): number => this.ended.size + this.deaths.length;
+    let lastProgress = progress();
+    let sinceMs = Date.now();
     for (;;) {
       const answer = check();
       if (await answer) return true;
-      if (this.#failure) throw this.#errorAt(what);
-      // The time that a busy machine takes to load a program says nothing about the worker.
-      const isLoading = this.#loaded < this.spawned;
-      if (isLoading || stepsNow() > steps) [steps, sinceMs] = [stepsNow(), Date.now()];
+      if (this.#failure) throw this.#waitError(what);
+      // A busy machine can be slow to load a worker's program, so that time does not count.
+      const isLoading = this.#loadedWorkers < this.spawned;
+      if (isLoading || progress() > lastProgress) {
+        lastProgress = progress();
+        sinceMs = Date.now();
+      }
       if (Date.now() - sinceMs > timeoutMs) return false;
-      await systemClock.sleep(answer === false ? READ_INTERVAL_MS : ASK_INTERVAL_MS);
+      await systemClock.sleep(answer === false ? SYNC_POLL_MS : ASYNC_POLL_MS);
     }
   }
 
-  #errorAt(what: string): Error {
-    return new Error(`Cannot see that ${what}: ${this.#failure}\n${this.#summary}`);
+  #waitError(what: string): Error {
+    return new Error(`Gave up waiting until ${what}: ${this.#failure}\n${this.#summary}`);
   }
 
   /** The number of events of each type, with the text of the last one. */

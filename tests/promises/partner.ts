@@ -1,5 +1,7 @@
 /**
- * The service that the handlers of a worker call. The ledger's commands make it wait, limit or fail.
+ * The _partner_ is the fake service that a worker's handlers call. The trial's commands make it
+ * wait, rate-limit or fail. From message `gateAt` on, calls wait at the _gate_ for the command
+ * `go`.
  *
  * @module
  */
@@ -13,13 +15,16 @@ import { type Command, type Entry, SHORT_LEASE_MS, type WorkerPlan } from "./pla
 import { COMPANION, killsFromOutside } from "./trial.ts";
 
 const RETRY_AFTER_MS = 1_500;
-/** After a kill a job takes this long, so that jobs overlap unless the worker keeps them apart, in milliseconds. */
+/**
+ * A call's duration after the gate, if the trial kills workers from outside. It makes calls overlap
+ * unless the worker isolates them.
+ */
 const OVERLAP_MS = 30;
-/** Before the gate, every hundredth job blocks the event loop for this time, in milliseconds. */
-const COMPUTE_MS = 1_500;
-/** A handler that computes takes this long, so that 200 in a row outlast two short leases, in milliseconds. */
+/** With "a blocked event loop", every hundredth message before the gate blocks for this long. */
+const EARLY_BLOCK_MS = 1_500;
+/** The duration of a CPU-bound handler. 200 in a row take 10 s, which outlasts two short leases. */
 const BUSY_MS = 50;
-/** A worker that has lost its ledger stops blocking after this time, in milliseconds. */
+/** A worker stops blocking after this time, in case the test process has died. */
 const MAX_BLOCK_MS = 300_000;
 
 function block(ms: number): void {
@@ -27,17 +32,17 @@ function block(ms: number): void {
 }
 
 export class Partner {
-  /** Gives the trace of the active span, where tracing is on. */
+  /** Returns the active span's trace id, if tracing is on. */
   spanTraceId: () => string | undefined = () => undefined;
-  /** The time that handlers which compute were meant to take so far. A slow machine does not raise it. */
+  /** The total nominal duration of CPU-bound handlers so far. A slow machine does not raise it. */
   busyMs: number = 0;
   readonly #plan: WorkerPlan;
   readonly #write: (entry: Entry) => void;
   readonly #gate = Promise.withResolvers<void>();
   #state: Command = "partner works";
   #limitedUntilMs = 0;
-  #isMended = false;
-  #isOpen = false;
+  #isKillerFixed = false;
+  #isGateOpen = false;
 
   constructor(plan: WorkerPlan, write: (entry: Entry) => void) {
     this.#plan = plan;
@@ -46,9 +51,9 @@ export class Partner {
 
   obey(command: Command): void {
     if (command === "go") {
-      this.#isOpen = true;
+      this.#isGateOpen = true;
       this.#gate.resolve();
-    } else if (command === "the killer is mended") this.#isMended = true;
+    } else if (command === "the killer is fixed") this.#isKillerFixed = true;
     else if (command === "partner limits for long") {
       this.#limitedUntilMs = Date.now() + 2.25 * SHORT_LEASE_MS;
     } else if (command.startsWith("partner")) this.#state = command;
@@ -62,21 +67,21 @@ export class Partner {
     for (const { data: { n, secret }, ctx: { traceId } } of items) {
       write({ is: "begun", n, secret, traceId, ...(spanTraceId && { spanTraceId }) });
     }
-    const late = serials.find((n) => n >= gateAt);
-    const blocks = trial.event === "a blocked event loop" && !this.#isOpen;
-    if (late !== undefined && trial.event === "handlers that compute") {
-      write({ is: "atGate", n: late });
+    const gatedSerial = serials.find((n) => n >= gateAt);
+    const blocks = trial.event === "a blocked event loop" && !this.#isGateOpen;
+    if (gatedSerial !== undefined && trial.event === "handlers that compute") {
+      write({ is: "atGate", n: gatedSerial });
       block(BUSY_MS);
       this.busyMs += BUSY_MS;
-    } else if (late !== undefined) {
-      write({ is: "atGate", n: late });
+    } else if (gatedSerial !== undefined) {
+      write({ is: "atGate", n: gatedSerial });
       if (blocks) this.#blockUntilGo();
       await this.#gate.promise;
-      await systemClock.sleep(killsFromOutside(trial) ? OVERLAP_MS : late % 7);
-    } else if (blocks && serials[0]! % 100 === 0) block(COMPUTE_MS);
-    const wait = this.#wait();
-    const error = wait ?? this.#failure(items);
-    for (const n of serials) write({ is: wait ? "turnedAway" : error ? "failed" : "done", n });
+      await systemClock.sleep(killsFromOutside(trial) ? OVERLAP_MS : gatedSerial % 7);
+    } else if (blocks && serials[0]! % 100 === 0) block(EARLY_BLOCK_MS);
+    const refusal = this.#refusal();
+    const error = refusal ?? this.#failure(items);
+    for (const n of serials) write({ is: refusal ? "turnedAway" : error ? "failed" : "done", n });
     if (error) throw error;
   };
 
@@ -86,8 +91,8 @@ export class Partner {
     this.obey("go");
   }
 
-  /** Returns an error that uses no attempt. */
-  #wait(): Error | undefined {
+  /** Returns an error that uses no attempt, if the partner is rate-limiting or down. */
+  #refusal(): Error | undefined {
     const limitedForMs = this.#limitedUntilMs - Date.now();
     if (limitedForMs > 0) return new RateLimitError(limitedForMs);
     if (this.#state === "partner limits") return new RateLimitError(RETRY_AFTER_MS);
@@ -95,19 +100,24 @@ export class Partner {
     return isDown ? new DependencyError("the partner is down") : undefined;
   }
 
+  /**
+   * Returns an error that uses an attempt, if the call should fail. May kill the process instead.
+   */
   #failure(items: Parameters<Work>[0]): Error | undefined {
     const { trial: { event, feature }, culprit } = this.#plan;
     if (this.#state === "partner fails") return new Error("the partner is down");
-    const bad = items.find(({ data }) => data.n === culprit)?.data;
-    if (bad && event === "a killer" && !this.#isMended) {
+    const culpritData = items.find(({ data }) => data.n === culprit)?.data;
+    if (culpritData && event === "a killer" && !this.#isKillerFixed) {
       this.#write({ is: "kills", n: culprit });
       process.kill(process.pid, "SIGKILL");
     }
-    // A database quotes the row that it refuses.
-    if (bad && event === "a broken message") return new Error(`row ${bad.n} has '${bad.secret}'`);
+    // Like a database error, this quotes the rejected row, so that the audit can look for leaks.
+    if (culpritData && event === "a broken message") {
+      return new Error(`row ${culpritData.n} has '${culpritData.secret}'`);
+    }
     const { data: { n }, ctx: { attempt } } = items[0]!;
     const retries = feature === "retries with delays" || feature === COMPANION;
-    const isUnlucky = retries && n % 10 === 7 && attempt === 1;
-    return isUnlucky ? new Error(`row ${n} met a lock`) : undefined;
+    const failsOnce = retries && n % 10 === 7 && attempt === 1;
+    return failsOnce ? new Error(`row ${n} met a lock`) : undefined;
   }
 }

@@ -1,5 +1,10 @@
 /**
- * What the ledger and its workers agree on: the messages, the commands and the entries.
+ * Defines the protocol between a trial and its worker processes: the messages, the _commands_ that
+ * a worker reads from standard input, and the _entries_ that it writes to standard output.
+ *
+ * Each message has a _serial_, `n`, which counts up in publish order. From the serial `gateAt` on,
+ * handlers wait at the _gate_ for the command `go`, so that the trial can disrupt a busy worker.
+ * The _partner_ is the fake service that the handlers call.
  *
  * @module
  */
@@ -7,10 +12,10 @@
 import type { JobStatus } from "@bq/core/jobs";
 import { COMPANION, type Trial } from "./trial.ts";
 
-/** Most messages are of the first kind. */
+/** The two message types. Most messages have the first. */
 export const URNS = ["urn:babel:ledger:booked", "urn:babel:ledger:cancelled"] as const;
 
-/** The data of a message. */
+/** A message's payload. `n` is its serial, and `tenant` is its key. */
 export type Booking = { n: number; tenant: string; secret: string };
 
 /** What a worker process is started with. */
@@ -22,55 +27,62 @@ export interface WorkerPlan {
   readonly queue: string;
   /** A handler that blocks the event loop cannot read `go`, so it waits until this file exists. */
   readonly goFile: string;
-  /** A Redis for the shared limit, the marks of idempotency and the companion. */
+  /** The Redis server for the shared rate limit, the idempotency records and the companion. */
   readonly storeUrl: string;
-  /** The first message whose handler waits for the command `go`. Those before it are quick, and open the window. */
+  /**
+   * The first serial whose handler waits for the command `go`. Earlier messages finish quickly, so
+   * that the worker starts to prefetch.
+   */
   readonly gateAt: number;
-  /** The message that kills its worker, or that is broken. */
+  /** The serial of the message that kills its worker or always fails, if the trial has one. */
   readonly culprit: number;
-  /** The commands that were given before its start. */
+  /** The commands that were sent before this worker started. */
   readonly commands: readonly Command[];
 }
 
-/** A line to a worker. */
+/** A line on a worker's standard input. */
 export type Command =
   | "go"
   | "wait"
   | "without fair"
   | "pause"
   | "resume"
-  | "the killer is mended"
+  | "the killer is fixed"
   | "partner limits"
   | "partner limits for long"
   | "partner fails"
   | "partner works";
 
-/** A line from a worker. Each is written before the next step begins. */
+/** A line on a worker's standard output. Each is written before the worker's next step begins. */
 export type Entry =
   | { is: "begun"; n: number; secret: string; traceId: string; spanTraceId?: string }
+  /**
+   * `turnedAway` means that the partner threw an error that uses no attempt, or that a hanging job
+   * was aborted. `kills` means that the message is about to kill its worker.
+   */
   | { is: "done" | "atGate" | "turnedAway" | "failed" | "kills"; n: number }
   | { is: "event"; type: string; text: string; messageId?: string; code?: string }
-  /** A job that has waited for its parts runs, and has read them. */
+  /** A parent job has started, and has read the statuses of its parts. */
   | { is: "parent"; round: number; startedAtMs: number; parts: JobStatus[] }
   | { is: "span"; text: string }
   | { is: "stall"; reason: string; sinceMs: number; health: unknown; metric: string | undefined }
-  /** A stall that was reported goes on for another reason. That has no event, and only `health()` shows it. */
+  /** A reported stall continues for a new reason. No event is emitted; only `health()` shows it. */
   | { is: "stallChanged"; reason: string }
   /** The size of the window when the handler of a message starts. */
   | { is: "window"; n: number; size: number }
-  /** The most messages that the worker has had or asked for at a time, so far. */
+  /** The peak number of messages that the worker has held or requested at a time. */
   | { is: "holds"; count: number }
   /** Handlers wait at the gate, and no further one starts. */
   | { is: "full" }
-  /** The process did not get the CPU for a good part of a lease. */
+  /** The process got no CPU time for over a quarter of a lease. */
   | { is: "frozen" }
-  /** Handlers have computed for a good part of a lease, and no timer has fired between them. */
+  /** CPU-bound handlers ran for over a quarter of a lease, and no timer fired between them. */
   | { is: "starved"; forMs: number };
 
-/** The time after which a broker takes back what is not settled, in the trials that need a short one. */
+/** How soon the broker redelivers an unsettled message, in trials that need a short lease. */
 export const SHORT_LEASE_MS = 4_000;
 
-/** The number of messages in one event of Lambda. */
+/** Maximum number of messages in one Lambda invocation. */
 export const LAMBDA_BATCH_SIZE = 10;
 
 const WAITS_FOR_LEASE: readonly Trial["event"][] = [
@@ -83,9 +95,9 @@ const WAITS_FOR_LEASE: readonly Trial["event"][] = [
   "handlers that compute",
 ];
 
-/** Returns the lease of a trial. It is short where the trial waits for its end, or beyond it. */
+/** Returns a trial's lease, which is short if the trial has to outlast it. */
 export function leaseMsOf({ setUp, event }: Trial): number {
-  // A function of Lambda must end within the lease.
+  // A Lambda function must finish within the lease.
   const isLong = event === "a long job" || event === "a blocked event loop";
   const isShort = WAITS_FOR_LEASE.includes(event) || (setUp === "sqs lambda" && !isLong);
   return isShort ? SHORT_LEASE_MS : 60_000;
@@ -102,7 +114,7 @@ export function bookingOf(n: number, { handlers }: Trial): Booking {
   return { n, tenant: `tenant-${n % (handlers > 10 ? 24 : 6)}`, secret: `clear-text-${n}-x` };
 }
 
-/** Returns true for a message that is published into a timer. */
+/** Returns true if the message is published with a delay, and so waits in the companion. */
 export function isDelayed(n: number, { feature }: Trial): boolean {
   return feature === COMPANION && n % 10 === 4;
 }

@@ -1,5 +1,7 @@
 /**
- * Plays one trial on a running broker.
+ * Runs one trial on a running broker: publishes a backlog, starts worker processes, triggers the
+ * trial's event (`events.ts`), waits for every message, and audits the ledger (`audit.ts`).
+ * `plan.ts` defines the terms _serial_ and _gate_.
  *
  * @module
  */
@@ -11,8 +13,8 @@ import { BabelQueue } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
 import { type Proxy, type RunningBroker, startProxy } from "../fixtures/brokers/mod.ts";
 import { eventually } from "../fixtures/harness.ts";
-import { audit, type Finding, lostConnection } from "./audit.ts";
-import { PLAY } from "./events.ts";
+import { audit, excusesAllRepeats, type Finding } from "./audit.ts";
+import { EVENT_RUNNERS } from "./events.ts";
 import { companionOf, encryption } from "./features.ts";
 import { Ledger } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, urnOf, URNS } from "./plan.ts";
@@ -21,37 +23,40 @@ import { transportOf } from "./transports.ts";
 import { COMPANION, type Trial } from "./trial.ts";
 import { Workers } from "./workers.ts";
 
-/** Each way between a worker and its broker takes this long, so that the window opens, in milliseconds. */
-const ONE_WAY_MS = 1;
+/** The latency that the proxy adds in each direction, so that workers prefetch. */
+const ONE_WAY_LATENCY_MS = 1;
 
-/** A broker. Where its clients follow the address that it advertises, it comes with a proxy that it advertises. */
+/**
+ * A running broker. If clients connect to the address that the broker advertises, as on Kafka,
+ * `proxy` is a proxy whose address it advertises.
+ */
 export type LedgerBroker = RunningBroker & { readonly proxy?: Proxy };
 
 /** The result of a trial. */
-export interface Played {
-  /** The checks that it has failed. */
+export interface TrialResult {
+  /** The audit's failed checks. */
   readonly findings: readonly Finding[];
-  /** The size of the window when its event began. */
+  /** The size of the worker's window when the first handler reached the gate. */
   readonly window: number;
 }
 
-/** Plays a trial. It rejects for one that does not end. */
+/** Runs and audits a trial. Rejects if the trial cannot finish. */
 export async function runTrial(
   trial: Trial,
   broker: LedgerBroker,
   store: RunningBroker,
-): Promise<Played> {
+): Promise<TrialResult> {
   const setUp = SET_UP_BY_NAME[trial.setUp];
   const url = setUp.url?.(broker) ?? broker.url;
   const queue = `ledger-${crypto.randomUUID()}${setUp.suffix ?? ""}`;
   const count = backlogOf(trial);
-  const advertised = trial.event === "a silent drop" ? broker.proxy : undefined;
-  const proxy = advertised ?? await startProxy(broker.port);
-  proxy.delay(ONE_WAY_MS, ONE_WAY_MS);
+  const advertisedProxy = trial.event === "a silent drop" ? broker.proxy : undefined;
+  const proxy = advertisedProxy ?? await startProxy(broker.port);
+  proxy.delay(ONE_WAY_LATENCY_MS, ONE_WAY_LATENCY_MS);
   const plan = {
     trial,
     queue,
-    url: setUp.isDirect && !advertised ? url : url.replace(`${broker.port}`, `${proxy.port}`),
+    url: setUp.isDirect && !advertisedProxy ? url : url.replace(`${broker.port}`, `${proxy.port}`),
     directUrl: url,
     storeUrl: store.url,
     goFile: fileURLToPath(new URL(`../../.out/ledger/${queue}`, import.meta.url)),
@@ -63,18 +68,19 @@ export async function runTrial(
   const place = { trial, url, queue };
   const bq = await publisherOf(place, store);
   const clients = [bq];
-  const publishMore = (more = 20): Promise<void> => publish(bq, trial, ledger, next(ledger, more));
+  const publishMore = (more = 20): Promise<void> =>
+    publish(bq, trial, ledger, allocateSerials(ledger, more));
   try {
     await setUp.create?.(place);
     await publishMore(count);
-    // A function of Lambda releases no timers.
+    // A Lambda function does not release timers, so the publisher's client releases them.
     if (trial.feature === COMPANION && trial.setUp === "sqs lambda") {
       void (await companionAdmin(bq)).runTimers({ queues: [queue] });
     }
     await workers.start();
     if (trial.feature === "a shared limit") await workers.start();
     await ledger.until("a handler is at the gate", () => ledger.of("atGate").length > 0);
-    await PLAY[trial.event]({
+    await EVENT_RUNNERS[trial.event]({
       ...plan,
       setUp,
       ledger,
@@ -86,36 +92,40 @@ export async function runTrial(
       async connectPublisher() {
         const client = await publisherOf(plan, store);
         clients.push(client);
-        await publish(client, trial, ledger, next(ledger, 1));
+        await publish(client, trial, ledger, allocateSerials(ledger, 1));
         let serials: number[] | undefined;
-        return () => publish(client, trial, ledger, serials ??= next(ledger, 1));
+        return () => {
+          serials ??= allocateSerials(ledger, 1);
+          return publish(client, trial, ledger, serials);
+        };
       },
-      restartBroker: () => restart(place, broker, proxy, ledger, () => sizeOf(bq)),
+      restartBroker: () => restartOrDisconnect(place, broker, proxy, ledger, () => sizeOf(bq)),
     });
-    await ledger.until("every message has ended", () => ledger.open.length === 0);
-    // What a killed worker had handled and not acknowledged comes again only after its lease.
-    if (ledger.deaths.length > 0 && !lostConnection({ plan, ledger })) {
+    await ledger.until("every message has ended", () => ledger.unfinished.length === 0);
+    // If a killed worker had handled a message but not acknowledged it, the broker redelivers it
+    // only after the lease expires.
+    if (ledger.deaths.length > 0 && !excusesAllRepeats({ plan, ledger })) {
       await ledger.reaches("the queue is empty", async () => await sizeOf(bq) === 0);
     }
     await workers.stopAll();
-    const left = lostConnection({ plan, ledger }) ? 0 : await leftOn(bq);
+    const left = excusesAllRepeats({ plan, ledger }) ? 0 : await countRemaining(bq);
     const records = await (setUp.records?.(place, bq) ?? bodiesOn(bq, `${queue}.dlq`));
     const findings = audit({ plan, setUp, ledger, left, records });
-    if (findings.length > 0) keep(ledger, `${plan.goFile}.jsonl`);
+    if (findings.length > 0) saveEntries(ledger, `${plan.goFile}.jsonl`);
     return { findings, window: ledger.of("window").find(({ n }) => n >= plan.gateAt)!.size };
   } catch (error) {
-    keep(ledger, `${plan.goFile}.jsonl`);
+    saveEntries(ledger, `${plan.goFile}.jsonl`);
     throw error;
   } finally {
     await workers.killAll();
     proxy.cut();
     await Promise.all(clients.map((client) => client.close()));
-    if (!advertised) await proxy.close();
+    if (!advertisedProxy) await proxy.close();
   }
 }
 
-/** Saves the entries of a failed trial, because a rare failure may not come again. */
-function keep({ lines }: Ledger, file: string): void {
+/** Saves the entries of a failed trial, because a rare failure may be hard to reproduce. */
+function saveEntries({ lines }: Ledger, file: string): void {
   mkdirSync(dirname(file), { recursive: true });
   writeFileSync(file, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
   console.log(`the entries of this trial are in ${file}`);
@@ -132,8 +142,7 @@ async function publisherOf(place: Place, store: RunningBroker): Promise<BabelQue
   return bq;
 }
 
-/** Returns unused serials. */
-function next(ledger: Ledger, count: number): number[] {
+function allocateSerials(ledger: Ledger, count: number): number[] {
   return Array.from({ length: count }, () => ledger.published++);
 }
 
@@ -157,21 +166,22 @@ async function publish(
   ids.forEach((id, at) => ledger.confirmed.set(id, serials[at]!));
 }
 
-async function restart(
+/** Restarts the broker, or only cuts its connections if a restart would lose its messages. */
+async function restartOrDisconnect(
   place: Place,
   broker: RunningBroker,
   proxy: Proxy,
   ledger: Ledger,
-  ask: () => Promise<unknown>,
+  probe: () => Promise<unknown>,
 ): Promise<void> {
-  const { forgets, outage } = SET_UP_BY_NAME[place.trial.setUp];
-  if (forgets) {
+  const { losesDataOnRestart, outage } = SET_UP_BY_NAME[place.trial.setUp];
+  if (losesDataOnRestart) {
     proxy.refuse();
     if (outage) await outage(place);
     return proxy.resume();
   }
   await broker.restart();
-  await ledger.until("the broker answers", () => ask().then(() => true, () => false));
+  await ledger.until("the broker answers", () => probe().then(() => true, () => false));
 }
 
 async function sizeOf(bq: BabelQueue): Promise<number> {
@@ -179,10 +189,15 @@ async function sizeOf(bq: BabelQueue): Promise<number> {
   return ready + delayed + inFlight;
 }
 
-/** Some brokers count with a lag. */
-async function leftOn(bq: BabelQueue): Promise<number> {
+/**
+ * Counts the messages left on the queue. Waits for zero first, because some brokers' counts lag.
+ */
+async function countRemaining(bq: BabelQueue): Promise<number> {
   let left = 0;
-  await eventually(async () => (left = await sizeOf(bq)) === 0).catch((error) => {
+  await eventually(async () => {
+    left = await sizeOf(bq);
+    return left === 0;
+  }).catch((error) => {
     if (left === 0) throw error;
   });
   return left;

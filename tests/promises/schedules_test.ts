@@ -1,6 +1,10 @@
 /**
- * The promises for a schedule that three processes declare: each stored tick runs, and only a kill repeats one.
- * With `overlap: "skip"`, each runs or is skipped, no two run together, and one that a kill interrupts runs again.
+ * Tests `schedule()` (`features/companion/schedules/`) while processes and the store are killed.
+ *
+ * Three processes, or _instances_, declare the same schedule and handle its _ticks_: the messages
+ * that it publishes. Every stored tick must run, and only a kill may repeat one. With `overlap:
+ * "skip"`, every tick must run or be skipped, no two may run concurrently, and a tick that a kill
+ * interrupts must run again.
  *
  * @module
  * @level short
@@ -27,69 +31,94 @@ import { freshQueue } from "../fixtures/queue_fixture.ts";
 import { companionAt } from "./companion_at.ts";
 import { PERMISSIONS } from "./workers.ts";
 
-const PROGRAM = fileURLToPath(new URL("programs/scheduler.ts", import.meta.url));
-const OVERLAP = fileURLToPath(new URL("programs/overlap.ts", import.meta.url));
+const SCHEDULER_PROGRAM = fileURLToPath(new URL("programs/scheduler.ts", import.meta.url));
+const OVERLAP_PROGRAM = fileURLToPath(new URL("programs/overlap.ts", import.meta.url));
 const ignore = await absentRedis({ own: true });
 const broker = brokerOfFile(ignore, () => startRedis());
 const store = brokerOfFile(ignore, () => startRedis({ own: true, persistent: true }));
-const noSql = ignore || await absentSql("postgres", { own: true });
-const database = brokerOfFile(noSql, () => startSql("postgres", { own: true }));
+const ignoreSql = ignore || await absentSql("postgres", { own: true });
+const database = brokerOfFile(ignoreSql, () => startSql("postgres", { own: true }));
 const until = (check: () => boolean) => eventually(check, { timeoutMs: 90_000 });
 
-test("the promises hold: a schedule, with three kills and a kill of the store", async () => {
-  const [queue, ids, children] = [freshQueue(), [] as string[], [] as ChildProcess[]];
-  const moreTicks = (from = ids.length) => until(() => ids.length >= from + 10);
-  const start = async () => {
-    const args = ["run", ...PERMISSIONS, PROGRAM, broker().url, store().url, queue];
-    const child = spawn(platformPath("deno")!, args, {
-      env: childEnvironment(),
-      stdio: ["ignore", "pipe", "inherit"],
-    });
-    children.push(child);
-    let hasDeclared = false;
-    createInterface({ input: child.stdout })
-      .on("line", (line) => line === "declared" ? hasDeclared = true : ids.push(line));
-    await until(() => hasDeclared);
-  };
-  const bq = new BabelQueue(redis(broker().url), {
-    queue,
-    companion: redisCompanion(store().url),
-  });
-  try {
-    await Promise.all([start(), start(), start()]);
-    await moreTicks();
-    assert.deepEqual(ids, [...new Set(ids)]);
-    for (let kill = 0; kill < 3; kill++) {
-      children.shift()!.kill("SIGKILL");
-      await start();
-      await moreTicks();
-    }
-    await store().restart();
-    await moreTicks();
-    await bq.unschedule("ledger");
-    // The record numbers its ticks. The last one races with the end of the schedule.
-    const { shared, names } = await bq.internals.companion as Link;
-    const { serial, nextAtMs } = (await readRecord(shared, names, "ledger"))!.record;
-    const ran = () => new Set(ids.filter((id) => id !== tickId("ledger", nextAtMs!))).size;
-    await until(() => ran() >= serial - 1);
-    assert.equal(ran(), serial - 1);
-  } finally {
-    for (const child of children) child.kill("SIGKILL");
-    await bq.close();
-  }
-}, { ignore, timeoutMs: 420_000, sanitize: false });
+/** Waits until `ids` has grown by `count` entries. */
+async function waitForMore(ids: readonly string[], count: number): Promise<void> {
+  const goal = ids.length + count;
+  await until(() => ids.length >= goal);
+}
 
-/** Instances whose runs the test ends, so that it sees an overlap without comparing clocks. */
+test(
+  "the promises hold: every tick of a schedule runs, although three instances and the store are killed",
+  async () => {
+    const queue = freshQueue();
+    const handledIds: string[] = [];
+    const children: ChildProcess[] = [];
+    const waitForMoreTicks = () => waitForMore(handledIds, 10);
+    const start = async () => {
+      const args = ["run", ...PERMISSIONS, SCHEDULER_PROGRAM, broker().url, store().url, queue];
+      const child = spawn(platformPath("deno")!, args, {
+        env: childEnvironment(),
+        stdio: ["ignore", "pipe", "inherit"],
+      });
+      children.push(child);
+      let hasDeclared = false;
+      createInterface({ input: child.stdout }).on("line", (line) => {
+        if (line === "declared") hasDeclared = true;
+        else handledIds.push(line);
+      });
+      await until(() => hasDeclared);
+    };
+    const bq = new BabelQueue(redis(broker().url), {
+      queue,
+      companion: redisCompanion(store().url),
+    });
+    try {
+      await Promise.all([start(), start(), start()]);
+      await waitForMoreTicks();
+      // Before the first kill, no tick runs twice.
+      assert.deepEqual(handledIds, [...new Set(handledIds)]);
+
+      // Each instance is killed and replaced, and then the store restarts.
+      for (let kill = 0; kill < 3; kill++) {
+        children.shift()!.kill("SIGKILL");
+        await start();
+        await waitForMoreTicks();
+      }
+      await store().restart();
+      await waitForMoreTicks();
+
+      // The record's `serial` numbers the ticks. The last tick races with `unschedule()`, so it is
+      // not counted.
+      await bq.unschedule("ledger");
+      const { shared, names } = await bq.internals.companion as Link;
+      const { serial, nextAtMs } = (await readRecord(shared, names, "ledger"))!.record;
+      const countHandledTicks = () =>
+        new Set(handledIds.filter((id) => id !== tickId("ledger", nextAtMs!))).size;
+      await until(() => countHandledTicks() >= serial - 1);
+      assert.equal(countHandledTicks(), serial - 1);
+    } finally {
+      for (const child of children) child.kill("SIGKILL");
+      await bq.close();
+    }
+  },
+  { ignore, timeoutMs: 420_000, sanitize: false },
+);
+
+/**
+ * The instances of `programs/overlap.ts`. The test decides when each handler returns, so that it
+ * can detect an overlap without comparing clocks.
+ */
 class Fleet {
   readonly children: Set<ChildProcess> = new Set();
+  /** The id of the tick that each busy instance is running. */
   readonly running: Map<ChildProcess, string> = new Map();
   readonly ended: string[] = [];
   readonly skipped: string[] = [];
+  /** The ticks that started while another tick was running. */
   readonly overlapped: string[] = [];
-  runsEnd: "at the next skip" | "never" | "at once" = "at the next skip";
+  runsEnd: "at the next skip" | "never" | "immediately" = "at the next skip";
 
   async start(args: readonly string[]): Promise<void> {
-    const child = spawn(platformPath("deno")!, ["run", ...PERMISSIONS, OVERLAP, ...args], {
+    const child = spawn(platformPath("deno")!, ["run", ...PERMISSIONS, OVERLAP_PROGRAM, ...args], {
       env: childEnvironment(),
       stdio: ["pipe", "pipe", "inherit"],
     });
@@ -104,7 +133,7 @@ class Fleet {
         this.running.set(child, id);
       }
       const isOver = this.runsEnd === "at the next skip" && what === "skipped";
-      if (isOver || this.runsEnd === "at once") this.endRuns();
+      if (isOver || this.runsEnd === "immediately") this.endRuns();
     });
     await until(() => hasDeclared);
   }
@@ -121,54 +150,59 @@ class Fleet {
   }
 }
 
-for (
-  const [name, server, isAbsent] of [["Redis", store, ignore], [
-    "PostgreSQL",
-    database,
-    noSql,
-  ]] as const
-) {
+const STORES = [
+  { name: "Redis", server: store, isAbsent: ignore },
+  { name: "PostgreSQL", server: database, isAbsent: ignoreSql },
+];
+
+for (const { name, server, isAbsent } of STORES) {
   test(
-    `the promises hold: ticks that do not overlap, with three kills and a kill of ${name}`,
+    `the promises hold: with overlap "skip", each tick runs alone or is skipped, although three instances and ${name} are killed`,
     async () => {
-      const [queue, fleet] = [freshQueue(), new Fleet()];
+      const queue = freshQueue();
+      const fleet = new Fleet();
       const { ended, skipped, overlapped, running } = fleet;
       const start = () => fleet.start([broker().url, server().url, queue]);
-      const more = (ids: string[], from = ids.length) => until(() => ids.length >= from + 5);
       const { companion, close } = companionAt(server().url);
       const bq = new BabelQueue(redis(broker().url), { queue, companion });
       try {
         await Promise.all([start(), start(), start()]);
-        await more(ended);
+        await waitForMore(ended, 5);
+        // Before the first kill, no tick runs twice.
         assert.deepEqual(ended, [...new Set(ended)]);
 
-        // One run outlives the other instances and the store, and then dies with its lease.
+        // One tick keeps running while the other two instances and the store are killed.
         fleet.runsEnd = "never";
         await until(() => running.size > 0);
-        const [holder, interrupted] = [...running][0]!;
-        for (const child of [...fleet.children].filter((one) => one !== holder)) {
+        const [busyInstance, interruptedId] = [...running][0]!;
+        for (const child of [...fleet.children].filter((child) => child !== busyInstance)) {
           fleet.kill(child);
           await start();
-          await more(skipped);
+          await waitForMore(skipped, 5);
         }
         await server().restart();
-        await more(skipped);
+        await waitForMore(skipped, 5);
         assert.deepEqual(overlapped, []);
-        fleet.kill(holder);
+
+        // The instance that is running the tick is killed, so the tick must run again.
+        fleet.kill(busyInstance);
         fleet.runsEnd = "at the next skip";
         await start();
-        await more(ended);
+        await waitForMore(ended, 5);
 
-        fleet.runsEnd = "at once";
+        // Every tick must have run or been skipped, except the last, which races with
+        // `unschedule()`. The record's `serial` numbers the ticks.
+        fleet.runsEnd = "immediately";
         fleet.endRuns();
         await bq.unschedule(queue);
         const { shared, names } = await bq.internals.companion as Link;
         const { serial, nextAtMs } = (await readRecord(shared, names, queue))!.record;
-        const last = tickId(queue, nextAtMs!);
-        const settled = () => new Set([...ended, ...skipped].filter((id) => id !== last)).size;
+        const lastTickId = tickId(queue, nextAtMs!);
+        const settled = () =>
+          new Set([...ended, ...skipped].filter((id) => id !== lastTickId)).size;
         await until(() => settled() >= serial - 1);
         assert.deepEqual(
-          { settled: settled(), overlapped, ranAgain: ended.includes(interrupted) },
+          { settled: settled(), overlapped, ranAgain: ended.includes(interruptedId) },
           { settled: serial - 1, overlapped: [], ranAgain: true },
         );
       } finally {

@@ -1,5 +1,7 @@
 /**
- * How the queue of each setup is made, and what it promises.
+ * Describes each _setup_ (a broker in one mode): how to create its queue, how to read its dead
+ * letters, and which of its behaviours the trials must allow for. A _killer_ is a message that
+ * kills its worker.
  *
  * @module
  */
@@ -12,7 +14,7 @@ import { leaseMsOf, SHORT_LEASE_MS, URNS } from "./plan.ts";
 import { kafkaOptionsOf, transportOf } from "./transports.ts";
 import { COMPANION, type SetUpName, type Trial } from "./trial.ts";
 
-/** The virtual host whose default type of a queue is quorum. */
+/** The RabbitMQ virtual host whose default queue type is quorum. */
 export const QUORUM_HOST = "quorum";
 
 /** A queue on a broker. */
@@ -23,36 +25,40 @@ export interface Place {
 }
 
 export interface SetUp {
-  /** `key` where the broker keeps the order of a key, `queue` where it delivers in the order of the publishes. */
+  /** `key` if the broker orders messages by key, or `queue` if it delivers in publish order. */
   readonly order: "key" | "queue" | "none";
-  /** The name of its queue has this end. */
+  /** The suffix that the queue's name must have. */
   readonly suffix?: string;
-  /** True where clients find the broker's own port whatever they are given. */
+  /** Clients discover the broker's own port, so they would bypass an ordinary proxy. */
   readonly isDirect?: true;
-  /** True where the broker assigns each key to one worker, so that an idle worker cannot help a busy one. */
+  /** The broker assigns each key to one worker, so an idle worker cannot help a busy one. */
   readonly assignsKeys?: true;
-  /** True where a worker commits in the background, so that it also holds messages which it has settled. */
+  /** Workers commit in the background, so they also hold messages that they have settled. */
   readonly commitsLater?: true;
-  /** True where a message that was delivered twice is requeued as a copy, so that the broker's count starts again. */
+  /** A message that was delivered twice is requeued as a copy, to reset the broker's count. */
   readonly requeuesCopies?: true;
-  /** The number of messages that a busy worker may keep beyond its handlers, because it cannot requeue them. */
+  /** How many prefetched messages a busy worker may keep, because it cannot requeue them. */
   readonly keepsAhead?: number;
-  /** True for a server that forgets at a restart. Its connections are cut instead. */
-  readonly forgets?: true;
-  /** True where nothing tells a crash from a return, so that an operator must end the loop of a killer. */
+  /** The server loses its messages when it restarts, so trials cut its connections instead. */
+  readonly losesDataOnRestart?: true;
+  /** A crash looks the same as a requeue, so an operator must stop a killer's crash loop. */
   readonly countsNoCrash?: true;
-  /** True where the broker itself moves a killer, so that no worker tells of it. */
+  /** The broker itself dead-letters a killer, so no worker emits an event for it. */
   readonly movesKiller?: true;
-  /** Returns the URL of a broker. */
+  /** Returns the URL to connect to, if it differs from `broker.url`. */
   url?(broker: RunningBroker): string;
   create?(place: Place): Promise<void>;
-  /** Where a server `forgets`: resolves when the workers may connect again. */
+  /** With `losesDataOnRestart`, resolves when the workers may reconnect. */
   outage?(place: Place): Promise<void>;
-  /** Returns the dead letters, ours and the broker's, where a look at `<queue>.dlq` does not. */
+  /**
+   * Returns the workers' and the broker's dead letters. The default is to peek at `<queue>.dlq`.
+   */
   records?(place: Place, bq: BabelQueue): Promise<string[]>;
 }
 
-/** The broker's own limit of deliveries. It is low, so that waiting would soon use it up. */
+/**
+ * The broker's delivery limit. It is low, so that it is soon reached if waiting uses deliveries.
+ */
 function maxDeliveries({ event, setUp }: Trial): number {
   return event === "pauses" || event === "three kills" || setUp === "sqs lambda" ? 10 : 5;
 }
@@ -90,7 +96,10 @@ async function createOnKafka(place: Place): Promise<void> {
 
 /** A topic without a subscription keeps nothing. */
 function subscribeOnPulsar(place: Place): Promise<void> {
-  return withClient(place, (bq) => (bq.handle(URNS[0], () => {}), bq.consume({ waitMs: 0 })));
+  return withClient(place, (bq) => {
+    bq.handle(URNS[0], () => {});
+    return bq.consume({ waitMs: 0 });
+  });
 }
 
 function createOnSqs(place: Place): Promise<void> {
@@ -118,29 +127,31 @@ export async function bodiesOn(bq: BabelQueue, queue: string): Promise<string[]>
   return messages.map(({ body }) => new TextDecoder().decode(body));
 }
 
-function deadOnSqs(queue: string): string {
+function sqsDeadLetterQueue(queue: string): string {
   return queue.replace(/(\.fifo)?$/, "-dlq$1");
 }
 
 async function recordsOnSqs({ url, queue }: Place, bq: BabelQueue): Promise<string[]> {
   const { Peer } = await import("../transports/sqs/peer.ts");
-  const [peer, dead] = [new Peer(url), deadOnSqs(queue)];
+  const peer = new Peer(url);
+  const deadLetterQueue = sqsDeadLetterQueue(queue);
   const records: string[] = [];
-  for (let { ready } = await bq.size(dead); ready > 0; ready--) {
-    const [message] = await peer.receive(dead, 1);
-    await peer.remove(dead, message!);
+  for (let { ready } = await bq.size(deadLetterQueue); ready > 0; ready--) {
+    const [message] = await peer.receive(deadLetterQueue, 1);
+    await peer.remove(deadLetterQueue, message!);
     records.push(message!.Body);
   }
   return records;
 }
 
 /**
- * Outlasts the polls that were cut. ElasticMQ keeps them waiting, and empties the queue when one of them wakes after
- * the message of its repeat, which has the same `ReceiveRequestAttemptId`, is deleted.
+ * Waits for the long polls whose connections were cut to expire. ElasticMQ keeps them pending, and
+ * the worker retries them with the same `ReceiveRequestAttemptId`. If an old poll wakes after the
+ * retry's message was deleted, ElasticMQ empties the queue.
  */
 async function outlastPolls({ url, queue }: Place): Promise<void> {
   const { Peer } = await import("../transports/sqs/peer.ts");
-  await new Peer(url).receive(deadOnSqs(queue), 1, 0, 2);
+  await new Peer(url).receive(sqsDeadLetterQueue(queue), 1, 0, 2);
 }
 
 const ON_KAFKA = {
@@ -153,14 +164,14 @@ const ON_KAFKA = {
 
 const ON_SQS = {
   keepsAhead: 10,
-  forgets: true,
+  losesDataOnRestart: true,
   movesKiller: true,
   create: createOnSqs,
   records: recordsOnSqs,
 } as const;
 
 const ON_SERVICE_BUS = {
-  forgets: true,
+  losesDataOnRestart: true,
   movesKiller: true,
   create: createOnServiceBus,
   records: async ({ queue }: Place, bq: BabelQueue) => [
@@ -188,7 +199,8 @@ export const SET_UP_BY_NAME: Readonly<Record<SetUpName, SetUp>> = {
   "kafka partition": ON_KAFKA,
   "kafka key": ON_KAFKA,
   "artemis": { order: "queue" },
-  // Its receiver queue holds as many messages as the worker has handlers, which are ten at most beside a long job.
+  // Pulsar's receiver queue holds one message per handler, and trials with a long job have at most
+  // ten handlers.
   "pulsar shared": { order: "none", keepsAhead: 10, create: subscribeOnPulsar },
   "pulsar key": { order: "key", assignsKeys: true, create: subscribeOnPulsar },
   "sqs standard": { ...ON_SQS, order: "none" },
@@ -198,7 +210,10 @@ export const SET_UP_BY_NAME: Readonly<Record<SetUpName, SetUp>> = {
   "service-bus sessions": { ...ON_SERVICE_BUS, order: "key", countsNoCrash: true },
 };
 
-/** Returns false where an operator must end the loop of a killer. The companion counts for a classic queue. */
+/**
+ * Returns false if an operator must stop a killer's crash loop. On a RabbitMQ classic queue,
+ * crashes are counted only with a companion.
+ */
 export function countsCrashes({ setUp, feature }: Trial): boolean {
   return !SET_UP_BY_NAME[setUp].countsNoCrash ||
     (setUp === "rabbitmq classic" && feature === COMPANION);

@@ -1,5 +1,8 @@
 /**
- * Registers the trials of one broker. The short run takes a few; `BQ_LEDGER_SEED` gives other trials.
+ * Registers one broker's trials as tests. A _trial_ disrupts worker processes, and then audits
+ * the six promises of `docs/reference/promises.md`.
+ *
+ * The short run includes only a few trials. Set `BQ_LEDGER_SEED` to get other combinations.
  *
  * @module
  */
@@ -13,8 +16,8 @@ import {
   startSql,
 } from "../fixtures/brokers/mod.ts";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
-import { playFair } from "./fair.ts";
-import { playJobs } from "./jobs.ts";
+import { runFairTrial } from "./fair.ts";
+import { runJobsTrial } from "./jobs.ts";
 import { type LedgerBroker, runTrial } from "./play.ts";
 import { SET_UP_BY_NAME } from "./setups.ts";
 import {
@@ -30,12 +33,14 @@ import {
 const SEED = Number(environment("BQ_LEDGER_SEED") ?? 1);
 const TIMEOUT_MS = 420_000;
 
-/** The features that leave the size of the window to the speed of the handlers. */
-const UNBOUNDED: readonly Trial["feature"][] = ["plain", "retries with delays"];
+/** The features with which the window's size depends only on the speed of the handlers. */
+const PREFETCHING_FEATURES: readonly Trial["feature"][] = ["plain", "retries with delays"];
 
 /**
- * @param name The first word of its setups.
- * @param start Starts the broker. With `own` it must be one that may be restarted.
+ * Registers the trials of one broker.
+ *
+ * @param name The first word of the broker's setup names, such as `sqs`.
+ * @param start Starts the broker. If `own` is true, the trials must be free to restart it.
  */
 export async function ledgerTests(
   name: string,
@@ -46,7 +51,7 @@ export async function ledgerTests(
   const broker = brokerOfFile(ignore, () => start(!IS_SHORT_RUN));
   const store = brokerOfFile(ignore, () => startRedis());
   const trials = IS_SHORT_RUN ? shortTrials() : [...trialsOf(SEED), ...companionTrialsOf(SEED)];
-  const ahead: number[] = [];
+  const prefetchSizes: number[] = [];
   for (const trial of trials.filter(({ setUp }) => setUp.startsWith(name))) {
     test(
       `the promises hold: ${titleOf(trial)}`,
@@ -56,28 +61,30 @@ export async function ledgerTests(
           : undefined;
         const { findings, window } = await runTrial(trial, broker(), own ?? store())
           .finally(() => own?.stop());
-        if (UNBOUNDED.includes(trial.feature)) ahead.push(window - trial.handlers);
-        const complaints = findings.map(({ check, found }) =>
+        if (PREFETCHING_FEATURES.includes(trial.feature)) {
+          prefetchSizes.push(window - trial.handlers);
+        }
+        const failedChecks = findings.map(({ check, found }) =>
           `${found.length} ${check}: ${found.slice(0, 12).join(", ")}`
         );
-        assert.deepEqual(complaints, []);
+        assert.deepEqual(failedChecks, []);
       },
       { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
     );
   }
-  const setUp = SET_UPS.find((one) => one.startsWith(name))!;
-  const withStore = {
-    "jobs get their final states": playJobs,
-    ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": playFair }),
+  const setUp = SET_UPS.find((setUp) => setUp.startsWith(name))!;
+  const companionTrials = {
+    "jobs reach the right final states": runJobsTrial,
+    ...(SET_UP_BY_NAME[setUp].order !== "key" && { "a fair queue loses nothing": runFairTrial }),
   };
   for (const kind of IS_SHORT_RUN ? [] : ["Redis", "PostgreSQL"]) {
     const isSql = kind === "PostgreSQL";
-    for (const [title, playWith] of Object.entries(withStore)) {
+    for (const [title, run] of Object.entries(companionTrials)) {
       test(`${title}: ${setUp}, with kills and restarts of ${kind}`, async () => {
         const own = isSql
           ? await startSql("postgres", { own: true })
           : await startRedis({ own: true, persistent: true });
-        await playWith(setUp, broker(), own).finally(() => own.stop());
+        await run(setUp, broker(), own).finally(() => own.stop());
       }, {
         ignore: ignore || (isSql && await absentSql("postgres", { own: true })),
         timeoutMs: TIMEOUT_MS,
@@ -86,13 +93,21 @@ export async function ledgerTests(
     }
   }
   if (name === "redis" && !IS_SHORT_RUN) {
-    test("jobs get their final states when publishers reach the companion over HTTP", async () => {
-      const own = await startRedis({ own: true, persistent: true });
-      await playJobs(setUp, broker(), own, "HTTP").finally(() => own.stop());
-    }, { ignore, timeoutMs: TIMEOUT_MS, sanitize: false });
+    test(
+      "jobs reach the right final states when publishers access the companion over HTTP",
+      async () => {
+        const own = await startRedis({ own: true, persistent: true });
+        await runJobsTrial(setUp, broker(), own, "HTTP").finally(() => own.stop());
+      },
+      { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
+    );
   }
-  // A busy machine can keep the window of one trial closed, but not of all.
-  test("some of these trials had an open window", () => {
-    assert.ok(ahead.some((count) => count > 0), `messages ahead of the handlers: ${ahead}`);
+  // The trials above are meant to disrupt workers that hold prefetched messages. A busy machine can
+  // prevent prefetching in one trial, but not in all of them.
+  test("in at least one trial, the worker's window was larger than its concurrency", () => {
+    assert.ok(
+      prefetchSizes.some((count) => count > 0),
+      `window minus concurrency, by trial: ${prefetchSizes}`,
+    );
   }, { ignore: ignore || IS_SHORT_RUN || name === "kafka" });
 }

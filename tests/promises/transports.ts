@@ -1,5 +1,6 @@
 /**
- * The transport of each setup. Only timeouts differ from the defaults. A worker loads one client alone.
+ * Creates the transport for each _setup_ (a broker in one mode). Only timeouts differ from the
+ * defaults. The imports are dynamic, so that a worker process loads only its own broker's client.
  *
  * @module
  */
@@ -12,13 +13,13 @@ type Place = Pick<WorkerPlan, "trial" | "url" | "queue">;
 
 const credentials = { accessKeyId: "test", secretAccessKey: "test" };
 
-/** The interval of heartbeats where a trial waits until one side would miss them, in milliseconds. */
+/** A short heartbeat interval, for trials that wait until one side would miss heartbeats. */
 const HEARTBEAT_MS = 2_000;
 
 export async function transportOf(place: Place): Promise<Transport> {
   const { trial, url } = place;
   const isDropped = trial.event === "a silent drop";
-  const beatsOften = isDropped || trial.event === "handlers that compute";
+  const hasShortHeartbeat = isDropped || trial.event === "handlers that compute";
   switch (trial.setUp) {
     case "redis legacy":
     case "redis zset": {
@@ -29,7 +30,7 @@ export async function transportOf(place: Place): Promise<Transport> {
     case "rabbitmq quorum": {
       const transport = (await import("@bq/rabbitmq")).rabbitmq(
         url,
-        beatsOften ? { heartbeatMs: HEARTBEAT_MS } : {},
+        hasShortHeartbeat ? { heartbeatMs: HEARTBEAT_MS } : {},
       );
       return trial.event === "a long wait" ? withShortHold(transport) : transport;
     }
@@ -39,14 +40,14 @@ export async function transportOf(place: Place): Promise<Transport> {
     case "artemis":
       return (await import("@bq/artemis")).artemis(
         url,
-        beatsOften ? { idleTimeoutMs: HEARTBEAT_MS } : {},
+        hasShortHeartbeat ? { idleTimeoutMs: HEARTBEAT_MS } : {},
       );
     case "pulsar shared":
     case "pulsar key": {
       const subscriptionType = trial.setUp === "pulsar key" ? "KeyShared" : "Shared";
       return (await import("@bq/pulsar")).pulsar(url, {
         subscriptionType,
-        ...(beatsOften && { keepAliveMs: HEARTBEAT_MS }),
+        ...(hasShortHeartbeat && { keepAliveMs: HEARTBEAT_MS }),
       });
     }
     case "sqs standard":
@@ -78,7 +79,7 @@ export function kafkaOptionsOf({ trial, url, queue }: Place): KafkaOptions {
   };
 }
 
-/** The queue of this trial has a `consumer_timeout` of seconds, so the worker's share of it is cut alike. */
+/** Scales down `maxHoldMs`, because this trial's queue has a consumer timeout of a few seconds. */
 function withShortHold(transport: Transport): Transport {
   const policy = { ...transport.policy, maxHoldMs: SHORT_LEASE_MS / 4 };
   return new Proxy(transport, {

@@ -39,11 +39,12 @@ export const SET_UPS = [
   "service-bus sessions",
 ] as const;
 
+/** The client configurations that the workers run with. See `features.ts`. */
 export const FEATURES = [
   "plain",
   "batches",
   "two kinds of batches",
-  "batches beside a plain handler",
+  "batches alongside a plain handler",
   "perKey",
   "a limit for the queue",
   "a limit by key",
@@ -53,6 +54,11 @@ export const FEATURES = [
   "the plugins together",
 ] as const;
 
+/**
+ * The events that are paired with every feature. A _killer_ is a message that kills its worker, and
+ * a _broken_ message always fails. A 429, an outage and a long wait come from the service that the
+ * handlers call. See `events.ts`.
+ */
 export const EVENTS = [
   "pauses",
   "a 429",
@@ -64,10 +70,11 @@ export const EVENTS = [
   "a long wait",
 ] as const;
 
-/** The companion is a feature with a store that can die, and so has an event of its own. */
+/** The companion has separate trials, with an extra event that kills its store. */
 export const COMPANION = "the companion";
 export const STORE_KILL = "a kill of the store";
 
+/** The values of a worker's `concurrency`. */
 export const HANDLERS = [1, 10, 200] as const;
 
 export type SetUpName = typeof SET_UPS[number];
@@ -81,18 +88,19 @@ type CostEvent =
   | "handlers that compute";
 type Handlers = typeof HANDLERS[number];
 
-/** The features and numbers of handlers that an event is played with. */
+/** The features and numbers of handlers that an event is combined with. */
 interface Range {
   readonly features: readonly Feature[];
   readonly handlers: readonly Handlers[];
 }
 
-/** The events whose cost to healthy messages is counted, each with the range in which that cost can be seen. */
+/** The events whose cost to healthy messages is counted, and the ranges that show that cost. */
 export const COST_EVENTS: Readonly<Record<CostEvent, Range>> = {
   // With one handler or a rate limit, messages run alone anyway.
-  "a kill": { features: FEATURES.filter((one) => !isRateLimit(one)), handlers: [10, 200] },
+  "a kill": { features: FEATURES.filter((name) => !isRateLimit(name)), handlers: [10, 200] },
   "three kills": { features: FEATURES, handlers: HANDLERS },
-  // With the other features, a worker is meant to keep messages that wait for a key, a limit or a batch.
+  // With the other features, a worker is meant to keep messages that wait for a key, a limit or a
+  // batch.
   "a long job": { features: ["plain", "the breaker", "retries with delays"], handlers: [1, 10] },
   "a blocked event loop": { features: ["plain", "the breaker"], handlers: [1] },
   "a silent drop": { features: FEATURES, handlers: HANDLERS },
@@ -100,7 +108,7 @@ export const COST_EVENTS: Readonly<Record<CostEvent, Range>> = {
   "handlers that compute": { features: ["plain"], handlers: [200] },
 };
 
-/** One queue with its workers, to which one thing happens. */
+/** One queue with its workers, and the event that disrupts them. */
 export interface Trial {
   readonly setUp: SetUpName;
   readonly feature: Feature | typeof COMPANION;
@@ -108,7 +116,10 @@ export interface Trial {
   readonly handlers: Handlers;
 }
 
-/** On Redis the order of a requeue is the worker's task, also when a pause ends before an open receive does. */
+/**
+ * On Redis, the worker itself must keep requeued messages in order, even if the queue resumes while
+ * a receive is still pending.
+ */
 const BRIEF_PAUSES = (["redis legacy", "redis zset"] as const)
   .map((setUp): Trial => ({ ...pausedKeysOn(setUp), event: "brief pauses" }));
 
@@ -119,44 +130,50 @@ const SLOW_EVENTS: readonly Trial["event"][] = [
   "a restart of the broker",
 ];
 
-/** Returns all trials of a seed, apart from the companion's. Another seed combines the pairs to other trials. */
+/** Returns a seed's trials, except the companion's. Each seed combines the pairs differently. */
 export function trialsOf(seed: number): Trial[] {
   const trials = [...SET_UPS.map(pausedKeysOn), ...BRIEF_PAUSES, ...costTrialsOf(seed)];
   const grid = gridOf(seed)
     .sort((a, b) => SLOW_EVENTS.indexOf(b.event) - SLOW_EVENTS.indexOf(a.event));
-  const uses = new Map<string, number>();
-  const count = (trial: Trial, step: number): void =>
-    pairsOf(trial).forEach((pair) => uses.set(pair, (uses.get(pair) ?? 0) + step));
-  for (const trial of [...trials, ...grid]) count(trial, 1);
+  const trialsPerPair = new Map<string, number>();
+  const countPairs = (trial: Trial, step: number): void =>
+    pairsOf(trial).forEach((pair) =>
+      trialsPerPair.set(pair, (trialsPerPair.get(pair) ?? 0) + step)
+    );
+  for (const trial of [...trials, ...grid]) countPairs(trial, 1);
+  // Leave out a trial if other trials cover all of its pairs.
   for (const trial of grid) {
-    if (pairsOf(trial).every((pair) => uses.get(pair)! > 1)) count(trial, -1);
+    if (pairsOf(trial).every((pair) => trialsPerPair.get(pair)! > 1)) countPairs(trial, -1);
     else trials.push(trial);
   }
   return trials;
 }
 
-/** Returns the trials of the companion. On each setup a worker dies, the store dies, and one more thing happens. */
+/** Returns the companion's trials. Each setup gets a killer, a killed store and one other event. */
 export function companionTrialsOf(seed: number): Trial[] {
   const others = EVENTS.filter((event) => event !== "a killer");
-  return SET_UPS.flatMap((setUp, s) =>
-    (["a killer", STORE_KILL, others[(seed + s) % others.length]!] as const).map((event, e) => ({
+  return SET_UPS.flatMap((setUp, setUpIndex) =>
+    (["a killer", STORE_KILL, others[(seed + setUpIndex) % others.length]!] as const).map((
+      event,
+      eventIndex,
+    ) => ({
       setUp,
       feature: COMPANION,
       event,
-      handlers: HANDLERS[(seed + s + e) % HANDLERS.length]!,
+      handlers: HANDLERS[(seed + setUpIndex + eventIndex) % HANDLERS.length]!,
     }))
   );
 }
 
-/** Returns the trials of the short run. Each broker has a killed worker, and `perKey` with pauses. */
+/** Returns the short run's trials. Each broker has a killed worker, and `perKey` with pauses. */
 export function shortTrials(): Trial[] {
-  // A quorum queue needs a virtual host, which the shared broker lacks.
+  // A quorum queue needs a virtual host, which the shared broker does not have.
   const setUps = SET_UPS.filter((setUp) => setUp !== "rabbitmq quorum" && setUp !== "sqs lambda");
   const byBroker = Map.groupBy(setUps, (setUp) => setUp.split(" ")[0]);
   return [
-    ...[...byBroker.values()].flatMap((own): Trial[] => [
-      { setUp: own[0]!, feature: "plain", event: "a kill", handlers: 10 },
-      pausedKeysOn(own.at(-1)!),
+    ...[...byBroker.values()].flatMap((brokerSetUps): Trial[] => [
+      { setUp: brokerSetUps[0]!, feature: "plain", event: "a kill", handlers: 10 },
+      pausedKeysOn(brokerSetUps.at(-1)!),
     ]),
     pausedKeysOn("redis legacy"),
     { setUp: "redis legacy", feature: COMPANION, event: STORE_KILL, handlers: 200 },
@@ -171,12 +188,12 @@ export function isRateLimit(feature: Trial["feature"]): boolean {
   return ["a limit for the queue", "a limit by key", "a shared limit"].includes(feature);
 }
 
-/** Returns true where the ledger kills workers, and no message is the cause. */
+/** Returns true if the trial itself kills workers, so that no message is the cause. */
 export function killsFromOutside({ event }: Trial): boolean {
   return event === "a kill" || event === "three kills";
 }
 
-/** A pause requeues the messages that wait for their key, and they must keep their place. */
+/** A pause requeues the messages that are waiting for their key, and they must stay in order. */
 function pausedKeysOn(setUp: SetUpName): Trial {
   return { setUp, feature: "perKey", event: "pauses", handlers: 10 };
 }
@@ -184,29 +201,32 @@ function pausedKeysOn(setUp: SetUpName): Trial {
 /** Returns one trial for each setup and feature. */
 function gridOf(seed: number): Trial[] {
   const chance = new Chance(seed);
-  const [setUps, features, events] = [SET_UPS, FEATURES, EVENTS].map((list) =>
-    shuffled(list.length, chance)
-  ) as [number[], number[], number[]];
+  const setUpRanks = shuffledIndexes(SET_UPS.length, chance);
+  const featureRanks = shuffledIndexes(FEATURES.length, chance);
+  const eventIndexes = shuffledIndexes(EVENTS.length, chance);
   // There are more setups and more features than events, so each of them meets every event.
-  return SET_UPS.flatMap((setUp, s) =>
-    FEATURES.map((feature, f) => ({
+  return SET_UPS.flatMap((setUp, setUpIndex) =>
+    FEATURES.map((feature, featureIndex) => ({
       setUp,
       feature,
-      event: EVENTS[events[(setUps[s]! + features[f]!) % EVENTS.length]!]!,
-      handlers: HANDLERS[(setUps[s]! + 2 * features[f]!) % HANDLERS.length]!,
+      event: EVENTS[
+        eventIndexes[(setUpRanks[setUpIndex]! + featureRanks[featureIndex]!) % EVENTS.length]!
+      ]!,
+      handlers:
+        HANDLERS[(setUpRanks[setUpIndex]! + 2 * featureRanks[featureIndex]!) % HANDLERS.length]!,
     }))
   );
 }
 
-/** Returns one trial for each setup and event with a cost. The setups share the event's range among them. */
+/** Returns one trial for each setup and cost event. Together, they cover each event's range. */
 function costTrialsOf(seed: number): Trial[] {
   const chance = new Chance(seed);
   return Object.entries(COST_EVENTS).flatMap(([event, { features, handlers }]) =>
-    shuffled(SET_UPS.length, chance).map((rank, s) => ({
-      setUp: SET_UPS[s]!,
+    shuffledIndexes(SET_UPS.length, chance).map((rank, setUpIndex) => ({
+      setUp: SET_UPS[setUpIndex]!,
       feature: features[rank % features.length]!,
       event: event as CostEvent,
-      handlers: handlers[(seed + s) % handlers.length]!,
+      handlers: handlers[(seed + setUpIndex) % handlers.length]!,
     }))
   );
 }
@@ -216,7 +236,7 @@ function pairsOf({ setUp, feature, event, handlers }: Trial): string[] {
   return parts.flatMap((first, at) => parts.slice(at + 1).map((second) => `${first}, ${second}`));
 }
 
-function shuffled(length: number, chance: Chance): number[] {
+function shuffledIndexes(length: number, chance: Chance): number[] {
   const drawn = Array.from({ length }, (_, at) => ({ at, rank: chance.next() }));
   return drawn.sort((a, b) => a.rank - b.rank).map(({ at }) => at);
 }

@@ -1,5 +1,6 @@
 /**
- * The worker processes of a trial, and their supervisor.
+ * Supervises a trial's worker processes: sends them commands, and copies their output to the
+ * ledger.
  *
  * @module
  */
@@ -25,13 +26,13 @@ export const PERMISSIONS: readonly string[] = [
   "--allow-net=127.0.0.1",
 ];
 
-/** The supervisor gives up after so many crashes. */
+/** The supervisor fails the trial after this many crashes. */
 const MAX_CRASHES = 30;
 
 interface Worker {
   readonly number: number;
   readonly child: ChildProcess;
-  readonly ended: Promise<void>;
+  readonly exited: Promise<void>;
 }
 
 /** Starts and stops workers, and replaces one that was killed. */
@@ -42,7 +43,7 @@ export class Workers {
   readonly #commands: Command[] = [];
   readonly #running: Worker[] = [];
   readonly #killed: Set<number> = new Set();
-  #over = false;
+  #isShuttingDown = false;
 
   constructor(plan: Omit<WorkerPlan, "commands">, ledger: Ledger, program: string = PROGRAM) {
     this.#program = program;
@@ -50,61 +51,64 @@ export class Workers {
     this.#ledger = ledger;
   }
 
-  /** Starts one more, with commands for it alone. Resolves when it hears a stop. */
+  /** Starts a worker, with extra commands for it alone. Resolves once it listens for SIGTERM. */
   start(...commands: Command[]): Promise<void> {
-    return this.#loaded(this.#spawn(commands));
+    return this.#waitUntilLoaded(this.#spawn(commands));
   }
 
   /** Kills a worker, and resolves when its successor has started. */
   async kill(number: number): Promise<void> {
-    const { child, ended } = this.#running.find((worker) => worker.number === number)!;
+    const { child, exited } = this.#running.find((worker) => worker.number === number)!;
     this.#killed.add(number);
     child.kill("SIGKILL");
-    await ended;
-    await this.#loaded(this.#ledger.spawned - 1);
+    await exited;
+    await this.#waitUntilLoaded(this.#ledger.spawned - 1);
   }
 
-  /** Lets a handler that blocks the event loop go on. */
+  /** Releases a handler that is blocking its event loop. */
   unblock(): void {
     mkdirSync(dirname(this.#plan.goFile), { recursive: true });
     writeFileSync(this.#plan.goFile, "");
   }
 
-  /** Gives commands to all workers, also to later ones. */
-  tell(...commands: Command[]): void {
+  /** Sends commands to all workers, including workers that start later. */
+  broadcast(...commands: Command[]): void {
     this.#commands.push(...commands);
     for (const { child } of this.#running) child.stdin!.write(`${commands.join("\n")}\n`);
   }
 
-  /** Stops the oldest one cleanly. The signal is sent before the first wait. */
+  /** Shuts down the oldest worker gracefully. The signal is sent before the first `await`. */
   async stopOldest(): Promise<void> {
-    const { child, ended } = this.#running[0]!;
+    const { child, exited } = this.#running[0]!;
     // Deno's own `kill` of a child would hide its exit code.
     process.kill(child.pid!, "SIGTERM");
-    await ended;
+    await exited;
   }
 
   async stopAll(): Promise<void> {
-    this.#over = true;
+    this.#isShuttingDown = true;
     while (this.#running.length > 0) await this.stopOldest();
   }
 
   async killAll(): Promise<void> {
-    this.#over = true;
-    await Promise.all(this.#running.map(({ child, ended }) => (child.kill("SIGKILL"), ended)));
+    this.#isShuttingDown = true;
+    await Promise.all(this.#running.map(({ child, exited }) => {
+      child.kill("SIGKILL");
+      return exited;
+    }));
     rmSync(this.#plan.goFile, { force: true });
   }
 
-  #loaded(number: number): Promise<void> {
+  #waitUntilLoaded(number: number): Promise<void> {
     return this.#ledger.until(
       "a worker has started",
       () => this.#ledger.events("loaded").some(({ worker }) => worker === number),
     );
   }
 
-  #spawn(own: readonly Command[] = []): number {
+  #spawn(extraCommands: readonly Command[] = []): number {
     const number = this.#ledger.spawned++;
-    const plan = { ...this.#plan, commands: [...this.#commands, ...own] };
+    const plan = { ...this.#plan, commands: [...this.#commands, ...extraCommands] };
     const args = ["run", ...PERMISSIONS, this.#program, JSON.stringify(plan)];
     const env = childEnvironment({ NO_COLOR: "1", AWS_EC2_METADATA_DISABLED: "true" });
     const child = spawn(platformPath("deno")!, args, { cwd: ROOT, env });
@@ -112,26 +116,29 @@ export class Workers {
     child.stdin.on("error", () => {});
     child.stderr.setEncoding("utf8").on("data", (text: string) => stderr += text);
     createInterface({ input: child.stdout })
-      .on("line", (line) => this.#ledger.enter({ ...JSON.parse(line), worker: number }));
-    const ended = new Promise<void>((resolve) => {
+      .on("line", (line) => this.#ledger.append({ ...JSON.parse(line), worker: number }));
+    const exited = new Promise<void>((resolve) => {
       child.on("close", (code) => {
         this.#running.splice(this.#running.indexOf(worker), 1);
-        if (code !== 0) this.#died(number, `a worker ended with ${code}: ${stderr}`);
+        if (code !== 0) {
+          this.#handleDeath(number, `worker ${number} exited with code ${code}: ${stderr}`);
+        }
         resolve();
       });
     });
-    const worker = { number, child, ended };
+    const worker = { number, child, exited };
     this.#running.push(worker);
     return number;
   }
 
-  #died(number: number, what: string): void {
+  #handleDeath(number: number, exitReport: string): void {
     const ledger = this.#ledger;
     const wasKilled = this.#killed.has(number) ||
       ledger.of("kills").some(({ worker }) => worker === number);
-    if (!wasKilled) return ledger.giveUp(what);
+    if (!wasKilled) return ledger.giveUp(exitReport);
     ledger.deaths.push({ worker: number, published: ledger.published });
-    if (ledger.deaths.length === MAX_CRASHES) ledger.giveUp("the crashes do not end");
-    else if (!this.#over) this.#spawn();
+    if (ledger.deaths.length === MAX_CRASHES) {
+      ledger.giveUp(`workers have crashed ${MAX_CRASHES} times`);
+    } else if (!this.#isShuttingDown) this.#spawn();
   }
 }

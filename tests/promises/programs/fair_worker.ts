@@ -1,6 +1,7 @@
 /**
- * A worker of the trials of fair queues. It takes a `WorkerPlan` as JSON, reads commands, writes entries, and stops at
- * SIGTERM. Its handlers are slow between the commands `wait` and `go`, and at first.
+ * The worker process for `../fair.ts`. It takes a `WorkerPlan` as a JSON argument, reads commands,
+ * writes ledger entries, and shuts down on SIGTERM. Its handlers start out slow. The command `go`
+ * makes them quick, and `wait` makes them slow again.
  *
  * @module
  */
@@ -21,8 +22,10 @@ import {
   type WorkerPlan,
 } from "../plan.ts";
 
-/** In milliseconds. */
-const [QUICK_MS, SLOW_MS, PULSE_MS] = [5, 500, 100];
+const QUICK_MS = 5;
+const SLOW_MS = 500;
+/** The interval of the timer that detects, by firing late, that the process got no CPU time. */
+const PULSE_MS = 100;
 
 const plan: WorkerPlan = JSON.parse(process.argv[2]!);
 const write = (entry: Entry): void =>

@@ -1,5 +1,6 @@
 /**
- * Publishes a round of jobs, and is killed once the record of its parent is stored: at once, or while it stores the parts.
+ * The publisher process for `../jobs.ts`. It publishes a round of jobs, and kills itself `afterMs`
+ * after the parent's record is stored: either immediately, or while it is storing the parts.
  *
  * @module
  */
@@ -16,11 +17,11 @@ const die = (): void => void process.kill(process.pid, "SIGKILL");
 new Records(await bq.internals.companion as Link)
   .listen(parentIdOf(round), () => afterMs === 0 ? die() : setTimeout(die, afterMs));
 // On a busy machine, the first calls of a new process can time out.
-for (let left = 5;; left--) {
+for (let retriesLeft = 5;; retriesLeft--) {
   try {
     await publishRound(jobs, round, deadlineMs);
     break;
   } catch (error) {
-    if (left === 0 || !(error instanceof ConnectionError)) throw error;
+    if (retriesLeft === 0 || !(error instanceof ConnectionError)) throw error;
   }
 }

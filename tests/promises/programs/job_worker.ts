@@ -1,5 +1,6 @@
 /**
- * A worker of the trials of jobs. It takes a `WorkerPlan` as JSON, writes entries, and stops at SIGTERM.
+ * The worker process for `../jobs.ts`. It takes a `WorkerPlan` as a JSON argument, writes ledger
+ * entries, and shuts down on SIGTERM. With `isFixed`, the jobs that otherwise always fail succeed.
  *
  * @module
  */
@@ -9,13 +10,14 @@ import process from "node:process";
 import { describeEvent, NonRetriableError } from "@bq/core";
 import { systemClock } from "@bq/core/codec";
 import { shutdownSignal } from "@bq/core/process";
-import { failsForGood, failsOnce, jobClientOf, PARENT, STEP, type Step } from "../job_plan.ts";
+import { failsOnce, failsPermanently, jobClientOf, PARENT, STEP, type Step } from "../job_plan.ts";
 import type { Entry, WorkerPlan } from "../plan.ts";
 
-/** Every tenth job lasts long enough to store its progress. In milliseconds. */
-const [QUICK_MS, SLOW_MS] = [30, 600];
+const QUICK_MS = 30;
+/** Every tenth job takes this long, which is enough for its progress to be stored. */
+const SLOW_MS = 600;
 
-const plan: WorkerPlan & { isMended?: boolean } = JSON.parse(process.argv[2]!);
+const plan: WorkerPlan & { isFixed?: boolean } = JSON.parse(process.argv[2]!);
 const write = (entry: Entry): void =>
   void writeSync(1, `${JSON.stringify({ ...entry, atMs: Date.now() })}\n`);
 
@@ -35,8 +37,8 @@ jobs.handle<Step>(STEP, async ({ n, hangs }, ctx) => {
   await systemClock.sleep(hangs ? 600_000 : n % 10 === 0 ? SLOW_MS : QUICK_MS, ctx.signal);
   if (hangs) write({ is: "turnedAway", n });
   ctx.signal.throwIfAborted();
-  if (failsForGood(n) && !plan.isMended) throw new NonRetriableError(`job ${n} is broken`);
-  if (ctx.maxAttempts !== 8) throw new NonRetriableError("a wrong limit");
+  if (failsPermanently(n) && !plan.isFixed) throw new NonRetriableError(`job ${n} is broken`);
+  if (ctx.maxAttempts !== 8) throw new NonRetriableError(`ctx.maxAttempts is ${ctx.maxAttempts}`);
   if (failsOnce(n) && ctx.attempt === 1) throw new Error("not yet");
   write({ is: "done", n });
   return { n };

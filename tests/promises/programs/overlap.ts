@@ -1,6 +1,7 @@
 /**
- * An instance of a schedule with `overlap: "skip"`. It writes what becomes of each tick, and runs until it is killed.
- * A run lasts until a line comes on the standard input.
+ * A process for `../schedules_test.ts` that declares a schedule with `overlap: "skip"`, and runs
+ * until it is killed. It prints a line when a tick starts, finishes or is skipped. Each handler
+ * waits for a line on standard input.
  *
  * @module
  */

@@ -1,5 +1,6 @@
 /**
- * An instance that declares a schedule and handles its ticks. It writes the id of each, and runs until it is killed.
+ * A process for `../schedules_test.ts` that declares a schedule, prints the id of each tick that it
+ * handles, and runs until it is killed.
  *
  * @module
  */

@@ -1,5 +1,8 @@
 /**
- * A worker of the ledger. It takes a `WorkerPlan` as JSON, reads commands, writes entries, and stops at SIGTERM.
+ * The worker process for `../play.ts`. It takes a `WorkerPlan` as a JSON argument, reads commands,
+ * writes ledger entries, and shuts down on SIGTERM. `../plan.ts` defines that protocol.
+ *
+ * A 100 ms timer, the _pulse_, detects whether the worker is frozen, starved or full.
  *
  * @module
  */
@@ -9,7 +12,7 @@ import process from "node:process";
 import { createInterface } from "node:readline";
 import { BabelQueue, type BabelQueueEvent, describeEvent, monitor } from "@bq/core";
 import { shutdownSignal } from "@bq/core/process";
-import { companionOf, handle, needsStore, optionsOf, usePlugins } from "../features.ts";
+import { companionOf, needsStore, optionsOf, registerHandlers, usePlugins } from "../features.ts";
 import { Partner } from "../partner.ts";
 import {
   type Command,
@@ -20,6 +23,7 @@ import {
 } from "../plan.ts";
 import { transportOf } from "../transports.ts";
 
+/** The worker counts as full once no further handler has reached the gate for this many pulses. */
 const PULSES_UNTIL_FULL = 3;
 
 const plan: WorkerPlan = JSON.parse(process.argv[2]!);
@@ -35,31 +39,34 @@ const bq = new BabelQueue(await transportOf(plan), {
   stallAfterMs: 500,
   ...optionsOf(plan, store),
   ...await companionOf(plan),
-  onEvent: note,
+  onEvent: recordEvent,
 });
 const probes = monitor(bq, { queues: [] });
-let mostHeld = 0;
-/** The stall of the last event, with its latest reason. */
+let peakHeld = 0;
+/** The stall from the last `stalled` event, with its latest reason. */
 let stall: { reason: string; sinceMs: number } | undefined;
-/** The pulses since a handler came to the gate; undefined before the first one. */
+/** The number of pulses since a handler last reached the gate, or undefined if none has. */
 let pulsesAtGate: number | undefined;
 const partner = new Partner(plan, (entry) => {
   if (entry.is === "atGate") pulsesAtGate = 0;
-  else noteLoad(entry);
+  else recordLoad(entry);
   write(entry);
 });
 if (trial.feature === "the plugins together") {
   partner.spanTraceId = await usePlugins(bq, plan, store!, write);
 }
-handle(bq, plan, partner.work);
+registerHandlers(bq, plan, partner.work);
 
-function noteLoad(entry: Entry): void {
+function recordLoad(entry: Entry): void {
   const { window = LAMBDA_BATCH_SIZE, settling = 0 } = bq.health().queues[0] ?? {};
   if (entry.is === "begun") write({ is: "window", n: entry.n, size: window });
-  if (window + settling > mostHeld) write({ is: "holds", count: mostHeld = window + settling });
+  if (window + settling > peakHeld) {
+    peakHeld = window + settling;
+    write({ is: "holds", count: peakHeld });
+  }
 }
 
-function note(event: BabelQueueEvent): void {
+function recordEvent(event: BabelQueueEvent): void {
   if (event.type === "handled") return;
   const { messageId, code, error } = event as { messageId?: string; code?: string; error?: Error };
   const text = `${describeEvent(event)} ${error?.stack ?? ""}`;
@@ -79,7 +86,7 @@ function note(event: BabelQueueEvent): void {
   });
 }
 
-function noteStallChange(): void {
+function recordStallChange(): void {
   const now = bq.health().queues[0]?.stalled;
   if (now === undefined || now.sinceMs !== stall?.sinceMs || now.reason === stall.reason) return;
   stall = now;
@@ -96,15 +103,16 @@ plan.commands.forEach(obey);
 const commands = createInterface({ input: process.stdin });
 commands.on("line", (line) => obey(line as Command));
 
-let tick = { atMs: Date.now(), busyMs: 0 };
+let lastPulse = { atMs: Date.now(), busyMs: 0 };
 const pulse = setInterval(() => {
-  // The work of its own handlers excuses no repeat.
-  const busyMs = partner.busyMs - tick.busyMs;
-  if (Date.now() - tick.atMs - busyMs > leaseMsOf(trial) / 4) write({ is: "frozen" });
+  // A freeze excuses repeats, so time spent in the worker's own handlers must not count as one.
+  const busyMs = partner.busyMs - lastPulse.busyMs;
+  if (Date.now() - lastPulse.atMs - busyMs > leaseMsOf(trial) / 4) write({ is: "frozen" });
   if (busyMs > leaseMsOf(trial) / 4) write({ is: "starved", forMs: busyMs });
-  tick = { atMs: Date.now(), busyMs: partner.busyMs };
-  noteStallChange();
-  if (pulsesAtGate !== undefined && ++pulsesAtGate === PULSES_UNTIL_FULL) write({ is: "full" });
+  lastPulse = { atMs: Date.now(), busyMs: partner.busyMs };
+  recordStallChange();
+  if (pulsesAtGate !== undefined) pulsesAtGate++;
+  if (pulsesAtGate === PULSES_UNTIL_FULL) write({ is: "full" });
 }, 100);
 
 const { stop, dispose } = shutdownSignal();

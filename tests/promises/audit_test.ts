@@ -124,6 +124,10 @@ test("each kill excuses one extra run of a message that was republished for a re
     new LedgerScript().begin([7]).write({ is: "failed", n: 7 }).kill();
   assert.deepEqual(killedAfterFailure().runSequentially([7, 7]).findings(), {});
   assert.deepEqual(killedAfterFailure().runSequentially([7, 7, 7]).findings(), { repeated: [7] });
+
+  const killedTwice = () => killedAfterFailure().kill();
+  assert.deepEqual(killedTwice().runSequentially([7, 7, 7]).findings(), {});
+  assert.deepEqual(killedTwice().runSequentially([7, 7, 7, 7]).findings(), { repeated: [7] });
 });
 
 // With the companion, the serials 4, 14, 24 and so on are timers (delayed messages). A kill excuses
@@ -263,6 +267,12 @@ test("the audit reports the messages that a busy worker kept from an idle one", 
   const script = new LedgerScript({ event: "a long job" });
   script.ledger.hoarded.push(4, 5);
   assert.deepEqual(script.findings(), { hoarded: [4, 5] });
+});
+
+test("the audit reports how long CPU-bound handlers kept the event loop's timers from firing", () => {
+  const script = new LedgerScript({ event: "handlers that compute" })
+    .write({ is: "starved", forMs: 1_500 });
+  assert.deepEqual(script.findings(), { starved: ["for 1500 ms"] });
 });
 
 test("the audit reports a publisher and a worker that did not recover as separate findings", () => {

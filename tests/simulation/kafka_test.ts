@@ -1,6 +1,7 @@
 /**
- * Runs the Kafka simulation on fixed seeds, to test offset commits and per-key order under
- * failures, kills and rebalances.
+ * Tests the offset commits and per-key order of `transports/kafka/` on an in-memory cluster, in
+ * virtual time. Each seed determines one run with random failures, kills and rebalances, and
+ * `kafka_history.ts` reports the rules that the run violates.
  *
  * @module
  * @level short
@@ -36,12 +37,14 @@ test(
       // The simulation runs only on microtasks, so let the real event loop run now and then.
       if (seed % 20 === 0) await systemClock.sleep(0);
     }
-    assert.deepEqual(REQUIRED_COVERAGE.filter((kind) => !coveredKinds.has(kind)), []);
+
+    const uncoveredKinds = REQUIRED_COVERAGE.filter((kind) => !coveredKinds.has(kind));
+    assert.deepEqual(uncoveredKinds, [], `no seed covers: ${uncoveredKinds.join(", ")}`);
   },
   { timeoutMs: 900_000 },
 );
 
-test("with order by key about 64 MiB wait behind a busy key, and the rest follows", async () => {
+test("with order 'key', a worker buffers 64 MiB for a busy key, and drains the topic once the key is free", async () => {
   const urn = "urn:babel:orders:created";
   // Padding with whitespace makes the body 1 MiB, but keeps it quick to parse.
   const value = bytes(EnvelopeCodec.encode(EnvelopeCodec.make(urn, {})).padEnd(2 ** 20));
@@ -56,8 +59,12 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   const records = Array.from({ length: 80 }, (_, n) => ({ ...record, offset: BigInt(n) }));
   const chance = new Chance(1);
   const time = new Time(chance);
-  const trouble = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
-  const cluster = new Cluster([{ records, end: 80n }], { time, chance, trouble }, () => {});
+  const noFailures = { failedCommits: 0, stalledCommits: 0, failedWrites: 0 };
+  const cluster = new Cluster(
+    [{ records, end: 80n }],
+    { time, chance, trouble: noFailures },
+    () => {},
+  );
   const clock = new ProcessClock(time, 0, () => 0);
   const client = cluster.client({ clock, killed: false, refusedCommits: 0, wrote: () => {} });
   const bq = new BabelQueue(kafka({ client, order: "key" }), {
@@ -68,19 +75,26 @@ test("with order by key about 64 MiB wait behind a busy key, and the rest follow
   });
   const handlerGate = Promise.withResolvers<void>();
   bq.handle(urn, () => handlerGate.promise);
-  const runUntil = async (isDone: () => boolean): Promise<void> => {
+  const runUntil = async (what: string, isDone: () => boolean): Promise<void> => {
     await time.drainMicrotasks();
-    while (!isDone()) assert.ok(await time.step() && time.nowMs < 60_000, "stuck");
+    while (!isDone()) {
+      const hasStepped = await time.step();
+      assert.ok(hasStepped, `waiting for ${what}, but nothing is scheduled at ${time.nowMs} ms`);
+      assert.ok(time.nowMs < 60_000, `still waiting for ${what} at ${time.nowMs} ms`);
+    }
   };
+
   const run = bq.run();
-  await runUntil(() => time.nowMs > 5_000);
+  await runUntil("5 s to pass", () => time.nowMs > 5_000);
   // All records share one key, so one message runs. The 64 that wait for it fill the 64 MiB limit
   // on messages that wait without a handler slot.
   assert.equal(bq.health().queues[0]!.inFlight, 64 + 1);
+
   handlerGate.resolve();
-  await runUntil(() => cluster.drained);
+  await runUntil("the topic to drain", () => cluster.drained);
+
   let isClosed = false;
   void bq.close().then(() => isClosed = true);
-  await runUntil(() => isClosed);
+  await runUntil("close()", () => isClosed);
   await run;
 });

@@ -178,7 +178,9 @@ export class Process implements Host {
   push(): void {
     const { chance, plan, time } = this.simulated;
     if (!this.wanted || !this.transport.line.up) return;
-    const [queue, maxMessages, pushed] = [chance.pick(plan.queues), chance.between(1, 4), {}];
+    const queue = chance.pick(plan.queues);
+    const maxMessages = chance.between(1, 4);
+    const pushed = {};
     const promise = this.client.internals.consumeFrom({
       policy: plan.policy,
       subscribe: (name, options) => this.transport.subscribe(name, options, pushed),

@@ -73,7 +73,8 @@ export function placeOfFault(mutant: Mutant, code: string): { from: number; to: 
   if (starts.length !== 1) {
     throw createError(`its text stands ${starts.length} times in ${symbol} of ${file}, not once`);
   }
-  const [first, last] = [tokens[starts[0]!]!, tokens[starts[0]! + pattern.length - 1]!];
+  const first = tokens[starts[0]!]!;
+  const last = tokens[starts[0]! + pattern.length - 1]!;
   return { from: first.from, to: last.to };
 }
 

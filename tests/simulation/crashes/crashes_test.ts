@@ -1,7 +1,10 @@
 /**
- * Tests crash isolation on a model of each broker. A worker must find the message that crashes it
- * (called _poison_ here) without dead-lettering healthy messages or delaying them for long. A
- * _suspect_ is a message that may have crashed a worker.
+ * Tests crash isolation (`runtime/isolation/`) on a model of each broker. A worker must find the
+ * message that crashes it (called _poison_ here) without dead-lettering healthy messages or
+ * delaying them for long. A _suspect_ is a message that may have crashed a worker.
+ *
+ * `fleet.publish(count, workMs)` adds messages whose handlers run for `workMs`, and
+ * `supervise(fleet, 1)` keeps one worker process (a _pod_) running by replacing it after a crash.
  *
  * The first tests run each scenario of `rows.ts`, and check its `Cost` (dead-lettered healthy
  * messages, crashes, time to clear the backlog, longest wait) against release 0.5.0 or a bound.
@@ -33,10 +36,13 @@ function baselineCost(rowName: string, broker: string) {
 
 for (const [name, scenario] of Object.entries(SCENARIOS)) {
   for (const [broker, model] of Object.entries(BROKER_MODELS)) {
-    test(`${broker}: ${name}`, async () => {
-      const [cost, baseline] = [await measureCost(model, scenario), baselineCost(name, broker)];
+    test(`${broker}: the cost of recovering from '${name}' stays within its limits`, async () => {
+      const cost = await measureCost(model, scenario);
+      const baseline = baselineCost(name, broker);
       const assertAtMost = (field: keyof typeof cost, limit: number) =>
         assert.ok(cost[field] <= limit, `${field} is above ${limit}: ${JSON.stringify(cost)}`);
+
+      // A limit that is neither from the baseline nor explained below is only a budget.
       assertAtMost("dead", baseline.dead);
       if (name === "1 eviction") assertAtMost("seconds", baseline.seconds);
       if (/evictions, .* s$/.test(name)) {
@@ -47,27 +53,34 @@ for (const [name, scenario] of Object.entries(SCENARIOS)) {
       }
       if (name.endsWith("long jobs") && !model.units) assertAtMost("waited", 8);
       if (name.startsWith("release,") && !model.maxDeliveries) assertAtMost("dead", 0);
+
       if (!name.startsWith("poison")) return;
       assertAtMost("dead", 0);
       assertAtMost("seconds", 300);
-      const crashesWhenAlone = baselineCost("poison alone", broker).crashes;
-      // If the poison message is requeued as a copy, the broker counts its deliveries from 0 again.
-      // Among 200 messages, also allow log2(200) crashes for finding it among the suspects.
-      const crashesOfCopy = name.includes("200") ? model.maxDeliveries ?? 0 : 0;
-      assertAtMost(
-        "crashes",
-        crashesWhenAlone + crashesOfCopy + (name.includes("200") ? Math.ceil(Math.log2(200)) : 0),
-      );
+      let maxCrashes = baselineCost("poison alone", broker).crashes;
+      if (name.includes("200")) {
+        // If the poison message is requeued as a copy, the broker counts its deliveries from 0
+        // again. Also allow log2(200) crashes for finding it among 200 suspects.
+        maxCrashes += (model.maxDeliveries ?? 0) + Math.ceil(Math.log2(200));
+      }
+      assertAtMost("crashes", maxCrashes);
     });
   }
 }
 
 const QUEUES = ["default", "mails", "videos"];
 
+/** How long the poison runs before it crashes the worker, and how long a healthy message runs. */
+const HANDLER_DURATIONS = [
+  { poisonMs: 500, workMs: 40_000 },
+  { poisonMs: 3_000, workMs: 5_000 },
+  { poisonMs: 35_000, workMs: 50_000 },
+];
+
 for (const [broker, model] of Object.entries(BROKER_MODELS)) {
-  for (const [poisonMs, workMs] of [[500, 40_000], [3_000, 5_000], [35_000, 50_000]] as const) {
-    test(`${broker}: poison of ${poisonMs} ms spares the jobs of ${workMs} ms in other queues`, async () => {
-      for (const poisonedQueue of QUEUES) {
+  for (const { poisonMs, workMs } of HANDLER_DURATIONS) {
+    for (const poisonedQueue of QUEUES) {
+      test(`${broker}: poison that crashes after ${poisonMs} ms in '${poisonedQueue}' is dead-lettered, and ${workMs} ms messages in other queues are handled`, async () => {
         const fleet = new Fleet(model);
         for (const queue of QUEUES) {
           if (queue === poisonedQueue) fleet.publish(1, poisonMs, { queue, isPoison: true });
@@ -76,12 +89,12 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
         supervise(fleet, 1, { queues: QUEUES });
         await assertOnlyPoisonIsDead(fleet);
         assert.equal(fleet.crashes, baselineCost("poison alone", broker).crashes);
-      }
-    });
+      });
+    }
   }
 
-  test(`${broker}: poison is found although it and its neighbours wait for their dead claims`, async () => {
-    for (const jitter of [0.1, 0.5, 0.9]) {
+  for (const jitter of [0.1, 0.5, 0.9]) {
+    test(`${broker}: only poison is dead-lettered when messages wait for a dead worker's idempotency claims (jitter ${jitter})`, async () => {
       const fleet = new Fleet(model);
       fleet.random = () => jitter;
       const store = new InMemoryStore({ clock: fleet.clock });
@@ -91,37 +104,44 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
       fleet.publish(11, 800);
       supervise(fleet, 1);
       await assertOnlyPoisonIsDead(fleet);
-      // As above, allow for a copy whose delivery count restarts at 0.
+      // Allow for a copy whose delivery count restarts at 0, and for a search among 20 suspects.
       const maxCrashes = baselineCost("poison alone", broker).crashes + (model.maxDeliveries ?? 0) +
         Math.ceil(Math.log2(20));
-      assert.ok(fleet.crashes <= maxCrashes, `${fleet.crashes} crashes`);
-    }
-  });
+      assert.ok(
+        fleet.crashes <= maxCrashes,
+        `${fleet.crashes} crashes, but at most ${maxCrashes} are allowed`,
+      );
+    });
+  }
 
   // SQS and Service Bus are skipped, because they dead-letter such a message themselves.
   if (!model.maxDeliveries) {
-    test(`${broker}: a hook that crashes too is called once`, async () => {
+    test(`${broker}: an onFinalFailure hook that also crashes the worker is called only once`, async () => {
       const fleet = new Fleet(model);
       let hookCalls = 0;
-      fleet.hook = (kill) => (hookCalls++, kill(), new Promise(() => {}));
+      fleet.hook = (kill) => {
+        hookCalls++;
+        kill();
+        return new Promise(() => {});
+      };
       fleet.publish(1, 400, { isPoison: true });
       supervise(fleet, 1);
       await assertOnlyPoisonIsDead(fleet);
-      assert.deepEqual({ hooks: hookCalls, crashes: fleet.crashes }, {
-        hooks: 1,
-        crashes: baselineCost("poison alone", broker).crashes + 1,
-      });
+      assert.equal(hookCalls, 1);
+      // The hook adds one crash to those that the handler causes.
+      assert.equal(fleet.crashes, baselineCost("poison alone", broker).crashes + 1);
     });
   }
 
   // The other brokers count a crash against every message that the worker holds.
   if (["redis", "zset", "pulsar", "kafka"].includes(broker)) {
-    test(`${broker}: kills do not convict a suspect that only waits for a claim`, async () => {
+    test(`${broker}: a healthy suspect is still handled if workers are killed while it waits for an idempotency claim`, async () => {
       const fleet = new Fleet(model);
       const { clock } = fleet;
       const store = new InMemoryStore({ clock });
       fleet.addPlugins = (bq, clock) => bq.use(idempotent(store, { clock, leaseMs: 200_000 }));
       fleet.publish(1, 10_000);
+      // The first pod dies while it holds the claim, whose 200 s lease outlasts all ten kills.
       for (let kills = 0; kills < 10; kills++) {
         const { bq, kill } = fleet.createPod();
         void bq.run();
@@ -134,7 +154,7 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
     });
   }
 
-  test(`${broker}: a long suspect, and one that waits for it, do not halt a third queue`, async () => {
+  test(`${broker}: a third queue keeps running while one suspect waits for another, long-running suspect`, async () => {
     const fleet = new Fleet(model);
     const { clock } = fleet;
     fleet.publish(1, 200_000, { queue: "videos" });
@@ -150,6 +170,8 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
     }
     supervise(fleet, 1, { queues: QUEUES });
     await clock.advance(60_000);
+
+    // The new message goes to the third queue, "default".
     const [newMessage] = fleet.publish(1, 10);
     await clock.advance(1_000);
     assert.equal(newMessage!.end?.as, "handled");

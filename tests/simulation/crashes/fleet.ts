@@ -89,7 +89,8 @@ export class Fleet {
    * its receives and settles get no response.
    */
   createPod(): Pod {
-    const [killer, died] = [new AbortController(), Promise.withResolvers<void>()];
+    const killer = new AbortController();
+    const died = Promise.withResolvers<void>();
     const held = new Map<Delivery, Job>();
     const runningAlone = new Set<Delivery>();
     const clock: Clock = {

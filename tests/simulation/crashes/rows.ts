@@ -157,7 +157,8 @@ export async function measureCost(
   const fleet = new Fleet(brokerModel);
   const { clock } = fleet;
   const backlog = await play(fleet);
-  const [startMs, newJobs] = [clock.elapsed(), [] as Job[]];
+  const startMs = clock.elapsed();
+  const newJobs: Job[] = [];
   const isOver = () =>
     backlog.every(({ end }) => end) || clock.elapsed() - startMs >= 1_000 * MAX_SCENARIO_SECONDS;
   void (async () => {

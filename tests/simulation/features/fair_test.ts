@@ -1,7 +1,11 @@
 /**
- * Runs the feature simulation on fixed seeds that have a fair queue. No rule may break, and the
- * seeds together must cover every listed case. The _line_ is the backlog that fair workers keep in
- * the companion store. A _fleet_ has several fair workers and more than two tenants.
+ * Tests fair queues (`features/companion/fair/`) by running the feature simulation on fixed seeds.
+ *
+ * - A _rule_ is an invariant that the simulation checks (see `history.ts`). If a seed breaks one,
+ *   `expectGreen` throws an error with the trace and the command that replays it.
+ * - The _line_ is the backlog that fair workers keep in the companion store. They _sweep_ messages
+ *   from the broker into it, and later _claim_ its entries and release them to the broker.
+ * - A _fleet_ has several fair workers and more than two tenants.
  *
  * @module
  * @level short
@@ -27,7 +31,7 @@ for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
   const firstSeed = FIRST_FAIR_SEED + offset;
   const lastSeed = FIRST_FAIR_SEED + Math.min(FAIR_SEEDS, offset + FAIR_SEEDS_PER_TEST) - 1;
   test(
-    `seeds ${firstSeed} to ${lastSeed} keep every rule with a fair queue, and reach all its ways`,
+    `every rule holds for seeds ${firstSeed} to ${lastSeed}, which cover every fair-queue feature, broker and store failure`,
     async () => {
       const unseenLabels = new Set([
         ...FEATURES.filter(isFairFeature).map(({ name }) => `feature ${name}`),
@@ -41,42 +45,46 @@ for (let offset = 0; offset < FAIR_SEEDS; offset += FAIR_SEEDS_PER_TEST) {
       for (let seed = firstSeed; seed <= lastSeed; seed++) {
         for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
       }
-      assert.deepEqual([...unseenLabels], []);
+      assert.deepEqual([...unseenLabels], [], `no seed covers: ${[...unseenLabels].join(", ")}`);
     },
     { timeoutMs: 900_000 },
   );
 }
 
-test(`${FLEET_SEEDS} fleets keep every rule with unequal, hanging and capped tenants`, async () => {
-  const unseenLabels = new Set(
-    FEATURES.filter(isFleetFeature).map(({ name }) => `feature ${name}`),
-  );
-  for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
-    for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
-  }
-  assert.deepEqual([...unseenLabels], []);
-}, { timeoutMs: 900_000 });
+test(
+  `every rule holds in ${FLEET_SEEDS} fleets with unequal, hanging and capped tenants`,
+  async () => {
+    const unseenLabels = new Set(
+      FEATURES.filter(isFleetFeature).map(({ name }) => `feature ${name}`),
+    );
+    for (let seed = FIRST_FLEET_SEED; seed < FIRST_FLEET_SEED + FLEET_SEEDS; seed++) {
+      for (const label of (await expectGreen(seed, "features")).seen) unseenLabels.delete(label);
+    }
+    assert.deepEqual([...unseenLabels], [], `no seed covers: ${[...unseenLabels].join(", ")}`);
+  },
+  { timeoutMs: 900_000 },
+);
 
-test("tenants whose calls hang leave room in the look-ahead", async () => {
+test("tenants whose handlers hang do not fill the worker's look-ahead buffer", async () => {
   await expectGreen(2_000_029, "features");
 });
 
-test("a message that crashes is found although it waits for its key between crashes", async () => {
+test("a message that crashes workers is identified even if it waits for its key between crashes", async () => {
   for (const seed of [2_000_189, 2_000_221]) await expectGreen(seed, "features");
 });
 
-test("the entries of a claim whose answer is lost do not wait for the end of its lease", async () => {
+test("if the response to a claim is lost, its entries do not wait for the claim's lease to expire", async () => {
   await expectGreen(1_000_361, "features");
 });
 
-test("a removal that hangs through a short stop repeats no message", async () => {
+test("no message is repeated if a removal from the line hangs throughout a short shutdown", async () => {
   await expectGreen(1_000_233, "features");
 });
 
-test("a backlog is swept while messages that wait for a keyed limit fill the prefetch", async () => {
+test("a backlog is swept even if messages that wait for a per-key limit fill the prefetch", async () => {
   await expectGreen(1_000_564, "features");
 });
 
-test("a kill before the withdrawal of a retry's late timer may repeat that message", async () => {
+test("a message may run again if its worker is killed before it withdraws a retry timer that was stored late", async () => {
   await expectGreen(1_000_753, "features");
 });

@@ -1,6 +1,10 @@
 /**
- * Runs the simulation of combined features on fixed seeds. Checks that every rule holds, and that
- * the runs (_histories_) cover every wait state, broker, and feature that needs no fair queue.
+ * Tests `runtime/` and `features/` together, by simulating combinations of features on fixed seeds.
+ * `fair_test.ts` covers the features that need a fair queue.
+ *
+ * A _history_ is the run of one seed, and its `seen` labels record what occurred in it. A _rule_ is
+ * an invariant that the simulation checks (see `history.ts`). If a history breaks one,
+ * `expectGreen` throws an error with the trace and the command that replays it.
  *
  * @module
  * @level short
@@ -21,37 +25,53 @@ const SEEDS_PER_TEST = 1_000;
 
 for (let first = 1; first <= SEEDS; first += SEEDS_PER_TEST) {
   const last = Math.min(SEEDS, first + SEEDS_PER_TEST - 1);
-  test(`every rule holds in the histories of features of seeds ${first} to ${last}`, async () => {
+  test(`every rule holds in the feature histories of seeds ${first} to ${last}`, async () => {
     for (let seed = first; seed <= last; seed++) await expectGreen(seed, "features");
   }, { timeoutMs: 900_000 });
 }
 
-test("batches keep to their limit beside a slow idempotency store", async () => {
+test("batches stay within their rate limit when the idempotency store is slow", async () => {
   for (const seed of [1_524, 7_138]) await expectGreen(seed, "features");
 });
 
-test("a killed retry completes the jobs that the broker itself has dead-lettered", async () => {
+test("planRetryJobs() completes jobs that the broker dead-lettered, even if a client is killed while applying the plan", async () => {
   await expectGreen(5_866, "features");
 });
 
-test("an ended job restarts beside jobs that a killed worker has left waiting", async () => {
+test("a finished job can be restarted although a killed worker has left other jobs waiting", async () => {
   const { violations, seen } = await simulate(5_002, false, "features");
   assert.deepEqual(violations, []);
-  assert.ok(seen.has("unknown job waiting"));
-  assert.ok(seen.has("restarted job"));
+
+  // Check that the seed still produces this situation.
+  for (const label of ["unknown job waiting", "restarted job"]) {
+    assert.ok(seen.has(label), `'${label}' is not among: ${[...seen].join(", ")}`);
+  }
 });
 
-test("a seed always gives the same history of features", async () => {
-  const seeds = Array.from({ length: 30 }, (_, index) => index + 1);
-  for (const seed of [...seeds, FIRST_FAIR_SEED, FIRST_FAIR_SEED + 1, FIRST_FLEET_SEED]) {
-    const firstRun = await simulate(seed, true, "features");
-    assert.deepEqual((await simulate(seed, true, "features")).trace, firstRun.trace);
-    assert.equal((await simulate(seed, false, "features")).steps, firstRun.steps);
-  }
-}, { timeoutMs: 300_000 });
+const REPLAYED_SEEDS = [
+  ...Array.from({ length: 30 }, (_, index) => index + 1),
+  FIRST_FAIR_SEED,
+  FIRST_FAIR_SEED + 1,
+  FIRST_FLEET_SEED,
+];
+
+for (const seed of REPLAYED_SEEDS) {
+  test(
+    `replaying feature seed ${seed} gives the same trace, and as many steps without tracing`,
+    async () => {
+      const firstRun = await simulate(seed, true, "features");
+      const secondRun = await simulate(seed, true, "features");
+      assert.deepEqual(secondRun.trace, firstRun.trace);
+
+      const untracedRun = await simulate(seed, false, "features");
+      assert.equal(untracedRun.steps, firstRun.steps);
+    },
+    { timeoutMs: 300_000 },
+  );
+}
 
 test(
-  "the seeds of the short run reach every row of the table of waits, feature and broker",
+  "the short run's seeds cover every wait state, every broker and every feature that needs no fair queue",
   async () => {
     const unreached = new Set([
       ...Object.keys(WAITS).map((state) => `state ${state}`),
@@ -72,7 +92,7 @@ test(
     for (let seed = 1; seed <= SHORT_SEEDS && unreached.size > 0; seed++) {
       for (const label of (await simulate(seed, false, "features")).seen) unreached.delete(label);
     }
-    assert.deepEqual([...unreached], []);
+    assert.deepEqual([...unreached], [], `no seed covers: ${[...unreached].join(", ")}`);
   },
   { timeoutMs: 300_000 },
 );

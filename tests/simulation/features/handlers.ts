@@ -118,7 +118,8 @@ class UserCode {
 
   /** Runs one handler call, for a message or a batch. Throws early if the signal aborts. */
   async run(items: readonly CallItem[], signal: AbortSignal): Promise<void> {
-    const [world, client] = [this.#world, this.#client];
+    const world = this.#world;
+    const client = this.#client;
     const { log, time, partner } = world;
     const heldItems = items.flatMap(({ ctx, fail }) => {
       const taken = client.held.get(ctx.headers);

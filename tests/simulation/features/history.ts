@@ -146,10 +146,8 @@ async function withStateTracking(world: World, run: () => Promise<void>): Promis
     reachedStates.add(this.state).add(state);
     if (state === "awaitingClaim") waitedForClaim.add(this);
     if (state === "running") {
-      const [taken, hasWaitedForClaim] = [
-        findHeldDelivery(world, this.delivery),
-        waitedForClaim.delete(this),
-      ];
+      const taken = findHeldDelivery(world, this.delivery);
+      const hasWaitedForClaim = waitedForClaim.delete(this);
       if (taken) world.notifyRules((rule) => rule.runBegins?.(taken, hasWaitedForClaim));
     }
     moveTo.call(this, state);

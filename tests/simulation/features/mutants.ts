@@ -1,5 +1,5 @@
 /**
- * The known faults that only the histories of features find.
+ * Lists the _mutants_ (deliberate bugs) that only the feature simulation detects.
  *
  * @module
  */

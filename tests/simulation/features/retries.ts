@@ -58,7 +58,8 @@ export async function retryFailedJobs(world: World): Promise<void> {
 
   for (const work of new Set([...retriableJobs, ...runs])) {
     log.seen.add(`retried ${wasKilled ? "after a kill" : work.kind}`);
-    const [state, count] = [await fetchState(work), runs.filter((job) => job === work).length];
+    const state = await fetchState(work);
+    const count = runs.filter((job) => job === work).length;
     if (!retriableJobs.has(work)) world.reportViolation(RULE, `${work} was to be left alone`);
     if (state !== "done" || count === 0 || count > (wasKilled ? 2 : 1)) {
       world.reportViolation(RULE, `${work} is ${state} after ${count} runs`);

@@ -82,10 +82,8 @@ export class FlowControl {
     // These events can fire while a message or batch is starting, too late for a pause to stop it.
     if (event.type === "warning" || event.type === "leaseLost") return;
     if (this.#reactionCount >= MAX_REACTIONS) return;
-    const [shouldPause, shouldResume] = [
-      faults.strikes("listener pauses"),
-      faults.strikes("listener resumes"),
-    ];
+    const shouldPause = faults.strikes("listener pauses");
+    const shouldResume = faults.strikes("listener resumes");
     if (shouldPause || shouldResume) this.#reactionCount++;
     if (shouldPause) this.pauseAWhile();
     if (shouldResume) this.pauseOrResume("resume");

@@ -1,5 +1,5 @@
 /**
- * The known faults in the control of the flow. The `flow` histories have to find them.
+ * Lists the _mutants_ (deliberate bugs) in flow control, which the `flow` simulation must detect.
  *
  * @module
  */

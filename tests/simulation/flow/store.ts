@@ -93,10 +93,8 @@ export class Limits {
     if (faults.strikes("store hangs")) return new Promise(() => {});
     const shouldReject = faults.strikes("store rejects");
     const extraDelayMs = faults.strikes("store late") ? chance.pick([100, 2_000, 8_000]) : 0;
-    const [requestMs, replyMs] = [
-      drawLatencyMs(host.simulated),
-      drawLatencyMs(host.simulated) + extraDelayMs,
-    ];
+    const requestMs = drawLatencyMs(host.simulated);
+    const replyMs = drawLatencyMs(host.simulated) + extraDelayMs;
     // A caller may wait for the calls of up to four handler slots and then its own: five in all.
     this.#longestWaitMs = Math.max(
       this.#longestWaitMs,

@@ -178,6 +178,13 @@ test("withFault() throws unless the text occurs exactly once in the symbol", () 
         "Cannot make the fault 'grows': its text stands 0 times in Box.size of box.ts, not once",
     },
   );
+  assert.throws(
+    () => withFault({ ...SAMPLE_MUTANT, symbol: "Box.size", text: "this.#size" }, SAMPLE_CODE),
+    {
+      message:
+        "Cannot make the fault 'grows': its text stands 2 times in Box.size of box.ts, not once",
+    },
+  );
 });
 
 test("withFault() throws if the file does not have the symbol", () => {

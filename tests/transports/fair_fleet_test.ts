@@ -1,6 +1,10 @@
 /**
- * Three fair workers with unequal tenants, on real brokers and a real store. The long jobs end only when the test
- * lets them, so the order does not depend on the speed of the machine.
+ * Tests a fair queue (`features/companion/fair/`) with three workers, on real brokers and a Redis
+ * companion.
+ *
+ * The jobs of the tenant `long` finish only when the test lets them, so the order does not depend
+ * on the machine's speed. The jobs of `failing` always throw, and those of `quick` and `late`
+ * finish immediately.
  *
  * @module
  * @level long
@@ -18,14 +22,22 @@ import { countFairBacklog } from "../fixtures/fair_line.ts";
 import { eventually, test } from "../fixtures/harness.ts";
 import { QueueFixture } from "../fixtures/queue_fixture.ts";
 
-const PATIENT = { timeoutMs: 90_000 };
-const [WORKERS, SLOTS, PER_KEY] = [3, 8, 4];
+const LONG_WAIT = { timeoutMs: 90_000 };
+const WORKERS = 3;
+const SLOTS = 8;
+const PER_KEY = 4;
 
-/** The backlog of long jobs is more than the workers' look-aheads hold together. */
-const [LONG, FAILING, QUICK] = [400, 10, 40];
+/** More long jobs than all the workers together can prefetch. */
+const LONG_JOBS = 400;
+const FAILING_JOBS = 10;
+const QUICK_JOBS = 40;
 
 /** Returns the URL of a proxy that delays each answer of a server. */
-async function delayed(fixture: QueueFixture, target: string, delayMs: number): Promise<string> {
+async function startDelayingProxy(
+  fixture: QueueFixture,
+  target: string,
+  delayMs: number,
+): Promise<string> {
   const url = new URL(target);
   const proxy = await brokers.startProxy(Number(url.port));
   fixture.onClose(() => proxy.close());
@@ -34,7 +46,11 @@ async function delayed(fixture: QueueFixture, target: string, delayMs: number): 
   return url.href;
 }
 
-async function shareFleet(fixture: QueueFixture, transport: () => Transport, storeUrl: string) {
+async function assertTenantsShareWorkers(
+  fixture: QueueFixture,
+  transport: () => Transport,
+  storeUrl: string,
+) {
   const workers = Array.from({ length: WORKERS }, () =>
     fixture.clientOn(transport(), {
       companion: redisCompanion(storeUrl),
@@ -43,63 +59,71 @@ async function shareFleet(fixture: QueueFixture, transport: () => Transport, sto
       maxAttempts: 2,
       retry: { baseMs: 20 },
     }));
-  const [staying, leaving] = [workers[0]!.bq, workers[1]!.bq];
+  const staying = workers[0]!.bq;
+  const leaving = workers[1]!.bq;
   const countOf = (type: "handled" | "deadLettered"): number =>
     workers.reduce((sum, { seen }) => sum + seen.of(type).length, 0);
 
   const sent: { n: number; tenant: string }[] = [];
   const publish = async (tenant: string, length: number): Promise<void> => {
-    const all = Array.from({ length }, (_, at) => ({ n: sent.length + at, tenant }));
-    sent.push(...all);
-    await staying.publishMany(all.map((data) => ({ message: SAMPLE_URN, data })));
+    const payloads = Array.from({ length }, (_, index) => ({ n: sent.length + index, tenant }));
+    sent.push(...payloads);
+    await staying.publishMany(payloads.map((data) => ({ message: SAMPLE_URN, data })));
   };
-  await publish("long", LONG);
-  await publish("failing", FAILING);
-  await publish("quick", QUICK);
+  await publish("long", LONG_JOBS);
+  await publish("failing", FAILING_JOBS);
+  await publish("quick", QUICK_JOBS);
 
-  const attempts: number[][] = [];
+  const attemptsByMessage: number[][] = [];
   const longStarts = workers.map(() => 0);
-  const longEnds = workers.map(() => Promise.withResolvers<void>());
-  const endLongJobs = (): void => longEnds.forEach(({ resolve }) => resolve());
+  const longJobGates = workers.map(() => Promise.withResolvers<void>());
+  const endLongJobs = (): void => longJobGates.forEach(({ resolve }) => resolve());
   fixture.onClose(endLongJobs);
-  const running = workers.map(({ bq }, at) =>
+  const running = workers.map(({ bq }, index) =>
     bq.handle(SAMPLE_URN, async ({ n, tenant }, { attempt }) => {
-      (attempts[Number(n)] ??= []).push(attempt);
+      (attemptsByMessage[Number(n)] ??= []).push(attempt);
       if (tenant === "failing") throw new Error("its service is down");
       if (tenant !== "long") return;
-      longStarts[at]!++;
-      await longEnds[at]!.promise;
+      longStarts[index]!++;
+      await longJobGates[index]!.promise;
     }).run()
   );
-  const reach = (handled: number): Promise<unknown> =>
+  const waitForHandled = (handled: number): Promise<unknown> =>
     eventually(() => {
-      assert.deepEqual([countOf("handled"), countOf("deadLettered")], [handled, FAILING]);
-    }, PATIENT);
+      assert.deepEqual(
+        { handled: countOf("handled"), deadLettered: countOf("deadLettered") },
+        { handled, deadLettered: FAILING_JOBS },
+      );
+    }, LONG_WAIT);
 
   // The other tenants finish before the first long job does.
-  await reach(QUICK);
-  await eventually(() => assert.deepEqual(longStarts, workers.map(() => PER_KEY)), PATIENT);
+  await waitForHandled(QUICK_JOBS);
+  await eventually(() => assert.deepEqual(longStarts, workers.map(() => PER_KEY)), LONG_WAIT);
 
-  // So does a newcomer, while a worker stops.
-  await publish("late", QUICK);
+  // A new tenant also finishes, while one worker completes its `PER_KEY` long jobs and stops.
+  await publish("late", QUICK_JOBS);
   const stopped = leaving.stop();
-  longEnds[1]!.resolve();
+  longJobGates[1]!.resolve();
   await stopped;
-  await reach(2 * QUICK + PER_KEY);
+  await waitForHandled(2 * QUICK_JOBS + PER_KEY);
   assert.deepEqual(longStarts, workers.map(() => PER_KEY));
 
+  // The other two workers run the remaining long jobs.
   endLongJobs();
-  await reach(2 * QUICK + LONG);
+  await waitForHandled(2 * QUICK_JOBS + LONG_JOBS);
   await Promise.all([...workers.map(({ bq }) => bq.stop()), ...running]);
-  assert.deepEqual(attempts, sent.map(({ tenant }) => tenant === "failing" ? [1, 2] : [1]));
+  assert.deepEqual(
+    attemptsByMessage,
+    sent.map(({ tenant }) => tenant === "failing" ? [1, 2] : [1]),
+  );
   assert.deepEqual({
-    inLine: await countFairBacklog(staying, fixture.queue),
+    fairBacklog: await countFairBacklog(staying, fixture.queue),
     ready: (await staying.size()).ready,
     dead: (await staying.size(fixture.dead)).ready,
-  }, { inLine: 0, ready: 0, dead: FAILING });
+  }, { fairBacklog: 0, ready: 0, dead: FAILING_JOBS });
 }
 
-function onBroker(
+function testBroker(
   name: string,
   ignore: boolean,
   start: () => Promise<brokers.RunningBroker>,
@@ -107,22 +131,27 @@ function onBroker(
 ): void {
   for (const delayMs of [0, 50]) {
     test(
-      `${name}, ${delayMs} ms away: quick tenants pass long jobs, and each attempt runs once`,
+      `${name} with ${delayMs} ms latency: quick tenants overtake long jobs, and each attempt runs once`,
       () =>
         new QueueFixture().run(async (fixture) => {
           const broker = await start();
           fixture.onClose(() => broker.stop());
           const store = await brokers.startRedis();
           fixture.onClose(() => store.stop());
-          const url = await delayed(fixture, broker.url, delayMs);
-          const storeUrl = await delayed(fixture, store.url, delayMs);
-          await shareFleet(fixture, () => transportAt(url), storeUrl);
+          const url = await startDelayingProxy(fixture, broker.url, delayMs);
+          const storeUrl = await startDelayingProxy(fixture, store.url, delayMs);
+          await assertTenantsShareWorkers(fixture, () => transportAt(url), storeUrl);
         }),
       { ignore, timeoutMs: 400_000, sanitize: false },
     );
   }
 }
 
-const lacksRedis = await brokers.absentRedis();
-onBroker("redis", lacksRedis, brokers.startRedis, redis);
-onBroker("rabbitmq", lacksRedis || await brokers.absentRabbitmq(), brokers.startRabbitmq, rabbitmq);
+const isRedisAbsent = await brokers.absentRedis();
+testBroker("redis", isRedisAbsent, brokers.startRedis, redis);
+testBroker(
+  "rabbitmq",
+  isRedisAbsent || await brokers.absentRabbitmq(),
+  brokers.startRabbitmq,
+  rabbitmq,
+);

@@ -1,5 +1,9 @@
 /**
- * The transports that cannot have a fair queue refuse it before they connect.
+ * Tests that `concurrency.fair` (`features/companion/fair/`) is rejected where a transport cannot
+ * support it.
+ *
+ * Nothing listens on port 1, so these tests also show that the option is rejected before the
+ * transport connects.
  *
  * @module
  * @level short
@@ -19,27 +23,29 @@ import { test } from "../fixtures/harness.ts";
 const FAIR: BabelQueueOptions = {
   concurrency: { max: 4, key: ({ data }) => data.tenant, fair: true },
 };
-const ORDER = /^Cannot set option 'concurrency.fair': .* delivers messages in order/;
+const ORDERING_ERROR = /^Cannot set option 'concurrency.fair': .* delivers messages in order/;
 
-const SQS = {
+const SQS_OPTIONS = {
   url: "sqs://us-east-1",
   endpoint: "http://127.0.0.1:1",
   credentials: { accessKeyId: "test", secretAccessKey: "test" },
 };
-const BUS =
+const SERVICE_BUS_URL =
   "Endpoint=sb://127.0.0.1:1;SharedAccessKeyName=test;SharedAccessKey=test;UseDevelopmentEmulator=true";
 
-const REFUSED: Record<string, { make(): Transport; queue?: string; reason?: RegExp }> = {
-  "Kafka": { make: () => kafka("kafka://127.0.0.1:1", { groupId: "g" }) },
-  "Kafka by key": { make: () => kafka("kafka://127.0.0.1:1", { groupId: "g", order: "key" }) },
-  "SQS FIFO by its name": { make: () => sqs(SQS), queue: "orders.fifo" },
-  "SQS FIFO by the option": { make: () => sqs({ ...SQS, fifo: true }) },
-  "Service Bus with sessions": { make: () => serviceBus(BUS, { sessions: true }) },
-  "Service Bus with sessions on this queue": {
-    make: () => serviceBus(BUS, { sessions: ["orders"] }),
+const UNSUPPORTED: Record<string, { create(): Transport; queue?: string; reason?: RegExp }> = {
+  "Kafka": { create: () => kafka("kafka://127.0.0.1:1", { groupId: "g" }) },
+  "Kafka ordered by key": {
+    create: () => kafka("kafka://127.0.0.1:1", { groupId: "g", order: "key" }),
   },
-  "a subscription of Service Bus": {
-    make: () => serviceBus(BUS),
+  "SQS with a .fifo queue name": { create: () => sqs(SQS_OPTIONS), queue: "orders.fifo" },
+  "SQS with the fifo option": { create: () => sqs({ ...SQS_OPTIONS, fifo: true }) },
+  "Service Bus with sessions": { create: () => serviceBus(SERVICE_BUS_URL, { sessions: true }) },
+  "Service Bus with sessions on this queue": {
+    create: () => serviceBus(SERVICE_BUS_URL, { sessions: ["orders"] }),
+  },
+  "a Service Bus subscription": {
+    create: () => serviceBus(SERVICE_BUS_URL),
     queue: "orders/subscriptions/billing",
     reason:
       /is a topic subscription\. A fair queue republishes messages, so the topic's other subscriptions would receive/,
@@ -47,13 +53,15 @@ const REFUSED: Record<string, { make(): Transport; queue?: string; reason?: RegE
   ...Object.fromEntries((["KeyShared", "Failover", "Exclusive"] as const).map((
     subscriptionType,
   ) => [`Pulsar ${subscriptionType}`, {
-    make: () => pulsar("ws://127.0.0.1:1", { subscriptionType }),
+    create: () => pulsar("ws://127.0.0.1:1", { subscriptionType }),
   }])),
 };
 
-for (const [name, { make, queue = "orders", reason = ORDER }] of Object.entries(REFUSED)) {
-  test(`${name}: a fair queue is refused with the reason`, async () => {
-    const bq = new BabelQueue(make(), { queue, companion: memoryCompanion(), onEvent() {} });
+for (
+  const [name, { create, queue = "orders", reason = ORDERING_ERROR }] of Object.entries(UNSUPPORTED)
+) {
+  test(`${name}: run() rejects a fair queue, and gives the reason`, async () => {
+    const bq = new BabelQueue(create(), { queue, companion: memoryCompanion(), onEvent() {} });
     bq.handle(SAMPLE_URN, () => {});
     await assert.rejects(async () => await bq.run(FAIR), {
       code: "invalid_option",
@@ -63,8 +71,12 @@ for (const [name, { make, queue = "orders", reason = ORDER }] of Object.entries(
   });
 }
 
-test("Lambda: a fair queue is refused with the reason", async () => {
-  const bq = new BabelQueue(sqs(SQS), { ...FAIR, companion: memoryCompanion(), onEvent() {} });
+test("sqsLambda() throws for a fair queue, because Lambda only receives pushed messages", async () => {
+  const bq = new BabelQueue(sqs(SQS_OPTIONS), {
+    ...FAIR,
+    companion: memoryCompanion(),
+    onEvent() {},
+  });
   bq.handle(SAMPLE_URN, () => {});
   assert.throws(() => sqsLambda(bq), {
     code: "invalid_option",

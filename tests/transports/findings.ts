@@ -1,5 +1,8 @@
 /**
- * Helpers for the tests of `diagnose`.
+ * Helpers for the tests of each transport's `diagnose()`.
+ *
+ * A _finding_ is the result of one check. A _fault_ is a finding that is not `ok`, unless it only
+ * reports that a setting could not be checked.
  *
  * @module
  */
@@ -9,10 +12,10 @@ import { systemClock, systemRandom, type Transport } from "@bq/core/transport";
 import { bytes } from "../fixtures/bytes.ts";
 import { eventually } from "../fixtures/harness.ts";
 
-/** Opens a transport, on a clock that is ahead by some milliseconds. */
+/** Opens a transport, on a clock that is `aheadMs` ahead of the real time. */
 export type Open = <T extends Transport>(transport: T, aheadMs?: number) => Promise<T>;
 
-/** Makes the body of a test whose transports are closed at its end. */
+/** Wraps a test body, and afterwards closes every transport that it opened with `open`. */
 export function withTransports(run: (open: Open) => Promise<void>): () => Promise<void> {
   return async () => {
     const opened: Transport[] = [];
@@ -47,21 +50,23 @@ async function findingsOf(
 
 const NOT_CHECKED = /^warning \w+: not checked: /;
 
-/** Those findings, without the settings that were not read. */
+/** Returns a queue's faults, each as `level check: message; cure`. */
 export async function faultsOf(
   transport: Transport,
   queue: string,
   maxAttempts: number = 3,
 ): Promise<string[]> {
-  return (await findingsOf(transport, queue, maxAttempts)).filter((one) => !NOT_CHECKED.test(one));
+  return (await findingsOf(transport, queue, maxAttempts)).filter((finding) =>
+    !NOT_CHECKED.test(finding)
+  );
 }
 
-/** The findings about the settings that were not read. */
+/** Returns the findings about settings that could not be checked. */
 export async function uncheckedOf(transport: Transport, queue: string): Promise<string[]> {
-  return (await findingsOf(transport, queue, 3)).filter((one) => NOT_CHECKED.test(one));
+  return (await findingsOf(transport, queue, 3)).filter((finding) => NOT_CHECKED.test(finding));
 }
 
-/** Waits until a queue has a fault. */
+/** Waits until a queue has a fault that matches the pattern. */
 export async function waitForFault(
   transport: Transport,
   queue: string,
@@ -70,17 +75,17 @@ export async function waitForFault(
   await eventually(async () => assert.match((await faultsOf(transport, queue)).join("\n"), fault));
 }
 
-/** Publishes messages one by one, each of which the broker must confirm. */
+/** Publishes messages one by one, and asserts that the broker confirms each. */
 export async function publishConfirmed(
   transport: Transport,
   queue: string,
   count: number,
-  more: object = {},
+  messageFields: object = {},
 ): Promise<void> {
   for (let n = 0; n < count; n++) {
     const [outcome] = await transport.publish(queue, [{
       body: bytes(`m${n}`.padEnd(200)),
-      ...more,
+      ...messageFields,
     }]);
     assert.equal(outcome?.status, "confirmed");
   }
@@ -98,10 +103,10 @@ export async function waitForLoss(
 }
 
 /** Asserts that there are exactly these faults, in this order. */
-export function assertFaults(faults: readonly string[], ...wanted: readonly RegExp[]): void {
-  assert.equal(faults.length, wanted.length, faults.join("\n"));
-  for (const [index, pattern] of wanted.entries()) assert.match(faults[index]!, pattern);
+export function assertFaults(faults: readonly string[], ...expected: readonly RegExp[]): void {
+  assert.equal(faults.length, expected.length, faults.join("\n"));
+  for (const [index, pattern] of expected.entries()) assert.match(faults[index]!, pattern);
 }
 
-/** The fault of a clock that is a minute ahead. */
+/** Matches the fault reported for a clock that is a minute ahead. */
 export const MINUTE_AHEAD: RegExp = /^warning clock: .* \d+ s ahead of .*NTP/;

@@ -1,6 +1,6 @@
 /**
- * Getters in the TLS options are read for each connection, so that a renewed client certificate
- * reaches a running worker.
+ * Tests that `transports/rabbitmq/` and `transports/redis/` read getters in the TLS options again
+ * for each connection, so that a running worker picks up a renewed client certificate.
  *
  * @module
  * @level long
@@ -31,7 +31,7 @@ import { QueueFixture } from "../fixtures/queue_fixture.ts";
 const hasNoOpenssl = await absent("openssl", () => makeCertificates());
 
 /** A broker that requires a client certificate on its TLS port. */
-interface Setup {
+interface TlsBroker {
   /** A transport without TLS. */
   readonly plain: Transport;
   secure(tls: Certificates): Transport;
@@ -39,19 +39,19 @@ interface Setup {
   trustOnly(ca: string): Promise<void>;
 }
 
-async function assertRenewalArrives(
+async function assertReconnectsAfterRenewal(
   fixture: QueueFixture,
-  first: Certificates,
-  { plain, secure, trustOnly }: Setup,
+  original: Certificates,
+  { plain, secure, trustOnly }: TlsBroker,
 ): Promise<void> {
-  let mounted = first;
+  let current = original;
   const { bq: worker } = fixture.clientOn(secure({
-    ca: first.ca,
+    ca: original.ca,
     get cert(): string {
-      return mounted.cert;
+      return current.cert;
     },
     get key(): string {
-      return mounted.key;
+      return current.key;
     },
   }));
   const { bq: publisher } = fixture.clientOn(plain);
@@ -60,8 +60,9 @@ async function assertRenewalArrives(
   await worker.publish(SAMPLE_URN, { when: "before" });
   await eventually(() => handled.has("before"));
 
-  mounted = await makeCertificates();
-  await trustOnly(mounted.ca);
+  // The broker stops trusting the first certificate, so only the renewed one can reconnect.
+  current = await makeCertificates();
+  await trustOnly(current.ca);
   await publisher.publish(SAMPLE_URN, { when: "after" });
   await eventually(() => handled.has("after"), { timeoutMs: 60_000 });
   await Promise.all([worker.close(), running]);
@@ -71,11 +72,11 @@ test(
   "RabbitMQ: a worker reconnects with a renewed certificate",
   () =>
     new QueueFixture().run(async (fixture) => {
-      const first = await makeCertificates();
+      const original = await makeCertificates();
       const conf = ["ssl_options.verify = verify_peer", "ssl_options.fail_if_no_peer_cert = true"];
-      const server = await startRabbitmq({ tls: first, conf });
+      const server = await startRabbitmq({ tls: original, conf });
       fixture.onClose(() => server.stop());
-      await assertRenewalArrives(fixture, first, {
+      await assertReconnectsAfterRenewal(fixture, original, {
         plain: rabbitmq(server.url),
         secure: (tls) => rabbitmq(server.tlsUrl, { clientOptions: tls }),
         async trustOnly(ca) {
@@ -96,8 +97,8 @@ test(
   "Redis: a worker reconnects with a renewed certificate",
   () =>
     new QueueFixture().run(async (fixture) => {
-      const first = await makeCertificates();
-      const server = await startRedis({ own: true, tls: first });
+      const original = await makeCertificates();
+      const server = await startRedis({ own: true, tls: original });
       fixture.onClose(() => server.stop());
       const admin = new Redis(server.url);
       fixture.onClose(() => admin.disconnect());
@@ -105,7 +106,7 @@ test(
       const folder = await mkdtemp(`${root}.out/tls-`);
       fixture.onClose(() => rm(folder, { recursive: true }));
       await admin.config("SET", "tls-auth-clients", "yes");
-      await assertRenewalArrives(fixture, first, {
+      await assertReconnectsAfterRenewal(fixture, original, {
         plain: redis(server.url),
         secure: (tls) =>
           redis(`rediss://127.0.0.1:${server.port + TLS_OFFSET}`, { clientOptions: { tls } }),

@@ -1,5 +1,8 @@
 /**
- * The order of deliveries among receives that are open at the same time.
+ * Tests `AnswerOrder` (`transports/kit/answer_order.ts`), which keeps deliveries in order across
+ * concurrent receives.
+ *
+ * A receive records each new delivery with `made()`, and returns the result of `answer()`.
  *
  * @module
  * @level unit
@@ -12,17 +15,17 @@ import { test } from "../../fixtures/harness.ts";
 
 const [A, B, C] = ["a", "b", "c"].map((queue) => ({ queue }) as Delivery);
 
-test("a receive that passes an earlier one gets the older deliveries, and no more than its own number", async () => {
+test("a receive that overtakes an earlier one returns the oldest deliveries, and only as many as it received", async () => {
   const order = new AnswerOrder();
-  const waited = Promise.withResolvers<readonly Delivery[]>();
-  const first = order.answer(waited.promise);
+  const slowReceive = Promise.withResolvers<readonly Delivery[]>();
+  const slowAnswer = order.answer(slowReceive.promise);
   const older = [order.made(A!), order.made(B!)];
   assert.deepEqual(await order.answer(Promise.resolve([order.made(C!)])), [A]);
-  waited.resolve(older);
-  assert.deepEqual(await first, [B, C]);
+  slowReceive.resolve(older);
+  assert.deepEqual(await slowAnswer, [B, C]);
 });
 
-test("an empty or failed receive takes no delivery of another", async () => {
+test("an empty or failed receive does not take another receive's delivery", async () => {
   const order = new AnswerOrder();
   const made = [order.made(A!)];
   assert.deepEqual(await order.answer(Promise.resolve([])), []);

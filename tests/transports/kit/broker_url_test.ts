@@ -1,5 +1,6 @@
 /**
- * Tests the parsing of broker URLs.
+ * Tests `readBrokerUrl()` (`transports/kit/broker_url.ts`), with the made-up schemes `bq` and
+ * `bq+ssl`.
  *
  * @module
  * @level unit
@@ -14,51 +15,51 @@ const FORM: BrokerUrlForm = { form: "bq://host:port/path", schemes: ["bq", "bq+s
 const read = (url: string, form: BrokerUrlForm = FORM): BrokerUrl => readBrokerUrl(url, form);
 
 test("every part of a broker's URL is decoded as UTF-8", () => {
-  const hard = "pä€s@:/wörd%+#?&= 密码🔑";
-  const coded = encodeURIComponent(hard);
-  assert.deepEqual(read(`bq://${coded}:${coded}@host:7/${coded}?${coded}=${coded}`), {
+  const special = "pä€s@:/wörd%+#?&= 密码🔑";
+  const encoded = encodeURIComponent(special);
+  assert.deepEqual(read(`bq://${encoded}:${encoded}@host:7/${encoded}?${encoded}=${encoded}`), {
     scheme: "bq",
-    username: hard,
-    password: hard,
+    username: special,
+    password: special,
     hosts: [{ host: "host", port: 7 }],
-    path: hard,
-    query: new Map([[hard, hard]]),
+    path: special,
+    query: new Map([[special, special]]),
   });
-  const raw = read("bq+ssl://jörg:wört+er:mehr@ein@host/pfäd/a+b?ä=ö+ü&ä=2&b&&c=");
-  assert.deepEqual([raw.scheme, raw.username, raw.password], [
-    "bq+ssl",
-    "jörg",
-    "wört+er:mehr@ein",
-  ]);
-  assert.deepEqual([raw.path, [...raw.query]], ["pfäd/a+b", [["ä", "ö ü"], ["b", ""], ["c", ""]]]);
 });
 
-test("a missing part of a broker's URL is undefined, and an empty part stays empty", () => {
-  const parts = (url: string): unknown[] => {
-    const { username, password, path, hosts: [{ host, port }] } = read(url);
-    return [username, password, host, port, path];
-  };
-  const none = undefined;
-  assert.deepEqual(parts("bq://h"), [none, none, "h", none, none]);
-  assert.deepEqual(parts("bq://h/"), [none, none, "h", none, ""]);
-  assert.deepEqual(parts("BQ://u@H:80"), ["u", none, "h", 80, none]);
-  assert.deepEqual(parts("bq://:p@h:"), ["", "p", "h", none, none]);
-  assert.deepEqual(parts("bq://"), [none, none, "", none, none]);
-  assert.deepEqual(parts("bq://[::1]:5/"), [none, none, "::1", 5, ""]);
-  assert.deepEqual(parts("bq://b%C3%BCcher.example"), [
-    none,
-    none,
-    "xn--bcher-kva.example",
-    none,
-    none,
-  ]);
+test("a URL may contain unescaped characters, and '+' is a space only in its query", () => {
+  const raw = read("bq+ssl://jörg:wört+er:mehr@ein@host/pfäd/a+b?ä=ö+ü&ä=2&b&&c=");
+  assert.equal(raw.scheme, "bq+ssl");
+  assert.equal(raw.username, "jörg");
+  assert.equal(raw.password, "wört+er:mehr@ein");
+  assert.equal(raw.path, "pfäd/a+b");
+  assert.deepEqual([...raw.query], [["ä", "ö ü"], ["b", ""], ["c", ""]]);
 });
+
+const NO_PARTS = { username: undefined, password: undefined, port: undefined, path: undefined };
+
+const PARTIAL_URLS = [
+  { url: "bq://h", parts: { host: "h" } },
+  { url: "bq://h/", parts: { host: "h", path: "" } },
+  { url: "BQ://u@H:80", parts: { username: "u", host: "h", port: 80 } },
+  { url: "bq://:p@h:", parts: { username: "", password: "p", host: "h" } },
+  { url: "bq://", parts: { host: "" } },
+  { url: "bq://[::1]:5/", parts: { host: "::1", port: 5, path: "" } },
+  { url: "bq://b%C3%BCcher.example", parts: { host: "xn--bcher-kva.example" } },
+];
+
+for (const { url, parts } of PARTIAL_URLS) {
+  test(`in '${url}', missing parts are undefined and empty parts stay empty`, () => {
+    const { username, password, path, hosts: [{ host, port }] } = read(url);
+    assert.deepEqual({ username, password, host, port, path }, { ...NO_PARTS, ...parts });
+  });
+}
 
 test("a query value may contain an unescaped '@'", () => {
   assert.deepEqual(read("bq://h:1?flag&user=a@b").query, new Map([["flag", ""], ["user", "a@b"]]));
 });
 
-test("a broker's URL names several hosts where that is allowed", () => {
+test("a URL may list several hosts only with manyHosts", () => {
   const many = read("bq://u:p@one:1,two,[::1]:3", { ...FORM, manyHosts: true });
   assert.deepEqual(many.hosts, [
     { host: "one", port: 1 },
@@ -71,52 +72,65 @@ test("a broker's URL names several hosts where that is allowed", () => {
   });
 });
 
-test("a broker's URL that cannot be read is refused, by the part and without its value", () => {
-  const wrong: readonly (readonly [string, RegExp])[] = [
-    ["h:1", /it must be a URL of the form bq:\/\/host:port\/path$/],
-    ["redis://secret@h", /of the form bq:/],
-    ["bq//u:secret@h", /of the form bq:/],
-    [
-      "bq://u:secret%zz@h",
-      /the URL's password is not valid percent-encoded UTF-8; write a literal '%' as %25/,
-    ],
-    ["bq://u:secret%E4@h", /the URL's password is not/],
-    ["bq://secret%:p@h", /the URL's user is not/],
-    ["bq://h/secret%", /the URL's path is not/],
-    ["bq://h?a=secret%zz", /the URL's query is not/],
-    ["bq://h%zz", /the URL's host is not/],
-    [
-      "bq://u:secret#x@h",
-      /unescaped '#' that may cause the wrong part to be read as the host.*'#' as %23/,
-    ],
-    [
-      "bq://u:12/secret@h",
-      /unescaped '\/' that may cause the wrong part to be read as the host.*'\/' as %2F/,
-    ],
-    ["bq://u:secret/x@h", /unescaped '\/' that may cause the wrong part to be read as the host/],
-    ["bq://secret:x:y", /the URL's host must have the form host, host:port or \[IPv6\]:port/],
-    [
-      "bq://u:secret?x@h",
-      /unescaped '\?' that may cause the wrong part to be read as the host.*'\?' as %3F/,
-    ],
-    ["bq://u:123?secret@h", /unescaped '\?' that may cause the wrong part to be read as the host/],
-    [
-      "bq://u:987654321?secret@h/0?a=b",
-      /^\D*unescaped '\?' that may cause the wrong part to be read as the host/,
-    ],
-    ["bq://h:65536", /the URL's port must be from 1 to 65535, but is 65536/],
-    ["bq://h:0", /the URL's port must be from 1 to 65535, but is 0/],
-    ["bq://a b", /the URL's host is not a valid hostname/],
-    ["bq://[::secret]", /the URL's host is not a valid hostname/],
-  ];
-  for (const [url, message] of wrong) {
+const INVALID_URLS = [
+  { url: "h:1", message: /it must be a URL of the form bq:\/\/host:port\/path$/ },
+  { url: "redis://secret@h", message: /of the form bq:/ },
+  { url: "bq//u:secret@h", message: /of the form bq:/ },
+  {
+    url: "bq://u:secret%zz@h",
+    message: /the URL's password is not valid percent-encoded UTF-8; write a literal '%' as %25/,
+  },
+  { url: "bq://u:secret%E4@h", message: /the URL's password is not/ },
+  { url: "bq://secret%:p@h", message: /the URL's user is not/ },
+  { url: "bq://h/secret%", message: /the URL's path is not/ },
+  { url: "bq://h?a=secret%zz", message: /the URL's query is not/ },
+  { url: "bq://h%zz", message: /the URL's host is not/ },
+  {
+    url: "bq://u:secret#x@h",
+    message: /unescaped '#' that may cause the wrong part to be read as the host.*'#' as %23/,
+  },
+  {
+    url: "bq://u:12/secret@h",
+    message: /unescaped '\/' that may cause the wrong part to be read as the host.*'\/' as %2F/,
+  },
+  {
+    url: "bq://u:secret/x@h",
+    message: /unescaped '\/' that may cause the wrong part to be read as the host/,
+  },
+  {
+    url: "bq://secret:x:y",
+    message: /the URL's host must have the form host, host:port or \[IPv6\]:port/,
+  },
+  {
+    url: "bq://u:secret?x@h",
+    message: /unescaped '\?' that may cause the wrong part to be read as the host.*'\?' as %3F/,
+  },
+  {
+    url: "bq://u:123?secret@h",
+    message: /unescaped '\?' that may cause the wrong part to be read as the host/,
+  },
+  {
+    url: "bq://u:987654321?secret@h/0?a=b",
+    message: /^\D*unescaped '\?' that may cause the wrong part to be read as the host/,
+  },
+  { url: "bq://h:65536", message: /the URL's port must be from 1 to 65535, but is 65536/ },
+  { url: "bq://h:0", message: /the URL's port must be from 1 to 65535, but is 0/ },
+  { url: "bq://a b", message: /the URL's host is not a valid hostname/ },
+  { url: "bq://[::secret]", message: /the URL's host is not a valid hostname/ },
+];
+
+for (const { url, message } of INVALID_URLS) {
+  test(`'${url}' is rejected with an error that names the problem and reveals no secret`, () => {
     assert.throws(() => read(url), (error: Error & { code?: string }) => {
       assert.equal(error.code, "invalid_option");
-      assert.match(error.message, message, url);
+      assert.match(error.message, message);
       assert.doesNotMatch(error.message, /secret/);
-      assert.ok(error.message.startsWith("Cannot use option 'url': "));
+      assert.ok(error.message.startsWith("Cannot use option 'url': "), error.message);
       return true;
     });
-  }
+  });
+}
+
+test("the error for an invalid URL names the option that the URL came from", () => {
   assert.throws(() => read("x", { ...FORM, option: "cluster[1]" }), /option 'cluster\[1\]'/);
 });

@@ -1,5 +1,6 @@
 /**
- * Tests the loading of a broker's client package.
+ * Tests `importClient()` (`transports/kit/client_package.ts`), which loads a broker's client
+ * package.
  *
  * @module
  * @level unit
@@ -10,20 +11,24 @@ import assert from "node:assert/strict";
 import { ConnectionError, importClient } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
 
-async function refusal(name: string, load: () => Promise<unknown>): Promise<ConnectionError> {
+/** Asserts that `importClient()` rejects with a `ConnectionError`, and returns that error. */
+async function assertImportFails(
+  name: string,
+  load: () => Promise<unknown>,
+): Promise<ConnectionError> {
   try {
     await importClient(name, load);
   } catch (error) {
-    assert.ok(error instanceof ConnectionError);
+    assert.ok(error instanceof ConnectionError, `importClient() rejected with ${error}`);
     return error;
   }
-  assert.fail("it was loaded");
+  assert.fail(`importClient() loaded '${name}'`);
 }
 
-test("a client that is not installed is fatal, with the commands that install it", async () => {
-  // No literal, so that no type check and no bundler looks for it.
+test("a package that is not installed causes a fatal error that lists the install commands", async () => {
+  // The name is computed, so that type checkers and bundlers do not try to resolve it.
   const name = ["bq", "no", "such", "client"].join("-");
-  const error = await refusal(name, () => import(name));
+  const error = await assertImportFails(name, () => import(name));
   assert.equal(error.fatal, true);
   assert.equal(error.code, "connection");
   assert.equal(
@@ -33,11 +38,15 @@ test("a client that is not installed is fatal, with the commands that install it
   );
 });
 
-test("a client that fails to load is fatal with its own message; one that loads is returned", async () => {
-  const own = new Error("Cannot find package 'other' imported from somewhere");
-  const error = await refusal("mine", () => Promise.reject(own));
-  assert.deepEqual([error.fatal, error.cause], [true, own]);
-  assert.equal(error.message, `Cannot load the client 'mine': ${own.message}`);
+test("a package that fails to load causes a fatal error that quotes the cause", async () => {
+  const cause = new Error("Cannot find package 'other' imported from somewhere");
+  const error = await assertImportFails("mine", () => Promise.reject(cause));
+  assert.equal(error.fatal, true);
+  assert.equal(error.cause, cause);
+  assert.equal(error.message, `Cannot load the client 'mine': ${cause.message}`);
+});
+
+test("a package that loads is returned unchanged", async () => {
   const module = { default: 1 };
   assert.equal(await importClient("mine", () => Promise.resolve(module)), module);
 });
@@ -50,19 +59,25 @@ test("the install commands name the version, also when a subpath is imported", a
   );
 });
 
-test("a CommonJS package that a bundle gives as `default` alone has its members", async () => {
-  class Client {
-    static Client = Client;
-  }
-  for (const exported of [Client, { Client }]) {
+class Client {
+  static Client = Client;
+}
+
+const DEFAULT_EXPORTS = [
+  { what: "a class", exported: Client },
+  { what: "an object", exported: { Client } },
+];
+
+for (const { what, exported } of DEFAULT_EXPORTS) {
+  test(`if a bundled CommonJS package has only ${what} as its default export, the members become named exports`, async () => {
     const module = await importClient("mine", () => Promise.resolve({ default: exported }));
     assert.equal(module.default, exported);
     assert.equal(Reflect.get(module, "Client"), Client);
-  }
-});
+  });
+}
 
-test("a bundle without `require` is told how to get one", async () => {
+test("in a bundle without require(), the error suggests createRequire or an external package", async () => {
   const thrown = new Error('Dynamic require of "events" is not supported');
-  const error = await refusal("mine", () => Promise.reject(thrown));
+  const error = await assertImportFails("mine", () => Promise.reject(thrown));
   assert.match(error.message, /createRequire from node:module, or mark 'mine' as external$/);
 });

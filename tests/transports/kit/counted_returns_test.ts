@@ -1,5 +1,10 @@
 /**
- * The mark that a copy carries from one count to the next.
+ * Tests `transports/kit/delivery_limit_copies.ts`, for brokers that count every delivery and
+ * dead-letter a message at a limit.
+ *
+ * Near the limit, a message is requeued as a _copy_, whose delivery count (`floor`) starts from
+ * zero. The copy's _mark_ is its number of suspected crashes. A mark above 0 makes it a _suspect_,
+ * which the worker runs alone.
  *
  * @module
  * @level unit
@@ -10,56 +15,83 @@ import assert from "node:assert/strict";
 import { markOfCopy, readMark } from "../../../transports/kit/delivery_limit_copies.ts";
 import { test } from "../../fixtures/harness.ts";
 
+/** How a delivery ends: the worker crashes, the handler defers it, or it is requeued unstarted. */
 type Step = "crash" | "defer" | "return";
 
-/** Repeats steps under a limit of deliveries. Returns the crashes until the broker moves the message, and its last mark. */
-function follow(limit: number, steps: readonly Step[]): { moved?: number; mark?: number } {
-  let [floor, crashes] = [0, 0];
+/**
+ * Repeats `steps` for up to 1,000 deliveries. Returns the number of crashes if the broker
+ * dead-letters the message, and otherwise the message's last mark.
+ */
+function simulate(limit: number, steps: readonly Step[]): { totalCrashes?: number; mark?: number } {
+  let floor = 0;
+  let crashes = 0;
   let mark: number | undefined;
-  for (let at = 0; at < 1_000; at++) {
-    if (floor === limit) return { moved: crashes };
-    const step = steps[at % steps.length]!;
+  for (let index = 0; index < 1_000; index++) {
+    if (floor === limit) return { totalCrashes: crashes };
+    const step = steps[index % steps.length]!;
     const delivery = { counting: { floor }, deliveriesLeft: limit - 1 - floor, ...readMark(mark) };
-    const next = step === "crash" ? undefined : markOfCopy(delivery, step === "defer");
+    const copyMark = step === "crash" ? undefined : markOfCopy(delivery, step === "defer");
     if (step === "crash") crashes++;
-    [floor, mark] = next === undefined ? [floor + 1, mark] : [0, next];
+    if (copyMark === undefined) {
+      floor++;
+    } else {
+      floor = 0;
+      mark = copyMark;
+    }
   }
   return { mark: mark! };
 }
 
 for (const limit of [1, 2, 3, 5, 10]) {
-  test(`waiting alone makes no suspect and uses no limit of ${limit}`, () => {
-    for (const steps of [["defer"], ["return"], ["defer", "return"]] as const) {
-      assert.deepEqual(follow(limit, steps), { mark: 0 });
-    }
-  });
+  for (const steps of [["defer"], ["return"], ["defer", "return"]] as const) {
+    test(`with a delivery limit of ${limit}, repeating '${steps}' neither dead-letters a message nor makes it a suspect`, () => {
+      assert.deepEqual(simulate(limit, steps), { mark: 0 });
+    });
+  }
 
-  test(`a limit of ${limit} ends the crashes of a message that is deferred in between`, () => {
+  test(`with a delivery limit of ${limit}, a message that is deferred between crashes is still dead-lettered`, () => {
     for (let deferrals = 1; deferrals <= 12; deferrals++) {
-      const { moved = Infinity } = follow(limit, ["crash", ...Array(deferrals).fill("defer")]);
+      const { totalCrashes = Infinity } = simulate(limit, [
+        "crash",
+        ...Array(deferrals).fill("defer"),
+      ]);
+      // Copying stops once the mark reaches the limit. The last copy then has its own `limit`
+      // deliveries, so the message can crash about twice as often as the limit.
       assert.ok(
-        moved >= limit && moved <= 2 * limit + 1,
-        `${moved} crashes, ${deferrals} deferrals`,
+        totalCrashes >= limit && totalCrashes <= 2 * limit + 1,
+        `dead-lettered after ${totalCrashes} crashes, with ${deferrals} deferrals after each`,
       );
     }
   });
 }
 
-test("a copy that goes back unstarted is not charged with the crash of a neighbour", () => {
+test("a redelivered copy is blamed for a crash if it is deferred, but not if it is requeued unstarted", () => {
   const suspect = { counting: { floor: 3 }, deliveriesLeft: 1, ...readMark("1") };
-  assert.deepEqual([markOfCopy(suspect, false), markOfCopy(suspect, true)], [1, 2]);
+  assert.deepEqual(
+    { requeued: markOfCopy(suspect, false), deferred: markOfCopy(suspect, true) },
+    { requeued: 1, deferred: 2 },
+  );
 });
 
-test("a mark that is no count is no evidence", () => {
-  for (const mark of ["", "x", "-1", "1.5", "1e99", null]) {
+for (const mark of ["", "x", "-1", "1.5", "1e99", null]) {
+  test(`readMark() reads the invalid mark ${JSON.stringify(mark)} as a copy without crashes`, () => {
     assert.deepEqual(readMark(mark), { isCopy: true });
-  }
-});
+  });
+}
 
-for (const [what, isDeferred] of [["a deferral", true], ["a requeue", false]] as const) {
-  test(`${what} in the last ordinary attempt makes no suspect of the copy`, () => {
+const REQUEUE_KINDS = [
+  { what: "a deferral", isDeferred: true },
+  { what: "a requeue", isDeferred: false },
+];
+
+for (const { what, isDeferred } of REQUEUE_KINDS) {
+  test(`${what} makes the copy a suspect only after more than maxAttempts deliveries`, () => {
+    const maxAttempts = 3;
     const markAt = (floor: number) =>
-      markOfCopy({ counting: { floor }, deliveriesLeft: 1 }, isDeferred, 3);
-    assert.deepEqual({ third: markAt(2), fourth: markAt(3) }, { third: 0, fourth: 1 });
+      markOfCopy({ counting: { floor }, deliveriesLeft: 1 }, isDeferred, maxAttempts);
+    assert.deepEqual({ thirdDelivery: markAt(2), fourthDelivery: markAt(3) }, {
+      thirdDelivery: 0,
+      fourthDelivery: 1,
+    });
   });
 }

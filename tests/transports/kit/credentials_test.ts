@@ -1,5 +1,6 @@
 /**
- * Tests credentials that are a value or a function.
+ * Tests the `credentials` option (`transports/kit/credentials.ts`), which is either a value or a
+ * function that returns one.
  *
  * @module
  * @level unit
@@ -11,47 +12,47 @@ import { askCredentials, checkCredentials, type CredentialsOption } from "@bq/co
 import { test } from "../../fixtures/harness.ts";
 
 const { signal } = new AbortController();
-const FORM = "expected { username?, password }";
+const WRONG_SHAPE = "expected { username?, password }";
 
-test("askCredentials() asks a function each time", async () => {
-  let asked = 0;
-  const option = () => ({ username: "orders", password: `secret ${++asked}` });
+test("askCredentials() calls the credentials function again each time", async () => {
+  let calls = 0;
+  const option = () => ({ username: "orders", password: `secret ${++calls}` });
   assert.equal((await askCredentials(option, signal)).password, "secret 1");
   assert.equal((await askCredentials(option, signal)).password, "secret 2");
 });
 
-test("askCredentials() hands on the signal of the dial", async () => {
+test("askCredentials() passes its signal to the credentials function", async () => {
   const credentials = { password: "token" };
   const option = (given: AbortSignal) => Promise.resolve(given === signal ? credentials : null!);
   assert.equal(await askCredentials(option, signal), credentials);
 });
 
-const UNUSABLE: readonly (readonly [unknown, string])[] = [
-  [undefined, FORM],
-  [null, FORM],
-  ["user:secret", FORM],
-  [{}, "'password' must be a string"],
-  [{ password: 5 }, "'password' must be a string"],
-  [{ username: 5, password: "secret" }, "'username' must be a string"],
-  [{ user: "orders", password: "secret" }, "'user' must be named 'username'"],
+const INVALID_CREDENTIALS: readonly { value: unknown; reason: string }[] = [
+  { value: undefined, reason: WRONG_SHAPE },
+  { value: null, reason: WRONG_SHAPE },
+  { value: "user:secret", reason: WRONG_SHAPE },
+  { value: {}, reason: "'password' must be a string" },
+  { value: { password: 5 }, reason: "'password' must be a string" },
+  { value: { username: 5, password: "secret" }, reason: "'username' must be a string" },
+  { value: { user: "orders", password: "secret" }, reason: "'user' must be named 'username'" },
 ];
 
-for (const [value, why] of UNUSABLE) {
-  test(`credentials refuse ${JSON.stringify(value)}, and no value is in the message`, async () => {
+for (const { value, reason } of INVALID_CREDENTIALS) {
+  test(`the credentials ${JSON.stringify(value)} are rejected with an error that reveals no value`, async () => {
     assert.throws(() => checkCredentials(value as CredentialsOption), {
       code: "invalid_option",
-      message: `Cannot use 'credentials': ${why}`,
+      message: `Cannot use 'credentials': ${reason}`,
     });
-    const answer = (() => value) as CredentialsOption;
-    await assert.rejects(askCredentials(answer, signal), {
+    const returnsValue = (() => value) as CredentialsOption;
+    await assert.rejects(askCredentials(returnsValue, signal), {
       code: "connection",
       fatal: false,
-      message: `Cannot connect: the 'credentials' function returned an invalid value: ${why}`,
+      message: `Cannot connect: the 'credentials' function returned an invalid value: ${reason}`,
     });
   });
 }
 
-test("askCredentials() names the failure of the function", async () => {
+test("askCredentials() rejects with a non-fatal error that quotes the function's failure", async () => {
   const cause = new Error("the identity service is down");
   const option = () => Promise.reject(cause);
   await assert.rejects(askCredentials(option, signal), {

@@ -1,5 +1,8 @@
 /**
- * The URLs of every broker, in its factory and in `transportFromUrl`: their keys, and errors that show no secret. Nothing connects.
+ * Tests how options are read from a broker's URL (`transports/kit/url_options.ts`), both by a
+ * package's _factory_, such as `redis()`, and by its `transportFromUrl()`.
+ *
+ * Nothing connects. The tests observe an option through its effect on the transport's capabilities.
  *
  * @module
  * @level unit
@@ -20,24 +23,36 @@ import * as sqsPackage from "@bq/sqs";
 import { sqsFetch } from "@bq/sqs/fetch";
 import { test } from "../../fixtures/harness.ts";
 
-test("optionsOfUrl() decodes its keys and leaves the rest of the URL as it is", () => {
-  const keys = { group: (group: string) => ({ group }) };
-  assert.deepEqual(optionsOfUrl(' "x://u:p%3F@h?a=%20&group=b%26c+d&z" ', keys), {
+const GROUP_KEY = { group: (group: string) => ({ group }) };
+const SECOND_ARGUMENT_ERROR = /Cannot use the second argument/;
+
+function delayKind({ capabilities }: Transport): string {
+  return capabilities.publishDelay.kind;
+}
+
+test("optionsOfUrl() decodes its keys and leaves the rest of the URL unchanged", () => {
+  assert.deepEqual(optionsOfUrl(' "x://u:p%3F@h?a=%20&group=b%26c+d&z" ', GROUP_KEY), {
     group: "b&c d",
     url: "x://u:p%3F@h?a=%20&z",
   });
-  assert.throws(() => optionsOfUrl("x://h?group=a&group=b", keys), /'group' appears twice/);
+});
+
+test("optionsOfUrl() throws if a key appears twice", () => {
+  assert.throws(() => optionsOfUrl("x://h?group=a&group=b", GROUP_KEY), /'group' appears twice/);
+});
+
+test("optionsOfUrl() throws for an unknown key, and lists the valid keys", () => {
   assert.throws(
-    () => optionsOfUrl("x://h?gruop=a", keys, ["ssl"]),
+    () => optionsOfUrl("x://h?gruop=a", GROUP_KEY, ["ssl"]),
     /valid parameters are ssl, group$/,
   );
 });
 
-for (const by of ["a factory", "transportFromUrl()"]) {
+for (const entryPoint of ["a factory", "transportFromUrl()"]) {
   const pick = <T>(
     factory: (url: string) => T,
     { transportFromUrl }: { transportFromUrl(url: string): T },
-  ) => by === "a factory" ? factory : transportFromUrl;
+  ) => entryPoint === "a factory" ? factory : transportFromUrl;
   const artemis = pick(artemisPackage.artemis, artemisPackage);
   const serviceBus = pick(serviceBusPackage.serviceBus, serviceBusPackage);
   const kafka = pick(kafkaPackage.kafka, kafkaPackage);
@@ -46,38 +61,56 @@ for (const by of ["a factory", "transportFromUrl()"]) {
   const redis = pick(redisPackage.redis, redisPackage);
   const sqs = pick(sqsPackage.sqs, sqsPackage);
 
-  test(`${by} takes the settings of a transport from the query`, () => {
-    const delay = ({ capabilities }: ReturnType<typeof rabbitmq>): string =>
-      capabilities.publishDelay.kind;
-    for (const query of ["layout=zset&prefix=a:", "laravel=1&prefix=a:", "cluster=1&laravel=1"]) {
-      assert.equal(delay(redis(`redis://127.0.0.1?${query}`)), "native");
-    }
-    assert.equal(delay(redis("redis://127.0.0.1")), "none");
+  for (const query of ["layout=zset&prefix=a:", "laravel=1&prefix=a:", "cluster=1&laravel=1"]) {
+    test(`Redis: ${entryPoint} enables native delays for the query '${query}'`, () => {
+      assert.equal(delayKind(redis(`redis://127.0.0.1?${query}`)), "native");
+    });
+  }
+
+  test(`Redis: ${entryPoint} defaults to the legacy layout, which has no delays and rejects a prefix`, () => {
+    assert.equal(delayKind(redis("redis://127.0.0.1")), "none");
     assert.throws(() => redis("redis://127.0.0.1?prefix=a:"), /legacy layout does not use it/);
-    assert.equal(delay(rabbitmq("amqp://127.0.0.1?heartbeat=5&delay=queues")), "native");
+  });
+
+  test(`RabbitMQ: ${entryPoint} reads 'delay' from the query`, () => {
+    assert.equal(delayKind(rabbitmq("amqp://127.0.0.1?heartbeat=5&delay=queues")), "native");
+  });
+
+  test(`Kafka: ${entryPoint} reads 'tiers' from the query`, () => {
     assert.deepEqual(kafka("kafka://127.0.0.1?ssl=1&tiers=500,9000").capabilities.publishDelay, {
       kind: "tiers",
       tiersMs: [500, 9_000],
     });
-    assert.equal(delay(artemis("artemis+ssl://127.0.0.1?scheduler=off")), "none");
+  });
+
+  test(`Artemis: ${entryPoint} reads 'scheduler' from the query`, () => {
+    assert.equal(delayKind(artemis("artemis+ssl://127.0.0.1?scheduler=off")), "none");
+  });
+
+  test(`Pulsar: ${entryPoint} reads 'subscription_type' and 'admin_url' from the query`, () => {
     assert.equal(pulsar("ws://127.0.0.1?subscription_type=Failover").capabilities.order, "key");
     assert.equal(pulsar("pulsar://127.0.0.1").capabilities.peek, false);
     assert.equal(
       pulsar("pulsar://127.0.0.1?admin_url=http://127.0.0.1:8080").capabilities.peek,
       true,
     );
+  });
+
+  test(`SQS: ${entryPoint} reads 'fifo' from the query`, () => {
     assert.equal(sqs("sqs://eu-central-1?fifo=1").capabilities.order, "key");
+  });
+
+  test(`Service Bus: ${entryPoint} reads 'sessions' from a connection string or a query`, () => {
     const login = "Endpoint=sb://127.0.0.1;SharedAccessKeyName=a;SharedAccessKey=b";
-    for (const url of [`${login};Sessions=true`, "sb://a:b@127.0.0.1?sessions=1"]) {
-      assert.equal(serviceBus(url).capabilities.order, "key");
-    }
+    assert.equal(serviceBus(`${login};Sessions=true`).capabilities.order, "key");
+    assert.equal(serviceBus("sb://a:b@127.0.0.1?sessions=1").capabilities.order, "key");
     assert.notEqual(serviceBus(login).capabilities.order, "key");
   });
 
-  test(`no error of ${by} shows a secret`, () => {
-    const makers = { redis, amqp: rabbitmq, kafka, artemis, ws: pulsar, sqs, sb: serviceBus };
-    for (const [scheme, make] of Object.entries(makers)) {
-      const rests = [
+  const byScheme = { redis, amqp: rabbitmq, kafka, artemis, ws: pulsar, sqs, sb: serviceBus };
+  for (const [scheme, create] of Object.entries(byScheme)) {
+    test(`${entryPoint} rejects an invalid ${scheme}:// URL without revealing its secret`, () => {
+      const suffixes = [
         "u:hunter2@h?oops=1",
         "u:1?hunter2@h",
         "u:1?hunter2=x@h",
@@ -87,54 +120,87 @@ for (const by of ["a factory", "transportFromUrl()"]) {
         "h?secret=hunter2",
         "h?credentials=hunter2",
       ];
-      for (const url of [...rests.map((rest) => `${scheme}://${rest}`), "other://u:hunter2@h"]) {
-        assert.throws(() => make(url), (error: Error & { code?: string }) => {
-          assert.equal(error.code, "invalid_option", url);
-          assert.doesNotMatch(error.message, /hunter2/, url);
+      for (
+        const url of [...suffixes.map((suffix) => `${scheme}://${suffix}`), "other://u:hunter2@h"]
+      ) {
+        assert.throws(() => create(url), (error: Error & { code?: string }) => {
+          assert.equal(error.code, "invalid_option", `${url} failed with code ${error.code}`);
+          assert.doesNotMatch(error.message, /hunter2/, `${url} failed with: ${error.message}`);
           return true;
-        });
+        }, `${url} must be rejected`);
       }
-    }
-  });
+    });
+  }
 }
 
-test("every factory takes a URL and options, which win over its query", () => {
-  const delay = ({ capabilities }: Transport): string => capabilities.publishDelay.kind;
+test("every factory accepts a URL followed by options, which override the URL's query", () => {
   const { redis } = redisPackage;
-  assert.equal(delay(redis("redis://127.0.0.1", { layout: "zset" })), "native");
-  assert.equal(delay(redis("redis://127.0.0.1?layout=zset", { layout: "legacy" })), "none");
-  assert.equal(delay(redis({ url: "redis://127.0.0.1?layout=zset" })), "native");
-  assert.equal(delay(rabbitmqPackage.rabbitmq("amqp://127.0.0.1", { delay: "queues" })), "native");
-  assert.equal(delay(kafkaPackage.kafka("kafka://127.0.0.1", { retryTiersMs: [500] })), "tiers");
-  assert.equal(delay(artemisPackage.artemis("artemis://127.0.0.1", { scheduler: false })), "none");
-  for (
-    const { capabilities } of [
-      pulsarPackage.pulsar("ws://127.0.0.1", { subscriptionType: "Failover" }),
-      sqsPackage.sqs("sqs://eu-central-1", { fifo: true }),
-      serviceBusPackage.serviceBus("sb://a:b@127.0.0.1", { sessions: true }),
-    ]
-  ) assert.equal(capabilities.order, "key");
-  const refused = /Cannot use the second argument/;
-  assert.throws(() => redis({ url: "redis://127.0.0.1" }, { layout: "zset" }), refused);
-  assert.throws(() => redis("redis://127.0.0.1", "zset" as never), refused);
+  assert.equal(delayKind(redis("redis://127.0.0.1", { layout: "zset" })), "native");
+  assert.equal(delayKind(redis("redis://127.0.0.1?layout=zset", { layout: "legacy" })), "none");
+  assert.equal(delayKind(redis({ url: "redis://127.0.0.1?layout=zset" })), "native");
+  assert.equal(
+    delayKind(rabbitmqPackage.rabbitmq("amqp://127.0.0.1", { delay: "queues" })),
+    "native",
+  );
+  assert.equal(
+    delayKind(kafkaPackage.kafka("kafka://127.0.0.1", { retryTiersMs: [500] })),
+    "tiers",
+  );
+  assert.equal(
+    delayKind(artemisPackage.artemis("artemis://127.0.0.1", { scheduler: false })),
+    "none",
+  );
+  const failover = pulsarPackage.pulsar("ws://127.0.0.1", { subscriptionType: "Failover" });
+  assert.equal(failover.capabilities.order, "key");
+  const fifo = sqsPackage.sqs("sqs://eu-central-1", { fifo: true });
+  assert.equal(fifo.capabilities.order, "key");
+  const withSessions = serviceBusPackage.serviceBus("sb://a:b@127.0.0.1", { sessions: true });
+  assert.equal(withSessions.capabilities.order, "key");
 });
 
-test("the factories of the edge take a URL and options too", () => {
-  const [url, token] = ["http://127.0.0.1", { credentials: { token: "a" } }];
-  assert.equal(redisHttp(url, { ...token, layout: "zset" }).policy.broker, "redis-zset");
-  const key = { credentials: { accessKeyId: "test", secretAccessKey: "test" } };
-  assert.equal(sqsFetch("sqs://eu-central-1", { ...key, fifo: true }).capabilities.order, "key");
-  assert.equal(serviceBusRest("sb://a:b@127.0.0.1", { sessions: true }).capabilities.order, "key");
+test("a factory rejects a second argument that follows options, or that is not an object", () => {
+  const { redis } = redisPackage;
+  assert.throws(
+    () => redis({ url: "redis://127.0.0.1" }, { layout: "zset" }),
+    SECOND_ARGUMENT_ERROR,
+  );
+  assert.throws(() => redis("redis://127.0.0.1", "zset" as never), SECOND_ARGUMENT_ERROR);
+});
 
-  const refused = /Cannot use the second argument/;
-  assert.throws(() => redisHttp({ url, ...token }, token), refused);
-  assert.throws(() => sqsFetch({ url: "sqs://eu-central-1", ...key }, key), refused);
-  assert.throws(() => serviceBusRest({ url: "sb://a:b@127.0.0.1" }, { sessions: true }), refused);
-  assert.throws(() => redisHttp(url), /'credentials'/);
+const HTTP_URL = "http://127.0.0.1";
+const REDIS_LOGIN = { credentials: { token: "a" } };
+const SQS_LOGIN = { credentials: { accessKeyId: "test", secretAccessKey: "test" } };
+
+test("the HTTP factories accept a URL followed by options", () => {
+  assert.equal(redisHttp(HTTP_URL, { ...REDIS_LOGIN, layout: "zset" }).policy.broker, "redis-zset");
+  assert.equal(
+    sqsFetch("sqs://eu-central-1", { ...SQS_LOGIN, fifo: true }).capabilities.order,
+    "key",
+  );
+  assert.equal(serviceBusRest("sb://a:b@127.0.0.1", { sessions: true }).capabilities.order, "key");
+});
+
+test("the HTTP factories reject a second argument that follows options", () => {
+  assert.throws(
+    () => redisHttp({ url: HTTP_URL, ...REDIS_LOGIN }, REDIS_LOGIN),
+    SECOND_ARGUMENT_ERROR,
+  );
+  assert.throws(
+    () => sqsFetch({ url: "sqs://eu-central-1", ...SQS_LOGIN }, SQS_LOGIN),
+    SECOND_ARGUMENT_ERROR,
+  );
+  assert.throws(
+    () => serviceBusRest({ url: "sb://a:b@127.0.0.1" }, { sessions: true }),
+    SECOND_ARGUMENT_ERROR,
+  );
+});
+
+test("redisHttp() and sqsFetch() throw without credentials", () => {
+  assert.throws(() => redisHttp(HTTP_URL), /'credentials'/);
   assert.throws(() => sqsFetch("sqs://eu-central-1"), /'credentials'/);
 });
 
-test("withUrlKeys() joins an object of the URL with one of the options", () => {
+test("withUrlKeys() merges a nested option from the URL with the same option from the caller", () => {
   const keys = { type: (type: string) => ({ more: { type } }) };
   const given = { url: "x://h?type=a", more: { size: 1 } };
   assert.deepEqual(withUrlKeys<object>(given, keys), {

@@ -1,5 +1,9 @@
 /**
- * The publish window and its batches, on a broker that answers when the test says so.
+ * Tests `PublishWindow` (`transports/kit/publish_window.ts`), which batches publishes and gives
+ * each message one outcome. The messages are strings, and the test answers for the broker.
+ *
+ * A batch is _open_ from when it is sent until it is answered. A _lane_, by default a queue, has
+ * its own batches. Messages of one _ordering unit_, such as a key, must not overtake each other.
  *
  * @module
  * @level unit
@@ -25,150 +29,176 @@ import { test } from "../../fixtures/harness.ts";
 
 const CONFIRMED: PublishOutcome = { status: "confirmed" };
 
-/** A window of texts. `sent` has each batch, its messages joined by spaces. */
-function made(limits: BatchLimits, more: Partial<PublishWindowOptions<string>> = {}) {
+/** Creates a window. `sent` records each batch as its messages joined by spaces. */
+function setUp(limits: BatchLimits, overrides: Partial<PublishWindowOptions<string>> = {}) {
   const clock = fakeClock();
   const closing = new AbortController();
   const sent: string[] = [];
-  const open: { batch: readonly PendingPublish<string>[]; done(): void }[] = [];
+  const openBatches: { batch: readonly PendingPublish<string>[]; done(): void }[] = [];
   const window = new PublishWindow<string>({
     closed: closing.signal,
     limits,
     send(_, batch) {
       sent.push(batch.map(({ message }) => message).join(" "));
       for (const pending of batch) pending.sent = true;
-      return new Promise((done) => open.push({ batch, done }));
+      return new Promise((done) => openBatches.push({ batch, done }));
     },
-    ...more,
+    ...overrides,
   });
-  /** Answers the oldest open batch. */
-  const answer = async (outcome: PublishOutcome = CONFIRMED, alone = false): Promise<void> => {
+  /** Answers the oldest open batch. With `alone`, a failure does not spread to later messages. */
+  const answerBatch = async (outcome: PublishOutcome = CONFIRMED, alone = false): Promise<void> => {
     await clock.advance(0);
-    const { batch, done } = open.shift()!;
+    const { batch, done } = openBatches.shift()!;
     for (const { end } of batch) end(outcome, alone);
     done();
     await clock.advance(0);
   };
-  return { window, clock, closing, sent, answer };
+  return { window, clock, closing, sent, answerBatch };
 }
 
 async function statuses(publishing: Promise<readonly PublishOutcome[]>): Promise<string> {
   return (await publishing).map(({ status }) => status).join(" ");
 }
 
-async function reasons(publishing: Promise<readonly PublishOutcome[]>): Promise<string[]> {
-  return (await publishing).map((one) => "error" in one ? one.error.message : "");
+async function errorMessages(publishing: Promise<readonly PublishOutcome[]>): Promise<string[]> {
+  return (await publishing).map((outcome) => "error" in outcome ? outcome.error.message : "");
 }
 
-test("the calls of one tick share batches, in order and within the limits", async () => {
-  const { window, sent, answer, clock } = made({ maxItems: 3, maxOpen: 2 });
-  const calls = [["a", "b"], [], ["c", "d", "e"], ["f", "g"]].map((one) =>
-    window.publish("q", one)
+test("publishes in the same tick share batches, in order and within maxItems and maxOpen", async () => {
+  const { window, sent, answerBatch, clock } = setUp({ maxItems: 3, maxOpen: 2 });
+  const calls = [["a", "b"], [], ["c", "d", "e"], ["f", "g"]].map((messages) =>
+    window.publish("q", messages)
   );
   await clock.advance(0);
   assert.deepEqual(sent, ["a b c", "d e f"]);
-  for (let batches = 0; batches < 3; batches++) await answer();
+  for (let batches = 0; batches < 3; batches++) await answerBatch();
   assert.deepEqual(sent, ["a b c", "d e f", "g"]);
   assert.deepEqual((await Promise.all(calls)).map(({ length }) => length), [2, 0, 3, 2]);
 });
 
-test("batches keep to the limits in bytes, and a larger message travels alone", async () => {
+test("batches respect maxBytes and maxOpenBytes, and an oversized message is sent alone", async () => {
   const limits = { maxItems: 9, maxOpen: 9, maxBytes: 4, maxOpenBytes: 6 };
-  const { window, clock, sent, answer } = made(limits, { bytesOf: (text) => text.length });
+  const { window, clock, sent, answerBatch } = setUp(limits, { bytesOf: (text) => text.length });
   const publishing = window.publish("q", ["aa", "bb", "c", "dddddd", "e"]);
   await clock.advance(0);
   assert.deepEqual(sent, ["aa bb", "c", "dddddd"]);
-  await answer();
-  await answer();
+  await answerBatch();
+  await answerBatch();
+  // "dddddd" is still open and uses all 6 bytes of `maxOpenBytes`, so "e" must wait.
   assert.equal(sent.length, 3);
-  await answer();
-  await answer();
+  await answerBatch();
+  await answerBatch();
   assert.equal(sent.at(-1), "e");
   assert.equal((await publishing).length, 5);
 });
 
-test("a full window of one queue delays no other queue", async () => {
-  const { window, sent, clock } = made({ maxItems: 1, maxOpen: 1 });
+test("a queue that has reached maxOpen does not delay another queue", async () => {
+  const { window, sent, clock } = setUp({ maxItems: 1, maxOpen: 1 });
   void window.publish("slow", ["a", "b"]);
   void window.publish("other", ["c"]);
   await clock.advance(0);
   assert.deepEqual(sent, ["a", "c"]);
 });
 
-test("at a deadline or a close, what was sent is uncertain, and the rest is never sent", async () => {
-  for (const end of ["deadline", "close"]) {
-    const { window, sent, clock, closing, answer } = made({ maxItems: 1, maxOpen: 1 });
+const CANCELLATIONS = [
+  { trigger: "deadline", error: /time is over/ },
+  { trigger: "close", error: /is closed/ },
+];
+
+for (const { trigger, error } of CANCELLATIONS) {
+  test(`at a ${trigger}, sent messages become uncertain, and the others fail and are never sent`, async () => {
+    const { window, sent, clock, closing, answerBatch } = setUp({ maxItems: 1, maxOpen: 1 });
     const deadline = new AbortController();
     const publishing = window.publish("q", ["a", "b"], deadline.signal);
     await clock.advance(0);
-    (end === "close" ? closing : deadline).abort();
+    (trigger === "close" ? closing : deadline).abort();
     assert.equal(await statuses(publishing), "uncertain failed");
-    assert.match((await reasons(publishing))[1]!, end === "close" ? /is closed/ : /time is over/);
+    assert.match((await errorMessages(publishing))[1]!, error);
     assert.equal(await statuses(window.publish("q", ["c"], deadline.signal)), "failed");
-    await answer();
-    assert.deepEqual([sent, await statuses(publishing)], [["a"], "uncertain failed"]);
-  }
-});
 
-test("a deadline names what kept a message back", async () => {
-  const { window } = made({ maxItems: 1, maxOpen: 1 }, {
+    // A late confirmation changes nothing.
+    await answerBatch();
+    assert.deepEqual(sent, ["a"]);
+    assert.equal(await statuses(publishing), "uncertain failed");
+  });
+}
+
+test("the error of a message that is unsent at its deadline quotes obstacleOf()", async () => {
+  const { window } = setUp({ maxItems: 1, maxOpen: 1 }, {
     obstacleOf: () => new Error("throttled"),
   });
-  assert.deepEqual(await reasons(window.publish("q", ["a"], AbortSignal.abort())), [
+  assert.deepEqual(await errorMessages(window.publish("q", ["a"], AbortSignal.abort())), [
     "Cannot publish to 'q': throttled",
   ]);
 });
 
-test("no message overtakes an unconfirmed one of its call and ordering unit", async () => {
-  const cause = new Error("why");
-  for (const outcome of [failedOutcome("publish", cause), uncertainOutcome("publish", cause)]) {
-    const { window, sent, answer } = made({ maxItems: 1, maxOpen: 1 }, { unitOf: ([key]) => key });
+const UNCONFIRMED_OUTCOMES = [
+  failedOutcome("publish", new Error("why")),
+  uncertainOutcome("publish", new Error("why")),
+];
+
+for (const outcome of UNCONFIRMED_OUTCOMES) {
+  test(`if a message's outcome is '${outcome.status}', later messages of the same call and ordering unit fail unsent`, async () => {
+    // A message's ordering unit is its first letter.
+    const { window, sent, answerBatch } = setUp({ maxItems: 1, maxOpen: 1 }, {
+      unitOf: ([key]) => key,
+    });
     const first = window.publish("q", ["a1", "b1", "a2"]);
     const second = window.publish("q", ["a3"]);
-    for (const next of [outcome, CONFIRMED, CONFIRMED]) await answer(next);
+    for (const next of [outcome, CONFIRMED, CONFIRMED]) await answerBatch(next);
     assert.equal(await statuses(first), `${outcome.status} confirmed failed`);
-    assert.deepEqual([await statuses(second), sent], ["confirmed", ["a1", "b1", "a3"]]);
-  }
-});
+    assert.equal(await statuses(second), "confirmed");
+    assert.deepEqual(sent, ["a1", "b1", "a3"]);
+  });
+}
 
-test("a message that can never be sent, or that has no ordering unit, fails alone", async () => {
-  const ordered = made({ maxItems: 1, maxOpen: 1 }, { unitOf: () => "all" });
+test("a message that can never be sent does not fail later messages of its ordering unit", async () => {
+  const ordered = setUp({ maxItems: 1, maxOpen: 1 }, { unitOf: () => "all" });
   const publishing = ordered.window.publish("q", [
     new Error("no text"),
     "large",
     "unwritable",
     "a",
   ]);
-  await ordered.answer(tooLargeOutcome("publish", "why"));
-  await ordered.answer(failedOutcome("publish", new Error("why")), true);
-  await ordered.answer();
+  await ordered.answerBatch(tooLargeOutcome("publish", "why"));
+  await ordered.answerBatch(failedOutcome("publish", new Error("why")), true);
+  await ordered.answerBatch();
   assert.equal(await statuses(publishing), "failed failed failed confirmed");
-  const { window, answer } = made({ maxItems: 1, maxOpen: 1 });
+});
+
+test("a failed message without an ordering unit does not fail later messages", async () => {
+  const { window, answerBatch } = setUp({ maxItems: 1, maxOpen: 1 });
   const unordered = window.publish("q", ["a", "b"]);
-  await answer(failedOutcome("publish", new Error("why")));
-  await answer();
+  await answerBatch(failedOutcome("publish", new Error("why")));
+  await answerBatch();
   assert.equal(await statuses(unordered), "failed confirmed");
 });
 
-test("a send that throws ends its batch, and the next one is sent", async () => {
-  const { window } = made({ maxItems: 2, maxOpen: 1 }, {
+test("if send() throws, its messages become uncertain or failed, and the next batch is sent", async () => {
+  const { window } = setUp({ maxItems: 2, maxOpen: 1 }, {
     send(_, [first]) {
       first!.sent = true;
       throw new Error("cut");
     },
   });
+  // The batches are "a b" and "c", and only the first message of each was sent.
   assert.equal(await statuses(window.publish("q", ["a", "b", "c"])), "uncertain failed uncertain");
 });
 
-test("a batch has ended when each of its messages has, by an answer or by its deadline", async () => {
+test("a batch stays open until each of its messages is answered or reaches its deadline", async () => {
   const batches: (readonly PendingPublish<string>[])[] = [];
-  const { window, clock } = made({ maxItems: 2, maxOpen: 1 }, {
-    send: (_, batch, ended) => (batches.push(batch), ended),
+  const { window, clock } = setUp({ maxItems: 2, maxOpen: 1 }, {
+    send: (_, batch, ended) => {
+      batches.push(batch);
+      return ended;
+    },
   });
   const deadline = new AbortController();
   void window.publish("q", ["a"], deadline.signal);
   void window.publish("q", ["b", "c"]);
   await clock.advance(0);
+
+  // The first batch is "a b". Confirming "b" leaves it open until the deadline of "a".
   batches[0]![1]!.end(CONFIRMED);
   await clock.advance(0);
   assert.equal(batches.length, 1);
@@ -177,20 +207,26 @@ test("a batch has ended when each of its messages has, by an answer or by its de
   assert.equal(batches.length, 2);
 });
 
-test("the lanes of a queue have batches of their own", async () => {
-  const { window, sent, clock } = made({ maxItems: 9, maxOpen: 1 }, { laneOf: (text) => text[0]! });
+test("with laneOf(), messages are batched by lane instead of by queue", async () => {
+  const { window, sent, clock } = setUp({ maxItems: 9, maxOpen: 1 }, {
+    laneOf: (text) => text[0]!,
+  });
   void window.publish("q", ["a1", "b1", "a2"]);
   void window.publish("other", ["b2"]);
   await clock.advance(0);
   assert.deepEqual(sent, ["a1 a2", "b1 b2"]);
 });
 
-test("a deferred message stays open while the next batch leaves, and drained() waits for it", async () => {
+test("a deferred message does not block the next batch, but drained() waits for it", async () => {
   let first: PendingPublish<string> | undefined;
-  const { window, clock } = made({ maxItems: 1, maxOpen: 1 }, {
+  const { window, clock } = setUp({ maxItems: 1, maxOpen: 1 }, {
     send(_, [pending]) {
-      if (first === undefined) (first = pending!).deferred = true;
-      else pending!.end(CONFIRMED);
+      if (first === undefined) {
+        first = pending!;
+        first.deferred = true;
+      } else {
+        pending!.end(CONFIRMED);
+      }
       return Promise.resolve();
     },
   });
@@ -202,10 +238,11 @@ test("a deferred message stays open while the next batch leaves, and drained() w
   assert.equal(drained, false);
   first!.end(CONFIRMED);
   await clock.advance(0);
-  assert.deepEqual([await statuses(late), drained], ["confirmed", true]);
+  assert.equal(await statuses(late), "confirmed");
+  assert.equal(drained, true);
 });
 
-test("a copy that a full queue holds back fails after a second, and a dead letter waits", async () => {
+test("on a full queue, a retry's copy fails after 1 s, but a dead letter waits for the write timeout", async () => {
   const clock = fakeClock();
   const closing = new AbortController();
   const window = new PublishWindow<string>({
@@ -216,16 +253,19 @@ test("a copy that a full queue holds back fails after a second, and a dead lette
   });
   const options = { prefetch: 1, receiving: closing.signal, lost() {} };
   const book = new DeliveryBook<null>("orders", options, clock);
-  const failed: [string, boolean][] = [];
+  const failed: { queue: string; isFull: boolean }[] = [];
+  // A write to the delivery's own queue is a copy, and a write to another is a dead letter.
   for (const queue of ["orders", "orders.dlq"]) {
     const delivery = { queue: "orders", body: new Uint8Array(), headers: {}, counting: {} };
-    book.write({ delivery, handle: null }, queue, (over) => window.publish(queue, ["a"], over))
-      .catch((error) => failed.push([queue, isFullError(error)]));
+    book.write({ delivery, handle: null }, queue, (signal) => window.publish(queue, ["a"], signal))
+      .catch((error) => failed.push({ queue, isFull: isFullError(error) }));
   }
   await clock.advance(999);
   assert.deepEqual(failed, []);
   await clock.advance(1);
-  assert.deepEqual(failed, [["orders", true]]);
+  assert.deepEqual(failed, [{ queue: "orders", isFull: true }]);
+
+  // A write times out after 20 s, of which 1 s has passed.
   await clock.advance(19_000);
   assert.equal(failed.length, 2);
 });

@@ -1,5 +1,6 @@
 /**
- * A refusal is fatal only when it lasts.
+ * Tests `Refusals` (`transports/kit/refusals.ts`). A broker that is starting up may refuse a valid
+ * _action_, such as a login, so a refusal is fatal only if it persists.
  *
  * @module
  * @level unit
@@ -10,32 +11,40 @@ import assert from "node:assert/strict";
 import { Refusals, systemClock } from "@bq/core/transport";
 import { test } from "../../fixtures/harness.ts";
 
-/** Returns refusals with a timeout of 10 s, and a function that records one at a given time. */
-function scenario() {
+/** Creates a tracker with a 10 s timeout. `refuseAt` records a refusal at the given time. */
+function setUp() {
   let elapsedMs = 0;
   const refusals = new Refusals({ ...systemClock, elapsed: () => elapsedMs }, 10_000);
-  const isFatalAt = (ms: number, action = "login"): boolean => {
+  const refuseAt = (ms: number, action = "login"): { isFatal: boolean } => {
     elapsedMs = ms;
-    return refusals.record(action);
+    return { isFatal: refusals.record(action) };
   };
-  return { refusals, isFatalAt };
+  return { refusals, refuseAt };
 }
 
-test("a refusal is fatal after its timeout, for each action by itself", () => {
-  const { isFatalAt } = scenario();
-  assert.deepEqual([0, 9_999, 10_000].map((ms) => isFatalAt(ms)), [false, false, true]);
-  assert.equal(isFatalAt(10_000, "receive"), false);
+test("a refusal becomes fatal once the same action has been refused for the whole timeout", () => {
+  const { refuseAt } = setUp();
+  assert.equal(refuseAt(0).isFatal, false);
+  assert.equal(refuseAt(9_999).isFatal, false);
+  assert.equal(refuseAt(10_000).isFatal, true);
+  assert.equal(refuseAt(10_000, "receive").isFatal, false);
 });
 
-test("the time starts again after a success, and after a minute without a refusal", () => {
-  const { refusals, isFatalAt } = scenario();
-  isFatalAt(0);
+test("the timeout restarts after forget(), and after more than a minute without a refusal", () => {
+  const { refusals, refuseAt } = setUp();
+  refuseAt(0);
   refusals.forget("login");
-  assert.deepEqual([10_000, 70_001, 130_001].map((ms) => isFatalAt(ms)), [false, false, true]);
+  assert.equal(refuseAt(10_000).isFatal, false);
+
+  // A gap of 60,001 ms restarts the timeout, but a gap of exactly 60,000 ms does not.
+  assert.equal(refuseAt(70_001).isFatal, false);
+  assert.equal(refuseAt(130_001).isFatal, true);
 });
 
-test("only the last 1,000 actions are remembered", () => {
-  const { isFatalAt } = scenario();
-  for (let action = 0; action <= 1_000; action++) isFatalAt(0, `${action}`);
-  assert.deepEqual([isFatalAt(10_000, "1"), isFatalAt(10_000, "0")], [true, false]);
+test("only the last 1,000 refused actions are remembered", () => {
+  const { refuseAt } = setUp();
+  // These are 1,001 actions, so action "0" is forgotten.
+  for (let action = 0; action <= 1_000; action++) refuseAt(0, `${action}`);
+  assert.equal(refuseAt(10_000, "1").isFatal, true);
+  assert.equal(refuseAt(10_000, "0").isFatal, false);
 });

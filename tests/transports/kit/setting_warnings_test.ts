@@ -1,5 +1,6 @@
 /**
- * The shell passes on a warning about a setting once, however often the transport tries to open.
+ * Tests that `defineTransport()` (`transports/kit/define_transport.ts`) removes duplicate warnings
+ * about a connection setting.
  *
  * @module
  * @level unit
@@ -15,7 +16,7 @@ import {
 import assert from "node:assert/strict";
 import { test } from "../../fixtures/harness.ts";
 
-test("repeated attempts to open warn once of a setting, and each time of anything else", async () => {
+test("repeated calls of open() emit a 'setting' warning once, and other warnings every time", async () => {
   const { policy, capabilities } = memory();
   const open = (context: TransportContext) => {
     context.emit({ type: "warning", code: "setting", message: "'db' has no effect" });
@@ -28,7 +29,9 @@ test("repeated attempts to open warn once of a setting, and each time of anythin
     clock: systemClock,
     random: () => 0,
     bytes: (length) => new Uint8Array(length),
-    emit: (event) => void (event.type === "warning" && codes.push(event.code)),
+    emit: (event) => {
+      if (event.type === "warning") codes.push(event.code);
+    },
   };
   for (let attempt = 0; attempt < 2; attempt++) await assert.rejects(transport.open(context));
   assert.deepEqual(codes, ["setting", "transport", "transport"]);

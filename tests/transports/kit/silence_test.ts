@@ -1,5 +1,6 @@
 /**
- * When a connection counts as silent.
+ * Tests `untilSilent()` (`transports/kit/silence.ts`), which detects that a connection has stopped
+ * receiving bytes. It divides its limit into 20 sleeps, and checks for traffic after each.
  *
  * @module
  * @level unit
@@ -10,29 +11,38 @@ import { type Clock, systemClock } from "../../../core/clock.ts";
 import { untilSilent } from "../../../transports/kit/silence.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** Watches with a limit of 40 s. `during` runs in each sleep, and may return a longer time for it. */
-async function watch(during: (nowMs: number, link: { bytes: number; end(): void }) => unknown) {
+/**
+ * Runs `untilSilent()` with a limit of 40 s, so each sleep takes 2 s. `onSleep` runs at the start
+ * of each sleep, and may return a longer duration for it.
+ */
+async function watchForSilence(
+  onSleep: (nowMs: number, connection: { bytes: number; end(): void }) => unknown,
+) {
   const ended = new AbortController();
-  const link = { bytes: 0, end: () => ended.abort() };
+  const connection = { bytes: 0, end: () => ended.abort() };
   let nowMs = 0;
-  const sleep = (ms: number) => Promise.resolve(void (nowMs += Number(during(nowMs, link) ?? ms)));
+  const sleep = (ms: number) => {
+    nowMs += Number(onSleep(nowMs, connection) ?? ms);
+    return Promise.resolve();
+  };
   const clock: Clock = { ...systemClock, sleep, elapsed: () => nowMs };
-  const isSilent = await untilSilent(clock, 40_000, () => link.bytes, ended.signal);
+  const isSilent = await untilSilent(clock, 40_000, () => connection.bytes, ended.signal);
   return { isSilent, nowMs };
 }
 
-test("silence counts from the last byte, however few have come", async () => {
-  const found = await watch((nowMs, link) => {
-    if (nowMs % 30_000 === 0 && nowMs <= 300_000) link.bytes++;
+test("a single byte restarts the wait for silence", async () => {
+  const result = await watchForSilence((nowMs, connection) => {
+    if (nowMs % 30_000 === 0 && nowMs <= 300_000) connection.bytes++;
   });
-  assert.deepEqual(found, { isSilent: true, nowMs: 342_000 });
+  // The last byte arrives at 300 s, and the check at 302 s sees it. The 40 s start there.
+  assert.deepEqual(result, { isSilent: true, nowMs: 342_000 });
 });
 
-test("a blocked event loop is no silence", async () => {
-  const found = await watch((nowMs, link) => {
+test("an event loop that is blocked for 10 minutes does not count as silence", async () => {
+  const result = await watchForSilence((nowMs, connection) => {
     if (nowMs === 0) return 600_000;
-    link.bytes++;
-    if (nowMs > 700_000) link.end();
+    connection.bytes++;
+    if (nowMs > 700_000) connection.end();
   });
-  assert.equal(found.isSilent, false);
+  assert.equal(result.isSilent, false);
 });

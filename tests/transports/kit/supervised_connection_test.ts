@@ -1,5 +1,10 @@
 /**
- * The state machine of a connection that is kept up, with a clock that is moved by hand.
+ * Tests `SupervisedConnection` (`transports/kit/supervised_connection.ts`), which keeps a
+ * connection to a broker alive.
+ *
+ * A _dial_ is one attempt to connect, and a connection here is just a name. The clock's sleeps are
+ * dial timeouts and backoffs. `random()` returns 1, which turns jitter off, so the backoff starts
+ * at 50 ms and doubles with each failure.
  *
  * @module
  * @level unit
@@ -16,34 +21,34 @@ import {
 } from "../../../transports/kit/supervised_connection.ts";
 import { test } from "../../fixtures/harness.ts";
 
-/** A clock whose sleeps the test ends. */
-class Hand implements Clock {
+/** A clock whose sleeps last until the test calls their `end()`, or their signal aborts. */
+class ManualClock implements Clock {
   readonly sleeping: { ms: number; end: () => void }[] = [];
   readonly now = systemClock.now;
   readonly elapsed = systemClock.elapsed;
 
   sleep(ms: number, signal?: AbortSignal): Promise<void> {
     const { promise, resolve } = Promise.withResolvers<void>();
-    const one = {
+    const sleeper = {
       ms,
       end: (): void => {
-        const at = this.sleeping.indexOf(one);
-        if (at >= 0) this.sleeping.splice(at, 1);
+        const index = this.sleeping.indexOf(sleeper);
+        if (index >= 0) this.sleeping.splice(index, 1);
         resolve();
       },
     };
-    this.sleeping.push(one);
-    signal?.addEventListener("abort", one.end, { once: true });
-    if (signal?.aborted) one.end();
+    this.sleeping.push(sleeper);
+    signal?.addEventListener("abort", sleeper.end, { once: true });
+    if (signal?.aborted) sleeper.end();
     return promise;
   }
 }
 
-async function turns(): Promise<void> {
+async function flushMicrotasks(): Promise<void> {
   for (let turn = 0; turn < 30; turn++) await Promise.resolve();
 }
 
-/** One dial that was asked for. */
+/** A call of `dial`, whose result the test decides. */
 interface PendingDial {
   readonly signal: AbortSignal;
   lost(cause: Error): void;
@@ -51,14 +56,14 @@ interface PendingDial {
   fail(error: Error): void;
 }
 
-function scenario(
+function setUp(
   options: Pick<SupervisedConnectionOptions<string>, "peer" | "reconnectDelayMs"> = {},
 ) {
-  const clock = new Hand();
+  const clock = new ManualClock();
   const dials: PendingDial[] = [];
   const events: string[] = [];
-  const gaveUp: string[] = [];
-  const kept = new SupervisedConnection<string>({
+  const destroyed: string[] = [];
+  const supervisor = new SupervisedConnection<string>({
     clock,
     random: () => 1,
     dialTimeoutMs: 5_000,
@@ -68,231 +73,265 @@ function scenario(
       dials.push({ signal, lost, answer: resolve, fail: reject });
       return promise;
     },
-    destroy: (connection) => void gaveUp.push(connection),
+    destroy: (connection) => void destroyed.push(connection),
     emit: (event) => events.push(event.code),
   });
-  return { clock, dials, events, gaveUp, kept };
+  return { clock, dials, events, destroyed, supervisor };
 }
 
 test("a dial without an answer times out, and a late connection is destroyed", async () => {
-  const { clock, dials, gaveUp, kept } = scenario();
-  const opening = assert.rejects(kept.open(), /no answer within 5000 ms/);
-  await turns();
+  const { clock, dials, destroyed, supervisor } = setUp();
+  const opening = assert.rejects(supervisor.open(), /no answer within 5000 ms/);
+  await flushMicrotasks();
   assert.deepEqual(clock.sleeping.map(({ ms }) => ms), [5_000]);
   clock.sleeping[0]!.end();
   await opening;
   assert.equal(dials[0]!.signal.aborted, true);
   dials[0]!.answer("late");
-  await turns();
-  assert.deepEqual(gaveUp, ["late"]);
-  assert.equal(kept.current, undefined);
+  await flushMicrotasks();
+  assert.deepEqual(destroyed, ["late"]);
+  assert.equal(supervisor.current, undefined);
 });
 
-test("a connection that is lost is dialled again with growing waits, until one answers", async () => {
-  const { clock, dials, events, gaveUp, kept } = scenario();
-  const opening = kept.open();
+test("a lost connection is dialled again with a growing backoff, until a dial succeeds", async () => {
+  const { clock, dials, events, destroyed, supervisor } = setUp();
+  const opening = supervisor.open();
   dials[0]!.answer("first");
   assert.equal(await opening, "first");
   dials[0]!.lost(new Error("gone"));
-  assert.equal(kept.current, undefined);
-  const waits: number[] = [];
+  assert.equal(supervisor.current, undefined);
+
+  // Dial 1 times out, dial 2 is refused, and dial 3 succeeds.
+  const backoffsMs: number[] = [];
   for (const dial of [1, 2, 3]) {
-    await turns();
-    waits.push(clock.sleeping[0]!.ms);
+    await flushMicrotasks();
+    backoffsMs.push(clock.sleeping[0]!.ms);
     clock.sleeping[0]!.end();
-    await turns();
-    if (dial === 1) clock.sleeping[0]!.end(); // it is silent
+    await flushMicrotasks();
+    if (dial === 1) clock.sleeping[0]!.end();
     if (dial === 2) dials[2]!.fail(new Error("refused"));
   }
   dials[3]!.answer("second");
-  await turns();
-  assert.equal(kept.current, "second");
-  assert.deepEqual(waits, [50, 100, 200]);
+  await flushMicrotasks();
+  assert.equal(supervisor.current, "second");
+  assert.deepEqual(backoffsMs, [50, 100, 200]);
   assert.deepEqual(events, ["up", "lost", "dialFailed", "dialFailed", "up"]);
-  assert.deepEqual(gaveUp, ["first"]);
+  assert.deepEqual(destroyed, ["first"]);
+
+  // Another loss report from the first connection is ignored.
   dials[0]!.lost(new Error("an old one"));
-  assert.equal(kept.current, "second");
-  assert.equal(clock.sleeping.length, 0, "no timer is left");
+  assert.equal(supervisor.current, "second");
+  assert.equal(clock.sleeping.length, 0, `${clock.sleeping.length} timers are still running`);
 });
 
 test("close() destroys the connection and a running dial, and emits nothing", async () => {
-  const { clock, dials, events, gaveUp, kept } = scenario();
-  const opening = kept.open();
+  const { clock, dials, events, destroyed, supervisor } = setUp();
+  const opening = supervisor.open();
   dials[0]!.answer("first");
   await opening;
-  kept.drop(new Error("dropped"));
-  await turns();
+  supervisor.drop(new Error("dropped"));
+  await flushMicrotasks();
   clock.sleeping[0]!.end();
-  await turns();
-  kept.close();
-  await turns();
+  await flushMicrotasks();
+
+  // The backoff is over, and the second dial is pending.
+  supervisor.close();
+  await flushMicrotasks();
   assert.equal(dials[1]!.signal.aborted, true);
   dials[1]!.answer("second");
-  await turns();
-  assert.deepEqual(gaveUp, ["first", "second"]);
+  await flushMicrotasks();
+  assert.deepEqual(destroyed, ["first", "second"]);
   assert.deepEqual(events, ["up", "lost"]);
-  assert.equal(clock.sleeping.length, 0, "no timer is left");
-  await assert.rejects(kept.open(), /closed/);
+  assert.equal(clock.sleeping.length, 0, `${clock.sleeping.length} timers are still running`);
+  await assert.rejects(supervisor.open(), /closed/);
 });
 
-test("open() during a backoff dials at once, and calls at the same time share the dial", async () => {
-  const { clock, dials, events, kept } = scenario();
-  const opening = kept.open();
-  const second = kept.open();
+test("concurrent calls of open() share one dial, and open() during a backoff dials immediately", async () => {
+  const { clock, dials, events, supervisor } = setUp();
+  const opening = supervisor.open();
+  const second = supervisor.open();
   assert.equal(dials.length, 1);
   dials[0]!.answer("first");
-  assert.deepEqual([await opening, await second, await kept.open()], ["first", "first", "first"]);
+  assert.equal(await opening, "first");
+  assert.equal(await second, "first");
+  assert.equal(await supervisor.open(), "first");
+
+  // The connection is lost, and `open()` reconnects without waiting for the backoff.
   dials[0]!.lost(new Error("gone"));
-  await turns();
-  const again = kept.open();
+  await flushMicrotasks();
+  const reopening = supervisor.open();
   dials[1]!.answer("second");
-  assert.equal(await again, "second");
-  // The backoff of the first loss is still on when the connection is lost again.
+  assert.equal(await reopening, "second");
+
+  // The connection is lost again during the first backoff. Only the second backoff leads to a dial.
   dials[1]!.lost(new Error("gone"));
-  await turns();
+  await flushMicrotasks();
   assert.deepEqual(clock.sleeping.map(({ ms }) => ms), [50, 50]);
   clock.sleeping[0]!.end();
-  await turns();
-  assert.equal(dials.length, 2, "the backoff of the second loss counts alone");
+  await flushMicrotasks();
+  assert.equal(dials.length, 2);
   clock.sleeping[0]!.end();
-  await turns();
+  await flushMicrotasks();
   assert.equal(dials.length, 3);
   dials[2]!.answer("third");
-  await turns();
-  assert.equal(kept.current, "third");
+  await flushMicrotasks();
+  assert.equal(supervisor.current, "third");
   assert.deepEqual(events, ["up", "lost", "up", "lost", "up"]);
-  assert.equal(clock.sleeping.length, 0, "no timer is left");
+  assert.equal(clock.sleeping.length, 0, `${clock.sleeping.length} timers are still running`);
 });
 
-test("a connection that answers in the moment of close() is destroyed", async () => {
-  const { clock, dials, events, gaveUp, kept } = scenario();
-  const failed = assert.rejects(kept.open(), /closed/);
+test("a connection whose dial succeeds just before close() is destroyed", async () => {
+  const { clock, dials, events, destroyed, supervisor } = setUp();
+  const failed = assert.rejects(supervisor.open(), /closed/);
   dials[0]!.answer("first");
-  // Its answer is on its way to open().
+  // After one microtask, the dial has resolved but `open()` has not seen the result yet.
   await Promise.resolve();
-  kept.close();
+  supervisor.close();
   await failed;
-  await turns();
-  assert.equal(kept.current, undefined);
-  assert.deepEqual([...new Set(gaveUp)], ["first"]);
+  await flushMicrotasks();
+  assert.equal(supervisor.current, undefined);
+  assert.deepEqual([...new Set(destroyed)], ["first"]);
   assert.deepEqual(events, []);
-  assert.equal(clock.sleeping.length, 0, "no timer is left");
+  assert.equal(clock.sleeping.length, 0, `${clock.sleeping.length} timers are still running`);
 });
 
-test("a broker may set its own backoff, and a timeout names the peer", async () => {
-  const asked: number[][] = [];
-  const delayMs = (...numbers: number[]): number => 70 + asked.push(numbers);
-  const { clock, dials, kept } = scenario({ peer: "broker:1", reconnectDelayMs: delayMs });
-  const silent = assert.rejects(kept.open(), /^Error: no answer from broker:1 within 5000 ms$/);
+test("a dial timeout names the peer, and the reconnectDelayMs option replaces the default backoff", async () => {
+  const backoffCalls: { failures: number; random: number }[] = [];
+  const delayMs = (failures: number, random: number): number => {
+    backoffCalls.push({ failures, random });
+    return 71;
+  };
+  const { clock, dials, supervisor } = setUp({ peer: "broker:1", reconnectDelayMs: delayMs });
+  const timedOut = assert.rejects(
+    supervisor.open(),
+    /^Error: no answer from broker:1 within 5000 ms$/,
+  );
   clock.sleeping[0]!.end();
-  await silent;
-  const opening = kept.open();
+  await timedOut;
+
+  const opening = supervisor.open();
   dials[1]!.answer("first");
   await opening;
   dials[1]!.lost(new Error("gone"));
-  await turns();
+  await flushMicrotasks();
   assert.deepEqual(clock.sleeping.map(({ ms }) => ms), [71]);
-  assert.deepEqual(asked, [[0, 1]]);
-  kept.close();
+  assert.deepEqual(backoffCalls, [{ failures: 0, random: 1 }]);
+  supervisor.close();
 });
 
-test("waits between dials grow to two seconds, with jitter", () => {
-  assert.deepEqual([0, 1, 5, 6, 100].map((failures) => reconnectDelayMs(failures, 1)), [
-    50,
-    100,
-    1_600,
-    2_000,
-    2_000,
-  ]);
+test("reconnectDelayMs() starts at 50 ms and doubles with each failure, up to 2 s", () => {
+  const delayAfter = (failures: number): number => reconnectDelayMs(failures, 1);
+  assert.equal(delayAfter(0), 50);
+  assert.equal(delayAfter(1), 100);
+  assert.equal(delayAfter(5), 1_600);
+  assert.equal(delayAfter(6), 2_000);
+  assert.equal(delayAfter(100), 2_000);
+});
+
+test("reconnectDelayMs() halves the 2 s backoff at maximum jitter", () => {
   assert.equal(reconnectDelayMs(100, 0), 1_000);
 });
 
 test("start() reports a failed first dial and dials again", async () => {
-  const { clock, dials, events, kept } = scenario();
-  kept.start();
+  const { clock, dials, events, supervisor } = setUp();
+  supervisor.start();
   dials[0]!.fail(new Error("refused"));
-  await turns();
+  await flushMicrotasks();
   clock.sleeping[0]!.end();
-  await turns();
+  await flushMicrotasks();
   dials[1]!.answer("second");
-  await turns();
-  assert.deepEqual([kept.current, events], ["second", ["dialFailed", "up"]]);
+  await flushMicrotasks();
+  assert.equal(supervisor.current, "second");
+  assert.deepEqual(events, ["dialFailed", "up"]);
 });
 
 test("the failed dials after start() are numbered consecutively", async () => {
-  const { clock, dials, kept } = scenario();
+  const { clock, dials, supervisor } = setUp();
   const failures: number[] = [];
   const waitsMs: number[] = [];
-  kept.watch((event) => event?.code === "dialFailed" && failures.push(event.failures));
-  kept.start();
+  supervisor.watch((event) => {
+    if (event?.code === "dialFailed") failures.push(event.failures);
+  });
+  supervisor.start();
   for (const index of [0, 1, 2]) {
     dials[index]!.fail(new Error("refused"));
-    await turns();
+    await flushMicrotasks();
     waitsMs.push(clock.sleeping[0]!.ms);
     clock.sleeping[0]!.end();
-    await turns();
+    await flushMicrotasks();
   }
-  kept.close();
+  supervisor.close();
   assert.deepEqual({ failures, waitsMs }, { failures: [1, 2, 3], waitsMs: [50, 100, 200] });
 });
 
-test("a watcher hears of each change after the transport, until it is removed", async () => {
-  const { dials, events, kept } = scenario();
-  const unwatch = kept.watch((event) => events.push(`watched ${event?.code}`));
-  const opening = kept.open();
+test("a watcher is called after emit() and by notify(), until it is removed", async () => {
+  const { dials, events, supervisor } = setUp();
+  const unwatch = supervisor.watch((event) => events.push(`watched ${event?.code}`));
+  const opening = supervisor.open();
   dials[0]!.answer("first");
   await opening;
-  kept.notify();
+  supervisor.notify();
   unwatch();
-  kept.drop(new Error("gone"));
+  supervisor.drop(new Error("gone"));
   assert.deepEqual(events, ["up", "watched up", "watched undefined", "lost"]);
-  kept.close();
+  supervisor.close();
 });
 
 test("until() resolves when its condition is true, or when its signal is aborted", async () => {
-  const { dials, kept } = scenario();
+  const { dials, supervisor } = setUp();
   const stop = new AbortController();
-  const ended: string[] = [];
-  void kept.until(() => kept.current !== undefined, stop.signal).then(() => ended.push("up"));
-  void kept.until(() => false, stop.signal).then(() => ended.push("aborted"));
-  kept.start();
-  kept.notify();
-  await turns();
-  assert.deepEqual(ended, []);
+  const resolved: string[] = [];
+  void supervisor.until(() => supervisor.current !== undefined, stop.signal).then(() =>
+    resolved.push("up")
+  );
+  void supervisor.until(() => false, stop.signal).then(() => resolved.push("aborted"));
+  supervisor.start();
+  supervisor.notify();
+  await flushMicrotasks();
+  assert.deepEqual(resolved, []);
   dials[0]!.answer("first");
-  await turns();
-  assert.deepEqual(ended, ["up"]);
+  await flushMicrotasks();
+  assert.deepEqual(resolved, ["up"]);
   stop.abort();
-  await turns();
-  assert.deepEqual(ended, ["up", "aborted"]);
-  kept.close();
+  await flushMicrotasks();
+  assert.deepEqual(resolved, ["up", "aborted"]);
+  supervisor.close();
 });
 
-test("the user's connection is never destroyed, and no dial follows its loss", async () => {
-  const { clock, dials, events, gaveUp, kept } = scenario();
-  kept.adopt("given");
-  kept.adopt("given");
-  kept.drop(new Error("gone"));
-  await turns();
-  assert.deepEqual([dials, clock.sleeping], [[], []]);
-  kept.adopt("given");
-  assert.equal(kept.current, "given");
-  kept.close();
-  kept.adopt("given");
-  assert.deepEqual([kept.current, events, gaveUp], [undefined, ["up", "lost", "up"], []]);
+test("a connection passed to adopt() is never destroyed, and is not dialled again when lost", async () => {
+  const { clock, dials, events, destroyed, supervisor } = setUp();
+  supervisor.adopt("given");
+  supervisor.adopt("given");
+  supervisor.drop(new Error("gone"));
+  await flushMicrotasks();
+  assert.deepEqual(dials, []);
+  assert.deepEqual(clock.sleeping, []);
+
+  // The connection can be adopted again after a loss, but not after `close()`.
+  supervisor.adopt("given");
+  assert.equal(supervisor.current, "given");
+  supervisor.close();
+  supervisor.adopt("given");
+  assert.equal(supervisor.current, undefined);
+  assert.deepEqual(events, ["up", "lost", "up"]);
+  assert.deepEqual(destroyed, []);
 });
 
-test("suspend() ends the dials until start(), and does not reopen a closed connection", async () => {
-  const { clock, dials, events, kept } = scenario();
-  kept.start();
-  kept.suspend();
-  await turns();
-  assert.deepEqual([dials[0]!.signal.aborted, clock.sleeping, events], [true, [], []]);
-  kept.start();
+test("suspend() stops dialling until start(), and does not reopen a closed connection", async () => {
+  const { clock, dials, events, supervisor } = setUp();
+  supervisor.start();
+  supervisor.suspend();
+  await flushMicrotasks();
+  assert.equal(dials[0]!.signal.aborted, true);
+  assert.deepEqual(clock.sleeping, []);
+  assert.deepEqual(events, []);
+
+  supervisor.start();
   dials[1]!.answer("second");
-  await turns();
-  assert.equal(kept.current, "second");
-  kept.close();
-  kept.suspend();
-  await assert.rejects(kept.open(), /closed/);
+  await flushMicrotasks();
+  assert.equal(supervisor.current, "second");
+
+  supervisor.close();
+  supervisor.suspend();
+  await assert.rejects(supervisor.open(), /closed/);
 });

@@ -1,5 +1,5 @@
 /**
- * Runs the transport suite on memory.
+ * Runs the shared transport test suite on the memory transport (`transports/memory/`).
  *
  * @module
  * @level unit

@@ -1,5 +1,8 @@
 /**
- * Compares the memory transport, its FIFO and its heap with simple models.
+ * Property tests for the memory transport, its `Fifo` and its `Heap` (`transports/memory/`).
+ *
+ * Each test applies random operations, and compares the results with a _model_: a simple
+ * implementation of the same rules.
  *
  * @module
  * @level unit
@@ -20,10 +23,11 @@ import { open, QUEUE } from "./fixture.ts";
 const LEASE_MS = 100;
 
 /** One message, as the model sees it. */
-interface Model {
+interface ModelMessage {
   readonly id: string;
   order: number;
   state: "ready" | "returned" | "delayed" | "leased";
+  /** When the delay or the lease expires. */
   atMs: number;
   delivery?: Delivery;
 }
@@ -34,11 +38,12 @@ type Step =
   | { readonly do: "wait"; readonly ms: number }
   | {
     readonly do: "ack" | "retry" | "release" | "return" | "extend";
-    readonly which: number;
+    /** Selects one of the deliveries so far, which may already be settled or expired. */
+    readonly deliveryIndex: number;
     readonly delayMs: number;
   };
 
-const step: fc.Arbitrary<Step> = fc.oneof(
+const arbitraryStep: fc.Arbitrary<Step> = fc.oneof(
   fc.record({ do: fc.constant("publish" as const), delayMs: fc.constantFrom(0, 0, 30, 70) }),
   fc.record({ do: fc.constant("receive" as const), max: fc.integer({ min: 1, max: 4 }) }),
   fc.record({ do: fc.constant("wait" as const), ms: fc.integer({ min: 0, max: 60 }) }),
@@ -50,52 +55,54 @@ const step: fc.Arbitrary<Step> = fc.oneof(
       "return" as const,
       "extend" as const,
     ),
-    which: fc.nat(20),
+    deliveryIndex: fc.nat(20),
     delayMs: fc.constantFrom(0, 0, 40),
   }),
 );
 
-/** The rules of one queue, in the plainest form. */
+/** The model of one queue. Returned messages are delivered before the other ready messages. */
 class ModelQueue {
-  readonly all: Model[] = [];
+  readonly all: ModelMessage[] = [];
   nowMs = 0;
-  #orders = 0;
+  #nextOrder = 0;
 
-  append(message: Model, delayMs: number): void {
-    message.order = this.#orders++;
+  append(message: ModelMessage, delayMs: number): void {
+    message.order = this.#nextOrder++;
     message.state = delayMs > 0 ? "delayed" : "ready";
     message.atMs = this.nowMs + delayMs;
     delete message.delivery;
   }
 
-  waitingIds(): Model[] {
-    const by = (state: Model["state"]): Model[] =>
-      this.all.filter((each) => each.state === state).sort((a, b) => a.order - b.order);
-    return [...by("returned"), ...by("ready")];
+  deliverable(): ModelMessage[] {
+    const inState = (state: ModelMessage["state"]): ModelMessage[] =>
+      this.all.filter((message) => message.state === state).sort((a, b) => a.order - b.order);
+    return [...inState("returned"), ...inState("ready")];
   }
 
   advance(): void {
     for (const message of this.all) {
       if (message.state === "leased" && message.atMs <= this.nowMs) this.giveBack(message);
     }
-    const due = this.all.filter((each) => each.state === "delayed" && each.atMs <= this.nowMs);
+    const due = this.all.filter((message) =>
+      message.state === "delayed" && message.atMs <= this.nowMs
+    );
     due.sort((a, b) => a.atMs - b.atMs || a.order - b.order);
     for (const message of due) this.append(message, 0);
   }
 
-  giveBack(message: Model): void {
+  giveBack(message: ModelMessage): void {
     message.state = "returned";
     delete message.delivery;
   }
 
-  remove(message: Model): void {
+  remove(message: ModelMessage): void {
     this.all.splice(this.all.indexOf(message), 1);
   }
 }
 
-test("memory: any history of publishes, settles and passing time follows the rules of the queue", async () => {
+test("memory: any sequence of publishes, receives, settlements and waits matches the model queue", async () => {
   await fc.assert(
-    fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
+    fc.asyncProperty(fc.array(arbitraryStep, { maxLength: 60 }), async (steps) => {
       const model = new ModelQueue();
       const clock: Clock = {
         now: () => model.nowMs,
@@ -108,32 +115,33 @@ test("memory: any history of publishes, settles and passing time follows the rul
         receiving: new AbortController().signal,
         lost: () => {},
       });
-      const handed: { delivery: Delivery; message: Model }[] = [];
-      for (const each of steps) {
-        if (each.do === "publish") {
-          const id = `${model.all.length}-${model.nowMs}-${handed.length}`;
-          await transport.publish(QUEUE, [{ body: bytes(id), delayMs: each.delayMs }]);
-          const message: Model = { id, order: 0, state: "ready", atMs: 0 };
+      const delivered: { delivery: Delivery; message: ModelMessage }[] = [];
+      for (const step of steps) {
+        if (step.do === "publish") {
+          const id = `${model.all.length}-${model.nowMs}-${delivered.length}`;
+          await transport.publish(QUEUE, [{ body: bytes(id), delayMs: step.delayMs }]);
+          const message: ModelMessage = { id, order: 0, state: "ready", atMs: 0 };
           model.all.push(message);
-          model.append(message, each.delayMs);
-        } else if (each.do === "receive") {
-          const wanted = model.waitingIds().slice(0, each.max);
-          const came = await subscription.receive(each.max, 0);
-          assert.deepEqual(came.map(bodyText), wanted.map(({ id }) => id));
-          came.forEach((delivery, index) => {
+          model.append(message, step.delayMs);
+        } else if (step.do === "receive") {
+          const wanted = model.deliverable().slice(0, step.max);
+          const deliveries = await subscription.receive(step.max, 0);
+          assert.deepEqual(deliveries.map(bodyText), wanted.map(({ id }) => id));
+          deliveries.forEach((delivery, index) => {
             const message = wanted[index]!;
             Object.assign(message, { state: "leased", atMs: model.nowMs + LEASE_MS, delivery });
-            handed.push({ delivery, message });
+            delivered.push({ delivery, message });
           });
-        } else if (each.do === "wait") {
-          model.nowMs += each.ms;
+        } else if (step.do === "wait") {
+          model.nowMs += step.ms;
           model.advance();
-        } else if (handed.length > 0) {
-          const { delivery, message } = handed[each.which % handed.length]!;
-          await settle(subscription, model, each, delivery, message);
+        } else if (delivered.length > 0) {
+          const { delivery, message } = delivered[step.deliveryIndex % delivered.length]!;
+          await assertSettlesLikeModel(subscription, model, step, delivery, message);
         }
         const states = model.all.map(({ state }) => state);
-        const count = (...of: string[]): number => states.filter((s) => of.includes(s)).length;
+        const count = (...wanted: string[]): number =>
+          states.filter((state) => wanted.includes(state)).length;
         assert.deepEqual(await transport.size(QUEUE), {
           ready: count("ready", "returned"),
           delayed: count("delayed"),
@@ -146,16 +154,17 @@ test("memory: any history of publishes, settles and passing time follows the rul
   );
 });
 
-async function settle(
+/** Settles or extends a delivery, asserts the predicted result, then updates the model. */
+async function assertSettlesLikeModel(
   subscription: Subscription,
   model: ModelQueue,
   { do: kind, delayMs }: Exclude<Step, { do: "publish" | "receive" | "wait" }>,
   delivery: Delivery,
-  message: Model,
+  message: ModelMessage,
 ): Promise<void> {
-  const leased = message.delivery === delivery;
+  const isLeased = message.delivery === delivery;
   if (kind === "extend") {
-    const untilMs = leased ? model.nowMs + LEASE_MS : null;
+    const untilMs = isLeased ? model.nowMs + LEASE_MS : null;
     if (untilMs !== null) message.atMs = untilMs;
     return assert.equal(await subscription.extend!(delivery), untilMs);
   }
@@ -165,8 +174,11 @@ async function settle(
     : kind === "release"
     ? { kind, delayMs }
     : { kind };
-  assert.equal(await settleOne(subscription, delivery, settlement), leased ? "settled" : "expired");
-  if (!leased) return;
+  assert.equal(
+    await settleOne(subscription, delivery, settlement),
+    isLeased ? "settled" : "expired",
+  );
+  if (!isLeased) return;
   if (kind === "ack") {
     model.remove(message);
     delete message.delivery;
@@ -174,17 +186,21 @@ async function settle(
   else model.append(message, delayMs);
 }
 
-test("Fifo gives what was pushed, in order, at any length", () => {
+test("Fifo returns items in the order they were pushed, at any length", () => {
   fc.assert(
-    fc.property(fc.array(fc.integer({ min: 1, max: 3_000 }), { maxLength: 12 }), (moves) => {
+    fc.property(fc.array(fc.integer({ min: 1, max: 3_000 }), { maxLength: 12 }), (runLengths) => {
       const fifo = new Fifo<number>();
       let pushed = 0;
       let shifted = 0;
-      for (const [index, many] of moves.entries()) {
-        if (index % 2 === 0) { for (let n = 0; n < many; n++) fifo.push(pushed++); }
-        else {for (let n = 0; n < many && shifted < pushed; n++) {
+      for (const [index, runLength] of runLengths.entries()) {
+        // Runs of pushes alternate with runs of shifts.
+        if (index % 2 === 0) {
+          for (let n = 0; n < runLength; n++) fifo.push(pushed++);
+        } else {
+          for (let n = 0; n < runLength && shifted < pushed; n++) {
             assert.equal(fifo.shift(), shifted++);
-          }}
+          }
+        }
         assert.equal(fifo.size, pushed - shifted);
         assert.equal(fifo.peek(), shifted < pushed ? shifted : undefined);
         const first = Array.from({ length: Math.min(3, pushed - shifted) }, (_, n) => shifted + n);
@@ -196,31 +212,35 @@ test("Fifo gives what was pushed, in order, at any length", () => {
   );
 });
 
-test("Heap gives the smallest first, whatever was removed from its middle", () => {
+test("Heap pops the smallest item first, whichever items were removed before", () => {
   const ranks = fc.array(fc.integer({ min: 0, max: 20 }), { maxLength: 80 });
   fc.assert(
     fc.property(ranks, fc.array(fc.nat(79), { maxLength: 40 }), (all, removed) => {
       const heap = new Heap<{ rank: number; order: number; heapIndex: number }>();
       const items = all.map((rank, order) => ({ rank, order, heapIndex: -1 }));
       for (const item of items) heap.push(item);
-      const left = new Set(items);
+      const remaining = new Set(items);
       for (const index of removed) {
         const item = items[index];
-        if (item === undefined || !left.delete(item)) continue;
+        if (item === undefined || !remaining.has(item)) continue;
+        remaining.delete(item);
         heap.remove(item);
         assert.equal(item.heapIndex, -1);
-        heap.values().forEach((each, at, values) => {
-          const parent = values[(at - 1) >> 1] ?? each;
-          const later = parent.rank - each.rank || parent.order - each.order;
-          assert(later <= 0, "no item is before its parent");
+        heap.values().forEach((child, position, values) => {
+          const parent = values[(position - 1) >> 1] ?? child;
+          const comparison = parent.rank - child.rank || parent.order - child.order;
+          assert.ok(
+            comparison <= 0,
+            `item ${position} (rank ${child.rank}) sorts before its parent (rank ${parent.rank})`,
+          );
         });
       }
-      const sorted = [...left].sort((a, b) => a.rank - b.rank || a.order - b.order);
+      const sorted = [...remaining].sort((a, b) => a.rank - b.rank || a.order - b.order);
       assert.equal(heap.size, sorted.length);
       for (const item of sorted) assert.equal(heap.pop(), item);
       assert.equal(heap.pop(), undefined);
     }),
-    // The last one comes from another branch than the removed one and has to rise.
+    // Removing rank 11 moves the last item, rank 3, below rank 10, so that item must sift up.
     { examples: [[[0, 10, 1, 11, 12, 2, 3], [3]]] },
   );
 });

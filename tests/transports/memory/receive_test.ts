@@ -1,5 +1,10 @@
 /**
- * Tests how the memory transport receives: order, delays, waits and snapshots.
+ * Tests how the memory transport receives (`subscription.ts` and `queue.ts` in
+ * `transports/memory/`): order, delays, waits and snapshots.
+ *
+ * A received message has a _lease_, and is redelivered when that expires. A _snapshot_ subscription
+ * delivers only the messages that were ready when it began. `clock.pending` is the number of
+ * running timers.
  *
  * @module
  * @level unit
@@ -14,7 +19,7 @@ import { test } from "../../fixtures/harness.ts";
 import { assertReceives, memoryFixture, QUEUE } from "./fixture.ts";
 
 // Contract: C179, M1.
-test("memory: messages come in the order of publishing, as many as asked for", async () => {
+test("memory: receive() returns messages in publish order, up to the requested number", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   await put(["d"]);
@@ -24,19 +29,25 @@ test("memory: messages come in the order of publishing, as many as asked for", a
   await assertReceives(subscription, []);
 });
 
-test("memory: thousands of messages keep their order, taken in any portions", async () => {
+test("memory: thousands of messages keep their order across batches of different sizes", async () => {
   const { put, subscribe } = await memoryFixture();
   const subscription = await subscribe();
   const name = (n: number): string => `message ${n}`;
-  let made = 0;
-  let taken = 0;
-  // More come than go, then the other way round.
-  for (const [more, less] of [[7, 3], [1, 5], [700, 300], [100, 500]] as const) {
-    for (let turn = 0; turn < 6; turn++) {
-      const texts = Array.from({ length: more }, () => name(made++));
+  let published = 0;
+  let received = 0;
+  // The queue grows and shrinks, first in small batches and then in large ones.
+  const phases = [
+    { publishSize: 7, receiveSize: 3 },
+    { publishSize: 1, receiveSize: 5 },
+    { publishSize: 700, receiveSize: 300 },
+    { publishSize: 100, receiveSize: 500 },
+  ];
+  for (const { publishSize, receiveSize } of phases) {
+    for (let round = 0; round < 6; round++) {
+      const texts = Array.from({ length: publishSize }, () => name(published++));
       await put(texts);
-      const count = Math.min(less, made - taken);
-      const expected = Array.from({ length: count }, () => name(taken++));
+      const count = Math.min(receiveSize, published - received);
+      const expected = Array.from({ length: count }, () => name(received++));
       for (const delivery of await assertReceives(subscription, expected, count)) {
         await settleOne(subscription, delivery, { kind: "ack" });
       }
@@ -44,13 +55,13 @@ test("memory: thousands of messages keep their order, taken in any portions", as
   }
   await assertReceives(
     subscription,
-    Array.from({ length: made - taken }, () => name(taken++)),
-    made,
+    Array.from({ length: published - received }, () => name(received++)),
+    published,
   );
   await assertReceives(subscription, []);
 });
 
-test("memory: a delayed message comes at its time and not a millisecond sooner", async () => {
+test("memory: a delayed message is delivered when it is due, and not a millisecond sooner", async () => {
   const { clock, put, subscribe } = await memoryFixture();
   await put(["late"], { delayMs: 5_000 });
   await put(["later"], { delayMs: 6_000 });
@@ -65,7 +76,7 @@ test("memory: a delayed message comes at its time and not a millisecond sooner",
   await assertReceives(subscription, ["later"]);
 });
 
-test("memory: messages that fall due together come in the order of their times", async () => {
+test("memory: overdue messages are delivered in order of their due times", async () => {
   const { clock, put, subscribe } = await memoryFixture();
   await put(["c"], { delayMs: 30 });
   await put(["a"], { delayMs: 10 });
@@ -77,7 +88,7 @@ test("memory: messages that fall due together come in the order of their times",
   await assertReceives(subscription, ["a", "b", "b2", "c", "published after them"]);
 });
 
-test("memory: a receive that waits is woken by a message, a due one and a lease that ends", async () => {
+test("memory: a waiting receive() is woken by a publish, by a due message and by an expired lease", async () => {
   const { clock, put, subscribe } = await memoryFixture({ leaseMs: 30_000 });
   const subscription = await subscribe();
   const other = await subscribe();
@@ -96,40 +107,46 @@ test("memory: a receive that waits is woken by a message, a due one and a lease 
   await clock.advance(1_000);
   assert.deepEqual((await second).map(bodyText), ["delayed"]);
 
+  // The first message was never settled, and 1 s of its 30 s lease has passed.
   const third = subscription.receive(1, 600_000);
   await clock.advance(29_000);
   assert.deepEqual((await third).map(bodyText), ["published"]);
   assert.equal(clock.pending, 0);
 });
 
-test("memory: a receive that waits sees a lease that another one takes and lets end", async () => {
+test("memory: a waiting receive() gets a message that a competing receive() took, once that lease expires", async () => {
   const { clock, put, subscribe, transport } = await memoryFixture({ leaseMs: 1_000 });
-  const crashes = await subscribe();
-  const waits = await subscribe();
+  const competitor = await subscribe();
+  const subscription = await subscribe();
   await put(["message"]);
-  const [leased] = await assertReceives(crashes, ["message"]);
-  await settleOne(crashes, leased!, { kind: "release", delayMs: 500 });
-  const waiting = waits.receive(1, 600_000);
+  const [leased] = await assertReceives(competitor, ["message"]);
+  await settleOne(competitor, leased!, { kind: "release", delayMs: 500 });
+  const waiting = subscription.receive(1, 600_000);
   await clock.advance(499);
-  // Due now: it is taken before the one that waits gets to look.
-  const taking = clock.advance(1);
-  const taken = crashes.receive(1, 600_000);
-  await taking;
-  const first = await Promise.race([taken, waiting]);
+
+  // Two receives compete for the message as it becomes due, and only one gets it.
+  const advancing = clock.advance(1);
+  const competing = competitor.receive(1, 600_000);
+  await advancing;
+  const first = await Promise.race([competing, waiting]);
   assert.deepEqual(first.map(bodyText), ["message"]);
   assert.equal((await transport.size(QUEUE)).inFlight, 1);
+
+  // The winner's lease expires, so the other receive gets the message too.
   await clock.advance(1_000);
-  for (const came of await Promise.all([taken, waiting])) {
-    assert.deepEqual(came.map(bodyText), ["message"]);
-  }
+  assert.deepEqual((await competing).map(bodyText), ["message"]);
+  assert.deepEqual((await waiting).map(bodyText), ["message"]);
 });
 
-test("memory: a receive that waits is not disturbed by what falls due after its own time", async () => {
+test("memory: a waiting receive() does not restart its timer for messages that are due after its timeout", async () => {
   const clock = fakeClock();
   let sleeps = 0;
   const { put, subscribe } = await memoryFixture({}, {
     ...clock,
-    sleep: (ms, signal) => (sleeps++, clock.sleep(ms, signal)),
+    sleep: (ms, signal) => {
+      sleeps++;
+      return clock.sleep(ms, signal);
+    },
   });
   const waiting = (await subscribe()).receive(1, 1_000);
   await clock.advance(0);
@@ -140,7 +157,7 @@ test("memory: a receive that waits is not disturbed by what falls due after its 
 });
 
 // Contract: G54, M1.
-test("memory: a receive ends with nothing when its time is over, and leaves no timer", async () => {
+test("memory: receive() returns no messages at its timeout, and leaves no timer", async () => {
   const { clock, subscribe } = await memoryFixture();
   const subscription = await subscribe();
   const waiting = subscription.receive(1, 1_000);
@@ -151,42 +168,55 @@ test("memory: a receive ends with nothing when its time is over, and leaves no t
   assert.equal(clock.pending, 0);
 });
 
-test("memory: the end of receiving and close() end a receive and leave no timer or listener", async () => {
-  for (const ending of ["receiving", "subscription", "transport"] as const) {
+for (
+  const stopCall of ["receiving.abort()", "subscription.close()", "transport.close()"] as const
+) {
+  test(`memory: ${stopCall} resolves a waiting receive(), and leaves no timer, listener or waiter`, async () => {
     const store = new MemoryStore();
     const { clock, subscribe, transport, receiving } = await memoryFixture({ store });
     let waiters = 0;
     const queue = store.queue(QUEUE);
     const { addWaiter, deleteWaiter } = queue;
     Object.assign(queue, {
-      addWaiter: (...args: Parameters<typeof addWaiter>) => (
-        waiters++, addWaiter.apply(queue, args)
-      ),
-      deleteWaiter: (...args: Parameters<typeof addWaiter>) => (
-        waiters--, deleteWaiter.apply(queue, args)
-      ),
+      addWaiter: (...args: Parameters<typeof addWaiter>) => {
+        waiters++;
+        return addWaiter.apply(queue, args);
+      },
+      deleteWaiter: (...args: Parameters<typeof addWaiter>) => {
+        waiters--;
+        return deleteWaiter.apply(queue, args);
+      },
     });
     let listeners = 0;
     const { signal } = receiving;
     const add = signal.addEventListener.bind(signal);
     const remove = signal.removeEventListener.bind(signal);
     Object.assign(signal, {
-      addEventListener: (...args: Parameters<typeof add>) => (listeners++, add(...args)),
-      removeEventListener: (...args: Parameters<typeof remove>) => (listeners--, remove(...args)),
+      addEventListener: (...args: Parameters<typeof add>) => {
+        listeners++;
+        add(...args);
+      },
+      removeEventListener: (...args: Parameters<typeof remove>) => {
+        listeners--;
+        remove(...args);
+      },
     });
+    const resources = () => ({ timers: clock.pending, listeners, waiters });
+
     const subscription = await subscribe();
     const waiting = subscription.receive(1, 600_000);
     await clock.advance(0);
-    assert.deepEqual([clock.pending, listeners, waiters], [1, 1, 1]);
-    if (ending === "receiving") receiving.abort();
-    else if (ending === "subscription") await subscription.close();
+    assert.deepEqual(resources(), { timers: 1, listeners: 1, waiters: 1 });
+
+    if (stopCall === "receiving.abort()") receiving.abort();
+    else if (stopCall === "subscription.close()") await subscription.close();
     else await transport.close();
     assert.deepEqual(await waiting, []);
-    assert.deepEqual([clock.pending, listeners, waiters], [0, 0, 0]);
-  }
-});
+    assert.deepEqual(resources(), { timers: 0, listeners: 0, waiters: 0 });
+  });
+}
 
-test("memory: after the end of receiving nothing is taken, and settle and extend still work", async () => {
+test("memory: after the receiving signal aborts, receive() returns nothing, but settle() and extend() still work", async () => {
   const { put, subscribe, receiving, transport } = await memoryFixture();
   const subscription = await subscribe();
   await put(["a", "b"]);
@@ -198,7 +228,7 @@ test("memory: after the end of receiving nothing is taken, and settle and extend
   assert.deepEqual(await transport.size(QUEUE), { ready: 1, delayed: 0, inFlight: 0 });
 });
 
-test("memory: a snapshot ends after the initial messages, also when some are redelivered", async () => {
+test("memory: a snapshot stops after its initial messages, even if they are requeued", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["a", "b"]);
   await put(["not due"], { delayMs: 1 });
@@ -212,7 +242,7 @@ test("memory: a snapshot ends after the initial messages, also when some are red
   assert.deepEqual(await transport.size(QUEUE), { ready: 3, delayed: 1, inFlight: 0 });
 });
 
-test("memory: a snapshot does not give what came later in the place of what another one took", async () => {
+test("memory: a snapshot does not deliver a newer message in place of one that another subscription took", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b"]);
   const snapshot = await subscribe({ snapshot: true });
@@ -222,7 +252,7 @@ test("memory: a snapshot does not give what came later in the place of what anot
   await assertReceives(snapshot, []);
 });
 
-test("memory: a wall clock that is set back or forward moves no delay and no lease", async () => {
+test("memory: setting the wall clock back or forward does not change the length of a delay or a lease", async () => {
   const clock = fakeClock();
   let aheadMs = 0;
   const { put, subscribe } = await memoryFixture({ leaseMs: 2_000 }, {
@@ -231,12 +261,16 @@ test("memory: a wall clock that is set back or forward moves no delay and no lea
   });
   await put(["delayed"], { delayMs: 1_000 });
   const subscription = await subscribe();
+
+  // The wall clock jumps an hour ahead and then an hour behind. The delay still takes 1 s.
   aheadMs = 3_600_000;
   await assertReceives(subscription, []);
   aheadMs = -3_600_000;
   await clock.advance(1_000);
   const [delivery] = await assertReceives(subscription, ["delayed"]);
   assert.equal(delivery!.leaseUntilMs, clock.now() + aheadMs + 2_000);
+
+  // The extended lease is reported in wall-clock time, and still lasts 2 s.
   aheadMs = 3_600_000;
   assert.equal(await subscription.extend!(delivery!), clock.now() + aheadMs + 2_000);
   await clock.advance(1_999);

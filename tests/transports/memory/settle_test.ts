@@ -1,5 +1,9 @@
 /**
- * Tests each settlement on the memory transport.
+ * Tests each kind of settlement on the memory transport (`transports/memory/subscription.ts`).
+ *
+ * `retry` and `release` requeue a message at the tail, and `return` at the head. `leave` keeps it
+ * in flight until its lease expires. `counting.beside` is the attempt count that the transport
+ * stores outside the body.
  *
  * @module
  * @level unit
@@ -13,7 +17,7 @@ import { test } from "../../fixtures/harness.ts";
 import { assertReceives, memoryFixture, QUEUE } from "./fixture.ts";
 
 // Contract: C205, C311, G9a, M2.
-test("memory: a retry goes to the tail with its new body, its headers and its count", async () => {
+test("memory: 'retry' requeues a message at the tail with its new body, its headers and its attempt count", async () => {
   const { put, subscribe, clock } = await memoryFixture();
   const headers = { traceparent: "00-1", "bq-replay-bypass": "1" };
   await put(["first"], { headers });
@@ -23,11 +27,11 @@ test("memory: a retry goes to the tail with its new body, its headers and its co
   assert.deepEqual(delivery!.counting, {});
   const retry = { kind: "retry", body: bytes("again"), attempts: 1, delayMs: 0 } as const;
   assert.equal(await settleOne(subscription, delivery!, retry), "settled");
-  const [, again] = await assertReceives(subscription, ["second", "again"]);
-  assert.deepEqual({ ...again!.headers }, headers);
-  assert.deepEqual(again!.counting, { beside: 1 });
+  const [, redelivered] = await assertReceives(subscription, ["second", "again"]);
+  assert.deepEqual({ ...redelivered!.headers }, headers);
+  assert.deepEqual(redelivered!.counting, { beside: 1 });
 
-  await settleOne(subscription, again!, { ...retry, attempts: 2, delayMs: 500 });
+  await settleOne(subscription, redelivered!, { ...retry, attempts: 2, delayMs: 500 });
   await clock.advance(499);
   await assertReceives(subscription, []);
   await clock.advance(1);
@@ -35,7 +39,7 @@ test("memory: a retry goes to the tail with its new body, its headers and its co
   assert.deepEqual(third!.counting, { beside: 2 });
 });
 
-test("memory: a release goes to the tail as it is, at once or after its delay", async () => {
+test("memory: 'release' requeues a message unchanged at the tail, immediately or after its delay", async () => {
   const { put, subscribe, clock } = await memoryFixture();
   await put(["a", "b"]);
   const subscription = await subscribe();
@@ -43,13 +47,13 @@ test("memory: a release goes to the tail as it is, at once or after its delay", 
   await put(["c"]);
   await settleOne(subscription, a!, { kind: "release", delayMs: 0 });
   await settleOne(subscription, b!, { kind: "release", delayMs: 1_000 });
-  const [, again] = await assertReceives(subscription, ["c", "a"]);
-  assert.deepEqual(again!.counting, {});
+  const [, redelivered] = await assertReceives(subscription, ["c", "a"]);
+  assert.deepEqual(redelivered!.counting, {});
   await clock.advance(1_000);
   await assertReceives(subscription, ["b"]);
 });
 
-test("memory: a returned message goes to the head, in the order of publishing", async () => {
+test("memory: 'return' requeues messages at the head, in publish order", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c", "d"]);
   const subscription = await subscribe();
@@ -60,34 +64,35 @@ test("memory: a returned message goes to the head, in the order of publishing", 
   await assertReceives(subscription, ["a", "b", "c", "d"]);
 });
 
-test("memory: a returned message is not counted, whatever its body", async () => {
-  const bodies = ["not json", "", '{"job":"u"}', '{"job":"u","attempts":4}'];
-  for (const body of bodies) {
+for (const body of ["not json", "", '{"job":"u"}', '{"job":"u","attempts":4}']) {
+  test(`memory: 'return' does not count an attempt for the body '${body}'`, async () => {
     const { put, subscribe } = await memoryFixture();
     await put([body]);
     const subscription = await subscribe();
-    const giveBack = async (counting: object): Promise<void> => {
-      for (let turn = 0; turn < 3; turn++) {
+    const assertReturnsKeepCount = async (counting: object): Promise<void> => {
+      for (let round = 0; round < 3; round++) {
         const [delivery] = await assertReceives(subscription, [body]);
-        assert.deepEqual(delivery!.counting, counting, body);
+        assert.deepEqual(delivery!.counting, counting);
         await settleOne(subscription, delivery!, { kind: "return" });
       }
     };
-    await giveBack({});
+    await assertReturnsKeepCount({});
+
+    // A count that a retry has stored stays unchanged too.
     const [delivery] = await assertReceives(subscription, [body]);
     const retry = { kind: "retry", body: bytes(body), attempts: 2, delayMs: 0 } as const;
     await settleOne(subscription, delivery!, retry);
-    await giveBack({ beside: 2 });
-  }
-});
+    await assertReturnsKeepCount({ beside: 2 });
+  });
+}
 
 // Contract: C312, G9a.
-test("memory: a record is written and its original gone in one step, without the replay marker", async () => {
+test("memory: 'deadLetter' writes the record without the replay header, and removes the original in the same step", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", "bq-replay-bypass": "1" } });
   const subscription = await subscribe();
   const [delivery] = await assertReceives(subscription, ["message"]);
-  // Not awaited: the whole effect is there when the call returns.
+  // This is not awaited, because the settlement must take effect synchronously.
   const settling = settleOne(subscription, delivery!, {
     kind: "deadLetter",
     record: bytes("record"),
@@ -102,7 +107,7 @@ test("memory: a record is written and its original gone in one step, without the
   assert.equal(Object.getPrototypeOf(record!.headers), null);
 });
 
-test("memory: a message that is left is redelivered when its lease ends", async () => {
+test("memory: after 'leave', a message is redelivered when its lease expires", async () => {
   const { put, subscribe, clock } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();
@@ -113,7 +118,7 @@ test("memory: a message that is left is redelivered when its lease ends", async 
   await assertReceives(subscription, ["message"]);
 });
 
-test("memory: there is no native dead-letter place, and the message stays", async () => {
+test("memory: 'deadLetterNatively' rejects as unsupported, and the message stays in flight", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"]);
   const subscription = await subscribe();
@@ -125,7 +130,7 @@ test("memory: there is no native dead-letter place, and the message stays", asyn
   assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 1 });
 });
 
-test("memory: an ended lease gives the message back uncounted, and its delivery is expired", async () => {
+test("memory: an expired lease requeues the message without counting an attempt, and late settlements return 'expired'", async () => {
   const { put, subscribe, clock } = await memoryFixture({ leaseMs: 30_000 });
   await put(["a", "b", "c"]);
   const slow = await subscribe();
@@ -135,11 +140,12 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
   assert.equal(await settleOne(slow, b!, { kind: "ack" }), "settled");
   await clock.advance(1);
 
+  // The lease on "a" has now expired.
   const other = await subscribe();
-  const [again] = await assertReceives(other, ["a", "c"]);
-  assert.deepEqual(again!.counting, {});
+  const [redelivered] = await assertReceives(other, ["a", "c"]);
+  assert.deepEqual(redelivered!.counting, {});
   assert.equal(await slow.extend!(a!), null);
-  const late = [
+  const lateSettlements = [
     { kind: "ack" },
     { kind: "retry", body: bytes("x"), attempts: 1, delayMs: 0 },
     { kind: "release", delayMs: 0 },
@@ -148,18 +154,21 @@ test("memory: an ended lease gives the message back uncounted, and its delivery 
     { kind: "deadLetter", record: bytes("x"), queue: "shop.dlq", reason: "failed" },
     { kind: "deadLetterNatively", reason: "x" },
   ] as const;
-  for (const settlement of late) assert.equal(await settleOne(slow, a!, settlement), "expired");
+  for (const settlement of lateSettlements) {
+    const result = await settleOne(slow, a!, settlement);
+    assert.equal(result, "expired", `a late '${settlement.kind}' was ${result}`);
+  }
   await assertReceives(other, []);
-  assert.equal(await settleOne(other, again!, { kind: "ack" }), "settled");
+  assert.equal(await settleOne(other, redelivered!, { kind: "ack" }), "settled");
 });
 
-test("memory: extend() keeps a message past its first lease, again and again", async () => {
+test("memory: each extend() renews the lease for another leaseMs", async () => {
   const { put, subscribe, clock, transport } = await memoryFixture({ leaseMs: 1_000 });
   await put(["message"]);
   const subscription = await subscribe();
   const other = await subscribe();
   const [delivery] = await assertReceives(subscription, ["message"]);
-  for (let turn = 0; turn < 5; turn++) {
+  for (let round = 0; round < 5; round++) {
     await clock.advance(900);
     assert.equal(await subscription.extend!(delivery!), clock.now() + 1_000);
     await assertReceives(other, []);
@@ -170,7 +179,7 @@ test("memory: extend() keeps a message past its first lease, again and again", a
   await assertReceives(other, ["message"]);
 });
 
-test("memory: a forwarded delivery keeps its headers; a verbatim copy is identical", async () => {
+test("memory: a publish with 'from' merges the delivery's headers, and 'verbatim' keeps its headers and count unchanged", async () => {
   const { put, subscribe, transport } = await memoryFixture();
   await put(["message"], { headers: { tenant: "7", color: "red" } });
   const subscription = await subscribe();
@@ -193,17 +202,17 @@ test("memory: a forwarded delivery keeps its headers; a verbatim copy is identic
     receiving: new AbortController().signal,
     lost: () => {},
   });
-  const came = await copies.receive(3, 0);
-  assert.deepEqual(came.map(({ headers }) => ({ ...headers })), [
+  const deliveries = await copies.receive(3, 0);
+  assert.deepEqual(deliveries.map(({ headers }) => ({ ...headers })), [
     { tenant: "7", color: "blue" },
     { tenant: "7", color: "red" },
     {},
   ]);
-  assert.deepEqual(came.map(({ counting }) => counting), [{}, { beside: 2 }, {}]);
-  for (const { headers } of came) assert.equal(Object.getPrototypeOf(headers), null);
+  assert.deepEqual(deliveries.map(({ counting }) => counting), [{}, { beside: 2 }, {}]);
+  for (const { headers } of deliveries) assert.equal(Object.getPrototypeOf(headers), null);
 });
 
-test("memory: size() and peek() show every state without touching it", async () => {
+test("memory: size() and peek() report ready, delayed and in-flight messages without changing them", async () => {
   const { put, subscribe, transport, clock } = await memoryFixture();
   await put(["local", "returned", "waiting"], { headers: { tenant: "7" } });
   await put(["later"], { delayMs: 2_000 });
@@ -211,9 +220,9 @@ test("memory: size() and peek() show every state without touching it", async () 
   const subscription = await subscribe();
   const [, returned] = await assertReceives(subscription, ["local", "returned"], 2);
   await settleOne(subscription, returned!, { kind: "return" });
-  const look = async (max?: number): Promise<string[]> => {
-    const seen = await Array.fromAsync(transport.peek(QUEUE, max === undefined ? {} : { max }));
-    return seen.map((message) => `${bodyText(message)} ${message.state}`);
+  const peekStates = async (max?: number): Promise<string[]> => {
+    const peeked = await Array.fromAsync(transport.peek(QUEUE, max === undefined ? {} : { max }));
+    return peeked.map((message) => `${bodyText(message)} ${message.state}`);
   };
   const all = [
     "returned ready",
@@ -222,8 +231,8 @@ test("memory: size() and peek() show every state without touching it", async () 
     "later delayed",
     "local inFlight",
   ];
-  assert.deepEqual(await look(), all);
-  assert.deepEqual(await look(3), all.slice(0, 3));
+  assert.deepEqual(await peekStates(), all);
+  assert.deepEqual(await peekStates(3), all.slice(0, 3));
   assert.deepEqual(await transport.size(QUEUE), { ready: 2, delayed: 2, inFlight: 1 });
   await clock.advance(1_000);
   assert.deepEqual(await transport.size(QUEUE), { ready: 3, delayed: 1, inFlight: 1 });

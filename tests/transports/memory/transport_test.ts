@@ -1,5 +1,6 @@
 /**
- * Tests the options, the life cycle and the shared store of the memory transport.
+ * Tests the options, the lifecycle and the shared `MemoryStore` of the memory transport
+ * (`transports/memory/`).
  *
  * @module
  * @level unit
@@ -13,14 +14,28 @@ import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { assertReceives, memoryFixture, open, QUEUE } from "./fixture.ts";
 
-test("memory(): options out of range are refused by name, value and bound", () => {
-  assert.throws(() => memory({ leaseMs: 0 }), /Cannot set option 'leaseMs' to 0: it must be/);
-  assert.throws(() => memory({ leaseMs: NaN }), { code: "invalid_option" });
-  assert.throws(() => memory({ store: {} as MemoryStore }), /option 'store'.*a MemoryStore/);
-  assert.throws(() => memory({ lease: 1 } as object), /Cannot set option 'lease'/);
-});
+const INVALID_OPTIONS: readonly { what: string; options: object; error: RegExp | object }[] = [
+  {
+    what: "a leaseMs of 0",
+    options: { leaseMs: 0 },
+    error: /Cannot set option 'leaseMs' to 0: it must be/,
+  },
+  { what: "a leaseMs of NaN", options: { leaseMs: NaN }, error: { code: "invalid_option" } },
+  {
+    what: "a store that is not a MemoryStore",
+    options: { store: {} },
+    error: /option 'store'.*a MemoryStore/,
+  },
+  { what: "an unknown option", options: { lease: 1 }, error: /Cannot set option 'lease'/ },
+];
 
-test("memory: a later change of the caller's bytes does not change the message", async () => {
+for (const { what, options, error } of INVALID_OPTIONS) {
+  test(`memory() rejects ${what}, and explains what is wrong`, () => {
+    assert.throws(() => memory(options), error);
+  });
+}
+
+test("memory: modifying a published or peeked body does not change the stored message", async () => {
   const { transport, subscribe } = await memoryFixture();
   const body = bytes("message");
   await transport.publish(QUEUE, [{ body }]);
@@ -30,7 +45,7 @@ test("memory: a later change of the caller's bytes does not change the message",
   await assertReceives(await subscribe(), ["message"]);
 });
 
-test("memory: two transports over one store are producers and workers of the same queues", async () => {
+test("memory: transports that share a store publish to and receive from the same queues", async () => {
   const store = new MemoryStore();
   const clock = fakeClock();
   const producer = await open(memory({ store }), clock);
@@ -40,11 +55,13 @@ test("memory: two transports over one store are producers and workers of the sam
   await producer.publish(QUEUE, [{ body: bytes("a") }, { body: bytes("b") }]);
   assert.deepEqual((await waiting).map(bodyText), ["a"]);
   await assertReceives(await second.subscribe(), ["b"]);
+
+  // Closing the first transport requeues "a", while "b" stays in flight on the second.
   await first.transport.close();
   assert.deepEqual(await producer.size(QUEUE), { ready: 1, delayed: 0, inFlight: 1 });
 });
 
-test("memory: the next worker receives the unsettled messages of a closed one, in order", async () => {
+test("memory: closing a subscription requeues its unsettled messages in order, and rejects further calls", async () => {
   const { put, subscribe } = await memoryFixture();
   await put(["a", "b", "c"]);
   const first = await subscribe();
@@ -56,7 +73,7 @@ test("memory: the next worker receives the unsettled messages of a closed one, i
   await assertReceives(await subscribe(), ["a", "c"]);
 });
 
-test("memory: a transport that is not open, or closed, refuses work by name", async () => {
+test("memory: a call in the wrong state rejects, and reports that the transport is not open yet, already open or closed", async () => {
   const clock = fakeClock();
   const transport = memory();
   await assert.rejects(
@@ -83,11 +100,14 @@ test("memory: a publish whose signal is aborted rejects and stores nothing", asy
 test("memory: an empty queue without a subscription is removed", async () => {
   const store = new MemoryStore();
   const { transport, put, subscribe } = await memoryFixture({ store });
+  // Inspecting a queue does not create it.
   assert.deepEqual(await transport.size(QUEUE), { ready: 0, delayed: 0, inFlight: 0 });
   assert.deepEqual(await Array.fromAsync(transport.peek(QUEUE)), []);
   assert.equal(store.find(QUEUE), undefined);
+
   await put(["a", "b"]);
-  const [first, second] = [await subscribe(), await subscribe()];
+  const first = await subscribe();
+  const second = await subscribe();
   const [a] = await assertReceives(first, ["a"], 1);
   const [b] = await assertReceives(second, ["b"], 1);
   await settleOne(first, a!, { kind: "ack" });
@@ -95,9 +115,12 @@ test("memory: an empty queue without a subscription is removed", async () => {
   await first.close();
   await first.close();
   assert.notEqual(store.find(QUEUE), undefined);
+
+  // With no subscription left, the returned message keeps the queue alive.
   await second.close();
-  // What was given back keeps it.
   assert.equal((await transport.size(QUEUE)).ready, 1);
+
+  // Once the queue is empty, it lasts only until its last subscription closes.
   const third = await subscribe();
   const [again] = await assertReceives(third, ["b"], 1);
   await settleOne(third, again!, { kind: "ack" });
@@ -106,7 +129,7 @@ test("memory: an empty queue without a subscription is removed", async () => {
   assert.equal(store.find(QUEUE), undefined);
 });
 
-test("memory: a queue with a delayed message, or with a receive that waits, is kept", async () => {
+test("memory: a queue with a delayed message or a waiting receive() is kept when another subscription closes", async () => {
   const store = new MemoryStore();
   const { put, subscribe, clock } = await memoryFixture({ store });
   const waiting = await subscribe();
@@ -118,15 +141,19 @@ test("memory: a queue with a delayed message, or with a receive that waits, is k
   assert.deepEqual((await receiving).map(bodyText), ["later"]);
 });
 
-test("a cursor leads through ready, delayed and in-flight messages, and an id is never used again", async () => {
+test("memory: a peek() cursor pages through ready, delayed and in-flight messages, and ids are never reused", async () => {
   const { put, subscribe, transport, clock } = await memoryFixture();
   await put(["old"]);
   const [old] = await Array.fromAsync(transport.peek(QUEUE));
   assert.equal(old!.enqueuedAtMs, clock.now());
   assert.deepEqual(await transport.remove!(QUEUE, [old!]), [true]);
   assert.deepEqual(await Array.fromAsync(transport.queues!()), []);
+
+  // The queue is created again, and no new message has the removed message's id.
   await put(["a", "b", "c"]);
   assert.deepEqual(await transport.remove!(QUEUE, [old!]), [false]);
+
+  // From each message's cursor, `peek()` returns exactly the messages after it.
   await transport.publish(QUEUE, [9, 5].map((delayMs) => ({ body: new Uint8Array(), delayMs })));
   await (await subscribe()).receive(1, 0);
   const all = await Array.fromAsync(transport.peek(QUEUE));
@@ -137,12 +164,12 @@ test("a cursor leads through ready, delayed and in-flight messages, and an id is
     "delayed",
     "inFlight",
   ]);
-  for (const [at, { cursor }] of all.entries()) {
-    assert.deepEqual(
-      await Array.fromAsync(transport.peek(QUEUE, { after: cursor! })),
-      all.slice(at + 1),
-    );
+  for (const [index, { cursor }] of all.entries()) {
+    const following = await Array.fromAsync(transport.peek(QUEUE, { after: cursor! }));
+    assert.deepEqual({ index, following }, { index, following: all.slice(index + 1) });
   }
+
+  // `remove()` deletes the ready message, but not the delayed or in-flight ones.
   assert.deepEqual(await transport.remove!(QUEUE, all.slice(1)), [true, false, false, false]);
   assert.deepEqual(await transport.size(QUEUE), { ready: 1, delayed: 2, inFlight: 1 });
 });

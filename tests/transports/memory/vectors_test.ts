@@ -1,5 +1,9 @@
 /**
- * Worked cases of the contract for the memory transport.
+ * Tests a worker on the memory transport (`transports/memory/`) against the rules in
+ * `docs/contract/memory.md`, comparing exact message bodies.
+ *
+ * The workers use the default `maxAttempts` of 3. A _poison_ message is a body that is not a valid
+ * envelope.
  *
  * @module
  * @level unit
@@ -13,16 +17,16 @@ import { bodyText, bytes } from "../../fixtures/bytes.ts";
 import { test } from "../../fixtures/harness.ts";
 import { type Faults, faultyTransport } from "../../fixtures/faulty_transport.ts";
 
-const U = "urn:babel:shop:paid";
-const B0 = `{"job":"${U}","trace_id":"11111111-2222-4333-8444-555555555555",` +
+const URN = "urn:babel:shop:paid";
+const ENVELOPE = `{"job":"${URN}","trace_id":"11111111-2222-4333-8444-555555555555",` +
   '"data":{"id":7,"tags":[]},"meta":{"id":"aaaaaaaa-bbbb-4ccc-8ddd-eeeeeeeeeeee",' +
   '"queue":"shop","lang":"go","schema_version":1,"created_at":1760000000123},"attempts":0}';
 
-function attempts(count: number): string {
-  return B0.replace('"attempts":0', `"attempts":${count}`);
+function envelopeWithAttempts(count: number): string {
+  return ENVELOPE.replace('"attempts":0', `"attempts":${count}`);
 }
 
-test("a failed message is at the tail with attempts + 1, and at the cap on shop.dlq", async () => {
+test("a failed message is requeued at the tail with attempts + 1, and is dead-lettered at maxAttempts", async () => {
   const transport = memory();
   const clock = fakeClock(1_760_000_005_000);
   const bq = new BabelQueue(transport, {
@@ -31,23 +35,23 @@ test("a failed message is at the tail with attempts + 1, and at the cap on shop.
     clock,
     onEvent: recorder(),
   });
-  bq.handle(U, (data) => {
+  bq.handle(URN, (data) => {
     if (data.id === 7) throw new RangeError("no stock");
   });
-  await inject(bq, "shop", B0);
-  const other = B0.replace('"id":7', '"id":8');
+  await inject(bq, "shop", ENVELOPE);
+  const other = ENVELOPE.replace('"id":7', '"id":8');
   await inject(bq, "shop", other);
 
   await bq.consume({ maxMessages: 1 });
   const waiting = await Array.fromAsync(transport.peek("shop"));
-  assert.deepEqual(waiting.map(bodyText), [other, attempts(1)]);
+  assert.deepEqual(waiting.map(bodyText), [other, envelopeWithAttempts(1)]);
 
   await bq.consume({ waitMs: 0 });
   assert.deepEqual(await transport.size("shop"), { ready: 0, delayed: 0, inFlight: 0 });
   const [record] = await Array.fromAsync(transport.peek("shop.dlq"));
   assert.equal(
     bodyText(record!),
-    attempts(3).slice(0, -1) +
+    envelopeWithAttempts(3).slice(0, -1) +
       ',"dead_letter":{"reason":"failed","error":"no stock","exception":"RangeError",' +
       '"failed_at":1760000005000,"original_queue":"shop","attempts":3,"lang":"node"}}',
   );
@@ -55,11 +59,11 @@ test("a failed message is at the tail with attempts + 1, and at the cap on shop.
 });
 
 // Contract: M3, M4.
-test("poison without dead-lettering is delivered to the cap, counted beside its body, then dropped", async () => {
+test("with deadLetter off, a poison message is retried with its body unchanged, and is dropped at maxAttempts", async () => {
   const transport = memory();
   const seen = recorder();
   const bq = new BabelQueue(transport, { queue: "shop", deadLetter: false, onEvent: seen });
-  bq.handle(U, () => assert.fail("poison reached a handler"));
+  bq.handle(URN, () => assert.fail("poison reached a handler"));
   const body = bytes('{"job":"urn:babel:shop:paid","attempts":1.0}');
   await inject(bq, "shop", body);
 
@@ -77,7 +81,7 @@ test("poison without dead-lettering is delivered to the cap, counted beside its 
 });
 
 // Contract: C180, M4.
-test("when the record cannot be written the message is back on shop, and that is reported", async () => {
+test("if a dead letter cannot be written, the worker requeues the message and reports 'writeFailed'", async () => {
   const store = new MemoryStore();
   const faults: Faults = { writesFail: true, aheadMs: 0 };
   const seen = recorder();
@@ -87,17 +91,17 @@ test("when the record cannot be written the message is back on shop, and that is
     onEvent: seen,
   });
   let calls = 0;
-  bq.handle(U, () => {
+  bq.handle(URN, () => {
     calls++;
     throw new NonRetriableError("no stock");
   });
-  await inject(bq, "shop", B0);
+  await inject(bq, "shop", ENVELOPE);
   await bq.consume({ maxMessages: 1 });
   assert.equal(calls, 1);
   assert.equal(seen.of("writeFailed").length, 1);
   assert.deepEqual(seen.of("returned").map(({ cause }) => cause), ["writeFailed"]);
   const [waiting] = await Array.fromAsync(bq.transport.peek!("shop"));
-  assert.equal(bodyText(waiting!), B0);
+  assert.equal(bodyText(waiting!), ENVELOPE);
 
   faults.writesFail = false;
   assert.equal((await bq.consume({ waitMs: 0 })).deadLettered, 1);

@@ -1,9 +1,6 @@
 /**
  * Tests that `concurrency.fair` (`features/companion/fair/`) is rejected where a transport cannot
- * support it.
- *
- * Nothing listens on port 1, so these tests also show that the option is rejected before the
- * transport connects.
+ * support it. The option is rejected before the transport is opened, so no broker is needed.
  *
  * @module
  * @level short
@@ -61,13 +58,22 @@ for (
   const [name, { create, queue = "orders", reason = ORDERING_ERROR }] of Object.entries(UNSUPPORTED)
 ) {
   test(`${name}: run() rejects a fair queue, and gives the reason`, async () => {
-    const bq = new BabelQueue(create(), { queue, companion: memoryCompanion(), onEvent() {} });
+    let opens = 0;
+    const transport: Transport = {
+      ...create(),
+      open() {
+        opens++;
+        return Promise.reject(new Error("the transport was opened"));
+      },
+    };
+    const bq = new BabelQueue(transport, { queue, companion: memoryCompanion(), onEvent() {} });
     bq.handle(SAMPLE_URN, () => {});
     await assert.rejects(async () => await bq.run(FAIR), {
       code: "invalid_option",
       message: reason,
     })
       .finally(() => bq.close());
+    assert.equal(opens, 0);
   });
 }
 

@@ -32,6 +32,7 @@ test("a URL may contain unescaped characters, and '+' is a space only in its que
   assert.equal(raw.scheme, "bq+ssl");
   assert.equal(raw.username, "jörg");
   assert.equal(raw.password, "wört+er:mehr@ein");
+  assert.equal(read("bq://a+b@host").username, "a+b");
   assert.equal(raw.path, "pfäd/a+b");
   assert.deepEqual([...raw.query], [["ä", "ö ü"], ["b", ""], ["c", ""]]);
 });

@@ -156,6 +156,26 @@ test("every factory accepts a URL followed by options, which override the URL's 
   assert.equal(fifo.capabilities.order, "key");
   const withSessions = serviceBusPackage.serviceBus("sb://a:b@127.0.0.1", { sessions: true });
   assert.equal(withSessions.capabilities.order, "key");
+
+  // Each of these queries conflicts with its option. RabbitMQ would reject `delay=invalid`.
+  const queues = rabbitmqPackage.rabbitmq("amqp://127.0.0.1?delay=invalid", { delay: "queues" });
+  assert.equal(delayKind(queues), "native");
+  const tiered = kafkaPackage.kafka("kafka://127.0.0.1?tiers=9000", { retryTiersMs: [500] });
+  assert.deepEqual(tiered.capabilities.publishDelay, { kind: "tiers", tiersMs: [500] });
+  const unscheduled = artemisPackage.artemis("artemis://127.0.0.1?scheduler=on", {
+    scheduler: false,
+  });
+  assert.equal(delayKind(unscheduled), "none");
+  const forcedFailover = pulsarPackage.pulsar("ws://127.0.0.1?subscription_type=Shared", {
+    subscriptionType: "Failover",
+  });
+  assert.equal(forcedFailover.capabilities.order, "key");
+  const forcedFifo = sqsPackage.sqs("sqs://eu-central-1?fifo=0", { fifo: true });
+  assert.equal(forcedFifo.capabilities.order, "key");
+  const forcedSessions = serviceBusPackage.serviceBus("sb://a:b@127.0.0.1?sessions=0", {
+    sessions: true,
+  });
+  assert.equal(forcedSessions.capabilities.order, "key");
 });
 
 test("a factory rejects a second argument that follows options, or that is not an object", () => {

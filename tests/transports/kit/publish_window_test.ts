@@ -266,6 +266,8 @@ test("on a full queue, a retry's copy fails after 1 s, but a dead letter waits f
   assert.deepEqual(failed, [{ queue: "orders", isFull: true }]);
 
   // A write times out after 20 s, of which 1 s has passed.
-  await clock.advance(19_000);
+  await clock.advance(18_999);
+  assert.equal(failed.length, 1);
+  await clock.advance(1);
   assert.equal(failed.length, 2);
 });

@@ -192,6 +192,7 @@ test("withTimeout() cancels its timer when the work finishes, and never aborts f
     return Promise.resolve("done");
   };
   assert.equal(await withTimeout(100, clock, caller.signal, work), "done");
+  assert.equal(clock.pending, 0);
   caller.abort();
   await clock.advance(200);
   assert.equal(signal?.aborted, false);

@@ -124,7 +124,18 @@ test("a lost connection is dialled again with a growing backoff, until a dial su
   assert.equal(clock.sleeping.length, 0, `${clock.sleeping.length} timers are still running`);
 });
 
-test("close() destroys the connection and a running dial, and emits nothing", async () => {
+test("close() destroys the current connection, and emits nothing", async () => {
+  const { dials, events, destroyed, supervisor } = setUp();
+  const opening = supervisor.open();
+  dials[0]!.answer("first");
+  await opening;
+  supervisor.close();
+  await flushMicrotasks();
+  assert.deepEqual(destroyed, ["first"]);
+  assert.deepEqual(events, ["up"]);
+});
+
+test("close() aborts a running dial, destroys its late connection, and emits nothing", async () => {
   const { clock, dials, events, destroyed, supervisor } = setUp();
   const opening = supervisor.open();
   dials[0]!.answer("first");

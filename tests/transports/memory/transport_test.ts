@@ -20,7 +20,11 @@ const INVALID_OPTIONS: readonly { what: string; options: object; error: RegExp |
     options: { leaseMs: 0 },
     error: /Cannot set option 'leaseMs' to 0: it must be/,
   },
-  { what: "a leaseMs of NaN", options: { leaseMs: NaN }, error: { code: "invalid_option" } },
+  {
+    what: "a leaseMs of NaN",
+    options: { leaseMs: NaN },
+    error: { code: "invalid_option", message: /Cannot set option 'leaseMs' to NaN: it must be/ },
+  },
   {
     what: "a store that is not a MemoryStore",
     options: { store: {} },
@@ -70,6 +74,11 @@ test("memory: closing a subscription requeues its unsettled messages in order, a
   await first.close();
   await assert.rejects(settleOne(first, b!, { kind: "ack" }), { code: "closed" });
   await assert.rejects(first.receive(1, 0), { code: "closed" });
+  const second = await subscribe();
+  await assertReceives(second, ["a", "c"]);
+
+  // The second subscription closes with two unsettled messages.
+  await second.close();
   await assertReceives(await subscribe(), ["a", "c"]);
 });
 
@@ -139,6 +148,14 @@ test("memory: a queue with a delayed message or a waiting receive() is kept when
   await (await subscribe()).close();
   await clock.advance(1_000);
   assert.deepEqual((await receiving).map(bodyText), ["later"]);
+});
+
+test("memory: a queue with only a delayed message is kept when its last subscription closes", async () => {
+  const { put, subscribe, clock } = await memoryFixture();
+  await put(["later"], { delayMs: 1_000 });
+  await (await subscribe()).close();
+  await clock.advance(1_000);
+  await assertReceives(await subscribe(), ["later"]);
 });
 
 test("memory: a peek() cursor pages through ready, delayed and in-flight messages, and ids are never reused", async () => {

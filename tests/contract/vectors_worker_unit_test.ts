@@ -130,6 +130,20 @@ test("a failed dead-letter write keeps the message, and the worker continues", a
   );
 });
 
+test("one consume() call receives a message again after its dead-letter write fails", async () => {
+  let deadLetterWrites = 0;
+  const transport = memoryWithFailingSettles(({ kind }) =>
+    kind === "deadLetter" && ++deadLetterWrites === 1 ? new SettleWriteError("no space") : undefined
+  );
+  await withFixture({ deadLetter: true, maxAttempts: 1 }, failingHandler, async ({ bq, seen }) => {
+    await inject(bq, QUEUE, SAMPLE_BODY);
+    // `waitMs` is only a margin, so that the call waits for the requeued message.
+    const { returned, deadLettered } = await bq.consume({ maxMessages: 2, waitMs: 60_000 });
+    assert.deepEqual({ returned, deadLettered }, { returned: 1, deadLettered: 1 });
+    assert.equal(seen.of("writeFailed").length, 1);
+  }, transport);
+});
+
 test("an integer field that is not a plain integer in range is poison, but negative attempts are valid", async () => {
   const bodyWithAttempts = (literal: string): string =>
     sampleBodyWith({ attempts: `"attempts":${literal}` });
@@ -239,6 +253,11 @@ test("a repeated field takes its last value, but an earlier attempts or data of 
     assert.equal((await bq.consume(UNTIL_EMPTY)).handled, 2);
     const sampleData = { id: 7, tags: [] };
     assert.deepEqual(calls, [[sampleData, 1], [sampleData, 1]]);
+
+    // The last `attempts` is 1, so the message is on attempt 2.
+    await inject(bq, QUEUE, sampleBodyWith({ attempts: '"attempts":2,"attempts":1' }));
+    await bq.consume(UNTIL_EMPTY);
+    assert.deepEqual(calls.at(-1), [sampleData, 2]);
   });
 });
 

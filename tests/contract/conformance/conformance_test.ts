@@ -12,7 +12,7 @@
  */
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { readdirSync, readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import { text } from "../../fixtures/bytes.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
@@ -98,7 +98,7 @@ function registerSuiteTests(label: string, folder: string): void {
 
 registerSuiteTests("own vectors", OWN_SUITE);
 
-test("the project's own vectors cover every core section, with at least 4 cases each", () => {
+test("every core section of the project's own vectors has at least 4 cases", () => {
   const own = loadSuite(OWN_SUITE).sections;
   const core = own.filter(({ scope }) => scope === "core");
   for (const { name, cases } of core) {
@@ -132,20 +132,23 @@ if (!absentPublicSuite()) {
     assert.deepEqual(Object.keys(PLAN).filter((name) => !names.includes(name)), []);
   });
 
-  test("no file of the project's own vectors is a copy of the public suite's file at the same path", () => {
-    const readText = (folder: string, path: string): string => text(loadSuite(folder).read(path));
-    const own = loadSuite(OWN_SUITE);
-    const paths = new Set(
-      own.sections.flatMap(({ cases = [] }) => cases.map(({ value }) => value["file"]))
-        .filter((path) => typeof path === "string"),
-    );
-    for (const path of paths) {
-      if (!existsSync(resolve(PUBLIC_SUITE, path))) continue;
-      assert.notEqual(
-        readText(OWN_SUITE, path),
-        readText(PUBLIC_SUITE, path),
-        `${path} is identical in both suites`,
-      );
+  test("the project's own vectors cover every core section of the public suite", () => {
+    const ownNames = loadSuite(OWN_SUITE).sections.map(({ name }) => name);
+    const missing = loadSuite(PUBLIC_SUITE).sections
+      .filter(({ name, scope }) => scope === "core" && !ownNames.includes(name));
+    assert.deepEqual(missing.map(({ name }) => name), []);
+  });
+
+  test("no file of the project's own vectors is a copy of a file in the public suite", () => {
+    const readFiles = (folder: string): { path: string; content: string }[] =>
+      readdirSync(folder, { recursive: true, encoding: "utf8" })
+        .map((name) => resolve(folder, name))
+        .filter((path) => statSync(path).isFile())
+        .map((path) => ({ path, content: text(readFileSync(path)) }));
+    const publicFiles = readFiles(PUBLIC_SUITE);
+    for (const { path, content } of readFiles(OWN_SUITE)) {
+      const original = publicFiles.find((file) => file.content === content);
+      assert.ok(original === undefined, `${path} is identical to ${original?.path}`);
     }
   });
 }

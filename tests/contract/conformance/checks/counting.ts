@@ -131,5 +131,7 @@ export const checkBackoff: CaseCheck = ({ value }) => {
       longestDelayMs > max * 999,
       `full jitter reaches only ${longestDelayMs} ms of ${max} s`,
     );
+    const shortestDelayMs = retryDelayMs(retry, number(value, "n"), 0);
+    assert.equal(shortestDelayMs, 0, `full jitter starts at ${shortestDelayMs} ms, not at 0`);
   }
 };

@@ -281,9 +281,15 @@ test("fifty waits share one timer, which is aborted when the last wait finishes"
     },
   });
   const answer = Promise.withResolvers<void>();
-  const waits = fiftyIds("a").map(() => wait(LONG_MS, answer.promise));
+  const lastAnswer = Promise.withResolvers<void>();
+  const waits = Array.from({ length: 49 }, () => wait(LONG_MS, answer.promise));
+  const lastWait = wait(LONG_MS, lastAnswer.promise);
   answer.resolve();
   await Promise.all(waits);
+  assert.equal(timerSignals[0]?.aborted, false);
+
+  lastAnswer.resolve();
+  await lastWait;
   assert.equal(timerSignals.length, 1);
   assert.equal(timerSignals[0]?.aborted, true);
 });

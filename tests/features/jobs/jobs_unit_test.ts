@@ -95,6 +95,18 @@ test("a pending result() rejects when the client closes", () =>
     await Promise.all([assert.rejects(jobs.result(id), { code: "closed" }), bq.close()]);
   }));
 
+test("the status of a running job is refreshed after 30 s", () =>
+  withJobs({}, async ({ jobs, clock, run }) => {
+    jobs.handle(JOB, () => clock.sleep(40_000));
+    const id = await jobs.publish(JOB, {});
+    // The first heartbeat is at 200 ms.
+    await run(1_000);
+    const first = (await jobs.status(id))!;
+    await clock.advance(30_000);
+    const second = (await jobs.status(id))!;
+    assert.equal(second.updatedAtMs - first.updatedAtMs, 30_000);
+  }));
+
 test("the status of a running job is at most 30 s old", () =>
   withJobs({}, async ({ jobs, clock, run }) => {
     jobs.handle(JOB, () => clock.sleep(100_000));

@@ -126,6 +126,7 @@ async function assertEveryOperationWorks(bq: BabelQueue, queue: string): Promise
   ]);
   const original = JSON.parse(originalLines[0]!);
   assert.deepEqual(original.headers, headers);
+  assert.equal(original.key, capabilities.keys ? "k1" : undefined);
   for (const line of await exportLines(queue)) {
     const redriven = JSON.parse(line);
     assert.deepEqual(redriven.headers, headers);

@@ -41,7 +41,8 @@ test("a connected event ends the backoff of every queue", async () => {
 
 test("a receive that fails just after a reconnect gets the shortest backoff, at most 100 ms", async () => {
   const transport = new ScriptedTransport();
-  await withClient({ transport }, async ({ bq, clock, seen }) => {
+  // Without jitter, the backoff has its full length.
+  await withClient({ transport, random: () => 0 }, async ({ bq, clock, seen }) => {
     bq.handle(URN, () => {});
     void bq.run();
     await clock.advance(0);
@@ -59,6 +60,7 @@ test("a receive that fails just after a reconnect gets the shortest backoff, at 
     await clock.advance(0);
     const { backOffMs } = seen.of("receiveFailed").at(-1)!;
     assert.ok(backOffMs <= 100, `the backoff is ${backOffMs} ms`);
+    assert.equal(backOffMs, 100);
   });
 });
 

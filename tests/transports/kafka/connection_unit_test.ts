@@ -243,6 +243,29 @@ test("run() of a standalone RetryReinjector rejects after a fatal error", async 
   await assert.rejects(running, { fatal: true });
 });
 
+for (
+  const { afterMs, fatal } of [{ afterMs: 29_999, fatal: false }, { afterMs: 30_000, fatal: true }]
+) {
+  test(`access that is still denied after ${afterMs} ms is ${fatal ? "fatal" : "not fatal"}`, async () => {
+    const { transport, open, subscribe, clock, members } = setUp();
+    await open();
+    const subscription = await subscribe();
+    const denyAccess = async (): Promise<unknown> => {
+      const isFatal = subscription.receive(1, 60_000).catch((error) => error.fatal);
+      await clock.advance(0);
+      members.at(-1)!.failed(FORBIDDEN);
+      await clock.advance(0);
+      return await isFatal;
+    };
+    await denyAccess();
+    await clock.advance(20_000);
+    await denyAccess();
+    await clock.advance(afterMs - 20_000);
+    assert.equal(await denyAccess(), fatal);
+    await transport.close();
+  });
+}
+
 test("after a successful join, a TLS failure is never fatal, and denied access is fatal only after 30 s", async () => {
   const { transport, open, subscribe, clock, members } = setUp();
   await open();
@@ -334,6 +357,30 @@ test("publish() sends batches of at most 900 KB, and close() waits for the unsen
   assert.deepEqual(batchSizes, [2, 2, 1]);
   assert.deepEqual((await publishing).map(({ status }) => status), Array(5).fill("confirmed"));
 });
+
+for (
+  const { totalBytes, what, expected } of [
+    { totalBytes: 900_000, what: "one batch", expected: [2] },
+    { totalBytes: 900_001, what: "two batches", expected: [1, 1] },
+  ]
+) {
+  test(`publish() sends two records that total ${totalBytes} bytes in ${what}`, async () => {
+    const { client, transport, open } = setUp();
+    const batchSizes: number[] = [];
+    client.send = ({ length }) => {
+      batchSizes.push(length);
+      return succeeds();
+    };
+    await open();
+    // A record counts as its body plus 80 bytes of protocol overhead.
+    const messages = [400_000, totalBytes - 400_000].map((recordBytes) => ({
+      body: new Uint8Array(recordBytes - 80),
+    }));
+    await transport.publish("shop", messages);
+    assert.deepEqual(batchSizes, expected);
+    await transport.close();
+  });
+}
 
 test("publishes to a leaderless partition wait in order for up to 10 s, and do not block other keys", async () => {
   const { client, transport, open, clock } = setUp();

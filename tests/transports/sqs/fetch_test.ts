@@ -294,6 +294,13 @@ test(
       await inWorkerd(async (publish) => {
         const options = optionsOf(broker().url);
         const { queue } = fixture;
+        // Take the message of `sqs()` while it is the only one on the queue.
+        await (await fixture.transport()).publish(queue, [{
+          body: bytes(SAMPLE_BODY),
+          headers: { tenant: "7" },
+        }]);
+        const writtenBySdk = await fixture.take();
+
         const messages = Array.from(
           { length: 12 },
           () => ({ body: SAMPLE_BODY, headers: { tenant: "7" } }),
@@ -303,12 +310,8 @@ test(
           messages.map(() => null),
         );
         const { Body, MessageAttributes } = await fixture.take();
-        await (await fixture.transport()).publish(queue, [{
-          body: bytes(SAMPLE_BODY),
-          headers: { tenant: "7" },
-        }]);
         assert.equal(Body, SAMPLE_BODY);
-        assert.deepEqual(MessageAttributes, (await fixture.take()).MessageAttributes);
+        assert.deepEqual(MessageAttributes, writtenBySdk.MessageAttributes);
         // Workerd has published 12 messages and `sqs()` one, and two were taken.
         assert.equal((await fixture.peer.size(queue)).ready, 11);
 

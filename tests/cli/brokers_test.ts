@@ -18,7 +18,7 @@ import { openFixture } from "../transports/kafka/fixture.ts";
 import { optionsFor } from "../transports/sqs/harness.ts";
 import { Peer } from "../transports/sqs/peer.ts";
 import { assertExitCode, hasTerminals } from "./command.ts";
-import { atTerminal, type Night, runIncidentCommands, runWithPipes } from "./night.ts";
+import { atTerminal, type Night, runIncidentCommands, runWithPipes } from "./incident_scenario.ts";
 
 /** Creates a queue, and returns any settings that replace the defaults, such as the URL. */
 type Prepare = (broker: brokers.RunningBroker, queue: string) => Promise<Partial<Night>>;

@@ -13,7 +13,7 @@ import { createServer, type Socket } from "node:net";
 import { absentRedis, brokerOfFile, startRedis } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, test } from "../fixtures/harness.ts";
 import { assertExitCode, programOn, runBq, Running, valuesIn } from "./command.ts";
-import { runIncidentCommands } from "./night.ts";
+import { runIncidentCommands } from "./incident_scenario.ts";
 import { pageAt, processTests } from "./processes.ts";
 
 const ignore = await absentRedis();

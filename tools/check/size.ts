@@ -30,7 +30,11 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 85],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82.5],
   ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 117.5],
-  ["BabelQueue + redisHttp + companion + Jobs", CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS, 129.75],
+  [
+    "BabelQueue + redisHttp + companion + Jobs",
+    CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
+    129.75,
+  ],
   ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 157.75],
 ];
 

@@ -20,7 +20,7 @@ import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixture
 import { child, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { redisHarness } from "../../transports/redis/harness.ts";
-import { testBesideOthers } from "./beside_others.ts";
+import { testBesideOthers } from "./concurrent_operations.ts";
 import { testOperations } from "./on_broker.ts";
 import { bodiesOn, deadLetterBodies, idsOn, publishBodies } from "./records.ts";
 

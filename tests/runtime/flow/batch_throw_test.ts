@@ -19,7 +19,7 @@ import type { MessageContext } from "../../../runtime/api/context.ts";
 import { queuedBodies, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { hangForever } from "../scripted.ts";
-import { transportWithLatency } from "./distant.ts";
+import { transportWithLatency } from "./latency_transport.ts";
 import { withFlow } from "./fixture.ts";
 
 const BATCH_ERRORS = [

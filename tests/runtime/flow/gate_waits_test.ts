@@ -17,7 +17,7 @@ import { RateLimitError } from "@bq/core";
 import { receiveMessages } from "@bq/core/webhook";
 import { DEFAULT_BODY, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { numbersBelow, transportWithLatency } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./latency_transport.ts";
 import { withFlow } from "./fixture.ts";
 
 const MINUTE_MS = 60_000;

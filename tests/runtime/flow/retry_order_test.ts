@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import type { BabelQueueOptions } from "@bq/core";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { type Traits, transportWithLatency } from "./distant.ts";
+import { type Traits, transportWithLatency } from "./latency_transport.ts";
 import { withFlow } from "./fixture.ts";
 
 interface Case {

@@ -22,7 +22,7 @@ import type { RateLimitStore } from "@bq/core/rate-limit";
 import { advanceUntilSettled, latch, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
-import { numbersBelow, transportWithLatency } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./latency_transport.ts";
 import { withFlow } from "./fixture.ts";
 
 const HOUR = 3_600_000;

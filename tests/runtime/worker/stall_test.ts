@@ -22,7 +22,7 @@ import type { StallReason } from "@bq/core/types";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
 import { withOverrides } from "../../../features/testing/suite/checked_transport.ts";
-import { transportWithLatency } from "../flow/distant.ts";
+import { transportWithLatency } from "../flow/latency_transport.ts";
 import { type FlowFixture, withFlow } from "../flow/fixture.ts";
 import { hangForever } from "../scripted.ts";
 

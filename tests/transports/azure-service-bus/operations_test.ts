@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
-import { testBesideOthers } from "../../features/operations/beside_others.ts";
+import { testBesideOthers } from "../../features/operations/concurrent_operations.ts";
 import { testOperations } from "../../features/operations/on_broker.ts";
 import { exportMessages, planDrop, planImport, planRedrive, search } from "@bq/core/operations";
 import { redrivenBody } from "../../features/operations/records.ts";

@@ -31,7 +31,7 @@ export const FEATURES: SuiteFeatures = {
     "a handler that takes longer than the lease keeps its message":
       "there is no lease, and a member that joins the group takes partitions over; tests/transports/kafka/groups/group_test.ts tests handlers that outlast the session timeout",
     "a worker that cannot write records goes on with its other messages":
-      "head-of-line blocking of the partition is accepted (K14); tests/transports/kafka/trouble_test.ts shows that the other partitions continue",
+      "head-of-line blocking of the partition is accepted (K14); tests/transports/kafka/broker_errors_test.ts shows that the other partitions continue",
   },
 };
 

@@ -13,7 +13,7 @@ import type { AddressInfo } from "node:net";
 import { pulsar } from "@bq/pulsar";
 import { redriveInGroups } from "../../features/operations/groups_on_broker.ts";
 import { absentPulsar, brokerOfFile, startPulsar } from "../../fixtures/brokers/mod.ts";
-import { testBesideOthers } from "../../features/operations/beside_others.ts";
+import { testBesideOthers } from "../../features/operations/concurrent_operations.ts";
 import { testOperations, undoAndRedrive } from "../../features/operations/on_broker.ts";
 import { redrivenBody } from "../../features/operations/records.ts";
 import { eventually, test } from "../../fixtures/harness.ts";

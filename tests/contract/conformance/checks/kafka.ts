@@ -36,7 +36,7 @@ import {
   string,
 } from "../json.ts";
 import { AbsentServer, type CaseCheck } from "../run.ts";
-import { workerOutcomes } from "./kafka_faults.ts";
+import { workerOutcomes } from "./kafka_poison_worker.ts";
 import { checkGate } from "./counting.ts";
 import { checkThreeStatuses, rawBody } from "./validation.ts";
 

@@ -34,7 +34,7 @@ export const DELIVERY_MUTANTS: readonly TraitMutant[] = [
     symbol: "mayBeSuspect",
     text: `(delivery.crashes ?? 0) > 0`,
     instead: `false`,
-    killedBy: "tests/runtime/flow/alone_test.ts",
+    killedBy: "tests/runtime/flow/suspect_isolation_test.ts",
   },
   {
     name: "RabbitMQ: ignores the broker's delivery count when counting crashes",

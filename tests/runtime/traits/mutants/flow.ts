@@ -42,7 +42,7 @@ export const FLOW_MUTANTS: readonly TraitMutant[] = [
     symbol: "Backlog.#openBatch",
     text: `this.#env.choices.maxWaitMs`,
     instead: `Infinity`,
-    killedBy: "tests/runtime/traits/hold_test.ts",
+    killedBy: "tests/runtime/traits/consumer_timeout_test.ts",
   },
   {
     name: "lets a message overtake the first message of its ordering unit",

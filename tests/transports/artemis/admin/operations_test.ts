@@ -8,7 +8,7 @@
 
 import assert from "node:assert/strict";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../../fixtures/brokers/mod.ts";
-import { testBesideOthers } from "../../../features/operations/beside_others.ts";
+import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
 import { testOperations, undoAndRedrive } from "../../../features/operations/on_broker.ts";
 import { redrivenBody } from "../../../features/operations/records.ts";
 import { Buffer } from "node:buffer";

@@ -11,7 +11,7 @@ import { createTopics, kafka } from "@bq/kafka";
 import { assertExitCode, runBq } from "../../../cli/command.ts";
 import { redriveInGroups } from "../../../features/operations/groups_on_broker.ts";
 import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers/mod.ts";
-import { testBesideOthers } from "../../../features/operations/beside_others.ts";
+import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
 import { testOperations } from "../../../features/operations/on_broker.ts";
 import { BabelQueue } from "@bq/core";
 import { planDrop, planImport } from "@bq/core/operations";

@@ -25,7 +25,7 @@ import type { Fixture } from "../fixture.ts";
 import { callAdminApi, topicPath } from "../peer.ts";
 import { it } from "../shared_broker.ts";
 
-const CRASHING_WORKER = fileURLToPath(new URL("../programs/mortal.ts", import.meta.url));
+const CRASHING_WORKER = fileURLToPath(new URL("../programs/crashing_worker.ts", import.meta.url));
 
 /**
  * A worker waits 2 s for the properties, and 600 ms or 200 ms while it closes. This clock extends

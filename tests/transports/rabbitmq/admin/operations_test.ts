@@ -12,7 +12,7 @@
 
 import assert from "node:assert/strict";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
-import { testBesideOthers } from "../../../features/operations/beside_others.ts";
+import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
 import { testOperations, undoAndRedrive } from "../../../features/operations/on_broker.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
 import {

@@ -12,7 +12,7 @@
 import assert from "node:assert/strict";
 import { advanceUntilSettled, URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
-import { numbersBelow, transportWithLatency } from "./distant.ts";
+import { numbersBelow, transportWithLatency } from "./latency_transport.ts";
 import { withFlow } from "./fixture.ts";
 
 const isSuspect = (n: number): boolean => n >= 15 && n < 25;

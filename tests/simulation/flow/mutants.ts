@@ -54,7 +54,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     symbol: "Worker.#shedExcessMessages",
     text: `nowMs - waitingSinceMs >=`,
     instead: `-1 >=`,
-    seed: 240,
+    seed: 96,
   },
   {
     name: "ignores a Retry-After",
@@ -94,7 +94,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     symbol: "Worker.#runPass",
     text: `!this.#gate.isUnrestricted`,
     instead: `false`,
-    seed: 33,
+    seed: 308,
   },
   {
     name: "does not count a start in its rate limit",
@@ -126,7 +126,7 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     symbol: "BatchCall.#takeRunnableArrivals",
     text: `heldBack.some((other) => owner.follows(member, other))`,
     instead: `false`,
-    seed: 256,
+    seed: 469,
   },
   {
     name: "lets an item overtake a held one of its unit",
@@ -158,6 +158,6 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     symbol: "BatchCall.#invokeHandler",
     text: `void errors.set`,
     instead: `void errors.get`,
-    seed: 26,
+    seed: 19,
   },
 ];

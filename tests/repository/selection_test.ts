@@ -26,7 +26,7 @@ test("the two test commands of .ci/run have each job of the short run exactly on
   const commands = [...script.matchAll(/^tests +npm test --silent(?: -- (.*))?$/gm)]
     .map(([, args]) => args?.split(" ") ?? []);
   assert.deepEqual(commands, [[], ["--rest"]]);
-  assert.doesNotMatch(script, /^step .*(deno|task|npm) test/m);
+  assert.doesNotMatch(script, /^step .*(deno|task|npm) test(?! --no-run$)/m);
   for (const brokers of [[], ["redis", "kafka"]]) {
     assert.deepEqual(commands.flatMap((args) => jobsOf(args, brokers)).sort(), jobsOf(["--short"]));
   }

@@ -504,7 +504,8 @@ export class PulsarSource implements Source<Arrival> {
     // has a unit before it resubscribes, so that later messages of a key cannot overtake it. A
     // separate unit for each delivery has only the second effect.
     if (!this.ordered && this.#book.options.ordersKeys) {
-      delivery = { ...delivery, orderingUnit: `message ${++this.#lastOrderingUnit}` };
+      this.#lastOrderingUnit++;
+      delivery = { ...delivery, orderingUnit: `message ${this.#lastOrderingUnit}` };
     }
     if (this.#book.options.snapshot) {
       // Tools that export or move the message also need its Pulsar metadata.

@@ -198,7 +198,8 @@ export class BrokerConnection {
 
   /** Disconnects. It stops waiting for the broker's reply on a timeout or when `signal` aborts. */
   async close(signal: AbortSignal | undefined): Promise<void> {
-    const connection = this.#closing = this.#supervised.current;
+    const connection = this.#supervised.current;
+    this.#closing = connection;
     this.#removeListeners();
     this.#supervised.close();
     this.#destroyLostConnections();

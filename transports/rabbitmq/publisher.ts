@@ -241,8 +241,9 @@ export class Publisher {
     } catch (error) {
       const failure = connectionError(describeOperation(entry), broker.resolveRootCause(error));
       // If the connection was lost, the entry waits for the next one. Any other error fails it.
-      const mayRetry = connection !== broker.connection &&
-        ++message.failedPreparations < MAX_FAILED_PREPARATIONS;
+      const isConnectionLost = connection !== broker.connection;
+      if (isConnectionLost) message.failedPreparations++;
+      const mayRetry = isConnectionLost && message.failedPreparations < MAX_FAILED_PREPARATIONS;
       if (failure.fatal || broker.lost || !mayRetry) failEntry(entry, failure);
     }
   }
@@ -270,9 +271,13 @@ export class Publisher {
   #sendOrPark(channel: RabbitConfirmChannel, entry: Entry): void {
     const { queues } = this.#setup;
     const { message } = entry;
-    const target = message.target = queues.targetOf(message.routingKey);
+    const target = queues.targetOf(message.routingKey);
+    message.target = target;
     const parkedEntries = this.#parkedByTarget.get(target);
-    if (parkedEntries !== undefined) return void parkedEntries.push(entry);
+    if (parkedEntries !== undefined) {
+      parkedEntries.push(entry);
+      return;
+    }
     try {
       this.#send(channel, entry, message.properties);
     } catch (error) {
@@ -306,7 +311,8 @@ export class Publisher {
       channel.publish(exchange, target, content, options, onConfirmOrError);
     } else {
       // amqplib's tracing instrumentation modifies the header table, which may be shared.
-      const headers = options.headers = { ...options.headers };
+      const headers = { ...options.headers };
+      options.headers = headers;
       traceScope(
         headers,
         inheritsHeaders,
@@ -327,7 +333,8 @@ export class Publisher {
     this.#channel = undefined;
     if (entry.message.isSecondTry) return failEntry(entry, new Error("no channel"));
     entry.message.isSecondTry = true;
-    this.#unsent[--this.#headIndex] = entry;
+    this.#headIndex--;
+    this.#unsent[this.#headIndex] = entry;
   }
 
   /**
@@ -400,9 +407,8 @@ export class Publisher {
     if (isFirstParked && wasNacked && !entry.ended && queues.mayBeStarting(target)) {
       entry.sent = false;
       entry.message.wasRefusedAtStart = true;
-      return void sleep(context.clock, STARTING_QUEUE_RETRY_MS, closed).then(() =>
-        this.#unpark(target)
-      );
+      void sleep(context.clock, STARTING_QUEUE_RETRY_MS, closed).then(() => this.#unpark(target));
+      return;
     }
     if (unroutedReason !== undefined) this.#retryUnrouted(entry, unroutedReason, isFirstParked);
     else if (error === null) {

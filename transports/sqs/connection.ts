@@ -251,7 +251,8 @@ export class BrokerConnection extends RequestSender {
       const { message, fatal, cause } = connectionError("reach SQS", this.#lastError);
       throw new UnsentError(message, { fatal, cause });
     }
-    this.#peakInFlightCount = Math.max(this.#peakInFlightCount, ++this.#inFlightCount);
+    this.#inFlightCount++;
+    this.#peakInFlightCount = Math.max(this.#peakInFlightCount, this.#inFlightCount);
     try {
       return await super.call(name, input, signal, options);
     } catch (error) {

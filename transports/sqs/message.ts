@@ -297,7 +297,8 @@ function readUserHeaders(attributes: Readonly<Record<string, Attribute>>): Heade
     if (value === undefined || value === "" || RESERVED_NAMES.has(name) || name === SUSPECT_MARK) {
       continue;
     }
-    (headers ??= Object.create(null) as Record<string, string>)[name] = value;
+    headers ??= Object.create(null) as Record<string, string>;
+    headers[name] = value;
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }

@@ -34,7 +34,8 @@ export class DuplicateDetector {
       : `${messageId} ${received.redeliveryCount}`;
     if (this.#latestIds.has(deliveryId) || this.#sampledIds.has(deliveryId)) return true;
     this.#latestIds.add(deliveryId);
-    if (this.#recordedCount++ % SAMPLE_EVERY === 0) this.#sampledIds.add(deliveryId);
+    if (this.#recordedCount % SAMPLE_EVERY === 0) this.#sampledIds.add(deliveryId);
+    this.#recordedCount++;
     return false;
   }
 
@@ -55,8 +56,10 @@ class RecentIds {
   }
 
   add(id: string): void {
-    if (this.#newer.add(id).size < MIN_REMEMBERED_IDS) return;
-    [this.#older, this.#newer] = [this.#newer, new Set()];
+    this.#newer.add(id);
+    if (this.#newer.size < MIN_REMEMBERED_IDS) return;
+    this.#older = this.#newer;
+    this.#newer = new Set();
   }
 
   clear(): void {

@@ -41,7 +41,10 @@ export class QueueLocks {
     let isDeclared = false;
     const release = async (): Promise<void> => {
       const otherHolders = this.#holderCounts.get(lockName)! - 1;
-      if (otherHolders > 0) return void this.#holderCounts.set(lockName, otherHolders);
+      if (otherHolders > 0) {
+        this.#holderCounts.set(lockName, otherHolders);
+        return;
+      }
       this.#holderCounts.delete(lockName);
       // If the delete gets no reply, the connection is lost, and the broker drops the queue anyway.
       if (isDeclared) {

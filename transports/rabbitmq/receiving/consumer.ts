@@ -46,7 +46,8 @@ export abstract class Consumer {
   /** Opens the channel, unless it is already open or receiving has stopped. */
   async open(): Promise<void> {
     if (this.current !== undefined || this.setup.book.stopped.aborted) return;
-    await (this.#opening ??= this.#open().finally(() => this.#opening = undefined));
+    this.#opening ??= this.#open().finally(() => this.#opening = undefined);
+    await this.#opening;
   }
 
   /** Takes up to `max` messages, and waits up to `waitMs` for the first. */

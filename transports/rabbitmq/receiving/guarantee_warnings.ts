@@ -102,7 +102,9 @@ export class GuaranteeWarnings {
   }
 
   #isFirstTime(key: string): boolean {
-    return !this.#seenKeys.has(key) && this.#seenKeys.add(key) !== undefined;
+    if (this.#seenKeys.has(key)) return false;
+    this.#seenKeys.add(key);
+    return true;
   }
 
   #warn(exception: PromiseException, message: string): void {

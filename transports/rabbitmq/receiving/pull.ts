@@ -22,7 +22,7 @@ export class PullConsumer extends Consumer {
   readonly #intervalMs: number;
   readonly #ownCopies: OwnCopies | undefined;
   /** The latest `basic.get`, which may still be pending. */
-  #lastGet: Promise<unknown> | undefined;
+  #lastGet: Promise<Arrival | undefined> | undefined;
   /** The earliest time for the next poll, by `Clock.elapsed`. */
   #nextPollAtMs = 0;
 
@@ -49,7 +49,8 @@ export class PullConsumer extends Consumer {
       }
       await this.open();
       if (this.current === undefined) return [];
-      const arrived = await (this.#lastGet = this.#fetchOne(this.current));
+      this.#lastGet = this.#fetchOne(this.current);
+      const arrived = await this.#lastGet;
       if (arrived !== undefined) {
         if (!stopped.aborted) return await this.#fillBatch(arrived, max);
         void requeue(arrived);
@@ -75,7 +76,8 @@ export class PullConsumer extends Consumer {
     const batch = [first];
     let batchBytes = first.message.content.length;
     while (snapshot && batch.length < max && batchBytes < MAX_BATCH_BYTES && !stopped.aborted) {
-      const next = await (this.#lastGet = this.#fetchOne(first.consumerChannel));
+      this.#lastGet = this.#fetchOne(first.consumerChannel);
+      const next = await this.#lastGet;
       if (next === undefined) break;
       batch.push(next);
       batchBytes += next.message.content.length;

@@ -140,7 +140,8 @@ export class PushConsumer extends Consumer {
   }
 
   protected override async start(consumerChannel: ConsumerChannel): Promise<void> {
-    this.#lastTag = this.#retryGrowthAtTag = 0;
+    this.#lastTag = 0;
+    this.#retryGrowthAtTag = 0;
     try {
       await this.#startConsumer(consumerChannel);
       if (this.setup.book.stopped.aborted) await this.#cancel(consumerChannel);
@@ -165,7 +166,8 @@ export class PushConsumer extends Consumer {
 
   /** True if the broker sees `prefetch` unsettled messages on the consumer, and sends no more. */
   get #isFull(): boolean {
-    const [consumer, acks] = [this.#consumer, this.current?.acks];
+    const consumer = this.#consumer;
+    const acks = this.current?.acks;
     if (consumer === undefined || acks === undefined) return false;
     // The first comparison is only a shortcut that avoids the linear scan in `countUnsettledAfter`.
     return acks.unsettled + acks.unsent >= consumer.prefetch &&
@@ -192,7 +194,8 @@ export class PushConsumer extends Consumer {
   }
 
   #enqueueChange(change: (channel: ConsumerChannel) => Promise<void>): void {
-    const [consumerChannel, previous] = [this.current, this.#changes];
+    const consumerChannel = this.current;
+    const previous = this.#changes;
     if (consumerChannel === undefined) return;
     const work = previous === undefined
       ? change(consumerChannel)
@@ -232,7 +235,8 @@ export class PushConsumer extends Consumer {
    */
   async #replace(consumerChannel: ConsumerChannel): Promise<void> {
     const { book: { stopped }, context: { clock } } = this.setup;
-    const [oldConsumer, prefetch] = [this.#consumer!, this.#window];
+    const oldConsumer = this.#consumer!;
+    const prefetch = this.#window;
     consumerChannel.acks.hold();
     try {
       await consumerChannel.channel.prefetch(prefetch);
@@ -306,8 +310,9 @@ export class PushConsumer extends Consumer {
   async #awaitPushed(consumerChannel: ConsumerChannel, { afterTag }: Registration): Promise<void> {
     const { book: { queue }, context: { clock } } = this.setup;
     // As in `#awaitReadyMessages`, only two empty replies in a row show that nothing is in transit.
+    let emptyCount = 0;
     for (
-      let [checks, emptyCount] = [0, 0];
+      let checks = 0;
       checks < MAX_IN_TRANSIT_CHECKS && emptyCount < 2 && !this.#isFull;
       checks++
     ) {
@@ -324,10 +329,14 @@ export class PushConsumer extends Consumer {
   #onMessage(message: RabbitMessage | null, consumerChannel: ConsumerChannel): void {
     if (consumerChannel !== this.current) return;
     // amqplib passes null when the broker cancels the consumer.
-    if (message === null) return void this.#onBrokerCancel(consumerChannel);
+    if (message === null) {
+      void this.#onBrokerCancel(consumerChannel);
+      return;
+    }
     this.#lastTag = message.fields.deliveryTag;
+    this.buffer.push(consumerChannel.recordArrival(message));
     // Waking once is enough: the rest of this socket read is buffered before the receive resumes.
-    if (this.buffer.push(consumerChannel.recordArrival(message)) === 1) this.#wake();
+    if (this.buffer.length === 1) this.#wake();
     this.#recheckFull();
   }
 

@@ -109,7 +109,8 @@ export class SettlementBatcher {
     if (this.unsent === 0) return;
     if (this.#lastRound === undefined) return this.#isSendingSuspended ? undefined : this.#send();
     if (this.#nextRoundWait !== undefined) return;
-    const { signal } = this.#nextRoundWait = new AbortController();
+    this.#nextRoundWait = new AbortController();
+    const { signal } = this.#nextRoundWait;
     this.#lastRound = this.#lastRound.then(() => this.#runRound(signal));
   }
 
@@ -129,7 +130,8 @@ export class SettlementBatcher {
   }
 
   async #runRound(skipWait: AbortSignal): Promise<void> {
-    const exponent = ++this.#roundCount - IMMEDIATE_ROUNDS;
+    this.#roundCount++;
+    const exponent = this.#roundCount - IMMEDIATE_ROUNDS;
     if (exponent > 0) {
       await sleep(this.#clock, Math.min(2 ** exponent, MAX_ROUND_INTERVAL_MS), skipWait);
     }
@@ -164,7 +166,8 @@ export class SettlementBatcher {
 
   /** Sends everything. All acks below the oldest unsettled tag share one cumulative ack. */
   #send(): void {
-    const [acks, nacks] = [this.#acks, this.#nacks];
+    const acks = this.#acks;
+    const nacks = this.#nacks;
     this.#acks = [];
     this.#nacks = [];
     if (this.#dead.aborted) return;

@@ -166,7 +166,9 @@ export class ServerChecks {
 
   /** Records that a check has started. Returns true only the first time, so that it runs once. */
   #startOnce(checkId: string): boolean {
-    return !this.#startedChecks.has(checkId) && this.#startedChecks.add(checkId) !== undefined;
+    if (this.#startedChecks.has(checkId)) return false;
+    this.#startedChecks.add(checkId);
+    return true;
   }
 
   /** Returns the reply as text, or undefined after any error. */

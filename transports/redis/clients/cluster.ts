@@ -169,7 +169,8 @@ export class ClusterClient implements OwnClient {
     const hostAndPort = formatAddress(address);
     let connection = this.#connections.get(hostAndPort);
     if (connection === undefined) {
-      this.#connections.set(hostAndPort, connection = this.#dial(address));
+      connection = this.#dial(address);
+      this.#connections.set(hostAndPort, connection);
       void connection.then(
         (node) => node.untilEnded().then(() => this.#openNodes.delete(node)),
         () => {},
@@ -208,7 +209,8 @@ export class ClusterClient implements OwnClient {
   async #fetchSlots(): Promise<void> {
     const { seeds, known, clock } = this.#setup;
     const addresses = distinctAddresses([...seeds, ...known.members]);
-    const startIndex = this.#slotLoadCount++ % addresses.length;
+    const startIndex = this.#slotLoadCount % addresses.length;
+    this.#slotLoadCount++;
     const rotatedAddresses = [...addresses.slice(startIndex), ...addresses.slice(0, startIndex)];
     const queryNode = async (address: Address): Promise<SlotRange[]> =>
       parseRanges(await (await this.#connectionTo(address)).call(["CLUSTER", "SLOTS"]), address);

@@ -58,7 +58,8 @@ export function denoRedisClient(client: DenoRedisLike): RedisClient {
     get ended(): boolean {
       // `isClosed` is also true during a reconnect, so only a failed command or connect sets
       // `hasGivenUp`. Reading this getter clears the flag if the client has been connected again.
-      return hasGivenUp &&= isClosed(client);
+      hasGivenUp &&= isClosed(client);
+      return hasGivenUp;
     },
     get connected(): boolean {
       // Only a command can reveal whether a closed client has given up, and the transport sends

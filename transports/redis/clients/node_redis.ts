@@ -103,7 +103,8 @@ class NodeRedis implements RedisClient {
   async connect(): Promise<void> {
     if (this.#client.isOpen) return;
     try {
-      await (this.#pendingConnect = this.#client.connect());
+      this.#pendingConnect = this.#client.connect();
+      await this.#pendingConnect;
     } finally {
       this.#pendingConnect = undefined;
     }

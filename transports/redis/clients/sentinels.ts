@@ -134,7 +134,8 @@ export class Sentinels {
     const key = formatAddress(sentinel);
     let connection = this.#connections.get(key);
     if (connection === undefined) {
-      this.#connections.set(key, connection = this.#dial(sentinel));
+      connection = this.#dial(sentinel);
+      this.#connections.set(key, connection);
       void connection.then((client) => client.untilEnded(), () => {}).then(() =>
         this.#connections.delete(key)
       );
@@ -154,9 +155,9 @@ export class Sentinels {
 
   /** Finds and follows the other Sentinels, because any of them may lead a failover. */
   async #discoverSentinels(): Promise<void> {
-    const { discoversOthers: discovers, translate } = this.#setup;
+    const { discoversOthers, translate } = this.#setup;
     this.#followAll();
-    if (!discovers) return;
+    if (!discoversOthers) return;
     const reply = await this.#sendCommand(this.#firstToQuery!, "SENTINELS").catch(() => null);
     if (!Array.isArray(reply)) return;
     // Each Sentinel is described by a flat list of alternating field names and values.
@@ -220,7 +221,8 @@ export class Sentinels {
     this.#pendingFailover?.resolve();
     this.#pendingFailover = undefined;
     if (channel === BEGIN_EVENT) {
-      const failover = this.#pendingFailover = Promise.withResolvers<void>();
+      const failover = Promise.withResolvers<void>();
+      this.#pendingFailover = failover;
       const finishedOrClosed = firstOf(failover.promise, closed, () => {});
       void sleep(clock, FAILOVER_TIMEOUT_MS, finishedOrClosed).then(() => {
         if (this.#pendingFailover === failover) this.#pendingFailover = undefined;

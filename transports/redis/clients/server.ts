@@ -47,7 +47,7 @@ export class ServerClient extends Ioredis implements OwnClient {
   readonly #clock: Clock;
   #login: Credentials | undefined;
   /** The reply to the most recent command. Tracked only if there is a `#login` to renew. */
-  #lastReply: Promise<unknown> | undefined;
+  #lastReply: Promise<RedisReply> | undefined;
   /** Set while an `AUTH` waits for earlier replies. It holds the commands to send after `AUTH`. */
   #deferredSends: (() => void)[] | undefined;
   /** Waits for one replica during a failover. Set by `expectFailover` if `minReplicas` is 0. */
@@ -92,7 +92,10 @@ export class ServerClient extends Ioredis implements OwnClient {
   #sendOrDefer(args: readonly RedisArgument[]): Promise<RedisReply> {
     if (this.#login === undefined) return super.call(args);
     const deferredSends = this.#deferredSends;
-    if (deferredSends === undefined) return this.#lastReply = super.call(args);
+    if (deferredSends === undefined) {
+      this.#lastReply = super.call(args);
+      return this.#lastReply;
+    }
     return new Promise((resolve) => deferredSends.push(() => resolve(this.#sendOrDefer(args))));
   }
 
@@ -156,11 +159,13 @@ export class ServerClient extends Ioredis implements OwnClient {
    * to the wrong command.
    */
   async #sendWhenIdle(args: readonly RedisArgument[]): Promise<RedisReply> {
-    const deferredSends: (() => void)[] = this.#deferredSends = [];
+    const deferredSends: (() => void)[] = [];
+    this.#deferredSends = deferredSends;
     try {
       // An error reply counts as an answer. Only a connection error cancels the command.
       await this.#lastReply?.catch((error) => isServerReply(error) || Promise.reject(error));
-      return this.#lastReply = super.call(args);
+      this.#lastReply = super.call(args);
+      return this.#lastReply;
     } finally {
       this.#deferredSends = undefined;
       for (const send of deferredSends) send();

@@ -113,7 +113,8 @@ export class Session {
   /** @param lastRefusal The previous attempt's error, which is reported if the signal aborts. */
   async #waitForConnection(signal: AbortSignal, lastRefusal: unknown): Promise<BrokerConnection> {
     while (this.#connection === undefined && !signal.aborted) {
-      await firstOf(this.#pendingOpen ??= this.#open(), signal, () => {});
+      this.#pendingOpen ??= this.#open();
+      await firstOf(this.#pendingOpen, signal, () => {});
       if (this.#openError === undefined) continue;
       if (!isRetryable(this.#openError)) throw this.#openError;
       await sleep(systemClock, RETRY_DELAY_MS, signal);

@@ -105,11 +105,8 @@ export class HttpConnection implements PublishConnection {
   /** Starts a backoff unless one is already running, and returns the error to throw. */
   #backOff(reason: string): ConnectionError {
     if (this.up) {
-      const waitMs = backOffMs(
-        ++this.#consecutiveBackoffs,
-        this.#context.random(),
-        MAX_BACK_OFF_MS,
-      );
+      this.#consecutiveBackoffs++;
+      const waitMs = backOffMs(this.#consecutiveBackoffs, this.#context.random(), MAX_BACK_OFF_MS);
       this.#downUntilMs = this.#context.clock.elapsed() + waitMs;
     }
     this.#downReason = reason;

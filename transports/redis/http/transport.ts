@@ -77,7 +77,8 @@ export function redisHttp(
 /** Returns a failed outcome if the body is not UTF-8. It decodes the body only to find that out. */
 function refuseIfNotUtf8(queue: string, { body }: Outgoing): PublishOutcome | undefined {
   try {
-    return void decodeArgument(body);
+    decodeArgument(body);
+    return undefined;
   } catch (error) {
     return failedOutcome(`publish to '${queue}'`, error, "the body is not UTF-8, which HTTP needs");
   }

@@ -44,7 +44,11 @@ export function toArguments(values: readonly Uint8Array[]): readonly RedisArgume
   const text = areSmallOnAverage(values) ? decodeAscii(concatBytes(values)) : undefined;
   if (text === undefined) return values;
   let end = 0;
-  return values.map(({ length }) => text.slice(end, end += length));
+  return values.map(({ length }) => {
+    const start = end;
+    end += length;
+    return text.slice(start, end);
+  });
 }
 
 function totalBytes(values: readonly Uint8Array[]): number {

@@ -138,6 +138,7 @@ export class BlockingConnection {
 
   /** Warns on the second consecutive failure, because one failure is normal during a restart. */
   #recordFailure(error: Error): void {
-    if (++this.#consecutiveFailures === 2) this.warn(error, "it reconnects");
+    this.#consecutiveFailures++;
+    if (this.#consecutiveFailures === 2) this.warn(error, "it reconnects");
   }
 }

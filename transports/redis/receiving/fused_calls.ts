@@ -61,7 +61,8 @@ export class BatchedScriptCalls {
   /** Queues a settlement for the next call. The first one in the queue schedules the flush. */
   settle(request: SettlePart): Promise<SettleResult> {
     return new Promise((resolve, reject) => {
-      if (this.#queuedSettles.push({ request, resolve, reject }) > 1) return;
+      this.#queuedSettles.push({ request, resolve, reject });
+      if (this.#queuedSettles.length > 1) return;
       void Promise.resolve().then(() => {
         while (this.#queuedSettles.length > 0) void this.#send(undefined);
       });
@@ -109,7 +110,8 @@ export class BatchedScriptCalls {
       let errorIndex = 0;
       settles.forEach((settle, i) => {
         if (reply.settles[i] === "e") {
-          settle.reject(this.#handleRefusal(reply.errors[errorIndex++] ?? ""));
+          settle.reject(this.#handleRefusal(reply.errors[errorIndex] ?? ""));
+          errorIndex++;
         } else settle.resolve(reply.settles[i] === "1" ? "settled" : "expired");
       });
       if (reply.problem !== "") throw this.#handleRefusal(reply.problem);

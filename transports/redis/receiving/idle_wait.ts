@@ -76,7 +76,8 @@ export class IdleReceives<T> {
 
   async #runPauses(): Promise<void> {
     for (let oldest = this.#waiters.shift(); oldest; oldest = this.#waiters.shift()) {
-      const { signal } = this.#pauseController = new AbortController();
+      this.#pauseController = new AbortController();
+      const { signal } = this.#pauseController;
       const nowMs = this.#clock.elapsed();
       const untilMs = Math.min(oldest.untilMs, ...this.#waiters.map((waiter) => waiter.untilMs));
       const { max, resolve } = oldest;

@@ -162,7 +162,8 @@ export class Settler {
       const waitMs = isRefusal ? REFUSAL_RETRY_INTERVAL_MS : RETRY_INTERVAL_MS;
       if (!isTemporary || clock.elapsed() + waitMs >= lease.untilMs) throw lastError;
       mayHaveSettled ||= errorKindOf(lastError) === "lost";
-      await (this.#sharedRetryDelay ??= this.#waitBeforeRetry(waitMs));
+      this.#sharedRetryDelay ??= this.#waitBeforeRetry(waitMs);
+      await this.#sharedRetryDelay;
       if (book.ended.aborted || clock.elapsed() >= lease.untilMs) throw lastError;
       try {
         const result = await send();

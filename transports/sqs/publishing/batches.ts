@@ -88,9 +88,11 @@ export class RequestBatcher<Action extends BatchAction> {
     while (pending.length > 0 && this.#requestsInFlight < (ordered ? 1 : MAX_CONCURRENT_REQUESTS)) {
       // Count the leading entries that fit in one request. The first is taken even if too large.
       let bytes = 0;
-      const batchSize = pending.slice(0, MAX_BATCH_ENTRIES)
-        .filter(({ entry }, index) => (bytes += entry.bytes ?? 0) <= maxBytes || index === 0)
-        .length;
+      let batchSize = 0;
+      for (const { entry } of pending.slice(0, MAX_BATCH_ENTRIES)) {
+        bytes += entry.bytes ?? 0;
+        if (bytes <= maxBytes || batchSize === 0) batchSize++;
+      }
       const isFull = batchSize === MAX_BATCH_ENTRIES || batchSize < pending.length;
       if (!isFull && this.#recentRequests > 0) return;
       const batch = pending.splice(0, batchSize);

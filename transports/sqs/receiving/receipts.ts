@@ -63,7 +63,9 @@ export class Receipts {
       return result;
     };
     // Start after the previous change, whether that succeeds or fails.
-    return receipt.changing = receipt.changing?.then(applyChange, applyChange) ?? applyChange();
+    const change = receipt.changing?.then(applyChange, applyChange) ?? applyChange();
+    receipt.changing = change;
+    return change;
   }
 
   /** Returns "expired" if the lease ran out first. `verb` names the action in an error message. */

@@ -126,7 +126,8 @@ export class BrokerConnection {
    */
   async probe(cause: Error): Promise<void> {
     if (this.#activeProbe !== undefined || this.#supervised.current === undefined) return;
-    const { signal } = this.#activeProbe = new AbortController();
+    this.#activeProbe = new AbortController();
+    const { signal } = this.#activeProbe;
     const pingCluster = (timeoutSignal: AbortSignal) =>
       firstOf(this.client.connect(), timeoutSignal);
     await withTimeout(DIAL_TIMEOUT_MS, this.#clock, signal, pingCluster).catch(() => {

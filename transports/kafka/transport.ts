@@ -269,13 +269,8 @@ async function listen(state: OpenState, book: Book<ReceivedBatch>): Promise<Kafk
  * tier needs `LogAppendTime` and a retention above the longest delay. Contract: K45.
  */
 async function warnAboutTopics(state: OpenState, queue: string): Promise<void> {
-  const {
-    options: { tiersMs: retryTiersMs, prefix },
-    connection,
-    context,
-    checkedQueues: checked,
-  } = state;
-  if (!checked.first(queue)) return;
+  const { options: { tiersMs: retryTiersMs, prefix }, connection, context, checkedQueues } = state;
+  if (!checkedQueues.first(queue)) return;
   // A worker on a dead-letter topic makes no request for settings unless it has tiers to check.
   if (retryTiersMs.length === 0 && (prefix + queue).endsWith(".dlq")) return;
   const topicOptions = { retryTiersMs, prefix, deadLetter: false };
@@ -324,7 +319,8 @@ async function* peek(
     let count = 0;
     for await (const peeked of peekAt(setup, options.prefix + queue, position)) {
       yield peeked;
-      if (++count >= max) return;
+      count++;
+      if (count >= max) return;
     }
   } catch (error) {
     throw toConnectionError(`peek at '${queue}'`, error);

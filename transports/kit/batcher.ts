@@ -80,7 +80,8 @@ export class Batcher<Item> {
         if (batch.length > 0 && batchBytes + itemBytes > maxBytes) break;
         batchBytes += itemBytes;
         this.#unsentItems.delete(item);
-        if (batch.push(item) === maxItems) break;
+        batch.push(item);
+        if (batch.length === maxItems) break;
       }
       this.#batchesInFlight++;
       this.#bytesInFlight += batchBytes;

@@ -145,7 +145,8 @@ export class DeliveryBook<Handle> implements Book<Handle> {
   }
 
   readonly #onWorkFinished = (): void => {
-    if (--this.#pendingWorkCount === 0) this.#wakeIdleWaiter?.();
+    this.#pendingWorkCount--;
+    if (this.#pendingWorkCount === 0) this.#wakeIdleWaiter?.();
   };
 
   /** Waits until `hasPendingWork` is false. Supports only one waiter, the subscription's `close`. */
@@ -173,7 +174,8 @@ export class DeliveryBook<Handle> implements Book<Handle> {
       // Returns false if `lose` has removed the entry during the write.
       return this.#pendingWrites.delete(entry);
     } catch (cause) {
-      if (this.#pendingWrites.delete(entry)) this.unsettled.set(entry.delivery, entry);
+      const wasPending = this.#pendingWrites.delete(entry);
+      if (wasPending) this.unsettled.set(entry.delivery, entry);
       const description = queue === this.queue ? "a copy of a message" : "a dead letter";
       throw new SettleWriteError(`Cannot write ${description} to '${queue}': ${messageOf(cause)}`, {
         cause,

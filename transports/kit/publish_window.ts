@@ -154,7 +154,8 @@ export class PublishWindow<Message> {
     let missingOutcomes = messages.length;
     const recordOutcome = (index: number, outcome: PublishOutcome): void => {
       outcomes[index] = outcome;
-      if (--missingOutcomes > 0) return;
+      missingOutcomes--;
+      if (missingOutcomes > 0) return;
       this.#pendingCalls.delete(call);
       signal?.removeEventListener("abort", cancelCall);
       resolve(outcomes);
@@ -195,7 +196,10 @@ export class PublishWindow<Message> {
 
   /** Waits until every message has its outcome. */
   async drained(): Promise<void> {
-    if (this.#pendingCalls.size > 0) await (this.#drainWaiter ??= Promise.withResolvers()).promise;
+    if (this.#pendingCalls.size > 0) {
+      this.#drainWaiter ??= Promise.withResolvers();
+      await this.#drainWaiter.promise;
+    }
     this.#drainWaiter = undefined;
   }
 
@@ -217,7 +221,10 @@ export class PublishWindow<Message> {
   async #sendBatch(lane: string, batch: readonly Pending<Message>[]): Promise<void> {
     const { promise: allEnded, resolve } = Promise.withResolvers<void>();
     let unendedCount = batch.length;
-    const onEnd = (): void => void (--unendedCount === 0 && resolve());
+    const onEnd = (): void => {
+      unendedCount--;
+      if (unendedCount === 0) resolve();
+    };
     for (const pending of batch) pending.onEnd = onEnd;
     let sendError: unknown;
     try {

@@ -66,7 +66,8 @@ export class SourceSubscription<Handle> implements Subscription {
   #closePromise: Promise<void> | undefined;
 
   constructor(setup: SubscriptionSetup<Handle>) {
-    const { source, book } = this.#setup = setup;
+    const { source, book } = setup;
+    this.#setup = setup;
     this.#source = source;
     this.#book = book;
     this.#snapshotRemaining = source.maxDeliveries ?? Infinity;
@@ -199,7 +200,9 @@ export class SourceSubscription<Handle> implements Subscription {
     const abandonedAtMs = clock.elapsed() + SETTLE_ABANDONED_AFTER_MS;
     const result = source.settle(entry, settlement);
     return typeof result === "string" ? result : result.catch(async (error) => {
-      if (clock.elapsed() < abandonedAtMs || !book.unsettled.delete(entry.delivery)) throw error;
+      if (clock.elapsed() < abandonedAtMs) throw error;
+      const wasUnsettled = book.unsettled.delete(entry.delivery);
+      if (!wasUnsettled) throw error;
       await Promise.resolve().then(() => source.settle(entry, { kind: "return" })).catch(() => {});
       book.options.lost(entry.delivery, error);
       throw error;
@@ -227,7 +230,8 @@ export class SourceSubscription<Handle> implements Subscription {
   }
 
   #forget({ delivery, handle }: BookEntry<Handle>): void {
-    if (this.#book.unsettled.delete(delivery)) this.#source.forget?.(handle);
+    const wasUnsettled = this.#book.unsettled.delete(delivery);
+    if (wasUnsettled) this.#source.forget?.(handle);
   }
 
   #sweepExpired(): void {
@@ -244,7 +248,8 @@ export class SourceSubscription<Handle> implements Subscription {
    * awaits only when work is in flight, so that a source without I/O closes synchronously.
    */
   async #close(): Promise<void> {
-    const [source, book] = [this.#source, this.#book];
+    const source = this.#source;
+    const book = this.#book;
     this.#isClosed = true;
     book.stop();
     // A pending receive may still add deliveries, and a failed write leaves its delivery unsettled.

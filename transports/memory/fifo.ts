@@ -29,7 +29,8 @@ export class Fifo<T> {
   shift(): T | undefined {
     const item = this.#items[this.#headIndex];
     if (item === undefined) return undefined;
-    this.#items[this.#headIndex++] = undefined;
+    this.#items[this.#headIndex] = undefined;
+    this.#headIndex++;
     if (this.#headIndex === this.#items.length) {
       this.#items = [];
       this.#headIndex = 0;

@@ -48,7 +48,8 @@ export function* peekMessages(
         stateIndex > 0 && stateIndex === cursorStateIndex &&
         (message.rank - cursorRank || message.order - cursorOrder) <= 0
       ) continue;
-      if (remaining-- <= 0) return;
+      if (remaining <= 0) return;
+      remaining--;
       yield {
         body: new Uint8Array(message.body),
         headers: message.headers,

@@ -70,7 +70,8 @@ export class MemoryStore {
   queue(name: string): MemoryQueue {
     let queue = this.#queues.get(name);
     if (queue === undefined) {
-      this.#queues.set(name, queue = new MemoryQueue(this.#firstOrderForNewQueues));
+      queue = new MemoryQueue(this.#firstOrderForNewQueues);
+      this.#queues.set(name, queue);
     }
     return queue;
   }

@@ -152,7 +152,8 @@ const ADMIN_OPERATIONS: DriverAdmin<MemoryConnection> = {
     let yieldedCount = 0;
     for (const message of peekMessages(queue, store.find(queue), clock.elapsed(), options)) {
       yield message;
-      if (++yieldedCount % 1_000 === 0) await eventLoop.ifOverdue();
+      yieldedCount++;
+      if (yieldedCount % 1_000 === 0) await eventLoop.ifOverdue();
     }
   },
 

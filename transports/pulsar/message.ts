@@ -210,7 +210,8 @@ function extractUserHeaders(properties: Properties): HeaderCarrier {
     if (name === "" || RESERVED_PROPERTIES.has(name) || !Object.hasOwn(properties, name)) continue;
     const value = properties[name]!;
     if (value === "") continue;
-    (headers ??= Object.create(null) as Record<string, string>)[name] = value;
+    headers ??= Object.create(null) as Record<string, string>;
+    headers[name] = value;
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }

@@ -49,7 +49,7 @@ export function range(
     let nextPartition = 0;
     subscribers.forEach(({ memberId }, index) => {
       const end = nextPartition + baseCount + (index < remainder ? 1 : 0);
-      while (nextPartition < end) builder.assign(memberId, topic, nextPartition++);
+      for (; nextPartition < end; nextPartition++) builder.assign(memberId, topic, nextPartition);
     });
   }
   return builder.assignments;
@@ -65,7 +65,8 @@ export function roundRobin(
   for (const topic of subscribedTopics(members)) {
     for (let partition = 0; partition < (partitionCounts.get(topic) ?? 0); partition++) {
       while (!builder.sortedMembers[turn % members.length]!.topics.includes(topic)) turn++;
-      builder.assign(builder.sortedMembers[turn++ % members.length]!.memberId, topic, partition);
+      builder.assign(builder.sortedMembers[turn % members.length]!.memberId, topic, partition);
+      turn++;
     }
   }
   return builder.assignments;

@@ -94,14 +94,21 @@ export function readNote(offset: bigint, metadata: string): CommitNote | undefin
   if (bounds?.length !== 1 || crashPairs === undefined || ranges === undefined) return undefined;
   // A first pair with a count of 0 is no crash count: `writeNote` stores `crashedUntil` in it.
   const crashExpiryPair = crashPairs[0]?.[1] === 0n ? crashPairs.shift() : undefined;
+  const settled: OffsetRange[] = [];
   let previousEnd = offset;
+  for (const [gap, length] of ranges) {
+    const from = previousEnd + gap;
+    const until = from + length;
+    settled.push([from, until]);
+    previousEnd = until;
+  }
   return {
     holder,
     reach: offset + bounds[0]![0],
     crashedUntil: crashExpiryPair && offset + crashExpiryPair[0] - CRASH_LIFESPAN,
     suspectsUntil: offset + bounds[0]![1],
     crashes: crashPairs.map(([delta, count]) => [offset + delta, Number(count)]),
-    settled: ranges.map(([gap, length]) => [previousEnd + gap, previousEnd += gap + length]),
+    settled,
   };
 }
 
@@ -118,7 +125,8 @@ export function mergeRanges(ranges: readonly OffsetRange[]): OffsetRange[] {
 
 /** Encodes a number with `VARINT_DIGITS`. A negative number is encoded as 0. */
 function encodeVarint(value: bigint): string {
-  let [text, remaining] = ["", Math.max(0, Number(value))];
+  let text = "";
+  let remaining = Math.max(0, Number(value));
   for (; remaining >= 32; remaining = Math.floor(remaining / 32)) {
     text += VARINT_DIGITS[32 + remaining % 32];
   }
@@ -128,14 +136,16 @@ function encodeVarint(value: bigint): string {
 /** Decodes varints into pairs. Returns undefined if the text does not end with a complete pair. */
 function decodePairs(text: string): (readonly [bigint, bigint])[] | undefined {
   const numbers: bigint[] = [];
-  let [value, shift] = [0n, 0n];
+  let value = 0n;
+  let shift = 0n;
   for (const character of text) {
     const digit = VARINT_DIGITS.indexOf(character);
     value |= BigInt(digit % 32) << shift;
     shift += 5n;
     if (digit >= 32) continue;
     numbers.push(value);
-    value = shift = 0n;
+    value = 0n;
+    shift = 0n;
   }
   if (shift > 0n || numbers.length % 2 === 1) return undefined;
   return numbers.flatMap((first, i) => i % 2 === 0 ? [[first, numbers[i + 1]!] as const] : []);

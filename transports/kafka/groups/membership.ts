@@ -176,11 +176,11 @@ export class Membership {
    * it persists, because a restarting broker loads its users and permissions late.
    */
   recordFailure(failure: unknown): ConnectionError {
-    const { action: doing } = this.#setup;
-    const error = toConnectionError(doing, failure);
+    const { action } = this.#setup;
+    const error = toConnectionError(action, failure);
     if (!error.fatal || !this.#hasEverJoined) return error;
     // `record` returns true once the refusals have lasted for `REFUSAL_TIMEOUT_MS`.
-    if (!isTlsFailure(error) && this.#refusals.record(doing)) return error;
+    if (!isTlsFailure(error) && this.#refusals.record(action)) return error;
     return new ConnectionError(error.message, { cause: error.cause });
   }
 
@@ -194,8 +194,8 @@ export class Membership {
   join(signal?: AbortSignal): Promise<void> {
     if (this.#pendingJoin !== undefined) return this.#pendingJoin;
     if (this.#consumer !== undefined) return Promise.resolve();
-    const pendingJoin = this.#joinWhenReady(signal).finally(() => this.#pendingJoin = undefined);
-    return this.#pendingJoin = pendingJoin;
+    this.#pendingJoin = this.#joinWhenReady(signal).finally(() => this.#pendingJoin = undefined);
+    return this.#pendingJoin;
   }
 
   /**
@@ -249,14 +249,14 @@ export class Membership {
 
   /** Retries temporary errors, because a broker that has just started must load its groups. */
   async #joinWhenReady(signal: AbortSignal | undefined): Promise<void> {
-    const { action: doing } = this.#setup;
+    const { action } = this.#setup;
     const { signal: stopSignal, end: stopListening } = firstOf([signal, this.ended]);
     try {
       await whenReady(this.#clock, () => this.#joinOnce(), { signal: stopSignal });
       this.#hasEverJoined = true;
     } catch (error) {
       if (stopSignal.aborted) {
-        throw closedError(doing, "the consumer was closed while joining its group");
+        throw closedError(action, "the consumer was closed while joining its group");
       }
       throw isInvalidOptionError(error) ? error : this.recordFailure(error);
     } finally {

@@ -104,8 +104,10 @@ export function settledRangesFrom(
   for (const deliveredOffset of progress.uncommitted) {
     if (deliveredOffset > progress.highest) break;
     if (deliveredOffset < offset || unsettledOffsets.has(deliveredOffset)) range = undefined;
-    else if (range === undefined) ranges.push(range = [deliveredOffset, deliveredOffset + 1n]);
-    else range[1] = deliveredOffset + 1n;
+    else if (range === undefined) {
+      range = [deliveredOffset, deliveredOffset + 1n];
+      ranges.push(range);
+    } else range[1] = deliveredOffset + 1n;
   }
   return ranges;
 }

@@ -272,13 +272,18 @@ export class ReceivedRecords {
     if (unseen.length > 0 && this.#prepareDelivery(state)) this.#events.available();
     this.#reportSkippedOffsets(state);
     if (this.#hasRoomToFetch(state)) return undefined;
-    return (state.fetchPause ??= Promise.withResolvers()).promise;
+    state.fetchPause ??= Promise.withResolvers();
+    return state.fetchPause.promise;
   }
 
   /** Takes up to `max` records as `next` does, each in a batch of its own. */
   take(max: number): ReceivedBatch[] {
     const batches: ReceivedBatch[] = [];
-    for (let batch; batches.length < max && (batch = this.next());) batches.push(batch);
+    while (batches.length < max) {
+      const batch = this.next();
+      if (batch === undefined) break;
+      batches.push(batch);
+    }
     return batches;
   }
 
@@ -292,7 +297,8 @@ export class ReceivedRecords {
       return this.#prepareDelivery(suspectState) ? this.#deliverNext(suspectState) : undefined;
     }
     for (let remaining = this.#rotation.length; remaining > 0; remaining--) {
-      const state = this.#rotation[this.#cursor = (this.#cursor + 1) % this.#rotation.length]!;
+      this.#cursor = (this.#cursor + 1) % this.#rotation.length;
+      const state = this.#rotation[this.#cursor]!;
       if (this.#prepareDelivery(state)) return this.#deliverNext(state);
     }
     return undefined;
@@ -346,7 +352,8 @@ export class ReceivedRecords {
     const canSkipToPosition = isLastFetched &&
       state.open.includes(batch as BatchWithPartitionState) && position !== undefined &&
       position > nextOffset;
-    return state.settled = canSkipToPosition ? position : nextOffset;
+    state.settled = canSkipToPosition ? position : nextOffset;
+    return state.settled;
   }
 
   /** Marks a batch as settled, so that its partition can continue. */
@@ -421,9 +428,9 @@ export class ReceivedRecords {
       progress.savedCount = savedCount;
       unblock();
     };
-    const place = { topic, partition, offset, ...(text !== "" && { metadata: text }) };
+    const commit = { topic, partition, offset, ...(text !== "" && { metadata: text }) };
     return {
-      commit: place,
+      commit,
       advances,
       sent: () => setWritten(undefined),
       succeeded,

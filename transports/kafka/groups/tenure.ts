@@ -103,7 +103,8 @@ export class Tenure {
     const firstOffset = records[0]?.offset;
     if (firstOffset === undefined) return records;
     if (firstOffset < this.#inheritedOffset) {
-      this.#inheritedOffset = this.#suspectsUntil = 0n;
+      this.#inheritedOffset = 0n;
+      this.#suspectsUntil = 0n;
       this.#crashedUntil = undefined;
       this.#inheritedSettled = [];
       this.#crashCounts.clear();
@@ -157,8 +158,9 @@ export class Tenure {
   /** Records the first delivery of a record. */
   delivered(offset: bigint): void {
     this.#extendReach(offset);
-    if (this.#carefulDeliveriesLeft > 0 && --this.#carefulDeliveriesLeft === 0) {
-      this.#allowedUntil = undefined;
+    if (this.#carefulDeliveriesLeft > 0) {
+      this.#carefulDeliveriesLeft--;
+      if (this.#carefulDeliveriesLeft === 0) this.#allowedUntil = undefined;
     }
   }
 

@@ -194,7 +194,10 @@ export class Reinjections {
   /** Registers a subscription. A queue's first subscription starts its re-injector or the check. */
   acquire(queue: string): void {
     const task = this.#tasksByQueue.get(queue);
-    if (task !== undefined) return void task.users++;
+    if (task !== undefined) {
+      task.users++;
+      return;
+    }
     const stopController = new AbortController();
     const running = this.#reinjectsInProcess
       ? new Reinjection({ ...this.#setup, queues: [queue] }).run(stopController.signal, "restart")
@@ -243,7 +246,9 @@ export class Reinjections {
   /** Unregisters a subscription. The queue's last one stops the re-injector and waits for that. */
   async release(queue: string): Promise<void> {
     const task = this.#tasksByQueue.get(queue);
-    if (task === undefined || --task.users > 0) return;
+    if (task === undefined) return;
+    task.users--;
+    if (task.users > 0) return;
     this.#tasksByQueue.delete(queue);
     task.stopping.abort();
     await task.ended;
@@ -359,7 +364,9 @@ export class Reinjection {
           this.#warn(`${cause.message}; retried and delayed messages are on hold`);
           // Fatal errors have their own count, which a join does not reset. Otherwise the backoff
           // would never grow if a fatal error followed every successful join.
-          const failureCount = cause.fatal ? ++fatalFailures : ++transientFailures;
+          if (cause.fatal) fatalFailures++;
+          else transientFailures++;
+          const failureCount = cause.fatal ? fatalFailures : transientFailures;
           await connection.backOff(backOffMs(failureCount, context.random()), signal);
         }
       }

@@ -52,13 +52,15 @@ export function readId(bytes: Uint8Array): MessageId {
   // An id is a sequence of varints, in which tags and values alternate. Each byte of a varint holds
   // seven bits, lowest first, and its top bit is set if another byte follows.
   const varints: bigint[] = [];
-  let [value, shift] = [0n, 0n];
+  let value = 0n;
+  let shift = 0n;
   for (const byte of bytes) {
     value |= BigInt(byte & 0x7f) << shift;
     shift += 7n;
     if (byte >= 0x80) continue;
     varints.push(BigInt.asIntN(64, value));
-    value = shift = 0n;
+    value = 0n;
+    shift = 0n;
   }
   const field = (tag: bigint): bigint =>
     varints.find((_, index) => index % 2 === 1 && varints[index - 1] === tag) ?? 0n;

@@ -104,15 +104,16 @@ export class StallWatch {
    * a ping, because the consumer's keep-alive already reports a broker that is down.
    */
   #onCheckFailed(error: unknown): false {
-    const { consumer, onStatsUnreadable: unreadable } = this.#setup;
-    if (++this.#consecutiveFailures === MAX_FAILED_CHECKS && !consumer.closed.aborted) {
-      void consumer.roundTrip().then(() => consumer.closed.aborted || unreadable(error));
+    const { consumer, onStatsUnreadable } = this.#setup;
+    this.#consecutiveFailures++;
+    if (this.#consecutiveFailures === MAX_FAILED_CHECKS && !consumer.closed.aborted) {
+      void consumer.roundTrip().then(() => consumer.closed.aborted || onStatsUnreadable(error));
     }
     return false;
   }
 
   async #detectAndRepair(): Promise<boolean> {
-    const { consumer, context: { clock }, onConsumerMissing: missing } = this.#setup;
+    const { consumer, context: { clock }, onConsumerMissing } = this.#setup;
     const messagesBefore = consumer.messages;
     if (!this.#isStillWaiting(messagesBefore)) return false;
     const firstStats = await this.#fetchStats();
@@ -127,7 +128,7 @@ export class StallWatch {
     if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(secondStats)) return false;
     // If the broker sent a message between the two readings, the consumer is not stalled.
     if (firstStats?.sent !== secondStats?.sent) return false;
-    if (secondStats === undefined) missing?.();
+    if (secondStats === undefined) onConsumerMissing?.();
     else await this.#resume(secondStats);
     return true;
   }
@@ -146,8 +147,8 @@ export class StallWatch {
 
   /** True if `stats` suggest a stall. Also updates `#explainedGap` and `#chunkedAtLastCheck`. */
   #looksStalled(stats: ConsumerStats | undefined): boolean {
-    const { consumer: { messages, chunked }, onConsumerMissing: missing } = this.#setup;
-    if (stats === undefined) return missing !== undefined;
+    const { consumer: { messages, chunked }, onConsumerMissing } = this.#setup;
+    if (stats === undefined) return onConsumerMissing !== undefined;
     const gap = stats.sent - messages;
     // Two harmless things change the gap: the broker counts each chunk as a message, and restarts
     // its count when the topic moves. In both cases, take the current gap as the new baseline.
@@ -155,7 +156,7 @@ export class StallWatch {
     this.#chunkedAtLastCheck = chunked;
     if (gap > this.#explainedGap) return true;
     // With a receiver queue (`onConsumerMissing` is undefined), resuming twice at the same count cannot help.
-    if (missing === undefined && stats.sent === this.#sentAtLastResume) return false;
+    if (onConsumerMissing === undefined && stats.sent === this.#sentAtLastResume) return false;
     // A `blocked` consumer is at its limit of unacknowledged messages, and recovers by itself.
     return stats.permits <= 0 && !stats.blocked;
   }
@@ -173,7 +174,7 @@ export class StallWatch {
 
   /** Delivers the dropped message with an empty body, so it counts as poison. Contract: P22. */
   async #deliverNullValue(): Promise<void> {
-    const { admin, topic, consumer: { closed }, context, onArrival: arrived } = this.#setup;
+    const { admin, topic, consumer: { closed }, context, onArrival } = this.#setup;
     // On a partitioned topic, the service can acknowledge only messages that it delivered itself.
     const received = this.#isPartitioned
       ? undefined
@@ -181,7 +182,7 @@ export class StallWatch {
     if (closed.aborted) return;
     if (received !== undefined) {
       this.#deliveredNullValueIds.add(received.id);
-      return arrived(received);
+      return onArrival(received);
     }
     if (!this.#nullValueWarning.first()) return;
     const message =

@@ -79,7 +79,8 @@ export class Partitions {
       lookup === undefined || this.#clock.elapsed() >= lookup.reusableUntilMs ||
       (ledger > lookup.ledger && !this.#isBrokerSilent)
     ) {
-      lookup = this.#latestLookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
+      lookup = this.#startLookup(Math.max(ledger, this.#verifiedLedger));
+      this.#latestLookup = lookup;
     }
     const done = this.#isBrokerSilent ? Promise.resolve() : lookup.done;
     return done.then(() => partition < this.#latestCount);

@@ -69,11 +69,12 @@ export class BatchFinisher {
         batches.acknowledged(message);
       }
     };
-    return this.#lastFinish = this.#lastFinish.then(async () => {
+    this.#lastFinish = this.#lastFinish.then(async () => {
       // Nothing to do if no message of a partly acknowledged batch is missing or unacknowledged.
       if (batches.missingCount === 0 && batches.unacknowledged.length === 0) return;
       await withTimeout(FINISH_TIMEOUT_MS, this.#clock, this.#ended, receiveAndCopy);
     });
+    return this.#lastFinish;
   }
 
   /** Requests the batches' missing messages, and waits until they arrive or the broker is quiet. */

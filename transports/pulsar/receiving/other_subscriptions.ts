@@ -37,7 +37,10 @@ export class OtherSubscriptions {
     const others = await withTimeout(LIST_TIMEOUT_MS, this.#context.clock, ended, listOthers).catch(
       () => [],
     );
-    if (others.length === 0) return void this.#stateByQueue.set(queue, "alone");
+    if (others.length === 0) {
+      this.#stateByQueue.set(queue, "alone");
+      return;
+    }
     const quotedNames = others.map((name) => `'${name}'`).join(", ");
     const problem =
       `fair scheduling republishes some messages to the topic for '${queue}', so the topic's ` +

@@ -66,9 +66,15 @@ export class PartitionWatch {
         // The client takes a minute to discover added partitions. If the topic is new, they have no
         // subscription until then, and so retain no messages.
         else if (count > this.#subscribedCount && !stopped.aborted) recall();
-        if (this.#subscribedCount === 0) return void unpartitioned.add(queue);
+        if (this.#subscribedCount === 0) {
+          unpartitioned.add(queue);
+          return;
+        }
       } catch (error) {
-        if (isUnsupported(error)) return void unpartitioned.add(queue);
+        if (isUnsupported(error)) {
+          unpartitioned.add(queue);
+          return;
+        }
       }
       await context.clock.sleep(options.keepAliveMs, stopped);
     }
@@ -88,7 +94,8 @@ export class PartitionWatch {
 
   /** Each poll repeats the `recall`, because a worker with a long-running handler may ignore it. */
   async #moveToNewTopic(): Promise<void> {
-    await (this.#newTopicPrepared ??= this.#prepareNewTopic());
+    this.#newTopicPrepared ??= this.#prepareNewTopic();
+    await this.#newTopicPrepared;
     this.#book.options.recall?.();
   }
 

@@ -101,7 +101,8 @@ export class ReceiveBuffer {
 
   /** Unpauses a key that `rewindKey` has paused. */
   resume(key: string | undefined): void {
-    if (this.#pausedKeys.delete(key)) this.waiters.dispatch();
+    const wasPaused = this.#pausedKeys.delete(key);
+    if (wasPaused) this.waiters.dispatch();
   }
 
   /** Forgets a settled message, which may free its key for the next message. */

@@ -257,7 +257,8 @@ export class PlatformaticMember implements KafkaConsumer {
         const needsOffsets = this.#mustCheckOffsets ||
           ![...this.#cursors.values()].every(hasOffset);
         if (!didResolveOffsets && needsOffsets && !signal.aborted) events.located?.(error as Error);
-        if (++failures > MAX_CONSECUTIVE_FAILURES) return this.#fail(error);
+        failures++;
+        if (failures > MAX_CONSECUTIVE_FAILURES) return this.#fail(error);
         if (isOutOfRange(error)) this.#mustCheckOffsets = true;
         await clock.sleep(Math.min(RETRY_INTERVAL_MS * failures, 2_000), signal);
       }

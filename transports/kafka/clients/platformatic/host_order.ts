@@ -34,7 +34,9 @@ export class HostOrder {
     connections.getFirstAvailable = (hosts, callback) =>
       getFirstAvailable(hosts.toSorted((a, b) => rank(a) - rank(b)), callback);
     client.on("client:broker:disconnect", ({ broker }) => {
-      if (!client.closed) this.#lastDisconnect.set(addressKey(broker), ++this.#disconnectCount);
+      if (client.closed) return;
+      this.#disconnectCount++;
+      this.#lastDisconnect.set(addressKey(broker), this.#disconnectCount);
     });
   }
 }

@@ -53,7 +53,7 @@ export class Receiver {
    */
   grow(demand: number, headroom: number): void {
     this.#peakDemand.size = Math.max(this.#peakDemand.size, demand);
-    if (demand > this.window) this.source?.resize?.(this.window = demand + headroom);
+    if (demand > this.window) this.#resize(demand + headroom);
   }
 
   /** Reduces the window to the recent peak of demand, if that is below two thirds of the window. */
@@ -61,7 +61,13 @@ export class Receiver {
     if (nowMs - this.#peakDemand.sinceMs < SHRINK_AFTER_MS) return;
     const peak = Math.max(1, currentDemand, this.#peakDemand.size);
     this.#peakDemand = { size: currentDemand, sinceMs: nowMs };
-    if (3 * peak < 2 * this.window) this.source?.resize?.(this.window = peak);
+    if (3 * peak < 2 * this.window) this.#resize(peak);
+  }
+
+  #resize(size: number): void {
+    if (this.source?.resize === undefined) return;
+    this.window = size;
+    this.source.resize(size);
   }
 
   /** Aborted by `stop`. */

@@ -279,13 +279,15 @@ export class BrokerConnection {
    */
   endSession(session: AmqpSession): void {
     void this.#context.clock.sleep(0).then(() => {
-      if (this.#openSessions.delete(session)) session.close();
+      const wasOpen = this.#openSessions.delete(session);
+      if (wasOpen) session.close();
     });
   }
 
   /** Notifies the watchers, and closes the connection unless it is adopted. */
   async close(signal: AbortSignal): Promise<void> {
-    const current = this.#closingConnection = this.#supervisor.current;
+    const current = this.#supervisor.current;
+    this.#closingConnection = current;
     this.#removeListeners?.();
     this.#supervisor.close();
     const closedError = new BabelQueueError("closed", "the transport is closed");

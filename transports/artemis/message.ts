@@ -334,7 +334,8 @@ function toForeignHeaders(properties: AmqpMap): HeaderCarrier {
     if (BROKER_PROPERTY.test(name)) continue;
     const text = toHeaderValue(properties[name]);
     if (text !== "") {
-      (headers ??= Object.create(null) as Record<string, string>)[toHeaderName(name)] = text;
+      headers ??= Object.create(null) as Record<string, string>;
+      headers[toHeaderName(name)] = text;
     }
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);

@@ -147,9 +147,11 @@ export class Publisher {
     // A link could add anycast (point-to-point) routing to a topic, and so break its subscribers.
     // If the address may be a topic, query the broker before attaching.
     if (this.#attachment === undefined && this.#topics.needsCheck(this.#address)) {
-      return void this.#attachAfterCheck();
+      void this.#attachAfterCheck();
+      return;
     }
-    const attachment = this.#attachment ??= this.#attach(false);
+    this.#attachment ??= this.#attach(false);
+    const attachment = this.#attachment;
     if (!attachment.isOpen) return;
     const { link } = attachment;
     for (const entry of this.#waiting) {

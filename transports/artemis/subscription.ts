@@ -324,10 +324,14 @@ export class ArtemisSource implements Source<Arrival> {
   }
 
   #onArrival(arrival: Arrival): void {
-    if (this.#book.stopped.aborted) return void this.giveBack(arrival);
+    if (this.#book.stopped.aborted) {
+      void this.giveBack(arrival);
+      return;
+    }
+    this.#buffer.push(arrival);
     // Wait a microtask, so that the messages of one socket read reach the worker together. It then
     // sees a suspect among them before it starts any of the others.
-    if (this.#buffer.push(arrival) === 1) void Promise.resolve().then(() => this.#offerBuffer());
+    if (this.#buffer.length === 1) void Promise.resolve().then(() => this.#offerBuffer());
   }
 
   #offerBuffer(): void {
@@ -364,9 +368,9 @@ export class ArtemisSource implements Source<Arrival> {
 
   /** Removes up to `max` arrivals from the buffer, and registers them in `#book` as deliveries. */
   #takeDeliveries(max: number): readonly Delivery[] {
-    const { countCorrector, deliveryLimits: limits, suspectDetector } = this.#setup;
+    const { countCorrector, deliveryLimits, suspectDetector } = this.#setup;
     const { queue } = this.#book;
-    const deliveryLimit = limits.limitFor(queue);
+    const deliveryLimit = deliveryLimits.limitFor(queue);
     const arrivals = this.#buffer.splice(0, Math.min(max, this.#snapshotRemaining));
     this.#snapshotRemaining -= arrivals.length;
     return arrivals.map((arrival) => {
@@ -383,7 +387,7 @@ export class ArtemisSource implements Source<Arrival> {
         this.#book.options.deadLetterQueue !== undefined &&
         !countCorrector.isCountedByBroker(received)
       ) {
-        limits.warnOfLargeMessage(queue, received.size);
+        deliveryLimits.warnOfLargeMessage(queue, received.size);
       }
       const delivery = toDelivery(queue, received, correctedCount);
       // Adds the AMQP properties to `delivery`, for tools that export or move the message.
@@ -498,14 +502,14 @@ export class ArtemisSource implements Source<Arrival> {
     outgoing: Outgoing,
     overrides?: MessageOptions,
   ): Promise<SettleResult> {
-    const { publishWindow: window, filters, copyTargets, context: { clock } } = this.#setup;
+    const { publishWindow, filters, copyTargets, context: { clock } } = this.#setup;
     const { handle: arrival } = entry;
     const isCopy = queue === this.#book.queue;
     if (isCopy) void filters.check(queue);
     const canStillSettle = await this.#book.write(entry, queue, async (deadline) => {
       assertAddress(queue);
       const target = isCopy ? (await firstOf(copyTargets.targetFor(queue), deadline)).name : queue;
-      return await window.publish(
+      return await publishWindow.publish(
         target,
         [toMessage(outgoing, clock.now(), arrival.received, overrides)],
         deadline,

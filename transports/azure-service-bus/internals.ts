@@ -401,7 +401,8 @@ export function attachWithoutCredit(
     streamingReceiver?.onDetached,
     streamingReceiver?._deliveryDispositionMap,
   );
-  creditHelper.addCredit = creditHelper.drain = () => {};
+  creditHelper.drain = () => {};
+  creditHelper.addCredit = () => {};
   streamingReceiver.onDetached = (error) => Promise.resolve(listener.failed(toDetachError(error)));
 }
 

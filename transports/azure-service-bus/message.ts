@@ -260,7 +260,10 @@ function extractHeaders({ applicationProperties = {} }: ReceivedMessage): Header
     const value = ENVELOPE_PROPERTIES.includes(name) || name === SUSPECT_MARK
       ? ""
       : toHeaderValue(applicationProperties[name]);
-    if (name !== "" && value !== "") (headers ??= Object.create(null))[name] = value;
+    if (name !== "" && value !== "") {
+      headers ??= Object.create(null) as Record<string, string>;
+      headers[name] = value;
+    }
   }
   return headers === undefined ? NO_HEADERS : Object.freeze(headers);
 }

@@ -125,14 +125,18 @@ export class Publisher {
           this.#groupNextRound(waiting).map((group) => this.#sendGroup(link, group)),
         );
       } catch (cause) {
-        const error = this.retryCause = connectionError(this.#operation, cause);
+        const error = connectionError(this.#operation, cause);
+        this.retryCause = error;
         if (isTemporaryRefusal(cause)) Object.assign(error, REFUSES_FOR_NOW);
         if (error.fatal || classifyError(cause) === "refused") {
           return waiting.forEach(({ end }) => end({ status: "failed", error }));
         }
       }
       if (this.retryCause === undefined) failures = 0;
-      else await clock.sleep(reconnectDelayMs(failures++, random()), transportClosed);
+      else {
+        await clock.sleep(reconnectDelayMs(failures, random()), transportClosed);
+        failures++;
+      }
     }
   }
 
@@ -260,7 +264,10 @@ export class Publisher {
       // Creating a batch makes the SDK attach the link.
       const emptyBatch = await firstOf(sender.createMessageBatch({ abortSignal }), abortSignal);
       const maxBytes = maxMessageBytesOf(sender);
-      if (maxBytes) return this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };
+      if (maxBytes) {
+        this.#link = { connection, sender, lifetime, maxBytes, emptyBatch };
+        return this.#link;
+      }
       // If the service refuses a link, it opens it without a size limit and then detaches it. Wait
       // for the detach, which aborts `lifetime` with the real error.
       await this.#context.clock.sleep(ANSWER_TIMEOUT_MS, abortSignal);

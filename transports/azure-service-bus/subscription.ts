@@ -388,7 +388,8 @@ export class ServiceBusSource implements Source<UnsettledDelivery> {
 
   stop(): Promise<void> {
     this.#wakeReceive?.();
-    return this.#inboxRequeue = this.#requeueInbox();
+    this.#inboxRequeue = this.#requeueInbox();
+    return this.#inboxRequeue;
   }
 
   /** Requeues the buffered messages. Drains first, or unused credit would bring them right back. */

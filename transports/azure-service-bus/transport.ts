@@ -257,7 +257,10 @@ class OpenBus {
     if (!verbatim || from?.queue !== queue) return false;
     for (const book of this.#books) {
       const unsettled = book.options.snapshot ? book.handleOf(from) : undefined;
-      if (unsettled !== undefined) return unsettled.staysInSubQueue = true;
+      if (unsettled !== undefined) {
+        unsettled.staysInSubQueue = true;
+        return true;
+      }
     }
     return false;
   }
@@ -285,7 +288,8 @@ class OpenBus {
     let publisher = this.#publishers.get(queue);
     if (publisher === undefined) {
       assertPublishTarget(queue);
-      this.#publishers.set(queue, publisher = new Publisher(queue, connection, context));
+      publisher = new Publisher(queue, connection, context);
+      this.#publishers.set(queue, publisher);
     }
     return publisher;
   }

@@ -146,7 +146,8 @@ function sendInOrder(
       if (application_properties?.["_AMQ_OperationSucceeded"] === false) {
         return resolve({ values, failure: String(value) });
       }
-      if (values.push(value) === queries.length) return resolve({ values });
+      values.push(value);
+      if (values.length === queries.length) return resolve({ values });
       sendNext();
     });
     sender.on("rejected", onRefused);

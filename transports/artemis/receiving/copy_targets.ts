@@ -65,7 +65,10 @@ export class CopyTargets {
     this.#lookups.set(queue, target);
     // `target` may resolve to an assumed name, so replace it once the lookup has the real answer.
     lookup.then(
-      ({ isAssumed }) => isAssumed ? this.#lookups.delete(queue) : this.#lookups.set(queue, lookup),
+      ({ isAssumed }) => {
+        if (isAssumed) this.#lookups.delete(queue);
+        else this.#lookups.set(queue, lookup);
+      },
       () => this.#lookups.delete(queue),
     );
     return target;

@@ -195,15 +195,14 @@ export class Receiver {
    */
   async acceptInTransaction(arrival: Arrival): Promise<void> {
     if (this.#isEnded || arrival.transaction !== undefined) return;
-    const transactions = this.#transactions ??= new Transactions(
-      this.#session,
-      this.#connection.codec,
-    );
+    this.#transactions ??= new Transactions(this.#session, this.#connection.codec);
+    const transactions = this.#transactions;
     const id = await transactions.begin();
     if (id === undefined || this.#isEnded) return;
     // During the `await`, the arrival may have been settled or put in another transaction.
     if (arrival.settled || arrival.transaction !== undefined) {
-      return void await transactions.finish(id, false);
+      await transactions.finish(id, false);
+      return;
     }
     arrival.transaction = id;
     flushSettlements(this.#session);

@@ -31,17 +31,25 @@ const MAX_BYTE = 0xff;
 const UNENCODABLE = "\uffff";
 /** Starts a section. One of the section descriptors below follows. */
 const SECTION_START = "\x00\x53";
+const HEADER = "\x70";
+const ANNOTATIONS = "\x72";
 /** `IDENTITY` is AMQP's "properties" section, and `PROPERTIES` its "application-properties". */
-const [HEADER, ANNOTATIONS, IDENTITY, PROPERTIES] = ["\x70", "\x72", "\x73", "\x74"] as const;
+const IDENTITY = "\x73";
+const PROPERTIES = "\x74";
 const BODY_VALUE = "\x77";
 /** AMQP type codes. Only `LONG_STRING`, for the body, has a four-byte size. */
-const [NULL, TRUE, TIMESTAMP] = ["\x40", "\x41", "\x83"] as const;
-const [STRING, SYMBOL, LIST, MAP] = ["\xa1", "\xa3", "\xc0", "\xc1"] as const;
+const NULL = "\x40";
+const TRUE = "\x41";
+const TIMESTAMP = "\x83";
+const STRING = "\xa1";
+const SYMBOL = "\xa3";
+const LIST = "\xc0";
+const MAP = "\xc1";
 const LONG_STRING = 0xb1;
 /** A header section with only its first field, `durable`. */
 const DURABLE_HEADER = SECTION_START + HEADER + LIST + withSizeAndCount(1, TRUE);
 /** A list is positional, so an omitted field is written as null. */
-const [THREE_ABSENT, ABSENT] = [NULL + NULL + NULL, NULL] as const;
+const THREE_NULLS = NULL + NULL + NULL;
 
 /**
  * Encodes a message with the given UTF-8 body. Returns undefined if its metadata is too long for
@@ -70,9 +78,9 @@ function encodeMetadata(message: PlainMessage): string {
   const { subject, correlation_id, creation_time } = message;
   // The ten fields are: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
   // content-encoding, absolute-expiry-time and creation-time.
-  const identity = THREE_ABSENT + encodeString(STRING, subject) + ABSENT +
-    (correlation_id === undefined ? ABSENT : encodeString(STRING, correlation_id)) + THREE_ABSENT +
-    (creation_time === undefined ? ABSENT : encodeTimestamp(creation_time));
+  const identity = THREE_NULLS + encodeString(STRING, subject) + NULL +
+    (correlation_id === undefined ? NULL : encodeString(STRING, correlation_id)) + THREE_NULLS +
+    (creation_time === undefined ? NULL : encodeTimestamp(creation_time));
   return DURABLE_HEADER +
     SECTION_START + ANNOTATIONS + MAP + encodeMap(SYMBOL, message.message_annotations) +
     SECTION_START + IDENTITY + LIST + withSizeAndCount(10, identity) +
@@ -86,7 +94,8 @@ function withSizeAndCount(count: number, elements: string): string {
 }
 
 function encodeMap(keyType: string, map: StringMap): string {
-  let [count, elements] = [0, ""];
+  let count = 0;
+  let elements = "";
   for (const name of Object.keys(map)) {
     count += 2;
     elements += encodeString(keyType, name) + encodeString(STRING, map[name]!);

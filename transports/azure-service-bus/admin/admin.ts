@@ -59,9 +59,10 @@ export async function* browse(
         });
       page = await firstOf(peekRequest, ended);
     } catch (error) {
-      if (classifyError(error) !== "throttled" || ++throttleCount > MAX_THROTTLE_RETRIES_PER_PAGE) {
+      if (classifyError(error) !== "throttled" || throttleCount >= MAX_THROTTLE_RETRIES_PER_PAGE) {
         throw connectionError(`peek at '${entity}'`, error);
       }
+      throttleCount++;
       await context.clock.sleep(THROTTLE_RETRY_DELAY_MS, connection.current?.ended);
       continue;
     }

@@ -157,7 +157,10 @@ class ReceiverLink {
     if (link === undefined) return;
     // After a drain has timed out, the link still shows its old credit, and the late response will
     // clear it. So record the count even if no credit is added, for `#onDrainResponse` to restore.
-    if (count <= link.credit) return void (this.#creditSinceDrain ||= count);
+    if (count <= link.credit) {
+      this.#creditSinceDrain ||= count;
+      return;
+    }
     this.#creditSinceDrain = count;
     link.addCredit(count - link.credit);
   }

@@ -96,7 +96,8 @@ export async function sendDisposition(
     } catch (error) {
       if (classifyError(error) !== "throttled" || clock.elapsed() >= deadlineMs) throw error;
     }
-    await clock.sleep(backOffMs(++failureCount, random(), MAX_BACK_OFF_MS), signal);
+    failureCount++;
+    await clock.sleep(backOffMs(failureCount, random(), MAX_BACK_OFF_MS), signal);
     signal.throwIfAborted();
   }
 }

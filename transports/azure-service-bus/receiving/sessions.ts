@@ -113,13 +113,13 @@ export class SessionFeed implements MessageFeed {
 
   /** Reads a session's next message, unless its time or quota is used up or no more are wanted. */
   #readOrRelease(session: Session): void {
-    const { messageCount: messagesRead, releaseAtMs } = session;
-    const isHeldTooLong = messagesRead >= MAX_MESSAGES_PER_SESSION ||
-      (messagesRead > 0 && this.#setup.clock.elapsed() > releaseAtMs);
+    const { messageCount, releaseAtMs } = session;
+    const isHeldTooLong = messageCount >= MAX_MESSAGES_PER_SESSION ||
+      (messageCount > 0 && this.#setup.clock.elapsed() > releaseAtMs);
     if (isHeldTooLong || this.#pendingReads.size >= this.#wantedCount) {
       return this.#releaseSession(session);
     }
-    const waitMs = messagesRead === 0 ? FIRST_MESSAGE_TIMEOUT_MS : IDLE_TIMEOUT_MS;
+    const waitMs = messageCount === 0 ? FIRST_MESSAGE_TIMEOUT_MS : IDLE_TIMEOUT_MS;
     const read = session.reader.next(waitMs).then((message) => {
       this.#pendingReads.delete(read);
       if (message === undefined || session.reader.ended) this.#releaseSession(session);
@@ -163,7 +163,8 @@ export class SessionFeed implements MessageFeed {
   }
 
   #releaseSession(session: Session): void {
-    if (!this.#sessions.delete(session)) return;
+    if (!this.#sessions.has(session)) return;
+    this.#sessions.delete(session);
     session.reader.end();
     session.closed = closeReceiver(session.receiver, lockLostError());
   }

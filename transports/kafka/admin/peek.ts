@@ -102,8 +102,9 @@ export async function* peekAt(
       const { body, headers, schemaVersion } = deliveryOf(topic, record);
       // A retry's header names the one consumer group that should handle it.
       const copyFor = firstHeader(record.headers, HEADER.copyFor);
+      lastOffsets.set(partition, offset);
       let cursor = String(stage);
-      for (const [partitionId, lastOffset] of lastOffsets.set(partition, offset)) {
+      for (const [partitionId, lastOffset] of lastOffsets) {
         cursor += `_${partitionId}.${lastOffset}`;
       }
       yield withOriginal<Peeked>({

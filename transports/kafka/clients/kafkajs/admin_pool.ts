@@ -80,7 +80,10 @@ export class AdminPool {
     const allFinished = Promise.all(inFlight.values());
     const waitForRequests = (timeout: AbortSignal) => firstOf(allFinished, timeout, () => {});
     await withTimeout(CLOSE_TIMEOUT_MS, this.#clock, signal, waitForRequests);
-    for (const admin of inFlight.keys()) if (this.#busy.delete(admin)) this.#disconnect(admin);
+    for (const admin of inFlight.keys()) {
+      const wasBusy = this.#busy.delete(admin);
+      if (wasBusy) this.#disconnect(admin);
+    }
     await Promise.all(this.#disconnects);
   }
 
@@ -105,7 +108,8 @@ export class AdminPool {
     } finally {
       // If `close` has already disconnected this client, the request may have reconnected it, so it
       // is disconnected again.
-      const isReusable = this.#busy.delete(admin) && hasSucceeded && !this.#isClosed;
+      const wasBusy = this.#busy.delete(admin);
+      const isReusable = wasBusy && hasSucceeded && !this.#isClosed;
       if (isReusable && this.#idleClient === undefined) this.#idleClient = admin;
       else this.#disconnect(admin);
       cleanedUp.resolve();

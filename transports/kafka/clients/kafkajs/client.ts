@@ -156,9 +156,10 @@ export class Kafkajs implements KafkaClient {
   }
 
   #startSession(): void {
-    const session = this.#session = new Session((cause) => {
+    const session = new Session((cause) => {
       for (const listener of this.#silenceListeners) listener(cause);
     }, this.#ownClientSetup?.sockets);
+    this.#session = session;
     this.#producerFactory = session.withHooks(this.#kafka, {
       onCreated: (cluster) => this.#newestCluster = cluster,
       mayBeStored: (message) => this.#inDoubt.add(message),
@@ -171,7 +172,10 @@ export class Kafkajs implements KafkaClient {
     records: readonly OutgoingRecord[],
     { compression }: WriteOptions = {},
   ): Promise<void> {
-    if (compression !== undefined) await (this.#codecsRegistered ??= registerCodecs());
+    if (compression !== undefined) {
+      this.#codecsRegistered ??= registerCodecs();
+      await this.#codecsRegistered;
+    }
     const codec = compression === undefined ? NO_COMPRESSION : COMPRESSIONS[compression];
     const failures = new Map<OutgoingRecord, unknown>();
     for (const [topic, batch] of messagesByTopic(records)) {
@@ -349,8 +353,9 @@ export class Kafkajs implements KafkaClient {
       await writer.connected;
       await write(writer);
     } finally {
-      if (writer && --writer.writesInFlight === 0 && writer.isRetired) {
-        this.#disconnect(writer.producer);
+      if (writer !== undefined) {
+        writer.writesInFlight--;
+        if (writer.writesInFlight === 0 && writer.isRetired) this.#disconnect(writer.producer);
       }
       if (this.#lastWriteByTopic.get(topic) === finished) this.#lastWriteByTopic.delete(topic);
       resolve();
@@ -464,12 +469,8 @@ export class Kafkajs implements KafkaClient {
     }
     const { leaderless } = this.#leaderlessCache;
     const hasLeader = (partition: number): boolean => !leaderless.has(partition);
-    const partition = message.partition ??= this.#partitioner.pick(
-      topic,
-      message.key,
-      partitions.length,
-      hasLeader,
-    );
+    message.partition ??= this.#partitioner.pick(topic, message.key, partitions.length, hasLeader);
+    const { partition } = message;
     if (!hasLeader(partition)) {
       throw new NoLeaderError("write to", { topic, partition }, mayBeWritten);
     }
@@ -511,7 +512,8 @@ export class Kafkajs implements KafkaClient {
       if (this.#currentWriter === writer) this.#currentWriter = undefined;
       this.#disconnect(producer);
     });
-    return this.#currentWriter = writer;
+    this.#currentWriter = writer;
+    return writer;
   }
 
   /**

@@ -256,9 +256,10 @@ export class KafkajsMember implements KafkaConsumer {
     this.#coordinator?.finishJoin();
     if (this.#hasEnded) return;
     this.#isReadingOffsets = true;
-    const partitions = this.#assignedPartitions = Object.entries(memberAssignment).flatMap((
-      [topic, partitionIds],
-    ) => partitionIds.map((partition): TopicPartition => ({ topic, partition })));
+    const partitions = Object.entries(memberAssignment).flatMap(([topic, partitionIds]) =>
+      partitionIds.map((partition): TopicPartition => ({ topic, partition }))
+    );
+    this.#assignedPartitions = partitions;
     // Lift every pause in kafkajs, and restore it below if the partition is still assigned.
     for (const key of this.#pausedPartitions.keys()) this.#consumer.resume([toSelector(key)]);
     const resumeOffsets = this.#setup.events.assigned(memberId, partitions);

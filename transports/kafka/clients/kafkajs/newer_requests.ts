@@ -41,9 +41,13 @@ export function metadataWithIds(topics: readonly string[]): NewerRequest<Metadat
     const read = new Fields(response);
     const readNodeIds = (): number[] => read.list(() => read.int32());
     const readPartition = () => {
-      const [partitionErrorCode, partitionId, leader] = [read.int16(), read.int32(), read.int32()];
+      const partitionErrorCode = read.int16();
+      const partitionId = read.int32();
+      const leader = read.int32();
       const _leaderEpoch = read.int32();
-      const [replicas, isr, offlineReplicas] = [readNodeIds(), readNodeIds(), readNodeIds()];
+      const replicas = readNodeIds();
+      const isr = readNodeIds();
+      const offlineReplicas = readNodeIds();
       return { partitionErrorCode, partitionId, leader, replicas, isr, offlineReplicas };
     };
     // Each property consumes bytes, so the properties must stay in wire order.
@@ -154,7 +158,9 @@ class Fields {
   }
 
   bytes(length: number): Buffer {
-    return this.#response.subarray(this.#position, this.#position += length);
+    const start = this.#position;
+    this.#position += length;
+    return this.#response.subarray(start, this.#position);
   }
 
   int16(): number {

@@ -184,7 +184,8 @@ export class Sockets {
       if (this.#destroyed.signal.aborted) return;
       for (const [socket, { peer, wait: silence }] of this.#sockets) {
         if (silence === undefined) continue;
-        if (++silence.steps === PROBE_STEPS) {
+        silence.steps++;
+        if (silence.steps === PROBE_STEPS) {
           const probe = this.#dial({ ...peer!, onConnect: () => void probe.write(PROBE_REQUEST) });
           silence.question = probe.on("error", () => {}).once("data", () => {
             probe.destroy();

@@ -128,7 +128,8 @@ class Platformatic implements KafkaClient {
   /** Writes with a timeout, because a write that never finishes would block its topic forever. */
   async send(records: readonly OutgoingRecord[], options: WriteOptions = {}): Promise<void> {
     if (this.#isClosed) throw closedError("write to Kafka", "the client is closed");
-    const producerPromise = this.#producer ??= this.#createProducer();
+    this.#producer ??= this.#createProducer();
+    const producerPromise = this.#producer;
     const producer = await producerPromise;
     const timeoutMs = WRITE_TIMEOUT_FACTOR *
       Number(this.#options["requestTimeout"] ?? LIBRARY_REQUEST_TIMEOUT_MS);
@@ -290,9 +291,11 @@ class Platformatic implements KafkaClient {
         ),
       );
     };
-    const [lows, highs] = [await fetchOffsetsAt(EARLIEST), await fetchOffsetsAt(LATEST)];
+    const lows = await fetchOffsetsAt(EARLIEST);
+    const highs = await fetchOffsetsAt(LATEST);
     return ledPartitions.map((partition) => {
-      const [first, next] = [lows.get(partition), highs.get(partition)];
+      const first = lows.get(partition);
+      const next = highs.get(partition);
       if (first !== undefined && next !== undefined) return { partition, low: first, high: next };
       throw new NotYetError(
         `Cannot inspect partition ${partition} of '${topic}': no broker returned its offsets`,
@@ -385,8 +388,10 @@ class Platformatic implements KafkaClient {
 
   async close({ signal }: SignalOptions = {}): Promise<void> {
     this.#isClosed = true;
-    const [producer, admin] = [this.#producer, this.#admin];
-    this.#producer = this.#admin = undefined;
+    const producer = this.#producer;
+    const admin = this.#admin;
+    this.#producer = undefined;
+    this.#admin = undefined;
     const closeGracefully = async (): Promise<void> => {
       for (const clientPromise of [producer, admin]) {
         const client = await clientPromise?.catch(() => undefined);
@@ -433,9 +438,10 @@ class Platformatic implements KafkaClient {
 
   async #getAdmin(): Promise<Admin> {
     if (this.#isClosed) throw closedError("ask Kafka", "the client is closed");
-    return await (this.#admin ??= load().then((module) =>
+    this.#admin ??= load().then((module) =>
       this.#clients.add(module, new module.Admin(this.#sharedOptions() as never))
-    ));
+    );
+    return await this.#admin;
   }
 
   #closeInBackground(client: Producer | Admin): void {

@@ -18,7 +18,8 @@ export function setRetries(
   retrier: Retrier,
 ): void {
   cluster.retry = options;
-  cluster.retrier = cluster.brokerPool.retrier = retrier;
+  cluster.brokerPool.retrier = retrier;
+  cluster.retrier = retrier;
 }
 
 /**

@@ -117,7 +117,10 @@ function exposeAuthorizationErrors({ brokerPool }: InnerCluster): void {
   brokerPool.withBroker = async (request) => {
     let lastError: unknown;
     const response = await withBroker((node) =>
-      request(node).catch((error) => Promise.reject(lastError = error))
+      request(node).catch((error) => {
+        lastError = error;
+        return Promise.reject(error);
+      })
     );
     if (response === null && isNotAuthorized(lastError)) throw lastError;
     return response;

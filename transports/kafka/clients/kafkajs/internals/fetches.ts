@@ -24,7 +24,8 @@ export function patchFetches(broker: Broker, { read, outOfRange }: ClusterHooks)
   broker.fetch = (request) => {
     // The broker replaces `lookupRequest` whenever it connects, so reapply the patch if it is gone.
     if (broker.lookupRequest !== patchedLookup) {
-      broker.lookupRequest = patchedLookup = withRecordDecoder(broker.lookupRequest, read!);
+      patchedLookup = withRecordDecoder(broker.lookupRequest, read!);
+      broker.lookupRequest = patchedLookup;
     }
     const fetching = fetch.call(broker, request);
     if (outOfRange === undefined) return fetching;

@@ -39,14 +39,18 @@ export function everyPiece(
   /** The enclosing containers, outermost first: true for an object, false for an array. */
   const containers: boolean[] = [];
   // `piecePrefix` reopens the containers, and any string, that the last split interrupted.
-  let [piecePrefix, pieceStart] = ["", 0];
+  let piecePrefix = "";
+  let pieceStart = 0;
   const checkPiece = (end: number, suffix: string): boolean => {
     const text = end - pieceStart > MAX_PIECE_BYTES
       ? null
       : decodeUtf8(body.subarray(pieceStart, end));
     return text !== null && acceptsPiece(piecePrefix + text + suffix);
   };
-  let [inString, isKey, lastNonSpaceByte, escapeEnd] = [false, false, 0, 0];
+  let inString = false;
+  let isKey = false;
+  let lastNonSpaceByte = 0;
+  let escapeEnd = 0;
   for (let index = 0; index < body.length; index++) {
     const byte = body[index]!;
     // Never split inside a key, an escape sequence or a character (`10xxxxxx` continues one).
@@ -72,8 +76,9 @@ export function everyPiece(
       inString = true;
       isKey = containers.at(-1) === true && lastNonSpaceByte !== COLON;
     } else if ((byte | 0x20) === CLOSE_BRACE) containers.pop();
-    else if ((byte | 0x20) === OPEN_BRACE && containers.push(byte === OPEN_BRACE) > MAX_NESTING) {
-      return false;
+    else if ((byte | 0x20) === OPEN_BRACE) {
+      containers.push(byte === OPEN_BRACE);
+      if (containers.length > MAX_NESTING) return false;
     }
     if (byte > 0x20) lastNonSpaceByte = byte;
   }

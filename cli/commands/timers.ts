@@ -58,7 +58,8 @@ export function addTimers(program: CommandUnknownOpts, session: Session): void {
         for (const queue of namedQueues.length > 0 ? namedQueues : await admin.queues()) {
           for await (const timer of searchTimers(bq, queue, { where, signal })) {
             yield timer;
-            if (--remaining === 0) return;
+            remaining--;
+            if (remaining === 0) return;
           }
         }
       }

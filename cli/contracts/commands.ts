@@ -73,7 +73,8 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
     )
     .action(async (oldPath, newPath, { only }) => {
       const { io, out } = session;
-      const [before, after] = [await schemasAt(io, oldPath), await schemasAt(io, newPath)];
+      const before = await schemasAt(io, oldPath);
+      const after = await schemasAt(io, newPath);
       // A single schema file, unlike a registry, is loaded under the empty URN.
       if (before.has("") !== after.has("")) {
         throw new UsageError(
@@ -104,7 +105,10 @@ function addCheck(contracts: CommandUnknownOpts, session: Session): void {
             "its target is not in a file alongside the schema",
         );
       }
-      if (changes.length === 0 && unresolved.size > 0) return void (session.exitCode = EXIT.partly);
+      if (changes.length === 0 && unresolved.size > 0) {
+        session.exitCode = EXIT.partly;
+        return;
+      }
       if (changes.length === 0) {
         return out.note(`No change breaks ${only ?? "producers or consumers"}.`);
       }

@@ -54,7 +54,8 @@ type Verdict = Pick<PersonalField, "encrypted" | "why">;
  */
 function verdictIfMarksInvalid(schema: JsonSchema): Verdict | undefined {
   try {
-    return void mask({}, schema);
+    mask({}, schema);
+    return undefined;
   } catch (error) {
     return { encrypted: false, why: messageOf(error).replace(/^Cannot [^:]*: /, "") };
   }

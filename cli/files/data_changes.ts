@@ -181,12 +181,15 @@ function setAtPath(data: unknown, keys: readonly string[], value: unknown): void
         : `${parent} is not an object or an array`;
       throw new Error(`Cannot set data.${keys.join(".")}: ${why}`);
     }
-    return node[key] = depth === keys.length - 1 ? value : getOwnMember(node, key) ?? {};
+    const child = depth === keys.length - 1 ? value : getOwnMember(node, key) ?? {};
+    node[key] = child;
+    return child;
   }, data);
 }
 
 function removeAtPath(data: unknown, keys: readonly string[]): void {
-  const [parent, key] = [keys.slice(0, -1).reduce(getOwnMember, data), keys.at(-1)!];
+  const parent = keys.slice(0, -1).reduce(getOwnMember, data);
+  const key = keys.at(-1)!;
   if (!Array.isArray(parent)) {
     if (isContainer(parent)) delete parent[key];
   } else if (/^\d+$/.test(key)) parent.splice(Number(key), 1);

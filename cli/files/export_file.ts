@@ -46,7 +46,8 @@ export class ExportFile {
    */
   open(mode: "new" | "append"): Promise<void> {
     return this.#wrapWriteErrors(async () => {
-      const file = this.#file = await open(this.#path, mode === "new" ? "wx+" : "a+", FILE_MODE);
+      const file = await open(this.#path, mode === "new" ? "wx+" : "a+", FILE_MODE);
+      this.#file = file;
       const { size } = await file.stat();
       if (size === 0) return await syncParentFolder(this.#path);
       const tail = await this.#readUnterminatedLine(size);

@@ -27,7 +27,8 @@ export async function holdsFailedJobs(values: AsyncIterable<FileValue>): Promise
     // A CSV or SQL row has no column names, but embeds a payload that starts with `{"uuid":`.
     const looksLikeRow = /^[^{].*\{[\\"]+uuid[\\"]+:/.test(head);
     if (!isMessage && (head.includes("failed_jobs") || hasColumnNames || looksLikeRow)) return true;
-    if (++count === MAX_INSPECTED_VALUES) break;
+    count++;
+    if (count === MAX_INSPECTED_VALUES) break;
   }
   return false;
 }

@@ -39,7 +39,11 @@ export async function* chunksOf(io: Io, path: string): AsyncGenerator<Uint8Array
   try {
     if (path !== "-") return yield* readFileChunks(resolve(io.cwd, path));
     const input = io.stdin[Symbol.asyncIterator]();
-    for (let chunk; (chunk = await nextChunk(input, io.signal)) !== undefined;) yield chunk;
+    while (true) {
+      const chunk = await nextChunk(input, io.signal);
+      if (chunk === undefined) break;
+      yield chunk;
+    }
   } catch (error) {
     readErrorThrower(path)(reasonOf(error));
   }
@@ -108,7 +112,8 @@ export async function readBytes(
   const chunks: Uint8Array[] = [];
   let length = 0;
   for await (const chunk of chunksOf(io, path)) {
-    if ((length += chunk.length) > maxBytes) {
+    length += chunk.length;
+    if (length > maxBytes) {
       readErrorThrower(path)(`it is larger than limits.maxBytes (${maxBytes} bytes)`);
     }
     chunks.push(chunk);

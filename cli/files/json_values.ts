@@ -110,7 +110,8 @@ async function* asUtf8(
   };
   for await (let chunk of chunks) {
     if (head !== undefined) {
-      chunk = head = Buffer.concat([head, chunk]);
+      head = Buffer.concat([head, chunk]);
+      chunk = head;
       if (chunk.length < 2) continue;
       head = undefined;
       const [first, second] = chunk;
@@ -130,10 +131,11 @@ async function* splitLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Ui
   let pieces: Uint8Array[] = [];
   for await (const chunk of chunks) {
     let start = 0;
-    for (let end; (end = chunk.indexOf(0x0a, start)) >= 0; start = end + 1) {
+    for (let end = chunk.indexOf(0x0a); end >= 0; end = chunk.indexOf(0x0a, start)) {
       const lastPiece = chunk.subarray(start, end);
       yield pieces.length === 0 ? lastPiece : Buffer.concat([...pieces, lastPiece]);
       pieces = [];
+      start = end + 1;
     }
     pieces.push(chunk.subarray(start));
   }
@@ -173,7 +175,8 @@ class Splitter {
     if (text.startsWith(LINE_START) && this.#bufferedLines[0]?.startsWith('{"queue":')) {
       yield* this.end();
     }
-    let [valueStart, inString] = [0, false];
+    let valueStart = 0;
+    let inString = false;
     for (let index = 0; index < text.length; index++) {
       const char = text[index]!;
       if (inString) {
@@ -183,12 +186,16 @@ class Splitter {
         if (char === '"') inString = true;
         else if (char === ",") this.#commas++;
         else if (char === "{" || char === "[") this.#depth++;
-        else if ((char === "}" || char === "]") && --this.#depth === 0) {
+        else if (char === "}" || char === "]") this.#depth--;
+        if (this.#depth === 0) {
           this.#bufferedLines.push(text.slice(valueStart, index + 1));
           yield* this.end();
         }
-      } else if (char === "{") [valueStart, this.#depth, this.openLine] = [index, 1, line];
-      else if (char === "[" && this.arrayLine === 0) this.arrayLine = line;
+      } else if (char === "{") {
+        valueStart = index;
+        this.#depth = 1;
+        this.openLine = line;
+      } else if (char === "[" && this.arrayLine === 0) this.arrayLine = line;
       else if (char === "]" && this.arrayLine > 0) this.arrayLine = 0;
       else if (!/[\s,]/.test(char)) {
         // This is not an object, so pass the rest of the line on as one value.
@@ -210,6 +217,9 @@ class Splitter {
     if (this.#bufferedLines.length > 0) {
       yield { line: this.openLine, text: this.#bufferedLines.join("\n") };
     }
-    [this.#bufferedLines, this.#depth, this.#commas, this.openLength] = [[], 0, 0, 0];
+    this.#bufferedLines = [];
+    this.#depth = 0;
+    this.#commas = 0;
+    this.openLength = 0;
   }
 }

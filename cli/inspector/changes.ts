@@ -82,7 +82,8 @@ function unmask(stored: MaybeJson, shown: MaybeJson, edited: JsonValue, path: st
     // Masks are matched to ciphertexts by index, so a moved item could get its neighbour's value.
     // Forget the originals instead, so that any mask in this array is refused below.
     if (Array.isArray(edited) && Array.isArray(shown) && haveItemsMoved(shown, edited)) {
-      stored = shown = undefined;
+      stored = undefined;
+      shown = undefined;
     }
     const members = Object.entries(edited).map(([name, value]) =>
       [

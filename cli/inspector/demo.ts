@@ -180,7 +180,10 @@ async function simulateCustomers(bq: BabelQueue, signal: AbortSignal): Promise<v
   let orderIndex = PAST_ORDER_COUNT;
   for (let second = 0; !signal.aborted; second++) {
     const orderCount = second % 40 === 0 ? 30 : Math.round(3 + 3 * Math.sin(second / 3));
-    for (let i = 0; i < orderCount && !signal.aborted; i++) await placeOrder(bq, orderIndex++);
+    for (let i = 0; i < orderCount && !signal.aborted; i++) {
+      await placeOrder(bq, orderIndex);
+      orderIndex++;
+    }
     await systemClock.sleep(1_000, signal);
   }
 }

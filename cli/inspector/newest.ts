@@ -51,7 +51,8 @@ export async function listNewest<Row>(
   let scanIndex = 0;
   for await (const message of messages) {
     const atMs = message.deadLetter?.failedAtMs ?? message.createdAtMs ?? 0;
-    const rank: SortKey = [Math.trunc(atMs), scanIndex++];
+    const rank: SortKey = [Math.trunc(atMs), scanIndex];
+    scanIndex++;
     if (!isNewer(upperBound, rank)) continue;
     const insertAt = newest.findLastIndex((entry) => isNewer(entry.rank, rank)) + 1;
     if (insertAt === max) continue;

@@ -101,11 +101,15 @@ export class Plans {
         "finish.";
       throw new HTTPException(429, { message });
     }
-    let progress = tracked.progress = { done: 0, total: tracked.plan.count, failed: 0 };
+    let progress = { done: 0, total: tracked.plan.count, failed: 0 };
+    tracked.progress = progress;
     const completion = tracked.plan.apply({
       ...(rate === undefined ? {} : { rate }),
       signal: tracked.stop.signal,
-      onProgress: (next) => progress = tracked.progress = next,
+      onProgress: (next) => {
+        tracked.progress = next;
+        progress = next;
+      },
     })
       .catch((error): Report => ({ ...progress, stopped: false, error: asError(error) }))
       .then((report) => {

@@ -49,8 +49,9 @@ export class Scrapes {
     const ageMs = clock.elapsed() - (lastSnapshot?.endedAtMs ?? -Infinity);
     if (lastSnapshot && ageMs < SNAPSHOT_TTL_MS) return lastSnapshot.text;
     const timeoutController = new AbortController();
+    this.#pendingSnapshot ??= this.#takeSnapshot();
     const snapshot = await Promise.race([
-      this.#pendingSnapshot ??= this.#takeSnapshot(),
+      this.#pendingSnapshot,
       clock.sleep(MAX_WAIT_MS, timeoutController.signal),
     ]).finally(() => timeoutController.abort());
     if (snapshot) return snapshot.text;
@@ -68,7 +69,8 @@ export class Scrapes {
     const text = metricsText(await this.#readStats().catch(() => undefined));
     const endedAtMs = clock.elapsed();
     this.#pendingSnapshot = undefined;
-    return this.#lastSnapshot = { text, tookMs: endedAtMs - startMs, endedAtMs };
+    this.#lastSnapshot = { text, tookMs: endedAtMs - startMs, endedAtMs };
+    return this.#lastSnapshot;
   }
 
   async #readStats(): Promise<Reading> {

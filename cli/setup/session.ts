@@ -93,7 +93,8 @@ export class Session {
   /** Returns the connected client. It gives up at the first failure, because a user is waiting. */
   async client(): Promise<BabelQueue> {
     const bq = await this.unconnectedClient();
-    const controller = this.#connectController = new AbortController();
+    const controller = new AbortController();
+    this.#connectController = controller;
     const timer = setTimeout(() => controller.abort(), this.options.timeout * 1_000);
     const { signal, end: removeListeners } = firstOf([controller.signal, this.io.signal]);
     try {
@@ -296,10 +297,8 @@ export class Session {
     transport: Transport,
   ): Promise<BabelQueueOptions["companion"]> {
     const envUrl = this.io.env["BQ_URL"];
-    const [envCompanion, configCompanion] = [
-      this.io.env["BQ_COMPANION"],
-      config.options?.companion,
-    ];
+    const envCompanion = this.io.env["BQ_COMPANION"];
+    const configCompanion = config.options?.companion;
     const companionUrl = this.options.companion ??
       (envCompanion && await this.#isBrokerInUse(envUrl, transport) ? envCompanion : undefined);
     if (companionUrl !== undefined) {

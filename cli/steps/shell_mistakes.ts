@@ -32,7 +32,8 @@ export function checkShellMistakes(
     const { option, attached } = parseOption(args[index]!, options);
     // In Commander, `required` means that the option takes a value.
     if (!option?.required) continue;
-    const value = attached ?? args[++index] ?? "";
+    if (attached === undefined) index++;
+    const value = attached ?? args[index] ?? "";
     if (attached === undefined && isFlag(value, options)) {
       throw new UsageError(
         `Cannot use ${option.long}: expected a value, but got the option ${value}. ` +

@@ -43,9 +43,11 @@ export function widthOf(text: string): number {
 /** Truncates a printable text to `width` columns, including the ellipsis. */
 export function cut(text: string, width: number): string {
   if (widthOf(text) <= width) return text;
-  let [prefix, usedWidth] = ["", 0];
+  let prefix = "";
+  let usedWidth = 0;
   for (const { segment } of new Intl.Segmenter().segment(text)) {
-    if ((usedWidth += widthOf(segment)) >= width) break;
+    usedWidth += widthOf(segment);
+    if (usedWidth >= width) break;
     prefix += segment;
   }
   return `${prefix}…`;

@@ -45,7 +45,8 @@ export function defineCompanion(store: CompanionStore, options: CompanionOptions
       );
       return new Link(host, store, name, async () => {
         stopListening?.();
-        if (--attachedClients === 0) await store.close?.();
+        attachedClients--;
+        if (attachedClients === 0) await store.close?.();
       }, jobListeners);
     },
   };

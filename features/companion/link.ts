@@ -115,14 +115,16 @@ export class Link implements CompanionLink {
     this.jobListeners = jobListeners;
     this.host = host;
     this.#detach = detach;
-    const names = this.names = new Names(host.transport);
+    const names = new Names(host.transport);
+    this.names = names;
     this.environment = new DeploymentChecks(store, host, names.scope);
     this.isAtEdge = store.isAtEdge === true;
-    const calls = this.calls = new StoreCalls(store, host, () => {
+    const calls = new StoreCalls(store, host, () => {
       // After storing or claiming timers, check for clock skew and for brokers sharing the store.
       // At the edge, store calls count against a quota, so only a client with workers checks.
       if (!this.isAtEdge || this.#workers.size > 0) this.environment.used();
     });
+    this.calls = calls;
     this.counts = new TimerCounts(calls, names, host.clock);
     this.releaser = new Releaser(
       calls,
@@ -131,8 +133,10 @@ export class Link implements CompanionLink {
       () => this.#workers.size > 0,
     );
     this.writer = new TimerWriter(calls, names, host, this.releaser);
-    const retries = this.#retries = new Retries(host, calls, this.writer);
-    const shared = this.shared = new ScheduleCalls(calls, host.clock);
+    const retries = new Retries(host, calls, this.writer);
+    this.#retries = retries;
+    const shared = new ScheduleCalls(calls, host.clock);
+    this.shared = shared;
     this.scheduler = new Scheduler({ calls, shared, host, names, writer: this.writer });
     const lateSchedules = new LateSchedules(calls, names, host.clock);
     this.lateSchedules = (queue) => lateSchedules.of(queue);
@@ -167,7 +171,8 @@ export class Link implements CompanionLink {
     messageId("messageId", id);
     // The caller may not have awaited the publish of this message, so let its write finish first.
     await firstOf(this.writer.written(id), signal, () => {});
-    const [timerId, version] = [this.names.timerOf(id), this.writer.nextVersion()];
+    const timerId = this.names.timerOf(id);
+    const version = this.writer.nextVersion();
     return await this.calls.call("cancel a timer", async (store, callSignal) => {
       signal?.throwIfAborted();
       // A retry waits under a spare id if another timer has the message's id, so cancel both.
@@ -230,7 +235,8 @@ export class Link implements CompanionLink {
   }
 
   async leave(worker: CompanionWorker, remainingMs: number): Promise<void> {
-    if (!this.#workers.delete(worker.options.queue)) return;
+    const hadJoined = this.#workers.delete(worker.options.queue);
+    if (!hadJoined) return;
     this.#lines.leave(worker.options.queue);
     const cleanup = Promise.all([this.releaser.left(), this.#presence.leave(worker)]);
     const maxWaitMs = this.calls.isDown ? 0 : 2 * CALL_TIMEOUT_MS;

@@ -100,7 +100,8 @@ export function withCompanion(
   async function acknowledge(delivery: Delivery): Promise<SettleResult> {
     pendingAcks ??= { batch: [], answers: Promise.resolve().then(flushAcks) };
     const { batch, answers } = pendingAcks;
-    const index = batch.push({ delivery, settlement: { kind: "ack" } }) - 1;
+    const index = batch.length;
+    batch.push({ delivery, settlement: { kind: "ack" } });
     return await (await answers)[index]!;
   }
   function flushAcks(): readonly Promise<SettleResult>[] {

@@ -81,7 +81,9 @@ export async function* timerPages(
         // The loop variable is the cursor, so the next read continues where a full batch stopped.
         for (after of page) {
           const timer = toListedTimer(after, target);
-          if (shouldInclude(timer) && batch.push(timer) === max) break;
+          if (!shouldInclude(timer)) continue;
+          batch.push(timer);
+          if (batch.length === max) break;
         }
         yield batch;
       }
@@ -232,7 +234,8 @@ export async function restoreTimers(
   timers: readonly (Timer & TimerIdentity & { readonly isRetry: boolean })[],
 ): Promise<(string | undefined)[]> {
   const ids: string[] = [];
-  const [records, versionPrefix] = [new Map<string, StoredTimer>(), uuid().replaceAll("-", "")];
+  const records = new Map<string, StoredTimer>();
+  const versionPrefix = uuid().replaceAll("-", "");
   for (
     const [index, { queue, dueAtMs, message, messageId, cancelable, isRetry }] of timers.entries()
   ) {

@@ -115,7 +115,8 @@ export class HeldBuffer {
     if (messages.length > 0) this.reserve(messages);
     for (const { delivery } of messages) {
       this.#byDelivery.get(delivery)?.lease?.stop();
-      if (this.#byDelivery.delete(delivery)) this.bytes -= delivery.body.length;
+      const wasHeld = this.#byDelivery.delete(delivery);
+      if (wasHeld) this.bytes -= delivery.body.length;
     }
   }
 

@@ -354,7 +354,8 @@ export class Intake {
   }
 
   #nextAdvance(): Promise<void> {
-    return (this.#advanceWaiter ??= Promise.withResolvers()).promise;
+    this.#advanceWaiter ??= Promise.withResolvers();
+    return this.#advanceWaiter.promise;
   }
 
   /**

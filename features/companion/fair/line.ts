@@ -177,7 +177,10 @@ export class Line {
   /** Adds entries to the line's size, once they are known to replace their original messages. */
   confirm(entries: readonly StoredTimer[]): void {
     this.totals.added(entries);
-    if (entries.length > 0) this.isActive = this.hasWaiting = true;
+    if (entries.length > 0) {
+      this.hasWaiting = true;
+      this.isActive = true;
+    }
   }
 
   /** Claims up to `max` entries from the head of the line. */
@@ -238,7 +241,8 @@ export class Line {
   ): Promise<void> {
     if (placements.length === 0) return;
     const { calls, writer } = this.#parts;
-    const [entries, lastRound] = [placements.map(([entry]) => entry), placements.at(-1)![1]];
+    const entries = placements.map(([entry]) => entry);
+    const lastRound = placements.at(-1)![1];
     // Unlike `postpone`, `swap` rewrites the data, but it clears the claim, so `cancel` works.
     const swaps = placements.map(([expected, dueAtMs]) => {
       const version = withNewVersion ? writer.nextId() : expected.version;
@@ -249,7 +253,8 @@ export class Line {
       (store, signal) =>
         store.swap?.(swaps, signal, true) ?? store.postpone(entries, lastRound, signal),
     );
-    this.isActive = this.hasWaiting = true;
+    this.hasWaiting = true;
+    this.isActive = true;
   }
 
   /**

@@ -82,8 +82,10 @@ export class Lines {
    * polls stayed in step with the receives, the broker would choose that worker every time.
    */
   #activate(watched: WatchedLine): void {
-    watched.line.isActive = watched.line.hasWaiting = true;
-    watched.polledAtMs -= (++this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
+    watched.line.hasWaiting = true;
+    watched.line.isActive = true;
+    this.#activations++;
+    watched.polledAtMs -= (this.#activations * GOLDEN_RATIO_FRACTION % 1) * FAIR_POLL_INTERVAL_MS;
   }
 
   #checkForEntries(lineNames: readonly string[]): Promise<readonly boolean[]> {

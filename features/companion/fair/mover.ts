@@ -100,18 +100,26 @@ export class Mover {
    */
   #selectExcess(): HeldMessage[] {
     const { held, demand, mayHold } = this.#setup;
-    const [room, cutoffMs] = [demand.keyRoom(), this.#parts.host.clock.elapsed() - MAX_HOLD_MS];
+    const room = demand.keyRoom();
+    const cutoffMs = this.#parts.host.clock.elapsed() - MAX_HOLD_MS;
     let toKeep = mayHold() ? this.keepCount : 0;
     let bytes = 0;
     // The order matters: `tryAdmit` counts the message against its key, and only a message that fits
     // uses up one of the places to keep.
     return held.waiting
-      .filter((message) =>
-        (message.sinceMs <= cutoffMs || !tryAdmit(message, room) || toKeep-- <= 0) &&
-        message.isMovable
-      )
+      .filter((message) => {
+        if (message.sinceMs <= cutoffMs) return message.isMovable;
+        const isAdmitted = tryAdmit(message, room);
+        if (!isAdmitted || toKeep <= 0) return message.isMovable;
+        toKeep--;
+        return false;
+      })
       .slice(0, MAX_BATCH_SIZE)
-      .filter(({ delivery: { body } }) => (bytes += body.length) - body.length < MAX_BATCH_BYTES);
+      .filter(({ delivery: { body } }) => {
+        const hasRoom = bytes < MAX_BATCH_BYTES;
+        bytes += body.length;
+        return hasRoom;
+      });
   }
 
   async #moveBatch(): Promise<void> {

@@ -99,18 +99,24 @@ export class Picker {
     // After meeting full keys, claim a whole round (up to `MAX_BATCH_SIZE`) to reach the other keys.
     const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
     const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
-    this.isFutile = this.#wasCostly = false;
+    this.#wasCostly = false;
+    this.isFutile = false;
     this.#fullKeySkips = 0;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, MAX_BATCH_SIZE));
-    const { filtersReleases: countsKeys } = this.#demand;
-    const [decoded, unreadable]: [ClaimedEntry[], StoredTimer[]] = [[], []];
+    const { filtersReleases } = this.#demand;
+    const decoded: ClaimedEntry[] = [];
+    const unreadable: StoredTimer[] = [];
     for (const entry of entries) {
       const message = orUndefined(() => decodeTimer(entry.data).message);
-      if (message === undefined) unreadable.push(entry);
-      else decoded.push({ entry, message, key: countsKeys ? this.#keyOf(message) : undefined });
+      if (message === undefined) {
+        unreadable.push(entry);
+      } else {
+        const key = filtersReleases ? this.#keyOf(message) : undefined;
+        decoded.push({ entry, message, key });
+      }
     }
-    const picked = countsKeys
+    const picked = filtersReleases
       ? this.#pick(decoded, max)
       : { toRelease: decoded, skipped: [], spare: [] };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
@@ -136,7 +142,9 @@ export class Picker {
     const room = this.#demand.keyRoom(this.#inTransitKeys);
     const newKeys = this.turns.recordClaim(decoded.map(({ key }) => key), !this.#line.hasWaiting);
     shares.findSlowKeys(this.turns, room);
-    const [due, skipped, spare]: [ClaimedEntry[], ClaimedEntry[], ClaimedEntry[]] = [[], [], []];
+    const due: ClaimedEntry[] = [];
+    const skipped: ClaimedEntry[] = [];
+    const spare: ClaimedEntry[] = [];
     for (const candidate of decoded) {
       const { key, entry: { data } } = candidate;
       if (!room.hasRoomFor(key)) {

@@ -58,8 +58,11 @@ export class Rounds {
    * message. A key without one joins the head, or the next round if too many keys have joined.
    */
   reserveRound(key: string | undefined): number {
-    const offset = this.roundsOccupiedBy(key) ||
-      (++this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0);
+    let offset = this.roundsOccupiedBy(key);
+    if (!offset) {
+      this.#newKeysAtHead++;
+      offset = this.#newKeysAtHead > MAX_KEYS_JOINING_HEAD ? 1 : 0;
+    }
     this.#lastRounds.set(key, this.#roundsPassed + offset);
     return this.#head + offset;
   }

@@ -51,7 +51,8 @@ export class Turns {
     if (isLineDrained && !this.#hasAddedDuringClaim) this.#seenPositions.clear();
     const newKeys: Key[] = [];
     for (const key of keys) {
-      const distance = ++this.#position - (this.#claimPositions.get(key) ?? -Infinity);
+      this.#position++;
+      const distance = this.#position - (this.#claimPositions.get(key) ?? -Infinity);
       if (distance > this.#entriesIn(RECENT_ROUNDS) + keys.length) newKeys.push(key);
       // Cap the distance at two rounds, because a key's long absence says little about the size of
       // a round. Each sample has a weight of 1/8 in the average.

@@ -62,11 +62,15 @@ export class Agenda<Item> {
     while (this.#planned.size > 0) {
       let untilMs = Infinity;
       for (const { atMs } of this.#planned.values()) untilMs = Math.min(untilMs, atMs);
-      const { end } = this.#currentSleep = { untilMs, end: new AbortController() };
+      const end = new AbortController();
+      this.#currentSleep = { untilMs, end };
       await sleep(this.#clock, Math.ceil(untilMs - this.#clock.now()), end.signal);
       const nowMs = this.#clock.now();
       for (const [item, plan] of this.#planned) {
-        if (plan.atMs <= nowMs && this.#planned.delete(item)) this.#due.set(item, plan);
+        if (plan.atMs <= nowMs) {
+          this.#planned.delete(item);
+          this.#due.set(item, plan);
+        }
       }
       while (this.#due.size > 0 && this.#inProgressCount < MAX_CONCURRENCY) void this.#drainDue();
     }

@@ -146,7 +146,8 @@ export class Declaration {
    * next review, `Infinity` if the declaration has ended, or undefined if another instance won.
    */
   async #reconcile(stored: StoredRecord | undefined): Promise<number | undefined> {
-    const [record, nowMs] = [stored?.record, this.#nowMs];
+    const record = stored?.record;
+    const nowMs = this.#nowMs;
     const rankMs = this.#rankMs ??= Math.max(nowMs, (record?.declaredAtMs ?? 0) + 1);
     // `unschedule` ends the running declarations, but a new declaration revives the schedule.
     this.hasEnded ||= record?.ended === true && !this.#isFirstReview;
@@ -211,7 +212,8 @@ export class Declaration {
    * the time to the tick. Rounding up to the next step lets many schedules share their store calls.
    */
   #nextReviewAtMs(record: ScheduleRecord): number {
-    const [nowMs, tickMs] = [this.#nowMs, record.nextAtMs ?? Infinity];
+    const nowMs = this.#nowMs;
+    const tickMs = record.nextAtMs ?? Infinity;
     const ageBasedWaitMs = isContested(record, nowMs) ? 0 : Math.max(0, nowMs - this.#rankMs!) / 10;
     const waitMs = Math.min(ageBasedWaitMs, (tickMs - nowMs) / 2, MAX_REVIEW_GAP_MS);
     return Math.min(tickMs, (Math.floor((nowMs + waitMs) / REVIEW_STEP_MS) + 1) * REVIEW_STEP_MS);
@@ -247,7 +249,8 @@ export class Declaration {
    */
   async #coveredUntilMs(record: ScheduleRecord): Promise<number> {
     const { shared, names } = this.#parts;
-    const [sinceMs, nowMs] = [Math.max(record.nextAtMs!, record.storedAtMs), this.#nowMs];
+    const sinceMs = Math.max(record.nextAtMs!, record.storedAtMs);
+    const nowMs = this.#nowMs;
     if ((this.#tickAfter(sinceMs) ?? Infinity) > nowMs) return sinceMs;
     // A swap without timers only checks whether the tick's timer is still stored. If the timer is
     // gone, the counter under `releaseKey` holds the time of its release to the broker.
@@ -269,7 +272,8 @@ export class Declaration {
     const { name, rule, message, data, options: { overlap: overlapOption, ...options } } =
       this.#schedule;
     const overlap = overlapOption === "skip" ? overlapOption : undefined;
-    const [nextAtMs, nowMs] = [this.#tickAfter(fields.afterMs), this.#nowMs];
+    const nextAtMs = this.#tickAfter(fields.afterMs);
+    const nowMs = this.#nowMs;
     const id = `${releaseKey(names, name)}#${fields.serial}`;
     let writtenRecord: ScheduleRecord | undefined;
     // `publishInto` runs the plugins and encodes the tick, then calls this function instead of

@@ -108,7 +108,8 @@ export class SqlCalls {
     try {
       // On Cloudflare Workers, a migration that another request started may die with that request.
       if (isWorkerd()) this.#migration = undefined;
-      await this.#untilAborted(this.#migration ??= createTables(this.#db, this.#tableName), signal);
+      this.#migration ??= createTables(this.#db, this.#tableName);
+      await this.#untilAborted(this.#migration, signal);
       this.#assumesTablesExist = true;
     } finally {
       // Forget the migration after an abort too, because its connection may never answer.

@@ -43,7 +43,8 @@ export function* powerOfTwoChunks<T>(
 ): Generator<T[]> {
   for (let start = 0; start < items.length;) {
     const size = Math.min(maxSize, 2 ** Math.floor(Math.log2(items.length - start)));
-    yield items.slice(start, start += size);
+    yield items.slice(start, start + size);
+    start += size;
   }
 }
 

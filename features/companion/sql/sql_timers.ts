@@ -235,9 +235,11 @@ export class SqlTimers {
       const page = await this.#readPage(tx, queue, "due_at, LENGTH(data) AS size", range);
       let bytes = 0;
       // Keep a row if the rows before it leave any room, so the last row may exceed the budget.
-      const candidates = page.filter(({ size }) =>
-        (bytes += Number(size)) - Number(size) < budget.bytes
-      );
+      const candidates = page.filter(({ size }) => {
+        const hasRoom = bytes < budget.bytes;
+        bytes += Number(size);
+        return hasRoom;
+      });
       const lockedRows = await this.#rows.lock(tx, idsOf(candidates), TIMER_COLUMNS, "skip");
       const byId = new Map(lockedRows.map((row) => [textOf(row["id"]), row]));
       for (const id of idsOf(candidates).map(textOf)) {

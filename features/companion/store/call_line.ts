@@ -81,10 +81,13 @@ export class CallBatcher<Request, Answer> {
     const laneKey = place ?? ticket.caller;
     if (laneKey === undefined) return this.#sendAlone(request, ticket);
     const queued = { ...Promise.withResolvers<Answer>(), ...ticket, request };
+    const lane = this.#lanes.get(laneKey);
     // The first request of a lane creates the lane, and starts the loop that sends its batches.
-    if (this.#lanes.get(laneKey)?.add(queued) === undefined) {
+    if (lane === undefined) {
       this.#lanes.set(laneKey, new Set([queued]));
       void this.#drainLane(laneKey, place !== undefined);
+    } else {
+      lane.add(queued);
     }
     return queued.promise;
   }
@@ -125,7 +128,8 @@ export class CallBatcher<Request, Answer> {
   }
 
   #takeBatch(lane: Set<Pending<Request, Answer>>): Pending<Request, Answer>[] {
-    const [batch, ids] = [[] as Pending<Request, Answer>[], new Set<string>()];
+    const batch: Pending<Request, Answer>[] = [];
+    const ids = new Set<string>();
     let bytes = 0;
     for (const queued of lane) {
       bytes += queued.bytes ?? 0;
@@ -141,7 +145,9 @@ export class CallBatcher<Request, Answer> {
   #sendAlone(request: Request, { id, evenIfFull = false }: Ticket): Promise<Answer> {
     const answer = afterOtherCall(this.#lastById.get(id), this.#clock)
       .then(async () => (await this.#callWithSemaphore([request], evenIfFull))[0]!);
-    const forget = (): unknown => this.#lastById.get(id) === settled && this.#lastById.delete(id);
+    const forget = (): void => {
+      if (this.#lastById.get(id) === settled) this.#lastById.delete(id);
+    };
     const settled: Promise<unknown> = answer.then(forget, forget);
     this.#lastById.set(id, settled);
     return answer;
@@ -163,8 +169,12 @@ export class CallBatcher<Request, Answer> {
       );
     } finally {
       const [next] = this.#semaphoreWaiters;
-      if (next && this.#semaphoreWaiters.delete(next)) next.resolve();
-      else this.#callsInFlight--;
+      if (next) {
+        this.#semaphoreWaiters.delete(next);
+        next.resolve();
+      } else {
+        this.#callsInFlight--;
+      }
     }
   }
 

@@ -206,7 +206,8 @@ export class MemoryCompanionStore implements CompanionStore {
 
 /** Returns the index of the first timer after a position, by binary search. */
 function indexAfter(sorted: readonly Position[], { dueAtMs, id }: Position): number {
-  let [low, high] = [0, sorted.length];
+  let low = 0;
+  let high = sorted.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
     const other = sorted[middle]!;
@@ -219,5 +220,9 @@ function indexAfter(sorted: readonly Position[], { dueAtMs, id }: Position): num
 /** Returns the timers up to and including the one with which the total size reaches `maxBytes`. */
 function takeUpToBytes(timers: readonly StoredTimer[], maxBytes: number): readonly StoredTimer[] {
   let bytes = 0;
-  return timers.filter(({ data }) => (bytes += data.length) - data.length < maxBytes);
+  return timers.filter(({ data }) => {
+    const hasRoom = bytes < maxBytes;
+    bytes += data.length;
+    return hasRoom;
+  });
 }

@@ -307,7 +307,10 @@ export class Releaser {
     await this.#flushRemovals();
     unblockHandlers();
     if (toPark.size > 0) await this.#park(queue, toPark);
-    if (error === undefined) return void this.refusals.delete(fullName);
+    if (error === undefined) {
+      this.refusals.delete(fullName);
+      return;
+    }
     this.refusals.set(fullName, error);
     this.#warn(`a due timer for '${queue}' could not be published, and will be retried`, error);
     if (isOutage) this.#claimSize = MIN_CLAIM_SIZE;

@@ -55,7 +55,8 @@ export class Retries {
     this.#calls = calls;
     this.#writer = writer;
     this.#support = host.transport.forCompanion ?? {};
-    const policy = this.#brokerPolicy = host.consuming.policy;
+    const policy = host.consuming.policy;
+    this.#brokerPolicy = policy;
     this.#anyDelayPolicy = {
       ...policy,
       // The policy may be a class instance, whose methods the spread does not copy.
@@ -117,7 +118,8 @@ export class Retries {
   }
 
   async #writeCopy(queue: string, copy: Timer["message"], delayMs: number): Promise<void> {
-    const isTimer = this.#cancelableCopies.delete(copy) || delayMs > 0;
+    const isCancelable = this.#cancelableCopies.delete(copy);
+    const isTimer = isCancelable || delayMs > 0;
     const pendingOutcome = isTimer
       ? this.#writer.write(queue, copy, this.#host.clock.now() + delayMs, { isCopy: true })
       : this.#publishCopy(queue, copy);

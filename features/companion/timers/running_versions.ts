@@ -35,7 +35,9 @@ let runningHandlerCount = 0;
 
 /** Runs `work` as the handler of the messages with these `meta` objects. */
 export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>): Promise<T> {
-  if (!metas.some(cancelableVersionIn) || !(versionStorage ??= createStorage())) return work();
+  if (!metas.some(cancelableVersionIn)) return work();
+  versionStorage ??= createStorage();
+  if (!versionStorage) return work();
   const versions = new Map<unknown, string>(
     metas.filter(cancelableVersionIn).map((meta) => [Object(meta).id, cancelableVersionIn(meta)!]),
   );
@@ -43,8 +45,9 @@ export function asHandlerOf<T>(metas: readonly unknown[], work: () => Promise<T>
   return versionStorage.run(versions, () => callAsPromise(work)).finally(() => {
     // Timeouts and sockets that the handler created keep its context, so empty that context.
     versions.clear();
+    runningHandlerCount--;
     // The next `run` enables the storage again. On workerd, `disable` throws.
-    if (--runningHandlerCount === 0) orUndefined(() => versionStorage!.disable());
+    if (runningHandlerCount === 0) orUndefined(() => versionStorage!.disable());
   });
 }
 

@@ -99,7 +99,8 @@ export async function runWithClaim(
   if (options.marksInFlight.has(id)) await options.marksInFlight.get(id);
   const claimResult = await acquireClaim(claim, options, delivery ?? ctx);
   if (claimResult.kind === "done") {
-    return void orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
+    orUndefined(() => catchRejection("onDuplicate", onDuplicate(ctx)));
+    return;
   }
   if (claimResult.kind === "inProgress") {
     const delayMs = Math.max(1, Math.min(Math.ceil(claimResult.forMs), deferMs));

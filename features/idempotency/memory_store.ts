@@ -167,7 +167,9 @@ export class InMemoryStore implements ClaimingStore {
     const messageId = idOfVersion(key);
     if (messageId === undefined) return;
     const keys = this.#versionKeys.get(messageId);
-    if (keys?.delete(key) && keys.size === 0) this.#versionKeys.delete(messageId);
+    if (keys === undefined) return;
+    const wasListed = keys.delete(key);
+    if (wasListed && keys.size === 0) this.#versionKeys.delete(messageId);
   }
 
   /** Deletes the oldest mark or expired claim or, if the search finds none, the oldest claim. */
@@ -177,8 +179,9 @@ export class InMemoryStore implements ClaimingStore {
     let skippedClaims = 0;
     for (const [id, { token, untilMs }] of this.#entries) {
       oldestId ??= id;
-      if (token === undefined || untilMs <= nowMs) return void this.#delete(id);
-      if (++skippedClaims === MAX_SKIPPED_CLAIMS) break;
+      if (token === undefined || untilMs <= nowMs) return this.#delete(id);
+      skippedClaims++;
+      if (skippedClaims === MAX_SKIPPED_CLAIMS) break;
     }
     if (oldestId !== undefined) this.#delete(oldestId);
   }

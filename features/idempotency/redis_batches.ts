@@ -106,7 +106,11 @@ export class RedisBatches {
   /** Records a mark that was written individually, and probes if it is time. Never rejects. */
   async recordMark(key: string): Promise<void> {
     if (this.add || !this.#hasOneServer()) return;
-    if (this.#marksUntilNextProbe-- > 0 || this.#probeKeys.add(key).size < PROBE_KEY_COUNT) return;
+    const isTooSoon = this.#marksUntilNextProbe > 0;
+    this.#marksUntilNextProbe--;
+    if (isTooSoon) return;
+    this.#probeKeys.add(key);
+    if (this.#probeKeys.size < PROBE_KEY_COUNT) return;
     const keys = [...this.#probeKeys];
     this.#probeKeys.clear();
     this.#marksUntilNextProbe = MARKS_BETWEEN_PROBES;

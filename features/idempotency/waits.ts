@@ -25,7 +25,8 @@ export function createWait(clock: Clock): Wait {
     awaited.then(() => resolve(true), () => resolve(true));
     const didSettleInTime = await promise;
     deadlines.remove(deadline);
-    if (--pendingWaits === 0) {
+    pendingWaits--;
+    if (pendingWaits === 0) {
       deadlines.close();
       deadlines = new Deadlines(clock);
     }

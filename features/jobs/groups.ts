@@ -160,9 +160,9 @@ export class Groups {
       });
       queue.nextBatch = { changes, stored };
       // Forget the queue after this write, unless another batch is waiting by then.
-      queue.tail = stored.catch(() => {}).then(() =>
-        queue.nextBatch ?? this.#writeQueuesBySeed.delete(seed)
-      );
+      queue.tail = stored.catch(() => {}).then(() => {
+        if (queue.nextBatch === undefined) this.#writeQueuesBySeed.delete(seed);
+      });
     }
     queue.nextBatch.changes.push([id, state]);
     return queue.nextBatch.stored;

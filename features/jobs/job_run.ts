@@ -240,9 +240,11 @@ export class JobRun {
       this.hasWritten = true;
       this.#rememberAndAbortIfCancelled(storedJob);
     });
-    const clearIfLast = (): void =>
-      void (this.#writeQueueTail === tail && (this.#writeQueueTail = undefined));
-    const tail: Promise<void> = this.#writeQueueTail = writing.then(clearIfLast, clearIfLast);
+    const clearIfLast = (): void => {
+      if (this.#writeQueueTail === tail) this.#writeQueueTail = undefined;
+    };
+    const tail: Promise<void> = writing.then(clearIfLast, clearIfLast);
+    this.#writeQueueTail = tail;
     return writing;
   }
 

@@ -313,8 +313,10 @@ export class JobWorker {
           hasWarned = true;
         }
         // Yields to the event loop if handlers have blocked it. Concurrent calls share the yield.
-        return (pendingYield ??= ctx.turn()?.then(() => pendingYield = undefined)) ??
-          Promise.resolve();
+        pendingYield ??= ctx.turn()?.then(() => {
+          pendingYield = undefined;
+        });
+        return pendingYield ?? Promise.resolve();
       },
       parts: async (): Promise<never[]> => {
         const record = run?.storedJob.record;

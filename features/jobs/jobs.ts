@@ -124,7 +124,7 @@ export class Jobs {
     this.#client.beforeEnd?.((...args) =>
       this.#services
         ? this.#services.messageEnds.recordEnd(...args)
-        : this.#loadServices().then(({ messageEnds: ends }) => ends.recordEnd(...args), () => {})
+        : this.#loadServices().then(({ messageEnds }) => messageEnds.recordEnd(...args), () => {})
     );
   }
 
@@ -530,13 +530,14 @@ export class Jobs {
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
     const groups = new Groups(records);
-    const ends = new MessageEnds(
+    const messageEnds = new MessageEnds(
       records.link,
       (message) => failJobOfMessage(records, groups, message, this.#retention),
     );
     // A timer that cannot be published is parked (set aside), which fails its job too.
-    records.link.releaser.beforePark = (...args) => ends.recordEnd(...args);
-    return this.#services = { records, groups, publisher, messageEnds: ends };
+    records.link.releaser.beforePark = (...args) => messageEnds.recordEnd(...args);
+    this.#services = { records, groups, publisher, messageEnds };
+    return this.#services;
   }
 }
 

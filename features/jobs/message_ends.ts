@@ -63,15 +63,17 @@ export class MessageEnds {
     const { calls, host: { clock } } = this.#link;
     const firstTry = this.#tryWrite(message);
     if (calls.isDown || clock.elapsed() < this.#skipWaitUntilMs) {
-      return void this.#retryInBackground(message, firstTry);
+      void this.#retryInBackground(message, firstTry);
+      return undefined;
     }
     let isStored = false;
-    return sleep(clock, WRITE_WAIT_MS, firstTry.then((succeeded) => isStored = succeeded)).then(
-      (finishedInTime) => {
-        if (!finishedInTime) this.#skipWaitUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
-        if (!isStored) void this.#retryInBackground(message, firstTry);
-      },
-    );
+    const firstTryEnded = firstTry.then((succeeded) => {
+      isStored = succeeded;
+    });
+    return sleep(clock, WRITE_WAIT_MS, firstTryEnded).then((finishedInTime) => {
+      if (!finishedInTime) this.#skipWaitUntilMs = clock.elapsed() + CALL_TIMEOUT_MS;
+      if (!isStored) void this.#retryInBackground(message, firstTry);
+    });
   }
 
   #tryWrite(message: EndedMessage): Promise<boolean> {
@@ -90,9 +92,10 @@ export class MessageEnds {
       // All loops share one sleep, so that their retries are batched. On Cloudflare Workers
       // (workerd), a sleep dies with the request that began it, so each loop needs its own.
       if (isWorkerd()) this.#sharedRetrySleep = undefined;
-      await (this.#sharedRetrySleep ??= sleep(clock, WRITE_WAIT_MS, closing).then(() =>
-        this.#sharedRetrySleep = undefined
-      ));
+      this.#sharedRetrySleep ??= sleep(clock, WRITE_WAIT_MS, closing).then(() => {
+        this.#sharedRetrySleep = undefined;
+      });
+      await this.#sharedRetrySleep;
     }
     this.#backgroundWrites--;
   }

@@ -215,7 +215,9 @@ export class Records {
     return this.#pollSleep ??= sleep(this.clock, POLL_INTERVAL_MS, this.link.host.closing).then(
       () => {
         this.#pollSleep = undefined;
-        return isWorkerd() ? 0 : ++this.#pollCount;
+        if (isWorkerd()) return 0;
+        this.#pollCount++;
+        return this.#pollCount;
       },
     );
   }

@@ -63,7 +63,10 @@ export class ParentConnection {
     let isListening = true;
     this.#port.on("message", (message) => {
       // Only a query has a `queue`. Every other message is a stop request.
-      if ("queue" in message) return void this.#answerQuery(message);
+      if ("queue" in message) {
+        void this.#answerQuery(message);
+        return;
+      }
       if (!isListening) return;
       stop.abort();
       if (message.is === "force") force.abort();
@@ -119,7 +122,8 @@ export class ParentConnection {
       deadLetterQueues: Object.fromEntries(deadLetterQueues),
       stallAfterMs,
     } as const;
-    [this.#events, this.#firstStarts] = [[], []];
+    this.#events = [];
+    this.#firstStarts = [];
     this.#port.postMessage(convertErrors(report, serializeError));
     this.#scheduleReport(IDLE_REPORT_INTERVAL_MS);
   }

@@ -103,7 +103,8 @@ export class Thread {
         const startedAtMs = systemClock.elapsed();
         const crash = await this.#runOnce();
         if (crash === undefined) return;
-        const error = this.error = deserializeError(crash);
+        const error = deserializeError(crash);
+        this.error = error;
         if (stop.aborted || isPermanent(crash) || !this.#hasEverReported) throw error;
         if (systemClock.elapsed() - startedAtMs >= BACKOFF_RESET_MS) crashCount = 1;
         const waitMs = Math.ceil(backOffMs(crashCount, systemRandom()));
@@ -121,7 +122,8 @@ export class Thread {
    * the age of a fair queue's backlog instead. The thread must be running.
    */
   size(queue: string, options: object, is: "size" | "overdue" | "late" = "size"): Promise<unknown> {
-    const [id, query] = [this.#nextQueryId++, Promise.withResolvers<unknown>()];
+    const id = this.#nextQueryId++;
+    const query = Promise.withResolvers<unknown>();
     this.#pendingQueries.set(id, query);
     this.#native!.postMessage({ is, id, queue, options });
     return query.promise;
@@ -135,10 +137,11 @@ export class Thread {
       workerData: { [MODULE_KEY]: module },
       argv: globalProcess()!.argv.slice(2),
     };
-    const native = this.#native = new platform.Worker(BOOTSTRAP_SCRIPT, options) as NativeThread<
+    const native = new platform.Worker(BOOTSTRAP_SCRIPT, options) as NativeThread<
       FromThread,
       ToThread
     >;
+    this.#native = native;
     const { promise: outcome, resolve: end } = Promise.withResolvers<SerializedError | undefined>();
     const timerCancellers: (() => void)[] = [];
     // Resolving `outcome` makes the code at the end of this method terminate the native thread.
@@ -147,7 +150,9 @@ export class Thread {
         if (isTimeout) this.#setup.onStopTimeout();
         end(undefined);
       }));
-    let [isListening, hasTopLevelFinished, isExitGraceRunning] = [false, false, false];
+    let isListening = false;
+    let hasTopLevelFinished = false;
+    let isExitGraceRunning = false;
     // A stop may come before the module listens for it, so this also runs on "listening".
     const forwardStop = (): void => {
       if (isListening && stop.aborted) native.postMessage({ is: force.aborted ? "force" : "stop" });
@@ -183,7 +188,8 @@ export class Thread {
       terminateIfDone();
     });
     const crash = await outcome;
-    this.#native = this.report = undefined;
+    this.report = undefined;
+    this.#native = undefined;
     stop.removeEventListener("abort", onStop);
     force.removeEventListener("abort", onForce);
     for (const cancel of timerCancellers) cancel();
@@ -201,7 +207,8 @@ export class Thread {
     if (message.is === "report") {
       this.#hasEverReported = true;
       this.error = undefined;
-      this.#setup.onReport(this.report = convertErrors(message, deserializeError));
+      this.report = convertErrors(message, deserializeError);
+      this.#setup.onReport(this.report);
     } else if (message.is === "size") {
       const query = this.#pendingQueries.get(message.id);
       this.#pendingQueries.delete(message.id);

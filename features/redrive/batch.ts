@@ -99,7 +99,8 @@ export async function* runPass<S extends Step>(
   const { max, rate, stop, inPlace, keepsOrder = false, few } = pass;
   const batchSize = batchSizeOf(rate);
   const head = new Head(source, pass);
-  let [examinedCount, hasFailed] = [0, false];
+  let examinedCount = 0;
+  let hasFailed = false;
   const expectedRemaining = (): number => (few?.expected ?? max) - examinedCount;
   const batches = inPlace
     ? source.peekDeliveries(batchSize, max)
@@ -199,9 +200,9 @@ async function moveBatch<S extends Step>(
   const publishCopies = async (queue: string, messages: readonly Outgoing[]): Promise<void> => {
     if (messages.length === 0) return;
     const outcomes = await source.publish(queue, messages);
-    outcomes.forEach(({ status }, index) =>
-      status === "confirmed" && removable.add(messages[index]!.from!)
-    );
+    outcomes.forEach(({ status }, index) => {
+      if (status === "confirmed") removable.add(messages[index]!.from!);
+    });
     const failure = outcomes.find((outcome) => outcome.status !== "confirmed");
     if (failure) errors.push(failure.error);
   };
@@ -240,9 +241,10 @@ async function moveBatch<S extends Step>(
   if (!pass.inPlace) {
     const staying = steps.map(({ delivery }) => delivery)
       .filter((delivery) => !removable.has(delivery) && !source.lost.has(delivery));
-    const toRestore = await head.holdOrRestore(staying, passedOver).catch((
-      error,
-    ) => (errors.push(error), []));
+    const toRestore = await head.holdOrRestore(staying, passedOver).catch((error) => {
+      errors.push(error);
+      return [];
+    });
     await publishCopies(source.queue, toRestore.map(toVerbatimCopy));
     // When `head` stops holding, it also hands back the deliveries of earlier batches.
     const fromEarlierBatches = toRestore.filter((delivery) => !deliveries.includes(delivery));

@@ -203,7 +203,8 @@ export class Source {
     for await (const batch of this.peek(batchSize, Infinity)) {
       const ready = batch.filter(isReady).slice(0, remaining);
       if (ready.length > 0) yield ready.map((peeked) => new PeekedDelivery(this.queue, peeked));
-      if ((remaining -= ready.length) === 0) return;
+      remaining -= ready.length;
+      if (remaining === 0) return;
     }
   }
 

@@ -135,8 +135,10 @@ export class MarkGraph {
     const enteredSchemas = new Set<JsonSchema>();
     let visitCount = 0;
     this.walk((schema, path, steps) => {
-      const shouldEnter = visit(schema, path, steps) &&
-        (++visitCount <= MAX_VISITS || !enteredSchemas.has(schema));
+      const isWanted = visit(schema, path, steps);
+      if (!isWanted) return false;
+      visitCount++;
+      const shouldEnter = visitCount <= MAX_VISITS || !enteredSchemas.has(schema);
       if (shouldEnter) enteredSchemas.add(schema);
       return shouldEnter;
     });

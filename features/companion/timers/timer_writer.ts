@@ -83,7 +83,8 @@ export class TimerWriter {
 
   /** Returns a unique, increasing id. Timers with equal due times are released in id order. */
   nextId(): string {
-    return this.#writerId + (this.#nextSerial++).toString(36).padStart(8, "0");
+    const serial = this.#nextSerial++;
+    return this.#writerId + serial.toString(36).padStart(8, "0");
   }
 
   /** Returns a new message version. Its _rank_, the leading number, follows the clock and grows. */
@@ -149,9 +150,10 @@ export class TimerWriter {
     const outcome = this.#enqueueWrite(queue, message, atMs, options);
     if (cancelId !== undefined) {
       const allDone: Promise<unknown> = Promise.allSettled([this.written(cancelId), outcome]).then(
-        () =>
-          this.#pendingByMessageId.get(cancelId) === allDone &&
-          this.#pendingByMessageId.delete(cancelId),
+        () => {
+          const isLatest = this.#pendingByMessageId.get(cancelId) === allDone;
+          if (isLatest) this.#pendingByMessageId.delete(cancelId);
+        },
       );
       this.#pendingByMessageId.set(cancelId, allDone);
     }

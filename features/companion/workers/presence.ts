@@ -101,10 +101,13 @@ export class Presence {
 
   /** Queues a report after the one in progress. Waiting callers share it. It never rejects. */
   #requestReport(): Promise<void> {
-    return this.#queuedReport ??= this.#lastReport = this.#lastReport.then(() => {
+    if (this.#queuedReport !== undefined) return this.#queuedReport;
+    this.#lastReport = this.#lastReport.then(() => {
       this.#queuedReport = undefined;
       return this.#sendReport();
     });
+    this.#queuedReport = this.#lastReport;
+    return this.#queuedReport;
   }
 
   async #sendReport(): Promise<void> {
@@ -145,7 +148,8 @@ export class Presence {
     for (const [{ counts }, entry] of this.#workers) {
       // `runs.unknownUrnCount` counts the attempts that failed because their URN has no handler.
       const totalFailed = counts.failed + entry.runs.unknownUrnCount;
-      const [handled, failed] = [counts.handled - entry.handled, totalFailed - entry.failed];
+      const handled = counts.handled - entry.handled;
+      const failed = totalFailed - entry.failed;
       entry.handled = counts.handled;
       entry.failed = totalFailed;
       if (handled + failed > 0) {

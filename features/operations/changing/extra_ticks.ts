@@ -32,7 +32,8 @@ export async function sendExtraTicks(
     const tick = tickIn(orUndefined(() => JSON.parse(bodyText).meta));
     // Ticks stored by release 0.5.0 do not include their schedule's name, so look it up.
     const name = tick?.name ?? (nameById ??= await scheduleNames(await linkOf(bq))).get(record.id);
-    const [id, nowMs] = [uuid(), Math.floor(source.clock.now())];
+    const id = uuid();
+    const nowMs = Math.floor(source.clock.now());
     const meta = {
       id,
       created_at: nowMs,

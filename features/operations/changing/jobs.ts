@@ -151,7 +151,8 @@ export async function findJob(
     const [id, part] of readRecords(records, group?.ended ? partIdsOf(group) : [], signal)
   ) {
     if (part.state !== "failed" || !isInQueues(queues, part)) continue;
-    if (failedParts.push(toDetails(id, part)) === MAX_FAILED_PARTS) break;
+    failedParts.push(toDetails(id, part));
+    if (failedParts.length === MAX_FAILED_PARTS) break;
   }
   const [job] = await describeJobs(records, [[id, record]], runs, signal);
   return {
@@ -301,7 +302,8 @@ async function scanActiveJobs(
     mayLackStuck: boolean;
   }
 > {
-  const [active, parents] = [new Map<string, JobRecord>(), new Set<string>()];
+  const active = new Map<string, JobRecord>();
+  const parents = new Set<string>();
   const borderMs = earliestRunningExpiry(records.now());
   const recentScan = new JobScan(records, signal);
   for await (const page of recentScan.pages({ fromMs: borderMs, untilMs: END_MS })) {

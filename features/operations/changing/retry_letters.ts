@@ -111,7 +111,9 @@ export class Letters {
         // Ask the redrive planner where it would send the message, or why it would skip it.
         const { to, skipped: skipReason } = await plan(stored, source, rules, checkTarget);
         const isWanted = this.#isWanted(message);
-        const isSampleCandidate = isWanted && this.#wantedCount++ < MAX_SAMPLE_CANDIDATES;
+        const isSampleCandidate = isWanted && this.#wantedCount < MAX_SAMPLE_CANDIDATES;
+        if (isWanted) this.#wantedCount++;
+        position++;
         const letter: Letter = {
           id,
           urn,
@@ -119,7 +121,7 @@ export class Letters {
           homeQueue,
           createdAtMs,
           source,
-          position: ++position,
+          position,
           queue: targetOverride.toQueue ?? (to || homeQueue),
           failedAtMs: message.ageStartMs ?? 0,
           hasFailureTime:

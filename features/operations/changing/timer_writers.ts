@@ -173,7 +173,8 @@ export async function* exportTimers(
     if (!selection.matches(message)) continue;
     yield exportLine(message, bq.transport.name);
     omittedState.add({ id: message.id, isTick: timer.isTick });
-    if (--remaining === 0) break;
+    remaining--;
+    if (remaining === 0) break;
   }
   explainNoMatch(bq, selection);
   await omittedState.warn(bq, signal);

@@ -270,14 +270,17 @@ class Parser {
         ? String.fromCharCode(parseInt(charOrEscape.slice(2), 16))
         : charOrEscape.at(-1);
     }
-    return { value, start, end: ++this.#position };
+    this.#position++;
+    return { value, start, end: this.#position };
   }
 
   /** Consumes the text that `pattern` matches at `#position`. It must be sticky and must match. */
   #consume(pattern: RegExp): Token {
-    const start = pattern.lastIndex = this.#position;
+    const start = this.#position;
+    pattern.lastIndex = start;
     const value = pattern.exec(this.#text)![0];
-    return { value, start, end: this.#position += value.length };
+    this.#position += value.length;
+    return { value, start, end: this.#position };
   }
 
   #fail({ start, end }: Token, reason: string): never {
@@ -303,7 +306,8 @@ function editDistance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, j) => j)];
   for (let i = 1; i <= a.length; i++) {
     const previousRow = rows[i - 1]!;
-    const row = rows[i] = [i];
+    const row = [i];
+    rows[i] = row;
     for (let j = 1; j <= b.length; j++) {
       const isSwap = i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1];
       row[j] = Math.min(

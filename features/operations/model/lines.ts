@@ -155,13 +155,17 @@ export function isTruncatedLine(text: string): boolean {
   ) {
     return false;
   }
-  let [depth, inString] = [0, false];
+  let depth = 0;
+  let inString = false;
   for (let index = 0; index < text.length; index++) {
     const char = text[index];
     if (inString && char === "\\") index++;
     else if (char === '"') inString = !inString;
     else if (!inString && char === "{") depth++;
-    else if (!inString && char === "}" && --depth === 0) return false;
+    else if (!inString && char === "}") {
+      depth--;
+      if (depth === 0) return false;
+    }
   }
   return text.length > 1;
 }
@@ -204,7 +208,8 @@ function decodeField(
   name: string,
   refuse: (reason: string) => never,
 ): string | Uint8Array | null {
-  const [text = null, base64 = null] = [line[name], line[`${name}Base64`]];
+  const text = line[name] ?? null;
+  const base64 = line[`${name}Base64`] ?? null;
   if (base64 === null) {
     if (text === null || (typeof text === "string" && text.isWellFormed())) return text;
     return refuse(`'${name}' must be a string`);

@@ -126,7 +126,8 @@ export async function groups(
   let frequentKeys: Frequent | undefined;
   let [examined, matched] = await tallyQueue((key) => {
     if (frequentKeys === undefined && (tallies.size < MAX_GROUPS || tallies.has(key))) return true;
-    (frequentKeys ??= new Frequent(tallies)).add(key);
+    frequentKeys ??= new Frequent(tallies);
+    frequentKeys.add(key);
     return false;
   });
   if (frequentKeys !== undefined) {
@@ -134,9 +135,12 @@ export async function groups(
     const { counts } = frequentKeys;
     let spareGroups = MAX_GROUPS - counts.size;
     tallies.clear();
-    [examined, matched] = await tallyQueue((key) =>
-      counts.has(key) || tallies.has(key) || spareGroups-- > 0
-    );
+    [examined, matched] = await tallyQueue((key) => {
+      if (counts.has(key) || tallies.has(key)) return true;
+      if (spareGroups <= 0) return false;
+      spareGroups--;
+      return true;
+    });
   }
   explainNoMatch(bq, selection);
   const baseFilter = (typeof where === "string" ? where : where.text).trim();
@@ -210,7 +214,10 @@ class Frequent {
   add(key: string): void {
     const { counts } = this;
     const count = counts.get(key) ?? 0;
-    if (count > 0 || counts.size < MAX_GROUPS) return void counts.set(key, count + 1);
+    if (count > 0 || counts.size < MAX_GROUPS) {
+      counts.set(key, count + 1);
+      return;
+    }
     // There is no room for the key, so decrement every counter and free those that reach zero.
     for (const [otherKey, count] of counts) {
       if (count > 1) counts.set(otherKey, count - 1);

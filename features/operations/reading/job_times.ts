@@ -137,7 +137,8 @@ async function* idsWithoutTimer(
     // The cursor is shared by all jobs and only moves forward, so that no timer is read twice.
     if (cursor.dueAtMs < atMs) cursor = { dueAtMs: atMs, id: "" };
     while (!seenMessageIds.has(id) && cursor.dueAtMs <= atMs + MAX_WRITE_GAP_MS) {
-      if (remainingPages-- === 0) return;
+      if (remainingPages === 0) return;
+      remainingPages--;
       const range = { max: MAX_TIMERS_PER_PAGE, maxBytes: PAGE_BYTES, after: cursor };
       const page = await untilAborted(
         records.call("read timers", (store, signal) => store.list(fullName, range, signal)),

@@ -302,7 +302,8 @@ export async function* scanMatching(
       const message = new ParsedMessage(queue, stored, bq.internals.limits);
       if (!selection.matches(message)) continue;
       yield message;
-      if (--remaining === 0) return;
+      remaining--;
+      if (remaining === 0) return;
     }
   }
 }

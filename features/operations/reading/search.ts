@@ -117,7 +117,8 @@ export async function* exportMessages(
     warn(bq, `the export may be incomplete: ${describeHiddenMessages(queue, workers)}`);
   for (let pass = 1; pass <= MAX_EXPORT_PASSES; pass++) {
     const copiesToSkip = new Map(copiesByRef);
-    let [sawTooFew, addedCount] = [false, 0];
+    let sawTooFew = false;
+    let addedCount = 0;
     unseenCount = 0;
     const onShort = (): void => void (sawTooFew = true);
     const scanOptions = {
@@ -143,7 +144,8 @@ export async function* exportMessages(
       addedCount++;
       leftBehind.add(message);
       yield exportLine(message, transport.name);
-      if (--remaining === 0) return await leftBehind.warn(bq, range.signal);
+      remaining--;
+      if (remaining === 0) return await leftBehind.warn(bq, range.signal);
     }
     if (pass === 1) {
       explainNoMatch(bq, selection, range.after);
@@ -156,7 +158,10 @@ export async function* exportMessages(
   }
   await leftBehind.warn(bq, range.signal);
   if (unseenCount === 0) return;
-  if (onUnseen) return void await onUnseen(unseenCount);
+  if (onUnseen) {
+    await onUnseen(unseenCount);
+    return;
+  }
   const why =
     `a worker or another operator is holding about ${unseenCount} of its messages; run the ` +
     "export again";

@@ -131,7 +131,8 @@ export async function* searchTimers(
   for await (const message of scanTimers(bq, queue, range)) {
     if (!selection.matches(message)) continue;
     yield message.toFoundMessage() as FoundTimer;
-    if (--remaining === 0) return;
+    remaining--;
+    if (remaining === 0) return;
   }
   explainNoMatch(bq, selection, after);
 }

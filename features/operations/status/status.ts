@@ -160,7 +160,8 @@ async function readFacts(
   readReports: () => Promise<Reports>,
   nowMs: number,
 ): Promise<Facts[]> {
-  const [admin, link] = [await companionAdmin(bq), await linkOf(bq)];
+  const admin = await companionAdmin(bq);
+  const link = await linkOf(bq);
   const workforce = await readWorkforce(bq, readReports(), {
     queues: rows.map(({ queue }) => queue),
     lastMinutes: RECENT_MINUTES,
@@ -313,7 +314,8 @@ function detectHang({ work }: Facts): QueueStatus | undefined {
   const stuck = live.filter((worker) =>
     worker.recent?.hung && worker.handled > 0 && !runsLongJobs(worker, live)
   );
-  const [hung, slots] = [stuck.reduce((sum, { recent }) => sum + recent!.hung, 0), slotsOf(live)];
+  const hung = stuck.reduce((sum, { recent }) => sum + recent!.hung, 0);
+  const slots = slotsOf(live);
   if (2 * hung <= slots) return undefined;
   const reason =
     `${hung} of ${pluralize(slots, "handler")} seem to be hung (${formatNames(stuck)}): they ` +

@@ -54,8 +54,8 @@ export class Survey {
     const consumers = usage?.consumers ?? await this.#countWorkers(queue);
     const exists = usage?.exists ?? (consumers ? true : await this.#checkExists(queue));
     if (exists === false) {
-      const absence = `'${queue}' does not exist.${await this.hintFor(queue)}`;
-      return { absenceText: absence, isMissing: true, consumers: 0 };
+      const absenceText = `'${queue}' does not exist.${await this.hintFor(queue)}`;
+      return { absenceText, isMissing: true, consumers: 0 };
     }
     // On Redis an empty queue has no key, so an unlisted name is suspect only if nothing uses it.
     const isUnlisted = exists === undefined && !this.#knownNames.includes(queue) &&
@@ -102,7 +102,8 @@ export class Survey {
     return await this.#tryQuery(async () => {
       const admin = await companionAdmin(this.#bq);
       const wantedFullName = admin.fullNameOf(queue);
-      const workers = await (this.#workers ??= admin.workers().then(workersIn));
+      this.#workers ??= admin.workers().then(workersIn);
+      const workers = await this.#workers;
       return workers.filter(({ fullName }) => fullName === wantedFullName).length;
     }) ?? null;
   }
@@ -141,10 +142,10 @@ export async function whyEmpty(
   const causes = [...await survey.elsewhere(queuesToCheck)];
   if (causes.length > 0) return causes;
   for (const queue of queuesToCheck) {
-    const { absenceText: absence, isMissing } = await survey.checkQueue(queue);
-    if (absence === undefined) continue;
+    const { absenceText, isMissing } = await survey.checkQueue(queue);
+    if (absenceText === undefined) continue;
     // An unlisted queue may simply be empty, so mention it only if there is a similar name.
-    if (isMissing || await survey.hintFor(queue) !== "") causes.push(absence);
+    if (isMissing || await survey.hintFor(queue) !== "") causes.push(absenceText);
   }
   return causes;
 }

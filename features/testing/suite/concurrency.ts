@@ -50,7 +50,9 @@ async function receiveAndAckIds(
     async () => {
       for (const { subscription } of readers) {
         // A broker that preserves order delivers only a few messages at a time, so keep receiving.
-        for (let deliveries; (deliveries = await subscription.receive(50, 50)).length > 0;) {
+        while (true) {
+          const deliveries = await subscription.receive(50, 50);
+          if (deliveries.length === 0) break;
           for (const delivery of deliveries) {
             ids.push(JSON.parse(text(delivery.body)).meta.id);
             await settleOne(subscription, delivery, { kind: "ack" });
@@ -75,7 +77,8 @@ export const concurrencyTests: readonly SuiteTest[] = [
       let peakRunning = 0;
       const allStarted = new AbortController();
       client.bq.handle(URN, async () => {
-        peakRunning = Math.max(peakRunning, ++runningCount);
+        runningCount++;
+        peakRunning = Math.max(peakRunning, runningCount);
         if (runningCount === concurrency) allStarted.abort();
         // Block until `concurrency` handlers are running, so that timing cannot affect the peak.
         await systemClock.sleep(TIMEOUT_MS, allStarted.signal);

@@ -256,7 +256,10 @@ export async function waitForCount(
   for (let count = await getCount(); count < target;) {
     const previousCount = count;
     const expectation = `more than ${previousCount} of ${target} ${description}`;
-    await eventually(expectation, async () => (count = await getCount()) > previousCount);
+    await eventually(expectation, async () => {
+      count = await getCount();
+      return count > previousCount;
+    });
   }
 }
 

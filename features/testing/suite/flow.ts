@@ -27,7 +27,8 @@ function publishWithKeys({ bq }: Client, keys: readonly string[]): Promise<strin
 function recordRuns({ bq }: Client, unblock: AbortSignal = AbortSignal.abort()): HandlerContext[] {
   const runs: HandlerContext[] = [];
   bq.handle(URN, async (_, ctx) => {
-    if (runs.push(ctx) === 1) await systemClock.sleep(2 * TIMEOUT_MS, unblock);
+    runs.push(ctx);
+    if (runs.length === 1) await systemClock.sleep(2 * TIMEOUT_MS, unblock);
   });
   return runs;
 }
@@ -127,7 +128,8 @@ export const flowTests: readonly SuiteTest[] = [
       const failingCallCount = fixture.capabilities.order === "key" ? 2 : 3;
       let callCount = 0;
       client.bq.handle(URN, () => {
-        if (++callCount <= failingCallCount) throw new Error("the service is down");
+        callCount++;
+        if (callCount <= failingCallCount) throw new Error("the service is down");
       });
       const ids = await publishWithKeys(client, KEYS.slice(0, 3));
       const worker = fixture.startWorker(client);
@@ -135,15 +137,15 @@ export const flowTests: readonly SuiteTest[] = [
       const expectedDeadLetters = maxAttempts === 1 ? 1 : 0;
       await waitForHandled(client, ids.length - expectedDeadLetters);
       await worker.stop();
-      const { events: seen } = client;
-      equal(seen.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
+      const { events } = client;
+      equal(events.of("deadLettered").length, expectedDeadLetters, "the number of dead letters");
       equal(
-        sortedIds([...seen.of("handled"), ...seen.of("deadLettered")]),
+        sortedIds([...events.of("handled"), ...events.of("deadLettered")]),
         ids.sort(),
         "the ids of the handled and dead-lettered messages",
       );
-      equal(seen.of("paused")[0]?.reason, "circuitOpen", "the 'paused' event's reason");
-      equal(seen.of("resumed").length, 1, "the number of times that the circuit closed");
+      equal(events.of("paused")[0]?.reason, "circuitOpen", "the 'paused' event's reason");
+      equal(events.of("resumed").length, 1, "the number of times that the circuit closed");
     },
   },
   {

@@ -97,10 +97,10 @@ export const operationsTests: readonly SuiteTest[] = [
       });
       await transport.publish(queue, [{ body: bytes(envelope(queue)) }]);
       let names: string[] = [];
-      await eventually(
-        "queues() lists the queue",
-        async () => (names = (await listQueues(transport))!).includes(queue),
-      );
+      await eventually("queues() lists the queue", async () => {
+        names = (await listQueues(transport))!;
+        return names.includes(queue);
+      });
       const namesWithPrefix = names.filter((name) =>
         name.startsWith(queue) && name !== fixture.deadLetterQueue
       );
@@ -167,8 +167,9 @@ export const operationsTests: readonly SuiteTest[] = [
       );
       const peekedBodies: string[] = [];
       for await (const message of transport.peek!(fixture.queue, { max: Infinity })) {
+        peekedBodies.push(text(message.body));
         // Keep every third message, and remove the others while the peek is in progress.
-        if (peekedBodies.push(text(message.body)) % 3 === 1) continue;
+        if (peekedBodies.length % 3 === 1) continue;
         equal(
           await transport.remove(fixture.queue, [message]),
           [true],

@@ -130,7 +130,8 @@ class GcmKey {
     const usages: ("encrypt" | "decrypt")[] = ["encrypt", "decrypt"];
     const material = this.#material as Uint8Array<ArrayBuffer>;
     this.#importPromise ??= crypto.subtle.importKey("raw", material, "AES-GCM", false, usages);
-    return this.#cryptoKey = await this.#importPromise;
+    this.#cryptoKey = await this.#importPromise;
+    return this.#cryptoKey;
   }
 }
 

@@ -86,7 +86,8 @@ export class OutageAwareCipher {
 
   /** Returns true if the cipher can decrypt the last good ciphertext, or complete a round trip. */
   async #checkHealth(): Promise<boolean> {
-    const [cipher, lastGood] = [this.#cipher, this.#lastGoodCiphertext];
+    const cipher = this.#cipher;
+    const lastGood = this.#lastGoodCiphertext;
     return (lastGood !== undefined && await succeeds(() => cipher.decrypt(lastGood))) ||
       await succeeds(async () => await cipher.decrypt(await cipher.encrypt(probeBytes())));
   }
@@ -111,9 +112,10 @@ async function succeeds(call: () => unknown): Promise<boolean> {
  */
 function indicatesOutage(error: unknown): boolean {
   let link = error as { cause?: unknown; status?: unknown; statusCode?: unknown } | undefined;
-  for (let depth = 0; link && depth < MAX_CAUSES; depth++, link = link.cause as typeof link) {
+  for (let depth = 0; link && depth < MAX_CAUSES; depth++) {
     const clues = [codeOf(link), typeNameOf(link), messageOf(link), link.status ?? link.statusCode];
     if (clues.some((clue) => OUTAGE_PATTERN.test(String(clue)))) return true;
+    link = link.cause as typeof link;
   }
   return false;
 }

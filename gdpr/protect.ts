@@ -242,7 +242,8 @@ function createLimitCheck(
   let remainingValues = maxValues;
   return (field, plaintext) => {
     const { values, nesting } = countValuesAndDepth(plaintext, remainingValues, maxNesting);
-    if ((remainingValues -= values) < 0) {
+    remainingValues -= values;
+    if (remainingValues < 0) {
       throwDecryptError(
         field,
         `the encrypted members have more than ${maxValues} values, which is limits.maxValues`,

@@ -39,7 +39,11 @@ export function redact(
   isPublic: (name: string) => boolean = () => false,
 ): unknown {
   const texts = new Set<string>();
-  new EditingCopier((text) => (texts.add(text), text)).copy(thrown, 0);
+  const collectText = (text: string): string => {
+    texts.add(text);
+    return text;
+  };
+  new EditingCopier(collectText).copy(thrown, 0);
   const quotes = new Quotes(texts);
   const unvisitedValues = [...values];
   while (unvisitedValues.length > 0) {
@@ -115,7 +119,8 @@ class EditingCopier {
     const members = Object.entries(isCollection ? Array.from(value as unknown[]) : value);
     if (value instanceof Request || value instanceof Response) members.push(["url", value.url]);
     for (const [name, member] of members) {
-      if (this.#valueCount++ >= MAX_VALUES) {
+      this.#valueCount++;
+      if (this.#valueCount > MAX_VALUES) {
         this.hasChanged = true;
         break;
       }

@@ -16,12 +16,15 @@ export class Waves {
 
   /** Settles with the call's own result or error, once every call of its wave has finished. */
   join<T>(call: Promise<T>): Promise<T> {
-    const wave = this.#openWave ??= { running: 0, ends: [] };
-    const index = wave.running++;
+    this.#openWave ??= { running: 0, ends: [] };
+    const wave = this.#openWave;
+    const index = wave.running;
+    wave.running++;
     const onFinished = (settle: () => void): void => {
       if (this.#openWave === wave) this.#openWave = undefined;
       wave.ends[index] = settle;
-      if (--wave.running === 0) wave.ends.forEach((settleCall) => settleCall());
+      wave.running--;
+      if (wave.running === 0) wave.ends.forEach((settleCall) => settleCall());
     };
     return new Promise((resolve, reject) => {
       call.then(

@@ -110,14 +110,10 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
       [type, name, description],
     ) => [type, counterIfNamed(name, description)]),
   );
-  const [publishedUrns, handledUrns] = [
-    new CardinalityLimiter(MAX_DISTINCT_NAMES),
-    new CardinalityLimiter(MAX_DISTINCT_NAMES),
-  ];
-  const [publishQueues, errorTypes] = [
-    new CardinalityLimiter(MAX_DISTINCT_NAMES),
-    new CardinalityLimiter(MAX_ERROR_TYPES),
-  ];
+  const publishedUrns = new CardinalityLimiter(MAX_DISTINCT_NAMES);
+  const handledUrns = new CardinalityLimiter(MAX_DISTINCT_NAMES);
+  const publishQueues = new CardinalityLimiter(MAX_DISTINCT_NAMES);
+  const errorTypes = new CardinalityLimiter(MAX_ERROR_TYPES);
   const metaQueues = new CardinalityLimiter(MAX_DISTINCT_NAMES);
   const errorTypeLabel = (error: unknown): string =>
     errorTypes.register(conventions.errorType(error));
@@ -125,10 +121,8 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
   let recordOutboxEvent: ((event: BabelQueueEvent) => void) | undefined;
   return {
     async measurePublish(message, send) {
-      const [urn, queue] = [
-        publishedUrns.register(message.urn),
-        publishQueues.register(message.queue),
-      ];
+      const urn = publishedUrns.register(message.urn);
+      const queue = publishQueues.register(message.queue);
       const attributes = conventions.labels("send", { urn, queue, destination: queue });
       try {
         const id = await send();
@@ -179,7 +173,8 @@ export function createInstruments(meter: Meter, conventions: Conventions): Instr
     recordEvent(event) {
       // Only outbox events have a `table`.
       if ("table" in event) {
-        (recordOutboxEvent ??= createOutboxRecorder(meter, conventions.system))(event);
+        recordOutboxEvent ??= createOutboxRecorder(meter, conventions.system);
+        recordOutboxEvent(event);
       }
       // Only a URN that has a handler can fail, so failed URNs are few enough to register. Other
       // events may name any URN that a producer chose, and must not create a time series for it.

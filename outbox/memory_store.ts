@@ -82,7 +82,10 @@ export class InMemoryOutboxStore implements OutboxStore {
   markPublished(ids: readonly string[]): Promise<void> {
     for (const id of ids) {
       const row = this.#rowsById.get(id);
-      if (!row || !this.#pendingRows.delete(row) || !this.#unblockedRows.delete(row)) continue;
+      if (!row || !this.#pendingRows.has(row)) continue;
+      this.#pendingRows.delete(row);
+      const wasUnblocked = this.#unblockedRows.delete(row);
+      if (!wasUnblocked) continue;
       // The row was the oldest of its key, so unblock the next row that is still pending.
       let { next } = row;
       while (next && !this.#pendingRows.has(next)) next = next.next;
@@ -104,7 +107,8 @@ export class InMemoryOutboxStore implements OutboxStore {
       row.attempts++;
       row.error = error;
       // Move the row to the end, so that a relay need not reread it ahead of all the other rows.
-      if (this.#unblockedRows.delete(row)) this.#unblockedRows.add(row);
+      const wasUnblocked = this.#unblockedRows.delete(row);
+      if (wasUnblocked) this.#unblockedRows.add(row);
     }
     return Promise.resolve();
   }

@@ -26,7 +26,8 @@ export class SharedTimer {
     try {
       return await work;
     } finally {
-      if (--this.#activeCallCount === 0) {
+      this.#activeCallCount--;
+      if (this.#activeCallCount === 0) {
         this.#deadlines.close();
         this.#deadlines = new Deadlines(this.#clock);
       }

@@ -348,11 +348,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   #markPublishedSql(ids: readonly string[], prefixes: ChangePrefixes = this.#prefixes): string {
-    const { timestampNow: stamp, idIn: among } = this.#dialect;
+    const { timestampNow, idIn } = this.#dialect;
     return this.#retentionMs === 0
-      ? `${prefixes.delete} ${among(ids)}`
-      : `${prefixes.update} SET status = 'published', published_at = ${stamp}, ` +
-        `claimed_by = NULL, claimed_until = NULL WHERE ${among(ids)}`;
+      ? `${prefixes.delete} ${idIn(ids)}`
+      : `${prefixes.update} SET status = 'published', published_at = ${timestampNow}, ` +
+        `claimed_by = NULL, claimed_until = NULL WHERE ${idIn(ids)}`;
   }
 
   /**
@@ -362,7 +362,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    * @param failures One failure per row.
    */
   async failed(token: string, failures: readonly OutboxFailure[]): Promise<void> {
-    const { now, timestampNow: stamp } = this.#dialect;
+    const { now, timestampNow } = this.#dialect;
     const failureGroups = Map.groupBy(
       failures,
       ({ error, counted, retryInMs }) => JSON.stringify([error, counted, retryInMs]),
@@ -378,7 +378,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       await this.#updateClaimed(
         token,
         ids,
-        `last_error = ${errorLiteral}, failed_at = ${stamp}${addAttempt}, ${setOutcome}`,
+        `last_error = ${errorLiteral}, failed_at = ${timestampNow}${addAttempt}, ${setOutcome}`,
       );
       if (retryInMs === null) this.#sweep.onRowsFinished(ids);
       else this.#sweep.onRowsReleased(ids, retryInMs);
@@ -399,10 +399,10 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   /** Applies `assignments` to the rows that still belong to the claim, and ends their lease. */
   async #updateClaimed(token: string, ids: readonly string[], assignments: string): Promise<void> {
-    const { idIn: among, literal: text } = this.#dialect;
+    const { idIn, literal } = this.#dialect;
     await this.#claims.changePending(({ update }) =>
       `${update} SET ${assignments}, claimed_by = NULL, claimed_until = NULL ` +
-      `WHERE ${among(ids)} AND claimed_by = ${text(token)}`
+      `WHERE ${idIn(ids)} AND claimed_by = ${literal(token)}`
     );
   }
 
@@ -432,11 +432,11 @@ export class SqlOutboxStore implements LeasingOutboxStore {
    */
   async purge(): Promise<boolean> {
     if (this.#retentionMs === 0) return false;
-    const { id, isOlderThan: older, idIn: among } = this.#dialect;
+    const { id, isOlderThan, idIn } = this.#dialect;
     const isExpired = `status = 'published' AND ${
-      older("published_at", wholeMs(this.#retentionMs))
+      isOlderThan("published_at", wholeMs(this.#retentionMs))
     }`;
-    const isRecent = `NOT (${older("created_at", wholeMs(this.#retentionMs))})`;
+    const isRecent = `NOT (${isOlderThan("created_at", wholeMs(this.#retentionMs))})`;
     const rows = await this.#readChunk(
       `${id} AS row_id, CASE WHEN ${isExpired} THEN 'expired' WHEN ${isRecent} THEN 'young' END AS state`,
       `id > ${this.#purgeCursor}`,
@@ -446,7 +446,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       // The range keeps SQLite from scanning beyond this chunk, whatever its statistics say.
       const range = `id BETWEEN ${ids[0]} AND ${ids.at(-1)}`;
       await this.#db.execute(
-        `${this.#prefixes.delete} ${among(ids)} AND ${range} AND ${isExpired}`,
+        `${this.#prefixes.delete} ${idIn(ids)} AND ${range} AND ${isExpired}`,
       );
     }
     // If every row of a chunk is too recent to have expired, stop: later rows are newer still.

@@ -165,11 +165,12 @@ export class BabelQueue implements AsyncDisposable {
     this.#hub = new EventHub(onEvent, clock);
     this.#deadlines = new Deadlines(clock);
     this.#connection = new Connection(transport, clock, random, this.#hub);
-    const [connection, deadlines] = [this.#connection, this.#deadlines];
+    const connection = this.#connection;
+    const deadlines = this.#deadlines;
     const emit = (event: BabelQueueEvent): void => this.#hub.emit(event);
     // The transport may implement the deprecated interface, so workers use it through an adapter.
     const consumingTransport = adaptConsumerApi(transport);
-    const companion = this.#companion = this.#options.companion
+    const companion = this.#options.companion
       ? companionSlot(this.#options.companion, {
         transport,
         consuming: consumingTransport,
@@ -180,6 +181,7 @@ export class BabelQueue implements AsyncDisposable {
         connect: (signal) => connection.ready(signal),
       })
       : undefined;
+    this.#companion = companion;
     this.#inspection = { transport, connection, clock, companion };
     this.#publisher = new Publisher({ ...this.#inspection, deadlines, queue, hub: this.#hub });
     this.#handlerRunner = {

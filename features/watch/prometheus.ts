@@ -113,7 +113,10 @@ function getOrCreateSeries<Series>(
 ): Series {
   const key = JSON.stringify(Object.values(labels));
   let series = byKey.get(key);
-  if (series === undefined) byKey.set(key, series = create());
+  if (series === undefined) {
+    series = create();
+    byKey.set(key, series);
+  }
   return series;
 }
 

@@ -27,10 +27,11 @@ export class PublishFailures {
 
   /** Renders the counter. A new series shows 0 in the first call, and its real count afterwards. */
   text(): string {
-    const samples = Array.from(
-      this.#countByQueue,
-      ([queue, count]): Sample => [{ queue }, this.#unscrapedQueues.delete(queue) ? 0 : count],
-    );
+    const samples: Sample[] = [];
+    for (const [queue, count] of this.#countByQueue) {
+      const isFirstScrape = this.#unscrapedQueues.delete(queue);
+      samples.push([{ queue }, isFirstScrape ? 0 : count]);
+    }
     const help = "Messages whose publish has failed or was not confirmed.";
     return metricText("bq_publish_failures_total", "counter", help, samples);
   }

@@ -19,7 +19,10 @@ export async function readBody(
   let length = 0;
   for (let next = await reader?.read(); next?.done === false; next = await reader?.read()) {
     length += next.value.length;
-    if (length > maxBytes) return void await reader?.cancel();
+    if (length > maxBytes) {
+      await reader?.cancel();
+      return undefined;
+    }
     chunks.push(next.value);
   }
   return new Uint8Array(await new Blob(chunks).arrayBuffer());

@@ -48,7 +48,11 @@ export function renewIfReadOnly(pool: object, error: unknown, renew: RenewPool):
  */
 export function renewAndShouldClose(pool: object, error: unknown, renew: RenewPool): boolean {
   renewIfReadOnly(pool, error, renew);
-  return isReadOnly(error) && lastRenewals.get(pool)!.left-- > 0;
+  if (!isReadOnly(error)) return false;
+  const renewal = lastRenewals.get(pool)!;
+  const shouldClose = renewal.left > 0;
+  renewal.left--;
+  return shouldClose;
 }
 
 /** Warns, once per client, about a read-only error that `renewIfReadOnly` has not handled. */

@@ -79,7 +79,8 @@ class Transaction {
     const isTemplate = Array.isArray(args[0]);
     const work = isTemplate ? (tx: Pool) => tx(...args) : args.at(-1) as Work;
     const nameSuffix = typeof args[0] === "string" ? `_${args[0].replaceAll('"', '""')}` : "";
-    const name = `"s${this.#savepointCount++}${nameSuffix}"`;
+    const name = `"s${this.#savepointCount}${nameSuffix}"`;
+    this.#savepointCount++;
     return this.#runAtomically(`savepoint ${name}`, `rollback to ${name}`, work);
   }
 

@@ -33,8 +33,10 @@ export function trackCopy(
   // Bypass the query's own `then`, which would send the query.
   Promise.prototype.then.call(
     query,
-    (result) =>
-      typeof result?.pipe === "function" ? streams.set(query, result) : streams.delete(query),
+    (result) => {
+      if (typeof result?.pipe === "function") streams.set(query, result);
+      else streams.delete(query);
+    },
     () => streams.delete(query),
   );
 }

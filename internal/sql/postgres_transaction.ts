@@ -54,12 +54,13 @@ export async function inPostgresTransaction<Tx extends object, T>(
   try {
     await begin(async (tx) => {
       try {
-        await (workResult = work(
+        workResult = work(
           guardTransaction(tx, scope, pendingQueries, {
             streams: new Map(),
             hasIdleTimeout: setsIdleTimeout,
           }),
-        ));
+        );
+        await workResult;
       } catch (error) {
         if (scope.lost) return await waitForever();
         hasWorkFailed = true;
@@ -98,8 +99,8 @@ function guardTransaction<Tx extends object>(
       .finally(() => pendingQueries.delete(query));
   };
   const sendIfOpen = (handler: (query: Query) => void, _this: unknown, [query]: [Query]): void => {
-    const { endedError: refusal } = scope;
-    if (refusal !== undefined) return query.reject(refusal);
+    const { endedError } = scope;
+    if (endedError !== undefined) return query.reject(endedError);
     trackPendingQuery(query);
     trackCopy(copies, query);
     handler(query);

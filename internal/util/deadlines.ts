@@ -84,7 +84,8 @@ export class Deadlines {
     if (!this.#sharesTimer) return this.#armOwnTimer(entry);
     entry.next = this.#head;
     entry.previous = this.#head.previous;
-    entry.previous.next = entry.next.previous = entry;
+    entry.next.previous = entry;
+    entry.previous.next = entry;
     if (entry.atMs < this.#wakeAtMs) this.#armSharedTimer(entry.atMs);
     return entry;
   }
@@ -95,7 +96,8 @@ export class Deadlines {
     entry.sleep?.abort();
     entry.previous.next = entry.next;
     entry.next.previous = entry.previous;
-    entry.previous = entry.next = entry;
+    entry.next = entry;
+    entry.previous = entry;
   }
 
   /** Cancels every deadline and the timer. Deadlines that are added later never fire. */
@@ -113,7 +115,8 @@ export class Deadlines {
   }
 
   #armOwnTimer(entry: Entry): Entry {
-    const { signal } = entry.sleep = new AbortController();
+    entry.sleep = new AbortController();
+    const { signal } = entry.sleep;
     const delayMs = Math.max(0, Math.ceil(entry.atMs - this.#clock.elapsed()));
     sleep(this.#clock, delayMs, signal).then(() => {
       if (!signal.aborted && !this.#isClosed) entry.run();
@@ -130,7 +133,8 @@ export class Deadlines {
   #armSharedTimer(atMs: number): void {
     this.#disarmSharedTimer();
     const now = this.#clock.elapsed();
-    const timer = this.#sharedTimer = new AbortController();
+    const timer = new AbortController();
+    this.#sharedTimer = timer;
     this.#wakeAtMs = Math.min(atMs, now + MAX_SLEEP_MS);
     // Round up to whole milliseconds, as timers use. A fraction could vanish when it is added to a
     // large clock value.

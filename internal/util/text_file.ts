@@ -89,7 +89,8 @@ const MISTAKES: Readonly<Record<string, string>> = {
 function findSyntaxError(text: string): readonly [at: number, what: string] {
   const closers: string[] = [];
   let expected: "a value" | "a name in double quotes" | "a colon" | "a comma" = "a value";
-  let [lastToken, lastOffset] = ["", 0];
+  let lastToken = "";
+  let lastOffset = 0;
   for (const { 0: whole, 1: string, 2: scalar, 3: character, index } of text.matchAll(TOKEN)) {
     const token = string ?? scalar ?? character!;
     const offset = index + whole.length - token.length;
@@ -109,7 +110,8 @@ function findSyntaxError(text: string): readonly [at: number, what: string] {
     } else if (expected === "a comma" && closer === undefined) {
       return [offset, "unexpected text after the value"];
     } else return [offset, MISTAKES[character ?? "none"] ?? `${expected} is missing`];
-    [lastToken, lastOffset] = [token, offset];
+    lastToken = token;
+    lastOffset = offset;
   }
   return [text.length, MISTAKES[""]!];
 }

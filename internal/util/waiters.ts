@@ -85,7 +85,8 @@ export class Waiters<T = never> {
   #armTimer(atMs: number): void {
     if (atMs >= (this.#timer?.atMs ?? Infinity)) return;
     this.#timer?.stop.abort();
-    const timer = this.#timer = { atMs, stop: new AbortController() };
+    const timer = { atMs, stop: new AbortController() };
+    this.#timer = timer;
     const delayMs = Math.max(0, atMs - this.#clock.elapsed());
     void this.#clock.sleep(delayMs, timer.stop.signal).then(() => {
       if (this.#timer !== timer) return;

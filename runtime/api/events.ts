@@ -438,7 +438,8 @@ export class EventHub {
 
   /** Logs only the first error of `onEvent`, which may otherwise throw for every message. */
   #reportCallbackError(error: unknown): void {
-    if (this.#callbackErrorCount++ === 0) {
+    this.#callbackErrorCount++;
+    if (this.#callbackErrorCount === 1) {
       console.warn("BabelQueue: the onEvent callback threw", error);
     }
   }

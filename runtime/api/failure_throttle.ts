@@ -36,16 +36,20 @@ export class FailureThrottle<Failure extends { readonly queue: string; readonly 
   add(failure: Failure): void {
     const nowMs = this.#clock.elapsed();
     if (nowMs >= this.#windowEndMs) this.flush();
-    if (this.#countInWindow++ < MAX_FAILURES_PER_WINDOW) return this.#forward(failure);
+    this.#countInWindow++;
+    if (this.#countInWindow <= MAX_FAILURES_PER_WINDOW) return this.#forward(failure);
     const mergedSoFar = this.#mergedByQueue.get(failure.queue);
     this.#mergedByQueue.set(
       failure.queue,
       mergedSoFar ? { ...mergedSoFar, count: mergedSoFar.count + failure.count } : failure,
     );
     if (this.#flushTimer) return;
-    const { signal } = this.#flushTimer = new AbortController();
+    this.#flushTimer = new AbortController();
+    const { signal } = this.#flushTimer;
     void sleepInBackground(this.#clock, this.#windowEndMs - nowMs, signal)
-      .then(() => signal.aborted || this.flush());
+      .then(() => {
+        if (!signal.aborted) this.flush();
+      });
   }
 
   /** Forwards the merged failures, and starts a new window. */

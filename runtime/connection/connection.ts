@@ -98,9 +98,9 @@ export class Connection {
    * is not reset after a reconnect.
    */
   get whenDown(): Promise<void> {
-    return this.downReason
-      ? Promise.resolve()
-      : (this.#nextOutage ??= Promise.withResolvers()).promise;
+    if (this.downReason) return Promise.resolve();
+    this.#nextOutage ??= Promise.withResolvers();
+    return this.#nextOutage.promise;
   }
 
   /** True once `close` has been called. */

@@ -159,7 +159,10 @@ export class BatchCall {
 
   #callWhenReady(): void {
     if (this.#isCallInProgress || this.#awaitsJoinOrLeave || this.#arrivals.size === 0) return;
-    if (this.#arrivals.size === this.#members.size) return void this.#callWithArrivals();
+    if (this.#arrivals.size === this.#members.size) {
+      void this.#callWithArrivals();
+      return;
+    }
     // A plugin may hold a member until the others have finished, for instance because it needs a
     // connection that they occupy. So after a while, call the handler without the stragglers. Only
     // the first wait has a minimum, because repeated long waits would use up the members' timeouts.
@@ -269,7 +272,10 @@ export class BatchCall {
       data: arrival.data,
       ctx: arrival.ctx,
       fail(error = new Error("the batch handler failed this item")): void {
-        if (!hasHandlerFinished) return void errors.set(arrival, error);
+        if (!hasHandlerFinished) {
+          errors.set(arrival, error);
+          return;
+        }
         const detail = "the batch handler has finished, so the message is already settled";
         throw new BabelQueueError(
           "closed",

@@ -60,7 +60,8 @@ export class LeaseKeeper {
   start(nowMs: number = this.#clock.elapsed()): void {
     // An extension may have made the lease endless, so cancel the timer for its previous expiry.
     if (this.#expiresAtMs === Infinity) return this.stop();
-    const generation = ++this.#generation;
+    this.#generation++;
+    const generation = this.#generation;
     const remainingMs = this.#expiresAtMs - nowMs;
     // A transport without `extend` cannot renew a lease, so the timer only detects the expiry.
     const wakeAtMs = this.#leasedDelivery.subscription.extend === undefined

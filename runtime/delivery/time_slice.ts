@@ -53,7 +53,8 @@ export class TimeSlice {
 
   /** Undoes a worker's `join`. The last worker to leave cancels the probe, so no timer remains. */
   async leave(): Promise<void> {
-    if (--this.#workerCount > 0) return;
+    this.#workerCount--;
+    if (this.#workerCount > 0) return;
     if (this.#pendingYield) await this.#pendingYield;
     this.#probe?.abort(null);
   }
@@ -63,7 +64,8 @@ export class TimeSlice {
     const nowMs = this.#clock.elapsed();
     if (this.#probe === undefined) {
       if (nowMs - this.#probeSetAtMs < PROBE_INTERVAL_MS) return this.#blockedMs;
-      const probe = this.#probe = new AbortController();
+      const probe = new AbortController();
+      this.#probe = probe;
       this.#probeSetAtMs = nowMs;
       this.#clockOffsetMs = nowMs - systemClock.elapsed();
       void this.#clock.sleep(0, probe.signal).then(() => {
@@ -89,7 +91,9 @@ export class TimeSlice {
     do {
       await ioTurn();
       this.#probe?.abort(null);
-      [this.#probe, this.#probeSetAtMs, this.#blockedMs] = [undefined, -Infinity, 0];
+      this.#probe = undefined;
+      this.#probeSetAtMs = -Infinity;
+      this.#blockedMs = 0;
       while (this.#waiters.length > 0 && this.#measureBlockedMs() < MAX_BLOCKED_MS) {
         this.#waiters.shift()!();
         // Let the released caller run now, so that the next measurement includes its work.

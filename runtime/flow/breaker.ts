@@ -77,9 +77,11 @@ export class Breaker {
 
   /** Closes the circuit, and forgets the earlier results. */
   close(): void {
-    this.open = this.#lastGivenUp = undefined;
+    this.#lastGivenUp = undefined;
+    this.open = undefined;
     this.#results = [];
-    this.#nextIndex = this.#failureCount = 0;
+    this.#failureCount = 0;
+    this.#nextIndex = 0;
   }
 
   #record(isFailure: boolean): void {

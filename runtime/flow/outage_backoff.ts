@@ -87,7 +87,8 @@ export class OutageBackOff {
     if (this.#timer && this.#timer.atMs <= clock.elapsed() + (maxBackOffMs ?? Infinity)) {
       return undefined;
     }
-    const waitMs = backOffMs(++this.#roundCount, options.random(), maxBackOffMs);
+    this.#roundCount++;
+    const waitMs = backOffMs(this.#roundCount, options.random(), maxBackOffMs);
     deadlines.remove(this.#timer);
     this.#timer = deadlines.add(waitMs, () => this.#endRound());
     return waitMs;
@@ -114,11 +115,13 @@ export class OutageBackOff {
 
   /** Forgets a delivery that has left the outage or is lost. The last one resets the backoff. */
   remove(active: ActiveDelivery): void {
-    if (this.#failingSinceMs.size === 0 || !this.#failingSinceMs.delete(active)) return;
+    if (this.#failingSinceMs.size === 0 || !this.#failingSinceMs.has(active)) return;
+    this.#failingSinceMs.delete(active);
     this.#waitingDeliveries.delete(active);
     if (this.#failingSinceMs.size > 0) return;
     this.#clearRound();
-    this.#roundCount = this.#proofMs = 0;
+    this.#proofMs = 0;
+    this.#roundCount = 0;
     this.#recoversAtMs = Infinity;
   }
 }

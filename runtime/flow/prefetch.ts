@@ -135,9 +135,10 @@ export class Prefetch {
       return;
     }
     this.#runCount++;
-    const meanRunMs = this.#meanRunMs = this.#meanRunMs === undefined
+    const meanRunMs = this.#meanRunMs === undefined
       ? durationMs
       : this.#meanRunMs + (durationMs - this.#meanRunMs) * SAMPLE_WEIGHT;
+    this.#meanRunMs = meanRunMs;
     if (isSuspended) return;
     const targetMs = Math.min(MAX_PREFETCH_MS, ROUND_TRIPS * this.#meanReceiveMs + MARGIN_MS);
     const targetCount = Math.min(
@@ -163,7 +164,8 @@ export class Prefetch {
 
   /** Suspends prefetch for some runs, for example so that requeued messages are not taken again. */
   suspendForRuns(runCount: number): void {
-    this.count = this.#batchMessageStreak = 0;
+    this.#batchMessageStreak = 0;
+    this.count = 0;
     this.#suspendedRunsRemaining = Math.max(this.#suspendedRunsRemaining, runCount);
   }
 

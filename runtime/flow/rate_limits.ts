@@ -112,7 +112,8 @@ export class RateLimits {
 
   /** Returns how many messages may start now, and if none may, the time until that can change. */
   allowance(): Pick<RateLimitGrant, "left" | "waitMs"> {
-    let [left, waitMs] = [Infinity, 0];
+    let left = Infinity;
+    let waitMs = 0;
     const restrictTo = (grant: Pick<RateLimitGrant, "left" | "waitMs">): void => {
       left = Math.min(left, grant.left);
       waitMs = Math.max(waitMs, grant.waitMs);
@@ -289,11 +290,8 @@ export class RateLimits {
     const reserved = this.#windows.pendingReservations(name);
     if (reserved === undefined) return capacity;
     if (capacity.left > reserved.count) return { left: capacity.left - reserved.count, waitMs: 0 };
-    return {
-      left: 0,
-      waitMs: 0,
-      undecided: (reserved.decided ??= Promise.withResolvers()).promise,
-    };
+    reserved.decided ??= Promise.withResolvers();
+    return { left: 0, waitMs: 0, undecided: reserved.decided.promise };
   }
 }
 

@@ -107,7 +107,10 @@ export class SharedLimit {
   take(name: string, count: number): Promise<PausedGrant> {
     return new Promise((resolve) => {
       const requests = this.#requestsByName.get(name);
-      if (requests !== undefined) return void requests.push({ count, resolve });
+      if (requests !== undefined) {
+        requests.push({ count, resolve });
+        return;
+      }
       this.#requestsByName.set(name, [{ count, resolve }]);
       void this.#serveRequests(name);
     });
@@ -171,7 +174,8 @@ export class SharedLimit {
       // A read-only server still answers a request that takes nothing, so that proves no recovery.
       if (taken > 0 || !this.#wasReadOnly) this.#consecutiveFailures = 0;
       this.failure = undefined;
-      const [nowMs, pausedUntilMs] = [clock.elapsed(), this.#lastAnswers.get(name)?.pausedUntilMs];
+      const nowMs = clock.elapsed();
+      const pausedUntilMs = this.#lastAnswers.get(name)?.pausedUntilMs;
       // During a pause, a custom store answers as if the limit were used up, and does not report
       // `unused` (the starts left despite the pause). So keep the count from before the pause.
       const unusedBeforePause = left === 0 && nowMs < (pausedUntilMs ?? nowMs)
@@ -199,7 +203,8 @@ export class SharedLimit {
     if (nowMs < this.#retryAtMs) return;
     this.#wasReadOnly = isReadOnly(thrown);
     const maxBackOffMs = this.#wasReadOnly ? MAX_READ_ONLY_WAIT_MS : MAX_BACK_OFF_MS;
-    const waitMs = backOffMs(++this.#consecutiveFailures, this.#env.random(), maxBackOffMs);
+    this.#consecutiveFailures++;
+    const waitMs = backOffMs(this.#consecutiveFailures, this.#env.random(), maxBackOffMs);
     this.#retryAtMs = nowMs + waitMs;
     this.#env.failed(this.failure.error, waitMs);
     this.#env.changed();

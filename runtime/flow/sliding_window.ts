@@ -84,8 +84,9 @@ export class SlidingWindows {
     this.#reservedLimitsByOwner.delete(owner);
     for (const { name } of limits) {
       const reservations = this.#reservationsByName.get(name)!;
+      reservations.count--;
       // A used start frees no room, so it wakes the waiters only if it was the last reservation.
-      if (--reservations.count === 0) this.#reservationsByName.delete(name);
+      if (reservations.count === 0) this.#reservationsByName.delete(name);
       else if (isStartUsed) continue;
       reservations.decided?.resolve();
       reservations.decided = undefined;

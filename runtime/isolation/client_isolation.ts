@@ -58,7 +58,8 @@ export class ClientIsolation {
 
   /** Removes a member's turn, if it has one, and wakes the other queues. */
   turnEnded(member: Member): void {
-    if (this.membersInTurn.delete(member)) this.wakeOthers(member);
+    const hadTurn = this.membersInTurn.delete(member);
+    if (hadTurn) this.wakeOthers(member);
   }
 
   wakeOthers(member: Member): void {

@@ -313,9 +313,8 @@ class Barrier {
 
   /** Stops waiting for one message, and sends the arrivals if it was the last. */
   #stopAwaiting(index: number): void {
-    if (!this.#awaitedIndexes.delete(index) || this.#awaitedIndexes.size > 0 || this.#isRefused) {
-      return;
-    }
+    const wasAwaited = this.#awaitedIndexes.delete(index);
+    if (!wasAwaited || this.#awaitedIndexes.size > 0 || this.#isRefused) return;
     const indexes = [...this.#arrivalsByIndex.keys()].sort((a, b) => a - b);
     const batch = indexes.map((i) => this.#arrivalsByIndex.get(i)!);
     const sendResults = batch.length === 0 ? Promise.resolve([]) : this.#send(batch);

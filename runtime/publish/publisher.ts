@@ -560,7 +560,9 @@ export class Publisher {
     this.#publishesInProgress.delete(deadline);
     deadline.end();
     const closeWait = this.#closeWait;
-    if (closeWait?.awaited.delete(deadline) && closeWait.awaited.size === 0) closeWait.resolve();
+    if (!closeWait) return;
+    const wasAwaited = closeWait.awaited.delete(deadline);
+    if (wasAwaited && closeWait.awaited.size === 0) closeWait.resolve();
   }
 }
 

@@ -74,7 +74,8 @@ export class BlockedWrites {
     if (this.#timersUntilBlocked.size + this.#unansweredWrites.size === 0) return;
     this.#env.deadlines.remove(this.#timersUntilBlocked.get(active));
     this.#timersUntilBlocked.delete(active);
-    if (this.#unansweredWrites.delete(active)) this.#unansweredBytes -= active.delivery.body.length;
+    const wasUnanswered = this.#unansweredWrites.delete(active);
+    if (wasUnanswered) this.#unansweredBytes -= active.delivery.body.length;
   }
 
   /** Marks a delivery as blocked. It counts once, however often its write is tried. */

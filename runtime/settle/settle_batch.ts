@@ -38,7 +38,8 @@ export function settleBatch(
   const markAnswered = (index: number): boolean => {
     if (isAnswered[index]) return false;
     isAnswered[index] = true;
-    if (--unansweredCount === 0) deadlines.remove(timeout);
+    unansweredCount--;
+    if (unansweredCount === 0) deadlines.remove(timeout);
     return true;
   };
   const reportFailure = (index: number, error: unknown): void => {

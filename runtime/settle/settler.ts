@@ -256,9 +256,10 @@ export class Settler implements SettleListener {
     const listenerDone = notifyFailureListener(active, settlement, this.#env, tooLargeError);
     if (listenerDone === undefined) return this.#enqueue(pending);
     this.#awaitingFailureListener.add(pending);
-    void listenerDone.then(() =>
-      this.#awaitingFailureListener.delete(pending) && this.#enqueue(pending)
-    );
+    void listenerDone.then(() => {
+      const wasWaiting = this.#awaitingFailureListener.delete(pending);
+      if (wasWaiting) this.#enqueue(pending);
+    });
   }
 
   #enqueue(pending: PendingSettlement): void {
@@ -404,7 +405,8 @@ export class Settler implements SettleListener {
     this.#writeFailureHistory.set(active, history);
     this.blockedWrites.add(active);
     if (wasAttempted) this.#lastWriteError = asError(error);
-    const failed = { settlement, failures: ++history.failures, forMs: nowMs - history.sinceMs };
+    history.failures++;
+    const failed = { settlement, failures: history.failures, forMs: nowMs - history.sinceMs };
     // The policy may repeat the write only if given `failed`. A shutdown has no time for that.
     const repeatFields = this.isShuttingDown ? {} : { failed };
     const decision = decideDelivery(active, { kind: "writeFailed", ...repeatFields }, this.#env);

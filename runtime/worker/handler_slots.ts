@@ -265,7 +265,10 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     point: ChargePoint,
   ): undefined {
     const { gate } = this.#parts;
-    if (batchCall === undefined) return void gate.chargeReservation(active);
+    if (batchCall === undefined) {
+      gate.chargeReservation(active);
+      return;
+    }
     // A rate limit regains capacity one period after each charge, so members charged one by one
     // would make later batches small. The batch takes over their reservations, and charges them
     // together: once all have reached the user's middleware, or when its handler is called.

@@ -156,8 +156,8 @@ export const FLOW_MUTANTS: readonly SimulationMutant[] = [
     name: "acknowledges an item that its handler has failed",
     file: "runtime/delivery/batch_call.ts",
     symbol: "BatchCall.#invokeHandler",
-    text: `void errors.set`,
-    instead: `void errors.get`,
+    text: `errors.set(arrival, error)`,
+    instead: `errors.get(arrival)`,
     seed: 19,
   },
 ];

@@ -55,3 +55,15 @@ test("stats --watch uses cheap counts, warns of an outage, and resumes afterward
   assert.deepEqual(valuesIn(ran).map(({ ready }) => ready), [25, 25]);
   assert.match(ran.stderr, /out of date\. the broker is down/);
 });
+
+test("stats mentions a limitation of the counts once, and not with --json", async () => {
+  const size = (): Promise<QueueSize> =>
+    Promise.resolve({ ready: 1, delayed: 0, inFlight: 0, limitation: "they are estimates" });
+  const shop = new Shop({ transport: () => Object.assign(memory(), { size }) });
+
+  const table = assertExitCode(await shop.bq("stats orders mail"));
+  const json = assertExitCode(await shop.bq("stats orders mail --json"));
+
+  assert.equal(table.stderr.match(/they are estimates/g)?.length, 1);
+  assert.doesNotMatch(json.stderr, /they are estimates/);
+});

@@ -199,3 +199,17 @@ test("a redrive reports Done, or Partly done if its plan skipped a message", asy
   await visit.bq.publishRaw("orders.dlq", new TextEncoder().encode("no JSON"));
   assert.match(await failAndRedrive(), /Partly done 2 of 2 redriven\. The plan skipped 1 more/);
 });
+
+const WRONG_ACTIONS = [
+  { subject: "dead letters", query: "", action: "now", valid: "'redrive', 'drop' or 'edit'" },
+  { subject: "timers", query: "&timers=true", action: "edit", valid: "'now' or 'drop'" },
+  { subject: "a schedule", query: "&schedule=nightly", action: "drop", valid: "'now'" },
+];
+
+for (const { subject, query, action, valid } of WRONG_ACTIONS) {
+  test(`a plan for ${subject} rejects '${action}' and lists the valid actions`, async () => {
+    const page = await new Visit().post(PLAN + query, { action });
+    assert.equal(page.status, 400);
+    assert.match(visibleText(page), new RegExp(`the action must be ${valid}\\.`));
+  });
+}

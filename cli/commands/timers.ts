@@ -28,7 +28,7 @@ import { counted } from "../text/words.ts";
 import { drop, dryRunOption, keepOption, rateOption, write, yesOption } from "../steps/writer.ts";
 import { MAX_TTY_ROWS } from "./dlq_look.ts";
 import { SCHEDULE_COLUMNS } from "./schedules.ts";
-import { writeExport } from "./transfer.ts";
+import { writeExport } from "../steps/write_export.ts";
 
 const QUEUE: Column<{ readonly queue: string }> = { title: "QUEUE", cell: ({ queue }) => queue };
 

@@ -7,26 +7,20 @@
 
 import type { BabelQueue } from "@bq/core";
 import { exportMessages, type ImportOptions, type Plan, planImport } from "@bq/core/operations";
-import { hasTooManyValues, readJsonFile, unicodeEscape } from "@bq/core/transport";
+import { hasTooManyValues, readJsonFile } from "@bq/core/transport";
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { count, examples } from "../terminal/arguments.ts";
 import { confirmBrowse } from "../steps/consent.ts";
 import { EXIT } from "../terminal/exit.ts";
-import { ExportFile } from "../files/export_file.ts";
 import { FAILED_JOBS_HINT, holdsFailedJobs } from "../files/failed_jobs.ts";
 import { rereadable } from "../files/files.ts";
 import { heapProblem } from "../files/heap.ts";
 import { readJsonValues } from "../files/json_values.ts";
-import { type ShowProgress, withProgress } from "../steps/progress.ts";
 import { maxOption, receiveOption, selectionOf, whereOption } from "../terminal/selection.ts";
 import type { Session } from "../setup/session.ts";
 import { explainEmpty } from "../steps/broker_location.ts";
-import { isWindows } from "../text/shell.ts";
-import { counted } from "../text/words.ts";
+import { writeExport } from "../steps/write_export.ts";
 import { dryRunOption, rateOption, write, yesOption } from "../steps/writer.ts";
-
-/** An export to a file is written in batches of about this many characters. */
-const BATCH_CHARACTERS = 4_000_000;
 
 /** Registers `export` and `import`. */
 export function addTransfer(program: CommandUnknownOpts, session: Session): void {
@@ -83,7 +77,8 @@ export function addTransfer(program: CommandUnknownOpts, session: Session): void
       await write(session, options, {
         async plan(bq) {
           // Planning and publishing each read the input, so a pipe is copied to a temporary file.
-          const { path } = file = await rereadable(io, fileName);
+          file = await rereadable(io, fileName);
+          const { path } = file;
           return await planFileImport(session, bq, { path, name: fileName }, { queue, skip, max });
         },
       }).finally(() => file?.remove());
@@ -103,10 +98,10 @@ async function planFileImport(
   { path, name }: { readonly path: string; readonly name: string },
   options: ImportOptions,
 ): Promise<Plan> {
-  let [lastLine, nthInLine, lastText] = [0, 0, ""];
+  let last = { line: 0, nthInLine: 0, text: "" };
   async function* readLines(): AsyncGenerator<string> {
     for await (const { line, text } of readJsonValues(io, path, name, bq.internals.limits)) {
-      [lastLine, nthInLine, lastText] = [line, line === lastLine ? nthInLine + 1 : 1, text];
+      last = { line, nthInLine: line === last.line ? last.nthInLine + 1 : 1, text };
       const problem = heapProblem(text);
       if (problem) throw new Error(`Cannot import line ${line}: ${problem}. Nothing was sent.`);
       yield text.replace(/\r?\n/g, " ");
@@ -118,7 +113,7 @@ async function planFileImport(
     // `planImport` sets `lineProblem` to the reason why it rejected a line.
     const reason: string | undefined = Object(cause).lineProblem;
     if (reason === undefined) throw cause;
-    const position = `${nthInLine > 1 ? `value ${nthInLine} of ` : ""}line ${lastLine}`;
+    const position = `${last.nthInLine > 1 ? `value ${last.nthInLine} of ` : ""}line ${last.line}`;
     // Add a hint if the file is a dump of Laravel's `failed_jobs` table, unless `reason` already
     // mentions that table.
     const isFailedJobsDump = !reason.includes("failed_jobs") &&
@@ -128,70 +123,20 @@ async function planFileImport(
       throw new Error(`Cannot import ${position}: ${detail}${hint}. Nothing was sent.`, { cause });
     };
     // A value that is too large cannot be parsed again, so report the original reason.
-    if (hasTooManyValues(new TextEncoder().encode(lastText))) throwImportError(reason);
+    if (hasTooManyValues(new TextEncoder().encode(last.text))) throwImportError(reason);
     // Parse the value again to locate a syntax error. `readJsonFile` counts lines from the start of
     // the value, so convert its line number to the file's.
     readJsonFile(
-      lastText,
+      last.text,
       (syntaxError) =>
         throwImportError(
           syntaxError.replace(/line (\d+), column \d+$/, (_, lineInValue) =>
-            `line ${lastLine + Number(lineInValue) - 1}`),
+            `line ${last.line + Number(lineInValue) - 1}`),
         ),
     );
     return throwImportError(reason);
   } finally {
     // The plan keeps the `readLines` closure alive, so release this text, which may be very large.
-    lastText = "";
+    last.text = "";
   }
-}
-
-/** Writes an export's lines to the new file `fileName`, or else to standard output. */
-export async function writeExport(
-  session: Session,
-  lines: AsyncIterable<string>,
-  fileName: string | undefined,
-): Promise<void> {
-  const { out, io } = session;
-  const file = fileName === undefined ? undefined : new ExportFile(io, fileName);
-  let [written, batchLength, batch] = [0, 0, [] as string[]];
-  const copy = async (showProgress: ShowProgress): Promise<void> => {
-    for await (const line of lines) {
-      showProgress(++written);
-      if (file === undefined) {
-        // Windows PowerShell decodes redirected output with the console's code page, so escape all
-        // non-ASCII characters.
-        out.line(isWindows() ? line.replace(/[^ -~]/g, unicodeEscape) : line);
-        if (!await out.ready()) return;
-      } else if (batch.push(line) > 0 && (batchLength += line.length) > BATCH_CHARACTERS) {
-        await file.add(batch);
-        [batchLength, batch] = [0, []];
-      }
-    }
-  };
-  await file?.open("new");
-  try {
-    // Hide the progress if the lines go to the terminal, where the two would overwrite each other.
-    await (!file && io.stdout.isTTY ? copy(() => {}) : withProgress(session, copy)).catch(
-      (error) => {
-        // After Ctrl-C, carry on to write the last batch and report how much was exported.
-        if (!io.signal.aborted) throw error;
-      },
-    );
-    await file?.add(batch);
-  } catch (error) {
-    if (written > 0) out.note("The export is not complete.");
-    throw error;
-  } finally {
-    await file?.close();
-  }
-  if (!await out.flush()) return;
-  const stopped = io.signal.aborted;
-  if (file && out.json) out.jsonLine({ file: fileName, done: written, stopped });
-  out.note(
-    `${stopped ? "Interrupted. " : ""}Exported ${counted(written)}${
-      file ? ` to '${fileName}'` : ""
-    }.`,
-  );
-  if (stopped) session.exitCode = EXIT.interrupted;
 }

@@ -15,7 +15,8 @@ import { addCompletion } from "./commands/completion.ts";
 import { addDlqRead } from "./commands/dlq_look.ts";
 import { addDlqWrite } from "./commands/dlq_write.ts";
 import { addJobs } from "./commands/jobs.ts";
-import { addStatsAndPeek } from "./commands/look.ts";
+import { addPeek } from "./commands/peek.ts";
+import { addStats } from "./commands/stats.ts";
 import { addPauses } from "./commands/pauses.ts";
 import { addPublish } from "./commands/publish.ts";
 import { addSchedules } from "./commands/schedules.ts";
@@ -126,7 +127,8 @@ function createProgram(session: Session, args: readonly string[]): CommandUnknow
       );
     out.json = program.opts().json ?? false;
   });
-  addStatsAndPeek(program, session);
+  addStats(program, session);
+  addPeek(program, session);
   addTrace(program, session);
   addPublish(program, session);
   const dlq = program.command("dlq")

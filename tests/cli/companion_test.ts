@@ -1,6 +1,6 @@
 /**
- * Tests the commands that use a companion (`workers.ts`, `pauses.ts`, `timers.ts` and `look.ts` in
- * `cli/commands/`).
+ * Tests the commands that use a companion (`workers.ts`, `pauses.ts`, `timers.ts`, `stats.ts` and
+ * `peek.ts` in `cli/commands/`).
  *
  * The _companion_ stores worker reports, pauses and _timers_ (delayed messages). A `crew` shares
  * one broker and one companion between the command and its clients. `hunter22` is a password that

@@ -1,6 +1,6 @@
 /**
  * Tests that a count or setting that the broker cannot provide is shown as unknown: by `bq stats`
- * (`cli/commands/look.ts`), `bq doctor` (`cli/commands/checks.ts`), the inspector and the metrics.
+ * (`cli/commands/stats.ts`), `bq doctor` (`cli/commands/checks.ts`), the inspector and the metrics.
  *
  * @module
  * @level short

@@ -32,9 +32,9 @@ import { HTTPException } from "hono/http-exception";
 import { clearTextWarnings } from "../files/clear_text.ts";
 import { parseEdit } from "./changes.ts";
 import { selectsOnlyJobs } from "./job_selection.ts";
-import { TRIAL_SIZE } from "./plans.ts";
-import { findWithoutReceiving, placeOf, refFilter } from "./reading.ts";
-import type { MessageLocation, Site } from "./site.ts";
+import { readOperation, readScope, readSelection } from "./plan_request.ts";
+import { findWithoutReceiving } from "./reading.ts";
+import type { Site } from "./site.ts";
 import { fatesOf } from "./trial.ts";
 import { editableText, editPage } from "./views/edit.ts";
 import { planPage } from "./views/plan.ts";
@@ -84,79 +84,61 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     const selection = readSelection(c, site);
     const { queue, ref } = selection;
     const form = new URLSearchParams(await c.req.text());
-    // With `picked`, the user has ticked rows in a list. Otherwise `ref` may name one message. If
-    // `refs` is empty, the filter selects the messages.
-    const refs = c.req.query("picked") === "true"
-      ? readTickedRefs(form, placeOf(c, site))
-      : ref === ""
-      ? []
-      : [ref];
-    const where = refs.length === 0 ? selection.where : `ref:${[...new Set(refs)].join(",")}`;
-    // A trial limits the operation to the first few messages. `Infinity` means no limit.
-    const isTrial = form.get("trial") === "true";
-    const max = Math.min(refs.length || Infinity, isTrial ? TRIAL_SIZE : Infinity);
+    const { refs, where, isTrial, max } = readScope(c, site, form, selection);
     const requestedTarget = form.get("to")?.trim();
     const toQueue = requestedTarget ? site.requireAllowedQueue(requestedTarget) : undefined;
-    const action = form.get("action");
-    const text = form.get("text") ?? "";
-    const isWholeData = form.get("whole") === "true" && ref !== "";
     const deadLetterQueue = site.nameOf({ queue, dead: true });
 
     await site.connect();
 
+    const operation = readOperation(c, site, form, selection);
     const planning = createPlanningSignal(c);
+    const { signal } = planning;
     const targetOptions = { toQueue, everyGroup: form.get("everyGroup") === "true" };
     const scanOptions = {
       where,
       // Allows a broker that cannot peek to browse the messages by receiving them.
       receive: true,
-      signal: planning.signal,
+      signal,
       max,
       ...(refs.length > 0 && { refs }),
     };
     let plan: Plan;
     let hasOnlyJobs = false;
     try {
-      if (c.req.query("schedule") !== undefined) {
-        // The action "now" runs a schedule, or sends timers, ahead of time.
-        if (action !== "now") {
-          throw new HTTPException(400, {
-            message: "Cannot create a plan: the action must be 'now'.",
-          });
+      switch (operation.kind) {
+        case "runSchedule": {
+          const { name } = await requireSchedule(c, site);
+          plan = await planRunSchedule(site.bq, name, { signal });
+          break;
         }
-        const { name } = await requireSchedule(c, site);
-        plan = await planRunSchedule(site.bq, name, { signal: planning.signal });
-      } else if (placeOf(c, site).timers) {
-        if (action !== "now" && action !== "drop") {
-          throw new HTTPException(400, {
-            message: "Cannot create a plan: the action must be 'now' or 'drop'.",
+        case "sendTimers":
+          plan = await planSendTimers(site.bq, queue, { where, max, signal });
+          break;
+        case "dropTimers":
+          plan = await planDropTimers(site.bq, queue, { where, max, signal });
+          break;
+        case "redrive":
+          plan = await planRedrive(site.bq, deadLetterQueue, { ...scanOptions, ...targetOptions });
+          hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal });
+          break;
+        case "drop":
+          plan = await planDrop(site.bq, deadLetterQueue, scanOptions);
+          break;
+        case "edit":
+          plan = await planEditWithWarnings(site, deadLetterQueue, {
+            ...scanOptions,
+            ...targetOptions,
+            change: parseEdit(operation.text, operation.whole),
+            check: (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data),
           });
-        }
-        const createPlan = action === "now" ? planSendTimers : planDropTimers;
-        plan = await createPlan(site.bq, queue, { where, max, signal: planning.signal });
-      } else if (action === "redrive") {
-        plan = await planRedrive(site.bq, deadLetterQueue, { ...scanOptions, ...targetOptions });
-        hasOnlyJobs = await selectsOnlyJobs(site, plan, { queue, where, signal: planning.signal });
-      } else if (action === "drop") plan = await planDrop(site.bq, deadLetterQueue, scanOptions);
-      else if (action === "edit") {
-        const check = (urn: string, data: JsonObject): unknown => site.options.check?.(urn, data);
-        plan = await planEditWithWarnings(site, deadLetterQueue, {
-          ...scanOptions,
-          ...targetOptions,
-          change: parseEdit(text, isWholeData),
-          check,
-        });
-      } else {
-        const message = "Cannot create a plan: the action must be 'redrive', 'drop' or 'edit'.";
-        throw new HTTPException(400, { message });
+          break;
       }
     } catch (error) {
       // If the edited data was rejected, show the editor again with the user's text and the reason.
-      if (action !== "edit" || !isInvalidDataError(error)) throw error;
-      return c.html(
-        editPage(site, { ...selection, whole: isWholeData, text, problem: error.message }),
-        400,
-      );
+      if (operation.kind !== "edit" || !isInvalidDataError(error)) throw error;
+      const { whole, text } = operation;
+      return c.html(editPage(site, { ...selection, whole, text, problem: error.message }), 400);
     } finally {
       planning.end();
     }
@@ -164,7 +146,7 @@ export function addPlanRoutes(app: Hono, site: Site): void {
       plan,
       queue,
       where,
-      change: action === "edit" ? text : "",
+      change: operation.kind === "edit" ? operation.text : "",
       // The plan's page can resubmit this request. Omit `trial`, so that it can plan the rest.
       request: { query: c.req.query(), form: [...form].filter(([name]) => name !== "trial") },
       picked: ref === "" ? refs.length : 0,
@@ -231,33 +213,12 @@ async function planEditWithWarnings(
   return { ...plan, warnings: [...plan.warnings, ...warnings] };
 }
 
-/** Reads which messages the request selects: one by `ref`, or all that match `where`. */
-function readSelection(c: Context, site: Site): { queue: string; where: string; ref: string } {
-  const { where = "", ref } = c.req.query();
-  // `refFilter` throws for an empty or malformed `ref`. Without this check, an empty `ref` would
-  // widen the selection from one message to all that match.
-  if (ref !== undefined) refFilter(ref);
-  return { queue: placeOf(c, site).queue, where, ref: ref ?? "" };
-}
-
 /** Loads the schedule that the request names. Only this inspector's queues are considered. */
 async function requireSchedule(c: Context, site: Site): Promise<Schedule> {
   const name = c.req.query("schedule") ?? "";
   const schedule = (await site.schedules()).find((candidate) => candidate.name === name);
   if (schedule) return schedule;
   throw new HTTPException(404, { message: `Cannot find the schedule '${name}'.` });
-}
-
-/** Returns the ticked rows' refs. Throws if there are none, since no refs would select all. */
-function readTickedRefs(form: URLSearchParams, place: MessageLocation): string[] {
-  const refs = form.getAll("ref");
-  refs.forEach(refFilter);
-  if (refs.length > 0) return refs;
-  throw new HTTPException(400, {
-    message: `Cannot create a plan: no ${
-      place.timers ? "timer" : "dead letter"
-    } is selected. Go back and select at least one.`,
-  });
 }
 
 function isInvalidDataError(error: unknown): error is BabelQueueError {

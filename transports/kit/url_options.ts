@@ -40,21 +40,24 @@ export function optionsOfUrl<Options extends object>(
   if (query.includes("#")) throwInvalidUrl("an unescaped '#' ends the query; write it as %23");
   const options = {} as Options;
   const seenKeys = new Set<string>();
-  // One pass does two jobs: it moves the pairs listed in `keys` into `options`, and keeps the pairs
-  // that stay in the URL. Empty pairs, as in `a=1&&b=2`, are dropped.
-  const remainingPairs = query.split("&").filter((pair) => {
+  const remainingPairs: string[] = [];
+  for (const pair of query.split("&")) {
     const [, key = "", value = ""] = /^([^=]*)=?(.*)$/s.exec(pair)!;
     if (key === "credentials") throwInvalidUrl("'credentials' cannot be set in the URL's query");
     if (Object.hasOwn(keys, key)) {
       if (seenKeys.has(key)) throwInvalidUrl(`the query parameter '${key}' appears twice`);
       seenKeys.add(key);
       Object.assign(options, keys[key]!(decodeQueryValue(value)));
-      return false;
+      continue;
     }
-    if (pair === "" || others === undefined || others.includes(key)) return pair !== "";
-    const knownKeys = [...others, ...Object.keys(keys)].join(", ");
-    return throwInvalidUrl(`unknown query parameter '${key}'; valid parameters are ${knownKeys}`);
-  });
+    // Empty pairs, as in `a=1&&b=2`, are dropped.
+    if (pair === "") continue;
+    if (others !== undefined && !others.includes(key)) {
+      const knownKeys = [...others, ...Object.keys(keys)].join(", ");
+      throwInvalidUrl(`unknown query parameter '${key}'; valid parameters are ${knownKeys}`);
+    }
+    remainingPairs.push(pair);
+  }
   return {
     ...options,
     url: remainingPairs.length === 0 ? baseUrl : `${baseUrl}?${remainingPairs.join("&")}`,

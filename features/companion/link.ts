@@ -284,7 +284,9 @@ export class Link implements CompanionLink {
 
   async size(queue: string, size: QueueSize, isCheap?: boolean): Promise<QueueSize> {
     try {
-      const { timers, line, isLowerBound, isReused } = await this.counts.of(queue, isCheap);
+      const { timers, line, isLowerBound, isReused } = isCheap
+        ? await this.counts.cheapCountOf(queue)
+        : await this.counts.exactCountOf(queue);
       const boundNote =
         `at most ${MAX_CHEAP_COUNT} timers per queue are counted in a SQL companion`;
       const limitation = [size.limitation, isLowerBound && boundNote, isReused && REUSED_COUNT_NOTE]

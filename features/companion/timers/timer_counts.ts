@@ -73,45 +73,56 @@ export class TimerCounts {
     return earliestDueAtMs(await this.#countBatched(this.#timerQueueNames(queue), 1));
   }
 
-  /**
-   * Counts a queue's timers and its line. The line's entries are ready messages, so they are
-   * counted exactly even with `isCheap`.
-   */
-  async of(queue: string, isCheap: boolean = false): Promise<QueueCount> {
-    const { place } = this.#calls;
-    const [timerQueueNames, lineName] = [this.#timerQueueNames(queue), this.#names.lineOf(queue)];
-    const names = [lineName, ...timerQueueNames];
-    const [lineCount, ...initialCounts] = isCheap
-      ? await this.#countBatched(names, place ? MAX_FRESH_COUNT : MAX_CHEAP_COUNT)
-      : await this.#count(names);
-    let isReused = false;
-    // Replace each count that stopped early with a cached count, or else with a larger recount.
-    const counts = await Promise.all(initialCounts.map(async (initialCount, index) => {
-      const name = timerQueueNames[index]!;
-      if (place === undefined || !initialCount.isLowerBound) {
-        this.#cache.delete(name);
-        return initialCount;
-      }
-      const cached = this.#cache.get(name);
-      if (cached?.place === place && this.#isUnexpired(cached)) {
-        isReused = true;
-        return cached;
-      }
-      const [recount] = await this.#count([name], MAX_CHEAP_COUNT);
-      this.#cache.set(name, { ...recount!, place, atMs: this.#clock.elapsed() });
-      return recount!;
-    }));
-    return {
-      timers: totalCount(counts),
-      line: totalCount(lineCount!.isLowerBound ? await this.#count([lineName]) : [lineCount!]),
-      isLowerBound: counts.some(({ isLowerBound }) => isLowerBound),
-      isReused,
-    };
+  /** Counts all of a queue's timers, and its line. */
+  exactCountOf(queue: string): Promise<QueueCount> {
+    return this.#countTimersAndLine(queue, (names) => this.#count(names));
+  }
+
+  /** Counts a queue's timers cheaply. The line holds ready messages, so it is counted exactly. */
+  cheapCountOf(queue: string): Promise<QueueCount> {
+    const max = this.#calls.place ? MAX_FRESH_COUNT : MAX_CHEAP_COUNT;
+    return this.#countTimersAndLine(queue, (names) => this.#countBatched(names, max));
   }
 
   /** Clears the cache. Called after this client has changed timers for an operator. */
   forget(): void {
     this.#cache.clear();
+  }
+
+  async #countTimersAndLine(
+    queue: string,
+    countInitially: (names: readonly string[]) => Promise<readonly TimerCount[]>,
+  ): Promise<QueueCount> {
+    const { place } = this.#calls;
+    const timerQueueNames = this.#timerQueueNames(queue);
+    const lineName = this.#names.lineOf(queue);
+    const [lineCount, ...initialCounts] = await countInitially([lineName, ...timerQueueNames]);
+    const counts = await Promise.all(
+      initialCounts.map((count, index) => this.#refine(timerQueueNames[index]!, count, place)),
+    );
+    return {
+      timers: totalCount(counts),
+      line: totalCount(lineCount!.isLowerBound ? await this.#count([lineName]) : [lineCount!]),
+      isLowerBound: counts.some(({ isLowerBound }) => isLowerBound),
+      isReused: counts.some(({ isReused }) => isReused),
+    };
+  }
+
+  /** Replaces a count that stopped early with a cached count, or else with a larger recount. */
+  async #refine(
+    name: string,
+    initialCount: TimerCount,
+    place: object | undefined,
+  ): Promise<TimerCount & { readonly isReused?: true }> {
+    if (place === undefined || !initialCount.isLowerBound) {
+      this.#cache.delete(name);
+      return initialCount;
+    }
+    const cached = this.#cache.get(name);
+    if (cached?.place === place && this.#isUnexpired(cached)) return { ...cached, isReused: true };
+    const [recount] = await this.#count([name], MAX_CHEAP_COUNT);
+    this.#cache.set(name, { ...recount!, place, atMs: this.#clock.elapsed() });
+    return recount!;
   }
 
   #isUnexpired({ atMs }: CachedCount): boolean {

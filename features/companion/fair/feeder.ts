@@ -24,6 +24,7 @@ import type { Demand } from "./demand.ts";
 import { LEASE_MS, type Line, type LineParts, MAX_BATCH_SIZE } from "./line.ts";
 import { Picker } from "./picker.ts";
 import type { Key } from "./turns.ts";
+import { Upkeep } from "./upkeep.ts";
 
 /** If receives get nothing for this long, other consumers must have taken the released messages. */
 const TAKEN_BY_OTHERS_AFTER_MS = 100;
@@ -33,12 +34,6 @@ const FAILURE_BACKOFF_MS = 1_000;
 
 /** The last part of a claim's lease, which is reserved for removing the published entries. */
 const REMOVAL_RESERVE_MS = 4_000;
-
-/** How often to recover expired leases. After an outage, their owners get this long to finish. */
-const RECOVERY_INTERVAL_MS = 5_000;
-
-/** How often to sync the line's size and release counters with the store. */
-const TOTALS_INTERVAL_MS = 500;
 
 /** The longest wait between two claims that full keys can cause. */
 const MAX_FULL_KEY_BACKOFF_MS = 2_000;
@@ -55,8 +50,17 @@ const MIN_AHEAD_MS = 50;
  */
 const MIN_AHEAD_MESSAGES = 4;
 
+/** A wait before the next claim. */
+interface Backoff {
+  readonly cause: "none" | "emptyLine" | "failure" | "fullKeys";
+  readonly lengthMs: number;
+  /** By `Clock.elapsed`. */
+  readonly untilMs: number;
+}
+
 /** Releases entries for one subscription, with at most one release in progress. */
 export class Feeder {
+  readonly upkeep: Upkeep;
   readonly #parts: LineParts;
   readonly #line: Line;
   readonly #demand: Demand;
@@ -68,18 +72,12 @@ export class Feeder {
   #currentRelease: Promise<void> | undefined;
   /** The published entries whose removal from the line is in flight. */
   #beingRemoved: readonly StoredTimer[] = [];
-  #maintenance: Promise<unknown> | undefined;
   #inTransitCount = 0;
-  /** The length of the current backoff if full keys caused it, and otherwise 0. */
-  #fullKeyBackoffMs = 0;
+  #backoff: Backoff = { cause: "none", lengthMs: 0, untilMs: -Infinity };
   /** A moving average of the duration of a release. */
   #meanReleaseMs = 0;
-  // These times are by `Clock.elapsed`.
+  /** By `Clock.elapsed`. */
   #lastReleaseAtMs = -Infinity;
-  #backoffUntilMs = -Infinity;
-  #nextRecoveryAtMs: number;
-  #hasSeenOutage = false;
-  #nextTotalsSyncAtMs = -Infinity;
 
   constructor(
     parts: LineParts,
@@ -92,7 +90,7 @@ export class Feeder {
     this.#worker = worker;
     this.#picker = new Picker({ line, demand, worker });
     this.#onReleaseFinished = onReleaseFinished;
-    this.#nextRecoveryAtMs = parts.host.clock.elapsed() + RECOVERY_INTERVAL_MS;
+    this.upkeep = new Upkeep(parts, line);
   }
 
   /**
@@ -110,8 +108,8 @@ export class Feeder {
 
   /** Returns true if this worker has just released this body, and then forgets the body. */
   takeIfJustReleased(body: Uint8Array): boolean {
-    return this.#releasedFingerprints.size > 0 &&
-      this.#releasedFingerprints.delete(fingerprintBody(body));
+    if (this.#releasedFingerprints.size === 0) return false;
+    return this.#releasedFingerprints.delete(fingerprintBody(body));
   }
 
   /**
@@ -143,7 +141,7 @@ export class Feeder {
     // Wait while the broker refuses this queue's timers.
     if (refusals.size > 0 && refusals.has(names.of(this.#line.queue))) return;
     this.#currentRelease = this.#release(Math.min(shortfall, MAX_BATCH_SIZE))
-      .catch(() => this.#setBackoff(FAILURE_BACKOFF_MS))
+      .catch(() => this.#setBackoff("failure", FAILURE_BACKOFF_MS))
       .then(() => {
         this.#meanReleaseMs += (clock.elapsed() - nowMs - this.#meanReleaseMs) / 4;
         this.#currentRelease = undefined;
@@ -157,37 +155,13 @@ export class Feeder {
    */
   joined(keys: readonly Key[]): void {
     if (this.#demand.filtersReleases) this.#picker.turns.recordAdded(keys);
-    if (this.#fullKeyBackoffMs === 0) this.wake();
+    if (this.#backoff.cause !== "fullKeys") this.wake();
   }
 
   /** Cancels the backoff, because the line has new entries. */
   wake(): void {
-    this.#backoffUntilMs = -Infinity;
-  }
-
-  /** Does periodic work when it is due: recovers dead workers' claims, or syncs the totals. */
-  tick(): void {
-    const { calls, host: { clock } } = this.#parts;
-    const [line, nowMs] = [this.#line, clock.elapsed()];
-    this.#hasSeenOutage ||= calls.isDown;
-    if (calls.isDown) this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
-    if (calls.isDown || this.#maintenance) return;
-    if (line.isActive && nowMs >= this.#nextRecoveryAtMs) {
-      this.#nextRecoveryAtMs = nowMs + RECOVERY_INTERVAL_MS;
-      this.#trackMaintenance(line.recover());
-    } else if (line.totals.hasUnsent && nowMs >= this.#nextTotalsSyncAtMs) {
-      this.#nextTotalsSyncAtMs = nowMs + TOTALS_INTERVAL_MS;
-      this.#trackMaintenance(line.totals.exchange());
-    }
-  }
-
-  /**
-   * Recovers expired claims now, for a worker that may stop before `tick` does so. After an outage
-   * it does nothing, because their owners may still be alive. It never rejects.
-   */
-  async recoverExpired(): Promise<void> {
-    if (this.#hasSeenOutage || this.#parts.calls.isDown) return;
-    await this.#line.recover().catch(() => {});
+    // Keep the cause and length, so that a backoff for full keys goes on doubling.
+    this.#backoff = { ...this.#backoff, untilMs: -Infinity };
   }
 
   /** Resolves when the release in progress has finished. It never rejects. */
@@ -197,7 +171,7 @@ export class Feeder {
 
   /** Waits for all calls in progress, and then stores the final totals. It never rejects. */
   async close(): Promise<void> {
-    await Promise.all([this.#currentRelease, this.#maintenance, this.#resendSlowRemoval()]);
+    await Promise.all([this.#currentRelease, this.upkeep.currentWork, this.#resendSlowRemoval()]);
     const { totals } = this.#line;
     if (totals.hasUnsent && !this.#parts.calls.isDown) await totals.exchange().catch(() => {});
   }
@@ -219,19 +193,15 @@ export class Feeder {
     if (this.#beingRemoved.length > 0) await this.#line.remove(this.#beingRemoved).catch(() => {});
   }
 
-  #trackMaintenance(work: Promise<void>): void {
-    this.#maintenance = work.catch(() => {}).then(() => this.#maintenance = undefined);
-  }
-
   async #release(max: number): Promise<void> {
     const { host, releaser } = this.#parts;
     const line = this.#line;
     const publishUntilMs = host.clock.elapsed() + LEASE_MS - REMOVAL_RESERVE_MS;
     const picked = await this.#picker.claim(max);
-    if (picked === undefined) return this.#setBackoff(EMPTY_LINE_BACKOFF_MS);
-    const { toRelease, skipped, spare, unreadable } = picked;
-    if (this.#picker.isFutile) this.#backOffForFullKeys();
-    else this.#setBackoff(0);
+    if (picked === undefined) return this.#setBackoff("emptyLine", EMPTY_LINE_BACKOFF_MS);
+    const { toRelease, skipped, spare, unreadable, isFutile } = picked;
+    if (isFutile) this.#backOffForFullKeys();
+    else this.#setBackoff("none", 0);
     const messages = toRelease.map(({ message }) => message);
     this.#rememberReleased(messages);
     this.ahead += messages.length;
@@ -245,19 +215,14 @@ export class Feeder {
       (_, index) => outcomes[index]!.status === "confirmed" ? "sent" : "unsent",
     );
     line.totals.released([...sent, ...unsent, ...unreadable]);
-    if (unsent.length > 0) this.#setBackoff(FAILURE_BACKOFF_MS);
+    if (unsent.length > 0) this.#setBackoff("failure", FAILURE_BACKOFF_MS);
     this.#beingRemoved = sent;
     await line.remove(sent).finally(() => {
       this.#beingRemoved = [];
       unblockHandlers();
     });
     await line.convertToTimers([...unsent, ...unreadable]);
-    await line.putBack([
-      ...spare.map(({ entry }) => [entry, line.rounds.head] as const),
-      // The line is ordered in rounds, in which each key has a turn. A skipped entry goes after its
-      // key's last entry. That leaves no gap, so the round at the head still contains every key.
-      ...skipped.map(({ entry, key }) => [entry, line.rounds.reserveRound(key)] as const),
-    ]);
+    await line.putBackUnreleased(spare, skipped);
   }
 
   #rememberReleased(messages: readonly Timer["message"][]): void {
@@ -273,23 +238,19 @@ export class Feeder {
   #isBackingOff(nowMs: number): boolean {
     const gapMs = Math.min(MAX_FULL_KEY_BACKOFF_MS, this.#picker.gapMs());
     if (nowMs < this.#lastReleaseAtMs + gapMs) return true;
-    return nowMs < this.#backoffUntilMs &&
-      !(this.#fullKeyBackoffMs > 0 && this.#picker.anyKeyRunsLow());
+    const { cause, untilMs } = this.#backoff;
+    return nowMs < untilMs && !(cause === "fullKeys" && this.#picker.anyKeyRunsLow());
   }
 
   /** Doubles the backoff, up to a limit, for as long as full keys make claims futile. */
   #backOffForFullKeys(): void {
-    const backoffMs = Math.min(
-      MAX_FULL_KEY_BACKOFF_MS,
-      2 * this.#fullKeyBackoffMs || EMPTY_LINE_BACKOFF_MS,
-    );
-    this.#setBackoff(backoffMs);
-    this.#fullKeyBackoffMs = backoffMs;
+    const { cause, lengthMs } = this.#backoff;
+    const nextMs = cause === "fullKeys" ? 2 * lengthMs : EMPTY_LINE_BACKOFF_MS;
+    this.#setBackoff("fullKeys", Math.min(MAX_FULL_KEY_BACKOFF_MS, nextMs));
   }
 
-  #setBackoff(ms: number): void {
-    this.#fullKeyBackoffMs = 0;
-    this.#backoffUntilMs = this.#parts.host.clock.elapsed() + ms;
+  #setBackoff(cause: Backoff["cause"], lengthMs: number): void {
+    this.#backoff = { cause, lengthMs, untilMs: this.#parts.host.clock.elapsed() + lengthMs };
   }
 }
 

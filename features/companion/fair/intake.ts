@@ -297,7 +297,7 @@ export class Intake {
       if (line.hasWaiting) this.#feeder.wake();
       this.#releaseIfNeeded();
       await this.#feeder.idle();
-      if (line.hasExpiredClaim) await this.#feeder.recoverExpired();
+      if (line.hasExpiredClaim) await this.#feeder.upkeep.recoverExpired();
       const expectsMessages = this.#feeder.ahead > 0 || this.#held.waiting.length > 0;
       if (!expectsMessages && (!line.hasWaiting || this.#services.calls.isDown)) break;
       const deliveries = await this.#receiveFairly(max, ARRIVAL_TIMEOUT_MS);
@@ -332,7 +332,7 @@ export class Intake {
     while (this.#isFair || line.isActive || line.totals.hasUnsent) {
       await sleep(this.#services.host.clock, TICK_MS, signal);
       if (signal.aborted) return detachSignal();
-      this.#feeder.tick();
+      this.#feeder.upkeep.tick();
       // `demand.taken` tracks messages on their way to the worker. Any that remain now are stale.
       this.#demand.taken.clear();
       // A receive may be a long poll, and other workers may fill the line meanwhile.

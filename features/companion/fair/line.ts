@@ -234,6 +234,19 @@ export class Line {
     for (const entry of entries) this.#parts.releaser.withdraw(entry);
   }
 
+  /** Puts back the rest of a claim. `spare` entries keep their turns, and `skipped` ones do not. */
+  putBackUnreleased(
+    spare: readonly { readonly entry: StoredTimer }[],
+    skipped: readonly { readonly entry: StoredTimer; readonly key: string | undefined }[],
+  ): Promise<void> {
+    return this.putBack([
+      ...spare.map(({ entry }) => [entry, this.rounds.head] as const),
+      // The line is ordered in rounds, in which each key has a turn. A skipped entry goes after its
+      // key's last entry. That leaves no gap, so the round at the head still contains every key.
+      ...skipped.map(({ entry, key }) => [entry, this.rounds.reserveRound(key)] as const),
+    ]);
+  }
+
   /** Puts claimed entries back into the line, each in the given round. */
   async putBack(
     placements: readonly (readonly [entry: StoredTimer, round: number])[],

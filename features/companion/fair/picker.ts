@@ -42,13 +42,13 @@ export interface Picked {
   /** Entries claimed to allow for skips that did not happen. They keep their turns. */
   readonly spare: ClaimedEntry[];
   readonly unreadable: StoredTimer[];
+  /** True if the claim met a full key, found no new key, and no recent key was running low. */
+  readonly isFutile: boolean;
 }
 
 /** Picks entries for one subscription. */
 export class Picker {
   readonly turns: Turns = new Turns();
-  /** True if the last claim met a full key, found no new key, and no recent key was running low. */
-  isFutile = false;
   readonly #line: Line;
   readonly #demand: Demand;
   readonly #worker: CompanionWorker;
@@ -60,6 +60,8 @@ export class Picker {
   #fullKeySkips = 0;
   /** True if the last claim consisted mostly of full keys, and found no new key. */
   #wasCostly = false;
+  /** The last claim's `isFutile`. */
+  #wasFutile = false;
 
   constructor({ line, demand, worker }: { line: Line; demand: Demand; worker: CompanionWorker }) {
     this.#line = line;
@@ -100,7 +102,7 @@ export class Picker {
     const minSize = this.#fullKeySkips > 0 ? Math.round(this.turns.roundSize) : 0;
     const size = Math.max(Math.min(max + shares.skipsBefore(max), this.#maxUsefulClaim()), minSize);
     this.#wasCostly = false;
-    this.isFutile = false;
+    this.#wasFutile = false;
     this.#fullKeySkips = 0;
     this.turns.beginClaim();
     const entries = await this.#line.claim(Math.min(size, MAX_BATCH_SIZE));
@@ -118,7 +120,7 @@ export class Picker {
     }
     const picked = filtersReleases
       ? this.#pick(decoded, max)
-      : { toRelease: decoded, skipped: [], spare: [] };
+      : { toRelease: decoded, skipped: [], spare: [], isFutile: false };
     return entries.length > 0 ? { ...picked, unreadable } : undefined;
   }
 
@@ -132,7 +134,7 @@ export class Picker {
     if (keys.length === 0) return Infinity;
     const room = this.#demand.keyRoom(this.#inTransitKeys);
     const roundsUntilFull = Math.max(...keys.map((key) => room.remainingFor(key)));
-    if (roundsUntilFull === 0 && this.isFutile) return Infinity;
+    if (roundsUntilFull === 0 && this.#wasFutile) return Infinity;
     const roundSize = Math.max(keys.length, Math.round(this.turns.roundSize));
     return Math.max(SMALL_CLAIM_SIZE, (roundsUntilFull + 1) * roundSize);
   }
@@ -169,8 +171,8 @@ export class Picker {
     for (const key of newKeys) this.#alreadyReportedKeys.add(key);
     if (due.length > 0) this.#alreadyReportedKeys.clear();
     this.#wasCostly = this.#fullKeySkips > Math.max(SMALL_CLAIM_SIZE, due.length) && !hasNewKey;
-    this.isFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
-    return { toRelease: due, skipped, spare };
+    this.#wasFutile = this.#fullKeySkips > 0 && !hasNewKey && !this.anyKeyRunsLow(room);
+    return { toRelease: due, skipped, spare, isFutile: this.#wasFutile };
   }
 
   #keyOf({ body, headers = NO_HEADERS, key = null }: Timer["message"]): Key {

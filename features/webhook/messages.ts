@@ -219,37 +219,21 @@ export async function receivePushed(
   const abortIfLate = (): void => {
     if (clock.elapsed() >= abortAtMs) forceStop.abort();
   };
-  // `waitedIndexes` is for `onWaited`: the messages that the worker has not received, or has
-  // postponed without a failure. Any other settlement adds the message to `triedIndexes`.
-  const waitedIndexes = new Set(pushed.keys());
-  const triedIndexes = new Set<number>();
+  const call: PushCall = {
+    bq,
+    messages: pushed,
+    results,
+    waitedIndexes: new Set(pushed.keys()),
+    triedIndexes: new Set(),
+    forceSignal: forceStop.signal,
+    abortIfLate,
+    onRejected,
+  };
   const workerRun = bq.internals.consumeFrom({
     policy: createPushPolicy(bq.transport.policy, pushed),
     subscribe: (queue, { lost }) => {
       const deliveries = pushed.map((message) => toDelivery(queue, message, pushOptions));
-      const inner = createListSubscription(bq, pushed, deliveries, lost, results, onRejected);
-      return Promise.resolve({
-        ...inner,
-        async receive(max, waitMs) {
-          const received = await inner.receive(max, waitMs);
-          for (const delivery of received) waitedIndexes.delete(deliveries.indexOf(delivery));
-          return received;
-        },
-        settle(batch) {
-          for (const { delivery, settlement } of batch) {
-            const index = deliveries.indexOf(delivery);
-            // A `return` (requeue) does not always mean that the message only waited. It also
-            // follows an aborted handler, or a dead letter that could not be written.
-            const isWait = settlement.kind === "return"
-              ? settlement.unstarted || !(forceStop.signal.aborted || triedIndexes.has(index))
-              : settlement.kind === "release";
-            (isWait ? waitedIndexes : triedIndexes).add(index);
-          }
-          const settleResults = inner.settle(batch);
-          abortIfLate();
-          return settleResults;
-        },
-      });
+      return Promise.resolve(createListSubscription(call, deliveries, lost));
     },
   }, { ...pushOptions, maxMessages: pushed.length, forceSignal: forceStop.signal, hookMs });
   let blockedMs = 0;
@@ -258,7 +242,7 @@ export async function receivePushed(
     if (!await sleep(clock, timeoutMs - graceMs, workerRun)) forceStop.abort();
     if (await sleep(clock, graceMs, workerRun)) blockedMs = await workerRun;
   }
-  for (const index of waitedIndexes) {
+  for (const index of call.waitedIndexes) {
     if (results[index]!.status === "retry") catchRejection("onWaited", onWaited?.(index));
   }
   // A pause or a rate limit blocks the queue for `blockedMs`. An earlier redelivery would only be
@@ -345,58 +329,108 @@ function toDelivery(queue: string, message: PushedMessage, options: ReceiveOptio
   };
 }
 
-/** Creates a subscription that delivers a fixed list, and writes each settlement to `results`. */
+/** One call of `receivePushed`. It outlives a subscription, which the worker may replace. */
+interface PushCall {
+  readonly bq: BabelQueue;
+  readonly messages: readonly PushedMessage[];
+  readonly results: PushResult[];
+  /** For `onWaited`: messages that the worker has not received, or postponed without a failure. */
+  readonly waitedIndexes: Set<number>;
+  /** Messages that have had any other settlement. */
+  readonly triedIndexes: Set<number>;
+  readonly forceSignal: AbortSignal;
+  readonly abortIfLate: () => void;
+  readonly onRejected: (index: number, cause: string) => void;
+}
+
+/** One message in a subscription. */
+interface MessageRecord {
+  readonly index: number;
+  readonly delivery: Delivery;
+  stage: "unreceived" | "received" | "settled";
+}
+
+/** Creates a subscription that delivers a fixed list, and writes each settlement to `call`. */
 function createListSubscription(
-  bq: BabelQueue,
-  messages: readonly PushedMessage[],
+  call: PushCall,
   deliveries: readonly Delivery[],
   lost: SubscribeOptions["lost"],
-  results: PushResult[],
-  onRejected: (index: number, cause: string) => void,
 ): Subscription {
-  const indexByDelivery = new Map(deliveries.map((delivery, index) => [delivery, index]));
-  const unreceived = new Set(deliveries);
-  const unsettled = new Set(deliveries);
+  const { bq, messages, results, waitedIndexes, triedIndexes, forceSignal, onRejected } = call;
+  const records = deliveries.map((delivery, index): MessageRecord => ({
+    index,
+    delivery,
+    stage: "unreceived",
+  }));
+  const recordByDelivery = new Map(records.map((record) => [record.delivery, record]));
+
   /**
    * When a message stays with the sender, gives `result` to the later unsettled messages with its
    * key, so that they cannot overtake it. Any that the worker has received are reported as lost.
    */
-  const blockKey = (index: number, result: PushResult): void => {
-    const { orderingUnit } = deliveries[index]!;
+  const blockKey = ({ index, delivery }: MessageRecord, result: PushResult): void => {
+    const { orderingUnit } = delivery;
     if (orderingUnit === undefined) return;
-    for (const later of deliveries.slice(index + 1)) {
-      if (later.orderingUnit !== orderingUnit || !unsettled.delete(later)) continue;
-      results[indexByDelivery.get(later)!] = result;
-      if (!unreceived.delete(later)) {
-        lost(later, new Error("an earlier message with the same key failed"));
+    for (const later of records.slice(index + 1)) {
+      if (later.delivery.orderingUnit !== orderingUnit || later.stage === "settled") continue;
+      const wasReceived = later.stage === "received";
+      later.stage = "settled";
+      results[later.index] = result;
+      if (wasReceived) {
+        lost(later.delivery, new Error("an earlier message with the same key failed"));
       }
     }
   };
+
+  const recordWaitOrTry = ({ delivery, settlement }: SettleEntry): void => {
+    const { index } = recordByDelivery.get(delivery)!;
+    // A `return` (requeue) does not always mean that the message only waited. It also follows an
+    // aborted handler, or a dead letter that could not be written.
+    const isWait = settlement.kind === "return"
+      ? settlement.unstarted || !(forceSignal.aborted || triedIndexes.has(index))
+      : settlement.kind === "release";
+    if (isWait) waitedIndexes.add(index);
+    else triedIndexes.add(index);
+  };
+
+  const settleOne = async (entry: SettleEntry): Promise<"settled"> => {
+    const { delivery, settlement } = entry;
+    const record = recordByDelivery.get(delivery)!;
+    const { index } = record;
+    record.stage = "settled";
+    const result = await applySettlement(bq, entry, messages[index]!.from);
+    results[index] = result;
+    if (result.status === "retry") blockKey(record, result);
+    if (result.status === "rejected") blockKey(record, RETRY_NOW);
+    if (settlement.kind === "deadLetterNatively") {
+      onRejected(index, describeRejection(delivery, settlement.reason, settlement.description));
+    }
+    return "settled";
+  };
+
+  let nextIndex = 0;
   return {
     maxConcurrentReceives: 1,
-    lookAhead: deliveries.length,
-    receive(max) {
-      const received: Delivery[] = [];
-      for (const delivery of unreceived) {
-        if (received.length === max) break;
-        unreceived.delete(delivery);
-        received.push(delivery);
+    lookAhead: records.length,
+    async receive(max) {
+      const received: MessageRecord[] = [];
+      for (; nextIndex < records.length && received.length < max; nextIndex++) {
+        const record = records[nextIndex]!;
+        if (record.stage !== "unreceived") continue;
+        record.stage = "received";
+        received.push(record);
       }
-      return Promise.resolve(received);
+      // The worker counts microtasks, so removing this one could reorder receives and settlements.
+      await Promise.resolve();
+      for (const { index } of received) waitedIndexes.delete(index);
+      return received.map(({ delivery }) => delivery);
     },
-    settle: (batch) =>
-      batch.map(async (entry) => {
-        const { delivery, settlement } = entry;
-        const index = indexByDelivery.get(delivery)!;
-        unsettled.delete(delivery);
-        const result = results[index] = await applySettlement(bq, entry, messages[index]!.from);
-        if (result.status === "retry") blockKey(index, result);
-        if (result.status === "rejected") blockKey(index, RETRY_NOW);
-        if (settlement.kind === "deadLetterNatively") {
-          onRejected(index, describeRejection(delivery, settlement.reason, settlement.description));
-        }
-        return "settled" as const;
-      }),
+    settle(batch) {
+      for (const entry of batch) recordWaitOrTry(entry);
+      const settleResults = batch.map(settleOne);
+      call.abortIfLate();
+      return settleResults;
+    },
     close: () => Promise.resolve(),
   };
 }

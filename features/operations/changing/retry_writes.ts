@@ -62,9 +62,9 @@ export class RetryWriter {
    * `group`. Parts are retried first, so that the parent finds them unfinished and waits for them.
    */
   async *write(rate: number, stop: AbortSignal): AsyncGenerator<Advance> {
-    const { parents = [], others: nonParents = [] } = Object.groupBy(
+    const { parents = [], nonParents = [] } = Object.groupBy(
       this.#retries,
-      ({ record, isLeftover: isSpent }) => record?.group && !isSpent ? "parents" : "others",
+      ({ record, isLeftover }) => record?.group && !isLeftover ? "parents" : "nonParents",
     );
     yield* this.#retryAll(nonParents, rate, stop);
     if (parents.length === 0) return;
@@ -77,8 +77,8 @@ export class RetryWriter {
    * operator held its dead letter. Such a parent would fail again immediately.
    */
   async #findBlockedParents(retries: readonly Retry[]): Promise<Set<string>> {
-    const parts = retries.filter(({ record, isLeftover: isSpent }) =>
-      record?.parentId !== undefined && !isSpent
+    const parts = retries.filter(({ record, isLeftover }) =>
+      record?.parentId !== undefined && !isLeftover
     );
     const plannedRecords = new Map(parts.map(({ letter, record }) => [letter.id, record]));
     const parentIds = new Set<string>();
@@ -113,14 +113,11 @@ export class RetryWriter {
     const pendingByDigest = Map.groupBy(retries, ({ letter }) => letter.bodyDigest);
     let remaining = retries.length;
     let latestOutcome: BatchOutcome = { removable: new Set(), errors: [] };
-    // `passesOver` calls `decide` for each batch, and then removes the deliveries marked "drop".
-    // `decide` also performs the retries, and leaves their result in `latestOutcome` for the loop.
-    const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
-      const matches = new Map<Delivery, Retry>();
-      for (const delivery of deliveries) {
-        const retry = pendingByDigest.get(digest([delivery.body]))?.pop();
-        if (retry !== undefined) matches.set(delivery, retry);
-      }
+    // `passesOver` calls this for each batch, and then removes the deliveries marked "drop". Its own
+    // result omits dead letters whose lease was lost, although their jobs were retried. So the loop
+    // below reports `latestOutcome` instead.
+    const retryAndMark = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
+      const matches = takeMatches(pendingByDigest, deliveries);
       remaining -= matches.size;
       latestOutcome = await this.#retryBatch(matches);
       return deliveries.map((delivery) =>
@@ -129,7 +126,7 @@ export class RetryWriter {
     };
     const lastPosition = retries.reduce((last, { letter }) => Math.max(last, letter.position), 0);
     const batches = passesOver(this.#bq, source, {
-      decide,
+      decide: retryAndMark,
       decideWrites: true,
       rate,
       stop,
@@ -153,9 +150,8 @@ export class RetryWriter {
     const deadlineMs = this.#records.clock.elapsed() + SEND_WITHIN_MS;
     const toSend: { delivery: Delivery; queue: string; timer: StoredTimer }[] = [];
     const storeRetry = async (delivery: Delivery, retry: Retry): Promise<void> => {
-      const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isLeftover: isSpent } =
-        retry;
-      const result = isSpent
+      const { letter: { id, urn, bodyDigest, failedAtMs }, record, queue, isLeftover } = retry;
+      const result = isLeftover
         ? await this.#dropLeftoverTimer(retry)
         : await retryJob(this.#records, this.#groups, {
           id,
@@ -236,4 +232,17 @@ export class RetryWriter {
       },
     };
   }
+}
+
+/** Pairs deliveries with their planned retries, and removes those from `pendingByDigest`. */
+function takeMatches(
+  pendingByDigest: ReadonlyMap<string, Retry[]>,
+  deliveries: readonly Delivery[],
+): Map<Delivery, Retry> {
+  const matches = new Map<Delivery, Retry>();
+  for (const delivery of deliveries) {
+    const retry = pendingByDigest.get(digest([delivery.body]))?.pop();
+    if (retry !== undefined) matches.set(delivery, retry);
+  }
+  return matches;
 }

@@ -1,6 +1,6 @@
 /**
  * Drops messages from a fair queue's _line_: the backlog that the queue keeps as timers in the
- * companion (the store alongside the broker). `writers.ts` calls this when it applies a drop.
+ * companion (the store alongside the broker). `plan_write.ts` calls this when it applies a drop.
  *
  * @module
  */

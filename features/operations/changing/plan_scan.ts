@@ -1,6 +1,6 @@
 /**
  * Scans a queue to plan a redrive, a drop or an edit. The scan counts the messages that the plan
- * takes and those that it skips. `writers.ts` builds the plan from the result, and applies it.
+ * takes and those that it skips. `writers.ts` builds the plan from the result.
  *
  * @module
  */

@@ -3,7 +3,7 @@
  * Each works in two phases, so that an operator can review the change first:
  *
  * 1. Planning scans the queue (`plan_scan.ts`) and returns counts, a sample and warnings.
- * 2. The plan's `apply` reads the queue again, and changes the messages that were planned.
+ * 2. The plan's `apply` reads the queue again, and changes the planned messages (`plan_write.ts`).
  *
  * Where the broker allows it, `apply` usually works _in place_: it peeks, and removes individual
  * messages. Otherwise it receives the messages, and puts back or republishes those that stay. The
@@ -19,7 +19,7 @@ import type { JsonObject } from "../../../core/envelope.ts";
 import { BabelQueueError } from "../../../core/errors.ts";
 import { isObject } from "../../../core/fold.ts";
 import { messageOf } from "../../../core/thrown.ts";
-import { createMove, isInPlaceTooCostly, type Step } from "../../redrive/batch.ts";
+import { isInPlaceTooCostly } from "../../redrive/batch.ts";
 import type { SignedBypassOptions } from "../../redrive/mod.ts";
 import { resolveOptions } from "../../redrive/options.ts";
 import { plan } from "../../redrive/plan.ts";
@@ -33,13 +33,10 @@ import {
   plainName,
   refuseOption,
 } from "../../../internal/util/option_checks.ts";
-import type { Delivery } from "../../../transports/kit/transport.ts";
 import { isDeadLetterQueue } from "../reading/backlog.ts";
-import { dropFromFairBacklog } from "./backlog_drop.ts";
-import { type DroppedJobs, planJobFailures } from "./dropped_jobs.ts";
+import { planJobFailures } from "./dropped_jobs.ts";
 import { withData } from "./edit_data.ts";
 import { compileSelection } from "../filter/access.ts";
-import { exportLine } from "../model/lines.ts";
 import { requireClient } from "../model/client_of.ts";
 import {
   countHiddenDelayed,
@@ -49,11 +46,11 @@ import {
   mayRequeueHead,
 } from "../reading/look.ts";
 import { type FoundMessage, ParsedMessage } from "../model/message.ts";
-import { applyOnce, checkMaxOption, type QueuePlan, type Write } from "../model/plan.ts";
-import { passesOver } from "./passes.ts";
+import { applyOnce, checkMaxOption, type QueuePlan } from "../model/plan.ts";
 import { retryNotes } from "./retry_note.ts";
-import { createRefMatcher, type Extent, PlanScan, type Writer } from "./plan_scan.ts";
+import { PlanScan, type Writer } from "./plan_scan.ts";
 import { remainingTimerWarnings } from "../reading/timers.ts";
+import { createWrite } from "./plan_write.ts";
 
 /** Options of every write operation that reads a queue. `signal` aborts the planning. */
 export interface WriterOptions extends Look {
@@ -281,13 +278,13 @@ async function buildPlan(
     examined,
     extent,
     firstMoves,
-    nonDeadLetterCount: live,
+    nonDeadLetterCount,
     max,
     review,
     sample,
     skipped,
     targets,
-    unreadWarnings: unread,
+    unreadWarnings,
   } = scan;
   const { count } = extent;
   // Both may query the companion. Run them concurrently, so that an outage delays the plan once.
@@ -321,14 +318,15 @@ async function buildPlan(
     warnings: [
       ...reviewFindings.warnings,
       ...selection.warnings,
-      ...unread,
+      ...unreadWarnings,
       ...timerWarnings,
       ...delayedWarnings,
       ...jobs.warnings ?? [],
     ],
-    notes: count === 0
-      ? []
-      : [...describeSideEffects(bq, writer, live, inPlace ? undefined : queue), ...jobNotes],
+    notes: count === 0 ? [] : [
+      ...describeSideEffects(bq, writer, nonDeadLetterCount, inPlace ? undefined : queue),
+      ...jobNotes,
+    ],
     apply: applyOnce(bq, queue, count, createWrite(bq, writer, extent, inPlace, options, jobs)),
   };
 }
@@ -346,113 +344,6 @@ async function hiddenDelayedWarnings(
     "are due, so this drop skips them. To drop them too, pause the queue's workers, wait until " +
     "the messages are due, and then drop again.",
   ];
-}
-
-/** Returns the `Write` behind `apply`, which finds the planned messages again and changes them. */
-function createWrite(
-  bq: BabelQueue,
-  writer: Writer,
-  extent: Extent,
-  inPlace: boolean,
-  { refs, onWholeQueue }: WriterOptions,
-  jobs: DroppedJobs,
-): Write {
-  const {
-    count,
-    fairBacklogCount: inLine,
-    lastPosition: waiting,
-    latestMs,
-    bodies: copiesByDigest,
-  } = extent;
-  let remaining = count;
-  const takeWantedRef = refs && createRefMatcher(refs);
-  // Returns true if the plan includes the message. It also counts the message off, so that of
-  // several identical messages, no more are taken than were planned.
-  const takeIfPlanned = (message: ParsedMessage): boolean => {
-    if (!writer.selection.matches(message)) return false;
-    // Messages with equal bodies can differ in their headers, and only the ref distinguishes them.
-    if (takeWantedRef && inPlace && !takeWantedRef(message)) return false;
-    // A very large plan does not record bodies, so it takes any match up to its newest message.
-    if (copiesByDigest === undefined) return (message.ageStartMs ?? -Infinity) <= latestMs;
-    const { bodyDigest } = message;
-    const copies = copiesByDigest.get(bodyDigest) ?? 0;
-    if (copies > 0) copiesByDigest.set(bodyDigest, copies - 1);
-    return copies > 0;
-  };
-  const changeOnBroker: Write = async function* (source, rate, stop) {
-    const decide = async (deliveries: readonly Delivery[]): Promise<Step[]> => {
-      const steps: Step[] = [];
-      const exportLines: string[] = [];
-      for (const delivery of deliveries) {
-        const message = new ParsedMessage(source.queue, delivery, bq.internals.limits);
-        const choice = remaining > 0 && takeIfPlanned(message)
-          ? await writer.choose(message)
-          : "notSelected";
-        // A choice is a reason to skip (a string), a move (an object), or undefined for a drop.
-        // A step without an `action` keeps its message on the queue.
-        if (typeof choice === "string") {
-          steps.push({ delivery });
-          continue;
-        }
-        remaining--;
-        if (writer.keep) exportLines.push(exportLine(message, bq.transport.name));
-        const action = choice
-          ? await createMove(choice.item, choice.body, source, writer.rules!)
-          : "drop";
-        steps.push({ delivery, action });
-      }
-      if (exportLines.length > 0) await writer.keep!(exportLines);
-      return steps;
-    };
-    const pass = {
-      decide,
-      rate,
-      inPlace,
-      stop,
-      lastPosition: waiting,
-      onWholeQueue,
-      countRemaining: () => remaining,
-    };
-    for await (
-      const batch of passesOver(bq, source, { ...pass, knowsBodies: copiesByDigest !== undefined })
-    ) {
-      const { steps, done, errors, contested, unacknowledged } = batch;
-      const chosenCount = steps.filter(({ action }) => action !== undefined).length;
-      const failed = errors.length > 0 ? chosenCount - done.size : 0;
-      // There are two signs that another operator or a worker is taking the same messages. Either a
-      // moved message was already gone (`contested`), or an acknowledgement came too late, which
-      // leaves the original on the queue alongside its copy.
-      const mayHaveCompetitor = contested ||
-        (!inPlace && unacknowledged > 0 && errors.length === 0);
-      const jobErrors = await jobs.failJobs?.(
-        [...done].map((delivery) => new ParsedMessage(source.queue, delivery, bq.internals.limits)),
-      );
-      const allErrors = [
-        ...jobErrors ?? [],
-        ...mayHaveCompetitor ? [competingRunError(source.queue)] : errors,
-      ];
-      yield { done: done.size, failed, errors: allErrors };
-    }
-  };
-  if (writer.action !== "drop") return changeOnBroker;
-  const takes = (message: ParsedMessage): boolean => takeIfPlanned(message) && remaining-- > 0;
-  const lineDrop = { takeIfPlanned: takes, keep: writer.keep, jobs };
-  // A fair queue keeps its backlog, the _line_, in the companion. Workers move messages between
-  // the line and the broker in both directions, so read the line before and after the broker.
-  return async function* (...args) {
-    if (inLine > 0) yield* dropFromFairBacklog(bq, { ...lineDrop, max: inLine })(...args);
-    if (remaining > 0) yield* changeOnBroker(...args);
-    // The empty `onUnread` ignores a companion outage. Messages not found are reported as missing.
-    if (remaining > 0) {
-      yield* dropFromFairBacklog(bq, { ...lineDrop, max: remaining, onUnread(): void {} })(...args);
-    }
-  };
-}
-
-function competingRunError(queue: string): BabelQueueError {
-  const reason = "another operation or a worker is taking the same messages; the last batch may " +
-    "have been duplicated";
-  return new BabelQueueError("lease_lost", `Cannot continue with '${queue}': ${reason}`);
 }
 
 /**

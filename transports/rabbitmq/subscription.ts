@@ -8,7 +8,7 @@
  * - `return` requeues it immediately, usually with a `basic.nack`.
  * - `retry`, `release` (a requeue of the unchanged body, perhaps delayed) and `deadLetter` publish
  *   a _replacement_, and acknowledge the original once that is confirmed. The replacement is a
- *   _copy_ on the same queue, or a _record_ on the dead-letter queue.
+ *   _copy_ on the same queue, or a _record_ on the dead-letter queue (`replacements.ts`).
  *
  * Most of the remaining code deals with quorum queues. They count every redelivery, even after a
  * harmless requeue, and drop a message that exceeds their delivery limit. So as the count rises:
@@ -25,29 +25,22 @@
  */
 
 import {
-  backOffMs,
   type Book,
   type BookEntry,
   type Delivery,
   firstOf,
-  isTooLargeError,
-  Once,
-  type PublishOutcome,
-  type Settlement,
   type SettleResult,
   sleep,
   type Source,
   type SourceSettlement,
-  type TransportContext,
   withOriginal,
-  withTimeout,
 } from "@bq/core/transport";
 import type { Queues } from "./publishing/queues.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import type { Arrival } from "./receiving/consumer_channel.ts";
-import { NoDelayError } from "./publishing/delay_queues.ts";
 import {
+  asCountedRedelivery,
   brokerCountOf,
   carriedCountOf,
   type CountThresholds,
@@ -60,8 +53,6 @@ import type { Consumer } from "./receiving/consumer.ts";
 import { handlerTimeoutOn } from "./receiving/consumer_timeout.ts";
 import type { GuaranteeWarnings } from "./receiving/guarantee_warnings.ts";
 import { brokerVersionOf } from "./internals.ts";
-import { LengthLimit } from "./publishing/length_limit.ts";
-import type { Management } from "./connecting/management.ts";
 import {
   acquiredCountOf,
   copyProperties,
@@ -70,32 +61,18 @@ import {
   recordProperties,
   requeuedProperties,
 } from "./message.ts";
-import { type ResolvedOptions, userOf } from "./options.ts";
+import { userOf } from "./options.ts";
 import { originalOf } from "./receiving/original.ts";
 import { OwnCopies } from "./receiving/own_copies.ts";
-import { type Draft, Publication } from "./publishing/publication.ts";
-import type { Publisher } from "./publisher.ts";
 import { PullConsumer } from "./receiving/pull.ts";
 import { PushConsumer } from "./receiving/push.ts";
-import { routedToOf, withRoutedTo } from "./receiving/routed_to.ts";
-
-/**
- * Maximum time that a retry waits in this process if the broker cannot delay it. The message stays
- * unacknowledged meanwhile, so this must be below the broker's `consumer_timeout`.
- */
-const MAX_LOCAL_DELAY_MS = 30_000;
-
-/** Timeout for publishing a retry's copy after it has waited in this process. */
-const DELAYED_PUBLISH_TIMEOUT_MS = 25_000;
+import { Replacements, type ReplacementSetup } from "./receiving/replacements.ts";
 
 /**
  * After a stop, buffered messages are held for up to this long, so that the worker can requeue its
  * own, older messages first. A quorum queue redelivers messages in the order they were requeued.
  */
 const BUFFER_HOLD_MS = 1_250;
-
-/** Maximum backoff before a refused copy is published again. */
-const MAX_COPY_BACKOFF_MS = 5_000;
 
 /** How many times a closing snapshot checks whether its messages are back on the queue. */
 const MAX_REQUEUE_POLLS = 50;
@@ -108,15 +85,9 @@ export interface ConnectionWithQueues {
 }
 
 /** The dependencies of a {@linkcode RabbitmqSource}. */
-export interface SourceSetup {
-  readonly context: TransportContext;
-  readonly options: ResolvedOptions;
+export interface SourceSetup extends ReplacementSetup {
   readonly receiving: ConnectionWithQueues;
-  readonly replacementPublisher: Publisher;
   readonly guaranteeWarnings: GuaranteeWarnings;
-  readonly management: Management | undefined;
-  /** Set once any queue of this transport is known to reject publishes at `max-length-bytes`. */
-  readonly byteLimit: { isKnown: boolean };
 }
 
 /** What a subscription has learned about its queue before it starts. */
@@ -132,13 +103,6 @@ export interface QueueTraits {
   readonly isSingleActive: boolean;
 }
 
-/** A replacement (copy or record) that awaits its confirm. Aborting `abortController` gives up on it. */
-interface PendingReplacement {
-  readonly copy: Publication;
-  readonly abortController: AbortController;
-  readonly outcome: Promise<PublishOutcome>;
-}
-
 /** Receives from one queue. Each delivery's handle, `Arrival`, is its message and its channel. */
 export class RabbitmqSource implements Source<Arrival> {
   readonly consumer: Consumer;
@@ -152,7 +116,7 @@ export class RabbitmqSource implements Source<Arrival> {
    * aborts when the subscription may no longer wait for the broker.
    */
   readonly #book: Book<Arrival>;
-  readonly #pendingReplacements: WeakMap<Arrival, PendingReplacement> = new WeakMap();
+  readonly #replacements: Replacements;
   readonly #setup: SourceSetup;
   /** The login's user name, if known. A copy may keep `user_id` only if it equals this. */
   readonly #username: string | undefined;
@@ -161,8 +125,6 @@ export class RabbitmqSource implements Source<Arrival> {
    * (`suspectAt`), and is dead-lettered by the worker (`giveUpAt`). `limit` is the broker's own limit.
    */
   readonly #thresholds: CountThresholds;
-  /** Detects that the queue may be too full to take a delayed copy when it is due. */
-  readonly #lengthLimit: LengthLimit;
   readonly #hasFixedPrefetch: boolean;
   /** Cuts short the wait of `BUFFER_HOLD_MS` after a stop. */
   readonly #bufferHoldAbort: AbortController = new AbortController();
@@ -173,7 +135,6 @@ export class RabbitmqSource implements Source<Arrival> {
   #hasReceived = false;
   /** True if the latest message received was a redelivery from a quorum queue. */
   #lastWasQuorumRedelivery = false;
-  readonly #emittedWarnings: Once = new Once();
 
   constructor(
     book: Book<Arrival>,
@@ -186,19 +147,6 @@ export class RabbitmqSource implements Source<Arrival> {
     this.maxDeliveries = maxDeliveries;
     this.#hasFixedPrefetch = hasFixedPrefetch;
     this.#username = userOf(options);
-    this.#lengthLimit = new LengthLimit(book.queue, {
-      options,
-      queues: receiving.queues,
-      management: setup.management,
-      clock: context.clock,
-      onByteLimit: ({ message, cure: remedy }) => {
-        setup.byteLimit.isKnown = true;
-        // If there is a companion (`countsCrashes`), it holds the delayed retries from now on, so
-        // the user needs no warning.
-        if (book.options.countsCrashes || !this.#emittedWarnings.first("byteLimit")) return;
-        context.emit({ type: "warning", code: "delayFallback", message: `${message}; ${remedy}` });
-      },
-    });
     this.#thresholds = countThresholdsOf(
       options,
       receiving.broker.connection,
@@ -210,6 +158,7 @@ export class RabbitmqSource implements Source<Arrival> {
     // A skipped copy is requeued, so a queue that allows no redelivery would delete it.
     const maySkipCopies = book.options.snapshot && safePeeksLeft(0, this.#thresholds) > 0;
     this.ownCopies = maySkipCopies ? new OwnCopies(book.queue) : undefined;
+    this.#replacements = new Replacements(book, setup, this.ownCopies);
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || book.options.snapshot) {
       this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs, this.ownCopies);
@@ -280,7 +229,7 @@ export class RabbitmqSource implements Source<Arrival> {
       case "retry": {
         const { body, attempts, delayMs } = settlement;
         const properties = copyProperties(message, body, attempts, this.#username);
-        return this.#replaceAndAck(entry, settlement, {
+        return this.#replacements.replaceAndAck(entry, settlement, {
           place: { queue, delayMs },
           body,
           properties,
@@ -292,7 +241,7 @@ export class RabbitmqSource implements Source<Arrival> {
           message,
           copyProperties(message, body, undefined, this.#username),
         );
-        return this.#replaceAndAck(entry, settlement, {
+        return this.#replacements.replaceAndAck(entry, settlement, {
           place: { queue, delayMs },
           body,
           properties,
@@ -301,7 +250,7 @@ export class RabbitmqSource implements Source<Arrival> {
       case "deadLetter": {
         const place = { queue: settlement.queue, deadLetters: true };
         const properties = recordProperties(message, settlement);
-        return this.#replaceAndAck(entry, settlement, {
+        return this.#replacements.replaceAndAck(entry, settlement, {
           place,
           body: settlement.record,
           properties,
@@ -328,14 +277,18 @@ export class RabbitmqSource implements Source<Arrival> {
   async giveBack(arrived: Arrival, asCopy: boolean = false): Promise<boolean> {
     const { message, consumerChannel } = arrived;
     const { stopped, ended } = this.#book;
-    this.#pendingReplacements.get(arrived)?.abortController.abort();
+    this.#replacements.abort(arrived);
     const needsCopy = asCopy ||
       mustReturnAsCopy(this.#totalDeliveryCount(message), this.#thresholds);
     if (!needsCopy) return consumerChannel.nack(message);
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
     if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
+    const properties = this.#withCarriedCount(
+      message,
+      requeuedProperties(message.properties, this.#username),
+    );
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
-    return await this.#requeueAsCopy(arrived, signal).finally(end);
+    return await this.#replacements.requeueAsCopy(arrived, properties, signal).finally(end);
   }
 
   /**
@@ -411,14 +364,9 @@ export class RabbitmqSource implements Source<Arrival> {
   /**
    * Builds a delivery, and translates a quorum queue's delivery count for the worker. It also
    * updates `#lastWasQuorumRedelivery`, and may emit warnings.
-   *
-   * `deliveriesLeft` is how many more deliveries the message can afford. `crashes` is an estimate,
-   * because a lost connection raises the count just as a crash does. It is absent below the
-   * `suspectAt` threshold and 1 from there on. Once the message must be dead-lettered, shortly before
-   * the broker's limit, it is at least the whole count. Contract: Q16.
    */
   #buildDelivery(message: RabbitMessage): Delivery {
-    const { queue, options: { maxAttempts = 0, deadLetterQueue } } = this.#book;
+    const { queue, options } = this.#book;
     const baseDelivery = deliveryOf(queue, message);
     this.#lastWasQuorumRedelivery = message.fields.redelivered === true &&
       hasDeliveryCount(message.properties.headers);
@@ -426,51 +374,33 @@ export class RabbitmqSource implements Source<Arrival> {
       this.#hasReceived = true;
       const isUncountedRedelivery = message.fields.redelivered === true &&
         !this.#lastWasQuorumRedelivery;
-      this.#setup.guaranteeWarnings.warnIfCrashLoop(
-        queue,
-        isUncountedRedelivery,
-        this.#book.options,
-      );
+      this.#setup.guaranteeWarnings.warnIfCrashLoop(queue, isUncountedRedelivery, options);
     }
     if (!this.#wasDeliveredBefore(message)) return baseDelivery;
     const count = this.#totalDeliveryCount(message);
-    const { limit: brokerLimit, suspectAt, giveUpAt: deadLetterAt } = this.#thresholds;
     // A classic queue flags a redelivery, but does not count it.
     if (!this.#lastWasQuorumRedelivery && count === 0) {
       return { ...baseDelivery, redelivered: true };
     }
     this.#warnOfQuorumOrder();
-    // The broker's limit applies only to its own count, not to the count carried over by a copy.
-    const deliveriesLeft = Math.max(0, brokerLimit - brokerCountOf(message));
-    const redelivery: Delivery = { ...baseDelivery, redelivered: true, deliveriesLeft };
-    if (count < suspectAt) return redelivery;
-    const suspectDelivery = { ...redelivery, crashes: 1 };
-    if (deadLetterQueue !== undefined) {
-      if (count < deadLetterAt) {
-        // Only the deliveries before `deadLetterAt` can still run a handler.
-        return {
-          ...suspectDelivery,
-          deliveriesLeft: Math.min(deliveriesLeft, deadLetterAt - 1 - count),
-        };
-      }
-      // `floor` is a lower bound on the attempts used. Raising it to `maxAttempts` makes the worker
-      // dead-letter the message. The `onFinalFailure` hook may crash too, and runs only if a
-      // delivery is left. So report one delivery left at `deadLetterAt`, and none after that.
-      const floor = Math.max(count, maxAttempts);
-      const cappedDeliveriesLeft = Math.min(deliveriesLeft, count === deadLetterAt ? 1 : 0);
-      const counting = { ...suspectDelivery.counting, floor };
-      return { ...suspectDelivery, crashes: floor, counting, deliveriesLeft: cappedDeliveriesLeft };
-    }
+    const { limit, giveUpAt } = this.#thresholds;
     // Without a dead-letter queue, the message is left to the broker, whose policy may have a
     // higher limit or a dead-letter exchange.
-    if (count < deadLetterAt || brokerLimit === Infinity) return suspectDelivery;
+    const mayBeDeleted = options.deadLetterQueue === undefined && count >= giveUpAt &&
+      limit !== Infinity;
+    if (mayBeDeleted) this.#warnOfDeliveryLimit(message, count);
+    const counts = { count, brokerCount: brokerCountOf(message) };
+    return asCountedRedelivery(baseDelivery, counts, this.#thresholds, options);
+  }
+
+  #warnOfDeliveryLimit(message: RabbitMessage, count: number): void {
+    const { queue } = this.#book;
     const { messageId = "" } = message.properties;
     const warning = `message '${messageId}' on '${queue}' was delivered ${count} times and never ` +
       "acknowledged. At the delivery limit, a quorum queue with no dead-letter exchange " +
       "deletes the message. To keep such messages as dead letters, set the 'deadLetter' " +
       "option";
     this.#setup.context.emit({ type: "warning", code: "deliveryLimit", message: warning });
-    return suspectDelivery;
   }
 
   /**
@@ -506,155 +436,9 @@ export class RabbitmqSource implements Source<Arrival> {
       carriedCountOf(message, this.#thresholds) !== undefined;
   }
 
-  /**
-   * Publishes a replacement, and acknowledges the original only after the broker has confirmed it.
-   * Contract: Q8, Q9, G36.
-   */
-  async #replaceAndAck(
-    entry: BookEntry<Arrival>,
-    settlement: Settlement,
-    draft: Draft,
-  ): Promise<SettleResult> {
-    const { handle: arrived, handle: { consumerChannel, message } } = entry;
-    const publishReplacement = (deadline: AbortSignal) =>
-      this.#publishOrDelayLocally(settlement, draft, arrived, deadline);
-    const isStillUnsettled = await this.#book.write(entry, draft.place.queue, publishReplacement);
-    return isStillUnsettled && consumerChannel.ack(message) ? "settled" : "expired";
-  }
-
-  /**
-   * Publishes a replacement, or joins its pending publish. During a memory or disk alarm, the
-   * broker blocks a publish without losing it. So the publish stays pending after `deadline`, and
-   * the worker's next try waits for it instead of creating a duplicate.
-   */
-  async #startOrJoinPublish(
-    draft: Draft,
-    arrived: Arrival,
-    deadline: AbortSignal,
-  ): Promise<PublishOutcome> {
-    let pending = this.#pendingReplacements.get(arrived);
-    if (pending === undefined) {
-      const withdrawn = new AbortController();
-      const copy = this.#buildPublication(draft, arrived);
-      pending = {
-        copy,
-        abortController: withdrawn,
-        outcome: this.#publishOnce(copy, arrived, withdrawn.signal),
-      };
-      this.#pendingReplacements.set(arrived, pending);
-    }
-    const { copy, abortController: withdrawn } = pending;
-    const outcome = await firstOf(pending.outcome, deadline, () => {
-      // If an unresponsive delay queue is to blame, the next try starts over with another one.
-      if (this.#setup.replacementPublisher.avoidDelayQueueOf(copy)) {
-        this.#pendingReplacements.delete(arrived);
-        withdrawn.abort();
-      }
-      throw new Error("timed out waiting for the broker's confirmation");
-    });
-    this.#pendingReplacements.delete(arrived);
-    return outcome;
-  }
-
-  /**
-   * Publishes a replacement. A delayed copy normally waits in a _delay queue_, from which it
-   * expires into its work queue. If the broker cannot delay the copy, it waits in this process
-   * instead, and a stop cuts that wait short.
-   */
-  async #publishOrDelayLocally(
-    settlement: Settlement,
-    draft: Draft,
-    arrived: Arrival,
-    deadline: AbortSignal,
-  ): Promise<readonly PublishOutcome[]> {
-    const { queue, delayMs = 0 } = draft.place;
-    // A nearly full queue may have no room when the copy is due. Throwing makes the worker keep the
-    // message instead. That is not possible after a stop, or while an earlier copy is in flight.
-    if (delayMs > 0 && !this.#book.stopped.aborted && !this.#pendingReplacements.has(arrived)) {
-      const refusal = await this.#lengthLimit.tryHold(arrived, settlement);
-      if (refusal !== undefined && !this.#book.stopped.aborted) throw refusal;
-    }
-    const outcome = await this.#startOrJoinPublish(draft, arrived, deadline);
-    const needsLocalDelay = "error" in outcome && outcome.error.cause instanceof NoDelayError;
-    if (!needsLocalDelay) return [outcome];
-    this.#warnOfLocalDelay(outcome.error.cause as NoDelayError);
-    const { clock } = this.#setup.context;
-    const { signal, end } = firstOf([arrived.consumerChannel.dead, this.#book.stopped]);
-    await sleep(clock, Math.min(delayMs, MAX_LOCAL_DELAY_MS), signal).finally(end);
-    // The local delay may have outlasted `deadline`, so this publish gets its own timeout.
-    const copy = this.#buildPublication({ ...draft, place: { queue } }, arrived);
-    const publishCopy = (deadline: AbortSignal) => this.#publishOnce(copy, arrived, deadline);
-    return [await withTimeout(DELAYED_PUBLISH_TIMEOUT_MS, clock, this.#book.ended, publishCopy)];
-  }
-
-  /**
-   * Publishes a copy, retrying until it is confirmed or `deadline` aborts, and acknowledges the
-   * original after a confirm. Returns the same result as `giveBack`.
-   */
-  async #requeueAsCopy(arrived: Arrival, deadline: AbortSignal): Promise<boolean> {
-    const { message, consumerChannel } = arrived;
-    const { clock, random } = this.#setup.context;
-    const properties = this.#withCarriedCount(
-      message,
-      requeuedProperties(message.properties, this.#username),
-    );
-    const draft = { place: { queue: this.#book.queue }, body: message.content, properties };
-    for (let failures = 1; !deadline.aborted; failures++) {
-      const outcome = await this.#publishOnce(
-        this.#buildPublication(draft, arrived),
-        arrived,
-        deadline,
-      );
-      if (outcome.status === "confirmed") return consumerChannel.ack(message);
-      if (deadline.aborted) break;
-      // The broker's size limit was lowered after it accepted the original, so no copy can succeed.
-      if (isTooLargeError(outcome.error)) return consumerChannel.nack(message);
-      this.#warnOfRefusedCopy(outcome.error);
-      await sleep(clock, backOffMs(failures, random(), MAX_COPY_BACKOFF_MS), deadline);
-    }
-    return false;
-  }
-
-  #buildPublication(draft: Draft, { message }: Arrival): Publication {
-    const properties = withRoutedTo(draft.properties, routedToOf(this.#book.queue, message));
-    const inheritsHeaders = true;
-    const { delayExchange } = this.#setup.options;
-    return new Publication({ ...draft, properties }, inheritsHeaders, delayExchange);
-  }
-
-  /** Gives up if the original's channel closes, because the broker then requeues the original. */
-  async #publishOnce(
-    copy: Publication,
-    arrived: Arrival,
-    deadline: AbortSignal,
-  ): Promise<PublishOutcome> {
-    const { window } = this.#setup.replacementPublisher;
-    const { signal, end } = firstOf([deadline, arrived.consumerChannel.dead]);
-    this.ownCopies?.recordPublish(copy);
-    const [outcome] = await window.publish(copy.place.queue, [copy], signal).finally(end);
-    return outcome!;
-  }
-
   /** If the worker promises an order per key, warns that a quorum queue may break it. */
   #warnOfQuorumOrder(): void {
     const { queue, options: { ordersKeys } } = this.#book;
     if (ordersKeys) this.#setup.guaranteeWarnings.quorumOrder(queue, this.#thresholds.copyAt);
-  }
-
-  #warnOfLocalDelay(error: NoDelayError): void {
-    if (!this.#emittedWarnings.first("delayFallback")) return;
-    const message =
-      `the broker cannot delay retries for '${this.#book.queue}', so they wait in the ` +
-      `worker instead, for at most ${MAX_LOCAL_DELAY_MS} ms. ${error.message}`;
-    this.#setup.context.emit({ type: "warning", code: "delayFallback", message });
-  }
-
-  #warnOfRefusedCopy(error: Error): void {
-    if (!this.#emittedWarnings.first("returnRefused")) return;
-    const message =
-      `the worker could not requeue a message on '${this.#book.queue}' by republishing it: ` +
-      `${error.message}. The worker will try again. It republishes because an ordinary requeue ` +
-      "marks the message as redelivered and can count towards a delivery limit";
-    this.#setup.context.emit({ type: "warning", code: "returnRefused", message });
   }
 }

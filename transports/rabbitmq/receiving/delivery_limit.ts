@@ -11,6 +11,7 @@
  * @module
  */
 
+import type { Delivery, SubscribeOptions } from "@bq/core/transport";
 import type { RabbitConnection, RabbitMessage, RabbitProperties } from "../client.ts";
 import { brokerVersionOf } from "../internals.ts";
 import { deliveryCountOf } from "../message.ts";
@@ -112,4 +113,38 @@ export function carriedCountOf(
 /** Adds the header that carries a count over to a copy. */
 export function withCountHeader(properties: RabbitProperties, count: number): RabbitProperties {
   return { ...properties, headers: { ...properties.headers, [COUNT_HEADER]: count } };
+}
+
+/**
+ * Translates a quorum queue's delivery count for the worker. `count` is `brokerCount` plus the
+ * count that a copy carries.
+ *
+ * `deliveriesLeft` is how many more deliveries the message can afford. `crashes` is an estimate,
+ * because a lost connection raises the count just as a crash does. It is absent below the
+ * `suspectAt` threshold and 1 from there on. Once the message must be dead-lettered, shortly before
+ * the broker's limit, it is at least the whole count. Contract: Q16.
+ */
+export function asCountedRedelivery(
+  delivery: Delivery,
+  { count, brokerCount }: { readonly count: number; readonly brokerCount: number },
+  { limit, suspectAt, giveUpAt }: CountThresholds,
+  { maxAttempts = 0, deadLetterQueue }: SubscribeOptions,
+): Delivery {
+  // The broker's limit applies only to its own count, not to the count carried over by a copy.
+  const deliveriesLeft = Math.max(0, limit - brokerCount);
+  const redelivery: Delivery = { ...delivery, redelivered: true, deliveriesLeft };
+  if (count < suspectAt) return redelivery;
+  const suspect = { ...redelivery, crashes: 1 };
+  if (deadLetterQueue === undefined) return suspect;
+  if (count < giveUpAt) {
+    // Only the deliveries before `giveUpAt` can still run a handler.
+    return { ...suspect, deliveriesLeft: Math.min(deliveriesLeft, giveUpAt - 1 - count) };
+  }
+  // `floor` is a lower bound on the attempts used. Raising it to `maxAttempts` makes the worker
+  // dead-letter the message. The `onFinalFailure` hook may crash too, and runs only if a
+  // delivery is left. So report one delivery left at `giveUpAt`, and none after that.
+  const floor = Math.max(count, maxAttempts);
+  const cappedDeliveriesLeft = Math.min(deliveriesLeft, count === giveUpAt ? 1 : 0);
+  const counting = { ...suspect.counting, floor };
+  return { ...suspect, crashes: floor, counting, deliveriesLeft: cappedDeliveriesLeft };
 }

@@ -26,11 +26,8 @@ export class Committer {
   readonly #topic: string;
   readonly #context: TransportContext;
   readonly #noteKeeper: NoteKeeper | undefined;
-  /**
-   * Resolves when the next commit succeeds or is abandoned. `flush` creates it, and the commit loop
-   * takes it when an attempt starts, so that a later `flush` waits for a later attempt.
-   */
-  #nextCommit: PromiseWithResolvers<void> | undefined;
+  /** The `flush` calls that wait for a commit to succeed or be abandoned, oldest first. */
+  readonly #flushWaiters: (() => void)[] = [];
   /** When the current commit was first attempted, by `Clock.elapsed`. Retries do not reset it. */
   #firstAttemptAtMs: number | undefined;
   #isRunning = false;
@@ -67,7 +64,8 @@ export class Committer {
     const sinceFirstAttemptMs = clock.elapsed() - (this.#firstAttemptAtMs ?? clock.elapsed());
     const waitMs = Math.min(timeoutMs, STALL_TIMEOUT_MS - sinceFirstAttemptMs);
     if (waitMs <= 0) return false;
-    const { promise } = this.#nextCommit ??= Promise.withResolvers();
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#flushWaiters.push(resolve);
     this.wake();
     const committed = promise.then(() => true);
     return await withTimeout(waitMs, clock, ended, (stop) => firstOf(committed, stop, () => false));
@@ -94,13 +92,13 @@ export class Committer {
     // Yield, so that the other records that settle in this tick are part of the same commit.
     await undefined;
     const { clock } = this.#context;
-    const { ended: signal, buffer } = this.#membership;
-    while (!signal.aborted && !this.#isPaused) {
-      const flushWaiters = this.#nextCommit;
-      this.#nextCommit = undefined;
+    const { ended, buffer } = this.#membership;
+    while (!ended.aborted && !this.#isPaused) {
+      // A `flush` that is called during this attempt must wait for the next one.
+      const coveredWaiterCount = this.#flushWaiters.length;
       const dueCommits = buffer.dueCommits();
       this.#firstAttemptAtMs ??= clock.elapsed();
-      const offsets = dueCommits.map(({ commit: place }) => place);
+      const offsets = dueCommits.map(({ commit }) => commit);
       for (const commit of dueCommits) commit.sent();
       try {
         if (dueCommits.length > 0) await this.#membership.send(offsets);
@@ -108,22 +106,22 @@ export class Committer {
       } catch (error) {
         // If the broker refused the note as too long, `shortenIfTooLarge` lowers the limit for later notes
         // and returns true. That does not count as a failure.
-        if (!this.#noteKeeper?.shortenIfTooLarge(error, offsets)) this.#recordFailure(error);
+        const wasShortened = this.#noteKeeper?.shortenIfTooLarge(error, offsets);
+        if (!wasShortened) this.#recordFailure(error);
         // `advances` is true if the commit covers newly settled records.
         if (
           this.#consecutiveFailures < MAX_NOTE_ONLY_ATTEMPTS ||
           dueCommits.some(({ advances }) => advances)
         ) {
-          // The `flush` calls that were waiting for this attempt now wait for the retry.
-          flushWaiters?.resolve((this.#nextCommit ??= Promise.withResolvers()).promise);
-          await clock.sleep(RETRY_INTERVAL_MS, signal);
+          await clock.sleep(RETRY_INTERVAL_MS, ended);
           continue;
         }
         for (const commit of dueCommits) commit.abandoned();
       }
       this.#firstAttemptAtMs = undefined;
       this.#consecutiveFailures = 0;
-      flushWaiters?.resolve();
+      const coveredWaiters = this.#flushWaiters.splice(0, coveredWaiterCount);
+      for (const resolve of coveredWaiters) resolve();
       if (dueCommits.length === 0) break;
     }
     this.#isRunning = false;
@@ -131,7 +129,9 @@ export class Committer {
 
   /** Counts a failure, and warns if it is the first in a row. */
   #recordFailure(error: unknown): void {
-    if (this.#membership.ended.aborted || this.#consecutiveFailures++ > 0) return;
+    if (this.#membership.ended.aborted) return;
+    this.#consecutiveFailures++;
+    if (this.#consecutiveFailures > 1) return;
     const topic = this.#topic;
     this.#warn(`Cannot commit offsets of '${topic}': ${textOf(error)}; the worker will retry`);
   }

@@ -51,7 +51,7 @@ import { setImmediate as yieldToEventLoop } from "node:timers/promises";
 import { fetchUnreadEnds } from "./groups/unread.ts";
 import { CLIENT_ID, type IncomingRecord } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
-import { toConnectionError, whenReady } from "./errors.ts";
+import { toConnectionError } from "./errors.ts";
 import { AssignmentCheck, explainUnassignedTopics } from "./groups/assignment_check.ts";
 import { Committer } from "./groups/committer.ts";
 import { keyUnitOf, laterOfUnit, partitionUnitOf } from "./groups/ordering_units.ts";
@@ -71,7 +71,7 @@ import {
 import type { ResolvedOptions } from "./options.ts";
 import type { Publisher } from "./publisher.ts";
 import { RecordDelivery } from "./records/record_delivery.ts";
-import { SnapshotEnds } from "./groups/snapshot_ends.ts";
+import { Snapshot } from "./groups/snapshot.ts";
 import { addressed, type Addressee, copyForHeaderOf, isForAnother } from "./tiers/copy_for.ts";
 import type { Reinjections } from "./tiers/reinjector.ts";
 
@@ -81,8 +81,6 @@ const CATCH_UP_TIMEOUT_MS = 15_000;
 const POLL_INTERVAL_MS = 50;
 /** How long an empty receive waits to learn why the member has no partitions. */
 const ASSIGNMENT_CHECK_WAIT_MS = 2_000;
-/** How often an idle snapshot rereads the group's committed offsets. */
-const SNAPSHOT_POLL_INTERVAL_MS = 500;
 /** Maximum time that a snapshot delays a rebalance so that its deliveries can be settled. */
 const SNAPSHOT_JOIN_DELAY_MS = 8_000;
 /**
@@ -148,8 +146,8 @@ export class KafkaSource implements Source<ReceivedBatch> {
   readonly #waiters: Waiters;
   /** Maximum number of records per partition that are delivered but not yet committed. */
   readonly #commitWindow: number;
-  /** For a snapshot only: where each partition's unread records ended when the snapshot began. */
-  #snapshotEnds: SnapshotEnds | undefined;
+  /** Decides when a snapshot subscription ends. Other subscriptions have none. */
+  #snapshot: Snapshot | undefined;
   /** The end offset of each partition at the first receive with a `waitMs` of 0. */
   #catchUpOffsets: Promise<ReadonlyMap<number, bigint>> | undefined;
   /** The promise of `#prepareForJoin`, kept until the join completes. It suspends delivery. */
@@ -250,7 +248,18 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Joins the group and, except for a snapshot, starts forwarding the queue's due retries. */
   async start(): Promise<void> {
     const { snapshot } = this.#book.options;
-    if (snapshot) this.#snapshotEnds = new SnapshotEnds(await this.#fetchUnreadEndOffsets());
+    if (snapshot) {
+      this.#snapshot = new Snapshot(await this.#fetchUnreadEndOffsets(), {
+        book: this.#book,
+        buffer: this.buffer,
+        clock: this.#setup.context.clock,
+        waiters: this.#waiters,
+        assignmentCheck: this.#assignmentCheck,
+        isJoining: () => this.#joinPreparation !== undefined,
+        fetchUnreadEndOffsets: () => this.#fetchUnreadEndOffsets(),
+        createUnassignedError: () => this.#createUnassignedError(),
+      });
+    }
     try {
       await this.#setup.connection.probeOnFailure(this.#membership.join());
     } catch (error) {
@@ -291,15 +300,14 @@ export class KafkaSource implements Source<ReceivedBatch> {
       const deliveries = this.#takeDeliveries(max);
       if (deliveries.length > 0) return deliveries;
       // A snapshot that was assigned no partitions appears done, even if no other member reads its
-      // records. `#confirmSnapshotEnd` rules that out.
-      if (this.#isSnapshotDone && await this.#confirmSnapshotEnd()) return [];
-      const remainingMs = (deadlineMs ??= clock.elapsed() + waitMs) - clock.elapsed();
+      // records. `confirmEnd` rules that out.
+      if (this.#snapshot?.appearsDone && await this.#snapshot.confirmEnd()) return [];
+      deadlineMs ??= clock.elapsed() + waitMs;
+      const remainingMs = deadlineMs - clock.elapsed();
       // A `waitMs` of 0 is overrun while catching up, so `-remainingMs` is the time spent on that.
       const skipsCatchUp = waitMs > 0 || -remainingMs > CATCH_UP_TIMEOUT_MS;
       if (remainingMs > 0) {
-        await (this.#snapshotEnds
-          ? this.#waitInSnapshot(remainingMs)
-          : this.#waiters.wait(remainingMs));
+        await (this.#snapshot ? this.#snapshot.wait(remainingMs) : this.#waiters.wait(remainingMs));
       } else if (skipsCatchUp || !await this.#isCatchingUp()) {
         // The subscriber may stop after an empty receive, with little time to close. So commit now.
         await this.flushCommits();
@@ -389,7 +397,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
   async close(): Promise<void> {
     const { sources, reinjections } = this.#setup;
     sources.delete(this);
-    const reinjectorReleased = this.#snapshotEnds ? undefined : reinjections?.release(this.queue);
+    const reinjectorReleased = this.#snapshot ? undefined : reinjections?.release(this.queue);
     await this.#membership.drained();
     // If the final commit still named a holder, the next member would assume a crash.
     this.buffer.resignAsHolder();
@@ -432,13 +440,12 @@ export class KafkaSource implements Source<ReceivedBatch> {
   /** Warns a worker of the guarantees that it loses when notes are unavailable or too short. */
   #warnOfNoteLimits(): void {
     const { client } = this.#setup.connection;
-    const warn = this.#warnOnce;
     const repeatWarning =
       `with 'order: "key"', a shutdown or a rebalance can repeat records of '${this.queue}'`;
     if (this.#committer === undefined) return;
     if (client.commits !== undefined) {
       if (this.ordered || this.#commitWindow <= MAX_COMMIT_WINDOW_FOR_NOTE) return;
-      return warn(
+      return this.#warnOnce(
         "kafkaCommitMetadata",
         `${repeatWarning}. The worker lists the records that finished out of order in Kafka's ` +
           "commit metadata, which may be too small for the whole list. To avoid repeats, keep " +
@@ -448,9 +455,9 @@ export class KafkaSource implements Source<ReceivedBatch> {
     }
     const reason = "the given client has no commits() method, which the worker needs to track " +
       "settled records and crashes";
-    if (this.cumulative) warn("kafkaCommitMetadata", `${repeatWarning}: ${reason}`);
+    if (this.cumulative) this.#warnOnce("kafkaCommitMetadata", `${repeatWarning}: ${reason}`);
     if (this.#book.options.deadLetterQueue !== undefined) {
-      warn(
+      this.#warnOnce(
         "kafkaCrashLoop",
         `a record of '${this.queue}' that crashes its worker will be redelivered indefinitely: ` +
           reason,
@@ -466,7 +473,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       if (received === undefined) break;
       const record = received.records[0]!;
       // A record that is newer than the snapshot stays unsettled, which holds back its partition.
-      if (this.#snapshotEnds?.isLate(record)) continue;
+      if (this.#snapshot?.isLate(record)) continue;
       // Every group on the topic reads a retry copy, but only the group that wrote it handles it.
       if (isForAnother(record, this.#groupAndTopic)) {
         this.#skip(received);
@@ -475,7 +482,7 @@ export class KafkaSource implements Source<ReceivedBatch> {
       const unit = this.#getUnit?.(record);
       const crashes = (received as BatchWithPartitionState).state.tenure?.crashesOf(record.offset);
       received.delivery = new RecordDelivery(this.#setup, this.queue, record, unit, crashes);
-      if (this.#snapshotEnds) {
+      if (this.#snapshot) {
         // A tool that moves the record needs its Kafka metadata, and the group that a copy is for.
         const copyFor = firstHeader(record.headers, HEADER.copyFor);
         Object.assign(withOriginal(received.delivery, originalOf(record)), copyFor && { copyFor });
@@ -488,7 +495,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
 
   /** Commits past a record without delivering it. */
   #skip(received: ReceivedBatch): void {
-    if (this.#committer === undefined) return void this.#book.track(this.#commitNow(received));
+    if (this.#committer === undefined) {
+      void this.#book.track(this.#commitNow(received));
+      return;
+    }
     this.buffer.skip(received);
     this.#committer.wake();
   }
@@ -614,10 +624,11 @@ export class KafkaSource implements Source<ReceivedBatch> {
    * first fetches take a moment, and a buffered record may have to wait for earlier records.
    */
   async #isCatchingUp(): Promise<boolean> {
-    const ends = await (this.#catchUpOffsets ??= this.#fetchUnreadEndOffsets().catch((error) => {
+    this.#catchUpOffsets ??= this.#fetchUnreadEndOffsets().catch((error) => {
       this.#catchUpOffsets = undefined;
       throw error;
-    }));
+    });
+    const ends = await this.#catchUpOffsets;
     // `waiting` lists the buffered records. `position` is the next offset to fetch, and is
     // undefined until the first fetch returns.
     return this.buffer.partitions.some(({ partition, position, waiting }) => {
@@ -626,56 +637,10 @@ export class KafkaSource implements Source<ReceivedBatch> {
     });
   }
 
-  /**
-   * Waits for a snapshot's next record. If another member has already read a partition to its end,
-   * no record will arrive from it, so this also rereads the group's committed offsets.
-   */
-  async #waitInSnapshot(ms: number): Promise<void> {
-    await this.#waiters.wait(Math.min(ms, SNAPSHOT_POLL_INTERVAL_MS));
-    if (this.buffer.hasAvailable || this.#book.stopped.aborted) return;
-    this.#snapshotEnds!.noteUnread(await this.#fetchUnreadEndOffsets());
-  }
-
-  /**
-   * Checks that the snapshot has really ended. Returns false during a rebalance, when it is not yet
-   * known whether another member reads the snapshot's records, and while this member still expects
-   * its partitions.
-   *
-   * @throws {ConnectionError} if the topic is assigned to no member.
-   */
-  async #confirmSnapshotEnd(): Promise<boolean> {
-    if (this.#snapshotEnds!.isEmpty) return true;
-    const pendingCheck = whenReady(
-      this.#setup.context.clock,
-      () => this.#assignmentCheck.unassignedTopics(),
-    );
-    const unassigned = await firstOf(pendingCheck, this.#book.stopped, () => []).catch((error) => {
-      throw toConnectionError(`receive from '${this.queue}'`, error);
-    });
-    if (unassigned?.length) throw this.#createUnassignedError();
-    if (unassigned === undefined) return false;
-    if (this.#snapshotEnds!.hasUnread && this.buffer.partitions.length === 0) {
-      const expectsPartitions = this.#assignmentCheck.expectsPartitions();
-      if (await firstOf(expectsPartitions, this.#book.stopped, () => false)) return false;
-    }
-    // The member may have been given partitions during the checks.
-    return this.#isSnapshotDone;
-  }
-
   #createUnassignedError(): ConnectionError {
     const { topic, groupId } = this.#groupAndTopic;
     const reason = explainUnassignedTopics([topic], groupId, "groupId");
     return new ConnectionError(`Cannot receive from '${this.queue}': ${reason}`);
-  }
-
-  /** True if a snapshot has no unsettled deliveries, and each assigned partition is at its end. */
-  get #isSnapshotDone(): boolean {
-    const ends = this.#snapshotEnds;
-    if (ends === undefined || this.#joinPreparation || this.buffer.hasAvailable) return false;
-    return this.#book.handles().length === 0 &&
-      this.buffer.partitions.every(({ partition, position }) =>
-        ends.isReached(partition, position)
-      );
   }
 }
 

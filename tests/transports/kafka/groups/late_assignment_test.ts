@@ -1,5 +1,5 @@
 /**
- * Tests the end of a snapshot (`transports/kafka/subscription.ts`) in a KIP-848 group.
+ * Tests the end of a snapshot (`transports/kafka/groups/snapshot.ts`) in a KIP-848 group.
  *
  * Since Kafka 4.3, the broker assigns such a group at intervals. A member that joins soon after an
  * assignment has no partitions until the next one.

@@ -35,7 +35,7 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
   ]],
   "transports/rabbitmq": [["connecting"], ["publishing"], ["receiving"], ["admin"]],
   "transports/kafka": [["records"], ["groups"], ["clients", "tiers"], ["admin"]],
-  "transports/artemis": [["wire", "connecting"], ["receiving"], ["admin"]],
+  "transports/artemis": [["wire", "connecting"], ["receiving"], ["publishing", "admin"]],
   "transports/pulsar": [["connecting"], ["clients"], ["receiving"], ["admin"]],
   "transports/azure-service-bus": [["connecting"], ["receiving"], ["rest", "admin"]],
   "transports/sqs": [["connecting", "publishing"], ["receiving"], ["fetch", "lambda", "admin"]],

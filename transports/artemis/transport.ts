@@ -15,11 +15,9 @@ import {
   type Delivery,
   type Driver,
   type DriverAdmin,
-  firstOf,
   optionsOfUrl,
   type Peeked,
   type PeekOptions,
-  type PublishOutcome,
   PublishWindow,
   type QueueSize,
   Refusals,
@@ -39,18 +37,18 @@ import { BrokerConnection, type Dialler } from "./connection.ts";
 import { CopyTargets } from "./receiving/copy_targets.ts";
 import { DeliveryLimits } from "./receiving/delivery_limits.ts";
 import { diagnose, schedulerFaults } from "./admin/diagnose.ts";
-import { checkPutBack, Filters } from "./receiving/filters.ts";
+import { Filters } from "./receiving/filters.ts";
 import { dial, unansweredDialError } from "./connecting/dial.ts";
 import { REFUSAL_TIMEOUT_MS } from "./errors.ts";
 import { SuspectDetector } from "./receiving/suspect_detector.ts";
-import { toMessage } from "./message.ts";
 import { type ArtemisOptions, type ResolvedOptions, resolveOptions } from "./options.ts";
-import { fromNative, REWRITE_CHANGES } from "./receiving/original.ts";
+import { REWRITE_CHANGES } from "./receiving/original.ts";
 import { artemisPolicy } from "./policy.ts";
 import { BATCH_LIMITS, Publisher, toUnconfirmedOutcome } from "./publisher.ts";
+import { publish } from "./publishing/routes.ts";
 import { type Arrival, CountCorrector } from "./receiving/receiver.ts";
 import { ArtemisSource, type SourceSetup } from "./subscription.ts";
-import { decodeProperties, encodeProperties } from "./wire/timer_properties.ts";
+import { encodeProperties } from "./wire/timer_properties.ts";
 import { toolSupport } from "./admin/tool_support.ts";
 import { Topics } from "./connecting/topics.ts";
 import { withOptionsOfUrl } from "./connecting/url_keys.ts";
@@ -139,55 +137,7 @@ export function artemis(
       openState = createOpenState(connection, context, nativeMessages, closed);
       return openState;
     },
-    publish(
-      { publishWindow: window, context, connection, topics, copyTargets },
-      queue,
-      messages,
-      signal,
-    ) {
-      const nowMs = context.clock.now();
-      // A republished message inherits properties from its original. They come from a timer, from
-      // an export file (`native`), or from the delivery in `from`.
-      const amqpMessages = messages.map((message) => {
-        const timerProperties = message.timer?.properties;
-        if (timerProperties) {
-          return toMessage(message, nowMs, decodeProperties(timerProperties, connection.codec));
-        }
-        const importedOriginal = message.native === undefined
-          ? undefined
-          : fromNative(message.native, connection.codec);
-        return toMessage(
-          message,
-          nowMs,
-          importedOriginal ?? (message.from && nativeMessages.get(message.from)),
-        );
-      });
-      const sourceQueue = messages[0]?.from?.queue;
-      const send = (target: string): Promise<readonly PublishOutcome[]> =>
-        window.publish(target, amqpMessages, signal);
-      const failAll = (error: Error): PublishOutcome[] =>
-        messages.map(() => ({ status: "failed", error }));
-      // A timer, or a message that a tool puts back on the queue it came from, must reach exactly
-      // that queue. `copyTargets` finds the name to send it to, which may be `address::queue`.
-      const isTimer = sourceQueue === undefined &&
-        messages.some(({ timer }) => timer !== undefined);
-      if (sourceQueue === queue || isTimer) {
-        return firstOf(copyTargets.targetFor(queue), signal).then(
-          (target) => {
-            const error = isTimer ? undefined : checkPutBack(target, amqpMessages);
-            return error === undefined ? send(target.name) : failAll(error);
-          },
-          // The lookup failed or was aborted, so nothing has been sent (`wasSent` is false).
-          (error) =>
-            messages.map(() => toUnconfirmedOutcome(`publish to '${queue}'`, error, false)),
-        );
-      }
-      if (sourceQueue === undefined || !connection.up) return send(queue);
-      // The messages are being moved to another queue. Refuse a target that would lose them.
-      return topics.checkMove(sourceQueue, queue).then((error) =>
-        error === undefined ? send(queue) : failAll(error)
-      );
-    },
+    publish,
     async listen(state, book) {
       const { connection, context: { clock }, topics } = state;
       // This worker may also publish due timers to the queue's address, and dead letters. Either
@@ -209,8 +159,8 @@ export function artemis(
       return source;
     },
     admin: createAdmin(scheduler),
-    close({ connection, publishers: senders, context }, signal) {
-      for (const publisher of senders.values()) publisher.close();
+    close({ connection, publishers, context }, signal) {
+      for (const publisher of publishers.values()) publisher.close();
       return withTimeout(
         CLOSE_TIMEOUT_MS,
         context.clock,
@@ -252,11 +202,16 @@ function createCapabilities(scheduler: boolean): Capabilities {
 
 /** Creates a dialler that keeps using one host until a dial fails, and then tries the next host. */
 function createDialler(
-  { target: primary, backupHosts: others }: ResolvedOptions,
+  { target: primary, backupHosts }: ResolvedOptions,
   context: TransportContext,
 ): Dialler {
   const login = watchCredentials(primary.login, context);
-  const targets = [primary, ...others].map(({ host, port }) => ({ ...primary, host, port, login }));
+  const targets = [primary, ...backupHosts].map(({ host, port }) => ({
+    ...primary,
+    host,
+    port,
+    login,
+  }));
   let hostIndex = -1; // The first dial advances this to 0.
   let lastDialSucceeded = false;
   return {
@@ -273,13 +228,13 @@ function createDialler(
 }
 
 async function connect(
-  { client, target, scheduler, overriddenLogin: replaced }: ResolvedOptions,
+  { client, target, scheduler, overriddenLogin }: ResolvedOptions,
   context: TransportContext,
   dialler: Dialler,
   refusals: Refusals,
   signal: AbortSignal,
 ): Promise<BrokerConnection> {
-  warnOfTwoLogins(target.login, replaced, context);
+  warnOfTwoLogins(target.login, overriddenLogin, context);
   const connection = new BrokerConnection(
     context,
     client === undefined ? dialler : undefined,
@@ -287,8 +242,8 @@ async function connect(
   );
   if (client === undefined) await connection.open(signal);
   else await connection.adopt(client, signal);
-  for (const { message, cure: remedy } of schedulerFaults(connection, scheduler)) {
-    context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${remedy}` });
+  for (const { message, cure } of schedulerFaults(connection, scheduler)) {
+    context.emit({ type: "warning", code: "noScheduler", message: `${message}; ${cure}` });
   }
   return connection;
 }
@@ -301,9 +256,9 @@ function createOpenState(
 ): OpenState {
   const publishers = new Map<string, Publisher>();
   const topics = new Topics(connection, context.clock);
-  const limits = new DeliveryLimits(connection, context);
-  const copyTargets = new CopyTargets(connection, context, limits);
-  const window = new PublishWindow<AmqpOutgoing>({
+  const deliveryLimits = new DeliveryLimits(connection, context);
+  const copyTargets = new CopyTargets(connection, context, deliveryLimits);
+  const publishWindow = new PublishWindow<AmqpOutgoing>({
     closed,
     limits: BATCH_LIMITS,
     // All messages share one ordering unit. If one is not confirmed, the later, unsent messages of
@@ -322,13 +277,13 @@ function createOpenState(
   return {
     connection,
     context,
-    publishWindow: window,
+    publishWindow,
     publishers,
     topics,
     nativeMessages,
     countCorrector: new CountCorrector(),
     suspectDetector: new SuspectDetector(),
-    deliveryLimits: limits,
+    deliveryLimits,
     copyTargets,
     filters: new Filters(context, copyTargets),
   };

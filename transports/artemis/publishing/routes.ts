@@ -1,0 +1,76 @@
+/**
+ * Chooses the target of a publish, and checks it before sending. There are four routes:
+ *
+ * - A _plain_ send goes to the given name.
+ * - A _timer_ is a delayed message that has waited outside the broker, and is now due.
+ * - In a _put-back_, a tool returns messages to the queue that they came from.
+ * - In a _move_, the messages come from another queue.
+ *
+ * @module
+ */
+
+import { firstOf, type Outgoing, type PublishOutcome } from "@bq/core/transport";
+import { toMessage } from "../message.ts";
+import { toUnconfirmedOutcome } from "../publisher.ts";
+import { checkPutBack } from "../receiving/filters.ts";
+import { fromNative } from "../receiving/original.ts";
+import type { SourceSetup } from "../subscription.ts";
+import { decodeProperties } from "../wire/timer_properties.ts";
+
+type Route =
+  | { readonly kind: "plain" | "timer" | "putBack" }
+  | { readonly kind: "move"; readonly sourceQueue: string };
+
+/** Publishes all messages by the same route, and returns an outcome for each. */
+export function publish(
+  { publishWindow, context, connection, topics, copyTargets, nativeMessages }: SourceSetup,
+  queue: string,
+  messages: readonly Outgoing[],
+  signal: AbortSignal | undefined,
+): Promise<readonly PublishOutcome[]> {
+  const nowMs = context.clock.now();
+  // A republished message inherits properties from its original. They come from a timer, from
+  // an export file (`native`), or from the delivery in `from`.
+  const amqpMessages = messages.map((message) => {
+    const { timer, native, from } = message;
+    if (timer?.properties) {
+      return toMessage(message, nowMs, decodeProperties(timer.properties, connection.codec));
+    }
+    const imported = native === undefined ? undefined : fromNative(native, connection.codec);
+    return toMessage(message, nowMs, imported ?? (from && nativeMessages.get(from)));
+  });
+  const send = (target: string): Promise<readonly PublishOutcome[]> =>
+    publishWindow.publish(target, amqpMessages, signal);
+  const failAll = (error: Error): PublishOutcome[] =>
+    messages.map(() => ({ status: "failed", error }));
+
+  const route = chooseRoute(queue, messages);
+  switch (route.kind) {
+    case "plain":
+      return send(queue);
+    case "timer":
+    case "putBack":
+      // These must reach exactly this queue, so the target may be `address::queue`.
+      return firstOf(copyTargets.targetFor(queue), signal).then(
+        (target) => {
+          const error = route.kind === "putBack" ? checkPutBack(target, amqpMessages) : undefined;
+          return error === undefined ? send(target.name) : failAll(error);
+        },
+        // The lookup failed or was aborted, so nothing has been sent (`wasSent` is false).
+        (error) => messages.map(() => toUnconfirmedOutcome(`publish to '${queue}'`, error, false)),
+      );
+    case "move":
+      if (!connection.up) return send(queue);
+      // Refuse a target that would lose the messages.
+      return topics.checkMove(route.sourceQueue, queue).then((error) =>
+        error === undefined ? send(queue) : failAll(error)
+      );
+  }
+}
+
+function chooseRoute(queue: string, messages: readonly Outgoing[]): Route {
+  const sourceQueue = messages[0]?.from?.queue;
+  if (sourceQueue === queue) return { kind: "putBack" };
+  if (sourceQueue !== undefined) return { kind: "move", sourceQueue };
+  return { kind: messages.some(({ timer }) => timer !== undefined) ? "timer" : "plain" };
+}

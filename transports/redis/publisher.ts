@@ -15,7 +15,6 @@
 
 import {
   ConnectionError,
-  countFaultOf,
   failedOutcome,
   messageOf,
   type Outgoing,
@@ -37,13 +36,8 @@ import {
   wasResentByClient,
   withAdvice,
 } from "./errors.ts";
-import {
-  hasHeaders,
-  isDelayed,
-  type PublishCommand,
-  type PublishLayout,
-} from "./layouts/layout.ts";
-import { endsInAttempts } from "./message.ts";
+import { isDelayed, type PublishCommand, type PublishLayout } from "./layouts/layout.ts";
+import { PublishWarnings } from "./publish_warnings.ts";
 
 /** The delay before retrying a command that was temporarily refused. */
 const RETRY_INTERVAL_MS = 50;
@@ -60,6 +54,12 @@ type Batch = readonly PendingPublish<Outgoing>[];
 type SendState = { readonly sent: boolean; readonly error?: Error };
 const SENT: SendState = { sent: true };
 const UNSENT: SendState = { sent: false };
+
+/** What follows a failed command: a pause before the retry, a different command, or nothing. */
+type AfterFailure =
+  | { readonly step: "wait" }
+  | { readonly step: "resend"; readonly group: Batch; readonly command: PublishCommand }
+  | { readonly step: "done" };
 
 /** What publishing needs from a connection. The TCP and HTTP transports both implement it. */
 export interface PublishConnection {
@@ -91,7 +91,7 @@ export function createPublisher(
 
   /** Messages that an earlier attempt may have stored. They are never reported as failed. */
   const possiblyStored = new WeakSet<PendingPublish<Outgoing>>();
-  let hasWarnedOfHeaders = false;
+  const warnings = new PublishWarnings(layout, context);
 
   /** Sets the outcome if the messages time out: uncertain if `sent`, else failed with `error`. */
   function setSendState(batch: Batch, { sent, error }: SendState): void {
@@ -99,32 +99,6 @@ export function createPublisher(
       pending.sent = sent || possiblyStored.has(pending);
       pending.error = error;
     }
-  }
-
-  function warnOfDroppedHeaders(queue: string, reason: string): void {
-    if (hasWarnedOfHeaders) return;
-    hasWarnedOfHeaders = true;
-    const message = `the headers of a message published to '${queue}' were dropped ${reason}`;
-    context.emit({ type: "warning", code: "headersDropped", message });
-  }
-
-  const queuesWarnedOfUncountable = new Set<string>();
-
-  /**
-   * On `zset`, a worker's script increments `attempts` inside the JSON body. Warns, once per queue,
-   * about an _uncountable_ body: one that the script cannot update.
-   */
-  function warnOfUncountable(queue: string, { body }: Outgoing): void {
-    // A body that ends in `,"attempts":N}`, as this library's do, is accepted without parsing it.
-    if (endsInAttempts(body) || queuesWarnedOfUncountable.has(queue)) return;
-    const fault = countFaultOf(body, queue);
-    if (fault === undefined) return;
-    queuesWarnedOfUncountable.add(queue);
-    const message =
-      `a message published to '${queue}' ${fault.problem}, so workers cannot count its ` +
-      "attempts. A Laravel worker can silently lose such a message, and this library's " +
-      `workers dead-letter it. Send valid JSON with "attempts":0`;
-    context.emit({ type: "warning", code: "uncountable", message });
   }
 
   /**
@@ -142,18 +116,10 @@ export function createPublisher(
     try {
       const messages = group.map(({ message }) => message);
       const command = fallbackCommand ?? layout.queue(queue).publish(messages, clock.now());
-      if (command.dropsHeaders) {
-        // `legacy` stores headers by wrapping them and the body in one value, a _frame_.
-        warnOfDroppedHeaders(
-          queue,
-          "because the body is not UTF-8, and the legacy layout stores headers " +
-            "only with a text body",
-        );
-      }
+      warnings.checkCommand(queue, command);
       await connection.store(command);
       for (const pending of group) pending.end(CONFIRMED);
     } catch (error) {
-      const action = `publish to '${queue}'`;
       // Some clients resend a command by themselves, and report only the last attempt's error.
       const mayHaveRun = wasResentByClient(error) ||
         interruptionsBeforeSend !== connection.interruptions;
@@ -161,28 +127,42 @@ export function createPublisher(
         for (const pending of group) possiblyStored.add(pending);
       }
 
-      if (isTemporaryRefusal(error)) {
-        setSendState(group, { sent: false, error: connectionError(action, error) });
-        return await clock.sleep(RETRY_INTERVAL_MS, closedSignal);
-      }
-
-      const outcome = classifyFailure(action, error);
-      // A message with `timer` is not new: it has waited in the _companion_, the library's store
-      // for scheduled messages. Once due, it must reach the workers even if the server is out of
-      // memory. `publishDue` builds a script that such a server still accepts.
-      const { publishDue } = layout.queue(queue);
-      const canBypassOom = publishDue && !fallbackCommand && errorKindOf(error) === "full";
-      const { due: dueMessages = [], refused: refusedMessages = [] } = Object.groupBy(
-        group,
-        ({ message }) => canBypassOom && message.timer && !isDelayed(message) ? "due" : "refused",
-      );
-      for (const pending of refusedMessages) {
-        pending.end(possiblyStored.has(pending) ? uncertainOutcome(action, error) : outcome);
-      }
-      const dueToSend = dueMessages.filter(({ ended }) => !ended);
-      if (dueToSend.length === 0) return;
-      await sendGroup(queue, dueToSend, publishDue!(dueToSend.map(({ message }) => message)));
+      const next = handleFailure(queue, group, error, fallbackCommand);
+      if (next.step === "wait") await clock.sleep(RETRY_INTERVAL_MS, closedSignal);
+      else if (next.step === "resend") await sendGroup(queue, next.group, next.command);
     }
+  }
+
+  /** Gives an outcome to the messages that an error ends, and returns what to do with the rest. */
+  function handleFailure(
+    queue: string,
+    group: Batch,
+    error: unknown,
+    fallbackCommand: PublishCommand | undefined,
+  ): AfterFailure {
+    const action = `publish to '${queue}'`;
+    if (isTemporaryRefusal(error)) {
+      setSendState(group, { sent: false, error: connectionError(action, error) });
+      return { step: "wait" };
+    }
+
+    const outcome = classifyFailure(action, error);
+    // A message with `timer` is not new: it has waited in the _companion_, the library's store
+    // for scheduled messages. Once due, it must reach the workers even if the server is out of
+    // memory. `publishDue` builds a script that such a server still accepts.
+    const { publishDue } = layout.queue(queue);
+    const canBypassOom = publishDue && !fallbackCommand && errorKindOf(error) === "full";
+    const { due: dueMessages = [], refused: refusedMessages = [] } = Object.groupBy(
+      group,
+      ({ message }) => canBypassOom && message.timer && !isDelayed(message) ? "due" : "refused",
+    );
+    for (const pending of refusedMessages) {
+      pending.end(possiblyStored.has(pending) ? uncertainOutcome(action, error) : outcome);
+    }
+    const dueToSend = dueMessages.filter(({ ended }) => !ended);
+    if (dueToSend.length === 0) return { step: "done" };
+    const command = publishDue!(dueToSend.map(({ message }) => message));
+    return { step: "resend", group: dueToSend, command };
   }
 
   /** Waits until the connection is back, or until every message in the batch has an outcome. */
@@ -224,14 +204,7 @@ export function createPublisher(
     },
   });
   return (queue, messages, signal) => {
-    // Headers that cannot be stored do not fail the publish. Contract: R5.
-    if (!layout.capabilities.headers && !hasWarnedOfHeaders && messages.some(hasHeaders)) {
-      warnOfDroppedHeaders(queue, "because the zset layout never stores headers");
-    }
-    // "poison" means that a worker cannot run a body without `attempts`.
-    if (layout.policy.missingAttempts === "poison") {
-      for (const message of messages) warnOfUncountable(queue, message);
-    }
+    warnings.checkMessages(queue, messages);
     return window.publish(queue, messages, signal);
   };
 }

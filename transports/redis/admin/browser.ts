@@ -137,14 +137,8 @@ export class Browser {
       const trail = new Trail();
       for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
         const count = Math.min(pageSize, remaining);
-        const { start, members, moment, overlaps } = await this.#withLock("peek at", async () => {
-          const page: Page = state === "ready"
-            ? await this.#readFromAnchor(anchor, trail, count + 1)
-            : state === "delayed"
-            ? await this.#readDelayed(key, anchor, count + 1)
-            : { start: anchor.index, members: await this.#readRange(key, anchor.index, count + 1) };
-          return { ...page, moment: this.#revision };
-        });
+        const page = await this.#readPage(state, key, anchor, trail, count + 1);
+        const { start, members, revision, overlaps } = page;
         const nextMember = members.length > count ? members.pop() : undefined; // The next anchor.
         // Start at one byte per message, so that the page stops growing even if all are empty.
         let pageBytes = pageSize;
@@ -153,30 +147,45 @@ export class Browser {
           const member = members[i]!;
           pageBytes += member.length;
           // `add` records the message, and returns false if it was yielded before stepping back.
-          if ((state === "ready" || state === "delayed") && !trail.add(member)) continue;
+          const isNew = state === "inFlight" || trail.add(member);
+          if (!isNew) continue;
           const { body, headers } = this.#unpack(member);
           const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
-          if (state === "ready") {
-            // `member` is a view that would retain its whole page, so keep a copy for `remove`.
-            // `body` already is one, unless `#unpack` had to separate it from headers.
-            const stored = body.length === member.length ? body : new Uint8Array(member);
-            // This attaches the origin to `peeked`, and creates no new object.
-            new OriginTag(peeked, {
-              browser: this,
-              index: start + i,
-              revision: moment,
-              wasRemovalAnswered: false,
-              stored,
-            });
-          }
+          if (state === "ready") this.#attachOrigin(peeked, member, start + i, revision);
           remaining--;
           yield peeked;
         }
         if (nextMember === undefined) break;
-        anchor = { index: start + count, revision: moment, stored: nextMember };
+        anchor = { index: start + count, revision, stored: nextMember };
         if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
+  }
+
+  /** Reads the page at the anchor, along with the revision in which its indexes are valid. */
+  #readPage(
+    state: typeof STATES[number],
+    key: string,
+    anchor: Anchor,
+    trail: Trail,
+    count: number,
+  ): Promise<Page & { readonly revision: Revision }> {
+    return this.#withLock("peek at", async () => {
+      let page: Page;
+      if (state === "ready") page = await this.#readFromAnchor(anchor, trail, count);
+      else if (state === "delayed") page = await this.#readDelayed(key, anchor, count);
+      else page = { start: anchor.index, members: await this.#readRange(key, anchor.index, count) };
+      return { ...page, revision: this.#revision };
+    });
+  }
+
+  /** Records on a ready message where it was found, so that `remove` accepts it. */
+  #attachOrigin(peeked: Peeked, member: Uint8Array, index: number, revision: Revision): void {
+    // `member` is a view that would retain its whole page, so keep a copy for `remove`.
+    // The body already is one, unless `#unpack` had to separate it from headers.
+    const stored = peeked.body.length === member.length ? peeked.body : new Uint8Array(member);
+    // This attaches the origin to `peeked`, and creates no new object.
+    new OriginTag(peeked, { browser: this, index, revision, wasRemovalAnswered: false, stored });
   }
 
   /**
@@ -201,7 +210,7 @@ export class Browser {
     while (pending.length > 0) {
       await this.#withLock("remove from", async () => {
         const batch = pending.splice(0, nextBatchLength(pending)).map(updatePosition)
-          .filter(({ wasRemovalAnswered: tried }) => !tried);
+          .filter(({ wasRemovalAnswered }) => !wasRemovalAnswered);
         const indexes = batch.length === 0 ? [] : await this.#removeBatch(batch, tombstone);
         for (const [i, index] of indexes.entries()) {
           batch[i]!.wasRemovalAnswered = true;
@@ -228,7 +237,8 @@ export class Browser {
     });
     const indexes = (reply as readonly RedisReply[]).map(Number);
     this.#revision.removed = indexes.filter((index) => index >= 0).sort((a, b) => a - b);
-    this.#revision = this.#revision.next = {};
+    this.#revision.next = {};
+    this.#revision = this.#revision.next;
     return indexes;
   }
 
@@ -362,8 +372,8 @@ function updatePosition<T extends Position>(position: T): T {
 function nextBatchLength(origins: readonly Origin[]): number {
   const maxLength = Math.min(origins.length, MAX_REMOVE_MESSAGES);
   let length = 0;
-  for (let bytes = 0; length < maxLength && bytes < MAX_REMOVE_BYTES;) {
-    bytes += origins[length++]!.stored.length;
+  for (let bytes = 0; length < maxLength && bytes < MAX_REMOVE_BYTES; length++) {
+    bytes += origins[length]!.stored.length;
   }
   return length;
 }

@@ -13,7 +13,7 @@
  * On the user's client, check 1 needs a `reconnect` method, and check 2 `reconnect` or `redial`.
  *
  * 1. `ReplyWatchdog` reconnects if pending commands get no reply.
- * 2. If an error or a periodic check shows that a failover has demoted the server, the connection
+ * 2. If an error or `RoleCheck` shows that a failover has demoted the server, the connection
  *    is _drained_: it takes no new commands, waits for the pending replies, and reconnects.
  * 3. After a long silence, `afterProbe` tests the connection before it sends a write.
  *
@@ -22,7 +22,7 @@
 
 import {
   BabelQueueError,
-  ConnectionError,
+  type ConnectionError,
   type ConnectionStateEvent,
   firstOf,
   isBytes,
@@ -40,7 +40,6 @@ import {
   type RedisArgument,
   type RedisClient,
   type RedisReply,
-  replyText,
   type Script,
   type ScriptCall,
   toEvalshaCommand,
@@ -56,6 +55,7 @@ import {
   UnsentError,
 } from "./errors.ts";
 import { ReplyWatchdog } from "./clients/reply_watchdog.ts";
+import { RoleCheck } from "./clients/role_check.ts";
 
 /** Timeout of one dial, including its probe. */
 export const DIAL_TIMEOUT_MS = 5_000;
@@ -64,7 +64,6 @@ const USER_DIAL_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 500;
 /** How long a draining connection waits for its pending replies. */
 const DRAIN_TIMEOUT_MS = 2_000;
-const ROLE_CHECK_INTERVAL_MS = 2_500;
 /** How often to read `connected` on a user's client that emits no connection events. */
 const STATE_POLL_INTERVAL_MS = 250;
 /** After this long without a reply, the connection is probed before the next write. */
@@ -87,12 +86,12 @@ export class BrokerConnection {
   readonly #source: ClientSource;
   readonly #context: Omit<TransportContext, "bytes">;
   readonly #watchdog: ReplyWatchdog | undefined;
+  readonly #roleCheck: RoleCheck;
   readonly #closed: AbortSignal;
   readonly #closingClients: Map<RedisClient, Promise<unknown>> = new Map();
   readonly #supervisor: SupervisedConnection<RedisClient>;
   /** True from when the user's client closes for good until the user reconnects it. Stops dials. */
   #isSuspended = false;
-  #isRoleCheckLoopRunning = false;
   /** True if the user's client has `connected` but no events, and nothing is polling it yet. */
   #needsPoller: boolean;
   #pendingReplyCount = 0;
@@ -101,8 +100,6 @@ export class BrokerConnection {
   #stopListeningToUserClient: (() => void) | undefined;
   /** The state in the last event from the user's client; undefined before its first event. */
   #isUserClientUp: boolean | undefined;
-  /** True once the server has refused `INFO`. It logs each refusal, so `INFO` is not sent again. */
-  #isInfoRefused = false;
   /** Why the connection is down. Cleared when it comes back. */
   #lastError: Error | undefined;
   readonly #loginRefusals: Refusals;
@@ -141,6 +138,12 @@ export class BrokerConnection {
       // The first dial must not be reported as an event, so `open` starts watching only after it.
       emit: () => {},
     });
+    this.#roleCheck = new RoleCheck(clock, closed, {
+      usableClient: () => this.up ? this.#supervisor.current : undefined,
+      hasEnded: () => this.#hasUserClientEnded,
+      call: (args) => this.call(args),
+      onFailure: (error) => this.reconnectIfReplica(error),
+    });
     if (user === undefined || user.reconnect !== undefined) {
       this.#watchdog = new ReplyWatchdog(
         clock,
@@ -178,7 +181,7 @@ export class BrokerConnection {
     this.#stopListeningToUserClient = this.#source.user?.onConnection?.((up, error) =>
       this.#onUserClientChange(up, error)
     );
-    void this.#checkRolePeriodically();
+    if (this.#canReconnect) void this.#roleCheck.runPeriodically();
   }
 
   /**
@@ -202,7 +205,7 @@ export class BrokerConnection {
         if (!up) onLost?.(error ?? new Error(CLOSED_MESSAGE));
       });
       await client.connect?.();
-      if (this.#canReconnect) await this.#assertMaster(client);
+      if (this.#canReconnect) await this.#roleCheck.assertMaster(client);
       return client;
     } catch (error) {
       destroy();
@@ -506,7 +509,7 @@ export class BrokerConnection {
     }
     // Dial now, without waiting for the backoff. If the probe fails, the supervisor dials again.
     this.#supervisor.open().catch(() => {});
-    void this.#checkRolePeriodically();
+    if (this.#canReconnect) void this.#roleCheck.runPeriodically();
   }
 
   #onUserClientDown(error: Error | undefined): void {
@@ -561,47 +564,6 @@ export class BrokerConnection {
    */
   #isLoginFailure(dialError: Error): boolean {
     return isLoginRefused(this.#source.user ? this.#lastError ?? dialError : dialError);
-  }
-
-  /** A failover can demote a master but leave it connected. An idle worker would not notice. */
-  async #checkRolePeriodically(): Promise<void> {
-    if (this.#isRoleCheckLoopRunning || !this.#canReconnect) return;
-    this.#isRoleCheckLoopRunning = true;
-    const signal = this.#closed;
-    while (!signal.aborted && !this.#hasUserClientEnded) {
-      await this.#context.clock.sleep(ROLE_CHECK_INTERVAL_MS, signal);
-      const cluster = this.#supervisor.current?.cluster === true;
-      if (!this.up) continue;
-      await this.#assertMaster({ cluster, call: (args) => this.call(args) })
-        .catch((error) => this.reconnectIfReplica(error));
-    }
-    this.#isRoleCheckLoopRunning = false;
-  }
-
-  /**
-   * Probes the server, and checks its role unless it is a cluster or refuses `INFO`. In those cases
-   * the probe is an `ECHO`, whose reply is ignored.
-   *
-   * @throws {ConnectionError} if the server is a read-only replica.
-   */
-  async #assertMaster(client: RedisClient): Promise<void> {
-    if (client.cluster === true || this.#isInfoRefused) {
-      await client.call(["ECHO", "role"]);
-      return;
-    }
-    let info: string;
-    try {
-      info = replyText(await client.call(["INFO", "replication"]));
-    } catch (error) {
-      const isCommandRefused = errorKindOf(error) === "fatal" && !isLoginRefused(error);
-      if (!isCommandRefused) throw error;
-      this.#isInfoRefused = true;
-      return await this.#assertMaster(client);
-    }
-    const isReadOnlyReplica = /^role:slave/m.test(info) && !/^slave_read_only:0/m.test(info);
-    if (isReadOnlyReplica) {
-      throw new ConnectionError("the server is a replica, which is read-only");
-    }
   }
 }
 

@@ -57,10 +57,11 @@ export class DirectSends {
   }
 
   /**
-   * True while a send is overdue or the connection is lost. The publisher then leaves new jobs to
-   * timers. A client that was never seen connected is not down, because it connects on first use.
+   * Returns true while a send is overdue or the connection is lost. The publisher then leaves new
+   * jobs to timers. Each call notes whether the client is connected: one that was never seen
+   * connected is not down, because it connects on first use.
    */
-  get isBrokerDown(): boolean {
+  checkBrokerDown(): boolean {
     const isConnected = this.#client.connected();
     this.#hasEverConnected ||= isConnected;
     return this.#overdueSendCount > 0 || (this.#hasEverConnected && !isConnected);

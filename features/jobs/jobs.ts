@@ -27,6 +27,7 @@ import type { Link } from "../companion/link.ts";
 import { cancelJob } from "./cancelling.ts";
 import { failJobOfMessage } from "./ending.ts";
 import { eraseJob } from "./erasing.ts";
+import { GroupPublisher } from "./group_publishing.ts";
 import { Groups } from "./groups.ts";
 import { JobWorker, type RetryRules } from "./job_worker.ts";
 import { MessageEnds } from "./message_ends.ts";
@@ -61,6 +62,7 @@ interface Services {
   readonly records: Records;
   readonly groups: Groups;
   readonly publisher: JobPublisher;
+  readonly groupPublisher: GroupPublisher;
   readonly messageEnds: MessageEnds;
   worker?: JobWorker;
 }
@@ -278,10 +280,10 @@ export class Jobs {
       data = snapshotOf(data);
       settings = withSnapshots(settings);
     }
-    const { publisher } = this.#services ?? await this.#loadServices();
+    const { publisher, groupPublisher } = this.#services ?? await this.#loadServices();
     return await (settings.after === undefined
       ? publisher.publishOne(message as Message, data, settings)
-      : publisher.publishGroup(message as Message, data, settings, (id) => this.cancel(id)));
+      : groupPublisher.publishGroup(message as Message, data, settings, (id) => this.cancel(id)));
   }
 
   /**
@@ -529,6 +531,7 @@ export class Jobs {
     if (this.#services !== undefined) return this.#services;
     const records = new Records(link as Link);
     const publisher = new JobPublisher(this.#client, records);
+    const groupPublisher = new GroupPublisher(this.#client, records);
     const groups = new Groups(records);
     const messageEnds = new MessageEnds(
       records.link,
@@ -536,7 +539,7 @@ export class Jobs {
     );
     // A timer that cannot be published is parked (set aside), which fails its job too.
     records.link.releaser.beforePark = (...args) => messageEnds.recordEnd(...args);
-    this.#services = { records, groups, publisher, messageEnds };
+    this.#services = { records, groups, publisher, groupPublisher, messageEnds };
     return this.#services;
   }
 }

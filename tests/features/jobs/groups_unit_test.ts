@@ -1,5 +1,5 @@
 /**
- * Tests jobs that wait for other jobs (`features/jobs/groups.ts` and `publishing.ts`).
+ * Tests jobs that wait for other jobs (`features/jobs/groups.ts` and `group_publishing.ts`).
  *
  * A _parent_ (here `ZIP`) waits for the _parts_ in its `after` option (here `RESIZE`), and together
  * they form a _group_. Each job has a record, which the store's `swap` writes. A publish stores the

@@ -44,6 +44,7 @@ import {
   type SourceSettlement,
   withOriginal,
 } from "@bq/core/transport";
+import { cheapSize } from "./clients/backlog.ts";
 import type { Admin } from "./clients/admin_api.ts";
 import { BatchFinisher } from "./receiving/batch_finisher.ts";
 import { type AcknowledgedIndexes, Batches } from "./receiving/batches.ts";
@@ -475,7 +476,7 @@ export class PulsarSource implements Source<Arrival> {
       maxKept: fair ? fairPermitLimit(prefetch) : Infinity,
       mayCopy: (received) => this.#canRepublish(received),
       hasIdleConsumer: (signal) => admin.hasIdleConsumer(this.#topic, this.#workerName, signal),
-      countReady: async () => (await admin.cheapSize(this.#topic)).ready,
+      countReady: async () => (await cheapSize(admin, this.#topic)).ready,
       copy: (messages) =>
         publisher.publish(
           queue,

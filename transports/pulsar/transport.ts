@@ -1,7 +1,7 @@
 /**
  * Defines `pulsar()`, the Apache Pulsar transport. This file only wires the parts into a `Driver`:
- * `publisher.ts` publishes, `subscription.ts` receives and settles, and `clients/admin_api.ts`
- * counts, browses and inspects topics.
+ * `publisher.ts` publishes, `subscription.ts` receives and settles, and `clients/backlog.ts`
+ * counts and browses messages.
  *
  * @module
  */
@@ -34,6 +34,7 @@ import { NativeAdapter } from "./clients/native.ts";
 import { WebSocketAdapter } from "./clients/websocket.ts";
 import { Connections } from "./connection.ts";
 import { CrashNotes } from "./receiving/crash_notes.ts";
+import { Backlog, cheapSize } from "./clients/backlog.ts";
 import { diagnose } from "./admin/diagnose.ts";
 import { CONFLICT, connectionError, statusOf } from "./errors.ts";
 import { QueueWarnings } from "./receiving/queue_warnings.ts";
@@ -163,6 +164,7 @@ interface OpenTransport {
   readonly connections: Connections;
   readonly publisher: Publisher;
   readonly admin: Admin;
+  readonly backlog: Backlog;
   readonly expiryWarnings: ExpiryWarnings;
   /** The native client that the transport created for a `pulsar://` URL, and must close. */
   readonly ownedClient: OwnedClient | undefined;
@@ -217,12 +219,11 @@ async function connect(
   const tlsWarning = findTlsWarning(options);
   if (tlsWarning) context.emit({ type: "warning", code: "setting", message: tlsWarning });
   const expiryWarnings = new ExpiryWarnings(context, options.subscription);
-  const admin = new Admin(
-    options,
-    context.clock,
-    closed,
+  const admin = new Admin(options, context.clock, closed, expiryWarnings);
+  const backlog = new Backlog(
+    admin,
+    { options, clock: context.clock, signal: closed },
     (message) => context.emit({ type: "warning", code: "transport", message }),
-    expiryWarnings,
   );
   const ownedClient = options.serviceUrl === undefined
     ? undefined
@@ -247,6 +248,7 @@ async function connect(
     connections,
     publisher,
     admin,
+    backlog,
     expiryWarnings,
     ownedClient,
     closed,
@@ -273,14 +275,14 @@ async function closeOwnedClient(
 
 /** Subscribes to a queue. `book` has the subscriber's options and tracks unsettled deliveries. */
 async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<PulsarSource> {
-  const { connections: { options, context }, publisher, admin } = transport;
+  const { connections: { options, context }, publisher, admin, backlog } = transport;
   const topic = Topic.of(book.queue, options);
   // A fair worker, which shares its handlers evenly among tenants, republishes waiting messages.
   // The topic's other subscriptions would receive those again, so check that there are none.
   if (book.options.fair && options.adminUrl !== undefined) {
     await transport.otherSubscriptions.check(book.queue, topic, book.ended);
   }
-  const countReady = async (): Promise<number> => (await admin.size(topic)).ready;
+  const countReady = async (): Promise<number> => (await backlog.size(topic)).ready;
   const settledMembers = transport.settledMembers.get(book.queue) ?? new BoundedMap(MAX_BATCHES);
   transport.settledMembers.set(book.queue, settledMembers);
   const notes = transport.crashNotes.get(book.queue) ??
@@ -319,13 +321,13 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Pu
 
 function createDriverAdmin(options: ResolvedOptions): DriverAdmin<OpenTransport> {
   return {
-    size: ({ admin }, queue, reportGaps, useStatsOnly) =>
+    size: ({ admin, backlog }, queue, reportGaps, useStatsOnly) =>
       useStatsOnly
-        ? admin.cheapSize(Topic.of(queue, options))
-        : admin.size(Topic.of(queue, options), reportGaps),
-    peek({ admin }, queue, { max = 100, after }) {
+        ? cheapSize(admin, Topic.of(queue, options))
+        : backlog.size(Topic.of(queue, options), reportGaps),
+    peek({ backlog }, queue, { max = 100, after }) {
       const cursor = after === undefined ? undefined : parsePeekCursor(queue, after);
-      return admin.peek(Topic.of(queue, options), max, cursor);
+      return backlog.peek(Topic.of(queue, options), max, cursor);
     },
     async *queues({ admin }, signal) {
       const { prefix } = options;

@@ -26,7 +26,7 @@ async function isRefused({ backlogSize }: { backlogSize: number }): Promise<bool
   const options = resolveOptions({ url: "ws://127.0.0.1:1" });
   const { signal } = new AbortController();
   const warnings: Partial<ExpiryWarnings> = { observe() {} };
-  const admin = new Admin(options, fakeClock(), signal, () => {}, warnings as ExpiryWarnings);
+  const admin = new Admin(options, fakeClock(), signal, warnings as ExpiryWarnings);
   const realFetch = globalThis.fetch;
   globalThis.fetch = (url) => {
     const resource = new URL(String(url)).pathname.split("/").at(-1);

@@ -1,6 +1,6 @@
 /**
- * The client for Pulsar's admin API (HTTP). The transport uses it to count and browse messages, to
- * read policies, and to detect problems that producers and consumers cannot see themselves.
+ * The client for Pulsar's admin API (HTTP). The transport uses it to read statistics and
+ * policies, and to detect problems that producers and consumers cannot see themselves.
  *
  * - _The subscription_ is the one named by the transport's `subscription` option.
  * - An _entry_ is the broker's unit of storage and counting: one message, or one batch of them.
@@ -11,21 +11,13 @@
  * @module
  */
 
-import {
-  type Clock,
-  type Fault,
-  Once,
-  type Peeked,
-  type QueueSize,
-  withTimeout,
-} from "@bq/core/transport";
+import { type Clock, type Fault, withTimeout } from "@bq/core/transport";
 import type { ExpiryWarnings } from "./expiry_warnings.ts";
 import { get, put } from "./http.ts";
 import {
   AbsentError,
   connectionError,
   isRefusal,
-  isUnsupported,
   statusOf,
   TopicRefusal,
   unsupported,
@@ -33,12 +25,10 @@ import {
 import { parsePositions, writeId } from "./ids.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
-import { type InternalStats, parsePeekCursor, type PeekCursor, readBacklog } from "./reader.ts";
+import type { InternalStats } from "./reader.ts";
 import type { Topic } from "../connecting/topics.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
-/** Maximum number of messages per partition that `size` reads in order to find delayed ones. */
-const SIZE_SAMPLE_LIMIT = 1_000;
 /** Maximum number of backlog entries that `nullValue` examines. Each costs one request. */
 const NULL_VALUE_SEARCH_LIMIT = 200;
 
@@ -63,7 +53,7 @@ export interface SubscriptionState {
 }
 
 /** The fields used from the broker's `stats` of one partition. */
-interface TopicStats {
+export interface TopicStats {
   /** Keyed by the other clusters to which the topic is replicated. */
   readonly replication?: object;
   readonly subscriptions?: Readonly<Record<string, SubscriptionStats>>;
@@ -72,7 +62,8 @@ interface TopicStats {
   readonly oldestBacklogMessageAgeSeconds?: number;
 }
 
-interface SubscriptionStats {
+/** The fields used from one subscription's statistics on one partition. */
+export interface SubscriptionStats {
   /** False for the temporary subscription of a Pulsar reader. */
   readonly isDurable?: boolean;
   readonly msgBacklog: number;
@@ -107,20 +98,15 @@ export class Admin {
   readonly #clock: Clock;
   /** Aborted when the transport closes. */
   readonly #closed: AbortSignal;
-  readonly #warn: (message: string) => void;
   readonly #expiryWarnings: ExpiryWarnings;
-  /** The topics for which `size` has already warned that its count may be too low. */
-  readonly #undercountedTopics: Once = new Once();
 
   constructor(
     options: ResolvedOptions,
     clock: Clock,
     closed: AbortSignal,
-    warn: (message: string) => void,
     expiryWarnings: ExpiryWarnings,
   ) {
     this.#expiryWarnings = expiryWarnings;
-    this.#warn = warn;
     this.#options = options;
     this.#clock = clock;
     this.#closed = closed;
@@ -139,8 +125,8 @@ export class Admin {
     name: string,
     signal: AbortSignal,
   ): Promise<ConsumerStats | undefined> {
-    const matches = (await this.#getStats(topic, partitioned, signal))
-      .flatMap((stats) => this.#findSubscription(stats)?.consumers ?? [])
+    const matches = (await this.getStats(topic, partitioned, signal))
+      .flatMap((stats) => this.findSubscription(stats)?.consumers ?? [])
       .filter(({ consumerName }) => consumerName === name);
     if (matches.length === 0) return undefined;
     return {
@@ -161,8 +147,8 @@ export class Admin {
     partitioned: boolean,
     signal: AbortSignal,
   ): Promise<string[]> {
-    return (await this.#getStats(topic, partitioned, signal)).flatMap((partition, index) => {
-      const stats = this.#findSubscription(partition);
+    return (await this.getStats(topic, partitioned, signal)).flatMap((partition, index) => {
+      const stats = this.findSubscription(partition);
       if (!stats?.msgInReplay || stats.msgBacklog === 0 || stats.unackedMessages > 0) return [];
       const havePermits = stats.consumers.every(({ availablePermits }) => availablePermits > 0);
       return havePermits && stats.consumers.length > 0 ? [`${index} ${stats.msgOutCounter}`] : [];
@@ -174,7 +160,7 @@ export class Admin {
     topic: Topic,
   ): Promise<ReadonlyMap<string, { consumers: number; backlog: number }> | undefined> {
     const partitioned = await this.partitions(topic) > 0;
-    const partitions = await this.#getStats(topic, partitioned, this.#closed);
+    const partitions = await this.getStats(topic, partitioned, this.#closed);
     if (partitions.length === 0 && !partitioned) return undefined;
     const countsByName = new Map<string, { consumers: number; backlog: number }>();
     for (
@@ -191,7 +177,7 @@ export class Admin {
 
   /** Lists the topic's other subscriptions, except those of Pulsar readers and of compaction. */
   async otherSubscriptions(topic: Topic, signal: AbortSignal): Promise<string[]> {
-    const partitions = await this.#getStats(
+    const partitions = await this.getStats(
       topic,
       await this.partitions(topic, signal) > 0,
       signal,
@@ -204,23 +190,23 @@ export class Admin {
 
   /** Counts the acknowledged ranges between unacknowledged messages. Maximum over partitions. */
   async acknowledgedRanges(topic: Topic): Promise<number> {
-    const partitions = await this.#getStats(topic, await this.partitions(topic) > 0, this.#closed);
+    const partitions = await this.getStats(topic, await this.partitions(topic) > 0, this.#closed);
     return Math.max(
       0,
       ...partitions.map((partition) =>
-        this.#findSubscription(partition)?.nonContiguousDeletedMessagesRanges ?? 0
+        this.findSubscription(partition)?.nonContiguousDeletedMessagesRanges ?? 0
       ),
     );
   }
 
   /** Returns the first partition, or the topic itself if it is unpartitioned. */
   async firstPartition(topic: Topic): Promise<Topic> {
-    return (await this.#listPartitions(topic))[0]!;
+    return (await this.listPartitions(topic))[0]!;
   }
 
   /** Reads the subscription's state on one partition. Returns undefined if it does not exist. */
   async subscriptionState(partition: Topic): Promise<SubscriptionState | undefined> {
-    const stats = await this.#getSubscriptionStats(partition, "stats");
+    const stats = await this.getSubscriptionStats(partition, "stats");
     return stats && {
       properties: stats.subscriptionProperties ?? {},
       consumers: stats.consumers.map(({ consumerName }) => consumerName),
@@ -262,13 +248,13 @@ export class Admin {
     ignoredPrefix: string,
     signal: AbortSignal,
   ): Promise<boolean> {
-    const partitions = await this.#getStats(
+    const partitions = await this.getStats(
       topic,
       await this.partitions(topic, signal) > 0,
       signal,
     );
     return partitions.length > 0 && partitions.every((stats) => {
-      const subscription = this.#findSubscription(stats);
+      const subscription = this.findSubscription(stats);
       const destinationCount = Object.keys({ ...stats.subscriptions, ...stats.replication }).length;
       return subscription !== undefined && destinationCount === 1 &&
         subscription.msgBacklog <= subscription.unackedMessages + subscription.msgDelayed &&
@@ -311,7 +297,7 @@ export class Admin {
 
   /** True if the topic exists but has no subscription or retention policy to keep its messages. */
   async discardsMessages(topic: Topic, signal: AbortSignal): Promise<boolean> {
-    const partitions = await this.#getStats(
+    const partitions = await this.getStats(
       topic,
       await this.partitions(topic, signal) > 0,
       signal,
@@ -337,7 +323,7 @@ export class Admin {
     signal: AbortSignal,
   ): Promise<TopicRefusal | undefined> {
     const partitioned = await this.partitions(topic, signal) > 0;
-    const partitions = await this.#getStats(topic, partitioned, signal);
+    const partitions = await this.getStats(topic, partitioned, signal);
     if (isConflict) {
       const maxProducers = await this.#tryPolicy<number>(topic, "maxProducers", signal) || Infinity;
       const isFullOrExclusive = partitions.some(({ publishers = [] }) =>
@@ -368,91 +354,18 @@ export class Admin {
 
   /** Returns the subscription's type, spelled as in the options, if it has any consumers. */
   async activeType(topic: Topic): Promise<string | undefined> {
-    const [firstPartition] = await this.#listPartitions(topic);
-    const stats = await this.#getSubscriptionStats(firstPartition!, "stats");
+    const [firstPartition] = await this.listPartitions(topic);
+    const stats = await this.getSubscriptionStats(firstPartition!, "stats");
     return stats?.consumers.length ? stats.type?.replace("_", "") : undefined;
   }
 
-  /**
-   * Counts the subscription's backlog, or all entries of the topic if the subscription is missing.
-   *
-   * @param reportGaps Adds `unknown`, the counts that may be wrong, or `missing` for a topic that
-   *   does not exist. Also counts each message of a batch, among the messages that were read.
-   */
-  async size(topic: Topic, reportGaps: boolean = false): Promise<QueueSize> {
-    const size = { ready: 0, delayed: 0, inFlight: 0 };
-    const unknownCounts = new Set<"delayed" | "inFlight">();
-    for (const partition of await this.#listPartitions(topic)) {
-      const stats = await this.#getSubscriptionStats(partition, "stats?getPreciseBacklog=true");
-      const backlog = stats?.msgBacklog ??
-        (await this.#getTopicJson<InternalStats>(partition, "internalStats"))?.numberOfEntries;
-      if (backlog === undefined) {
-        // A missing partition is skipped, but a missing unpartitioned topic is reported.
-        if (reportGaps && partition === topic) return { ...size, missing: true };
-        continue;
-      }
-      const inFlight = stats?.unackedMessages ?? 0;
-      size.inFlight += inFlight;
-      if (backlog <= inFlight) continue;
-      if (stats && mayUndercountInFlight(stats)) unknownCounts.add("inFlight");
-      // The broker counts a message as delayed only once it has read it for a consumer. So read the
-      // start of the backlog to find the delayed messages.
-      let hasBatches = false;
-      const sampledStates = await Array.fromAsync(
-        this.#readMessages([partition], SIZE_SAMPLE_LIMIT),
-        ({ id, state }) => {
-          // Only the later messages of a batch have a positive index in their id.
-          hasBatches ||= parsePeekCursor(topic.name, id!).index > 0;
-          return state;
-        },
-      ).catch((error) => isUnsupported(error) ? [] : Promise.reject(error));
-      const hasReadAll = sampledStates.length > 0 && sampledStates.length < SIZE_SAMPLE_LIMIT;
-      // The broker counts a batch as one message. A subscriber that stops after the current backlog
-      // (a snapshot) needs that count, because it adds the rest of each batch itself on arrival.
-      // Tools set `reportGaps`, and get the number of messages read if that is higher.
-      const waitingCount =
-        (reportGaps && hasBatches ? Math.max(backlog, sampledStates.length) : backlog) -
-        inFlight;
-      if (reportGaps && hasBatches && !hasReadAll) this.#warnOfUndercount(topic);
-      const delayedInSample = sampledStates.filter((state) => state === "delayed").length;
-      const delayed = Math.min(Math.max(delayedInSample, stats?.msgDelayed ?? 0), waitingCount);
-      size.delayed += delayed;
-      size.ready += waitingCount - delayed;
-      if (!hasReadAll && delayed < waitingCount) unknownCounts.add("delayed");
-    }
-    return reportGaps ? { ...size, unknown: [...unknownCounts] } : size;
+  /** Fetches a partition's storage statistics. Undefined if the partition is missing. */
+  internalStats(partition: Topic): Promise<InternalStats | undefined> {
+    return this.#getTopicJson<InternalStats>(partition, "internalStats");
   }
 
-  /** Counts from statistics alone. Unlike `size`, it sends no request per partition. */
-  async cheapSize(topic: Topic): Promise<QueueSize> {
-    const partitioned = await this.partitions(topic) > 0;
-    const partitions = await this.#getStats(topic, partitioned, this.#closed);
-    if (partitions.length === 0) return { ready: 0, delayed: 0, inFlight: 0, missing: true };
-    const allStats = partitions.flatMap((stats) => this.#findSubscription(stats) ?? []);
-    const sum = (field: "msgBacklog" | "msgDelayed" | "unackedMessages"): number =>
-      allStats.reduce((total, stats) => total + stats[field], 0);
-    const backlog = allStats.length > 0
-      ? sum("msgBacklog")
-      : await this.#countEntries(topic, partitioned);
-    const inFlight = sum("unackedMessages");
-    const waitingCount = Math.max(0, backlog - inFlight);
-    const delayed = Math.min(sum("msgDelayed"), waitingCount);
-    const unknownCounts = waitingCount > 0 && allStats.some(mayUndercountInFlight)
-      ? ["inFlight" as const]
-      : [];
-    const limitation =
-      "Pulsar counts a batch as one message, and counts a delayed message as ready until the " +
-      "broker has read it for a consumer";
-    return {
-      ready: waitingCount - delayed,
-      delayed,
-      inFlight,
-      unknown: unknownCounts,
-      ...(waitingCount > delayed && { limitation }),
-    };
-  }
-
-  async #countEntries(topic: Topic, partitioned: boolean): Promise<number> {
+  /** Counts all stored entries of the topic, whether acknowledged or not. */
+  async countEntries(topic: Topic, partitioned: boolean): Promise<number> {
     type Stats = InternalStats & { partitions?: Record<string, InternalStats> };
     const stats = await this.#getTopicJson<Stats>(
       topic,
@@ -460,25 +373,6 @@ export class Admin {
     );
     return Object.values(stats?.partitions ?? [stats])
       .reduce((sum, partition) => sum + (partition?.numberOfEntries ?? 0), 0);
-  }
-
-  #warnOfUndercount({ name }: Topic): void {
-    if (!this.#undercountedTopics.first(name)) return;
-    this.#warn(
-      `the message count for '${name}' may be too low, because the broker counts a batch as one ` +
-        "message",
-    );
-  }
-
-  /** Reads up to `max` messages of the backlog, without acknowledging any. */
-  async *peek(topic: Topic, max: number, after?: PeekCursor): AsyncIterable<Peeked> {
-    const warnOfEarlyEnd = (): void =>
-      this.#warn(
-        `browsing '${topic.name}' stopped before the topic's last entry. Some messages are ` +
-          "therefore missing from the result, unless the last entry is only an internal broker " +
-          "marker",
-      );
-    yield* this.#readMessages(await this.#listPartitions(topic), max, after, warnOfEarlyEnd);
   }
 
   /** Lists the names of a topic's subscriptions. Returns undefined if the topic does not exist. */
@@ -495,10 +389,8 @@ export class Admin {
     const action = `list the topics of '${tenant}/${namespace}'`;
     if (this.#options.adminUrl === undefined) throw unsupported(action, NO_ADMIN_URL_REASON);
     try {
-      const [plainResponse, partitionedResponse] = [
-        await this.#getWithTimeout(path),
-        await this.#getWithTimeout(`${path}/partitioned`),
-      ];
+      const plainResponse = await this.#getWithTimeout(path);
+      const partitionedResponse = await this.#getWithTimeout(`${path}/partitioned`);
       const partitionedNames = new Set<string>(JSON.parse(partitionedResponse.text));
       // The plain list also has each partition as a topic of its own.
       const unpartitionedNames = (JSON.parse(plainResponse.text) as string[])
@@ -570,7 +462,8 @@ export class Admin {
     }
   }
 
-  async #listPartitions(topic: Topic): Promise<readonly Topic[]> {
+  /** Lists the partitions, or the topic itself if it is unpartitioned. */
+  async listPartitions(topic: Topic): Promise<readonly Topic[]> {
     const length = await this.partitions(topic);
     return length === 0 ? [topic] : Array.from({ length }, (_, index) => topic.partition(index));
   }
@@ -581,10 +474,10 @@ export class Admin {
   }
 
   /** Fetches the statistics of every partition in one request. Empty if the topic is missing. */
-  async #getStats(
+  async getStats(
     topic: Topic,
     partitioned: boolean,
-    signal: AbortSignal,
+    signal: AbortSignal = this.#closed,
   ): Promise<readonly TopicStats[]> {
     type Stats = TopicStats & { partitions?: Record<string, TopicStats> };
     const stats = await this.#getTopicJson<Stats>(
@@ -597,57 +490,28 @@ export class Admin {
     return partitions;
   }
 
-  async #getSubscriptionStats(
+  /** Fetches the subscription's statistics on one partition. Undefined if either is missing. */
+  async getSubscriptionStats(
     topic: Topic,
-    resource: string,
+    resource: "stats" | "stats?getPreciseBacklog=true",
   ): Promise<SubscriptionStats | undefined> {
     const stats = await this.#getTopicJson<TopicStats>(topic, resource) ?? {};
     this.#reportExpired(topic, [stats]);
-    return this.#findSubscription(stats);
+    return this.findSubscription(stats);
   }
 
   #reportExpired(topic: Topic, partitions: readonly TopicStats[]): void {
     const count = partitions.reduce(
-      (sum, partition) => sum + (this.#findSubscription(partition)?.totalMsgExpired ?? 0),
+      (sum, partition) => sum + (this.findSubscription(partition)?.totalMsgExpired ?? 0),
       0,
     );
     this.#expiryWarnings.observe(topic, count);
   }
 
-  #findSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
+  /** Picks the subscription out of a partition's statistics. */
+  findSubscription({ subscriptions = {} }: TopicStats): SubscriptionStats | undefined {
     const name = this.#options.subscription;
     return Object.hasOwn(subscriptions, name) ? subscriptions[name] : undefined;
-  }
-
-  /**
-   * Reads the backlog one partition after another, starting after the cursor `from`. `onShort`
-   * is called if a partition's reader stops receiving before the last entry.
-   */
-  async *#readMessages(
-    partitions: readonly Topic[],
-    max: number,
-    from?: PeekCursor,
-    onShort?: () => void,
-  ): AsyncIterable<Peeked> {
-    const setup = { options: this.#options, clock: this.#clock, signal: this.#closed, onShort };
-    let remaining = max;
-    for (const [partitionIndex, topic] of partitions.entries()) {
-      if (remaining <= 0) return;
-      if (from !== undefined && partitionIndex < from.part) continue;
-      const after = partitionIndex === from?.part ? from : undefined;
-      const stats = await this.#getTopicJson<InternalStats>(topic, "internalStats");
-      if (stats === undefined) continue;
-      try {
-        for await (
-          const message of readBacklog({ ...setup, topic, stats, part: partitionIndex, after })
-        ) {
-          yield message;
-          if (--remaining <= 0) return;
-        }
-      } catch (error) {
-        throw inspectionError(topic, error);
-      }
-    }
   }
 
   /** Fetches a topic's JSON resource. Returns undefined if it is missing or empty. */
@@ -699,7 +563,8 @@ export function noSubscriptionFault(topic: Topic): Fault {
   return { level: "error", message, cure };
 }
 
-function inspectionError(topic: Topic, error: unknown): Error {
+/** Wraps the error of a failed request about a topic. */
+export function inspectionError(topic: Topic, error: unknown): Error {
   return toAdminError(`inspect '${topic.name}'`, error);
 }
 
@@ -707,9 +572,4 @@ function toAdminError(action: string, error: unknown): Error {
   return isRefusal(error)
     ? unsupported(action, (error as Error).message)
     : connectionError(action, error);
-}
-
-/** True if in-flight messages may be uncounted: only `Shared` and `Key_Shared` count them. */
-function mayUndercountInFlight({ consumers, type }: SubscriptionStats): boolean {
-  return consumers.length > 0 && !type?.endsWith("Shared");
 }

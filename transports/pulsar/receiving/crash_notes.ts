@@ -138,7 +138,7 @@ export class CrashNotes {
     context: TransportContext,
     expiryWarnings: ExpiryWarnings,
   ) {
-    this.#admin = new Admin(options, context.clock, this.#closed.signal, () => {}, expiryWarnings);
+    this.#admin = new Admin(options, context.clock, this.#closed.signal, expiryWarnings);
     this.#topic = topic;
     this.#context = context;
     this.#transportId = `bq-${toHex(context.bytes(6))}`;

@@ -15,6 +15,7 @@
  * erase another worker's note, or restore a note that was removed. Every change therefore goes
  * through a _sync_, which reads the properties, works out what they should be, and writes them. If
  * other workers are connected, the sync then reads the properties again to verify its write.
+ * `crash_properties.ts` has the format of the properties, and the rules for revising them.
  *
  * For each queue, a transport picks a random _transport id_ of the form `bq-<hex>`. Each time it
  * subscribes to that queue, it takes a new worker name, `<transport id>-<n>-`, which in turn is the
@@ -24,30 +25,15 @@
  */
 
 import { firstOf, messageOf, Once, sleep, toHex, type TransportContext } from "@bq/core/transport";
-import { Admin, type SubscriptionState } from "../clients/admin_api.ts";
+import { Admin } from "../clients/admin_api.ts";
 import type { ExpiryWarnings } from "../clients/expiry_warnings.ts";
 import { isUnsupported } from "../errors.ts";
 import { isBefore, type Position } from "../clients/ids.ts";
 import { formatMessageId, type PulsarReceived } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import type { Topic } from "../connecting/topics.ts";
+import { MAX_LISTED_IDS, reviseProperties, type Revision } from "./crash_properties.ts";
 
-/**
- * `bq-worker.<worker name>` = `<concurrency> [<when it was found dead>]`. Times in the properties
- * are Unix milliseconds.
- */
-const WORKER_PREFIX = "bq-worker.";
-/** `bq-inherited.<transport id>` = `<message id> <message id> …` */
-const INHERITED_PREFIX = "bq-inherited.";
-/** `bq-suspects` = `<when the list last changed> <message id> <message id> …` */
-const SUSPECTS_KEY = "bq-suspects";
-/** `bq-crashes.<message id>` = `<count> <when it was written> [<transport id of the solo run>]` */
-const CRASHES_PREFIX = "bq-crashes.";
-/**
- * How long a worker's name stays in the properties after it was found dead. Its messages are spread
- * over all other workers, so each of them must get a chance to notice the death.
- */
-const KEEP_DEAD_NAME_MS = 10_000;
 /** A message counts as inherited only if it arrives within this time after a death is noticed. */
 const INHERIT_FOR_MS = 60_000;
 /**
@@ -57,15 +43,6 @@ const INHERIT_FOR_MS = 60_000;
 const RECONNECT_GRACE_MS = 60_000;
 /** Minimum interval between two syncs that are triggered by redeliveries. */
 const REDELIVERY_SYNC_INTERVAL_MS = 1_000;
-/** Maximum number of stored crash counts. The oldest are dropped. */
-const MAX_CRASH_COUNTS = 100;
-/** Maximum number of message ids in a list. The oldest are dropped. */
-const MAX_LISTED_IDS = 2_000;
-/**
- * A suspect that was acknowledged before the crash is never redelivered, and so never cleared. The
- * suspect list therefore expires if it stays unchanged for this long.
- */
-const SUSPECTS_TTL_MS = 86_400_000;
 /**
  * Another worker may read the properties just before this worker's write, and then overwrite it.
  * So a write is verified after a pause of (this delay + the duration of the read and write), times
@@ -83,6 +60,17 @@ const SLOW_READ_MS = 300;
 /** How long a stop waits at most for a slow admin API to remove the worker's name. */
 export const SLOW_LEAVE_TIMEOUT_MS = 10_000;
 
+/** The messages taken over from dead workers. Each death starts a new value with the same `ids`. */
+interface Inheritance {
+  /** How many more messages count as inherited, provided they arrive by `untilMs`. */
+  remaining: number;
+  readonly untilMs: number;
+  /** The ids of the inherited messages that are not settled yet. */
+  readonly ids: Set<string>;
+  /** The ordering keys of the messages inherited since the last death. */
+  readonly keys: Set<string | undefined>;
+}
+
 /** One transport's notes on one queue. They outlive a resubscribe. No method rejects. */
 export class CrashNotes {
   /** A separate admin client, because the transport's aborts its requests when closing begins. */
@@ -98,13 +86,7 @@ export class CrashNotes {
   #lastWorkerNumber = 0;
   /** The property keys of the workers last found dead, so that each death is handled only once. */
   #deadWorkerKeys: ReadonlySet<string> = new Set();
-  /** How many more messages count as inherited, provided they arrive by `#inheritUntilMs`. */
-  #remainingToInherit = 0;
-  #inheritUntilMs = 0;
-  /** The ids of the inherited messages that are not settled yet. */
-  readonly #inheritedIds: Set<string> = new Set();
-  /** The ordering keys of the messages inherited since the last death. */
-  readonly #inheritedMessageKeys: Set<string | undefined> = new Set();
+  #inheritance: Inheritance = { remaining: 0, untilMs: 0, ids: new Set(), keys: new Set() };
   #wasLastReadSlow = false;
   /** Whether the stored properties may contain this transport's worker names or inherited list. */
   #mayHaveStoredName = false;
@@ -151,7 +133,8 @@ export class CrashNotes {
 
   /** Returns a new worker name. The names of that worker's consumers must begin with it. */
   newName(): string {
-    return `${this.#transportId}-${++this.#lastWorkerNumber}-`;
+    this.#lastWorkerNumber++;
+    return `${this.#transportId}-${this.#lastWorkerNumber}-`;
   }
 
   /** Registers a worker, whose consumer must already be open, and checks for dead workers. */
@@ -162,7 +145,8 @@ export class CrashNotes {
 
   /** Unregisters a worker. Call it before the consumer closes, or the stop looks like a crash. */
   leave(name: string): Promise<void> {
-    return this.#concurrencyByWorker.delete(name) ? this.#sync() : Promise.resolve();
+    const wasRegistered = this.#concurrencyByWorker.delete(name);
+    return wasRegistered ? this.#sync() : Promise.resolve();
   }
 
   /**
@@ -212,7 +196,8 @@ export class CrashNotes {
     }
     const highestPosition = this.#highestPositions.get(stored.partition);
     if (highestPosition === undefined || !isBefore(stored.position, highestPosition)) {
-      return void this.#highestPositions.set(stored.partition, stored.position);
+      this.#highestPositions.set(stored.partition, stored.position);
+      return undefined;
     }
     const nowMs = this.#context.clock.elapsed();
     if (nowMs - this.#redeliverySyncAtMs < REDELIVERY_SYNC_INTERVAL_MS) return undefined;
@@ -234,17 +219,19 @@ export class CrashNotes {
     received: PulsarReceived,
     runsKeysSerially: boolean,
   ): Promise<void> | undefined {
-    if (this.#remainingToInherit === 0) return undefined;
+    const inheritance = this.#inheritance;
+    if (inheritance.remaining === 0) return undefined;
     const id = formatMessageId(received);
-    if (id === undefined || this.#inheritedIds.has(id)) return undefined;
-    this.#remainingToInherit--;
-    if (this.#context.clock.elapsed() > this.#inheritUntilMs) return undefined;
-    if (this.#wasLastReadSlow && runsKeysSerially && this.#inheritedMessageKeys.has(received.key)) {
+    if (id === undefined || inheritance.ids.has(id)) return undefined;
+    inheritance.remaining--;
+    if (this.#context.clock.elapsed() > inheritance.untilMs) return undefined;
+    if (this.#wasLastReadSlow && runsKeysSerially && inheritance.keys.has(received.key)) {
       return undefined;
     }
-    this.#inheritedMessageKeys.add(received.key);
-    this.#inheritedIds.add(id);
-    return this.#queuedSync ??= this.#sync();
+    inheritance.keys.add(received.key);
+    inheritance.ids.add(id);
+    this.#queuedSync ??= this.#sync();
+    return this.#queuedSync;
   }
 
   /**
@@ -252,7 +239,8 @@ export class CrashNotes {
    * redelivered, so the stored list may keep its id until the next sync.
    */
   settled(received: PulsarReceived): void {
-    if (this.#inheritedIds.size > 0) this.#inheritedIds.delete(formatMessageId(received)!);
+    const { ids } = this.#inheritance;
+    if (ids.size > 0) ids.delete(formatMessageId(received)!);
   }
 
   /** Returns 0 for a normal message, and for a suspect 1 plus its crashes in solo runs. */
@@ -268,7 +256,8 @@ export class CrashNotes {
    * worker survives, `clearSuspect` removes the count.
    */
   beginSoloRun(received: PulsarReceived, crashes: number): Promise<void> {
-    const id = this.#soloRunId = formatMessageId(received)!;
+    const id = formatMessageId(received)!;
+    this.#soloRunId = id;
     this.#pendingCounts.set(id, `${crashes + 1} ${this.#context.clock.now()} ${this.#transportId}`);
     return this.#sync();
   }
@@ -291,7 +280,8 @@ export class CrashNotes {
     if (this.#soloRunId === id) this.#soloRunId = undefined;
     this.#suspects.delete(id);
     this.#pendingCounts.set(id, undefined);
-    return this.#queuedSync ??= this.#sync();
+    this.#queuedSync ??= this.#sync();
+    return this.#queuedSync;
   }
 
   /**
@@ -301,12 +291,13 @@ export class CrashNotes {
    */
   #sync(isAfterClose: boolean = false): Promise<void> {
     this.#retryAtMs = Infinity;
-    return this.#lastSync = this.#lastSync.then(() => this.#runSync(isAfterClose)).catch(
+    this.#lastSync = this.#lastSync.then(() => this.#runSync(isAfterClose)).catch(
       (error) => {
         this.#retryAtMs = this.#context.clock.elapsed() + RETRY_AFTER_MS;
         if (!isUnsupported(error)) return;
         // The admin API is not configured or denies access, so stop tracking stored notes.
-        this.#mayHaveStoredName = this.#mayHaveStoredList = false;
+        this.#mayHaveStoredName = false;
+        this.#mayHaveStoredList = false;
         if (!this.#crashLoopWarning.first()) return;
         const message =
           "the worker cannot store crash counts in the subscription's properties, so a message " +
@@ -320,6 +311,7 @@ export class CrashNotes {
         });
       },
     );
+    return this.#lastSync;
   }
 
   /**
@@ -330,7 +322,8 @@ export class CrashNotes {
     const { clock, random } = this.#context;
     this.#queuedSync = undefined;
     const countChanges = new Map(this.#pendingCounts);
-    const notesTopic = this.#notesTopic ??= await this.#admin.firstPartition(this.#topic);
+    this.#notesTopic ??= await this.#admin.firstPartition(this.#topic);
+    const notesTopic = this.#notesTopic;
     // Workers often stop together. So after a close, a worker whose consumer has disappeared since
     // the sync in `leave` is assumed to have stopped cleanly.
     let previousConsumers = isAfterClose ? this.#consumersAtLastRead : [];
@@ -340,7 +333,8 @@ export class CrashNotes {
       const state = await this.#admin.subscriptionState(notesTopic);
       this.#wasLastReadSlow = clock.elapsed() - readStartMs > SLOW_READ_MS;
       if (state === undefined) {
-        this.#mayHaveStoredName = this.#mayHaveStoredList = false;
+        this.#mayHaveStoredName = false;
+        this.#mayHaveStoredList = false;
         // The subscription was not found. The topic may be missing only briefly, and would then
         // also have looked unpartitioned. So look up `#notesTopic` again next time.
         this.#notesTopic = undefined;
@@ -350,14 +344,24 @@ export class CrashNotes {
       // Another worker may have removed its name and closed just before this sync's last write,
       // which restored the name. So remove the names of consumers that closed since the last read.
       const closedConsumers = previousConsumers.filter((name) => !state.consumers.includes(name));
-      const properties = this.#reviseProperties(state, countChanges, closedConsumers);
+      const revision = reviseProperties(state, {
+        transportId: this.#transportId,
+        concurrencyByWorker: this.#concurrencyByWorker,
+        inheritedIds: this.#inheritance.ids,
+        deadWorkerKeys: this.#deadWorkerKeys,
+        countChanges,
+        closedConsumers,
+        mayDeclareDead: clock.elapsed() - this.#connectionLostAtMs >= RECONNECT_GRACE_MS,
+        nowMs: clock.now(),
+      });
+      this.#adopt(revision, state.backlog);
+      const { properties, hasInheritedList } = revision;
       this.#consumersAtLastRead = state.consumers;
       this.#hasOtherConsumers = state.consumers.some((name) => !name.startsWith(this.#transportId));
       const storedEntries = Object.entries(state.properties);
       const isUnchanged = storedEntries.length === properties.size &&
         storedEntries.every(([key, value]) => properties.get(key) === value);
       const hasWorkerName = this.#concurrencyByWorker.size > 0;
-      const hasInheritedList = properties.has(INHERITED_PREFIX + this.#transportId);
       // Set these before writing, because a write can take effect even if its response is lost.
       this.#mayHaveStoredName ||= hasWorkerName;
       this.#mayHaveStoredList ||= hasInheritedList;
@@ -385,144 +389,23 @@ export class CrashNotes {
     }
   }
 
-  /** Updates this object from the stored properties, and returns the properties to write. */
-  #reviseProperties(
-    state: SubscriptionState,
-    countChanges: ReadonlyMap<string, string | undefined>,
-    closedConsumers: readonly string[],
-  ): Map<string, string> {
-    const properties = new Map(Object.entries(state.properties));
-    const soloTransportIds = this.#reviseCounts(properties, countChanges);
-    this.#removeOwnAndClosed(properties, closedConsumers);
-    if (this.#context.clock.elapsed() - this.#connectionLostAtMs >= RECONNECT_GRACE_MS) {
-      this.#findDeadWorkers(properties, state, soloTransportIds);
-    }
-    this.#reviseSuspects(properties, countChanges);
-    for (const [name, concurrency] of this.#concurrencyByWorker) {
-      properties.set(WORKER_PREFIX + name, String(concurrency));
-    }
-    if (this.#concurrencyByWorker.size > 0 && this.#inheritedIds.size > 0) {
-      properties.set(
-        INHERITED_PREFIX + this.#transportId,
-        [...this.#inheritedIds].slice(-MAX_LISTED_IDS).join(" "),
-      );
-    }
-    return properties;
-  }
+  /** Takes over what a revision has found, and starts to inherit if a worker has just died. */
+  #adopt(revision: Revision, backlog: number): void {
+    this.#crashCounts = revision.crashCounts;
+    this.#suspects = revision.suspects;
+    this.#deadWorkerKeys = revision.deadWorkerKeys;
+    if (revision.orphanCount === 0) return;
 
-  /**
-   * Applies `countChanges` to the stored crash counts, and refreshes `#crashCounts` from them.
-   * Returns the ids of the transports that are recorded as being in a solo run.
-   */
-  #reviseCounts(
-    properties: Map<string, string>,
-    countChanges: ReadonlyMap<string, string | undefined>,
-  ): string[] {
-    for (const [id, value] of countChanges) {
-      if (value === undefined) properties.delete(CRASHES_PREFIX + id);
-      else properties.set(CRASHES_PREFIX + id, value);
-    }
-    const counts = [...properties].filter(([key]) => key.startsWith(CRASHES_PREFIX)).map(
-      ([key, value]) => {
-        const [count, atMs, runner] = value.split(" ");
-        return { key, count: Number(count) || 0, atMs: Number(atMs) || 0, runner };
-      },
-    ).sort((a, b) => b.atMs - a.atMs);
-    for (const { key } of counts.splice(MAX_CRASH_COUNTS)) properties.delete(key);
-    // A count is raised before the solo run. This transport is alive, so its own run did not crash.
-    this.#crashCounts = new Map(
-      counts.map((
-        { key, count, runner },
-      ) => [key.slice(CRASHES_PREFIX.length), runner === this.#transportId ? count - 1 : count]),
-    );
-    return counts.flatMap(({ runner }) => runner ?? []);
-  }
-
-  /**
-   * Removes the worker names that must not be mistaken for dead: this transport's own names, and
-   * those of workers whose consumers have just closed.
-   */
-  #removeOwnAndClosed(properties: Map<string, string>, closedConsumers: readonly string[]): void {
-    for (const key of properties.keys()) {
-      const hasLeft = closedConsumers.some((name) => (WORKER_PREFIX + name).startsWith(key));
-      if (
-        key.startsWith(WORKER_PREFIX + this.#transportId) ||
-        (key.startsWith(WORKER_PREFIX) && hasLeft)
-      ) {
-        properties.delete(key);
-      }
-    }
-  }
-
-  /** Turns the inherited messages of dead workers into suspects, and drops cleared suspects. */
-  #reviseSuspects(
-    properties: Map<string, string>,
-    countChanges: ReadonlyMap<string, string | undefined>,
-  ): void {
-    const nowMs = this.#context.clock.now();
-    const [changedAtMs, ...storedIds] = properties.get(SUSPECTS_KEY)?.split(" ") ?? [];
-    const suspects = this.#suspects = new Set(
-      nowMs - Number(changedAtMs) < SUSPECTS_TTL_MS ? storedIds : [],
-    );
-    for (const [key, ids] of properties) {
-      if (!key.startsWith(INHERITED_PREFIX)) continue;
-      const ownerKeyPrefix = `${WORKER_PREFIX}${key.slice(INHERITED_PREFIX.length)}-`;
-      const ownerKeys = [...properties.keys()].filter((workerKey) =>
-        workerKey.startsWith(ownerKeyPrefix)
-      );
-      // Keep the list while its transport has a live worker. If all its workers are dead, the ids
-      // become suspects. If the transport has no registered name, as after a clean stop, drop the
-      // list. This transport's own list is dropped too, and `#reviseProperties` rebuilds it.
-      if (ownerKeys.some((workerKey) => !this.#deadWorkerKeys.has(workerKey))) continue;
-      if (ownerKeys.length > 0) ids.split(" ").forEach((id) => suspects.add(id));
-      properties.delete(key);
-    }
-    for (const [id, count] of countChanges) if (count === undefined) suspects.delete(id);
-    const ids = [...suspects].slice(-MAX_LISTED_IDS).join(" ");
-    if (ids === "") properties.delete(SUSPECTS_KEY);
-    else if (ids !== storedIds.join(" ")) properties.set(SUSPECTS_KEY, `${nowMs} ${ids}`);
-  }
-
-  /**
-   * Marks each worker name without a consumer as dead, and prepares to inherit the messages of the
-   * workers that are newly dead.
-   *
-   * @param soloTransportIds The transports that are in a solo run. If one of them has died, the
-   *   suspect's crash count already explains the death, so nothing is inherited from it.
-   */
-  #findDeadWorkers(
-    properties: Map<string, string>,
-    { consumers, backlog }: SubscriptionState,
-    soloTransportIds: readonly string[],
-  ): void {
-    const nowMs = this.#context.clock.now();
-    const deadKeys = new Set<string>();
     // `backlog` covers only `#notesTopic`, so it is an upper bound only for an unpartitioned topic.
     const maxToInherit = this.#notesTopic?.name === this.#topic.name
       ? Math.min(backlog, MAX_LISTED_IDS)
       : MAX_LISTED_IDS;
-    for (const [key, value] of properties) {
-      const name = key.slice(WORKER_PREFIX.length);
-      if (
-        !key.startsWith(WORKER_PREFIX) || consumers.some((consumer) => consumer.startsWith(name))
-      ) continue;
-      const [concurrency = 0, foundDeadAtMs = nowMs] = value.split(" ").map(Number);
-      const isRecentDeath = Math.abs(nowMs - foundDeadAtMs) < KEEP_DEAD_NAME_MS && concurrency > 0;
-      if (!isRecentDeath || soloTransportIds.some((runner) => name.startsWith(runner))) {
-        properties.delete(key);
-        continue;
-      }
-      properties.set(key, `${concurrency} ${foundDeadAtMs}`);
-      deadKeys.add(key);
-      if (this.#deadWorkerKeys.has(key)) continue;
-      // Workers that die one after another had the same messages, so take the maximum, not the sum.
-      this.#remainingToInherit = Math.min(
-        Math.max(this.#remainingToInherit, concurrency),
-        maxToInherit,
-      );
-      this.#inheritedMessageKeys.clear();
-      this.#inheritUntilMs = this.#context.clock.elapsed() + INHERIT_FOR_MS;
-    }
-    this.#deadWorkerKeys = deadKeys;
+    const { remaining, ids } = this.#inheritance;
+    this.#inheritance = {
+      remaining: Math.min(Math.max(remaining, revision.orphanCount), maxToInherit),
+      untilMs: this.#context.clock.elapsed() + INHERIT_FOR_MS,
+      ids,
+      keys: new Set(),
+    };
   }
 }

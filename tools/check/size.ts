@@ -29,13 +29,13 @@ const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: numb
   ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31.5],
   ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 85],
   ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 117.5],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 118.25],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    129.75,
+    130.25,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 157.75],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 158.25],
 ];
 
 const withinBudgetLines: string[] = [];

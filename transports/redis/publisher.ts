@@ -37,7 +37,7 @@ import {
   withAdvice,
 } from "./errors.ts";
 import { isDelayed, type PublishCommand, type PublishLayout } from "./layouts/layout.ts";
-import { PublishWarnings } from "./publish_warnings.ts";
+import { PublishWarnings } from "./publishing/warnings.ts";
 
 /** The delay before retrying a command that was temporarily refused. */
 const RETRY_INTERVAL_MS = 50;

@@ -1,6 +1,6 @@
 /**
  * Tests the warnings about headers and keys that Redis cannot store
- * (`transports/redis/publish_warnings.ts` and `runtime/publish/publish_warnings.ts`).
+ * (`transports/redis/publishing/warnings.ts` and `runtime/publish/publish_warnings.ts`).
  *
  * The zset layout stores no headers. The legacy layout wraps the headers and the body in JSON,
  * which works only for a UTF-8 body.

@@ -5,8 +5,8 @@
  */
 
 import { countFaultOf, type Outgoing, type TransportContext } from "@bq/core/transport";
-import { hasHeaders, type PublishCommand, type PublishLayout } from "./layouts/layout.ts";
-import { endsInAttempts } from "./message.ts";
+import { hasHeaders, type PublishCommand, type PublishLayout } from "../layouts/layout.ts";
+import { endsInAttempts } from "../message.ts";
 
 /** The warnings of one transport. None of them fails a publish. */
 export class PublishWarnings {

@@ -36,7 +36,7 @@ test("the README shows a first program, the commands for a clone, the install, a
   }
   assert.match(
     commands,
-    /examples\/demo\.ts\nnpm ci && npm test\nnpx deno bench\n/,
+    /examples\/demo\.ts\nnpm ci && npm test\nnpx deno bench -A\n/,
   );
   assert.ok(tasks["demo"], "deno.json has no task 'demo'");
   assert.ok(tasks["test"], "deno.json has no task 'test'");
@@ -55,11 +55,13 @@ test("the README's first 30 lines have a program, the main features, and the com
     "Python",
     "BabelQueue",
     "edge",
+    "web standards",
+    "Bun workers",
     "outbox",
     "tracing",
     "encryption",
     "npm test",
-    "deno bench",
+    "deno bench -A",
     "memory()",
     "node hello.ts",
     "bun hello.ts",

@@ -9,7 +9,11 @@
  */
 
 import assert from "node:assert/strict";
-import { rewriteForRegistry, unpublishedPages } from "../../tools/release/publication.ts";
+import {
+  isPublished,
+  rewriteForRegistry,
+  unpublishedPages,
+} from "../../tools/release/publication.ts";
 import { describesPastReleases, readTexts } from "../../tools/release/texts.ts";
 import {
   filesWithOtherVersion,
@@ -108,6 +112,11 @@ test("findTagMismatches() reports files with another version, and an undated cha
 test("unpublishedPages() finds a page that still calls the packages unpublished", () => {
   const stale = new Map([["a.md", "The packages are not published yet."]]);
   assert.deepEqual(unpublishedPages(stale), ["a.md"]);
+});
+
+test("isPublished() is false for a README that only announces the install command", () => {
+  const readme = "The packages are not published yet. Once they are, run `deno add jsr:@bq/core`.";
+  assert.equal(isPublished(new Map([["README.md", readme]])), false);
 });
 
 test("after the first publication, each README and the getting-started pages install from the registry", () => {

@@ -14,6 +14,12 @@ export interface Passage {
   readonly paragraphs: readonly string[];
 }
 
+/**
+ * The sentence that marks the README as rewritten for JSR. `tools/site/.vitepress/markdown.js`
+ * looks for it too.
+ */
+export const PUBLISHED_NOTICE = "The packages are on JSR.";
+
 const INSTALL_PAGE = "docs/getting-started/install.md";
 
 function shellBlock(...lines: string[]): string {
@@ -44,7 +50,7 @@ export const PASSAGES: readonly Passage[] = [
     path: "README.md",
     pattern: /The packages are not published yet[^]*?^```$/m,
     paragraphs: [
-      "Make a project with the core and your broker's package:",
+      `${PUBLISHED_NOTICE} Create a project with the core and your broker's package:`,
       shellBlock(
         "mkdir orders",
         "cd orders",
@@ -75,7 +81,7 @@ export const PASSAGES: readonly Passage[] = [
   {
     path: INSTALL_PAGE,
     pattern: /The packages are not published yet, .*?\./,
-    paragraphs: ["The packages are on JSR."],
+    paragraphs: [PUBLISHED_NOTICE],
   },
   {
     path: INSTALL_PAGE,

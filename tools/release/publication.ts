@@ -5,7 +5,7 @@
  * @module
  */
 
-import { type Passage, passageOfPackage, PASSAGES } from "./passages.ts";
+import { type Passage, passageOfPackage, PASSAGES, PUBLISHED_NOTICE } from "./passages.ts";
 import { describesPastReleases, type FileContents, mapTexts } from "./texts.ts";
 
 const OLD_WORDING = /packages are not published|<git URL>|Bun and Node: "@bq\//;
@@ -15,7 +15,7 @@ const IMPORT_NOTE = /^\/\/ Bun and Node: "@bq\/.*\n| \/\/ (on )?Bun and Node: "@
 
 /** Reports whether the README has already been rewritten to install from JSR. */
 export function isPublished(texts: FileContents): boolean {
-  return texts.get("README.md")!.includes("deno add jsr:@bq/core");
+  return texts.get("README.md")!.includes(PUBLISHED_NOTICE);
 }
 
 /** Returns the paths of the pages that still have pre-publication wording. */

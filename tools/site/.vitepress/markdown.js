@@ -20,8 +20,11 @@ const GENERATED_LISTS = new Map([
   ["docs/contract/index.md", ".out/rules.md"],
 ]);
 
-/** Once the packages are installed from JSR, imports are the same on every platform. */
-const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("deno add jsr:@bq/core");
+/**
+ * Once the packages are installed from JSR, imports are the same on every platform. The sentence is
+ * `PUBLISHED_NOTICE` in `tools/release/passages.ts`.
+ */
+const IS_PUBLISHED = readFileSync(`${ROOT}README.md`, "utf8").includes("The packages are on JSR.");
 
 /**
  * @typedef {object} Token A markdown-it token.

@@ -71,7 +71,8 @@ export async function run(args: readonly string[], io: Io): Promise<number> {
   }
 }
 
-function createProgram(session: Session, args: readonly string[]): CommandUnknownOpts {
+/** Defines every command. The CLI reference is also generated from the result. */
+export function createProgram(session: Session, args: readonly string[]): CommandUnknownOpts {
   const { out, io, name } = session;
   const withProgramName = (help: string): string => help.replace(COMMAND_IN_HELP, name);
   const printNotes = (text: string): void =>

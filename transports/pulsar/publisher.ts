@@ -15,6 +15,10 @@
  *   _ledger_, Pulsar's segment of storage. `TopicPublisher` then checks the partition, and sends
  *   the message again if it is an orphan.
  *
+ * A WebSocket handshake with a topic that is over its backlog quota hangs. Each process makes one
+ * such handshake for the topic, and then polls the admin API until there is room. If its role
+ * cannot read the topic's quota and statistics, it repeats the handshake every 15 s.
+ *
  * @module
  */
 

@@ -2,6 +2,9 @@
  * Warns when a topic's statistics show that the broker has expired messages. A role that may only
  * produce and consume cannot read the TTL policy, so the statistics are its only sign of the loss.
  *
+ * An idle WebSocket worker reads the statistics regularly, a worker with `deadLetter` reads them at
+ * startup, and `size()` reads them on each call.
+ *
  * @module
  */
 

@@ -5,6 +5,9 @@
  * A _fair_ worker shares its handlers evenly among tenants. It cannot choose among messages that
  * wait in its consumer, because the broker no longer counts them as ready. So it gets few permits.
  *
+ * One round trip of a fair worker fetches up to `prefetch` + 136 messages, or `prefetch` + 8 if
+ * they are redelivered or were batched by another producer.
+ *
  * @module
  */
 

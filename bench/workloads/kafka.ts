@@ -2,6 +2,9 @@
  * The Kafka entry of `workloads.bench.ts`: this library's worker against kafkajs's `eachMessage`.
  * Both handle a partition's messages in order, so each topic has one partition per handler.
  *
+ * On Kafka, the worker uses more CPU time per message than kafkajs, which can delay the handlers'
+ * timers.
+ *
  * @module
  */
 

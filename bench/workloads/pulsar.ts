@@ -2,6 +2,12 @@
  * The Pulsar entry of `workloads.bench.ts`: this library's worker against a plain WebSocket client.
  * Every round of a workload reads the same backlog on a new subscription.
  *
+ * On Pulsar with 50 handlers, the broker is the bottleneck for both sides. The broker and the proxy
+ * nearly saturate both cores, so a client's CPU use slows them down. The worker uses about twice as
+ * much CPU as the bare loop. The worker's receiver queue also holds 50 messages rather than 250, so
+ * that few messages are stuck behind a long job. The argument `pulsar_stand_in` selects a fake
+ * broker that leaves the cores free.
+ *
  * @module
  */
 

@@ -2,6 +2,9 @@
  * The SQS entry of `workloads.bench.ts`: this library's worker against plain loops on the AWS SDK.
  * The broker is ElasticMQ, an SQS emulator.
  *
+ * On SQS, a requeue counts as a delivery, and each request costs money. The worker therefore
+ * prefetches at most ten messages, and requests more only after they have started.
+ *
  * @module
  */
 

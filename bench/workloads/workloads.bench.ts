@@ -7,6 +7,20 @@
  * program fails if either side's peak concurrency differs from what the workload specifies, because
  * the comparison would then be unfair.
  *
+ * After two warm-up rounds, both sides drain a backlog in each round, alternating which goes first.
+ * The middle 70 % of the messages are timed, which takes one or two seconds.
+ *
+ * - BullMQ sets `concurrency` and `removeOnComplete`, but still writes each job's state and events.
+ *   In `redis_jobs`, it keeps completed jobs.
+ * - The Azure SDK sets `maxConcurrentCalls`, and disables Nagle's algorithm as our transport does.
+ * - amqplib, rhea and the WebSocket client prefetch 250 messages for a pool of handlers, and
+ *   acknowledge each message after handling it.
+ * - kafkajs runs `eachMessage` on all partitions concurrently. The broker advertises the proxy, so
+ *   fetches and commits go through it too.
+ * - The AWS SDK feeds a pool of handlers from loops that receive and delete ten messages at a time.
+ *   There is one loop per ten handlers, plus a spare. The loops use short polling, and our worker
+ *   sets `waitTimeMs: 1_000`.
+ *
  * @module
  */
 
@@ -20,6 +34,7 @@ import { createMeter, type Reading, type Workload, WORKLOADS } from "./meter.ts"
 
 const BROKERS: Readonly<Record<string, () => Promise<{ start(): Promise<Contest> }>>> = {
   redis: () => import("./redis.ts"),
+  redis_jobs: () => import("./redis_jobs.ts"),
   rabbitmq: () => import("./rabbitmq.ts"),
   kafka: () => import("./kafka.ts"),
   artemis: () => import("./artemis.ts"),

@@ -2,6 +2,9 @@
  * Compares this library's publisher and worker on Artemis with plain rhea, the AMQP client that it
  * builds on, using rhea's defaults. Measures on loopback and through a proxy that adds latency.
  *
+ * rhea prefetches 1,000 messages, and accepts them on arrival. The worker's prefetch ramps up in
+ * each round.
+ *
  * @module
  */
 

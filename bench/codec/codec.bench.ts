@@ -3,6 +3,35 @@
  * `JSON.stringify`. Under `deno bench`, each comparison is a group. When run as a program on any
  * runtime, this file prints the speed ratios instead. It needs no permissions.
  *
+ * The rows:
+ *
+ * - `validate` is `readEnvelope(body).validate()`, which also checks each field's type and every
+ *   number.
+ * - `readEnvelope, no data` reads only the URN, id and attempts, while its baseline parses the
+ *   whole body.
+ * - `copy for a retry` is the worker's internal call that increments `attempts` in an already
+ *   validated body.
+ * - `flat list` has 3,200 objects with three fields each.
+ * - `body of a publish` is the internal call that `publish` uses to check the data and write the
+ *   bytes. It builds no envelope object.
+ * - `date and nulls` and `class and nulls` resemble database rows, with 13 items that contain a
+ *   `null`. The first also has one `Date`, and the second's items are class instances.
+ * - `containers` has thousands of small arrays and objects, which are slow to encode.
+ *
+ * Why the ratios differ:
+ *
+ * - Bun parses twice as fast as Deno, so the checks cost relatively more there. By itself, the
+ *   search for numbers that are too large for a double takes a third as long as parsing.
+ * - Regular expressions check the common envelope shapes, including `meta.ext`, `dead_letter` and
+ *   reordered fields. Any other shape, such as one with whitespace or a sorted `meta`, needs a
+ *   second, small parse.
+ * - A body with over 1,000 nested containers, such as rows that each contain an array, is checked
+ *   against the nesting limit before it is parsed. A flat list of any length skips this scan.
+ *
+ * If the output contains `null`, the encoder checks the data for values such as `NaN`. This is
+ * cheap for plain objects, dates and class instances, and slower if the data also has a custom
+ * `toJSON` method.
+ *
  * @module
  */
 

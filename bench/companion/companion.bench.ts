@@ -7,6 +7,9 @@
  * 1. The worker handles a _burst_ of messages that are already due. This measures throughput.
  * 2. _Singles_ are published one at a time to the idle worker. This measures how late they run.
  *
+ * BullMQ has its own server, and keeps its completed jobs. The host's speed varies during a run, so
+ * compare each figure with BullMQ's at the same size.
+ *
  * @module
  */
 

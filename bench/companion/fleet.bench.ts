@@ -9,6 +9,19 @@
  *
  * The arguments `redis` and `postgresql` select stores. `BQ_BENCH_JOBS` sets the fleet's size.
  *
+ * Scaling up from a smaller fleet overstates the load, because a busier server spends less time per
+ * call.
+ *
+ * - Cores are the median of three four-second rounds. On PostgreSQL, they cover the instances'
+ *   connections, but not background processes.
+ * - Fair queues are measured with a fifth of the instances and scaled up, because all instances
+ *   share one process, which cannot run 5,000 fair queues.
+ * - Timers: five sixths are due the next day in the fleet's queues, and the rest are already due in
+ *   other queues.
+ *
+ * Metrics scrapes and statuses are measured as single calls with those timers stored, after the
+ * fleet has stopped. Statuses use `cheap: true`.
+ *
  * @module
  */
 

@@ -4,6 +4,11 @@
  *
  * The broker is Redis. The _companion_, the store that holds the schedules, is Redis or PostgreSQL.
  *
+ * - Due together is timed from the due time to the last handler. The client has 20 handlers, and
+ *   also stores the next ticks during that time.
+ * - Idle covers the first minute after the schedules are declared, without a worker. The Redis
+ *   count includes commands inside scripts. One command or statement reads many records.
+ *
  * @module
  */
 

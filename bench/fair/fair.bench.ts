@@ -8,6 +8,12 @@
  * The arguments `redis` and `rabbitmq` select a broker. `near` selects direct connections, and
  * `away` proxies that add latency. `fleet` runs only the throughput comparison with three workers.
  *
+ * Once a backlog of any size has moved, a new job waits only for the messages already released. The
+ * worker releases enough work to last for eight release calls: at least 50 ms of work, and at most
+ * 200 ms. With 50 ms jobs, the wait is therefore one to three times a job's duration. With jobs of
+ * a few seconds, little or nothing is released ahead, so the new job gets one of the next free
+ * slots.
+ *
  * @module
  */
 

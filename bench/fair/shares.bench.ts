@@ -6,6 +6,10 @@
  * `FairDay` simulates the workers on a fake clock, so the results do not depend on the machine. The
  * arguments are the worker counts to simulate.
  *
+ * Put-backs have a budget, so their rate levels off as slow tenants are added. Three workers with
+ * 20 slow tenants exhaust the budget, so the quick tenant gets less than an equal share of the
+ * slots.
+ *
  * @module
  */
 

@@ -2,6 +2,16 @@
  * Compares this library's publisher and worker on Kafka with plain kafkajs, each with its default
  * options. Runs both on loopback and through a proxy that adds network latency.
  *
+ * The topic has three partitions and 1,000 keys, so three handlers run unless the row says
+ * otherwise. `data` is nearly empty. Publishing compares 100 concurrent calls with one kafkajs call
+ * of 100 messages.
+ *
+ * - Both sides use their default commit strategy. kafkajs reads all partitions concurrently, with
+ *   `maxWaitTimeInMs: 500`. It handles only one message per partition at a time, so the "order by
+ *   key" row compares 50 handlers with three.
+ * - With empty handlers, the ratios of individual rounds range from 0.5 to 1.1. The worker's extra
+ *   time goes to validation, the context, a timeout and settlement for each record.
+ *
  * @module
  */
 

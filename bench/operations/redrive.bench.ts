@@ -2,6 +2,9 @@
  * Measures the peak memory of a process (`redrive_program.ts`) that sends 1,000,000 dead letters on
  * Redis back to their queue.
  *
+ * The redrive runs on Redis, and the figure is the process's resident memory. In a long run, V8
+ * grows its young generation (to 128 MB on Node), which you can limit with `--max-semi-space-size`.
+ *
  * @module
  */
 

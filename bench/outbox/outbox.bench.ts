@@ -1,6 +1,11 @@
 /**
  * Compares the outbox relay, which publishes PostgreSQL rows to Redis, with a hand-written loop.
  *
+ * The relay moves rows from PostgreSQL to Redis. The bare loop locks rows, sends them in one
+ * pipeline and deletes them. The relay also leases and validates each row, and preserves the order
+ * within each key. `backlogIntervalMs: 0` disables its periodic count and cleanup. PostgreSQL
+ * replans each claim query, so a claim takes 3 ms, as long as the bare loop's whole batch.
+ *
  * @module
  */
 

@@ -5,6 +5,9 @@
  *
  * No job in the benchmark fails, so nothing here records an error or releases a claim.
  *
+ * The claim and the mark are one `SET` each, sent while the job occupies a handler slot. Claims are
+ * not renewed.
+ *
  * @module
  */
 

@@ -9,6 +9,13 @@
  * - `publish`: publishing to Redis.
  * - `outbox`: writing messages to an outbox table, one per transaction.
  *
+ * Ratios are calculated within a round, after one warm-up round. CPU time covers all threads of the
+ * client's process. The outbox runs without a relay.
+ *
+ * With ten handlers that wait, each message occupies a handler slot for one round trip on both
+ * sides. Our worker claims the id, and BullMQ without plugins fetches its next job. Our worker also
+ * decrypts, validates and traces in that slot.
+ *
  * @module
  */
 

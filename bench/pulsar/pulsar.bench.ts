@@ -4,6 +4,14 @@
  * latency. All consumers read the same backlog, each on a new subscription. A row titled "A / B"
  * shows A's throughput divided by B's.
  *
+ * The time includes subscribing. Python's client and the bare loop prefetch 1,000 messages.
+ * Individual rounds vary by a factor of two or more.
+ *
+ * - With one handler, the receiver queue's size is 0, so the WebSocket service fetches messages
+ *   from the broker one at a time. That is the bottleneck, with or without the proxy.
+ * - With `pulsar-client`, each receive and acknowledgement is a call to another thread. The
+ *   WebSocket service doubles the broker's CPU time per message.
+ *
  * @module
  */
 

@@ -3,6 +3,9 @@
  * settings plus `noDelay`: first on loopback, then through a proxy that adds latency. A row titled
  * "A / B" shows A's throughput divided by B's.
  *
+ * amqplib prefetches without a limit. The worker's prefetch starts at the number of handlers and
+ * doubles, and each round includes this ramp-up.
+ *
  * @module
  */
 

@@ -3,6 +3,14 @@
  * of the transport's key layouts: `legacy` (plain lists) and `zset` (Laravel's sorted sets). Every
  * library has its default options, apart from the number of handlers.
  *
+ * Each round empties the server, publishes about 50 MB one message at a time, and drains the queue
+ * with ten empty handlers. Each body is a list of small objects. Figures are the user and system
+ * time from `INFO cpu` (median of five rounds, after one warm-up round).
+ *
+ * BullMQ keeps completed jobs, so the cost of deleting them is not counted. `legacy` stores a
+ * message twice while it is in flight. The documented figures are from Redis 8.8.0 on loopback,
+ * without persistence, and BullMQ 6.7.0.
+ *
  * @module
  */
 

@@ -2,6 +2,8 @@
  * Measures the Redis server's CPU time per message, with many messages in flight and with large
  * bodies, under both key layouts: `legacy` (plain lists) and `zset` (Laravel's sorted sets).
  *
+ * Handlers wait for a random time, so they finish out of order.
+ *
  * @module
  */
 

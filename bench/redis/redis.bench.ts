@@ -9,6 +9,12 @@
  * 4. This library with BullMQ, through a proxy that adds latency.
  * 5. A worker whose handlers sleep, with and without that proxy.
  *
+ * BullMQ and bee-queue keep completed jobs and send events, while our worker deletes handled
+ * messages.
+ *
+ * BullMQ is slower when Redis is 2 ms away, so it gets a smaller backlog in the rows with 1 and 10
+ * handlers.
+ *
  * @module
  */
 

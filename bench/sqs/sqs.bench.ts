@@ -3,6 +3,10 @@
  * SDK's default HTTP handler. A receive returns at most ten messages, so the baseline runs one loop
  * for every ten of the worker's handlers. The broker is ElasticMQ, an SQS emulator.
  *
+ * Both sides poll for at most a second. Unlike the worker, an SDK loop waits for each delete before
+ * it receives again. The worker prefetches at most ten messages, which hides the round trip only if
+ * those ten take longer than a round trip to handle.
+ *
  * @module
  */
 

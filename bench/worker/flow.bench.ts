@@ -2,6 +2,9 @@
  * Measures two flow-control features: how closely four worker processes keep to a shared rate
  * limit, and how much faster `handleBatch` inserts rows into PostgreSQL than `handle` does.
  *
+ * The average rate excludes the first 100 starts, which do not wait. The store never grants more
+ * than the limit. Any excess comes from the delay between a grant and the handler's start.
+ *
  * @module
  */
 

@@ -2,6 +2,8 @@
  * Measures the worker's overhead per message on the in-memory transport. It times a worker whose
  * handler republishes each message, and subtracts the cost of a publish and of a bare handler call.
  *
+ * The result is a difference between timings, so it varies widely. Take the median of five runs.
+ *
  * @module
  */
 

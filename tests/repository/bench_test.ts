@@ -63,7 +63,7 @@ test("the codec benchmark, run as a program, prints the documented rows", async 
   const { code, stdout } = await child("deno", ["run", "bench/codec/codec.bench.ts"]);
   assert.equal(code, 0);
   const page = readFileSync(
-    new URL("../../docs/contributing/benchmarks.md", import.meta.url),
+    new URL("../../docs/benchmarks.md", import.meta.url),
     "utf8",
   );
   const codec = page.slice(page.indexOf("\n## Codec\n"), page.indexOf("\n## The Lua reserve\n"));

@@ -127,8 +127,8 @@ test("docs/contributing/testing.md lists every test folder", () => {
   assert.deepEqual([...folders].filter((folder) => !page.includes(`| \`${folder}\``)), []);
 });
 
-test("docs/contributing/benchmarks.md names every bench", () => {
-  const page = read("docs/contributing/benchmarks.md");
+test("docs/benchmarks.md names every bench", () => {
+  const page = read("docs/benchmarks.md");
   assert.deepEqual(filesIn("bench", ".bench.ts").filter((path) => !page.includes(path)), []);
 });
 

@@ -29,7 +29,11 @@ const ROWS_BY_FOLDER: Readonly<Record<string, readonly (readonly string[])[]>> =
   cli: [["text"], ["terminal"], ["files"], ["setup"], ["steps"], ["inspector", "contracts"], [
     "commands",
   ]],
-  "transports/redis": [["lua", "clients"], ["layouts", "connecting"], ["publishing", "receiving", "companion"], [
+  "transports/redis": [["lua", "clients"], ["layouts", "connecting"], [
+    "publishing",
+    "receiving",
+    "companion",
+  ], [
     "http",
     "admin",
   ]],

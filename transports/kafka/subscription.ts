@@ -23,6 +23,8 @@
  * A record that was involved in two crashes is a _suspect_. It runs alone, so that a further crash
  * can be attributed to it. Each assigned partition has a `tenure` object that tracks this state.
  * Notes are used only if the client has the optional method `commits`, which reads them back.
+ * Without it, a stopping worker with `order: "key"` still runs a waiting record if a later record
+ * has finished, because the later one would otherwise be repeated. Only workers use notes.
  *
  * `Contract:` cites the rules in `docs/contract/`.
  *

@@ -6,6 +6,8 @@
  * quorum queue on RabbitMQ 4.0 to 4.2 gives ordinary messages every third turn, so an ordinary copy
  * can overtake urgent originals.
  *
+ * Copies are recognized by a hash, so identical messages cannot be told apart.
+ *
  * @module
  */
 

@@ -47,6 +47,8 @@ type AmqpListener = (event: { readonly error?: unknown }) => void;
 interface AmqpConnection {
   readonly socket?: Socket;
   readonly local: { readonly open: { idle_time_out: number } };
+  /** The SDK's wrapper of rhea reads this timeout whenever it opens or closes a link. */
+  readonly options: { operationTimeoutInSeconds?: number };
   /** Called with each chunk of bytes that the socket receives. */
   input(bytes: Uint8Array): void;
   create_session(): {
@@ -268,6 +270,9 @@ export function destroyClient(client: SdkClient, cause: Error): void {
   const amqpConnection = context.connection._connection;
   // Otherwise a close frame from the service would make rhea restart its idle timer.
   amqpConnection.local.open.idle_time_out = 0;
+  // Opening a link takes several steps. A step that starts after the disconnect never learns of it,
+  // and its timer would keep the process alive for a minute.
+  amqpConnection.options.operationTimeoutInSeconds = 0;
   if (amqpConnection.socket !== undefined) {
     amqpConnection.abort_socket(amqpConnection.socket);
     amqpConnection.socket.on("error", () => {}); // An error event without a listener would throw.

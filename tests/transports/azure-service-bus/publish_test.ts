@@ -207,6 +207,16 @@ test("when the service closes connections, a worker emits 'disconnected' but an 
   assert.equal(worker.seen.of("disconnected").length, 1);
 });
 
+// Deno's leak check fails this test if a timer is left, which would keep a process from exiting.
+test("if the connection closes while its link opens, a publish succeeds and leaves no timer", async (fixture) => {
+  const transport = await fixture.transport();
+  await fixture.call("closeConnectionsAtNextLink");
+
+  await transport.publish(fixture.queue, [{ body: bytes(SAMPLE_BODY) }]);
+
+  assert.deepEqual(await fixture.bodies(), [SAMPLE_BODY]);
+});
+
 test("a publish to a missing queue leaves no AMQP session open", async (fixture) => {
   const { bq } = fixture.client();
   await bq.publish(SAMPLE_URN, {});

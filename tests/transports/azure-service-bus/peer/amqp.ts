@@ -98,6 +98,16 @@ export class AmqpConnection {
     this.#connection.close({ condition: "amqp:connection:forced", description: "It was idle." });
   }
 
+  /** Accepts the next AMQP session and closes the connection, both in one write to the socket. */
+  closeAtNextSession(): void {
+    const socket: Socket = this.#connection["socket"];
+    this.#connection.once("session_open", () => {
+      socket.cork();
+      this.close();
+      setImmediate(() => socket.uncork());
+    });
+  }
+
   /** Detaches the links of an entity with an error. */
   detach(entity: Entity, error: ServiceError): void {
     for (const [link, target] of this.#senders) if (target === entity) link.close(amqpError(error));

@@ -89,6 +89,11 @@ export class Control {
     for (const connection of this.#connections) connection.close();
   }
 
+  /** Closes each open connection when its client next begins to open a link. */
+  closeConnectionsAtNextLink(): void {
+    for (const connection of this.#connections) connection.closeAtNextSession();
+  }
+
   state(name: string): EntityState {
     const entity = this.#namespace.find(name);
     const { messages, locks, consumers, sends, sessionRequests, renewals } = entity;

@@ -154,7 +154,8 @@ for (const { name, ignore, url, open } of await clientsOfFile()) {
         proxy.resume();
         await eventually(() => store.count("q", NEVER_ABORTED));
         const cut = proxy.cutAnswer({
-          request: (bytes) => /commit/i.test(new TextDecoder().decode(bytes)),
+          // On MySQL, an earlier statement of the transaction sets `autocommit`.
+          request: (bytes) => /(?<!auto)commit/i.test(new TextDecoder().decode(bytes)),
         });
         await assert.rejects(store.put([timer("b")], NEVER_ABORTED), { code: "publish_uncertain" });
         await cut;

@@ -167,7 +167,13 @@ export class Receiver {
     this.#link.add_credit(count);
   }
 
-  /** Drains the link. Resolves when no credit is left, or the link is closed or lost. */
+  /**
+   * Drains the link. Resolves when no credit is left, or the link is closed or lost.
+   *
+   * Artemis can assign a message to the link just before it cancels the credit. It then keeps that
+   * message unsent until the link closes or gets credit again. Asking again would not be a cure: it
+   * would take messages from other workers, and the next drain would have the same race.
+   */
   drain(): Promise<void> {
     if (this.#credit === 0 || this.#isEnded) return Promise.resolve();
     if (this.#pendingDrain === undefined) {

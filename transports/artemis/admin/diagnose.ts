@@ -27,11 +27,23 @@ import {
   readAddressSettings,
   readQueueSettings,
 } from "../connecting/settings.ts";
-import { queryOne } from "../connecting/management.ts";
+import { ARTEMIS_PRODUCT, queryOne } from "../connecting/management.ts";
 import { resolveShortName, shortNameProblem } from "../connecting/short_names.ts";
 
 /** The AMQP capability that a broker offers if it can delay messages. */
 const DELAY_CAPABILITY = "DELAYED_DELIVERY";
+
+/**
+ * States the race that `Receiver.drain` describes, because a worker cannot warn about it. No setting
+ * avoids the race, so the level is `ok`: a warning would be reported for every healthy broker.
+ */
+const BUSY_WORKER_NOTICE: Finding = {
+  level: "ok",
+  check: "busyWorker",
+  message: "Artemis has a known limit that no setting avoids: a message that arrives just as a " +
+    "worker pauses, stops or requeues prefetched messages can wait until that worker's running " +
+    "handlers finish; the message is not lost",
+};
 
 /**
  * Warns if the `scheduler` option is on but the broker does not offer delays. Such a broker may
@@ -89,6 +101,7 @@ export async function diagnose(
       },
     ),
   ];
+  if (broker.product === ARTEMIS_PRODUCT) findings.push({ ...BUSY_WORKER_NOTICE });
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
     findings.push(

@@ -53,6 +53,20 @@ test(
 );
 
 test(
+  "diagnose() says that a message can wait for a busy worker, but not as a fault",
+  withTransports(async (open) => {
+    const transport = await open(transportFromUrl(broker().url));
+
+    const findings = await transport.diagnose!({ queues: [], maxAttempts: 3 });
+
+    const notice = findings.find(({ check }) => check === "busyWorker");
+    assert.equal(notice?.level, "ok");
+    assert.match(notice.message, /can wait until that worker's running handlers finish/);
+  }),
+  { ignore },
+);
+
+test(
   "a scrape sends eight management requests, whatever the size of the backlog",
   () =>
     withCountingProxy(broker().url, /_AMQ_ResourceName/g, async (url, count) => {

@@ -47,6 +47,7 @@ import {
   countThresholdsOf,
   mustReturnAsCopy,
   safePeeksLeft,
+  thresholdsForTool,
   withCountHeader,
 } from "./receiving/delivery_limit.ts";
 import type { Consumer } from "./receiving/consumer.ts";
@@ -60,6 +61,7 @@ import {
   hasDeliveryCount,
   recordProperties,
   requeuedProperties,
+  verbatimProperties,
 } from "./message.ts";
 import { userOf } from "./options.ts";
 import { originalOf } from "./receiving/original.ts";
@@ -78,6 +80,9 @@ const BUFFER_HOLD_MS = 1_250;
 const MAX_REQUEUE_POLLS = 50;
 const REQUEUE_POLL_MS = 20;
 
+/** How many held copies a closing snapshot republishes at a time. A crash may duplicate these. */
+const REPUBLISH_BATCH_SIZE = 100;
+
 /** A connection for receiving or for publishing, and the queues that are prepared on it. */
 export interface ConnectionWithQueues {
   readonly broker: BrokerConnection;
@@ -88,12 +93,16 @@ export interface ConnectionWithQueues {
 export interface SourceSetup extends ReplacementSetup {
   readonly receiving: ConnectionWithQueues;
   readonly guaranteeWarnings: GuaranteeWarnings;
+  /** The tools' locks. A snapshot reports its progress, so that other tools keep waiting. */
+  readonly turns: { recordActivity(queue: string): void };
 }
 
 /** What a subscription has learned about its queue before it starts. */
 export interface QueueTraits {
   /** For a snapshot, the number of messages in the queue at its start. */
   readonly maxDeliveries: number | undefined;
+  /** For a snapshot, the queue's delivery limit according to the management API. */
+  readonly reportedLimit: number | undefined;
   /**
    * If true, the prefetch limit stays at the option `prefetch`, by default one message per handler.
    * Otherwise it follows `resize`, and each change replaces the AMQP consumer.
@@ -107,7 +116,7 @@ export interface QueueTraits {
 export class RabbitmqSource implements Source<Arrival> {
   readonly consumer: Consumer;
   readonly maxDeliveries: number | undefined;
-  /** The copies that a snapshot skips when a priority brings them back early. */
+  /** The copies that a snapshot holds when a priority brings them back early. */
   readonly ownCopies: OwnCopies | undefined;
   /** Sets the prefetch limit. Absent if the limit is fixed, or if the consumer polls. */
   declare readonly resize?: (window: number) => void;
@@ -139,29 +148,27 @@ export class RabbitmqSource implements Source<Arrival> {
   constructor(
     book: Book<Arrival>,
     setup: SourceSetup,
-    { maxDeliveries, hasFixedPrefetch, isSingleActive }: QueueTraits,
+    { maxDeliveries, reportedLimit = Infinity, hasFixedPrefetch, isSingleActive }: QueueTraits,
   ) {
-    const { context, options, receiving } = setup;
+    const { context, options, receiving, turns } = setup;
+    const { queue, options: { snapshot, ordersKeys } } = book;
     this.#setup = setup;
     this.#book = book;
     this.maxDeliveries = maxDeliveries;
     this.#hasFixedPrefetch = hasFixedPrefetch;
     this.#username = userOf(options);
-    this.#thresholds = countThresholdsOf(
-      options,
-      receiving.broker.connection,
-      book.options.ordersKeys,
-    );
+    const thresholds = countThresholdsOf(options, receiving.broker.connection, ordersKeys);
+    this.#thresholds = snapshot ? thresholdsForTool(thresholds, reportedLimit) : thresholds;
     const requeue = (arrived: Arrival): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const consumerSetup = { book, context, ...receiving, requeue };
-    // A skipped copy is requeued, so a queue that allows no redelivery would delete it.
-    const maySkipCopies = book.options.snapshot && safePeeksLeft(0, this.#thresholds) > 0;
-    this.ownCopies = maySkipCopies ? new OwnCopies(book.queue) : undefined;
-    this.#replacements = new Replacements(book, setup, this.ownCopies);
+    const ownCopies = snapshot ? new OwnCopies(queue, this.#thresholds.limit, context) : undefined;
+    this.ownCopies = ownCopies;
+    this.#replacements = new Replacements(book, setup, ownCopies);
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
-    if (options.receive === "get" || book.options.snapshot) {
-      this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs, this.ownCopies);
+    if (options.receive === "get" || snapshot) {
+      const snapshotSetup = ownCopies && { ownCopies, onFetch: () => turns.recordActivity(queue) };
+      this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs, snapshotSetup);
     } else {
       const { prefetch, window = prefetch } = book.options;
       const initialWindow = hasFixedPrefetch ? prefetch : window;
@@ -283,9 +290,12 @@ export class RabbitmqSource implements Source<Arrival> {
     if (!needsCopy) return consumerChannel.nack(message);
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
     if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
+    // A tool's copy keeps `x-death`, which records why the broker dead-lettered the message.
     const properties = this.#withCarriedCount(
       message,
-      requeuedProperties(message.properties, this.#username),
+      this.#book.options.snapshot
+        ? verbatimProperties(message, this.#username)
+        : requeuedProperties(message.properties, this.#username),
     );
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
     return await this.#replacements.requeueAsCopy(arrived, properties, signal).finally(end);
@@ -321,10 +331,10 @@ export class RabbitmqSource implements Source<Arrival> {
 
   async close(): Promise<void> {
     await this.requeueBuffer();
+    if (this.ownCopies !== undefined) await this.#republishHeld(this.ownCopies);
     const { context: { clock }, receiving: { queues } } = this.#setup;
     const countReady = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
-    // A snapshot leaves messages unacknowledged on purpose: see `ownCopies` and
-    // `#shouldRequeueOnClose`.
+    // A snapshot leaves messages unacknowledged on purpose: see `#shouldRequeueOnClose`.
     const heldCount = this.#book.options.snapshot ? this.consumer.inFlight : 0;
     const expectedCount = heldCount > 0 ? await countReady() + heldCount : Infinity;
     await this.consumer.current?.close();
@@ -337,6 +347,16 @@ export class RabbitmqSource implements Source<Arrival> {
     ) {
       if (await countReady() >= expectedCount) return;
       await sleep(clock, REQUEUE_POLL_MS, this.#book.ended);
+    }
+  }
+
+  /** Replaces each held copy with a fresh one, so that the broker does not redeliver it. */
+  async #republishHeld({ held }: OwnCopies): Promise<void> {
+    while (held.length > 0) {
+      const batch = held.splice(0, REPUBLISH_BATCH_SIZE);
+      await Promise.all(batch.map((arrived) => this.giveBack(arrived, /* asCopy */ true)));
+      await this.consumer.current?.acks.flushNow();
+      this.#setup.turns.recordActivity(this.#book.queue);
     }
   }
 

@@ -380,6 +380,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
     // A stopped subscription must requeue its buffer first, or newer messages would overtake it.
     await sources.get(otherBook)?.requeueBuffer();
   }
+  const reportedLimit = snapshot ? await transport.management?.deliveryLimit(queue) : undefined;
   const snapshotSize = snapshot ? await countReady(receiving, queue) : undefined;
   const unusualSetting = snapshot ? undefined : await receiving.queues.differenceOf(queue);
   if (unusualSetting !== undefined) {
@@ -394,6 +395,7 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   }
   const source = new RabbitmqSource(book, transport, {
     maxDeliveries: snapshotSize,
+    reportedLimit,
     hasFixedPrefetch: CANCEL_SENSITIVE_SETTING.test(unusualSetting ?? ""),
     isSingleActive: declaresSingleActive(transport.options) ||
       unusualSetting === "x-single-active-consumer",

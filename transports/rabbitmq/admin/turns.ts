@@ -6,6 +6,10 @@
  * The lock, called a _turn_, is the exclusive queue `<queue>.turn`. Only one connection can own it,
  * and the broker deletes it when that connection closes.
  *
+ * Operations on the same connection wait for each other in this process. But an operation may run
+ * inside another one's loop, and would then wait in vain. So if the holder has been idle for
+ * `MAX_IDLE_MS`, the two share the lock, with a warning.
+ *
  * @module
  */
 
@@ -20,13 +24,26 @@ const RESOURCE_LOCKED = 405;
 const ACCESS_REFUSED = 403;
 const LOCK_RETRY_MS = 100;
 const LOCK_WAIT_MS = 60_000;
+const MAX_IDLE_MS = 5_000;
+
+/** A lock that this connection is acquiring, holding or releasing. */
+interface Lock {
+  /** The number of operations that share the lock. */
+  holderCount: number;
+  /**
+   * When a holder last used the queue, by `Clock.elapsed`. It is `Infinity` while the lock queue is
+   * being declared or deleted, so that no other operation joins in the meantime.
+   */
+  activeAtMs: number;
+  isDeclared: boolean;
+  hasWarnedOfSharing: boolean;
+}
 
 /** Acquires and releases the locks of one connection. */
 export class QueueLocks {
   readonly #broker: BrokerConnection;
   readonly #context: TransportContext;
-  /** How many operations share each lock. Locks are reentrant, because operations may be nested. */
-  readonly #holderCounts: Map<string, number> = new Map();
+  readonly #locksByQueue: Map<string, Lock> = new Map();
   readonly #warnedQueues: Once = new Once();
 
   constructor(broker: BrokerConnection, context: TransportContext) {
@@ -36,25 +53,29 @@ export class QueueLocks {
 
   /** Waits for the lock, and returns the function that releases it. */
   async take(queue: string, signal: AbortSignal): Promise<() => Promise<void>> {
-    const lockName = `${queue}.turn`;
-    this.#holderCounts.set(lockName, (this.#holderCounts.get(lockName) ?? 0) + 1);
-    let isDeclared = false;
+    const { clock } = this.#context;
+    const deadlineMs = clock.elapsed() + LOCK_WAIT_MS;
+    while (this.#isBusy(queue)) {
+      if (clock.elapsed() >= deadlineMs) throw timeoutError(queue);
+      await sleep(clock, LOCK_RETRY_MS, signal);
+      signal.throwIfAborted();
+    }
+    const lock = this.#locksByQueue.get(queue) ??
+      { holderCount: 0, activeAtMs: Infinity, isDeclared: false, hasWarnedOfSharing: false };
+    this.#locksByQueue.set(queue, lock);
+    const earlierActiveAtMs = lock.activeAtMs;
+    lock.activeAtMs = Infinity;
+    lock.holderCount++;
+    if (lock.holderCount > 1) this.#warnOfSharing(queue, lock);
     const release = async (): Promise<void> => {
-      const otherHolders = this.#holderCounts.get(lockName)! - 1;
-      if (otherHolders > 0) {
-        this.#holderCounts.set(lockName, otherHolders);
-        return;
-      }
-      this.#holderCounts.delete(lockName);
-      // If the delete gets no reply, the connection is lost, and the broker drops the queue anyway.
-      if (isDeclared) {
-        await this.#withChannel(async (channel) => await channel.deleteQueue?.(lockName)).catch(
-          () => {},
-        );
-      }
+      lock.holderCount--;
+      // Forget a nested operation's activity, so that the next one in the same loop need not wait.
+      lock.activeAtMs = Math.min(earlierActiveAtMs, clock.elapsed());
+      if (lock.holderCount === 0) await this.#delete(queue, lock);
     };
     try {
-      isDeclared = await this.#acquire(queue, lockName, signal);
+      if (await this.#acquire(queue, deadlineMs, signal)) lock.isDeclared = true;
+      lock.activeAtMs = clock.elapsed();
       return release;
     } catch (error) {
       await release();
@@ -62,13 +83,35 @@ export class QueueLocks {
     }
   }
 
+  /** Records that a tool is still working on the queue, so that other operations keep waiting. */
+  recordActivity(queue: string): void {
+    const lock = this.#locksByQueue.get(queue);
+    if (lock) lock.activeAtMs = Math.max(lock.activeAtMs, this.#context.clock.elapsed());
+  }
+
+  /** Returns true if another operation on this connection has the lock, and is not idle. */
+  #isBusy(queue: string): boolean {
+    const lock = this.#locksByQueue.get(queue);
+    return lock !== undefined && this.#context.clock.elapsed() - lock.activeAtMs < MAX_IDLE_MS;
+  }
+
+  async #delete(queue: string, lock: Lock): Promise<void> {
+    lock.activeAtMs = Infinity;
+    // If the delete gets no reply, the connection is lost, and the broker drops the queue anyway.
+    if (lock.isDeclared) {
+      await this.#withChannel(async (channel) => await channel.deleteQueue?.(lockNameOf(queue)))
+        .catch(() => {});
+    }
+    this.#locksByQueue.delete(queue);
+  }
+
   /** Waits until it owns the lock queue. If it may not declare one, it warns and returns false. */
-  async #acquire(queue: string, lockName: string, signal: AbortSignal): Promise<boolean> {
+  async #acquire(queue: string, deadlineMs: number, signal: AbortSignal): Promise<boolean> {
+    const lockName = lockNameOf(queue);
     if (utf8ByteLength(lockName) > MAX_NAME_BYTES) {
       return this.#warnUnlocked(queue, "its name is too long");
     }
     const { clock } = this.#context;
-    const deadlineMs = clock.elapsed() + LOCK_WAIT_MS;
     const options = { exclusive: true, durable: false, arguments: { "x-queue-type": "classic" } };
     while (clock.elapsed() < deadlineMs) {
       signal.throwIfAborted();
@@ -86,11 +129,16 @@ export class QueueLocks {
       }
       await sleep(clock, LOCK_RETRY_MS, signal);
     }
-    throw new BabelQueueError(
-      "lease_lost",
-      `Cannot browse '${queue}': timed out after ${LOCK_WAIT_MS} ms waiting for the lock ` +
-        `'${lockName}', which another operator holds; try again when that operator has finished`,
-    );
+    throw timeoutError(queue);
+  }
+
+  #warnOfSharing(queue: string, lock: Lock): void {
+    if (lock.hasWarnedOfSharing) return;
+    lock.hasWarnedOfSharing = true;
+    const message = `two operations of this client are sharing the lock on '${queue}', because ` +
+      `the first has read nothing for ${MAX_IDLE_MS} ms. Both may miss or repeat messages; to ` +
+      "avoid that, finish one operation before you start the next";
+    this.#context.emit({ type: "warning", code: "transport", message });
   }
 
   #warnUnlocked(queue: string, reason: string): false {
@@ -112,4 +160,17 @@ export class QueueLocks {
     await request(channel);
     await channel.close();
   }
+}
+
+function lockNameOf(queue: string): string {
+  return `${queue}.turn`;
+}
+
+function timeoutError(queue: string): BabelQueueError {
+  return new BabelQueueError(
+    "lease_lost",
+    `Cannot browse '${queue}': timed out after ${LOCK_WAIT_MS} ms waiting for the lock ` +
+      `'${lockNameOf(queue)}', which another operator holds; try again when that operator has ` +
+      "finished",
+  );
 }

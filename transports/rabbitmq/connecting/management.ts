@@ -81,6 +81,27 @@ export class Management {
     }
   }
 
+  /**
+   * Returns the delivery limit that a quorum queue's argument or policy sets, whichever is lower,
+   * or `Infinity` if none is known. Warns instead of rejecting.
+   */
+  async deliveryLimit(name: string): Promise<number> {
+    try {
+      const description = await this.queue(name);
+      if (description?.type !== "quorum") return Infinity;
+      const limits = [
+        description.arguments?.["x-delivery-limit"],
+        description.effective_policy_definition?.["delivery-limit"],
+      ];
+      // A negative limit means that there is none.
+      return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
+    } catch (error) {
+      const message = `the delivery limit of '${name}' is unknown: ${messageOf(error)}`;
+      this.#context.emit({ type: "warning", code: "transport", message });
+      return Infinity;
+    }
+  }
+
   /** Lists all queues, without statistics. */
   async *queues(signal?: AbortSignal): AsyncGenerator<QueueDescription> {
     type Page = { readonly items?: readonly QueueDescription[]; readonly page_count: number };

@@ -84,6 +84,20 @@ export function countThresholdsOf(
 }
 
 /**
+ * Adapts the thresholds for a tool, whose requeues must never exceed a known limit. With a limit of
+ * 0, every message goes back as a copy.
+ *
+ * @param reportedLimit The limit that the management API reports, or `Infinity`.
+ */
+export function thresholdsForTool(
+  thresholds: CountThresholds,
+  reportedLimit: number,
+): CountThresholds {
+  const limit = Math.min(thresholds.limit, reportedLimit);
+  return { ...thresholds, limit, copyAt: Math.min(thresholds.copyAt, limit) };
+}
+
+/**
  * Returns how many more times a tool may peek at (receive and requeue) a message with this count. A
  * peek must never lose a message, so this assumes a limit of 1 unless the options state another.
  */

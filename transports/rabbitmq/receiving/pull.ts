@@ -14,25 +14,30 @@ import type { OwnCopies } from "./own_copies.ts";
 /** A snapshot's batch is complete once its bodies reach this size. */
 const MAX_BATCH_BYTES = 4_194_304;
 
+/** What a snapshot adds to polling. */
+export interface SnapshotSetup {
+  /** Holds the snapshot's returning copies, which are never delivered. */
+  readonly ownCopies: OwnCopies;
+  /** Called after each `basic.get`. */
+  onFetch(): void;
+}
+
 /**
  * Polls an empty queue once per interval, however often `receive` is called. Only a `receive` with
  * a `waitMs` of 0 always polls immediately.
  */
 export class PullConsumer extends Consumer {
   readonly #intervalMs: number;
-  readonly #ownCopies: OwnCopies | undefined;
+  readonly #snapshot: SnapshotSetup | undefined;
   /** The latest `basic.get`, which may still be pending. */
   #lastGet: Promise<Arrival | undefined> | undefined;
   /** The earliest time for the next poll, by `Clock.elapsed`. */
   #nextPollAtMs = 0;
 
-  /**
-   * @param intervalMs The wait after a poll that found no message.
-   * @param ownCopies The copies to skip. They stay unacknowledged until the channel closes.
-   */
-  constructor(setup: ConsumerSetup, intervalMs: number, ownCopies: OwnCopies | undefined) {
+  /** @param intervalMs The wait after a poll that found no message. */
+  constructor(setup: ConsumerSetup, intervalMs: number, snapshot: SnapshotSetup | undefined) {
     super(setup);
-    this.#ownCopies = ownCopies;
+    this.#snapshot = snapshot;
     this.#intervalMs = intervalMs;
   }
 
@@ -47,6 +52,7 @@ export class PullConsumer extends Consumer {
         await sleep(clock, Math.min(untilPollMs, deadlineMs - nowMs), stopped);
         continue;
       }
+      this.#snapshot?.ownCopies.assertStillHeld();
       await this.open();
       if (this.current === undefined) return [];
       this.#lastGet = this.#fetchOne(this.current);
@@ -87,15 +93,17 @@ export class PullConsumer extends Consumer {
 
   async #fetchOne(consumerChannel: ConsumerChannel): Promise<Arrival | undefined> {
     const { broker, book: { queue, stopped } } = this.setup;
+    const ownCopies = this.#snapshot?.ownCopies;
     try {
-      for (;;) {
+      while (!ownCopies?.mustStopReading) {
         const message = await consumerChannel.channel.get(queue);
-        if (message === false) return undefined;
+        this.#snapshot?.onFetch();
+        if (message === false) break;
         const arrived = consumerChannel.recordArrival(message);
-        const kind = this.#ownCopies?.recordArrival(message);
-        if (kind !== "copy") return arrived;
-        if (stopped.aborted) return undefined;
+        if (!ownCopies?.holdIfCopy(arrived)) return arrived;
+        if (stopped.aborted) break;
       }
+      return undefined;
     } catch (error) {
       throw connectionError(`receive from '${queue}'`, broker.resolveRootCause(error));
     }

@@ -9,8 +9,12 @@
  *   peek searches for it. If it cannot be identified, the peek steps back and skips the messages in
  *   its _trail_, the fingerprints of the messages that it has already yielded.
  *
- * Delayed messages have an anchor and a trail too. In-flight messages are paged by index alone.
- * Neither can be removed.
+ * Delayed messages have an anchor and a trail too. If their anchor has fallen due, the peek restarts
+ * at the head. Retries keep coming back with new bytes, so a slow peek could restart forever. After
+ * its first restart, it therefore uses anchors only until it has yielded at least as many messages
+ * as were delayed then, and pages by index from there to the tail.
+ *
+ * In-flight messages are paged by index alone. Only ready messages can be removed.
  *
  * @module
  */
@@ -89,7 +93,7 @@ class OriginTag extends ReturnsArgument {
   }
 }
 
-/** The next message that a peek expects. `stored` is undefined before the first page. */
+/** The next message that a peek expects. Without `stored`, the page is read by index alone. */
 interface Anchor extends Position {
   readonly stored: Uint8Array | undefined;
 }
@@ -135,6 +139,8 @@ export class Browser {
       const startIndex = stateIndex === firstStateIndex ? lastYieldedIndex + 1 : 0;
       let anchor: Anchor = { index: startIndex, revision: this.#revision, stored: undefined };
       const trail = new Trail();
+      // How many more messages to yield before paging by index. Unlimited until a restart.
+      let anchoredYieldsLeft = Infinity;
       for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
         const count = Math.min(pageSize, remaining);
         const page = await this.#readPage(state, key, anchor, trail, count + 1);
@@ -143,6 +149,9 @@ export class Browser {
         // Start at one byte per message, so that the page stops growing even if all are empty.
         let pageBytes = pageSize;
         if (overlaps) trail.rewind();
+        if (overlaps && state === "delayed" && anchoredYieldsLeft === Infinity) {
+          anchoredYieldsLeft = await this.#findCountBound(key);
+        }
         for (let i = 0; i < members.length; i++) {
           const member = members[i]!;
           pageBytes += member.length;
@@ -153,10 +162,12 @@ export class Browser {
           const peeked = { body, headers, state, cursor: `${stateIndex}_${start + i}` };
           if (state === "ready") this.#attachOrigin(peeked, member, start + i, revision);
           remaining--;
+          anchoredYieldsLeft--;
           yield peeked;
         }
         if (nextMember === undefined) break;
-        anchor = { index: start + count, revision, stored: nextMember };
+        const stored = anchoredYieldsLeft > 0 ? nextMember : undefined;
+        anchor = { index: start + count, revision, stored };
         if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
@@ -327,6 +338,15 @@ export class Browser {
       }
       if (start === 0) return { start, members: nearby.slice(0, count), overlaps: true };
     }
+  }
+
+  /** Returns an upper bound for the size of a sorted set. A tool's user may not have `ZCARD`. */
+  #findCountBound(key: string): Promise<number> {
+    return this.#withLock("peek at", async () => {
+      let bound = FIRST_PAGE_SIZE;
+      while ((await this.#readRange(key, bound, 1)).length > 0) bound *= 2;
+      return bound;
+    });
   }
 
   async #readRange(key: string, start: number, count: number): Promise<Uint8Array[]> {

@@ -129,7 +129,10 @@ async function inferQueue(
   type: KeyType,
 ): Promise<StoredQueue | undefined> {
   const readyKey = type === "list" ? key : /^(.+):(?:delayed|reserved)$/s.exec(key)?.[1];
-  if (readyKey === undefined || key.endsWith(":notify")) return undefined;
+  if (readyKey === undefined) return undefined;
+  // Where token lists are expected, skip them unread. Elsewhere, a queue may have such a name, and
+  // `holdsMessages` tells the two apart.
+  if (key.endsWith(":notify") && (layout === "zset" || LARAVEL_PREFIX.test(key))) return undefined;
   if (layout === "zset" && readyKey.startsWith(prefix) && readyKey !== prefix) {
     return { queue: readyKey.slice(prefix.length), prefix, own: true };
   }
@@ -149,9 +152,10 @@ export async function hasWakeUpTokens(
   readyKey: string,
 ): Promise<boolean> {
   const tokensKey = `${readyKey}:notify`;
-  return Number(
-    await connection.call(["EXISTS", tokensKey], tokensKey).catch(emptyIfUnreadable),
-  ) === 1;
+  // The key may instead belong to a queue with that name. Every token is `1`.
+  const [first] = await connection.call(["LRANGE", tokensKey, "0", "0"], tokensKey)
+    .catch(emptyIfUnreadable) as RedisReply[];
+  return first !== undefined && replyText(first) === "1";
 }
 
 /**

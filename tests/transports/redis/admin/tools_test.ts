@@ -310,3 +310,77 @@ testOnEmptyServer(
     assert.deepEqual(peeked, stored.toSpliced(16, 1));
   },
 );
+
+testOnEmptyServer(
+  "queues() on the legacy layout tells a queue whose name ends in ':notify' from wake-up tokens",
+  async (_, url, open) => {
+    const legacy = await open(redis(url));
+    for (const queue of ["orders", "orders:notify", "users:notify"]) {
+      await legacy.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
+    }
+    // These queues have real tokens, under Laravel's prefix and under another one.
+    for (const prefix of ["queues:", "shop:"]) {
+      const zset = await open(redis({ url, layout: "zset", prefix }));
+      for (const queue of ["mail", "mail.dlq"]) {
+        await zset.publish(queue, [{ body: bytes(SAMPLE_BODY) }]);
+      }
+    }
+    assert.deepEqual(await queueNames(legacy), ["orders", "orders:notify", "users:notify"]);
+  },
+);
+
+const DELAYED_KEY = "queues:q:delayed";
+
+/** Stores the numbers from `first` on as delayed messages, each due at the time that it names. */
+async function addDelayed(server: RespClient, first: number, count: number): Promise<void> {
+  const numbers = Array.from({ length: count }, (_, n) => first + n);
+  await server.call("ZADD", DELAYED_KEY, ...numbers.flatMap((n) => [n, n]));
+}
+
+testOnEmptyServer(
+  "a peek ends even if every delayed message is retried between any two pages",
+  async (server, url, open) => {
+    const rules = "reset on >secret ~* +@connection +eval +evalsha +lrange +zrange".split(" ");
+    await server.call("ACL", "SETUSER", "reader", ...rules);
+    const transport = await open(redis(url.replace("//", "//reader:secret@"), { layout: "zset" }));
+    const delayedCount = 100;
+    // Large messages keep the pages at their first size of 16.
+    const padding = "x".repeat(20_000);
+    const retryAll = async (attempt: number): Promise<void> => {
+      await server.call("DEL", DELAYED_KEY);
+      const members = numberedBodies(delayedCount).map((id) => `${id} ${attempt} ${padding}`);
+      await server.call("ZADD", DELAYED_KEY, ...members.flatMap((member, n) => [n, member]));
+    };
+    await retryAll(0);
+
+    let peekedCount = 0;
+    for await (const _ of transport.peek("q", { max: 10 * delayedCount })) {
+      if (++peekedCount % 16 === 0) await retryAll(peekedCount);
+    }
+
+    // One page precedes the first restart. The bound on the count is below twice the real count,
+    // and one pass by index follows.
+    assert.ok(peekedCount <= 16 + 3 * delayedCount, `the peek yielded ${peekedCount} messages`);
+  },
+);
+
+testOnEmptyServer(
+  "a peek that restarts repeatedly misses no delayed message that is still waiting",
+  async (server, url, open) => {
+    const transport = await open(redis({ url, layout: "zset" }));
+    await addDelayed(server, 0, 1_000);
+    const known = new Set<number>();
+    let dueCount = 0;
+
+    for await (const { body } of transport.peek("q", { max: Infinity })) {
+      const number = Number(latinText(body));
+      known.add(number);
+      // Whenever the peek reaches the first waiting message, 150 fall due, including the anchor.
+      if (number !== dueCount || dueCount >= 450) continue;
+      await server.call("ZPOPMIN", DELAYED_KEY, 150);
+      dueCount += 150;
+    }
+
+    assert.equal([...known].filter((number) => number >= 450).length, 1_000 - 450);
+  },
+);

@@ -14,6 +14,7 @@ import { BabelQueue, type BabelQueueEvent, type BabelQueueOptions, memory } from
 import { companionAdmin } from "@bq/core/companion";
 import type { Transport } from "@bq/core/transport";
 import { redis, redisCompanion } from "@bq/redis";
+import { Redis } from "ioredis";
 import assert from "node:assert/strict";
 import { createStore } from "../../../transports/redis/companion/companion.ts";
 import {
@@ -219,6 +220,38 @@ redisTest("change() rejects with publish_uncertain if its reply is lost", async 
   });
   await cut;
 });
+
+redisTest(
+  "put() rejects with publish_uncertain if the user's client resends it to a full server",
+  async (server, toClose) => {
+    const proxy = await startProxy(broker().port);
+    const client = new Redis(proxy.port, "127.0.0.1", { retryStrategy: () => 10 });
+    client.on("error", () => {});
+    const { store } = createStore({ client });
+    const setMaxMemory = (bytes: number) => server.call("CONFIG", "SET", "maxmemory", bytes);
+    toClose.push(proxy, { close: () => client.disconnect() }, store);
+    toClose.push({ close: () => setMaxMemory(0) });
+    await store.put([timer("a")], NEVER_ABORTED);
+
+    // The first attempt is stored. The client cannot reconnect until the server is full.
+    const cut = proxy.cutAnswer({
+      request: (bytes) => new TextDecoder().decode(bytes).includes("unanswered"),
+    });
+    const rejected = assert.rejects(store.put([timer("unanswered")], NEVER_ABORTED), {
+      code: "publish_uncertain",
+      message: /OOM/,
+    });
+    await cut;
+    proxy.stall();
+    await setMaxMemory(1);
+    proxy.resume();
+    await rejected;
+    assert.equal((await store.count("q", NEVER_ABORTED)).count, 2);
+
+    // Without an interruption, the same refusal is a certain failure.
+    await assert.rejects(store.put([timer("b")], NEVER_ABORTED), { code: "connection" });
+  },
+);
 
 redisTest("close() rejects a call that is waiting for the server", async (_, toClose) => {
   const proxy = await startProxy(broker().port);

@@ -69,9 +69,13 @@ export class Session {
     addsToCounts: boolean,
   ): Promise<RedisReply> {
     const { signal: callSignal, end: detachSignals } = firstOf([signal, this.#closing.signal]);
+    const isWrite = mustConfirm || addsToCounts;
+    // Once true, no later error proves that the write failed.
+    let mayBeApplied = false;
     try {
       for (let lastRefusal: unknown;; await sleep(systemClock, RETRY_DELAY_MS, callSignal)) {
         const connection = await this.#waitForConnection(callSignal, lastRefusal);
+        const { interruptions: interruptionsBeforeSend } = connection;
         try {
           // Both paths first probe a connection that has long been idle, as it may have died.
           const reply = mustConfirm
@@ -84,14 +88,20 @@ export class Session {
             throw new Error("the server did not respond");
           });
         } catch (error) {
-          if ((mustConfirm || addsToCounts) && mayHaveRun(error)) {
-            throw new PublishUncertainError(messageOf(error), { cause: error });
+          if (isWrite && mayHaveRun(error)) {
+            mayBeApplied = true;
+            throw error;
           }
+          // After a disconnect, the user's client may resend the script, and then reports only the
+          // second attempt's error.
+          mayBeApplied ||= isWrite && connection.interruptions !== interruptionsBeforeSend;
           if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));
           if (!isTemporaryRefusal(error)) throw connectionError("use Redis", error);
           lastRefusal = error;
         }
       }
+    } catch (error) {
+      throw mayBeApplied ? new PublishUncertainError(messageOf(error), { cause: error }) : error;
     } finally {
       detachSignals();
     }

@@ -79,11 +79,18 @@ export async function resolveQueues(
       deadLetterQueue: deadLetterQueueOf(queue),
       unlisted: !names.has(queue),
     })),
-    mayExist: async (queue) =>
-      names.has(queue) || !transport.capabilities.size ||
-      // Brokers report a missing queue with different errors, so any error counts as "missing",
-      // unless the connection has been lost.
-      await bq.size(queue).then(() => true, (error) => !connected() && Promise.reject(error)),
+    mayExist: async (queue) => {
+      if (names.has(queue) || !transport.capabilities.size) return true;
+      try {
+        await bq.size(queue);
+        return true;
+      } catch (error) {
+        if (!connected()) throw error;
+        // A missing or forbidden queue is counted as empty, or gives a fatal or `unsupported`
+        // error. A temporary failure says nothing about the queue.
+        return error instanceof ConnectionError && !error.fatal;
+      }
+    },
   };
 }
 

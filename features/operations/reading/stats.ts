@@ -111,7 +111,10 @@ export async function stats(
   );
 }
 
-/** Counts each work queue and its dead-letter queue. An `unlisted` work queue counts as empty. */
+/**
+ * Counts each work queue and its dead-letter queue. An `unlisted` work queue is counted only in the
+ * companion: the broker has nothing to count, and the user may not be allowed to read that queue.
+ */
 export async function countPairs(
   bq: BabelQueue,
   pairs: readonly QueuePair[],
@@ -133,8 +136,14 @@ export async function countPairs(
   return rows;
 }
 
-/** Counts one queue. With `gaps`, the result also has `unknown` and `missing` where they apply. */
-type Counter = (queue: string, gaps: boolean) => Promise<QueueSize>;
+/**
+ * Counts one queue. With `gaps`, the result also has `unknown` and `missing` where they apply. With
+ * `unlisted`, the broker is not queried.
+ */
+type Counter = (
+  queue: string,
+  options: { readonly gaps: boolean; readonly unlisted?: boolean },
+) => Promise<QueueSize>;
 
 /**
  * Returns a function that counts a queue. An unresponsive companion would cost a timeout on every
@@ -142,12 +151,16 @@ type Counter = (queue: string, gaps: boolean) => Promise<QueueSize>;
  */
 function createCounter(bq: BabelQueue, cheap: boolean): Counter {
   let isCompanionDown = false;
-  return async (queue, gaps) => {
+  return async (queue, { gaps, unlisted }) => {
+    if (unlisted && bq.internals.companion === undefined) return EMPTY_SIZE;
     if (isCompanionDown) {
+      if (unlisted) return { ...EMPTY_SIZE, timers: null };
       const query = (): Promise<QueueSize> => bq.transport.size!(queue, { gaps, cheap });
       return { ...await callTransport(bq, `count '${queue}'`, undefined, query), timers: null };
     }
-    const size = await bq.size(queue, { gaps, cheap });
+    const size = unlisted
+      ? await (await linkOf(bq)).size(queue, EMPTY_SIZE, cheap)
+      : await bq.size(queue, { gaps, cheap });
     isCompanionDown ||= size.timers === null;
     return size;
   };
@@ -159,11 +172,11 @@ async function countPair(
   countMessages: Counter,
 ): Promise<QueueStats> {
   const { queue, deadLetterQueue, unlisted } = pair;
-  const dlq = await countMessages(deadLetterQueue, false).catch(() => undefined);
+  const dlq = await countMessages(deadLetterQueue, { gaps: false }).catch(() => undefined);
   const deadLetters = dlq ? dlq.ready + dlq.delayed - (dlq.timers ?? 0) + dlq.inFlight : null;
   const emptyStats = { queue, ...EMPTY_SIZE, deadLetterQueue, deadLetters, oldestAgeMs: null };
   try {
-    const size = unlisted ? EMPTY_SIZE : await countMessages(queue, true);
+    const size = await countMessages(queue, { gaps: true, unlisted });
     const {
       ready,
       delayed,

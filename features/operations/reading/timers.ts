@@ -247,7 +247,7 @@ async function withTimers(
 ): Promise<TimedQueueStats> {
   if (row.timers === 0) return row;
   const link = await linkOf(bq);
-  // The timers of a queue that the broker does not list have not been counted yet.
+  // If the broker's count failed, the queue's timers have not been counted yet.
   const countedRow = row.timers === undefined
     ? { ...row, ...await link.size(row.queue, row, cheap) }
     : row;

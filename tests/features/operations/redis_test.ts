@@ -12,12 +12,13 @@
 
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
-import { BabelQueue, memory, MemoryStore } from "@bq/core";
-import { exportMessages, planDrop, planRedrive } from "@bq/core/operations";
+import { BabelQueue, ConnectionError, memory, MemoryStore } from "@bq/core";
+import { exportMessages, findMessages, planDrop, planRedrive, stats } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { absentRedis, brokerOfFile, RespClient, startRedis } from "../../fixtures/brokers/mod.ts";
 import { child, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
+import { URN } from "../../fixtures/client.ts";
 import { QueueFixture } from "../../fixtures/queue_fixture.ts";
 import { redisHarness } from "../../transports/redis/harness.ts";
 import { testBesideOthers } from "./concurrent_operations.ts";
@@ -236,3 +237,36 @@ test(
     }),
   { ignore },
 );
+
+test(
+  "redis: stats() counts the timers of a queue that is listed only through its dead letters",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const { bq } = fixture.clientOn(redis(broker().url), { companion: true, deadLetter: true });
+      await bq.publish(URN, {}, { queue: fixture.dead });
+      for (const n of [1, 2]) await bq.publish(URN, { n }, { delayMs: 3_600_000 });
+
+      const { delayed, timers } = (await stats(bq)).find(({ queue }) => queue === fixture.queue)!;
+
+      assert.deepEqual({ delayed, timers }, { delayed: 2, timers: 2 });
+    }),
+  { ignore },
+);
+
+for (
+  const { what, fatal, foundCount } of [
+    { what: "reads a dead-letter queue after a temporary", fatal: false, foundCount: 1 },
+    { what: "skips a dead-letter queue after a fatal", fatal: true, foundCount: 0 },
+  ]
+) {
+  test(`memory: findMessages() ${what} failure to count it`, () =>
+    new QueueFixture().run(async (fixture) => {
+      const size = () => Promise.reject(new ConnectionError("Cannot count", { fatal }));
+      const { bq } = fixture.clientOn({ ...memory(), size });
+      const id = await bq.publish(URN, {}, { queue: fixture.dead });
+
+      const { messages } = await findMessages(bq, id, { queues: [fixture.queue] });
+
+      assert.equal(messages.length, foundCount);
+    }));
+}

@@ -24,6 +24,15 @@ export function limitClient(bq: BabelQueue, queues: readonly string[] | undefine
   });
 }
 
+/** Returns true if `queues` can hide some of the messages in a dead-letter queue. */
+export function mayHideDeadLetters(
+  bq: BabelQueue,
+  queues: readonly string[] | undefined,
+  deadLetterQueue: string,
+): boolean {
+  return queues !== undefined && sharesDeadLetterQueue(bq) && !queues.includes(deadLetterQueue);
+}
+
 function sharesDeadLetterQueue({ internals }: BabelQueue): boolean {
   return internals.deadLetterQueueOf("a") === internals.deadLetterQueueOf("b");
 }

@@ -22,6 +22,7 @@ import {
 import { html } from "hono/html";
 import { withCompanionHint } from "../../text/companion_hint.ts";
 import { redact } from "../../text/secrets.ts";
+import { mayHideDeadLetters } from "../limited_client.ts";
 import type { MessageLocation, Site } from "../site.ts";
 import { activity, statusList } from "./activity.ts";
 import { formatData } from "./code.ts";
@@ -180,6 +181,12 @@ function emptyList(site: Site, place: MessageLocation, where: string): Html {
       `No timers (delayed messages in the companion store) are waiting for ${name} right now.`,
     );
     return emptyState("inbox", "No timers", text);
+  }
+  if (place.dead && mayHideDeadLetters(site.bq, site.options.queues, site.nameOf(place))) {
+    const text = `${name} has no dead letters of the queues that this inspector may open. A dead ` +
+      "letter may name its meta.queue instead of the queue where it failed. To see it, list that " +
+      "name in the option 'queues' too.";
+    return emptyState("inbox", "No dead letters to show", text);
   }
   return place.dead
     ? emptyState("check", "No dead letters", `${name} is empty.`)

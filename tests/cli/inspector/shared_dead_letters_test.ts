@@ -142,3 +142,10 @@ test("listing the dead-letter queue itself in 'queues' shows all of its letters"
   const { visit } = await setUp(memory(), ["orders", "failed"]);
   assert.match((await visit.get(DEAD_LETTER_QUEUE)).text, /payroll-secret/);
 });
+
+test("if 'queues' hides every dead letter, the page explains that instead of calling the queue empty", async () => {
+  const { visit } = await setUp(memory(), ["mail"]);
+  const { text } = await visit.get("/messages?queue=mail&dead=true");
+  assert.match(text, /may name its meta\.queue/);
+  assert.doesNotMatch(text, /is empty/);
+});

@@ -19,6 +19,7 @@ import { readWorkerRows, type Reports, reportsOf } from "../../companion/workers
 import { MAX_POSTPONED_MS } from "../../companion/timers/timer.ts";
 import { CRASH_WINDOW_MS, crashLoopOf } from "./crash_loop.ts";
 import type { QueueState, QueueStatus } from "../model/queue_status.ts";
+import { ownGroupFilter } from "./own_group.ts";
 import {
   isOneMessageFailing,
   maxRunMs,
@@ -61,8 +62,13 @@ export interface QueueWithStatus extends TimedQueueStats {
 /** Everything that is known about one queue. */
 interface Facts {
   readonly counts: TimedQueueStats;
-  /** The queue's workers, pause and activity. Undefined if the companion is missing or down. */
+  /**
+   * The queue's workers, pause and activity. Undefined if the companion is missing or down. Here,
+   * in `dead` and in `crashed`, the workers are those that `ownGroupFilter` accepts.
+   */
   readonly work: QueueWork | undefined;
+  /** The live workers of all consumer groups, whose attempts `work.minutes` adds up. */
+  readonly allWorkers?: readonly FoundWorker[];
   /**
    * Workers that died during a handler in the last day. Looked up only if messages are still in
    * flight and no worker is live.
@@ -176,16 +182,20 @@ async function readFacts(
     // A claim or a failed publish postpones a timer, so an overdue timer may not look due yet.
     const overdueMs = nextDueAtMs <= nowMs + MAX_POSTPONED_MS ? await link.overdueMs(queue) : 0;
     const fullName = admin.fullNameOf(queue);
-    const work = byFullName.get(fullName);
-    const hasOrphanedMessages = counts.inFlight > 0 && work?.workers.length === 0;
+    const allWork = byFullName.get(fullName)!;
+    const { workers: allWorkers, silent: allSilent = [], ...activity } = allWork;
+    const isOwn = ownGroupFilter(bq, counts, [...allWorkers, ...allSilent]);
+    const [workers, silent] = [allWorkers.filter(isOwn), allSilent.filter(isOwn)];
+    const work = { ...activity, workers, ...(silent.length > 0 && { silent }) };
+    const hasOrphanedMessages = counts.inFlight > 0 && workers.length === 0;
     const pastWorkers = hasOrphanedMessages
       ? await (lastDayWorkers ??= readWorkerRows(link, Math.floor(nowMs) - KEPT_MS).then(workersIn))
       : [];
     const dead = pastWorkers.filter((worker) =>
-      worker.fullName === fullName && worker.runningCount > 0
+      worker.fullName === fullName && worker.runningCount > 0 && isOwn(worker)
     );
-    const crashed = crashLoopOf(recentWorkersByQueue.get(fullName) ?? [], readAtMs);
-    return { counts, work, dead, crashed, overdueMs, late, nowMs };
+    const crashed = crashLoopOf(recentWorkersByQueue.get(fullName)?.filter(isOwn) ?? [], readAtMs);
+    return { counts, work, allWorkers, dead, crashed, overdueMs, late, nowMs };
   }));
 }
 
@@ -254,9 +264,16 @@ function describePause({ queue, by, sinceMs, reason }: Pause, nowMs: number): st
   return `${by ?? "An operator"} paused ${target} ${when}${reason ? `: ${reason}` : "."}`;
 }
 
-function detectNoWorkers(
-  { counts: { ready, inFlight }, work, dead = [], nowMs }: Facts,
-): QueueStatus | undefined {
+/**
+ * Returns true for the dead-letter queue that all queues share, unless a worker consumes it. Its
+ * messages wait for an operator, and a worker would only run them again.
+ */
+function isUnreadDeadLetterQueue({ counts, work }: Facts): boolean {
+  return counts.queue === counts.deadLetterQueue && !work?.workers.length && !work?.silent;
+}
+
+function detectNoWorkers(facts: Facts): QueueStatus | undefined {
+  const { counts: { ready, inFlight }, work, dead = [], nowMs } = facts;
   if (work === undefined || work.workers.length > 0) return undefined;
   // `silent` covers only the last five minutes. For older crashes, fall back on `dead`.
   const silentWorkers = work.silent ?? dead;
@@ -270,7 +287,7 @@ function detectNoWorkers(
     );
   }
   // Messages in flight may belong to a worker that does not use the companion.
-  if (ready === 0 || inFlight > 0) return undefined;
+  if (ready === 0 || inFlight > 0 || isUnreadDeadLetterQueue(facts)) return undefined;
   return createStatus(
     "noWorker",
     `${formatWaiting(ready)}, and no worker is reporting to the companion.`,
@@ -324,7 +341,7 @@ function detectHang({ work }: Facts): QueueStatus | undefined {
 }
 
 function detectFailing(
-  { counts, work, nowMs }: Facts,
+  { counts, work, allWorkers = [], nowMs }: Facts,
   state: QueueState,
 ): QueueStatus | undefined {
   const { handled, failed } = sumRecentAttempts(work?.minutes ?? [], nowMs);
@@ -333,8 +350,8 @@ function detectFailing(
     return undefined;
   }
   // One bad message that is retried over and over does not make the queue failing.
-  if (isOneMessageFailing(work!.workers)) return undefined;
-  const urn = mostFailingUrn(work!.workers);
+  if (isOneMessageFailing(allWorkers)) return undefined;
+  const urn = mostFailingUrn(allWorkers);
   return {
     state,
     condition: "failing",
@@ -406,8 +423,8 @@ function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
   return createStatus(
     "timersOverdue",
     `The oldest timer is ${formatAge(overdueMs)} overdue.`,
-    "Configure the queue's workers with this companion and check their warnings, or start " +
-      "'bq timers run'.",
+    "Check that a worker reads this queue. Configure its workers with this companion and check " +
+      "their warnings, or start 'bq timers run'.",
   );
 }
 
@@ -415,10 +432,9 @@ function detectOverdueTimers({ overdueMs }: Facts): QueueStatus | undefined {
  * Detects that the first ready message has waited too long. The age limit is lower if the workers
  * are busy, unless a pause or a rate limit explains the wait.
  */
-function detectBacklog(
-  { counts, work }: Facts,
-  causes: readonly QueueStatus[],
-): QueueStatus | undefined {
+function detectBacklog(facts: Facts, causes: readonly QueueStatus[]): QueueStatus | undefined {
+  if (isUnreadDeadLetterQueue(facts)) return undefined;
+  const { counts, work } = facts;
   const { ready, inFlight, oldestAgeMs } = counts;
   const live = work?.workers ?? [];
   const isLargeBacklog = ready >= Math.max(MIN_BACKLOG_SIZE, slotsOf(live));
@@ -472,11 +488,15 @@ function detectLateSchedule({ late }: Facts, state: QueueState): QueueStatus | u
 }
 
 /** Returns the status of a queue with no detected problem: working, idle or unknown. */
-function fallbackStatus({ counts, work }: Facts): QueueStatus {
+function fallbackStatus(facts: Facts): QueueStatus {
+  const { counts, work } = facts;
   const { ready, delayed, inFlight, unknown, error, missing, timersError } = counts;
   if (error) return createStatus("unknown", "The queue's messages could not be counted.");
   if (missing) return createStatus("unknown", "This queue does not exist.");
   if (timersError) return createStatus("unknown", "The companion is not responding.");
+  if (isUnreadDeadLetterQueue(facts)) {
+    return createStatus("idle", "This is the shared dead-letter queue, which needs no worker.");
+  }
   const live = work?.workers ?? [];
   const running = live.reduce((sum, { runningCount }) => sum + runningCount, 0);
   const isEmpty = ready + inFlight + running === 0;

@@ -189,7 +189,7 @@ const SCENARIOS: Record<string, Scenario> = {
   },
   "no worker runs": { expected: /^no worker/ },
   "timers are overdue": {
-    expected: /^timers overdue/,
+    expected: /^timers overdue.* Check that a worker reads this queue/,
     fromMinute: 2,
     traffic: { everySeconds: 3_600, count: 0 },
     setUp: (bq) => bq.publish(URN, {}, { delayMs: SECOND }),

@@ -14,8 +14,11 @@ import { absentKafka, brokerOfFile, startKafka } from "../../../fixtures/brokers
 import { testBesideOthers } from "../../../features/operations/concurrent_operations.ts";
 import { testOperations } from "../../../features/operations/on_broker.ts";
 import { BabelQueue } from "@bq/core";
-import { planDrop, planImport } from "@bq/core/operations";
-import { test } from "../../../fixtures/harness.ts";
+import { memoryCompanion } from "@bq/core/companion";
+import { findMessages, planDrop, planImport, statuses } from "@bq/core/operations";
+import { URN } from "../../../fixtures/client.ts";
+import { eventually, test } from "../../../fixtures/harness.ts";
+import { QueueFixture } from "../../../fixtures/queue_fixture.ts";
 import { headersOf, openFixture } from "../fixture.ts";
 import { kafkaHarness } from "../harness.ts";
 
@@ -34,6 +37,48 @@ test("kafka: a redriven message runs only in the consumer group in which it fail
   const { stderr } = assertExitCode(await runBq(["stats", queue, "--url", url]));
   assert.match(stderr, /warning: The URL has no group, so bq is using the group 'babelqueue'/);
 }, { ignore, sanitize: false, timeoutMs: 300_000 });
+
+test(
+  "kafka: another group's worker does not hide that the client's group has none",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const { url } = broker();
+      const queues = [fixture.queue];
+      await createTopics(url, queues, { partitions: 1 });
+      const companion = memoryCompanion();
+      const clientIn = (groupId?: string): BabelQueue =>
+        fixture.clientOn(kafka(url, groupId ? { groupId } : {}), { companion, deadLetter: true })
+          .bq;
+      const [billing, shipping, tool] = [clientIn("billing"), clientIn("shipping"), clientIn()];
+      const statusIn = async (bq: BabelQueue) => (await statuses(bq, { queues }))[0]!.status;
+      const hasOneWorker = async (bq: BabelQueue) => /^1 worker,/.test((await statusIn(bq)).reason);
+      await tool.publish(URN, {});
+
+      void shipping.handle(URN, () => {}).run();
+      await eventually(() => hasOneWorker(shipping), { timeoutMs: 90_000 });
+      assert.equal((await statusIn(billing)).state, "noWorker");
+      assert.match((await statusIn(tool)).reason, /^1 worker,/);
+
+      void billing.handle(URN, () => {}).run();
+      await eventually(() => hasOneWorker(billing), { timeoutMs: 90_000 });
+      assert.match((await statusIn(tool)).reason, /^2 workers,/);
+    }),
+  { ignore, sanitize: false, timeoutMs: 300_000 },
+);
+
+test(
+  "kafka: findMessages() works on a queue that has no dead-letter topic",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const queues = [fixture.queue];
+      await createTopics(broker().url, queues, { partitions: 1 });
+      const deadLetter = { queue: `${fixture.queue}-missing` };
+      const { bq } = fixture.clientOn(kafka(broker().url), { deadLetter });
+      const id = await bq.publish(URN, {});
+      assert.equal((await findMessages(bq, id, { queues })).messages.length, 1);
+    }),
+  { ignore },
+);
 
 testBesideOthers("kafka", () => kafkaHarness({ broker: broker(), tiersMs: [] }), {
   messages: 240,

@@ -201,7 +201,9 @@ export class JobPublisher {
    * route `ordered`. If that publish fails, it removes the job, so a repeat must not succeed yet.
    */
   #mayStillBeUndone({ key }: PreparedMessage, record: JobRecord, timeoutMs: number): boolean {
-    if (key == null || this.#client.connected()) return false;
+    // Only `restart: "finished"` stores a `messageVersion`, and it never takes that route.
+    if (key == null || record.messageVersion !== undefined) return false;
+    if (this.#client.connected()) return false;
     const isRecent = this.#records.now() - record.updatedAtMs < timeoutMs + FALLBACK_MARGIN_MS;
     return isRecent && record.state === "waiting" && record.timerId === undefined;
   }

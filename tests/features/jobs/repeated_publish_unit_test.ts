@@ -79,3 +79,21 @@ for (
       assert.equal(await jobs.status("ship-7"), undefined);
     }));
 }
+
+test('during an outage, a keyed repeat with restart: "finished" resolves without the broker', () =>
+  withOutage(async ({ bq, jobs, clock }, endOutage) => {
+    const results: string[] = [];
+    for (let count = 0; count < 2; count++) {
+      void jobs.publish(JOB, {}, { ...KEYED, restart: "finished" }).then((id) => results.push(id));
+      // The first publish waits a second for the broker, and then leaves the job to its timer.
+      await clock.advance(1_000);
+    }
+    assert.deepEqual(results, ["ship-7", "ship-7"]);
+
+    endOutage();
+    let runs = 0;
+    jobs.handle(JOB, () => void runs++);
+    void bq.run();
+    await clock.advance(60_000);
+    assert.equal(runs, 1);
+  }));

@@ -75,6 +75,8 @@ const FAILURES_TO_BLAME_QUEUE = 3;
 const MAX_WAITING_ROW_BYTES = 1_048_576;
 /** Delay before a row is retried after an uncertain publish. */
 const UNCERTAIN_RETRY_MS = 1_000;
+/** A row that is retried beyond `maxAttempts` waits at least this long, or the relay could spin. */
+const MIN_ENDLESS_BACKOFF_MS = 1_000;
 /** How often finished rows are marked while the rest of their batch is still in flight. */
 const MARK_INTERVAL_MS = 20;
 
@@ -286,10 +288,15 @@ export class BatchPublisher {
     return kind === "refused";
   }
 
+  #backoffMsAfter(attempts: number): number {
+    const { backoffStepMs, backoffCapMs, maxAttempts } = this.#options;
+    const backoffMs = Math.min(backoffCapMs, backoffStepMs * 2 ** Math.min(attempts - 1, 30));
+    return attempts < maxAttempts ? backoffMs : Math.max(backoffMs, MIN_ENDLESS_BACKOFF_MS);
+  }
+
   /** Adds an unconfirmed row to `outcome`, to be released, retried later or parked. */
   #recordFailure(failure: UnconfirmedRow, outcome: Outcome): void {
     const { record, error, uncertain, kind } = failure;
-    const { backoffStepMs, backoffCapMs } = this.#options;
     const counted = kind !== "outage";
     if (!counted && !uncertain) {
       outcome.outage = error;
@@ -300,9 +307,7 @@ export class BatchPublisher {
     if (!counted) outcome.outage ??= error;
     if (this.#shouldPark(failure)) return this.#park(record, error, outcome);
     const attempts = record.attempts + Number(counted);
-    const retryInMs = counted
-      ? Math.min(backoffCapMs, backoffStepMs * 2 ** Math.min(record.attempts, 30))
-      : UNCERTAIN_RETRY_MS;
+    const retryInMs = counted ? this.#backoffMsAfter(attempts) : UNCERTAIN_RETRY_MS;
     outcome.failed.push({ id: record.id, error: describeFailure(error), counted, retryInMs });
     this.#client.emit({
       level: "warn",

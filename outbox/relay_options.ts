@@ -65,7 +65,8 @@ export interface OutboxRelayOptions {
    */
   readonly backoffStepMs?: number;
   /**
-   * Maximum backoff after a rejected publish.
+   * Maximum backoff after a rejected publish. A row that is still retried after `maxAttempts` waits
+   * at least a second.
    *
    * @default {300000}
    */

@@ -27,16 +27,24 @@ async function flushThreeTimes(notes: readonly string[], answer: (note: string) 
     Promise.resolve(messages.map(({ body }) => answer(JSON.parse(text(body)).data.note)));
   const seen = recorder();
   const bq = new BabelQueue(transport, { onEvent: seen });
-  const { client, close } = await openSqlite(":memory:");
+  const { client, executor, close } = await openSqlite(":memory:");
   try {
     const store = sqliteStore(client);
     await store.migrate();
     for (const note of notes) await new Outbox(bq, store).publish(client, URN, { note });
     const relay = new OutboxRelay(bq, store, { maxAttempts: 2, backoffStepMs: 0 });
     let outages = 0;
-    for (let pass = 0; pass < 3; pass++) await relay.flush().catch(() => outages++);
+    for (let pass = 0; pass < 3; pass++) {
+      await relay.flush().catch(() => outages++);
+      // Skip the backoff.
+      await executor.execute("UPDATE babelqueue_outbox SET available_at = NULL");
+    }
     const { parked } = await store.backlog();
-    return { outages, warnings: seen.of("outboxFailed").length, parked };
+    return {
+      outages,
+      backoffsMs: seen.of("outboxFailed").map(({ retryInMs }) => retryInMs),
+      parked,
+    };
   } finally {
     await bq.close();
     await close();
@@ -44,14 +52,15 @@ async function flushThreeTimes(notes: readonly string[], answer: (note: string) 
 }
 
 /**
- * What three flushes of one row yield: rejected flushes, `outboxFailed` events, and _parked_ rows,
+ * What three flushes of one row yield: rejected flushes, the backoff in each `outboxFailed` event, and _parked_ rows,
  * which are no longer tried. The attempt that parks a row emits `outboxParked` instead.
  */
 const REACTIONS = {
-  "waits": { outages: 3, warnings: 0, parked: 0 },
-  "keeps retrying": { outages: 0, warnings: 3, parked: 0 },
-  "parks after maxAttempts": { outages: 0, warnings: 1, parked: 1 },
-  "parks immediately": { outages: 0, warnings: 0, parked: 1 },
+  "waits": { outages: 3, backoffsMs: [], parked: 0 },
+  // After `maxAttempts`, a row waits a second even without a backoff.
+  "keeps retrying": { outages: 0, backoffsMs: [0, 1_000, 1_000], parked: 0 },
+  "parks after maxAttempts": { outages: 0, backoffsMs: [0], parked: 1 },
+  "parks immediately": { outages: 0, backoffsMs: [], parked: 1 },
 };
 
 const CASES: { what: string; error: Error; note?: string; relay: keyof typeof REACTIONS }[] = [

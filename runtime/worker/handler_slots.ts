@@ -203,8 +203,12 @@ export class HandlerSlots implements BatchOwner, RunOwner {
 
   /** Frees the slot of a run that has only its last write left, where that is safe. */
   #freeSlotEarly(active: ActiveDelivery, run: Run): void {
-    const { clock, flow, mode, tally } = this.#env;
+    const { clock, flow, mode, tally, transport } = this.#env;
     const { gate, order, prefetch } = this.#parts;
+    // The handler has blocked the event loop past its lease. The lease's timer would now report the
+    // loss, and a receive for a free slot would take the message back, before the late
+    // acknowledgement that follows the write.
+    if (active.lease?.over && transport.policy.acceptsLateAck) return active.lease.stop();
     // With a free slot, `consume()` could find the queue empty and stop before this run is over.
     if (mode.endsWithQueue) return;
     const sharesSlotWithBatch = run.call !== undefined;

@@ -9,6 +9,7 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
+import { idempotent, InMemoryStore } from "@bq/core/idempotency";
 import { fakeClock, recorder } from "@bq/core/testing";
 import { URN } from "../../fixtures/client.ts";
 import { test } from "../../fixtures/harness.ts";
@@ -19,8 +20,11 @@ const LEASE_MS = 90_000;
 const succeed = () => {};
 const fail = () => Promise.reject(new Error("the converter failed"));
 
-/** Runs one message whose handler blocks for the whole lease, and then calls `finish`. */
-async function blockPastLease(traits: Traits, finish: () => unknown) {
+/**
+ * Runs one message whose handler blocks for the whole lease, and then calls `finish`. If `store` is
+ * given, the handler is idempotent, and the lease's timer fires while the store writes its mark.
+ */
+async function blockPastLease(traits: Traits, finish: () => unknown, store?: InMemoryStore) {
   const timers = fakeClock();
   // Blocking moves the time, but fires no timer.
   let blockedMs = 0;
@@ -33,12 +37,17 @@ async function blockPastLease(traits: Traits, finish: () => unknown) {
   broker.put([{ leaseUntilMs: clock.now() + LEASE_MS }]);
   const seen = recorder();
   const bq = new BabelQueue(broker, { clock, deadLetter: true, onEvent: seen });
+  if (store) {
+    const remember = store.remember.bind(store);
+    store.remember = (...args) => timers.sleep(LEASE_MS / 2 + 1).then(() => remember(...args));
+    bq.use(idempotent(store));
+  }
   bq.handle(URN, () => {
     blockedMs += LEASE_MS;
     return finish();
   });
   const running = bq.run();
-  await timers.advance(0);
+  await timers.advance(store ? LEASE_MS : 0);
   await Promise.all([bq.close(), running, timers.advance(60_000)]);
   return {
     settled: broker.settled.map(({ settlement }) => settlement.kind),
@@ -70,4 +79,12 @@ test("on Redis, a late acknowledgement that is refused is reported as leaseLost"
 
 test("on SQS, a success after the lease is not settled", async () => {
   assert.deepEqual(await blockPastLease(SQS, succeed), { settled: [], leaseLost: 1, expired: 0 });
+});
+
+test("on Redis, a late success is acknowledged after its idempotency mark is written", async () => {
+  assert.deepEqual(await blockPastLease(REDIS, succeed, new InMemoryStore()), {
+    settled: ["ack"],
+    leaseLost: 0,
+    expired: 0,
+  });
 });

@@ -28,6 +28,14 @@ export const SETTLE_MUTANTS: readonly TraitMutant[] = [
     killedBy: "tests/runtime/traits/late_ack_test.ts",
   },
   {
+    name: "Redis: loses an expired lease while it marks a success",
+    file: "runtime/worker/handler_slots.ts",
+    symbol: "HandlerSlots.#freeSlotEarly",
+    text: `transport.policy.acceptsLateAck`,
+    instead: `false`,
+    killedBy: "tests/runtime/traits/late_ack_test.ts",
+  },
+  {
     name: "SQS: defers a message into the broker's dead-letter queue",
     file: "runtime/settle/decide_delivery.ts",
     symbol: "decideDelivery",

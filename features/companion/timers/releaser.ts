@@ -220,10 +220,6 @@ export class Releaser {
       "claim due timers",
       (store, signal) => store.claim(claim, signal),
     );
-    // No failed timer is postponed this far, so none can be waiting, and the errors are obsolete.
-    if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) {
-      for (const fullName of claimableQueues) this.refusals.delete(fullName);
-    }
     // A timer that is still due did not fit into this claim.
     const hasBacklog = timers.length > 0 && nextDueAtMs <= nowMs;
     const shouldGrow = hasBacklog && clock.elapsed() - startedAtMs < SLOW_CALL_MS;
@@ -248,7 +244,25 @@ export class Releaser {
         release.then(() => this.#onReleaseEnded(fullName, hasBacklog ? -Infinity : nextDueAtMs)),
       );
     }
+    for (const fullName of claimableQueues) {
+      // A queue whose timers were just claimed gets its answer from their release.
+      const isRefused = this.refusals.has(fullName) && !this.#activeReleases.has(fullName);
+      if (isRefused) await this.#forgetRefusalIfObsolete(fullName, nowMs);
+    }
     return hasBacklog ? 0 : Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, nextDueAtMs - clock.now()));
+  }
+
+  /**
+   * Forgets a queue's publish error once no failed timer can be waiting, as when another worker has
+   * released it. If the store cannot count the timers, the error stays.
+   */
+  async #forgetRefusalIfObsolete(fullName: string, nowMs: number): Promise<void> {
+    const { nextDueAtMs = Infinity } = await this.#calls.call(
+      "count timers",
+      (store, signal) => store.count(fullName, signal, 1),
+    ).catch(() => ({ nextDueAtMs: nowMs }));
+    // Neither a claim nor a failed publish moves a due timer this far.
+    if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) this.refusals.delete(fullName);
   }
 
   /**

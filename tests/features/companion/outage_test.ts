@@ -379,3 +379,22 @@ for (const { waitMs, maxBatchSize } of REMOVAL_TIMES) {
       assert.equal(Math.max(...sizes), maxBatchSize);
     }));
 }
+
+test("a worker forgets a failed release once another worker has sent the timer, whatever other queues have due", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq: failing } = client({}, (transport) => ({ ...transport, publish: refused }));
+    const { bq: healthy, seen } = client();
+    await healthy.publish(URN, {}, { delayMs: SECOND });
+    await healthy.publish(URN, {}, { delayMs: 20 * SECOND, queue: "mails" });
+    void failing.handle(URN, () => {}).run({ queues: ["default", "mails"] });
+    await clock.advance(1.5 * SECOND);
+    assert.match(failing.health().companion!.error!.message, /ECONNREFUSED/);
+
+    // The failing worker backs off for a second, so the healthy one claims the timer.
+    await start(healthy.handle(URN, () => {}), clock);
+    await clock.advance(2 * SECOND);
+
+    assert.equal((await healthy.size()).timers, 0);
+    assert.equal(seen.of("warning").length, 0);
+    assert.deepEqual(failing.health().companion, { error: null });
+  }));

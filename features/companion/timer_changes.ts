@@ -278,7 +278,9 @@ export async function findBlockedTimers<T extends TimerIdentity>(
   const entries = await findEntries(link, named.map(({ messageId }) => names.timerOf(messageId)));
   return named.filter(({ queue }, index) => {
     const existing = entries[index];
-    return existing !== undefined && existing.queue !== names.of(queue);
+    // A due timer of a fair queue waits in that queue's backlog, which has a name of its own.
+    const ownNames = [names.of(queue), names.lineOf(queue)];
+    return existing !== undefined && !ownNames.includes(existing.queue);
   });
 }
 

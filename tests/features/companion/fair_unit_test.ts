@@ -15,7 +15,9 @@
 
 import { BabelQueue, memory, MemoryStore, PublishUncertainError } from "@bq/core";
 import { defineCompanion, MemoryCompanionStore } from "@bq/core/companion";
+import { exportTimers, planImport } from "@bq/core/operations";
 import { fakeClock } from "@bq/core/testing";
+import type { Transport } from "@bq/core/transport";
 import type { ConcurrencyOptions, KeyOf } from "@bq/core/types";
 import { receiveMessages } from "@bq/core/webhook";
 import assert from "node:assert/strict";
@@ -46,7 +48,7 @@ class Fleet {
   jobMs = (_tenant: string) => 1_000;
   publisher = this.client();
 
-  client(options: object = {}) {
+  client(options: object = {}, wrapTransport = (transport: Transport) => transport) {
     const store = new Proxy(this.store, {
       get: (target, name: "put") =>
         typeof target[name] !== "function" ? target[name] : (...args: [never]) => {
@@ -56,7 +58,7 @@ class Fleet {
           return fault ? fault(call, ...args) : call();
         },
     });
-    const bq = new BabelQueue(memory({ store: this.broker }), {
+    const bq = new BabelQueue(wrapTransport(memory({ store: this.broker })), {
       companion: defineCompanion(store),
       deadLetter: true,
       clock: this.clock,
@@ -622,3 +624,54 @@ test("reserveRound() gives a key consecutive rounds from the head, and limits th
   rounds.observe(undefined);
   assert.equal(rounds.reserveRound("a"), rounds.head);
 });
+
+fleetTest("an import skips a cancelable timer that waits in its queue's line", async (fleet) => {
+  const reminder = { delayMs: 300, cancelable: true, messageId: "reminder" };
+  await fleet.publish("big", 100);
+  await fleet.publisher.publish(URN, { tenant: "big" }, reminder);
+  const backup = await Array.fromAsync(exportTimers(fleet.publisher, "default"));
+  fleet.worker();
+  await fleet.clock.advance(400);
+  await fleet.publish("big", 50);
+  await fleet.clock.advance(2_000);
+  await fleet.assertIsInLine("reminder");
+
+  const { failed, error } = await (await planImport(fleet.publisher, () => backup)).apply();
+
+  assert.deepEqual({ failed, error }, { failed: 0, error: undefined });
+  await fleet.clock.advance(20_000);
+  assert.deepEqual(fleet.runs, { starts: 151, messages: 151 });
+});
+
+for (
+  const { what, change, isMoved } of [
+    {
+      what: "agrees with its body",
+      change: { route: URN, counting: { replaces: 0 } },
+      isMoved: true,
+    },
+    { what: "replaces the body's attempts", change: { counting: { replaces: 1 } }, isMoved: false },
+    { what: "counts more attempts", change: { counting: { beside: 1 } }, isMoved: false },
+    { what: "names another type", change: { route: `${URN}:again` }, isMoved: false },
+  ]
+) {
+  const result = isMoved ? "moved" : "not moved";
+  fleetTest(`a message whose native metadata ${what} is ${result} to the line`, async (fleet) => {
+    await fleet.publish("big", 100);
+    const worker = fleet.client({}, (transport) => ({
+      ...transport,
+      async subscribe(queue, options) {
+        const subscription = await transport.subscribe(queue, options);
+        const receive = subscription.receive.bind(subscription);
+        subscription.receive = async (...args) =>
+          (await receive(...args)).map((delivery) => Object.assign(delivery, change));
+        return subscription;
+      },
+    }));
+    worker.handle(`${URN}:again`, () => fleet.clock.sleep(1_000));
+    void worker.run({ concurrency: FAIR });
+    await fleet.clock.advance(3_000);
+
+    assert.equal(await fleet.lineSize() > 0, isMoved);
+  });
+}

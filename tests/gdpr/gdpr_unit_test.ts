@@ -379,3 +379,13 @@ test("audit() follows $ref and anyOf to find fields and their marks", () => {
   };
   assert.deepEqual(audit(schema), ["address.phone", "user.phone"]);
 });
+
+test("new AesGcmCipher() does not say that a binary key of the wrong length looks like text", () => {
+  // Its bytes are letters, spaces and control characters, as in a random key.
+  const key = Uint8Array.from({ length: 31 }, (_, index) => 8 * index);
+  assert.throws(() => new AesGcmCipher(key), (error: Error) => {
+    assert.match(error.message, /it has 31 bytes/);
+    assert.doesNotMatch(error.message, /text/);
+    return true;
+  });
+});

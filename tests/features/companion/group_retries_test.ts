@@ -10,7 +10,7 @@
  */
 
 import assert from "node:assert/strict";
-import { exportTimers, planDropTimers } from "@bq/core/operations";
+import { exportTimers, planDropTimers, planImport } from "@bq/core/operations";
 import { test } from "../../fixtures/harness.ts";
 import { BROKERS, HOUR, URN, withFixture } from "./fixture.ts";
 
@@ -60,3 +60,21 @@ for (const { what, second, replaces } of CASES) {
       assert.deepEqual(new Set(waiting), new Set(replaces ? [second] : [FIRST, second]));
     }));
 }
+
+test("a retry that is exported and imported again keeps its consumer group", () =>
+  withFixture(BROKERS.kafka, async ({ clock, client }) => {
+    const { bq } = client({ retry: { baseMs: HOUR } }, (transport) => ({
+      ...transport,
+      forCompanion: { ...transport.forCompanion, copyFor: () => "billing" },
+    }));
+    await bq.handle(URN, () => Promise.reject(new Error("busy"))).publish(URN, {});
+    await bq.consume({ waitMs: 0 });
+    await clock.advance(1);
+    const backup = await Array.fromAsync(exportTimers(bq, "default"));
+    await (await planDropTimers(bq, "default")).apply();
+
+    await (await planImport(bq, () => backup)).apply();
+
+    const restored = await Array.fromAsync(exportTimers(bq, "default"));
+    assert.deepEqual(restored.map((line) => JSON.parse(line).copyFor), ["billing"]);
+  }));

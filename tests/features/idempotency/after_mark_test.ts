@@ -74,3 +74,35 @@ for (const { steps, pluginStore, losesWork } of HANDLERS) {
     }
   });
 }
+
+test("a handler that calls withTransaction again after a rollback gets no warning", async () => {
+  const database = new DatabaseSync(":memory:");
+  const store = sqlStore(sqliteExecutor(database));
+  await store.migrate();
+  database.exec("CREATE TABLE done (step TEXT)");
+  const step = (name: string) =>
+    withTransaction(store, async (_data, _ctx, tx) => {
+      await tx.execute("INSERT INTO done VALUES (?)", [name]);
+      if (name === "express") throw new Error("no courier is free");
+    });
+  const seen = recorder();
+  const bq = new BabelQueue(memory(), { deadLetter: true, onEvent: seen }).use(idempotent(store));
+  bq.handle(URN, async (data, ctx) => {
+    try {
+      await step("express")(data, ctx);
+    } catch {
+      await step("standard")(data, ctx);
+    }
+  });
+  try {
+    await bq.publish(URN, {});
+    await bq.consume({ waitMs: 0 });
+
+    const rows = database.prepare("SELECT step FROM done").all();
+    assert.deepEqual(rows.map((row) => row["step"]), ["standard"]);
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), []);
+  } finally {
+    await bq.close();
+    database.close();
+  }
+});

@@ -374,3 +374,44 @@ test("a cancelled job shows its attempt while its handler still runs", () =>
     await clock.advance(1_000);
     assert.equal((await jobs.status(id))?.attempt, 1);
   }));
+
+test("if the save of a job's progress hangs in a shutdown, the requeue waits for half a second", () =>
+  withJobs({ shutdownTimeoutMs: 10_000 }, async (fixture) => {
+    const { bq, jobs, clock, run } = fixture;
+    let abortedAtMs = NaN;
+    jobs.handle(JOB, async (_, ctx) => {
+      ctx.signal.addEventListener("abort", () => abortedAtMs = clock.elapsed());
+      fixture.fault = (method) => method === "swap" ? new Promise(() => {}) : undefined;
+      ctx.progress("half");
+      await clock.sleep(HOUR, ctx.signal);
+    });
+    await jobs.publish(JOB, {});
+    await run();
+    const { bq: observer } = fixture.client();
+
+    void bq.stop();
+    while (Number.isNaN(abortedAtMs)) await clock.advance(10);
+    await clock.advance(abortedAtMs + 499 - clock.elapsed());
+    assert.equal((await observer.size()).ready, 0);
+    await clock.advance(1);
+    assert.equal((await observer.size()).ready, 1);
+  }));
+
+test("a job that a duplicate has marked failed stays failed if middleware skips its handler", () =>
+  withJobs({}, async ({ bq, jobs, clock, client, run }) => {
+    const id = await jobs.publish(JOB, {});
+    const [original] = await Array.fromAsync(bq.peek());
+    bq.use({ name: "skip", handle: () => clock.sleep(1_000) });
+    jobs.handle(JOB, () => assert.fail("the middleware skips the handler"));
+    await run();
+
+    const other = client();
+    other.jobs.handle(JOB, () => Promise.reject(new NonRetriableError("no such user")));
+    await other.bq.publishRaw("default", original!.body);
+    void other.bq.run();
+    await clock.advance(100);
+    assert.equal((await jobs.status(id))?.state, "failed");
+
+    await clock.advance(2_000);
+    assert.equal((await jobs.status(id))?.state, "failed");
+  }));

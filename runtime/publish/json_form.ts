@@ -60,7 +60,8 @@ export async function validateJsonForm(
 
 function hintForSchemaLibrary(vendor: string): string {
   if (vendor === "zod") {
-    return "; write z.coerce.date() for a date, and z.coerce.bigint() for a bigint";
+    return "; write z.coerce.date() for a date. For a bigint, write z.coerce.bigint() and give " +
+      "the handler the option 'bigint: true', or it gets rounded values";
   }
   const example = vendor === "valibot" ? ", as with v.pipe(v.string(), v.toDate())" : "";
   return `; publish a string, and let the schema convert it${example}`;

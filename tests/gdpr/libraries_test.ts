@@ -482,7 +482,10 @@ test("every publish path warns of an unlisted definition, unless the client has 
 test("publish() rejects a z.bigint() field, and accepts the suggested z.coerce.bigint()", async () => {
   const bq = new BabelQueue(memory());
   const publish = (shape: StandardSchema) => bq.publish(defineMessage(URN, shape), { field: 7n });
-  await assert.rejects(publish(z.object({ field: z.bigint() })), /z\.coerce\.bigint\(\)/);
+  await assert.rejects(
+    publish(z.object({ field: z.bigint() })),
+    /z\.coerce\.bigint\(\).*'bigint: true'/,
+  );
   await publish(z.object({ field: z.coerce.bigint() }));
   await bq.close();
 });

@@ -82,6 +82,9 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
   /**
    * Runs `work` in a transaction, which commits if `work` resolves and rolls back if it rejects.
    *
+   * On MySQL, await each statement before the next, and do not go on after catching a deadlock on
+   * `tx.client`. The server has then rolled back, so a later statement would commit on its own.
+   *
    * @param work Receives the transaction, and runs its statements on it.
    * @param options An abort signal and an idle timeout.
    * @returns The result of `work`, after the commit.

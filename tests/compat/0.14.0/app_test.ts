@@ -68,14 +68,18 @@ async function withClient(
   work: (bq: BabelQueue, eventTypes: string[]) => unknown,
 ) {
   const eventTypes: string[] = [];
-  await using bq = new BabelQueue(transport, {
+  const bq = new BabelQueue(transport, {
     queue: "orders",
     deadLetter: true,
     shutdownTimeoutMs: 2_000,
     onEvent: ({ type }) => void eventTypes.push(type),
     ...options,
   });
-  await work(bq, eventTypes);
+  try {
+    await work(bq, eventTypes);
+  } finally {
+    await bq.close();
+  }
 }
 
 /** Returns a clock that shows the real time plus what was skipped. */

@@ -216,6 +216,15 @@ test("with the Manage right, a scrape reads the counts from two entity descripti
     await bq.close();
   }));
 
+test("a scrape reports a negative count of scheduled messages as 0, and keeps the ready count", async (fixture) => {
+  const described = { ActiveMessageCount: "4200", ScheduledMessageCount: "-3" };
+  await fixture.call("configure", fixture.queue, { described });
+  const { bq } = fixture.client();
+
+  const { ready, delayed } = await scrape(bq, fixture.queue);
+  assert.deepEqual({ ready, delayed }, { ready: 4_200, delayed: 0 });
+});
+
 test("without the Manage right, a scrape reports a cached, capped count of a long queue, and warns", (fixture) =>
   withCountingProxy(fixture.url, REQUESTS, async (url, requestCount) => {
     await fixture.call("policy", "worker", { key: "key", rights: ["Listen", "Send"] });

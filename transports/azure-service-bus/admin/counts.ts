@@ -125,8 +125,9 @@ export class Counts {
     // A dead-letter sub-queue is counted in its parent's description.
     const parent = entity.replace(/\/\$deadletterqueue$/i, "");
     const { text } = await fetchDescription(await connection.open(), context, parent);
+    // The service's count of scheduled messages can become negative when some are canceled.
     const parseCount = (kind: string): number =>
-      Number(new RegExp(`[<:]${kind}MessageCount>(\\d+)<`).exec(text)?.[1]);
+      Math.max(0, Number(new RegExp(`[<:]${kind}MessageCount>(-?\\d+)<`).exec(text)?.[1]));
     const ready = parseCount(parent === entity ? "Active" : "DeadLetter");
     const delayed = parent === entity ? parseCount("Scheduled") : 0;
     // A count that is missing from the description is NaN, which fails this comparison.

@@ -215,7 +215,9 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
     // The number of HTTP requests sent for this command; a user's client may retry on its own.
     // It stays undefined if that client never runs the hooks below.
     let sendCount: number | undefined;
+    const restoreTraces = name === "SendMessageBatch" ? saveTraces(input) : undefined;
     addStepHook("initialize", command, () => {
+      restoreTraces?.();
       sendCount ??= 0;
       if (sendCount === 0) progress?.onPrepare();
     });
@@ -253,6 +255,28 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
       abortOnDestroy.abort();
       if (userClient === undefined) client.destroy?.();
     },
+  };
+}
+
+/**
+ * Saves the attributes of each entry of a `SendMessageBatch` that has its own `traceparent`, and
+ * returns a function that restores them.
+ *
+ * Before the command's middleware runs, OpenTelemetry's instrumentation of the AWS SDK writes the
+ * active trace and baggage into every entry, although a batch mixes the messages of unrelated
+ * requests. Suppressing tracing would prevent that too, but would lose the SDK's spans.
+ */
+function saveTraces(input: object): () => void {
+  const { Entries } = input as { Entries: { MessageAttributes: Record<string, Attribute> }[] };
+  const saved = Entries.filter(({ MessageAttributes }) => "traceparent" in MessageAttributes)
+    .map((entry) => ({ entry, attributes: { ...entry.MessageAttributes } }));
+  return () => {
+    // Restore in place, because a retry sends the same attributes object again.
+    for (const { entry: { MessageAttributes }, attributes } of saved) {
+      delete MessageAttributes["baggage"];
+      delete MessageAttributes["tracestate"];
+      Object.assign(MessageAttributes, attributes);
+    }
   };
 }
 

@@ -136,6 +136,11 @@ export function registeredMeter(schemaUrl?: string): Meter | undefined {
   return providers().metrics?.getMeter(SCOPE_NAME, undefined, { schemaUrl });
 }
 
+/** Returns the active span of `context`, if it has one. */
+export function spanOf(context: Context): Span | undefined {
+  return context.getValue(SPAN_KEY) as Span | undefined;
+}
+
 /** Returns a copy of `context` whose active span is `span`. */
 export function withSpan(context: Context, span: Span): Context {
   return context.setValue(SPAN_KEY, span);

@@ -160,14 +160,14 @@ function truncateError(error: Error): Error {
  * Calls `run` and then ends the span. An error is recorded and rethrown, but a deferral does not
  * count as a failure. Contract: C240.
  *
- * @param message The message, if `run` publishes one. It becomes `unsent` if it proves needless, as
- *   for a job that already exists. The span is then never ended, so it is never exported.
+ * @param shouldDiscard Called after `run`. If it returns true, the span is never ended, so it is
+ *   never exported.
  */
 export async function runAndEndSpan<T>(
   conventions: Conventions,
   span: Span,
   run: () => Promise<T>,
-  message?: { readonly unsent?: boolean },
+  shouldDiscard?: () => boolean,
 ): Promise<T> {
   try {
     return await run();
@@ -176,6 +176,6 @@ export async function runAndEndSpan<T>(
     else recordFailure(conventions, span, error);
     throw error;
   } finally {
-    if (!message?.unsent) span.end();
+    if (!shouldDiscard?.()) span.end();
   }
 }

@@ -32,6 +32,7 @@ import {
   providers,
   registeredMeter,
   registeredTracer,
+  spanOf,
   type Tracer,
   withoutSpan,
   withSpan,
@@ -253,14 +254,18 @@ async function publishInSpan(
     (parseUuidDigits(traceId) ?? await traceIdOf(traceId)) === spanContext.traceId;
   const traceIdChange = keepsTraceId ? {} : { traceId: uuidOf(spanContext.traceId) };
   conventions.addIds(span, traceIdChange);
-  // `message` is passed so that the span is discarded if the publish proves needless (`unsent`), as
-  // when another instance has already stored the same tick of a schedule.
+  // A publish may prove needless (`unsent`), as when its job exists or another instance has stored
+  // the same tick of a schedule. A root span is then discarded, or each instance would add a trace
+  // for each tick. A child span must end, because some tracers send only complete traces.
+  const shouldDiscard = (): boolean =>
+    message.unsent === true && spanOf(callerContext) === undefined;
   return await runAndEndSpan(conventions, span, async () => {
     const confirmedId = await within(publishContext, () => next({ headers, ...traceIdChange }));
+    if (message.unsent) span.setAttribute("messaging.babelqueue.unsent", true);
     // Contract 1.8 shows the message id only once the broker has confirmed the publish.
     conventions.addIds(span, { confirmedId });
     return confirmedId;
-  }, message);
+  }, shouldDiscard);
 }
 
 /**

@@ -67,7 +67,7 @@ export interface PeekSetup {
   readonly clock: Clock;
   /** Aborted when the transport closes. */
   readonly closed: AbortSignal;
-  /** If true, a partition ends at its first throttled fetch. */
+  /** If true, a partition ends at its first throttled fetch, and a failed fetch is not repeated. */
   readonly skipThrottled: boolean;
   /** Returns true if this transport has received the record and not yet settled it. */
   inFlight(record: IncomingRecord): boolean;
@@ -163,17 +163,25 @@ async function* readRange(
   }
 }
 
-/** Fetches from a partition, and repeats the fetch while a read quota withholds its records. */
+/**
+ * Fetches from a partition. It repeats the fetch while the partition changes its leader, and while
+ * a read quota withholds its records.
+ */
 async function fetchRecords(setup: PeekSetup, from: PartitionOffset): Promise<ReadRecords> {
   const { reader, clock, closed, skipThrottled, options: { maxBytesPerPartition } } = setup;
-  const firstResult = await reader.read(from, maxBytesPerPartition);
+  const read = (signal: AbortSignal): Promise<ReadRecords> =>
+    whenReady(clock, () => reader.read(from, maxBytesPerPartition), {
+      signal,
+      ...(skipThrottled && { timeoutMs: 0 }),
+    });
+  const firstResult = await read(closed);
   if (!firstResult.throttled || skipThrottled) return firstResult;
 
   const repeatFetch = async (signal: AbortSignal): Promise<ReadRecords> => {
     for (;;) {
       await sleep(clock, THROTTLE_POLL_MS, signal);
       if (signal.aborted) throw createError();
-      const result = await reader.read(from, maxBytesPerPartition);
+      const result = await read(signal);
       if (!result.throttled) return result;
     }
   };

@@ -350,3 +350,37 @@ test(
     }),
   { ignore, timeoutMs: 240_000 },
 );
+
+for (const [name, options] of Object.entries(clients)) {
+  for (const oldLeader of ["keeps running", "shuts down"]) {
+    test(
+      `${name}: peek() follows a partition to its new leader if the old one ${oldLeader}`,
+      () =>
+        withGroupFixture(pair(), { ...options(), maxBytesPerPartition: 1_024 }, async (group) => {
+          const topic = await createTopicOnBothNodes();
+          // Each record is a batch of its own that fills a fetch, so the peek needs three fetches.
+          const bodies = ["a", "b", "c"].map((letter) => letter.repeat(1_024));
+          for (const value of bodies) await group.fixture.write(topic, [{ value, partition: 1 }]);
+          const admin = kafkaOf(pair()).admin() as unknown as Admin;
+          const peeked: string[] = [];
+          try {
+            for await (const { body } of group.client(topic).bq.peek(topic)) {
+              if (peeked.push(text(body)) > 1) continue;
+              const partitionAssignment = [{ partition: 1, replicas: [1] }];
+              await admin.alterPartitionReassignments({ topics: [{ topic, partitionAssignment }] });
+              await eventually(async () => {
+                const { topics } = await admin.fetchTopicMetadata({ topics: [topic] });
+                assert.deepEqual(topics[0]!.partitions.map(({ replicas }) => replicas), [[1], [1]]);
+              });
+              if (oldLeader === "shuts down") await pair().second.kill();
+            }
+          } finally {
+            await admin.disconnect();
+            if (oldLeader === "shuts down") await pair().second.restart();
+          }
+          assert.deepEqual(peeked, bodies);
+        }),
+      { ignore, timeoutMs: 120_000 },
+    );
+  }
+}

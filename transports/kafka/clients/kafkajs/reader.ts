@@ -5,9 +5,9 @@
  */
 
 import type { KafkaReader } from "../../client.ts";
-import { NoLeaderError } from "../../errors.ts";
 import { peekBatches } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
+import { readFromLeader } from "../leader_read.ts";
 import type { KafkajsCluster } from "./cluster.ts";
 import { type ClusterHooks, isThrottled, unpackCarrier } from "./internals/mod.ts";
 
@@ -27,23 +27,26 @@ export async function kafkajsReader(
   });
   await cluster.connect();
   return {
-    async read(from, maxBytes) {
+    read(from, maxBytes) {
       const { topic, partition, offset } = from;
-      await cluster.addMultipleTargetTopics([topic]);
-      const leaderId = cluster.findTopicPartitionMetadata(topic)
-        .find(({ partitionId }) => partitionId === partition)?.leader ?? -1;
-      if (leaderId < 0) throw new NoLeaderError("read", from);
-      const broker = await cluster.findBroker({ nodeId: leaderId });
-      const response = await broker.fetch({
-        maxWaitTime: MAX_WAIT_MS,
-        minBytes: 1,
-        maxBytes,
-        isolationLevel: READ_COMMITTED,
-        topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
+      return readFromLeader(from, async ({ refresh }) => {
+        await cluster.addMultipleTargetTopics([topic]);
+        if (refresh) await cluster.refreshMetadata();
+        return cluster.findTopicPartitionMetadata(topic)
+          .find(({ partitionId }) => partitionId === partition)?.leader ?? -1;
+      }, async (leaderId) => {
+        const broker = await cluster.findBroker({ nodeId: leaderId });
+        const response = await broker.fetch({
+          maxWaitTime: MAX_WAIT_MS,
+          minBytes: 1,
+          maxBytes,
+          isolationLevel: READ_COMMITTED,
+          topics: [{ topic, partitions: [{ partition, fetchOffset: `${offset}`, maxBytes }] }],
+        });
+        if (isThrottled(response)) return { records: [], next: offset, throttled: true };
+        // The `read` hook above has attached the decoded records to the response, if there were any.
+        return unpackCarrier(response) ?? { records: [], next: offset };
       });
-      if (isThrottled(response)) return { records: [], next: offset, throttled: true };
-      // The `read` hook above has attached the decoded records to the response, if there were any.
-      return unpackCarrier(response) ?? { records: [], next: offset };
     },
     close: () => cluster.disconnect(),
   };

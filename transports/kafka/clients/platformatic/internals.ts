@@ -26,6 +26,7 @@ import { LAST_COMMIT_VERSION_WITH_RETENTION } from "../../groups/offset_retentio
 import { keyOf } from "../../records/partitions.ts";
 import { peekBatches, type RawRecords, splitFetch } from "../../records/batches.ts";
 import { loadCodecs } from "../../records/codecs.ts";
+import { readFromLeader } from "../leader_read.ts";
 import { type HostChooser, HostOrder } from "./host_order.ts";
 
 /** The library version that the patches are tested with. */
@@ -184,34 +185,37 @@ export async function openReader(
 ): Promise<KafkaReader> {
   const codecs = await loadCodecs();
   return {
-    async read(from: PartitionOffset, maxBytes: number): Promise<ReadRecords> {
+    read(from: PartitionOffset, maxBytes: number): Promise<ReadRecords> {
       const { topic, partition, offset } = from;
       consumer.topics.track(topic);
-      const metadata = await consumer.metadata({ topics: [topic] });
-      const { id: topicId = "", partitions = [] } = metadata.topics.get(topic) ?? {};
-      const node = partitions[partition]?.leader ?? -1;
-      if (node < 0) throw new NoLeaderError("read", from);
-      const { responses, throttleTimeMs } = await consumer.fetch({
-        node,
-        maxWaitTime: READER_MAX_WAIT_MS,
-        minBytes: 1,
-        topics: [{
-          topicId,
-          partitions: [{
-            partition,
-            // -1 means that the epoch is unknown, so the broker does not check it.
-            currentLeaderEpoch: -1,
-            fetchOffset: offset,
-            lastFetchedEpoch: -1,
-            partitionMaxBytes: maxBytes,
+      let topicId = "";
+      return readFromLeader(from, async ({ refresh }) => {
+        const { topics } = await consumer.metadata({ topics: [topic], forceUpdate: refresh });
+        topicId = topics.get(topic)?.id ?? "";
+        return topics.get(topic)?.partitions[partition]?.leader ?? -1;
+      }, async (node) => {
+        const { responses, throttleTimeMs } = await consumer.fetch({
+          node,
+          maxWaitTime: READER_MAX_WAIT_MS,
+          minBytes: 1,
+          topics: [{
+            topicId,
+            partitions: [{
+              partition,
+              // -1 means that the epoch is unknown, so the broker does not check it.
+              currentLeaderEpoch: -1,
+              fetchOffset: offset,
+              lastFetchedEpoch: -1,
+              partitionMaxBytes: maxBytes,
+            }],
           }],
-        }],
+        });
+        const isThrottled = responses.length === 0 && throttleTimeMs > 0;
+        if (isThrottled) return { records: [], next: offset, throttled: true };
+        const [raw] = (responses[0]?.partitions[0]?.records ?? []) as unknown as RawRecords[];
+        if (raw === undefined) return { records: [], next: offset };
+        return peekBatches(from, raw, codecs);
       });
-      const isThrottled = responses.length === 0 && throttleTimeMs > 0;
-      if (isThrottled) return { records: [], next: offset, throttled: true };
-      const [raw] = (responses[0]?.partitions[0]?.records ?? []) as unknown as RawRecords[];
-      if (raw === undefined) return { records: [], next: offset };
-      return peekBatches(from, raw, codecs);
     },
     close,
   };

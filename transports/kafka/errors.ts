@@ -99,6 +99,23 @@ const TEMPORARY_ERRORS: ReadonlySet<string> = new Set([
 
 const UNKNOWN_TOPIC_ERRORS: ReadonlySet<string> = new Set(["UNKNOWN_TOPIC_OR_PARTITION"]);
 
+const EXISTING_TOPIC_ERRORS: ReadonlySet<string> = new Set(["TOPIC_ALREADY_EXISTS"]);
+
+/** One error under its names in kafkajs and in `@platformatic/kafka`. */
+const NO_COORDINATOR_ERRORS: ReadonlySet<string> = new Set([
+  "GROUP_COORDINATOR_NOT_AVAILABLE",
+  "COORDINATOR_NOT_AVAILABLE",
+]);
+
+/** System error codes for an address that cannot be resolved or connected to. */
+const UNREACHABLE_CODES: ReadonlySet<string | undefined> = new Set([
+  "ECONNREFUSED",
+  "ENOTFOUND",
+  "EAI_AGAIN",
+  "EHOSTUNREACH",
+  "ENETUNREACH",
+]);
+
 /** A join fails with this error if the member and its group share no partition assigner. */
 const NO_COMMON_ASSIGNER_ERRORS: ReadonlySet<string> = new Set(["INCONSISTENT_GROUP_PROTOCOL"]);
 
@@ -201,6 +218,31 @@ export function isUnknownTopic(error: unknown): boolean {
     );
 }
 
+export function isExistingTopic(error: unknown): boolean {
+  return hasProtocolError(error, EXISTING_TOPIC_ERRORS);
+}
+
+/**
+ * Names the broker setting that may have caused `error`, if there is one. These two mistakes are
+ * common with a single broker in a container, and both let the first connection succeed.
+ */
+export function brokerSettingAdvice(error: unknown): string | undefined {
+  if (listCauses(error).some(isUnreachable)) {
+    return "if the broker is running, check that its 'advertised.listeners' names an address " +
+      "that this client can reach";
+  }
+  const hasNoCoordinator = hasProtocolError(error, NO_COORDINATOR_ERRORS) ||
+    hasErrorNamed(error, "KafkaJSGroupCoordinatorNotFound");
+  if (!hasNoCoordinator) return undefined;
+  return "if this persists, check that the broker's 'offsets.topic.replication.factor' (3 by " +
+    "default) does not exceed the number of brokers";
+}
+
+/** Both clients report a timeout while connecting only in the error's message. */
+function isUnreachable({ code, message }: ClientError): boolean {
+  return UNREACHABLE_CODES.has(code) || /^Connection (timeout|to \S+ timed out)/.test(message);
+}
+
 /**
  * Wraps a client or broker error in a `ConnectionError`, with advice for common mistakes. The
  * result is `fatal` if a retry cannot help. A `ConnectionError` is returned unchanged.
@@ -213,16 +255,20 @@ export function toConnectionError(action: string, error: unknown): ConnectionErr
   if (handshakeError !== undefined) return handshakeError;
   const isNetworkDenied = listCauses(error).some(isDeniedByDeno);
   const refusedAddress = isNetworkDenied ? undefined : findRefusedAddress(error);
+  // Connecting uses the addresses that the user gave, so the broker's settings are not the cause.
+  const advice = action.startsWith("connect to Kafka") ? undefined : brokerSettingAdvice(error);
   if (refusedAddress !== undefined) {
     return new ConnectionError(
-      `Cannot ${action}: ${refusedAddress} refused the connection; is a broker listening there?`,
+      `Cannot ${action}: ${refusedAddress} refused the connection; ` +
+        (advice ?? "is a broker listening there?"),
       { cause: error },
     );
   }
   const fatal = isNetworkDenied || hasProtocolError(error, FATAL_ERRORS) ||
     listCauses(error).some(isLoginRejected) ||
     listCauses(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
-  const hint = hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS) ? ASSIGNER_HINT : "";
+  const settingHint = advice === undefined ? "" : `; ${advice}`;
+  const hint = hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS) ? ASSIGNER_HINT : settingHint;
   return new ConnectionError(`Cannot ${action}: ${textOf(error)}${hint}`, { cause: error, fatal });
 }
 
@@ -365,7 +411,7 @@ export async function whenReady<T>(
   }
 }
 
-/** A read or a write failed because its partition has no leader. */
+/** A write failed because its partition has no leader. */
 export class NoLeaderError extends BabelQueueError {
   /** kafkajs reads this flag. Without it, kafkajs would keep retrying for about ten seconds. */
   readonly retriable: boolean = false;

@@ -21,10 +21,14 @@ import {
   type TopicFault,
 } from "./admin.ts";
 import type { KafkaClient } from "../client.ts";
+import { brokerSettingAdvice } from "../errors.ts";
 import { toTopicName } from "../message.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { retentionFaults } from "./retention.ts";
 import { retryTopic } from "../tiers/choose_tier.ts";
+
+const PERMISSION_ADVICE =
+  "grant the user Describe and DescribeConfigs on the topics, and Describe on the group";
 
 /** Checks each queue's topics, and that the group's offsets can be read. */
 export async function diagnose(
@@ -33,38 +37,32 @@ export async function diagnose(
   { queues, signal }: DiagnoseOptions,
 ): Promise<Finding[]> {
   const { prefix, groupId } = options;
-  // The remedy that `runCheck` reports if a check throws, for example for a missing permission.
-  const permissionAdvice =
-    "grant the user Describe and DescribeConfigs on the topics, and Describe on the group";
   const findings: Finding[] = [];
   for (const { queue, deadLetterQueue } of queues) {
     signal?.throwIfAborted();
     const topic = toTopicName(prefix, queue);
     findings.push(
-      ...await runCheck(
+      ...await runKafkaCheck(
         {
           check: "topics",
           queue,
           ok: `the topics of '${queue}' exist and keep their messages`,
-          needs: permissionAdvice,
         },
         () => checkWorkTopicAndTiers(client, options, queue),
       ),
-      ...await runCheck(
+      ...await runKafkaCheck(
         {
           check: "deadLetterQueue",
           queue,
           ok: `'${deadLetterQueue}' exists and keeps its dead letters`,
-          needs: permissionAdvice,
         },
-        () => checkDeadLetterTopic(client, toTopicName(prefix, deadLetterQueue)),
+        () => checkDeadLetterTopic(client, prefix, deadLetterQueue),
       ),
-      ...await runCheck(
+      ...await runKafkaCheck(
         {
           check: "permissions",
           queue,
           ok: `the offsets of the group '${groupId}' can be read`,
-          needs: permissionAdvice,
           failure: "error",
         },
         // Counting the queue reads the group's offsets. Only the success of that read matters.
@@ -84,6 +82,19 @@ export async function diagnose(
         "retry tiers; both default to 7 days",
     ),
   }];
+}
+
+/**
+ * Runs one check. If it throws, the remedy is the broker setting that the error points to, or else
+ * to grant the permissions that the checks need.
+ */
+async function runKafkaCheck(
+  check: Omit<Parameters<typeof runCheck>[0], "needs">,
+  find: () => Promise<Fault[] | string>,
+): Promise<Finding[]> {
+  const result = find();
+  const settingAdvice = await result.then(() => undefined, brokerSettingAdvice);
+  return await runCheck({ ...check, needs: settingAdvice ?? PERMISSION_ADVICE }, () => result);
 }
 
 /**
@@ -142,7 +153,12 @@ async function checkForExtraTier(client: KafkaClient, topic: string): Promise<Fa
   }];
 }
 
-async function checkDeadLetterTopic(client: KafkaClient, topic: string): Promise<Fault[]> {
+async function checkDeadLetterTopic(
+  client: KafkaClient,
+  prefix: string,
+  queue: string,
+): Promise<Fault[]> {
+  const topic = toTopicName(prefix, queue);
   if (!(await client.partitions([topic])).has(topic)) return [toFault(missingTopic(topic))];
   const settings = (await client.configs([topic])).get(topic) ?? new Map<string, string>();
   return [

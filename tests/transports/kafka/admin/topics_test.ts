@@ -369,6 +369,27 @@ test("kafka() throws for invalid or conflicting options, and says what is wrong"
   }
 });
 
+test(
+  "@platformatic/kafka: createTopics() skips a topic that another process has just created",
+  async () => {
+    const [existing, missing] = [uniqueName(), uniqueName()];
+    await createTopics({ url: broker().url }, [existing]);
+    const client = platformaticClient({ bootstrapBrokers: [`127.0.0.1:${broker().port}`] });
+    try {
+      await client.createTopics([...topicsFor(existing), ...topicsFor(missing)]);
+      await eventually(async () =>
+        assert.deepEqual(await checkTopicsWith(client, [existing, missing], {}), [])
+      );
+
+      // Other refusals still fail. The cluster has only one broker.
+      await assert.rejects(createMissing(client, [uniqueName()], { replicas: 2 }), /replication/i);
+    } finally {
+      await client.close();
+    }
+  },
+  { ignore },
+);
+
 test("'reinject' is true with retry tiers, unless it is set to false", () => {
   assert.equal(resolveOptions({}).reinject, false);
   assert.equal(resolveOptions({ retryTiersMs }).reinject, true);

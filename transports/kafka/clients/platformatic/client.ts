@@ -31,6 +31,7 @@ import type {
 import { CLIENT_ID, REQUEST_TIMEOUT_MS } from "../../client.ts";
 import {
   InDoubtError,
+  isExistingTopic,
   isUnknownTopic,
   NoLeaderError,
   NotYetError,
@@ -382,6 +383,9 @@ class Platformatic implements KafkaClient {
         partitions,
         replicas,
         configs: Object.entries(configs).map(([name, value]) => ({ name, value })),
+      }).catch((error) => {
+        // Another process may have created the topic since the caller found it missing.
+        if (!isExistingTopic(error)) throw error;
       });
     }
   }

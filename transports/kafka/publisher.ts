@@ -29,6 +29,7 @@ import {
 } from "@bq/core/transport";
 import type { KafkaClient, OutgoingRecord, WriteOptions } from "./client.ts";
 import {
+  brokerSettingAdvice,
   CREATE_TOPIC_ADVICE,
   isBadRecord,
   isNoLeader,
@@ -58,7 +59,8 @@ const CONFIRMED: PublishOutcome = Object.freeze({ status: "confirmed" });
 /** Records for one topic that share one outcome. Only the re-injector puts several in a write. */
 interface Write {
   readonly queue: string;
-  readonly records: readonly OutgoingRecord[];
+  /** Never empty. After a partial failure, only the unconfirmed records remain. */
+  records: readonly OutgoingRecord[];
   /**
    * True for a copy of a received record, such as a retry. The original may have fit within the
    * broker's size limit only because it was compressed, so an oversized copy is retried with gzip.
@@ -120,12 +122,23 @@ export class Publisher {
   /**
    * Writes copies of received records to one topic in a single request, and throws unless all are
    * confirmed. It does not wait for a missing leader, because the re-injector retries by itself.
+   *
+   * @param onConfirmed Called before it throws, with the index of each record that the broker has
+   *   confirmed nevertheless, as when only one partition has lost its leader.
    */
-  async writeTogether(records: readonly OutgoingRecord[]): Promise<void> {
+  async writeTogether(
+    records: readonly OutgoingRecord[],
+    onConfirmed: (index: number) => void,
+  ): Promise<void> {
     const queue = records[0]!.topic;
     const write = { queue, records, isCopy: true, leaderUntilMs: -Infinity };
     const [outcome] = await this.#window.publish(queue, [write]);
-    if (outcome!.status !== "confirmed") throw outcome!.error;
+    if (outcome!.status === "confirmed") return;
+    const unconfirmed = new Set(write.records);
+    for (const [index, record] of records.entries()) {
+      if (!unconfirmed.has(record)) onConfirmed(index);
+    }
+    throw outcome!.error;
   }
 
   /** Waits for the pending publishes until `signal` aborts, and then ends any that remain. */
@@ -167,12 +180,12 @@ export class Publisher {
       // applies to every record.
       const errorByRecord = error instanceof PartialWriteError ? error.left : undefined;
       for (const pending of batch) {
-        const failedRecord = pending.message.records.find((record) =>
+        const failedRecords = pending.message.records.filter((record) =>
           errorByRecord?.has(record) ?? true
         );
-        if (failedRecord !== undefined) {
-          errorByWrite.set(pending, errorByRecord?.get(failedRecord) ?? error);
-        }
+        if (failedRecords.length === 0) continue;
+        pending.message.records = failedRecords;
+        errorByWrite.set(pending, errorByRecord?.get(failedRecords[0]!) ?? error);
       }
     }
     for (const pending of batch) if (!errorByWrite.has(pending)) pending.end(CONFIRMED);
@@ -295,7 +308,7 @@ export function toPublishOutcome(
       `the topic '${topic}' does not exist; ${CREATE_TOPIC_ADVICE}`,
     );
   }
-  const aclAdvice = missingAclAdvice(error, topic);
-  const reason = aclAdvice === undefined ? textOf(error) : `${textOf(error)}; ${aclAdvice}`;
+  const advice = missingAclAdvice(error, topic) ?? brokerSettingAdvice(error);
+  const reason = advice === undefined ? textOf(error) : `${textOf(error)}; ${advice}`;
   return (provesNothingWritten(error) ? failedOutcome : uncertainOutcome)(action, error, reason);
 }

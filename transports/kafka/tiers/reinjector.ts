@@ -289,6 +289,8 @@ export class Reinjection {
   #pendingJoin: Promise<void> | undefined;
   /** When each fetched record is due, by `Clock.now`. */
   readonly #dueAtMs: WeakMap<IncomingRecord, number> = new WeakMap();
+  /** The records that the broker confirmed in a write that failed for other records. */
+  readonly #confirmedRecords: WeakSet<IncomingRecord> = new WeakSet();
   /** Aborts after the shutdown has drained or timed out, to abandon the remaining commits. */
   readonly #abandonController: AbortController = new AbortController();
   /** The signal that was passed to `run`. Until then it is a placeholder that never aborts. */
@@ -507,10 +509,16 @@ export class Reinjection {
     });
   }
 
+  /** Writes records to their work topic, except those that an earlier attempt has stored. */
   async #write(records: readonly IncomingRecord[]): Promise<void> {
     const { context: { clock }, publisher } = this.#setup;
+    const unconfirmed = records.filter((record) => !this.#confirmedRecords.has(record));
+    if (unconfirmed.length === 0) return;
     const nowMs = clock.now();
-    await publisher.writeTogether(records.map((record) => buildForwardRecord(record, nowMs)));
+    await publisher.writeTogether(
+      unconfirmed.map((record) => buildForwardRecord(record, nowMs)),
+      (index) => this.#confirmedRecords.add(unconfirmed[index]!),
+    );
   }
 
   #warn(message: string): void {

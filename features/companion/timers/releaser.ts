@@ -89,6 +89,8 @@ export class Releaser {
   readonly #host: CompanionHost;
   readonly #servedQueues: () => ReadonlyMap<string, string>;
   readonly #hasWorkers: () => boolean;
+  /** The timer whose publish failed most recently, for each queue that has had a failure. */
+  readonly #lastFailedTimers: Map<string, TimerVersion> = new Map();
   /** The release in progress for each queue, so that a queue that hangs blocks no other. */
   readonly #activeReleases: Map<string, Promise<void>> = new Map();
   /** For each queue whose publishes all failed, the end of its backoff, by `Clock.elapsed`. */
@@ -253,16 +255,19 @@ export class Releaser {
   }
 
   /**
-   * Forgets a queue's publish error once no failed timer can be waiting, as when another worker has
-   * released it. If the store cannot count the timers, the error stays.
+   * Forgets a queue's publish error once the failed timer is no longer waiting, as when another
+   * worker has released it. If the store fails, the error stays.
    */
   async #forgetRefusalIfObsolete(fullName: string, nowMs: number): Promise<void> {
-    const { nextDueAtMs = Infinity } = await this.#calls.call(
-      "count timers",
-      (store, signal) => store.count(fullName, signal, 1),
-    ).catch(() => ({ nextDueAtMs: nowMs }));
-    // Neither a claim nor a failed publish moves a due timer this far.
-    if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) this.refusals.delete(fullName);
+    const { id, version } = this.#lastFailedTimers.get(fullName)!;
+    const isObsolete = await this.#calls.call("check a failed timer", async (store, signal) => {
+      const { nextDueAtMs = Infinity } = await store.count(fullName, signal, 1);
+      // Neither a claim nor a failed publish moves a due timer this far.
+      if (nextDueAtMs > nowMs + MAX_POSTPONED_MS) return true;
+      // The next timer may be another one, which is simply not due yet.
+      return store.find !== undefined && (await store.find([id], signal))[0]?.version !== version;
+    }).catch(() => false);
+    if (isObsolete) this.refusals.delete(fullName);
   }
 
   /**
@@ -311,6 +316,8 @@ export class Releaser {
       else if (isTooLargeError(outcome.error)) toPark.set(claimedTimer.stored, outcome.error);
       else {
         error = outcome.error;
+        const { id, version } = claimedTimer.stored;
+        this.#lastFailedTimers.set(fullName, { id, version, queue: fullName });
         // A failed timer normally keeps its due time, to preserve the order. Postpone it if the
         // broker has accepted a later timer, or is up and might accept those that this one blocks.
         const mustPostpone = index < lastConfirmedIndex || (blocksLaterTimers && !isOutage);

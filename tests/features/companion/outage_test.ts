@@ -398,3 +398,21 @@ test("a worker forgets a failed release once another worker has sent the timer, 
     assert.equal(seen.of("warning").length, 0);
     assert.deepEqual(failing.health().companion, { error: null });
   }));
+
+test("a worker forgets a failed release once its timer is gone, although the queue's next timer is due soon", () =>
+  withFixture(BROKERS.redis, async ({ clock, client }) => {
+    const { bq: failing } = client({}, (transport) => ({ ...transport, publish: refused }));
+    const { bq: healthy } = client();
+    await healthy.publish(URN, {}, { delayMs: SECOND });
+    await healthy.publish(URN, {}, { delayMs: 20 * SECOND });
+    void failing.handle(URN, () => {}).run();
+    await clock.advance(1.5 * SECOND);
+    assert.match(failing.health().companion!.error!.message, /ECONNREFUSED/);
+
+    // The failing worker backs off for a second, so the healthy one claims the first timer.
+    await start(healthy.handle(URN, () => {}), clock);
+    await clock.advance(2 * SECOND);
+
+    assert.equal((await healthy.size()).timers, 1);
+    assert.deepEqual(failing.health().companion, { error: null });
+  }));

@@ -4,10 +4,11 @@
  *
  * ## Most used
  *
- * Most programs need no more than these twenty names:
+ * Most programs need no more than these names:
  *
  * - The client: {@linkcode BabelQueue} and {@linkcode BabelQueueOptions}.
- * - A transport for tests: {@linkcode memory}. Each broker has its own entry point.
+ * - A transport for tests: {@linkcode memory}. Each broker has its own entry point, and
+ *   {@linkcode transportFor} chooses among them by URL.
  * - Publishing: {@linkcode defineMessage}, {@linkcode PublishOptions} and {@linkcode Envelope}.
  * - Handling: {@linkcode Handler}, {@linkcode HandlerContext}, {@linkcode HandleOptions} and
  *   {@linkcode Middleware}.
@@ -73,6 +74,8 @@ export {
   type RunOptions,
   type ScheduleOptions,
   type ScheduleRule,
+  type TransportFactories,
+  transportFor,
   type WarningCode,
 } from "./runtime/mod.ts";
 export { memory, MemoryStore } from "./transports/memory/mod.ts";

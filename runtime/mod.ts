@@ -5,6 +5,7 @@
  */
 
 export { BabelQueue } from "./babel_queue.ts";
+export { type TransportFactories, transportFor } from "./connection/transport_for.ts";
 export type { BatchContext, BatchHandler, BatchItem } from "./api/batch_handler.ts";
 export type {
   CircuitBreakerOptions,

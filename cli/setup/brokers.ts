@@ -4,29 +4,35 @@
  * @module
  */
 
+import { type TransportFactories, transportFor } from "@bq/core";
 import { cleanUrl, rethrow, type Transport } from "@bq/core/transport";
 import { UsageError } from "../terminal/exit.ts";
 import { optionalPackage } from "./optional_package.ts";
 import { VERSION } from "./version.ts";
 
-/** A pattern that recognises the broker's URLs, its package name after `@bq/`, and a loader. */
-type BrokerPackage = readonly [start: RegExp, name: string, load: () => Promise<unknown>];
+/** Returns a factory for `transportFor` that imports the package `@bq/<name>`. */
+function importer(name: string, load: () => Promise<unknown>): () => Promise<unknown> {
+  // If the library was installed from a git URL, each transport is a subpath of `@bq/core`.
+  const coreSubpath = `@bq/core/${name}`;
+  const importInstalled = () =>
+    load().catch((error) => import(coreSubpath).catch(() => rethrow(error)));
+  return () => optionalPackage(`@bq/${name}`, importInstalled, `jsr:@bq/${name}@^${VERSION}`);
+}
 
 // `as string` stops Deno from downloading every transport at startup, and `catch` lets a bundler
 // accept a missing package. See `optional_package.ts`.
-const BROKER_PACKAGES: readonly BrokerPackage[] = [
-  [/^redis[\w+-]*:\/\//i, "redis", () => import("@bq/redis" as string).catch(rethrow)],
-  [/^amqps?:\/\//i, "rabbitmq", () => import("@bq/rabbitmq" as string).catch(rethrow)],
-  [/^kafka[\w+]*:\/\//i, "kafka", () => import("@bq/kafka" as string).catch(rethrow)],
-  [/^artemis[\w+]*:\/\//i, "artemis", () => import("@bq/artemis" as string).catch(rethrow)],
-  [/^(pulsar[\w+]*|wss?):\/\//i, "pulsar", () => import("@bq/pulsar" as string).catch(rethrow)],
-  [/^sqs[\w+]*:/i, "sqs", () => import("@bq/sqs" as string).catch(rethrow)],
-  [
-    /^sb:\/\/|(^|;)\s*Endpoint=sb:/i,
+const IMPORTERS: TransportFactories<Promise<unknown>> = {
+  redis: importer("redis", () => import("@bq/redis" as string).catch(rethrow)),
+  rabbitmq: importer("rabbitmq", () => import("@bq/rabbitmq" as string).catch(rethrow)),
+  kafka: importer("kafka", () => import("@bq/kafka" as string).catch(rethrow)),
+  artemis: importer("artemis", () => import("@bq/artemis" as string).catch(rethrow)),
+  pulsar: importer("pulsar", () => import("@bq/pulsar" as string).catch(rethrow)),
+  sqs: importer("sqs", () => import("@bq/sqs" as string).catch(rethrow)),
+  serviceBus: importer(
     "azure-service-bus",
     () => import("@bq/azure-service-bus" as string).catch(rethrow),
-  ],
-];
+  ),
+};
 
 /** Creates the transport for a URL. Errors never quote the URL, which may contain a password. */
 export async function transportOf(rawUrl: string): Promise<Transport> {
@@ -37,16 +43,10 @@ export async function transportOf(rawUrl: string): Promise<Transport> {
 
 /** Imports the transport package for a URL. */
 export async function importTransport(url: string): Promise<unknown> {
-  const [, name, load] = BROKER_PACKAGES.find(([pattern]) => pattern.test(url)) ?? [];
-  if (load === undefined) {
+  if (/^memory:/i.test(url)) {
     throw new UsageError(
-      "Cannot use the broker's URL: it must begin with redis://, rediss://, amqp://, amqps://, " +
-        "kafka://, artemis://, pulsar://, ws://, sqs://, sb:// or Endpoint=sb://",
+      "Cannot use the broker's URL: the queues of memory:// exist only inside their own process",
     );
   }
-  // If the library was installed from a git URL, each transport is a subpath of `@bq/core`.
-  const coreSubpath = `@bq/core/${name}`;
-  const importInstalled = () =>
-    load().catch((error) => import(coreSubpath).catch(() => rethrow(error)));
-  return await optionalPackage(`@bq/${name}`, importInstalled, `jsr:@bq/${name}@^${VERSION}`);
+  return await transportFor<Promise<unknown>>(url, IMPORTERS);
 }

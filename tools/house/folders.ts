@@ -137,7 +137,9 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "api/repeated_plugins.ts",
     "api/retry.ts",
     "api/router.ts",
+    "api/run_options.ts",
     "api/stop_signal.ts",
+    "api/summary.ts",
     "babel_queue.ts",
     "connection/connection.ts",
     "connection/transport_argument.ts",
@@ -150,6 +152,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "publish/publisher.ts",
   ],
   "transports/kit": [
+    "broker_url.ts",
     "companion_support.ts",
     "browse_support.ts",
     "tool_support.ts",
@@ -195,6 +198,8 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "source.ts",
     "targets.ts",
   ],
+  "features/operations": ["model/location.ts"],
+  "features/watch": ["monitor.ts"],
   "features/idempotency": ["redis_client.ts", "store.ts"],
   "internal/sql": [
     "conflicts.ts",

@@ -88,6 +88,7 @@ import {
   type RunOptions,
 } from "./api/run_options.ts";
 import { announceRun } from "./api/stop_signal.ts";
+import { type ScheduleTarget, summarizeQueues } from "./api/summary.ts";
 import { assertTransport } from "./connection/transport_argument.ts";
 import { WorkerPool } from "./worker/worker_pool.ts";
 
@@ -126,6 +127,8 @@ export class BabelQueue implements AsyncDisposable {
   readonly #deadlines: Deadlines;
   readonly #publisher: Publisher;
   readonly #router: Router = new Router();
+  /** The schedules that this client has declared, by name. */
+  readonly #schedules: Map<string, ScheduleTarget> = new Map();
   readonly #inspection: InspectionDeps;
   /** Records the plugins that should be added only once, in order to warn about duplicates. */
   readonly #addedPlugins: AddedPlugins = new Map();
@@ -195,6 +198,7 @@ export class BabelQueue implements AsyncDisposable {
       emit,
       limits,
     };
+    const sourceOf = (name: string): string | undefined => transport.forCompanion?.sourceOf?.(name);
     this.internals = {
       clock,
       limits,
@@ -209,6 +213,11 @@ export class BabelQueue implements AsyncDisposable {
         this.#addHandler(message, handler, handleOptions, false, outerMiddleware),
       beforeEnd: (listener) => void (this.#handlerRunner.beforeEnd = listener),
       definedQueues: () => this.#router.queuesOfDefinitions,
+      summary: () => ({
+        ...summarizeQueues(this.#router.routes, this.#schedules.values(), queue, sourceOf),
+        hasListener: this.#hub.hasListener,
+        shutdownTimeoutMs: this.#options.shutdownTimeoutMs,
+      }),
       random,
       connected: () => connection.up,
       backOff: (ms, signal) => connection.backOff(ms, signal),
@@ -236,7 +245,7 @@ export class BabelQueue implements AsyncDisposable {
       connection,
       warned: new Set(),
       staysInPlace: (name) => transport.forCompanion?.staysInPlace?.(name) === true,
-      sourceOf: (name) => transport.forCompanion?.sourceOf?.(name),
+      sourceOf,
       countWaiting: async (name) => (await countQueue(this.#inspection, name)).ready,
       supportsFairOption: (name) => obstacleToFairness(transport, name) === undefined,
       runner: this.#handlerRunner,
@@ -417,6 +426,8 @@ export class BabelQueue implements AsyncDisposable {
     const optionsWithQueue = queue === undefined ? options : { ...options, queue };
     const schedule = { name, rule, message, data, options: optionsWithQueue } as DeclaredSchedule;
     await (await this.#requireCompanion("schedule")).scheduler.schedule(schedule, this.internals);
+    const urn = typeof message === "string" ? message : message.urn;
+    this.#schedules.set(name, { name, urn, queue: queue ?? this.#options.queue });
   }
 
   /**
@@ -438,6 +449,7 @@ export class BabelQueue implements AsyncDisposable {
    * ```
    */
   async unschedule(name: string): Promise<boolean> {
+    this.#schedules.delete(name);
     return await (await this.#requireCompanion("unschedule")).scheduler.unschedule(name);
   }
 
@@ -629,7 +641,7 @@ export class BabelQueue implements AsyncDisposable {
    * const bq = new BabelQueue(memory(), { queue: "mail" });
    * bq.handle("urn:babel:mail:send", ({ to }) => console.log(`Mail to ${to}`));
    * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
-   * // In a service, pass `shutdownSignal()` of "@bq/core/process".
+   * // A service calls `runWorker` of "@bq/core/process" instead.
    * await bq.run({ concurrency: 10, signal: AbortSignal.timeout(100) });
    * await bq.close();
    * ```

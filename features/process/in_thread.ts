@@ -16,6 +16,7 @@ import {
   type FirstStart,
   type FromThread,
   MODULE_KEY,
+  RUN_WORKER_KEY,
   serializeError,
   type ToThread,
 } from "./thread_messages.ts";
@@ -158,10 +159,15 @@ export class ParentConnection {
   }
 }
 
+/** Returns the function that has started this thread, or `undefined` if neither has. */
+export function starterOfThread(): "runThreads" | "runWorker" | undefined {
+  const workerData = Object(workerThreads()?.workerData);
+  if (!(MODULE_KEY in workerData)) return undefined;
+  return workerData[RUN_WORKER_KEY] ? "runWorker" : "runThreads";
+}
+
 /** Returns the connection to the parent, or `undefined` outside a thread of `runThreads`. */
 export function connectToParent(): ParentConnection | undefined {
-  const { workerData, parentPort } = workerThreads() ?? {};
-  return parentPort && MODULE_KEY in Object(workerData)
-    ? new ParentConnection(parentPort)
-    : undefined;
+  const parentPort = workerThreads()?.parentPort;
+  return parentPort && starterOfThread() ? new ParentConnection(parentPort) : undefined;
 }

@@ -1,6 +1,6 @@
 /**
- * Access to the process signals, threads and timers of Deno, Bun and Node. Everything is looked up
- * at run time instead of imported, so that the module loads on any platform.
+ * Access to the process signals, threads, timers and HTTP server of Deno, Bun and Node. Everything
+ * is looked up at run time instead of imported, so that the module loads on any platform.
  *
  * @module
  */
@@ -36,6 +36,27 @@ export interface WorkerThreads {
   readonly Worker: new (code: string, options: object) => NativeThread<never, unknown>;
 }
 
+export interface HttpRequest {
+  readonly method: string;
+  readonly url: string;
+}
+
+export interface HttpResponse {
+  writeHead(status: number, headers: Record<string, string>): void;
+  end(body: string): void;
+}
+
+/** The subset of `node:http` that this folder uses. */
+export interface HttpModule {
+  createServer(listener: (request: HttpRequest, response: HttpResponse) => void): {
+    on(event: "error", listener: (error: unknown) => void): void;
+    listen(options: { port: number; host: string | undefined }, onListening: () => void): void;
+    address(): { readonly port: number };
+    close(onClosed: () => void): void;
+    closeAllConnections(): void;
+  };
+}
+
 interface Globals {
   readonly Deno?: {
     readonly build: { readonly os: string };
@@ -45,7 +66,10 @@ interface Globals {
   readonly process?: {
     readonly argv: readonly string[];
     readonly execArgv?: readonly string[];
-    on: SignalMethod;
+    exitCode?: unknown;
+    exit(code?: number): void;
+    listenerCount(event: string): number;
+    on(event: string, listener: (value: unknown) => void): void;
     off: SignalMethod;
     getBuiltinModule?(name: string): unknown;
   };
@@ -57,6 +81,10 @@ export function globalProcess(): Globals["process"] {
 
 export function workerThreads(): WorkerThreads | undefined {
   return globalProcess()?.getBuiltinModule?.("node:worker_threads") as WorkerThreads | undefined;
+}
+
+export function httpModule(): HttpModule {
+  return globalProcess()!.getBuiltinModule!("node:http") as HttpModule;
 }
 
 /**
@@ -87,9 +115,12 @@ export function processSignals(): ProcessSignals {
   throw new Error(`Cannot listen for process signals: they are not available here${advice}`);
 }
 
+/** `setTimeout` fires immediately if its delay is longer than this, which is almost 25 days. */
+const MAX_TIMER_MS = 2 ** 31 - 1;
+
 /** Sets a timeout that does not keep the process alive. Returns a function that cancels it. */
 export function setUnrefTimeout(delayMs: number, callback: () => void): () => void {
-  const timer: unknown = setTimeout(callback, delayMs);
+  const timer: unknown = setTimeout(callback, Math.min(delayMs, MAX_TIMER_MS));
   const { Deno: deno } = globalThis as { readonly Deno?: { unrefTimer(id: number): void } };
   if (typeof timer === "number") deno?.unrefTimer(timer);
   else (timer as { unref(): void }).unref();

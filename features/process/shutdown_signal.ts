@@ -24,7 +24,7 @@ export interface ShutdownSignals {
  * A task runner forwards the signal that the terminal has already sent to this process. A signal
  * within this time of the previous one is ignored as such a duplicate.
  */
-const DUPLICATE_SIGNAL_MS = 500;
+export const DUPLICATE_SIGNAL_MS = 500;
 
 /**
  * Listens for SIGINT and SIGTERM on Deno, Bun and Node. The first signal aborts `stop`, the second

@@ -20,6 +20,7 @@ import {
   type FromThread,
   MODULE_KEY,
   type Report,
+  RUN_WORKER_KEY,
   type SerializedError,
   serializeError,
   type ToThread,
@@ -52,11 +53,20 @@ const BACKOFF_RESET_MS = 60_000;
 /** How long a thread may take to exit by itself after its work is done, or after a forced stop. */
 const EXIT_GRACE_MS = 2_000;
 
+/** How long a thread of `runWorker` may take to call it, after its top level has finished. */
+const LATE_START_MS = 30_000;
+
+const NOT_STARTED_MESSAGE =
+  "Cannot run the worker on threads: a thread did not call runWorker(). " +
+  "Each thread runs the whole module, in which import.meta.main is false";
+
 /** The settings and callbacks that `runThreads` gives to each thread. */
 export interface ThreadSetup {
   readonly platform: WorkerThreads;
   /** The URL of the user's module. */
   readonly module: string;
+  /** True for a thread of `runWorker`, which must keep working until it is stopped. */
+  readonly isForRunWorker?: boolean;
   readonly stop: AbortSignal;
   readonly force: AbortSignal;
   /** How long after `stop` the thread is terminated if it is still running. */
@@ -102,7 +112,7 @@ export class Thread {
       for (let crashCount = 1; !stop.aborted; crashCount++) {
         const startedAtMs = systemClock.elapsed();
         const crash = await this.#runOnce();
-        if (crash === undefined) return;
+        if (crash === undefined) return this.#assertMayEnd();
         const error = deserializeError(crash);
         this.error = error;
         if (stop.aborted || isPermanent(crash) || !this.#hasEverReported) throw error;
@@ -114,6 +124,15 @@ export class Thread {
     } finally {
       this.hasEnded = true;
     }
+  }
+
+  #assertMayEnd(): void {
+    if (!this.#setup.isForRunWorker || this.#setup.stop.aborted) return;
+    throw new Error(
+      this.#hasEverReported
+        ? "Cannot keep the worker running: a thread has ended, although it was not stopped"
+        : NOT_STARTED_MESSAGE,
+    );
   }
 
   /**
@@ -131,10 +150,10 @@ export class Thread {
 
   /** Runs one native thread. Resolves with its error, or `undefined` if it did not crash. */
   async #runOnce(): Promise<SerializedError | undefined> {
-    const { platform, module, stop, force, stopTimeoutMs } = this.#setup;
+    const { platform, module, isForRunWorker, stop, force, stopTimeoutMs } = this.#setup;
     const options = {
       eval: true,
-      workerData: { [MODULE_KEY]: module },
+      workerData: { [MODULE_KEY]: module, [RUN_WORKER_KEY]: isForRunWorker },
       argv: globalProcess()!.argv.slice(2),
     };
     const native = new platform.Worker(BOOTSTRAP_SCRIPT, options) as NativeThread<
@@ -184,6 +203,12 @@ export class Thread {
       isListening ||= message.is === "listening";
       hasTopLevelFinished ||= message.is === "loaded";
       if (message.is === "listening") forwardStop();
+      // A pool or a timer can keep a thread alive although it never starts to work.
+      if (message.is === "loaded" && isForRunWorker && !isListening) {
+        const failUnlessStarted = (): unknown =>
+          isListening || end(serializeError(new Error(NOT_STARTED_MESSAGE)));
+        timerCancellers.push(setUnrefTimeout(LATE_START_MS, failUnlessStarted));
+      }
       this.#handleMessage(message);
       terminateIfDone();
     });

@@ -18,6 +18,9 @@ import type { BabelQueueEvent, ReportedHealth } from "../../runtime/mod.ts";
 /** The `workerData` key for the module's URL. Its presence identifies a thread of `runThreads`. */
 export const MODULE_KEY = "babelQueueModule";
 
+/** The `workerData` key that is true in a thread that `runWorker` has started. */
+export const RUN_WORKER_KEY = "babelQueueRunWorker";
+
 /** An error as plain data. A structured clone of an `Error` would lose its `code`, and may fail. */
 export interface SerializedError {
   readonly name: string;

@@ -118,6 +118,23 @@ const OPTION_CHECKS = {
  * ```
  */
 export function runThreads(module: URL | string, options: ThreadsOptions = {}): Threads {
+  return startThreads(module, options);
+}
+
+/** How `runWorker` follows its threads. */
+interface ThreadsOwner {
+  /** Receives the events that arise in the parent, which would otherwise be printed. */
+  emit(event: BabelQueueEvent): void;
+  /** Called as soon as a thread has failed for good, while the others are still stopping. */
+  onFatalError(error: unknown): void;
+}
+
+/** Implements `runThreads`. Only `runWorker` passes `owner`. */
+export function startThreads(
+  module: URL | string,
+  options: ThreadsOptions,
+  owner?: ThreadsOwner,
+): Threads {
   if (!URL.canParse(String(module))) {
     refuseOption("module", module, `a URL, such as new URL("./worker.ts", import.meta.url)`);
   }
@@ -147,13 +164,15 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   };
   // For events that arise in the parent. The threads print their own warnings.
   const warnAndEmit = (event: BabelQueueEvent, threadNumber: number): void => {
-    if (onEvent === undefined && event.level !== "info") printToConsole(event);
+    if (owner) owner.emit(event);
+    else if (onEvent === undefined && event.level !== "info") printToConsole(event);
     emit(event, threadNumber);
   };
   const threads = Array.from({ length: threadCount }, (_, index) =>
     new Thread({
       platform,
       module: String(module),
+      isForRunWorker: owner !== undefined,
       stop: stop.signal,
       force: force.signal,
       stopTimeoutMs,
@@ -185,6 +204,7 @@ export function runThreads(module: URL | string, options: ThreadsOptions = {}): 
   let firstFailure: { readonly error: unknown } | undefined;
   const onFatalError = (error: unknown): void => {
     firstFailure ??= { error };
+    owner?.onFatalError(error);
     stopController.abort();
   };
   const allThreadsEnded = Promise.all(threads.map((thread) => thread.run().catch(onFatalError)))

@@ -9,6 +9,7 @@ import { refuseRequest } from "../../internal/util/fetch_request.ts";
 import {
   checkOptions,
   duration,
+  type OptionCheck,
   plainName,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
@@ -43,6 +44,12 @@ export interface MonitorOptions {
   }[];
 }
 
+export const MONITOR_CHECKS: Readonly<Record<keyof MonitorOptions, OptionCheck>> = {
+  queues: checkQueueNames,
+  maxStallMs: /* @__PURE__ */ duration(1),
+  relays: checkRelays,
+};
+
 const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
 /**
@@ -75,10 +82,18 @@ export function monitor(
   source: BabelQueue | { readonly watched: object },
   options: MonitorOptions = {},
 ): (request: Request) => Promise<Response> {
+  return createMonitor(source, options, () => []);
+}
+
+/** Like `monitor`, but `/ready` also fails while `otherReasons` returns any. */
+export function createMonitor(
+  source: BabelQueue | { readonly watched: object },
+  options: MonitorOptions,
+  otherReasons: () => readonly string[],
+): (request: Request) => Promise<Response> {
   // For `runThreads`, `watched` stands in for a client, with only the members that `monitor` needs.
   const bq = "watched" in source ? source.watched as BabelQueue : source;
-  const checks = { queues: checkQueueNames, maxStallMs: duration(1), relays: checkRelays };
-  const { queues, maxStallMs = Infinity, relays = [] } = checkOptions(options, checks);
+  const { queues, maxStallMs = Infinity, relays = [] } = checkOptions(options, MONITOR_CHECKS);
   const { clock, stallAfterMs } = bq.internals;
   if (maxStallMs < stallAfterMs) {
     refuseOption("maxStallMs", maxStallMs, `at least the client's stallAfterMs (${stallAfterMs})`);
@@ -176,14 +191,16 @@ export function monitor(
     const unhealthyRelays = route === "live"
       ? []
       : relays.map((relay) => relay.health()).filter(({ ok }) => !ok);
+    const notReadyReasons = route === "live" ? [] : otherReasons();
     const allReasons = [
       ...reasons,
+      ...notReadyReasons,
       ...stallReasons,
       ...unhealthyRelays.flatMap(({ reasons }) => reasons),
     ];
     return (route === "live"
         ? alive && stallReasons.length === 0
-        : ok && unhealthyRelays.length === 0)
+        : ok && unhealthyRelays.length === 0 && notReadyReasons.length === 0)
       ? respond(200, "ok\n")
       : respond(503, `${allReasons.join("\n")}\n`);
   };

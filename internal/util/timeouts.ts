@@ -175,7 +175,7 @@ export async function withTimeout<T>(
 }
 
 /** Calls `onAbort` for each signal that aborts or already has. Returns a cleanup function. */
-function listenForAbort(
+export function listenForAbort(
   signals: readonly (AbortSignal | undefined)[],
   onAbort: (reason: unknown) => void,
 ): () => void {

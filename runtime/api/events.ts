@@ -383,10 +383,11 @@ export class EventHub {
 
   /** True if there is any listener or observer. If not, callers can skip `info` events. */
   get listening(): boolean {
-    return this.#hasListener || this.#observers.length + this.#unthrottledObservers.length > 0;
+    return this.hasListener || this.#observers.length + this.#unthrottledObservers.length > 0;
   }
 
-  get #hasListener(): boolean {
+  /** True if the application receives the events. If not, warnings go to the console. */
+  get hasListener(): boolean {
     return this.#onEvent !== undefined || this.#readers.size > 0;
   }
 
@@ -407,7 +408,7 @@ export class EventHub {
     for (const observer of this.#observers) {
       orUndefined(() => catchRejection("plugin event", observer(event)));
     }
-    if (!this.#hasListener) {
+    if (!this.hasListener) {
       if (event.level !== "info") printToConsole(event);
       return;
     }

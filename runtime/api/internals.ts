@@ -80,6 +80,19 @@ export interface ClientInternals {
   ): void;
   /** Returns the queues named by the message definitions that have handlers. */
   definedQueues?(): readonly string[];
+  /** Returns what `runWorker` and the NestJS module need to know before they start a worker. */
+  summary?(): {
+    /** Each handler's queue, else its definition's, else the client's. Empty without handlers. */
+    readonly queues: readonly string[];
+    /** True if a handler is not restricted to one queue. */
+    readonly servesEveryQueue: boolean;
+    /** The schedules whose message has a handler, but goes to a queue that is not in `queues`. */
+    readonly unreadSchedules: readonly { readonly name: string; readonly queue: string }[];
+    /** True if the application receives the events, through `onEvent` or `events()`. */
+    readonly hasListener: boolean;
+    /** The client's option of that name. */
+    readonly shutdownTimeoutMs: number;
+  };
   /** Returns a random number for jitter, at least 0 and below 1. */
   random(): number;
   /** Returns true if the transport is open and has not reported a lost connection. */

@@ -134,6 +134,10 @@ export class Router {
   /** Caches the results of `nearestUrn` until a handler is added. */
   readonly #nearestUrnCache: Map<string, string | undefined> = new BoundedMap(MAX_CACHED_URNS);
 
+  get routes(): HandlerRoute[] {
+    return [...this.#routesByUrn.values()].flat();
+  }
+
   /** Returns true if `queue` has a handler that takes single messages, not batches. */
   hasSingleMessageHandler(queue: string): boolean {
     return this.#singleMessageQueues.has(undefined) || this.#singleMessageQueues.has(queue);
@@ -157,9 +161,7 @@ export class Router {
   }
 
   #routesForQueue(queue: string): HandlerRoute[] {
-    return [...this.#routesByUrn.values()].flat().filter((route) =>
-      (route.queue ?? queue) === queue
-    );
+    return this.routes.filter((route) => (route.queue ?? queue) === queue);
   }
 
   /** The queues that handlers are restricted to by their option `queue`. */
@@ -174,7 +176,7 @@ export class Router {
    * `queue`. `run` warns if it does not consume such a queue.
    */
   get definedQueues(): { urn: string; queue: string }[] {
-    return [...this.#routesByUrn.values()].flat().flatMap(
+    return this.routes.flatMap(
       ({ urn, definition, queue: boundQueue }) => {
         const queue = queueOf(definition);
         return queue === undefined || boundQueue !== undefined ? [] : { urn, queue };
@@ -184,7 +186,7 @@ export class Router {
 
   /** The queues that message definitions name, unless the handler is restricted to another. */
   get queuesOfDefinitions(): string[] {
-    return [...this.#routesByUrn.values()].flat().flatMap(({ definition, queue: boundQueue }) => {
+    return this.routes.flatMap(({ definition, queue: boundQueue }) => {
       const queue = queueOf(definition);
       return queue !== undefined && queue === (boundQueue ?? queue) ? queue : [];
     });

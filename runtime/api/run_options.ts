@@ -122,7 +122,7 @@ export interface WorkerOptions {
   readonly maxMessages?: number;
 }
 
-const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
+export const RUN_CHECKS: Readonly<Record<keyof RunOptions, OptionCheck>> = {
   queue: plainName,
   queues: (name, value): void => {
     if (typeof value !== "object" || value === null) {

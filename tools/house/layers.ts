@@ -37,7 +37,7 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   "features/idempotency": [...CLIENT, "internal/sql"],
   "features/jobs": [...CLIENT, "features/companion"],
   "features/operations": [...CLIENT, "features/redrive", "features/companion", "features/jobs"],
-  "features/process": CLIENT,
+  "features/process": [...CLIENT, "features/watch", "features/operations"],
   "features/rate_limit": [...CLIENT, "internal/sql", "features/idempotency"],
   "features/redrive": CLIENT,
   "features/schema": CLIENT,

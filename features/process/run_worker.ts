@@ -1,0 +1,221 @@
+/**
+ * Runs a whole worker process in one call. It connects `shutdownSignal`, `monitor`, `logEvents`,
+ * `runThreads` and the client's `run`, and decides the order in which they start and stop.
+ *
+ * With the option `threads`, the user's module runs again in each thread, and so calls `runWorker`
+ * there too. Such a call only consumes, and leaves everything else to the main thread.
+ *
+ * @module
+ */
+
+import { BabelQueueError } from "../../core/errors.ts";
+import type { RunOptions } from "../../runtime/api/run_options.ts";
+import { announceRun } from "../../runtime/api/stop_signal.ts";
+import type { ClientSummary } from "../../runtime/api/summary.ts";
+import type { BabelQueue } from "../../runtime/babel_queue.ts";
+import { locationOf } from "../operations/model/location.ts";
+import { logEvents } from "../watch/mod.ts";
+import { createMonitor } from "../watch/monitor.ts";
+import { starterOfThread } from "./in_thread.ts";
+import { setUnrefTimeout } from "./platform.ts";
+import { ProbeServer } from "./probe_server.ts";
+import { guardProcess } from "./safety_nets.ts";
+import { Services } from "./services.ts";
+import { DUPLICATE_SIGNAL_MS, shutdownSignal, type ShutdownSignals } from "./shutdown_signal.ts";
+import { startThreads, type Threads } from "./threads.ts";
+import {
+  assertHasWork,
+  checkWorkerOptions,
+  refuseToRun,
+  type RunWorkerOptions,
+} from "./worker_options.ts";
+import { WorkerShutdown } from "./worker_shutdown.ts";
+
+/** After `shutdownTimeoutMs`, a thread has this long for its cleanup before it is terminated. */
+const THREAD_CLEANUP_MS = 5_000;
+
+/**
+ * Runs a production worker on Deno, Bun or Node until SIGTERM or Ctrl-C. It consumes the queues of
+ * the client's handlers, waits out a broker's outage, and logs to the console unless the client has
+ * `onEvent`.
+ *
+ * After the first signal, `/ready` fails, the handlers finish, the services stop in order, and the
+ * client and the probes close. A second signal requeues the running messages.
+ *
+ * Close your own resources in `finally`. Unless you pass `signal`, the process exits if it is still
+ * running 5 s later, if the shutdown hangs, or on an uncaught error.
+ *
+ * @param bq The client, with its handlers. It is closed when the call ends.
+ * @param options The options of `run`, and the probes, services and threads.
+ * @throws {BabelQueueError} `invalid_option` for an invalid option, a port in use, or a client with
+ *   nothing to run.
+ * @throws {Error} a fatal error of the broker, a service or a thread, after the same shutdown. Unless
+ *   you pass `signal`, any error also sets the exit code to 1.
+ *
+ * @example A worker with probes
+ * ```ts
+ * import { BabelQueue, memory } from "@bq/core";
+ * import { runWorker } from "@bq/core/process";
+ *
+ * const bq = new BabelQueue(memory(), { deadLetter: true });
+ * bq.handle("urn:babel:mail:send", ({ to }) => console.log(`Mail to ${to}`));
+ * await bq.publish("urn:babel:mail:send", { to: "ada@example.com" });
+ * // A service omits `signal`, and passes `probes: { port: 9464 }`.
+ * await runWorker(bq, { concurrency: 10, signal: AbortSignal.timeout(100) });
+ * ```
+ */
+export async function runWorker(bq: BabelQueue, options: RunWorkerOptions = {}): Promise<void> {
+  if (typeof bq?.run !== "function") refuseToRun("its first argument is not a BabelQueue");
+  const summary = bq.internals.summary?.();
+  if (summary === undefined) {
+    const message = "Cannot run the worker: its client is from an older release of @bq/core";
+    throw new BabelQueueError("unsupported", message);
+  }
+  const shutdown = new WorkerShutdown();
+  // The parent of a thread handles its errors, and terminates it if it does not stop.
+  const isInCharge = options?.signal === undefined && starterOfThread() === undefined;
+  const endGuard = guardProcess(shutdown, summary.shutdownTimeoutMs, isInCharge);
+  const worker = new WorkerProcess(bq, summary, shutdown);
+  await worker.run(options).catch((error) => shutdown.fail(error));
+  await worker.close();
+  endGuard();
+  if (shutdown.failure) throw shutdown.failure.error;
+}
+
+/** The parts of one `runWorker`. `close` stops those that `run` got far enough to start. */
+class WorkerProcess {
+  readonly #bq: BabelQueue;
+  readonly #summary: ClientSummary;
+  readonly #shutdown: WorkerShutdown;
+  #processSignals: ShutdownSignals | undefined;
+  #probeServer: ProbeServer | undefined;
+  #services: Services | undefined;
+
+  constructor(bq: BabelQueue, summary: ClientSummary, shutdown: WorkerShutdown) {
+    this.#bq = bq;
+    this.#summary = summary;
+    this.#shutdown = shutdown;
+  }
+
+  /** Starts every part, and resolves when a stop was requested and the handlers have finished. */
+  async run(uncheckedOptions: RunWorkerOptions): Promise<void> {
+    const options = checkWorkerOptions(uncheckedOptions);
+    const { probes, services = [], threads, signal, forceSignal, ...runOptions } = options;
+    assertHasWork(options, this.#summary);
+    if (!this.#summary.hasListener) this.#logInfoEvents();
+    if (threads !== undefined && starterOfThread() === "runWorker") {
+      announceRun(this.#followSignals(undefined, undefined), this.#bq);
+      return await this.#consume(runOptions);
+    }
+    if (threads !== undefined) this.#assertCanStartThreads();
+    const stopSignal = this.#followSignals(signal, forceSignal);
+
+    this.#probeServer = probes && new ProbeServer();
+    const probesUrl = probes && await this.#probeServer!.listen(probes.port, probes.host);
+    this.#printLocation(probesUrl);
+    if (options.queue === undefined && options.queues === undefined) this.#warnOfUnreadSchedules();
+    this.#services = new Services(services, this.#shutdown);
+    const threadGroup = threads && this.#startThreads(threads);
+    const source = threadGroup ?? this.#bq;
+    if (probes) this.#serveProbes(source, probes, this.#services);
+    // A process's signal prints what is in flight after Ctrl-C, which is no part of `onEvent`'s log.
+    const isQuiet = this.#summary.hasListener && signal === undefined && !starterOfThread();
+    if (!isQuiet) announceRun(stopSignal, source);
+    const consuming = threadGroup ?? this.#consume(runOptions);
+    this.#services.start();
+    await consuming;
+  }
+
+  /** Stops the services, the client and the probes, in that order. It never rejects. */
+  async close(): Promise<void> {
+    this.#shutdown.request();
+    await this.#services?.stop();
+    await this.#bq.close().catch((error) => this.#shutdown.fail(error));
+    await this.#probeServer?.close();
+    this.#shutdown.end();
+    // A task runner's duplicate of the signal may still arrive, and would cut the cleanup short.
+    if (this.#processSignals) setUnrefTimeout(DUPLICATE_SIGNAL_MS, this.#processSignals.dispose);
+  }
+
+  /** Makes the caller's signals, or else the process's, stop the worker. Returns the first. */
+  #followSignals(signal: AbortSignal | undefined, force: AbortSignal | undefined): AbortSignal {
+    this.#shutdown.follow(signal, force);
+    if (signal !== undefined) return signal;
+    this.#processSignals = shutdownSignal();
+    this.#shutdown.follow(this.#processSignals.stop, this.#processSignals.force);
+    return this.#processSignals.stop;
+  }
+
+  async #consume(options: RunOptions): Promise<void> {
+    const { queues } = this.#summary;
+    const { stop: signal, force: forceSignal, requested } = this.#shutdown;
+    // Without handlers, `run` would drop every message as an unknown URN.
+    if (queues.length === 0) return void await requested;
+    const defaults = options.queue === undefined ? { queues } : {};
+    await this.#bq.run({ ...defaults, ...options, signal, forceSignal });
+  }
+
+  #assertCanStartThreads(): void {
+    if (this.#bq.transport.name === "memory") {
+      refuseToRun("'threads' needs a broker, because threads cannot share the queues of memory()");
+    }
+    if (starterOfThread() !== undefined) {
+      refuseToRun("this module already runs under runThreads(), so omit 'threads'");
+    }
+  }
+
+  #startThreads({ module, count }: NonNullable<RunWorkerOptions["threads"]>): Threads {
+    const options = {
+      ...(count !== undefined && { threads: count }),
+      signal: this.#shutdown.stop,
+      forceSignal: this.#shutdown.force,
+      stopTimeoutMs: this.#summary.shutdownTimeoutMs + THREAD_CLEANUP_MS,
+    };
+    const { emit } = this.#bq.internals;
+    return startThreads(module, options, {
+      emit,
+      onFatalError: (error) => this.#shutdown.fail(error),
+    });
+  }
+
+  #serveProbes(
+    source: BabelQueue | Threads,
+    { queues, maxStallMs }: NonNullable<RunWorkerOptions["probes"]>,
+    services: Services,
+  ): void {
+    const options = {
+      ...(queues !== undefined && { queues }),
+      ...(maxStallMs !== undefined && { maxStallMs }),
+      relays: services.relays,
+    };
+    this.#probeServer!.fetch = createMonitor(
+      source,
+      options,
+      () => this.#shutdown.stop.aborted ? ["the worker is stopping"] : services.notReadyReasons(),
+    );
+  }
+
+  /** A client without a listener already prints its warnings and errors. */
+  #logInfoEvents(): void {
+    const log = logEvents(console);
+    this.#bq.use({
+      name: "runWorker",
+      event: (event) => void (event.level === "info" && log(event)),
+    });
+  }
+
+  #printLocation(probesUrl: string | undefined): void {
+    if (this.#summary.hasListener) return;
+    const probes = probesUrl === undefined ? "" : `; probes on ${probesUrl}`;
+    console.info("%s", `BabelQueue worker: ${locationOf(this.#bq).text}${probes}`);
+  }
+
+  #warnOfUnreadSchedules(): void {
+    for (const { name, queue } of this.#summary.unreadSchedules) {
+      const message =
+        `the schedule '${name}' publishes to '${queue}' and has a handler here, but ` +
+        "this worker does not consume that queue; list the queues to consume in 'queues'";
+      this.#bq.internals.emit({ level: "warn", type: "warning", code: "unreadQueue", message });
+    }
+  }
+}

@@ -1,0 +1,107 @@
+/**
+ * Ends a process that `runWorker` is in charge of, if it does not end by itself. A process that
+ * ends by itself loses no output, so none of these timers keeps it alive. There are three cases:
+ *
+ * 1. The process _lingers_: something still keeps it alive after the last `runWorker` has finished.
+ * 2. A shutdown does not finish, as when a service ignores its signal.
+ * 3. An error goes uncaught.
+ *
+ * @module
+ */
+
+import { messageOf, stackOf } from "../../core/thrown.ts";
+import { MAX_MESSAGE_LENGTH } from "../../core/shorten.ts";
+import { listenForAbort } from "../../internal/util/timeouts.ts";
+import { formatStackAndCauses } from "../../runtime/api/events.ts";
+import { globalProcess, setUnrefTimeout } from "./platform.ts";
+import type { WorkerShutdown } from "./worker_shutdown.ts";
+
+/** The time for the application's own cleanup. */
+const LINGER_MS = 5_000;
+/** The time for the services and the client to stop, in addition to `shutdownTimeoutMs`. */
+const STOP_MARGIN_MS = 10_000;
+const FORCED_STOP_MS = 5_000;
+
+// A process may run several workers, and must not exit under one because another has finished.
+let runningWorkers = 0;
+/** True once a `runWorker` without the option `signal` has started. */
+let mayExit = false;
+let cancelLingerTimer: (() => void) | undefined;
+
+/**
+ * Counts a `runWorker` as running. If it is in charge of the process, also sets the safety nets.
+ *
+ * @returns A function to call when that `runWorker` has finished.
+ */
+export function guardProcess(
+  shutdown: WorkerShutdown,
+  shutdownTimeoutMs: number,
+  isInCharge: boolean,
+): () => void {
+  runningWorkers++;
+  cancelLingerTimer?.();
+  mayExit ||= isInCharge;
+  const cancelDeadlines = isInCharge ? setDeadlines(shutdown, shutdownTimeoutMs) : undefined;
+  if (isInCharge) exitOnUncaughtError();
+  return () => {
+    cancelDeadlines?.();
+    if (isInCharge && shutdown.failure) globalProcess()!.exitCode = 1;
+    runningWorkers--;
+    if (runningWorkers === 0 && mayExit) cancelLingerTimer = setUnrefTimeout(LINGER_MS, endLinger);
+  };
+}
+
+function endLinger(): void {
+  console.warn(
+    `BabelQueue: the process is still running ${LINGER_MS / 1_000} s after its worker stopped, ` +
+      "and exits now. Close your own connections and timers after runWorker(), in 'finally'",
+  );
+  globalProcess()!.exit();
+}
+
+/** Exits if a stop takes too long. Returns a function that cancels the deadlines. */
+function setDeadlines(shutdown: WorkerShutdown, shutdownTimeoutMs: number): () => void {
+  const cancellers: (() => void)[] = [];
+  const exitAfter = (signal: AbortSignal, delayMs: number, what: string): void => {
+    const giveUp = (): void => {
+      // The error that began the shutdown would otherwise never be shown.
+      const cause = shutdown.failure && `, which followed ${describe(shutdown.failure.error)}`;
+      exitWithError(
+        `the worker or one of its services has not finished ${delayMs} ms after ${what}` +
+          (cause ?? ""),
+      );
+    };
+    cancellers.push(
+      listenForAbort([signal], () => cancellers.push(setUnrefTimeout(delayMs, giveUp))),
+    );
+  };
+  exitAfter(shutdown.stop, shutdownTimeoutMs + STOP_MARGIN_MS, "the stop");
+  exitAfter(shutdown.force, FORCED_STOP_MS, "the forced stop");
+  return () => cancellers.forEach((cancel) => cancel());
+}
+
+/**
+ * Bun survives an uncaught error during a top-level `await`, and every platform prints an error's
+ * properties, where broker clients keep passwords. The exit is immediate, because a graceful stop
+ * would requeue the message that causes the crashes without counting the crash.
+ *
+ * The listener is never removed, so that it also reports a rejection of `runWorker` itself.
+ */
+function exitOnUncaughtError(): void {
+  const process = globalProcess()!;
+  if (process.listenerCount("uncaughtException") > 0) return;
+  process.on("uncaughtException", (error) => exitWithError(describe(error)));
+}
+
+/** Formats an error's message, stack and causes, without its other properties. */
+function describe(error: unknown): string {
+  const message = messageOf(error);
+  const stack = stackOf(error, MAX_MESSAGE_LENGTH) ?? "";
+  const text = stack.includes(message) ? stack : `${message}\n${stack}`.trimEnd();
+  return formatStackAndCauses(error, text).trimStart();
+}
+
+function exitWithError(text: string): void {
+  console.error(`error: ${text}`);
+  globalProcess()!.exit(1);
+}

@@ -1,0 +1,44 @@
+/**
+ * Works out which queues a client's handlers expect to be read. `runWorker` and the NestJS module
+ * consume them by default.
+ *
+ * @module
+ */
+
+import type { ClientInternals } from "./internals.ts";
+import { queueOf } from "./message.ts";
+import type { HandlerRoute } from "./router.ts";
+
+/** The result of `internals.summary()`. */
+export type ClientSummary = ReturnType<NonNullable<ClientInternals["summary"]>>;
+
+/** What a schedule publishes, and to which queue. */
+export interface ScheduleTarget {
+  readonly name: string;
+  readonly urn: string;
+  readonly queue: string;
+}
+
+/** @param sourceOf Returns the topic that feeds a queue, if the queue's name contains it. */
+export function summarizeQueues(
+  routes: readonly HandlerRoute[],
+  schedules: Iterable<ScheduleTarget>,
+  clientQueue: string,
+  sourceOf: (queue: string) => string | undefined,
+): Pick<ClientSummary, "queues" | "servesEveryQueue" | "unreadSchedules"> {
+  const boundQueues = routes.flatMap(({ queue }) => queue ?? []);
+  // A definition may name a topic, which a worker can read only through a subscription.
+  const readerOf = (target: string): string =>
+    [clientQueue, ...boundQueues].find((queue) => sourceOf(queue) === target) ?? target;
+  const queues = new Set(
+    routes.map(({ queue, definition }) => queue ?? readerOf(queueOf(definition) ?? clientQueue)),
+  );
+  const handledUrns = new Set(routes.map(({ urn }) => urn));
+  return {
+    queues: [...queues],
+    servesEveryQueue: boundQueues.length < routes.length,
+    unreadSchedules: [...schedules].filter(({ urn, queue }) =>
+      handledUrns.has(urn) && !queues.has(readerOf(queue))
+    ),
+  };
+}

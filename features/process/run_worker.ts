@@ -113,7 +113,8 @@ class WorkerProcess {
     this.#probeServer = probes && new ProbeServer();
     const probesUrl = probes && await this.#probeServer!.listen(probes.port, probes.host);
     this.#printLocation(probesUrl);
-    if (options.queue === undefined && options.queues === undefined) this.#warnOfUnreadSchedules();
+    const hasDefaultQueues = options.queue === undefined && options.queues === undefined;
+    if (hasDefaultQueues) this.#summary.warnings.forEach(this.#bq.internals.emit);
     this.#services = new Services(services, this.#shutdown);
     const threadGroup = threads && this.#startThreads(threads);
     const source = threadGroup ?? this.#bq;
@@ -208,14 +209,5 @@ class WorkerProcess {
     if (this.#summary.hasListener) return;
     const probes = probesUrl === undefined ? "" : `; probes on ${probesUrl}`;
     console.info("%s", `BabelQueue worker: ${locationOf(this.#bq).text}${probes}`);
-  }
-
-  #warnOfUnreadSchedules(): void {
-    for (const { name, queue } of this.#summary.unreadSchedules) {
-      const message =
-        `the schedule '${name}' publishes to '${queue}' and has a handler here, but ` +
-        "this worker does not consume that queue; list the queues to consume in 'queues'";
-      this.#bq.internals.emit({ level: "warn", type: "warning", code: "unreadQueue", message });
-    }
   }
 }

@@ -90,7 +90,12 @@ function setDeadlines(shutdown: WorkerShutdown, shutdownTimeoutMs: number): () =
 function exitOnUncaughtError(): void {
   const process = globalProcess()!;
   if (process.listenerCount("uncaughtException") > 0) return;
-  process.on("uncaughtException", (error) => exitWithError(describe(error)));
+  const exit = (error: unknown): void => exitWithError(describe(error));
+  process.on("uncaughtException", exit);
+  // Deno and Node turn an unhandled rejection into an uncaught exception, but Bun does not.
+  if ("Bun" in globalThis && process.listenerCount("unhandledRejection") === 0) {
+    process.on("unhandledRejection", exit);
+  }
 }
 
 /** Formats an error's message, stack and causes, without its other properties. */

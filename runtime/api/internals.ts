@@ -86,8 +86,8 @@ export interface ClientInternals {
     readonly queues: readonly string[];
     /** True if a handler is not restricted to one queue. */
     readonly servesEveryQueue: boolean;
-    /** The schedules whose message has a handler, but goes to a queue that is not in `queues`. */
-    readonly unreadSchedules: readonly { readonly name: string; readonly queue: string }[];
+    /** One for each schedule whose message has a handler, but goes to none of `queues`. */
+    readonly warnings: readonly BabelQueueEvent[];
     /** True if the application receives the events, through `onEvent` or `events()`. */
     readonly hasListener: boolean;
     /** The client's option of that name. */

@@ -35,8 +35,8 @@ export interface PublishContext {
   /** Delay before the first delivery, in milliseconds. */
   readonly delayMs: number;
   /**
-   * True after `next()` if a schedule is publishing this message, and another instance has already
-   * stored the same occurrence (tick). Such a publish has sent nothing, but has not failed.
+   * True after `next()` if the message is a job that already exists, or a schedule's occurrence
+   * (tick) that another instance has stored. Such a publish has sent nothing, but has not failed.
    */
   readonly unsent?: boolean;
   /** Aborted when the publish times out or is cancelled. Nothing may be sent after that. */

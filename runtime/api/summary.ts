@@ -25,7 +25,7 @@ export function summarizeQueues(
   schedules: Iterable<ScheduleTarget>,
   clientQueue: string,
   sourceOf: (queue: string) => string | undefined,
-): Pick<ClientSummary, "queues" | "servesEveryQueue" | "unreadSchedules"> {
+): Pick<ClientSummary, "queues" | "servesEveryQueue" | "warnings"> {
   const boundQueues = routes.flatMap(({ queue }) => queue ?? []);
   // A definition may name a topic, which a worker can read only through a subscription.
   const readerOf = (target: string): string =>
@@ -37,8 +37,14 @@ export function summarizeQueues(
   return {
     queues: [...queues],
     servesEveryQueue: boundQueues.length < routes.length,
-    unreadSchedules: [...schedules].filter(({ urn, queue }) =>
-      handledUrns.has(urn) && !queues.has(readerOf(queue))
-    ),
+    warnings: [...schedules]
+      .filter(({ urn, queue }) => handledUrns.has(urn) && !queues.has(readerOf(queue)))
+      .map(({ name, queue }) => ({
+        level: "warn",
+        type: "warning",
+        code: "unreadQueue",
+        message: `the schedule '${name}' publishes to '${queue}' and has a handler here, but ` +
+          "this worker does not consume that queue; list the queues to consume in 'queues'",
+      })),
   };
 }

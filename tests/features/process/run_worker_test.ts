@@ -1,0 +1,338 @@
+/**
+ * Tests `runWorker()` (`features/process/run_worker.ts`) with the option `signal`, so inside the
+ * test's own process: its queues, services, probes and refusals.
+ *
+ * @module
+ * @level quick
+ * @portable short
+ */
+
+import assert from "node:assert/strict";
+import process from "node:process";
+import { setTimeout as sleep } from "node:timers/promises";
+import { BabelQueue, type BabelQueueOptions, defineMessage, memory } from "@bq/core";
+import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
+import { runWorker, type RunWorkerOptions, type WorkerService } from "@bq/core/process";
+import { type Recorder, recorder } from "@bq/core/testing";
+import type { Transport } from "@bq/core/transport";
+import { z } from "zod";
+import { freePort } from "../../fixtures/brokers/port.ts";
+import { URN } from "../../fixtures/client.ts";
+import { openSqlite } from "../../fixtures/databases.ts";
+import { eventually, test } from "../../fixtures/harness.ts";
+
+const MAIL = "urn:babel:mail:send";
+const Invoice = defineMessage("urn:babel:invoices:due", z.object({}), { queue: "invoices" });
+const WITH_SOCKETS = { sanitize: false };
+const doNothing = () => {};
+
+/** Creates a client on the queue "orders". `run` starts `runWorker`, and `stop` aborts its signal. */
+function setUp(options: BabelQueueOptions = {}, transport: Transport = memory()) {
+  const seen = recorder();
+  const bq = new BabelQueue(transport, {
+    queue: "orders",
+    deadLetter: true,
+    onEvent: seen,
+    ...options,
+  });
+  const controller = new AbortController();
+  const run = (more: RunWorkerOptions = {}) =>
+    runWorker(bq, { signal: controller.signal, ...more });
+  return { bq, seen, run, stop: () => controller.abort() };
+}
+
+/** Returns a service that calls `onStop` when its signal aborts. */
+function serviceWith(onStop: () => unknown = doNothing): WorkerService {
+  return {
+    async run({ signal }) {
+      await new Promise((resolve) => signal.aborted ? resolve(0) : signal.onabort = resolve);
+      await onStop();
+    },
+  };
+}
+
+async function startedQueues(seen: Recorder) {
+  const event = await seen.waitFor(({ type }) => type === "started");
+  return "queues" in event && event.queues;
+}
+
+async function probe(port: number, path: string) {
+  const response = await fetch(`http://127.0.0.1:${port}${path}`);
+  return { status: response.status, text: await response.text() };
+}
+
+for (
+  const { what, register, options, queues } of [
+    {
+      what: "the client's queue for a plain handler",
+      register: (bq: BabelQueue) => bq.handle(URN, doNothing),
+      queues: ["orders"],
+    },
+    {
+      what: "only a definition's queue",
+      register: (bq: BabelQueue) => bq.handle(Invoice, doNothing),
+      queues: ["invoices"],
+    },
+    {
+      what: "a handler's queue instead of its definition's",
+      register: (bq: BabelQueue) => bq.handle(Invoice, doNothing, { queue: "billing" }),
+      queues: ["billing"],
+    },
+    {
+      what: "each queue once, including a batch handler's",
+      register: (bq: BabelQueue) =>
+        bq.handle(URN, doNothing).handle(Invoice, doNothing, { queue: "orders" })
+          .handleBatch(MAIL, doNothing, { queue: "mail" }),
+      queues: ["orders", "mail"],
+    },
+    {
+      what: "any listed queue if a handler is not restricted",
+      register: (bq: BabelQueue) => bq.handle(URN, doNothing),
+      options: { queues: { urgent: 2, bulk: 1 } },
+      queues: ["urgent", "bulk"],
+    },
+    {
+      what: "the option 'queue'",
+      register: (bq: BabelQueue) => bq.handle(URN, doNothing),
+      options: { queue: "urgent" },
+      queues: ["urgent"],
+    },
+  ]
+) {
+  test(`runWorker() consumes ${what}`, async () => {
+    const { bq, seen, run, stop } = setUp();
+    register(bq);
+    const running = run(options);
+    assert.deepEqual(await startedQueues(seen), queues);
+    stop();
+    await running;
+  });
+}
+
+test("runWorker() reads a definition's topic through the client's subscription", async () => {
+  const inner = memory();
+  const forCompanion = { sourceOf: (queue: string) => queue.split("::")[0] };
+  const { bq, seen, run, stop } = setUp({ queue: "invoices::billing" }, { ...inner, forCompanion });
+  bq.handle(Invoice, doNothing);
+  const running = run();
+  assert.deepEqual(await startedQueues(seen), ["invoices::billing"]);
+  stop();
+  await running;
+});
+
+for (
+  const { what, message, options, warnings } of [
+    { what: "warns of a handled message", message: URN, options: {}, warnings: ["unreadQueue"] },
+    { what: "is quiet about another service's message", message: MAIL, options: {}, warnings: [] },
+    {
+      what: "is quiet if given 'queues'",
+      message: URN,
+      options: { queues: ["orders"] },
+      warnings: [],
+    },
+  ]
+) {
+  test(`with a schedule on a queue that it does not read, runWorker() ${what}`, async () => {
+    const { bq, seen, run, stop } = setUp({ companion: true });
+    bq.handle(URN, doNothing);
+    await bq.schedule("report", { everyMs: 60_000 }, message, {}, { queue: "reports" });
+    const running = run(options);
+    assert.deepEqual(await startedQueues(seen), ["orders"]);
+    stop();
+    await running;
+    assert.deepEqual(seen.of("warning").map(({ code }) => code), warnings);
+  });
+}
+
+test("runWorker() passes the options of run() on", async () => {
+  const { bq, run, stop } = setUp();
+  let running = 0;
+  bq.handle(URN, async (_, { signal }) => {
+    if (++running === 3) stop();
+    await eventually(() => running === 3 || signal.aborted);
+  });
+  for (let count = 0; count < 3; count++) await bq.publish(URN, {});
+  await run({ concurrency: 3 });
+  assert.equal(running, 3);
+});
+
+test("services stop one after another, after the handlers and before the client", async () => {
+  const { bq, run, stop } = setUp();
+  const steps: string[] = [];
+  const slowly = (name: string) => async () => {
+    steps.push(`${name} begins`);
+    await sleep(5);
+    await bq.publish(MAIL, {}, { queue: "mail" });
+    steps.push(`${name} ends`);
+  };
+  bq.handle(URN, () => (stop(), slowly("handler")()));
+  await bq.publish(URN, {});
+
+  await run({ services: [serviceWith(slowly("api")), serviceWith(slowly("relay"))] });
+
+  assert.deepEqual(steps, [
+    "handler begins",
+    "handler ends",
+    "api begins",
+    "api ends",
+    "relay begins",
+    "relay ends",
+  ]);
+  assert.equal(bq.health().state, "closed");
+});
+
+test("runWorker() rejects with the first error of its services, and leaves the process alone", async () => {
+  const { bq, run } = setUp();
+  const listeners = () =>
+    ["SIGTERM", "uncaughtException"].map((name) => process.listenerCount(name));
+  const listenersBefore = listeners();
+  const first = new Error("no certificate");
+  const services = [
+    serviceWith(() => Promise.reject(new Error("cannot flush"))),
+    { run: () => Promise.reject(first) },
+  ];
+  bq.handle(URN, doNothing);
+
+  await assert.rejects(run({ services }), (error) => error === first);
+
+  assert.equal(bq.health().state, "closed");
+  assert.deepEqual(listeners(), listenersBefore);
+  assert.ok(!process.exitCode, `the exit code is ${process.exitCode}`);
+});
+
+test("a service that returns before a stop is an error", async () => {
+  const services = [serviceWith(), { run: () => Promise.resolve() }];
+  await assert.rejects(setUp().run({ services }), /services\[1\] returned before it was stopped/);
+});
+
+test("a service that throws an AbortError at its stop has not failed", async () => {
+  const { run, stop } = setUp();
+  const running = run({ services: [{ run: ({ signal }) => sleep(60_000, 0, { signal }) }] });
+  stop();
+  await assert.doesNotReject(running);
+});
+
+test("without handlers, runWorker() runs a relay and consumes nothing, also if forced", async () => {
+  const { bq, seen, run } = setUp();
+  const { client, close } = await openSqlite(":memory:");
+  const store = sqliteStore(client);
+  await store.migrate();
+  await new Outbox(bq, store).publish(client, URN, {});
+  const force = new AbortController();
+
+  const running = run({ services: [new OutboxRelay(bq, store)], forceSignal: force.signal });
+  await seen.waitFor("outboxPublished");
+  assert.equal((await bq.size()).ready, 1);
+  force.abort();
+
+  await running.finally(close);
+  assert.deepEqual(seen.of("started"), []);
+});
+
+test(
+  "/ready follows the services, fails during their stop, and the port is then free",
+  async () => {
+    const port = await freePort();
+    const { run, stop } = setUp();
+    const stopping = Promise.withResolvers<void>();
+    let health = { ok: false, reasons: ["the cache is cold"] };
+    const service = { ...serviceWith(() => stopping.promise), health: () => health };
+    const running = run({ probes: { port, host: "127.0.0.1" }, services: [service] });
+
+    const first = await eventually(() => probe(port, "/ready"));
+    assert.deepEqual(first, { status: 503, text: "the cache is cold\n" });
+    // Only an outbox relay has this metric.
+    assert.doesNotMatch((await probe(port, "/metrics")).text, /bq_outbox_up/);
+    health = { ok: true, reasons: [] };
+    assert.equal((await probe(port, "/ready")).status, 200);
+
+    stop();
+    assert.deepEqual(await probe(port, "/ready"), {
+      status: 503,
+      text: "the worker is stopping\n",
+    });
+    assert.equal((await probe(port, "/live")).status, 200);
+    stopping.resolve();
+    await running;
+    await assert.rejects(probe(port, "/live"));
+  },
+  WITH_SOCKETS,
+);
+
+test("/metrics reports a relay among the services, and the queues of 'probes'", async () => {
+  const port = await freePort();
+  const { bq, seen, run, stop } = setUp();
+  const { client, close } = await openSqlite(":memory:");
+  const store = sqliteStore(client);
+  await store.migrate();
+  await new Outbox(bq, store).publish(client, URN, {});
+  const probes = { port, host: "127.0.0.1", queues: ["orders"] };
+  const running = run({ probes, services: [new OutboxRelay(bq, store)] });
+  await seen.waitFor("outboxPublished");
+
+  const { text } = await probe(port, "/metrics");
+
+  stop();
+  await running.finally(close);
+  assert.match(text, /^bq_outbox_up 1$/m);
+  assert.match(text, /^bq_outbox_published_total\S* 1$/m);
+  assert.match(text, /^bq_queue_depth\{queue="orders",state="ready"\} 1$/m);
+}, WITH_SOCKETS);
+
+const MODULE = import.meta.url;
+
+for (
+  const { what, options, error, hasHandler = true } of [
+    { what: "nothing to run", options: {}, hasHandler: false, error: /has no handlers/ },
+    {
+      what: "threads without handlers",
+      options: { threads: { module: MODULE }, services: [serviceWith()] },
+      hasHandler: false,
+      error: /no handlers to run on 'threads'/,
+    },
+    { what: "a queue without a handler", options: { queues: ["mail"] }, error: /the queue 'mail'/ },
+    { what: "a 'queue' without a handler", options: { queue: "mail" }, error: /the queue 'mail'/ },
+    {
+      what: "threads with memory()",
+      options: { threads: { module: MODULE } },
+      error: /memory\(\)/,
+    },
+    { what: "a number of threads", options: { threads: 4 }, error: /'threads' to 4/ },
+    { what: "threads without a module", options: { threads: {} }, error: /import\.meta\.url/ },
+    {
+      what: "a port as text",
+      options: { probes: { port: "80" } },
+      error: /'probes\.port'.*string/,
+    },
+    { what: "probes without a port", options: { probes: {} }, error: /'probes\.port'/ },
+    {
+      what: "a started service",
+      options: { services: [Promise.resolve()] },
+      error: /services\[0\]/,
+    },
+    {
+      what: "a misspelt option",
+      options: { probe: {} },
+      error: /unknown option.*probes, services/,
+    },
+    { what: "a bad option of run()", options: { concurrency: 0 }, error: /'concurrency'/ },
+    { what: "a signal that is none", options: { signal: {} }, error: /an AbortSignal/ },
+  ]
+) {
+  test(`runWorker() refuses ${what}, consumes nothing, and closes the client`, async () => {
+    const { bq, seen, run } = setUp();
+    if (hasHandler) bq.handle(URN, doNothing, { queue: "orders" });
+
+    await assert.rejects(run(options as RunWorkerOptions), {
+      code: "invalid_option",
+      message: error,
+    });
+
+    assert.deepEqual(seen.of("started"), []);
+    assert.equal(bq.health().state, "closed");
+  });
+}
+
+test("runWorker() refuses a first argument that is not a client", async () => {
+  await assert.rejects(runWorker(memory() as never), /first argument is not a BabelQueue/);
+});

@@ -50,6 +50,8 @@ export class Management {
   readonly #vhost: string;
   /** True while `unacknowledged` keeps failing, so that an outage causes only one warning. */
   #isCountFailing = false;
+  /** The queues for which `deliveryLimit` keeps failing, so that each causes only one warning. */
+  readonly #queuesWithUnknownLimit: Set<string> = new Set();
 
   /** @param options Must include `management`. */
   constructor(options: ResolvedOptions, context: TransportContext, closed: AbortSignal) {
@@ -88,6 +90,7 @@ export class Management {
   async deliveryLimit(name: string): Promise<number> {
     try {
       const description = await this.queue(name);
+      this.#queuesWithUnknownLimit.delete(name);
       if (description?.type !== "quorum") return Infinity;
       const limits = [
         description.arguments?.["x-delivery-limit"],
@@ -97,7 +100,10 @@ export class Management {
       return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
     } catch (error) {
       const message = `the delivery limit of '${name}' is unknown: ${messageOf(error)}`;
-      this.#context.emit({ type: "warning", code: "transport", message });
+      if (!this.#queuesWithUnknownLimit.has(name)) {
+        this.#context.emit({ type: "warning", code: "transport", message });
+      }
+      this.#queuesWithUnknownLimit.add(name);
       return Infinity;
     }
   }

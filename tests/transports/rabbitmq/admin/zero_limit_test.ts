@@ -73,7 +73,7 @@ for (const version of [4, 3] as const) {
     });
   }
 
-  it("browsing warns and continues if the management API denies access", async (fixture) => {
+  it("browsing warns once and continues if the management API denies access", async (fixture) => {
     const { admin, queue } = fixture;
     await admin.declare(queue, QUORUM);
     await publish(fixture, IDS);
@@ -81,6 +81,7 @@ for (const version of [4, 3] as const) {
     const managementUrl = broker().managementUrl.replace("//", "//guest:wrong@");
     const { bq, warnings } = operatorOf(fixture, { managementUrl });
 
+    assert.deepEqual(await idsOn(bq, queue), IDS);
     assert.deepEqual(await idsOn(bq, queue), IDS);
     assertFaults(warnings, /the delivery limit of .* is unknown: .* denied access/);
   });

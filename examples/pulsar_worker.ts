@@ -1,29 +1,24 @@
 /**
- * Consumes a Pulsar queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ * Consumes a Pulsar queue until SIGTERM or Ctrl-C.
  * Messages with the same key run one at a time.
  *
- * Run it with `deno run --allow-net examples/pulsar_worker.ts [url] [queue] [messages]`, or with
- * `bun` or `node`.
+ * Run it with `deno run --allow-net examples/pulsar_worker.ts [url] [queue]`, or with `bun` or
+ * `node`.
  *
  * @module
  */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { pulsar } from "@bq/pulsar";
 
-const [url = "ws://localhost:8080", queue = "orders", messages] = process.argv.slice(2);
-let handled = 0;
+const [url = "ws://localhost:8080", queue = "orders"] = process.argv.slice(2);
 const bq = new BabelQueue(pulsar({ url, subscriptionType: "KeyShared" }), {
   queue,
   deadLetter: true,
   // A retry is published as a copy that the broker delays, so it survives if this process exits.
   retry: { baseMs: 500 },
-  onEvent(event) {
-    if (event.level === "warn" || event.level === "error") console.warn(event.type);
-    if (event.type === "handled" && ++handled === Number(messages)) void bq.stop();
-  },
 });
 
 bq.handle("urn:babel:orders:created", ({ order_id }, { attempt }) => {
@@ -35,8 +30,4 @@ bq.handle(
   ({ order_id }) => console.log(`reminded of order ${order_id}`),
 );
 
-const shutdown = shutdownSignal();
-await bq.run({ concurrency: 20, signal: shutdown.stop, forceSignal: shutdown.force });
-await bq.close();
-shutdown.dispose();
-console.log("stopped in order");
+await runWorker(bq, { concurrency: 20 });

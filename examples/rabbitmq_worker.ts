@@ -1,18 +1,17 @@
 /**
- * Consumes a RabbitMQ queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ * Consumes a RabbitMQ queue until SIGTERM or Ctrl-C.
  *
- * Run it with `deno run -A examples/rabbitmq_worker.ts [url] [queue] [messages]`, or with `bun` or
- * `node`.
+ * Run it with `deno run -A examples/rabbitmq_worker.ts [url] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { rabbitmq } from "@bq/rabbitmq";
 
-const [url = "amqp://localhost", queue = "orders", messages = "Infinity"] = process.argv.slice(2);
+const [url = "amqp://localhost", queue = "orders"] = process.argv.slice(2);
 const bq = new BabelQueue(rabbitmq(url), {
   queue,
   maxAttempts: 5,
@@ -20,14 +19,6 @@ const bq = new BabelQueue(rabbitmq(url), {
   // Retries wait in delay queues on the broker, so none is lost if the worker stops. Those queues
   // have fixed delays, so the backoff is rounded up to 1, 2, 5, 10 … seconds.
   retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
-});
-
-// This middleware counts successful handler runs, and stops the worker at the limit.
-const limitReached = new AbortController();
-let remaining = Number(messages);
-bq.use(async (_, next) => {
-  await next();
-  if (--remaining <= 0) limitReached.abort();
 });
 
 let failures = 0;
@@ -39,9 +30,4 @@ bq.handle("urn:babel:orders:remind", (order) => {
   console.log(`reminded of order ${order.order_id}`);
 });
 
-const { stop, force, dispose } = shutdownSignal();
-const signal = AbortSignal.any([stop, limitReached.signal]);
-await bq.run({ concurrency: 100, signal, forceSignal: force });
-await bq.close();
-dispose();
-console.log("stopped in order");
+await runWorker(bq, { concurrency: 100 });

@@ -1,27 +1,31 @@
 /**
- * Consumes one Redis queue on several threads. Each thread runs `redis_thread.ts`, with its own
- * connection and handlers. All threads stop once they have handled `messages` messages in total.
+ * Consumes one Redis queue on several threads until SIGTERM or Ctrl-C. Each thread runs this whole
+ * module, with its own connection and handlers.
  *
- * Run it with `bun examples/redis_bun_threads.ts [url] [queue] [threads] [messages]`. It also runs
- * on Deno and Node.
+ * Run it with `bun examples/redis_bun_threads.ts [url] [queue] [threads]`. It also runs on Deno and
+ * Node.
  *
  * @module
  */
 
 import process from "node:process";
-import { describeEvent } from "@bq/core";
-import { runThreads } from "@bq/core/process";
+import { BabelQueue } from "@bq/core";
+import { runWorker } from "@bq/core/process";
+import { redis } from "@bq/redis";
 
-// Skip the URL and the queue, which each thread reads for itself.
-const [threadCount = "2", messages = "Infinity"] = process.argv.slice(4);
-let remaining = Number(messages);
+const [url = "redis://localhost:6379/0?laravel=1", queue = "orders", threadCount = "2"] = process
+  .argv.slice(2);
 
-const threads = runThreads(new URL("./redis_thread.ts", import.meta.url), {
-  threads: Number(threadCount),
-  onEvent(event) {
-    if (event.type === "threadDied") console.warn(describeEvent(event));
-    if (event.type === "handled" && --remaining === 0) void threads.stop();
-  },
+const bq = new BabelQueue(redis(url), {
+  queue,
+  deadLetter: true,
+  // Laravel's own jobs have no handler here, so put them back on the queue.
+  onUnknownUrn: "release",
+  unknownUrnReleaseDelayMs: 5_000,
 });
-await threads;
-console.log("stopped in order");
+bq.handle("urn:babel:orders:created", (order) => console.log(`order ${order.order_id}`));
+
+await runWorker(bq, {
+  concurrency: 10,
+  threads: { module: import.meta.url, count: Number(threadCount) },
+});

@@ -1,19 +1,17 @@
 /**
- * Consumes a Redis queue until SIGTERM or Ctrl-C, or until it has handled `messages` messages.
+ * Consumes a Redis queue until SIGTERM or Ctrl-C.
  *
- * Run it with `deno run -A examples/redis_worker.ts [url] [queue] [messages]`, or with `bun` or
- * `node`.
+ * Run it with `deno run -A examples/redis_worker.ts [url] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { redis } from "@bq/redis";
 
-const [url = "redis://localhost:6379/0?laravel=1", queue = "orders", messages = "Infinity"] =
-  process.argv.slice(2);
+const [url = "redis://localhost:6379/0?laravel=1", queue = "orders"] = process.argv.slice(2);
 const bq = new BabelQueue(redis(url), {
   queue,
   maxAttempts: 5,
@@ -22,14 +20,6 @@ const bq = new BabelQueue(redis(url), {
   onUnknownUrn: "release",
   unknownUrnReleaseDelayMs: 5_000,
   retry: { baseMs: 1_000, multiplier: 2, maxMs: 60_000 },
-});
-
-// This middleware counts successful handler runs, and stops the worker at the limit.
-const limitReached = new AbortController();
-let remaining = Number(messages);
-bq.use(async (_, next) => {
-  await next();
-  if (--remaining <= 0) limitReached.abort();
 });
 
 bq.handle("urn:babel:orders:created", (order, ctx) => {
@@ -42,9 +32,4 @@ bq.handle("urn:babel:orders:remind", async (order) => {
   console.log(`reminded of order ${order.order_id}`);
 }, { timeoutMs: 600_000 });
 
-const { stop, force, dispose } = shutdownSignal();
-const signal = AbortSignal.any([stop, limitReached.signal]);
-await bq.run({ concurrency: 50, signal, forceSignal: force });
-await bq.close();
-dispose();
-console.log("stopped in order");
+await runWorker(bq, { concurrency: 50 });

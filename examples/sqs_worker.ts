@@ -1,21 +1,18 @@
 /**
- * Consumes the queue that `sqs_producer.ts` creates, until SIGTERM or Ctrl-C, or until it has
- * handled `messages` messages.
+ * Consumes the queue that `sqs_producer.ts` creates, until SIGTERM or Ctrl-C.
  *
- * Run it with `deno run -A examples/sqs_worker.ts [endpoint] [queue] [messages]`, or with `bun` or
- * `node`.
+ * Run it with `deno run -A examples/sqs_worker.ts [endpoint] [queue]`, or with `bun` or `node`.
  *
  * @module
  */
 
 import process from "node:process";
-import { BabelQueue, describeEvent } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { BabelQueue } from "@bq/core";
+import { runWorker } from "@bq/core/process";
 import { sqs } from "@bq/sqs";
 
-const [endpoint = "http://localhost:9324", queue = "orders", messages] = process.argv.slice(2);
+const [endpoint = "http://localhost:9324", queue = "orders"] = process.argv.slice(2);
 const credentials = { accessKeyId: "local", secretAccessKey: "local" };
-let handled = 0;
 
 // On AWS, also set `pollTimeoutMs: 20_000`, because SQS charges for each poll.
 const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials }), {
@@ -23,10 +20,6 @@ const bq = new BabelQueue(sqs({ url: "sqs://us-east-1", endpoint, credentials })
   deadLetter: true,
   // A retry changes the message's visibility timeout, so the delay survives if this process exits.
   retry: { baseMs: 1_000, multiplier: 2 },
-  onEvent(event) {
-    if (event.level !== "info") console.warn(describeEvent(event));
-    if (event.type === "handled" && ++handled === Number(messages)) void bq.stop();
-  },
 });
 
 bq.handle("urn:babel:orders:created", ({ order_id }, { attempt }) => {
@@ -38,8 +31,4 @@ bq.handle(
   ({ order_id }) => console.log(`reminded of order ${order_id}`),
 );
 
-const shutdown = shutdownSignal();
-await bq.run({ concurrency: 10, signal: shutdown.stop, forceSignal: shutdown.force });
-await bq.close();
-shutdown.dispose();
-console.log("stopped in order");
+await runWorker(bq, { concurrency: 10 });

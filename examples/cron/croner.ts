@@ -9,13 +9,12 @@
 
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { redis } from "@bq/redis";
 import { Cron } from "croner";
 
 const REPORT = "urn:babel:reports:send";
 const [url = "redis://localhost:6379/0", queue = "reports"] = process.argv.slice(2);
-const { stop, force, dispose } = shutdownSignal();
 
 // The schedule's next tick waits in the _companion_, a store that `companion: true` puts on the
 // same Redis. All instances share that store, so only one of them publishes each tick.
@@ -25,6 +24,4 @@ const everySecond = new Cron("* * * * * *", { timezone: "Europe/Berlin" });
 await bq.schedule(queue, everySecond, REPORT, {}, { overlap: "skip" });
 console.log("declared the schedule");
 
-await bq.run({ signal: stop, forceSignal: force });
-await bq.close();
-dispose();
+await runWorker(bq);

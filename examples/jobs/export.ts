@@ -31,7 +31,8 @@ const PAGE = `<!doctype html>
   };
 </script>`;
 
-// In a real service, use `redis(url)` instead of `memory()`, and run the worker in its own process.
+// In a real service, use `redis(url)` instead of `memory()`, and run the handler in its own
+// process with `runWorker`.
 export const bq: BabelQueue = new BabelQueue(memory(), { companion: true, deadLetter: true });
 const jobs = new Jobs(bq);
 

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { setTimeout } from "node:timers/promises";
 import { getClient, REPORT } from "./queue.ts";
 
@@ -19,6 +19,4 @@ jobs.handle<{ email: string; pages: number }>(REPORT, async ({ email, pages }, c
   return `Sent ${pages} pages`;
 });
 
-const { stop, force } = shutdownSignal();
-await bq.run({ concurrency: 5, signal: stop, forceSignal: force });
-await bq.close();
+await runWorker(bq, { concurrency: 5 });

@@ -1,11 +1,9 @@
 /**
- * Chooses the shop's database and broker from their URLs. If you copy this example, keep only the
- * branches that you use.
+ * Opens the shop's database. If you copy this example, keep only the branch that you use.
  *
  * @module
  */
 
-import { memory, type Transport } from "@bq/core";
 import { postgresStore, sqliteStore, type SqlOutboxStore } from "@bq/core/outbox";
 import { postgresExecutor, type SqlExecutor, sqliteExecutor } from "@bq/core/sql";
 
@@ -37,12 +35,4 @@ export async function openDatabase(url?: string): Promise<Database> {
       await Promise.all([sql.end(), companionSql.end()]);
     },
   };
-}
-
-/** Creates the transport for a broker's URL, or the in-memory transport if there is no URL. */
-export async function createTransport(url?: string): Promise<Transport> {
-  if (!url) return memory();
-  if (url.startsWith("redis")) return (await import("@bq/redis")).redis(url);
-  if (url.startsWith("amqp")) return (await import("@bq/rabbitmq")).rabbitmq(url);
-  throw new Error("BQ_URL must be a URL of Redis or RabbitMQ; add other brokers to connections.ts");
 }

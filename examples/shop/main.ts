@@ -8,11 +8,13 @@
 import { once } from "node:events";
 import type { AddressInfo } from "node:net";
 import process from "node:process";
-import { logEvents, monitor } from "@bq/core";
-import { shutdownSignal } from "@bq/core/process";
+import { memory, transportFor } from "@bq/core";
+import { runWorker, type WorkerService } from "@bq/core/process";
+import { rabbitmq } from "@bq/rabbitmq";
+import { redis } from "@bq/redis";
 import { serve } from "@hono/node-server";
 import { z } from "zod";
-import { createTransport, openDatabase } from "./connections.ts";
+import { openDatabase } from "./connections.ts";
 import { createShop } from "./shop.ts";
 
 const env = z.object({
@@ -31,44 +33,31 @@ if (env.SHOP_KEY === undefined) {
 const database = await openDatabase(env.DATABASE_URL);
 const { api, bq, relay } = await createShop({
   ...database,
-  transport: await createTransport(env.BQ_URL),
+  transport: transportFor(env.BQ_URL || "memory://", { memory, redis, rabbitmq }),
   key: env.SHOP_KEY ?? new Uint8Array(32),
   remindAfterMs: Math.ceil(1_000 * env.REMIND_AFTER_SECONDS),
   sendMail: (to, text) => console.log(`Mail to ${to}: ${text}`), // Call your mail service here.
-  client: { onEvent: logEvents(console) },
 });
 
-const { stop, force, dispose } = shutdownSignal();
-const closeProbes = await listen("Probes", env.PROBES_PORT, monitor(bq, { relays: [relay] }));
-const closeApi = await listen("API", env.PORT, api.fetch);
-const relayStop = new AbortController();
-const relaying = relay.run({ signal: relayStop.signal, forceSignal: force });
-const working = bq.run({ signal: stop, forceSignal: force });
+const apiServer: WorkerService = {
+  async run({ signal }): Promise<void> {
+    const { SHOP_HOST: hostname, PORT: port } = env;
+    const server = serve({ fetch: api.fetch, hostname, port, overrideGlobalObjects: false });
+    await once(server, "listening");
+    console.log(`API on http://${hostname}:${(server.address() as AddressInfo).port}`);
+    if (!signal.aborted) await once(signal, "abort");
+    // Requests in flight still get their responses.
+    await new Promise((resolve) => server.close(resolve));
+  },
+};
 
 try {
-  // On SIGINT or SIGTERM, `/ready` starts to fail, and the worker stops once its running handlers
-  // have finished. A fatal error in the worker or the relay also leads to the shutdown below.
-  await Promise.race([working, relaying]);
+  await runWorker(bq, {
+    probes: { host: env.SHOP_HOST, port: env.PROBES_PORT },
+    // The services stop in this order. Unpublished outbox rows wait for the next start.
+    services: [apiServer, relay],
+  });
 } finally {
-  await closeApi(); // Requests in flight still get their responses.
-  relayStop.abort(); // Unpublished outbox rows wait for the next start.
-  await Promise.allSettled([relaying]);
-  await bq.close(); // The client's companion store uses the database, so close the client first.
   await database.close();
-  await closeProbes();
-  dispose();
   console.log("The shop has stopped");
-}
-
-/** Serves a fetch handler on Deno, Bun or Node. Returns a function that closes the server. */
-async function listen(
-  name: string,
-  port: number,
-  fetch: (request: Request) => Response | Promise<Response>,
-): Promise<() => Promise<unknown>> {
-  const hostname = env.SHOP_HOST;
-  const server = serve({ fetch, hostname, port, overrideGlobalObjects: false });
-  await once(server, "listening");
-  console.log(`${name} on http://${hostname}:${(server.address() as AddressInfo).port}`);
-  return () => new Promise((resolve) => server.close(resolve));
 }

@@ -88,7 +88,7 @@ async function withShop(
         return id;
       },
       pay: async (id) => (await request("API", `/orders/${id}/pay`, { method: "POST" })).status,
-      probe: async (path) => (await request("Probes", path)).status,
+      probe: async (path) => (await request("probes", path)).status,
       // After `child.kill`, Deno reports the signal in place of the exit code.
       terminate: () => process.kill(child.pid!, "SIGTERM"),
     });

@@ -81,7 +81,7 @@ async function assertApplicationWorks(
     await page.getByText("Sent 2 pages").waitFor();
     assert.equal(await progressOf(page), 1);
     await eventually(() =>
-      assert.equal(worker.output(), "Mail to ada@example.com: your report is ready\n")
+      assert.match(worker.output(), /^Mail to ada@example\.com: your report is ready$/m)
     );
 
     // This job outlasts the test, so even a slow browser sees it running.

@@ -10,7 +10,7 @@
 import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { Jobs } from "@bq/core/jobs";
-import { shutdownSignal } from "@bq/core/process";
+import { runWorker } from "@bq/core/process";
 import { redis } from "@bq/redis";
 import { type Order, PACK, QUEUE } from "./order.ts";
 
@@ -30,6 +30,4 @@ new Jobs(bq).handle<Order>(PACK, async ({ quantity }, ctx) => {
   return `${quantity} packed`;
 });
 
-const { stop, force } = shutdownSignal();
-await bq.run({ concurrency: 5, signal: stop, forceSignal: force });
-await bq.close();
+await runWorker(bq, { concurrency: 5 });

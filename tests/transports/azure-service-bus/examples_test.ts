@@ -4,7 +4,7 @@
  * simulates the service.
  *
  * @module
- * @level long
+ * @level short
  */
 
 import assert from "node:assert/strict";
@@ -12,7 +12,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { makeCertificates } from "../../fixtures/brokers/certificates.ts";
 import { brokerOfFile } from "../../fixtures/brokers/lifetime.ts";
 import { exampleTests } from "../../fixtures/examples.ts";
-import { child, test } from "../../fixtures/harness.ts";
+import { child, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 import { withFixture } from "./fixture.ts";
 import { absentPeer, controlOf, startPeer } from "./peer/mod.ts";
 
@@ -41,7 +41,8 @@ exampleTests({
   prints: [/order 1042, attempt 1/, /reminder for order 1042/],
 });
 
-for (const platform of ["deno", "bun", "node22"] as const) {
+// The short run starts only the examples.
+for (const platform of IS_SHORT_RUN ? [] : ["deno", "bun", "node22"] as const) {
   test(
     `service bus: TLS works on ${platform}, and only with a trusted certificate`,
     () =>

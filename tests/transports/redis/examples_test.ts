@@ -13,7 +13,7 @@ import { fileURLToPath } from "node:url";
 import { redrive } from "@bq/core/redrive";
 import { redis } from "@bq/redis";
 import { freshQueue } from "../../fixtures/queue_fixture.ts";
-import { exampleTests, runExample } from "../../fixtures/examples.ts";
+import { exampleTests, runExample, runWorkerExample } from "../../fixtures/examples.ts";
 import { absentRedis, brokerOfFile, startRedis } from "../../fixtures/brokers/mod.ts";
 import { IS_SHORT_RUN, platformPath, test } from "../../fixtures/harness.ts";
 
@@ -30,12 +30,10 @@ exampleTests({
   prints: [/order 1042, attempt 1/, /reminded of order 1042/],
 });
 
-test("redis_bun_threads.ts handles messages and exits by itself, on bun", async () => {
+test("redis_bun_threads.ts handles messages and stops on SIGTERM, on bun", async () => {
   const urlAndQueue = [url(), freshQueue()];
   await runExample("bun", "redis_producer.ts", urlAndQueue);
-  const output = await runExample("bun", "redis_bun_threads.ts", [...urlAndQueue, "2", "4"]);
-  assert.match(output, /order 1042/);
-  assert.match(output, /stopped in order/);
+  await runWorkerExample("bun", "redis_bun_threads.ts", urlAndQueue, [/order 1042/, /order 3/]);
 }, { ignore: ignore || platformPath("bun") === null });
 
 /** Printed by a line appended to each main program, to show that it shut down gracefully. */
@@ -96,7 +94,11 @@ for (const platform of IS_SHORT_RUN ? ["deno"] as const : ["deno", "bun"] as con
     async () => {
       const queue = freshQueue();
       const saveProgramWith = (lines: string): string =>
-        saveSample("main.ts", program.replace("await bq.run(", `${lines}await bq.run(`), queue);
+        saveSample(
+          "main.ts",
+          program.replace("await runWorker(", `${lines}await runWorker(`),
+          queue,
+        );
       await assertPrintsAndStops(
         platform,
         saveProgramWith(failingHandler),

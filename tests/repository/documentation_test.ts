@@ -31,7 +31,7 @@ test("the README shows a first program, the commands for a clone, the install, a
     assert.ok(hello.includes(part), `the first program is missing '${part}'`);
   }
   assert.match(install, /jsr:@bq\/redis/);
-  for (const part of ["deadLetter: true", "retry:", "shutdownSignal()"]) {
+  for (const part of ["deadLetter: true", "retry:", "runWorker(bq)"]) {
     assert.ok(program.includes(part), `the second program is missing '${part}'`);
   }
   assert.match(
@@ -110,6 +110,14 @@ test("docs/README.md links every page", () => {
 
 test("no sample has a call commented out", () => {
   assert.deepEqual(listDocuments().filter((path) => /^[ *]*\/\/ await /m.test(read(path))), []);
+});
+
+test("no sample of the README, a guide or a broker's page calls run() without a signal", () => {
+  const folders = ["guides", "brokers", "operations", "getting-started"];
+  const samples = ["README.md", ...folders.flatMap((folder) => filesIn(`docs/${folder}`, ".md"))]
+    .flatMap((page) => read(page).match(/```ts[^]*?```/g) ?? []);
+  const calls = samples.flatMap((sample) => sample.match(/\b(bq|relay)\.run\([^;]*/g) ?? []);
+  assert.deepEqual(calls.filter((call) => !/\bsignal\b/.test(call)), []);
 });
 
 test("only the changelog names a release by its commit", () => {
@@ -238,7 +246,7 @@ test("the generated docs of mod.ts omit deprecated and internal names", async ()
   assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
 });
 
-test("the API reference lists the root's twenty most used names first, and the codec last", () => {
+test("the API reference lists the root's most used names first, and the codec last", () => {
   const source = read("mod.ts");
   const linked = source.match(/(?<=@linkcode )\w+/g)!;
   const module = { specifier: "@bq/core", folder: "/api", names: ["Plugin", ...linked, "Health"] };
@@ -251,7 +259,7 @@ test("the API reference lists the root's twenty most used names first, and the c
     groups.map(({ heading }) => heading),
     ["Most used", "Other names", "Low-level codec"],
   );
-  assert.equal(common!.names.length, 20);
+  assert.equal(common!.names.length, 21);
   assert.equal(common!.names[0], "BabelQueue");
   assert.deepEqual(others!.names, ["Health", "Plugin"]);
   assert.ok(codec!.names.includes("readEnvelope"), `the codec group has ${codec!.names}`);

@@ -9,7 +9,7 @@ import assert from "node:assert/strict";
 import { readSamples } from "../../tools/docs/samples.ts";
 
 const page = readSamples("docs/operations/production.md")[0]!.code;
-const clientSettings = /new BabelQueue\(redis\(url\), (\{[^]*?^\})\);/m.exec(page)?.[1];
+const clientSettings = /new BabelQueue\(transport, (\{[^]*?^\})\);/m.exec(page)?.[1];
 const jobsSettings = /new Jobs\(bq, (\{.*\})\);/.exec(page)?.[1];
 assert.ok(
   clientSettings && jobsSettings,
@@ -18,14 +18,10 @@ assert.ok(
 
 /**
  * A sample keeps its queue and the options that it teaches, but not the `deadLetter` and `retry`
- * that every guide starts with. The log goes to stderr, because tests compare stdout.
+ * that every guide starts with.
  */
 const FACTORIES = `
-import { logEvents } from "@bq/core";
-import { Console } from "node:console";
-
 function productionBabelQueue(BabelQueue, transport, { deadLetter, retry, ...own } = {}) {
-  const console = new Console(process.stderr);
   const { queue, ...recommended } = ${clientSettings};
   return new BabelQueue(transport, { ...recommended, ...own });
 }

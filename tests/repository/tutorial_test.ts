@@ -67,15 +67,17 @@ async function assertPrints(
   let hasExited = false;
   subprocess.stdout.setEncoding("utf8").on("data", (text) => stdout += text);
   subprocess.stderr.setEncoding("utf8").on("data", (text) => stderr += text);
+  // The page omits the worker's own log lines.
+  const hasPrinted = (): boolean => stdout.replace(/^BabelQueue .*\n/gm, "").includes(lines);
   const closed = new Promise((resolve) => subprocess.on("close", resolve)).then(() =>
     hasExited = true
   );
   try {
-    await eventually(() => hasExited || stdout.includes(lines), { timeoutMs: 60_000 });
+    await eventually(() => hasExited || hasPrinted(), { timeoutMs: 60_000 });
     // After `subprocess.kill`, Deno reports the signal in place of the exit code.
     if (shouldInterrupt && !hasExited) Deno.kill(subprocess.pid!, "SIGINT");
     await eventually(() => hasExited);
-    assert.ok(stdout.includes(lines), `the output was:\n${stdout}`);
+    assert.ok(hasPrinted(), `the output was:\n${stdout}`);
     assert.equal(subprocess.exitCode, 0);
   } catch (cause) {
     throw new Error(

@@ -10,7 +10,7 @@ import type * as core from "@bq/core";
 import type * as idempotency from "@bq/core/idempotency";
 import type { JobContext } from "@bq/core/jobs";
 import type { Outbox } from "@bq/core/outbox";
-import type { shutdownSignal as ShutdownSignal } from "@bq/core/process";
+import type * as processPackage from "@bq/core/process";
 import type { SchemaProvider } from "@bq/core/schema";
 import type { Transport } from "@bq/core/transport";
 import type * as kafkaPackage from "@bq/kafka";
@@ -22,7 +22,8 @@ import type { Redis } from "ioredis";
 
 // Exports of this library, for short samples that omit their imports.
 export declare const BabelQueue: typeof core.BabelQueue;
-export declare const shutdownSignal: typeof ShutdownSignal;
+export declare const runWorker: typeof processPackage.runWorker;
+export declare const shutdownSignal: typeof processPackage.shutdownSignal;
 export declare const idempotent: typeof idempotency.idempotent;
 export declare const redisStore: typeof idempotency.redisStore;
 export declare const uuidFor: typeof idempotency.uuidFor;

@@ -52,7 +52,7 @@ async function runSteps(blocks: readonly string[], initialTerminal: Terminal): P
   const terminal = { ...initialTerminal, cwd: installOutput.trim().split("\n").at(-1)! };
   const startCommand = start.replace(/^docker run .*\n/, "");
   const runProgramWith = (extraLines: string, expected: string): Promise<void> => {
-    const code = program.replace("await bq.run(", `${extraLines}await bq.run(`);
+    const code = program.replace("await runWorker(", `${extraLines}await runWorker(`);
     Deno.writeTextFileSync(`${terminal.cwd}/main.ts`, code);
     return runUntil(startCommand, expected, terminal);
   };

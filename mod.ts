@@ -58,6 +58,7 @@ export {
   type BatchItem,
   type ConsumeOptions,
   type ConsumeResult,
+  type DataOf,
   defineMessage,
   describeEvent,
   type HandleOptions,

@@ -31,7 +31,12 @@ export {
   type WarningCode,
 } from "./api/events.ts";
 export type { Health, QueueHealth, ReportedHealth, ReportedQueueHealth } from "./api/health.ts";
-export { defineMessage, type MessageDefinition, type StandardSchema } from "./api/message.ts";
+export {
+  type DataOf,
+  defineMessage,
+  type MessageDefinition,
+  type StandardSchema,
+} from "./api/message.ts";
 export type {
   BabelQueueOptions,
   Companion,

@@ -143,6 +143,14 @@ export function packages(): Package[] {
   return [rootPackage, ...memberFolders.map((path) => readPackage(`${path}/`))];
 }
 
+/** The NestJS module needs Nest as a peer dependency, which JSR does not have. */
+export const NPM_ONLY_PACKAGE = "@bq/nestjs";
+
+/** Returns the packages that go to JSR, with the root package first. */
+export function jsrPackages(): Package[] {
+  return packages().filter(({ config }) => config.name !== NPM_ONLY_PACKAGE);
+}
+
 function readPackage(folder: string): Package {
   const config: Config = JSON.parse(Deno.readTextFileSync(`${root}${folder}deno.json`));
   const exportsMap = typeof config.exports === "string" ? { ".": config.exports } : config.exports;

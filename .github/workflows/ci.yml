@@ -121,8 +121,9 @@ jobs:
       - name: The versions and the pages are ready for this tag
         run: deno task release --check "$GITHUB_REF_NAME"
       # The core first, because the brokers depend on it. A version that JSR has already is skipped.
+      # JSR has no peer dependencies, so the NestJS module goes to npm instead.
       - name: Publish
         run: |
-          for folder in . $(jq --raw-output '.workspace[]' deno.json); do
+          for folder in . $(jq --raw-output '.workspace[] | select(. != "./nestjs")' deno.json); do
             (cd "$folder" && deno publish)
           done

@@ -48,6 +48,13 @@ export interface MessageDefinition<Input = JsonObject, Output = Input> {
 }
 
 /**
+ * The data that a handler of a message receives, as in `DataOf<typeof OrderCreated>`. Use it where
+ * the handler's type is not inferred, as in a method.
+ */
+export type DataOf<Message extends { readonly schema: object }> = Message extends
+  MessageDefinition<infer _Input, infer Output> ? Output : never;
+
+/**
  * Defines a message type. `publish` sends the data as it was given, whereas a handler receives the
  * schema's output. The schema's transforms and defaults therefore take effect in the worker.
  *

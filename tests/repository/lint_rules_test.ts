@@ -109,6 +109,7 @@ const VIOLATIONS = [
     source: `import { x } from "./admin/admin.ts";`,
   },
   { rule: "layers", path: "cli/commands/a.ts", source: `import { x } from "../run.ts";` },
+  { rule: "layers", path: "nestjs/a.ts", source: `import { x } from "../runtime/mod.ts";` },
   { rule: "layers", path: "cli/a.ts", source: `import { x } from "./unlisted/b.ts";` },
   {
     rule: "layers",

@@ -65,6 +65,7 @@ const members = (denoJson.workspace ?? []).map((path) => path.replace(/^\.\/|\/$
 const DEVELOPMENT = "tools/development";
 const development: Manifest = JSON.parse(read(`${DEVELOPMENT}/package.json`));
 const cli: Manifest = JSON.parse(read("cli/package.json"));
+const nestjs: Manifest = JSON.parse(read("nestjs/package.json"));
 const brokerFolders = members.filter((path) => path.startsWith("transports/"));
 const brokers = brokerFolders.map((path): Manifest => JSON.parse(read(`${path}/package.json`)));
 
@@ -136,10 +137,10 @@ test("deno.json and package.json list the same members of the workspace", () => 
   assert.deepEqual(workspaces, [...members, DEVELOPMENT]);
 });
 
-test("the root has the client of every broker as an optional peer, in any version, so none blocks an install", () => {
+test("the root has NestJS and every broker's client as optional peers, in any version, so none blocks an install", () => {
   const clients = Object.assign(
     {},
-    ...brokers.map(({ dependencies, peerDependencies = {} }) => ({
+    ...[...brokers, nestjs].map(({ dependencies, peerDependencies = {} }) => ({
       ...dependencies,
       ...Object.fromEntries(thirdParty(peerDependencies)),
     })),

@@ -20,7 +20,7 @@ import {
   findTagMismatches,
   withVersion,
 } from "../../tools/release/version.ts";
-import { packages } from "../../tools/shell.ts";
+import { jsrPackages, packages } from "../../tools/shell.ts";
 import { test } from "../fixtures/harness.ts";
 
 const REPOSITORY = "https://example.com/owner/bq";
@@ -122,7 +122,7 @@ test("isPublished() is false for a README that only announces the install comman
 test("after the first publication, each README and the getting-started pages install from the registry", () => {
   const published = rewriteForRegistry(texts, REPOSITORY);
   assert.deepEqual(unpublishedPages(published), []);
-  for (const { folder, config: { name } } of packages()) {
+  for (const { folder, config: { name } } of jsrPackages()) {
     // The CLI is the only package without a README.
     const readme = published.get(`${folder}README.md`);
     if (folder === "cli/" && !readme) continue;

@@ -32,6 +32,7 @@ export const PUBLISHED_FOLDERS: readonly string[] = [
   "features",
   "gdpr",
   "internal",
+  "nestjs",
   "otel",
   "outbox",
   "runtime",

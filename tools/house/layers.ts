@@ -20,7 +20,8 @@ const CLIENT = [...BASE, "runtime"] as const;
 /**
  * The other folders that each folder may import by relative path. An unlisted folder may import
  * any. The key `transports` applies to every broker's package, and `mod.ts` stands for the files at
- * the repository root. The brokers and the CLI are separate packages, so their lists are empty.
+ * the repository root. The brokers, the CLI and the NestJS module are separate packages, so their
+ * lists are empty.
  */
 const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   core: [],
@@ -47,6 +48,7 @@ const ALLOWED_IMPORTS: Readonly<Record<string, readonly string[]>> = {
   "transports/memory": ["internal/util", "transports/kit", "features/companion"],
   transports: [],
   cli: [],
+  nestjs: [],
 };
 
 /**

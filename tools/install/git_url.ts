@@ -1,16 +1,18 @@
 /**
  * Checks an install from a git URL, with npm and with Bun: its size on disk, the errors for broker
- * clients that are not installed, handling a message, and the CLI.
+ * clients that are not installed, handling a message, the CLI and the NestJS module.
  *
  * @module
  */
 
+import { existsSync } from "node:fs";
 import { pathToFileURL } from "node:url";
 import { clientRanges } from "./client_ranges.ts";
 import { must } from "./npm_form.ts";
 import { root, run } from "../shell.ts";
 import { checkCliWithGitInstall } from "./command.ts";
 import { checkCliFromGitUrl, checkLibraryWithoutCli } from "./git_command.ts";
+import { checkNestjsFromGitUrl } from "./nestjs.ts";
 import { CLIENTS, HANDLED_OUTPUT } from "./programs.ts";
 import { Project, type Setup } from "./project.ts";
 
@@ -43,6 +45,10 @@ export async function checkGitUrl(
     await checkLibraryWithoutCli(project, platform);
     await checkCliFromGitUrl(project);
     await checkCliWithGitInstall(project, installer, await pendingTarballs);
+    if (existsSync(`${project.folder}/node_modules/@nestjs`)) {
+      project.addProblem("NestJS was installed, although the project did not ask for it");
+    }
+    if (installer === "npm") await checkNestjsFromGitUrl(project);
     if (installer === "bun") {
       await checkBunCompile(project, installHints);
       await checkBunTypes(project);

@@ -11,6 +11,7 @@ import { checkBundles } from "./bundles.ts";
 import { checkCli } from "./command.ts";
 import { checkGitUrl, commitWorkingTree } from "./git_url.ts";
 import { checkLinkedClone } from "./links.ts";
+import { checkNestjsTarball, isNestjsTarball, NEWEST_NEST } from "./nestjs.ts";
 import type { Setup } from "./project.ts";
 import { checkTarballs, installTarballs } from "./tarballs.ts";
 import { npmForm } from "./npm_form.ts";
@@ -45,11 +46,14 @@ async function packAll(): Promise<string[]> {
 async function packAndCheck(): Promise<void> {
   const redis = await startRedis();
   const setup: Setup = { scratchFolder: scratch, redisUrl: redis.url, problems };
-  const pendingTarballs = packAll();
+  const pendingAll = packAll();
+  // Installing the NestJS module would install Nest, so only its own check gets that tarball.
+  const pendingTarballs = pendingAll.then((all) => all.filter((path) => !isNestjsTarball(path)));
   const pendingRepository = commitWorkingTree(`${scratch}/repository.git`);
   await waitForChecks(
     pendingRepository.then((folder) => checkLinkedClone(setup, folder)),
     pendingRepository.then((folder) => checkGitUrl(setup, folder, pendingTarballs)),
+    pendingAll.then((tarballs) => checkNestjsTarball(setup, tarballs, NEWEST_NEST)),
     pendingTarballs.then((tarballs) => checkCli(setup, tarballs)),
     pendingTarballs.then(async (tarballs) => {
       const project = await installTarballs(setup, tarballs);

@@ -7,7 +7,7 @@
  * @module
  */
 
-import { packages } from "../shell.ts";
+import { jsrPackages } from "../shell.ts";
 
 /** The lines that {@linkcode messageProgram} prints on success. */
 export const HANDLED_OUTPUT: readonly string[] = ["memory", "redis"].map((name) =>
@@ -42,9 +42,9 @@ for (const transport of transports) {
 `;
 }
 
-/** Returns a program that imports every package's entry points, except the one that runs `bq`. */
+/** Returns a program that imports every entry point, except the NestJS module and `bq`'s program. */
 export function entriesProgram(prefix: string): string {
-  return packages().flatMap(({ config: { name }, folder, entries }) =>
+  return jsrPackages().flatMap(({ config: { name }, folder, entries }) =>
     entries.map(([entry]) => (folder === "" ? name : name.replace("@bq/", prefix)) + entry.slice(1))
   ).filter((specifier) => !specifier.endsWith("/cli/bin")).map((specifier, index) =>
     `export * as entry${index} from "${specifier}";\n`

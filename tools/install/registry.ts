@@ -14,13 +14,13 @@ import { type Registry, startRegistry, TOKEN } from "./registry_server.ts";
 import { must } from "./npm_form.ts";
 import { rewriteForRegistry } from "../release/publication.ts";
 import { readTexts } from "../release/texts.ts";
-import { deno, packages, report, root } from "../shell.ts";
+import { deno, jsrPackages, report, root } from "../shell.ts";
 
 /** Limit on the size of Deno's cache after the CLI has run against Redis. */
 const MAX_CACHE_MEGABYTES = 40;
 const RUN_ARGS = ["run", "--allow-net=127.0.0.1", "--allow-env", "--allow-read", "--allow-sys"];
 
-const packageNames = packages().map(({ config }) => config.name);
+const packageNames = jsrPackages().map(({ config }) => config.name);
 const problems: string[] = [];
 const scratch = await Deno.makeTempDir({ prefix: "bq-registry-" });
 const registry = startRegistry(scratch);
@@ -41,7 +41,7 @@ console.log(`${packageNames.length} passed, 0 failed`);
 /** Runs `deno publish` in each package's folder, because in the root it publishes only the core. */
 async function publishAll({ url, published }: Registry): Promise<void> {
   const args = ["publish", "--allow-dirty", "--no-provenance", `--token=${TOKEN}`];
-  for (const { config: { name }, folder } of packages()) {
+  for (const { config: { name }, folder } of jsrPackages()) {
     must(`publish ${name}`, await deno(args, { cwd: root + folder, env: { JSR_URL: url } }));
     if (published.includes(name)) console.log(`ok  deno publish: ${name}`);
     else problems.push(`${name} has not reached the registry`);

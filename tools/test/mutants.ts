@@ -39,6 +39,7 @@ const COPIED_PATHS = [
   "features",
   "gdpr",
   "internal",
+  "nestjs/deno.json",
   "otel",
   "outbox",
   "runtime",

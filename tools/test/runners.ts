@@ -160,7 +160,7 @@ export const RUNNERS: readonly Runner[] = [
   {
     name: "task",
     platform: "deno",
-    jobs: (isShort) => isShort ? [] : ["mutants", "registry", "installers"],
+    jobs: (isShort) => isShort ? [] : ["mutants", "registry", "installers", "nestjs"],
     args: (task) => ["task", task],
   },
 ];

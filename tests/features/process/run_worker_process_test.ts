@@ -16,13 +16,11 @@ import process from "node:process";
 import { BabelQueue } from "@bq/core";
 import { redis } from "@bq/redis";
 import * as brokers from "../../fixtures/brokers/mod.ts";
+import { currentPlatform } from "../../fixtures/child.ts";
 import { URN } from "../../fixtures/client.ts";
-import { child, eventually, type Platform, test } from "../../fixtures/harness.ts";
+import { child, eventually, test } from "../../fixtures/harness.ts";
 
-const { deno, bun, node } = process.versions as Record<string, string | undefined>;
-const nodePlatform = node?.startsWith("22.") ? "node22" : "node24";
-const platform: Platform = deno ? "deno" : bun ? "bun" : nodePlatform;
-
+const platform = currentPlatform();
 const OPTIONS = { ignore: await brokers.absentRedis(), sanitize: false };
 let server: brokers.RunningBroker;
 brokers.aroundFile(async () => {

@@ -1,0 +1,114 @@
+/**
+ * Defines `BabelQueueModule`, which connects the client, the handlers and the worker to the
+ * lifecycle of a NestJS application. It uses no decorator syntax, so that any compiler accepts it.
+ *
+ * @module
+ */
+
+import { BabelQueue } from "@bq/core";
+import type { DynamicModule, Provider } from "@nestjs/common";
+import { ModuleRef, ModulesContainer } from "@nestjs/core";
+import { registerHandlers } from "./discovery.ts";
+import { refuse } from "./errors.ts";
+import { type EdgeHooks, edgeModules } from "./hook_order.ts";
+import {
+  type BabelQueueModuleAsyncOptions,
+  type BabelQueueModuleOptions,
+  CONFIGURE,
+  createClient,
+} from "./options.ts";
+import { NestWorker } from "./worker.ts";
+
+const OPTIONS: unique symbol = Symbol("BabelQueueModuleOptions");
+const LIFECYCLE: unique symbol = Symbol("BabelQueueLifecycle");
+
+/**
+ * A global module that provides a `BabelQueue`, registers the methods that `@Handle` has marked, and
+ * runs a worker if the option `worker` is set. Import it once, in the root module.
+ *
+ * The worker starts after every `onApplicationBootstrap`. At shutdown, its handlers finish before
+ * any `onModuleDestroy`, and the client closes after the last `onApplicationShutdown`. Call
+ * `app.enableShutdownHooks()`, so that SIGTERM begins that shutdown.
+ *
+ * @example Take the URL from another provider
+ * ```ts ignore
+ * import { BabelQueueModule } from "@bq/nestjs";
+ * import { redis } from "@bq/redis";
+ *
+ * BabelQueueModule.forRootAsync({
+ *   inject: ["REDIS_URL"],
+ *   useFactory: (url: string) => ({ transport: () => redis(url), deadLetter: true, worker: true }),
+ * });
+ * ```
+ */
+export class BabelQueueModule {
+  /**
+   * Configures the module. A mistake in the options or in a handler fails the startup.
+   *
+   * @param options The transport, the worker, and any option of the client.
+   * @returns The module, for `imports`.
+   */
+  static forRoot(options: BabelQueueModuleOptions): DynamicModule {
+    return BabelQueueModule.forRootAsync({ useFactory: () => options });
+  }
+
+  /**
+   * Like `forRoot`, with options that depend on other providers.
+   *
+   * @param options The factory of the options, and what it needs.
+   * @returns The module, for `imports`.
+   * @throws {BabelQueueError} `invalid_option` if it has no `useFactory`, or an unknown option.
+   */
+  static forRootAsync(options: BabelQueueModuleAsyncOptions): DynamicModule {
+    const { imports = [], inject = [], useFactory, ...others } = options ?? {};
+    if (typeof useFactory !== "function" || Object.keys(others).length > 0) {
+      refuse(CONFIGURE, "forRootAsync takes a function 'useFactory', and 'imports' and 'inject'");
+    }
+    const providers: Provider[] = [
+      { provide: OPTIONS, inject, useFactory },
+      { provide: BabelQueue, inject: [OPTIONS], useFactory: createClient },
+      { provide: LIFECYCLE, inject: [ModulesContainer, ModuleRef], useFactory: createLifecycle },
+      // Nest 10 merges dynamic modules that look alike, which would hide a second import.
+      { provide: "BabelQueueModuleId", useValue: crypto.randomUUID() },
+    ];
+    return {
+      module: BabelQueueModule,
+      global: true,
+      imports: [...imports, ...edgeModules(LIFECYCLE)],
+      providers,
+      exports: [BabelQueue, LIFECYCLE],
+    };
+  }
+}
+
+/**
+ * Creates the hooks of one application. They do not have the options or the client injected,
+ * because request-scoped options would then make Nest skip the hooks without a word.
+ */
+function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): EdgeHooks {
+  const [module, second] = [...modules.values()].filter(({ metatype }) =>
+    metatype === BabelQueueModule
+  );
+  if (second !== undefined) {
+    refuse(CONFIGURE, "it is imported twice; it is global, so import it only in the root module");
+  }
+  let worker: NestWorker | undefined;
+  return {
+    beforeInit(): void {
+      if (!module!.getProviderByKey(BabelQueue).isDependencyTreeStatic()) {
+        refuse(
+          CONFIGURE,
+          "'inject' lists a request-scoped provider, but all requests share a client",
+        );
+      }
+      const bq: unknown = moduleRef.get(BabelQueue);
+      // A test may have replaced the client with a stub, possibly one that inherits from the class.
+      if (!(bq instanceof BabelQueue && Object.hasOwn(bq, "internals"))) return;
+      worker = new NestWorker(bq, moduleRef.get(OPTIONS));
+      registerHandlers(bq, modules);
+    },
+    afterBootstrap: async () => await worker?.start(),
+    beforeDestroy: async () => await worker?.drain(),
+    afterShutdown: async () => await worker?.close(),
+  };
+}

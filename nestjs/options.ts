@@ -6,7 +6,7 @@
 
 import { BabelQueue, type BabelQueueOptions, logEvents, type RunOptions } from "@bq/core";
 import type { Transport } from "@bq/core/transport";
-import { type FactoryProvider, Logger } from "@nestjs/common";
+import { type FactoryProvider, Logger, type ModuleMetadata } from "@nestjs/common";
 import { refuse } from "./errors.ts";
 
 /** Options of `BabelQueueModule.forRoot`: those of the client, and these. */
@@ -38,20 +38,19 @@ export interface BabelQueueModuleOptions extends BabelQueueOptions {
 }
 
 /** Options of `BabelQueueModule.forRootAsync`. */
-// Two types are imported inline, because `deno doc --lint` would take them for private ones.
 export interface BabelQueueModuleAsyncOptions {
   /**
    * The modules that export what `inject` lists.
    *
    * @default {[]}
    */
-  readonly imports?: import("@nestjs/common").ModuleMetadata["imports"];
+  readonly imports?: ModuleMetadata["imports"];
   /**
    * The providers that `useFactory` receives. None of them may be request-scoped.
    *
    * @default {[]}
    */
-  readonly inject?: import("@nestjs/common").FactoryProvider["inject"];
+  readonly inject?: FactoryProvider["inject"];
   /** Returns the module's options, or a promise of them. */
   readonly useFactory: FactoryProvider<BabelQueueModuleOptions>["useFactory"];
 }

@@ -1,6 +1,6 @@
 /**
- * A NestJS application with a queue worker. The `BabelQueue` client is a provider, handlers get
- * their services by injection, and Nest's lifecycle hooks start and drain the worker.
+ * A NestJS application with a queue worker. `BabelQueueModule` provides the client, registers the
+ * `@Handle` methods, and lets running handlers finish before any provider closes.
  *
  * Run `bun main.ts` in this folder, because Nest needs the decorator settings in its
  * `tsconfig.json`. Stop it with Ctrl-C.
@@ -8,104 +8,56 @@
  * @module
  */
 
-import {
-  type BeforeApplicationShutdown,
-  Injectable,
-  Module,
-  type OnApplicationBootstrap,
-  type OnApplicationShutdown,
-  type OnModuleInit,
-} from "@nestjs/common";
+import { Injectable, Module, type OnModuleDestroy } from "@nestjs/common";
 import { NestFactory } from "@nestjs/core";
-import process from "node:process";
-import { BabelQueue, defineMessage, memory } from "@bq/core";
+// deno-lint-ignore verbatim-module-syntax -- Nest needs the class at run time to inject it.
+import { BabelQueue, type DataOf, defineMessage, memory } from "@bq/core";
+import { BabelQueueModule, Handle } from "@bq/nestjs";
 import { z } from "zod";
 
 const OrderCreated = defineMessage("urn:babel:orders:created", z.object({ order_id: z.number() }));
 
-/** Starts the worker once all handlers are registered, and drains it before the providers close. */
 @Injectable()
-class QueueWorker
-  implements OnApplicationBootstrap, BeforeApplicationShutdown, OnApplicationShutdown {
-  readonly #bq: BabelQueue;
-
-  constructor(bq: BabelQueue) {
-    this.#bq = bq;
-  }
-
-  onApplicationBootstrap(): void {
-    // `run` resolves only when the worker stops, so awaiting it would block startup. It rejects
-    // only on a fatal error, in which case we send SIGTERM to shut the application down.
-    this.#bq.run({ concurrency: 10 }).catch((error) => {
-      console.error(error);
-      process.kill(process.pid, "SIGTERM");
-    });
-  }
-
-  /**
-   * Waits for the running handlers. Nest calls `onModuleDestroy` before this hook, so a provider
-   * that handlers use must close in `onApplicationShutdown` instead, as `Mailer` does.
-   */
-  beforeApplicationShutdown(): Promise<void> {
-    return this.#bq.stop();
-  }
-
-  onApplicationShutdown(): Promise<void> {
-    return this.#bq.close();
-  }
-}
-
-/**
- * Provides the client. In a real service, replace `memory()` with a broker's transport, such as
- * `redis(config.get("REDIS_URL"))`.
- */
-@Module({
-  providers: [
-    {
-      provide: BabelQueue,
-      useFactory: () => new BabelQueue(memory(), { queue: "orders", deadLetter: true }),
-    },
-    QueueWorker,
-  ],
-  exports: [BabelQueue],
-})
-class QueueModule {}
-
-@Injectable()
-class Mailer implements OnApplicationShutdown {
+class Mailer implements OnModuleDestroy {
   async confirm(orderId: number): Promise<void> {
     console.log(`mailing order ${orderId}`);
     await new Promise((resolve) => setTimeout(resolve, 500));
     console.log(`mailed order ${orderId}`);
   }
 
-  onApplicationShutdown(): void {
+  onModuleDestroy(): void {
     console.log("mailer closed");
   }
 }
 
 @Injectable()
-class Orders implements OnModuleInit {
-  readonly #bq: BabelQueue;
-  readonly #mailer: Mailer;
-
-  constructor(bq: BabelQueue, mailer: Mailer) {
-    this.#bq = bq;
-    this.#mailer = mailer;
-  }
-
-  onModuleInit(): void {
-    this.#bq.handle(OrderCreated, ({ order_id }) => this.#mailer.confirm(order_id));
-  }
+class Orders {
+  constructor(private readonly bq: BabelQueue, private readonly mailer: Mailer) {}
 
   async create(orderId: number): Promise<void> {
-    await this.#bq.publish(OrderCreated, { order_id: orderId });
+    await this.bq.publish(OrderCreated, { order_id: orderId });
+  }
+
+  @Handle(OrderCreated, { maxAttempts: 5 })
+  async confirm(order: DataOf<typeof OrderCreated>): Promise<void> {
+    await this.mailer.confirm(order.order_id);
   }
 }
 
-@Module({ imports: [QueueModule], providers: [Mailer, Orders] })
+@Module({
+  imports: [
+    BabelQueueModule.forRoot({
+      // In a real service, use a broker's transport, such as `redis(url)`.
+      transport: () => memory(),
+      queue: "orders",
+      deadLetter: true,
+      worker: { concurrency: 10 },
+    }),
+  ],
+  providers: [Mailer, Orders],
+})
 class AppModule {}
 
 const app = await NestFactory.createApplicationContext(AppModule, { logger: ["error", "warn"] });
-app.enableShutdownHooks();
+app.enableShutdownHooks(["SIGTERM", "SIGINT"]);
 await app.get(Orders).create(1042);

@@ -11,12 +11,13 @@ const TOP_HIT_COUNT = 3;
 
 /** The phrases for each page below `docs/`. They are model-written and model-labelled. */
 const PHRASES = {
-  "getting-started/frameworks": ["nestjs", "nextjs vercel", "nextjs", "next.js"],
+  "getting-started/frameworks": ["nextjs vercel", "nextjs", "next.js"],
   "getting-started/install": ["nodejs"],
   "getting-started/migrating": ["migrate from bullmq", "pgboss"],
   "guides/companion": ["list active workers"],
   "guides/delays": ["delayed job"],
   "guides/jobs": ["cancel running job", "unique jobs", "parent child jobs", "job progress"],
+  "guides/nestjs": ["nestjs"],
   "guides/outbox": ["prisma transaction"],
   "guides/rate-limits": ["rate limit per user"],
   "guides/recipes": ["priority", "fan out", "pub/sub"],

@@ -55,6 +55,8 @@ export declare const ship: (order: unknown, signal?: AbortSignal) => Promise<voi
 export declare const send: (to: string) => Promise<void>;
 /** The application's own HTTP handler, alongside which the inspector is mounted. */
 export declare const shop: (request: Request) => Response;
+/** The application's own Hono server. */
+export declare const app: { fetch(request: Request): Response | Promise<Response> };
 export declare const isAdmin: (request: Request) => Promise<boolean>;
 export declare const readKey: () => Promise<string>;
 

@@ -26,8 +26,8 @@ class BabelQueueInnerEdge {}
 /** A global module has the distance `Number.MAX_VALUE`, so only an infinite one is beyond it. */
 const DISTANCES = [[BabelQueueOuterEdge, Infinity], [BabelQueueInnerEdge, -Infinity]] as const;
 
-/** How often the edges of one application have received each hook. */
-const callCounts: WeakMap<EdgeHooks, Map<string, number>> = new WeakMap();
+/** For each application, the edge that Nest calls first for each hook. */
+const firstEdges: WeakMap<EdgeHooks, Map<string, unknown>> = new WeakMap();
 
 /** Returns the two edge modules. They call the `EdgeHooks` of the global provider `token`. */
 export function edgeModules(token: symbol): DynamicModule[] {
@@ -38,7 +38,7 @@ export function edgeModules(token: symbol): DynamicModule[] {
       inject: [ModulesContainer, token],
       useFactory(modules: ModulesContainer, hooks: EdgeHooks): object {
         setDistance(modules, module, distance);
-        return toNestHooks(hooks);
+        return toNestHooks(hooks, module);
       },
     }],
   }));
@@ -55,13 +55,13 @@ function setDistance(modules: ModulesContainer, edge: unknown, distance: number)
   }
 }
 
-function toNestHooks(hooks: EdgeHooks): object {
-  const counts = callCounts.get(hooks) ?? new Map<string, number>();
-  callCounts.set(hooks, counts);
-  // Each edge gets each hook once, unless the application is closed twice.
+function toNestHooks(hooks: EdgeHooks, edge: unknown): object {
+  const edgesByHook = firstEdges.get(hooks) ?? new Map<string, unknown>();
+  firstEdges.set(hooks, edgesByHook);
+  // Counting calls would not do, because Nest 10 lets two shutdowns overlap.
   const isFirstEdge = (hook: string): boolean => {
-    counts.set(hook, (counts.get(hook) ?? 0) + 1);
-    return counts.get(hook)! % 2 === 1;
+    if (!edgesByHook.has(hook)) edgesByHook.set(hook, edge);
+    return edgesByHook.get(hook) === edge;
   };
   return {
     onModuleInit: () => isFirstEdge("init") && hooks.beforeInit(),

@@ -93,8 +93,11 @@ function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): EdgeH
     refuse(CONFIGURE, "it is imported twice; it is global, so import it only in the root module");
   }
   let worker: NestWorker | undefined;
+  let started: Promise<void> | undefined;
   return {
     beforeInit(): void {
+      // The `init` of a Nest 10 microservice calls the startup hooks twice.
+      if (worker !== undefined) return;
       if (!module!.getProviderByKey(BabelQueue).isDependencyTreeStatic()) {
         refuse(
           CONFIGURE,
@@ -104,10 +107,10 @@ function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): EdgeH
       const bq: unknown = moduleRef.get(BabelQueue);
       // A test may have replaced the client with a stub, possibly one that inherits from the class.
       if (!(bq instanceof BabelQueue && Object.hasOwn(bq, "internals"))) return;
-      worker = new NestWorker(bq, moduleRef.get(OPTIONS));
       registerHandlers(bq, modules);
+      worker = new NestWorker(bq, moduleRef.get(OPTIONS));
     },
-    afterBootstrap: async () => await worker?.start(),
+    afterBootstrap: async () => await (started ??= worker?.start()),
     beforeDestroy: async () => await worker?.drain(),
     afterShutdown: async () => await worker?.close(),
   };

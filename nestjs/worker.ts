@@ -38,6 +38,8 @@ export class NestWorker {
    * @throws {BabelQueueError} `invalid_option`, before anything is consumed.
    */
   async start(): Promise<void> {
+    // After a signal during the startup, providers close while the startup hooks still run.
+    if (this.#isStopping) return;
     const { worker = false } = this.#options;
     if (worker === false) {
       return this.#logger.log("No messages are consumed, because the option 'worker' is off");

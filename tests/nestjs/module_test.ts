@@ -17,11 +17,12 @@ import {
   Inject,
   Injectable,
   type ModuleMetadata,
+  type OnModuleDestroy,
   Scope,
   UseGuards,
   UseInterceptors,
 } from "@nestjs/common";
-import { type ModulesContainer, REQUEST } from "@nestjs/core";
+import { ModulesContainer, REQUEST } from "@nestjs/core";
 import { z } from "zod";
 import { URN } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
@@ -394,4 +395,76 @@ test("@Handle refuses a static method, and names it", () => {
 test("@Handle as a standard decorator names the compiler option that is missing", () => {
   const decorate = Handle(URN) as unknown as (method: unknown, context: unknown) => void;
   assert.throws(() => decorate(() => {}, { kind: "method" }), /experimentalDecorators/);
+});
+
+/** The methods with which Nest calls one hook on every module. */
+interface HookCaller {
+  callInitHook(): Promise<void>;
+  callBootstrapHook(): Promise<void>;
+  callDestroyHook(): Promise<void>;
+}
+
+test("when two shutdowns overlap, both wait for the running handler", async () => {
+  const steps: string[] = [];
+  const gate = Promise.withResolvers<void>();
+  class Orders {
+    async run(): Promise<void> {
+      steps.push("handler started");
+      await gate.promise;
+      steps.push("handler finished");
+    }
+    onModuleDestroy(): void {
+      steps.push("closed");
+    }
+  }
+  const providers = [handling(URN, Orders)];
+  const app = await startApp({ imports: [queueModule({ worker: true })], providers });
+  await app.get(BabelQueue).publish(URN, {});
+  await eventually(() => steps.length > 0);
+
+  // Nest 10 runs the hooks for each call of `close`, whereas Nest 12 joins overlapping calls.
+  const shutdowns = [app.close(), (app as unknown as HookCaller).callDestroyHook()];
+  // Nest calls hooks without timers, so a shutdown that does not wait has ended by the next one.
+  setTimeout(gate.resolve, 0);
+  await Promise.all(shutdowns);
+
+  assert.deepEqual(steps, ["handler started", "handler finished", "closed", "closed"]);
+});
+
+test("the worker does not start if the shutdown has begun during the startup", async () => {
+  const interrupter = {
+    provide: "interrupter",
+    inject: [ModulesContainer],
+    useFactory: (modules: ModulesContainer) => ({
+      // An HTTP application that gets a signal calls this hook without waiting for its startup.
+      async onApplicationBootstrap(): Promise<void> {
+        for (const { providers } of modules.values()) {
+          for (const { instance } of providers.values()) {
+            await (instance as Partial<OnModuleDestroy> | undefined)?.onModuleDestroy?.();
+          }
+        }
+      },
+    }),
+  };
+  const providers = [ordersClass(), interrupter];
+
+  const app = await startApp({ imports: [queueModule({ worker: true })], providers });
+  const { queues } = app.get(BabelQueue).health();
+  await app.close();
+
+  assert.deepEqual(queues, []);
+});
+
+test("startup hooks that run twice, as in a Nest 10 microservice, start one worker", async () => {
+  const app = await startApp({
+    imports: [queueModule({ worker: true })],
+    providers: [ordersClass()],
+  });
+  try {
+    await (app as unknown as HookCaller).callInitHook();
+    await (app as unknown as HookCaller).callBootstrapHook();
+    assert.equal(app.get(BabelQueue).health().queues.length, 1);
+  } finally {
+    await app.close();
+  }
 });

@@ -21,7 +21,7 @@
 
 import { codeOf, messageOf } from "../../core/thrown.ts";
 import { BoundedMap } from "../../internal/util/bounded_map.ts";
-import type { MessageContext } from "../../runtime/api/context.ts";
+import type { MessageContext, WaitingJobs } from "../../runtime/api/context.ts";
 import { runOf, setSaveProgress } from "../../runtime/api/other_releases.ts";
 import { ClaimedError } from "../../runtime/delivery/claimed_error.ts";
 import { isFinalFailure, requestedDelayMs } from "../../runtime/delivery/decide.ts";
@@ -39,6 +39,7 @@ import {
 } from "./record_format.ts";
 import type { Records, VersionedRecord } from "./record_store.ts";
 import { REDRIVE_WAIT_MS, waitForRedrivenParts } from "./redrive_wait.ts";
+import { StartReads } from "./start_reads.ts";
 import { belongsToOtherStart } from "./starts.ts";
 import type { JobContext, JobHandler } from "./types.ts";
 
@@ -60,6 +61,8 @@ export class JobWorker {
   readonly #jobRuns: WeakMap<object, JobRun> = new WeakMap();
   /** `onFinalFailure` may run again for a delivery, and by then the id may belong to a new job. */
   readonly #deliveriesWithStoredFailure: WeakSet<object> = new WeakSet();
+  /** One for each of the client's workers. */
+  readonly #startReads: WeakMap<WaitingJobs, StartReads> = new WeakMap();
   #hasLastReadFailed = false;
   readonly #retryingContexts: Set<object> = new Set();
   /** The URNs that have already caused a warning about a result that is not JSON. */
@@ -169,7 +172,7 @@ export class JobWorker {
     // Fail fast, or an unresponsive store would keep each job in its slot until the call times out.
     // The worker's polling for due timers notices when the store is back.
     if (this.#hasLastReadFailed && calls.isDown) throw calls.error;
-    let job = await this.#records.read(ctx.messageId).catch((error) => {
+    let job = await this.#readBeforeRun(ctx).catch((error) => {
       this.#hasLastReadFailed = true;
       throw error;
     });
@@ -178,6 +181,15 @@ export class JobWorker {
     const run = new JobRun(this.#records, ctx, job, this.#retention);
     this.#jobRuns.set(runOf(ctx), run);
     return run;
+  }
+
+  #readBeforeRun(ctx: MessageContext): Promise<VersionedRecord> {
+    // A client of release 0.14.0 or older does not show its waiting jobs.
+    const waiting = this.#records.link.calls.answersInOrder ? ctx.waitingJobs?.() : undefined;
+    if (waiting === undefined) return this.#records.read(ctx.messageId);
+    const reads = this.#startReads.get(waiting) ?? new StartReads(this.#records, waiting);
+    this.#startReads.set(waiting, reads);
+    return reads.read(ctx.messageId);
   }
 
   /** Replaces a cancelled record with a `waiting` one if this message is a new job with that id. */

@@ -44,6 +44,9 @@ export interface VersionedRecord {
   readonly version?: string | undefined;
 }
 
+/** A record or a message, as the store returns it by id. */
+export type StoredEntry = Omit<StoredTimer, "dueAtMs">;
+
 /** A record, and any timers with messages that must be stored atomically with it. */
 export interface Write {
   readonly record: JobRecord;
@@ -62,8 +65,13 @@ export class Records {
   readonly clock: Clock;
   /** Set by `JobWorker` once this client has a job handler. */
   runsJobs = false;
+  /**
+   * The shortest recent read, or 0 before the first. It can rise by 1 % with each read, so that it
+   * follows a store that has moved away, but not an event loop that was busy.
+   */
+  roundTripMs = 0;
   readonly #recordQueue: string;
-  readonly #readBatcher: CallBatcher<string, Omit<StoredTimer, "dueAtMs"> | undefined>;
+  readonly #readBatcher: CallBatcher<string, StoredEntry | undefined>;
   readonly #swapBatcher: CallBatcher<TimerSwap, boolean>;
   #pollSleep: Promise<number> | undefined;
   #pollCount = 0;
@@ -82,9 +90,7 @@ export class Records {
     }
     this.clock = clock;
     this.#recordQueue = names.jobs;
-    this.#readBatcher = new CallBatcher(calls, clock, {
-      call: (ids) => this.call("read jobs", (store, signal) => store.find!(ids, signal)),
-    });
+    this.#readBatcher = new CallBatcher(calls, clock, { call: (ids) => this.#find(ids) });
     this.#swapBatcher = new CallBatcher(calls, clock, {
       call: (swaps, evenIfFull) =>
         this.call("store jobs", (store, signal) => store.swap!(swaps, signal, evenIfFull)),
@@ -112,14 +118,31 @@ export class Records {
 
   /** Reads a job's record. An expired record counts as absent, even before it is swept. */
   async read(id: string, batchKey?: object): Promise<VersionedRecord> {
-    const entry = await this.readTimer(this.#toTimerId(id), batchKey);
+    return this.toRecord(await this.readTimer(this.#toTimerId(id), batchKey));
+  }
+
+  /** Reads the entries of jobs in a call of their own, which waits for no other read. */
+  readNow(ids: readonly string[]): Promise<readonly (StoredEntry | undefined)[]> {
+    return this.#find(ids.map((id) => this.#toTimerId(id)));
+  }
+
+  async #find(timerIds: readonly string[]): Promise<readonly (StoredEntry | undefined)[]> {
+    const startedAtMs = this.clock.elapsed();
+    const entries = await this.call("read jobs", (store, signal) => store.find!(timerIds, signal));
+    const tookMs = this.clock.elapsed() - startedAtMs;
+    this.roundTripMs = Math.min(tookMs, 1.01 * this.roundTripMs || tookMs);
+    return entries;
+  }
+
+  /** Decodes the entry of a job. */
+  toRecord(entry: StoredEntry | undefined): VersionedRecord {
     const record = entry && decodeRecord(entry.data);
     const isLive = record !== undefined && record.expiresAtMs > this.now();
     return { record: isLive ? record : undefined, version: entry?.version };
   }
 
   /** Reads any entry of the store, whether it holds a record or a message. */
-  readTimer(timerId: string, batchKey?: object): Promise<Omit<StoredTimer, "dueAtMs"> | undefined> {
+  readTimer(timerId: string, batchKey?: object): Promise<StoredEntry | undefined> {
     return this.#readBatcher.submit(timerId, { id: timerId, caller: batchKey });
   }
 

@@ -137,9 +137,18 @@ export interface ErrorRedactor {
  */
 export type BeforeMark = (isLast: boolean) => Promise<{ readonly later: Promise<boolean> } | void>;
 
+/** The jobs that wait in one worker, and need only a slot. */
+export interface WaitingJobs {
+  /** The worker's number of slots. */
+  readonly concurrency: number;
+  /** Returns the ids of the jobs among the next `count` messages to start. */
+  nextIds(count: number): string[];
+}
+
 /** The controls that built-in middleware has over a run's slot. */
 export interface Slot extends Pick<MessageContext, "untimed" | "lastWrite" | "turn"> {
   readonly hasUserMiddleware: boolean;
+  readonly waiting: WaitingJobs;
   /** Frees the slot before the run finishes. */
   leave(): void;
   /** Returns true if no user code wraps the given built-in middleware. */
@@ -305,6 +314,11 @@ export class MessageContext implements HandlerContext {
   /** Yields to the event loop if handlers have blocked it too long. Otherwise returns undefined. */
   turn(): Promise<void> | undefined {
     return this.#parts.slot?.turn();
+  }
+
+  /** Returns the jobs that wait for a slot. All runs of one worker get the same object. */
+  waitingJobs(): WaitingJobs | undefined {
+    return this.#parts.slot?.waiting;
   }
 
   /** True if a user's middleware wraps the handler. */

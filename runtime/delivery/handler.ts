@@ -174,6 +174,7 @@ export function createContext(
  * - `lastWrite` retries a write that follows a successful handler, such as the record that marks
  *   the message as processed.
  * - `turn` yields to the event loop if handlers have blocked it for too long.
+ * - `waiting` shows the jobs that will start next.
  */
 export type SlotControls = Omit<Slot, "isOutermost" | "hasUserMiddleware">;
 
@@ -229,6 +230,7 @@ export function runHandler(
       untimed: slot.untimed,
       lastWrite: slot.lastWrite,
       turn: slot.turn,
+      waiting: slot.waiting,
       hasUserMiddleware,
       // "Outermost" disregards built-in layers: it means that no user code is around it.
       isOutermost: (middleware) => layers.some(({ outerBuiltIn }) => outerBuiltIn === middleware),

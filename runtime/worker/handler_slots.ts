@@ -25,13 +25,13 @@
  */
 
 import { HandlerTimeoutError } from "../../core/errors.ts";
-import { asError, codeOf, messageOf } from "../../core/thrown.ts";
+import { asError, codeOf, messageOf, orUndefined } from "../../core/thrown.ts";
 import { callAsPromise } from "../../internal/util/timeouts.ts";
 import type { Subscription } from "../../transports/kit/transport.ts";
 import { ActiveDelivery, type FinalFailure } from "../delivery/active_delivery.ts";
 import { BatchCall, type BatchOwner } from "../delivery/batch_call.ts";
 import type { BatchRoute } from "../api/batch_handler.ts";
-import type { HandlerContext } from "../api/context.ts";
+import type { HandlerContext, WaitingJobs } from "../api/context.ts";
 import { SKIPPED } from "../delivery/companion_link.ts";
 import { type Outcome, thrownOutcome } from "../delivery/decide.ts";
 import { type Dispatch, examine } from "../delivery/examine.ts";
@@ -69,11 +69,26 @@ export class HandlerSlots implements BatchOwner, RunOwner {
   readonly transportSubscriptions: WeakMap<Subscription, Subscription> = new WeakMap();
   readonly #env: DeliveryEnvironment;
   readonly #parts: HandlerSlotsDeps;
+  readonly #waitingJobs: WaitingJobs;
 
   constructor(env: DeliveryEnvironment, parts: HandlerSlotsDeps) {
     this.#env = env;
     this.#parts = parts;
     this.reruns = new Reruns(env, parts, this);
+    this.#waitingJobs = {
+      concurrency: env.flow.concurrency,
+      nextIds: (count) =>
+        parts.backlog.nextToStart(count).flatMap((active) => this.#jobIdOf(active)),
+    };
+  }
+
+  /** Returns a waiting job's id, or `[]` for any other message. Its run reuses the decoded body. */
+  #jobIdOf(active: ActiveDelivery): string | [] {
+    const examined = active.examined ?? orUndefined(() => examine(active.delivery, this.#env));
+    // A handler for an unknown URN may still be added, so such a result is not kept.
+    if (examined?.next.kind !== "dispatch") return [];
+    active.examined = examined;
+    return examined.next.route.around === undefined ? [] : examined.message.messageId;
   }
 
   /** Gives a handler slot to one delivery, or to the deliveries of a batch. */
@@ -195,6 +210,7 @@ export class HandlerSlots implements BatchOwner, RunOwner {
     void promise.then(() => run.hasEnded || this.#freeSlotEarly(active, run));
     return {
       leave: resolve,
+      waiting: this.#waitingJobs,
       turn: () => this.#env.slice.claim(),
       untimed: (work) => run.untimed(work),
       lastWrite: (write) => run.untimed(this.reruns.writeWithBackOff(active, run, write)),

@@ -142,6 +142,12 @@ export interface CompanionStore {
    */
   readonly place?: object | undefined;
   /**
+   * True if all calls share one connection to one server, which answers them in order.
+   *
+   * @internal
+   */
+  readonly "~answersInOrder"?: boolean;
+  /**
    * True on platforms where a client lives for one request, and each call counts against a quota.
    * Such clients leave the periodic checks and the removal of expired jobs to the workers, and
    * report an unconfirmed job as `publish_uncertain`.

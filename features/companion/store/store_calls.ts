@@ -73,6 +73,11 @@ export class StoreCalls {
     return isWorkerd() ? undefined : this.#store.place;
   }
 
+  /** True if a call's reply arrives before that of every later call, whoever makes it. */
+  get answersInOrder(): boolean {
+    return this.#store["~answersInOrder"] === true && this.place !== undefined;
+  }
+
   /** Refuses all further calls, because they would reconnect the store. */
   close(): void {
     this.#closeController.abort(new Error("the client is closed"));

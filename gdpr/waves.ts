@@ -6,6 +6,15 @@
  * @module
  */
 
+import { nextEventLoopTurn } from "../core/clock.ts";
+import { isWorkerd } from "../internal/util/workerd.ts";
+
+/**
+ * The most calls that settle in one turn of the event loop. If all did, their messages would leave
+ * in one batch, and the process would be idle while that batch travels.
+ */
+const MAX_SETTLED_PER_TURN = 50;
+
 /**
  * Groups concurrent calls into _waves_. A wave accepts new calls only until one of its calls
  * finishes, so that a stream of later calls cannot delay it forever.
@@ -13,6 +22,8 @@
 export class Waves {
   /** The wave that new calls join. `ends` has one callback per finished call, to settle it. */
   #openWave: { running: number; readonly ends: (() => void)[] } | undefined;
+  /** The callbacks of finished waves, in order. If there are any, `#settleSome` is scheduled. */
+  #due: (() => void)[] = [];
 
   /** Settles with the call's own result or error, once every call of its wave has finished. */
   join<T>(call: Promise<T>): Promise<T> {
@@ -24,7 +35,7 @@ export class Waves {
       if (this.#openWave === wave) this.#openWave = undefined;
       wave.ends[index] = settle;
       wave.running--;
-      if (wave.running === 0) wave.ends.forEach((settleCall) => settleCall());
+      if (wave.running === 0) this.#finish(wave.ends);
     };
     return new Promise((resolve, reject) => {
       call.then(
@@ -32,5 +43,18 @@ export class Waves {
         (error) => onFinished(() => reject(error)),
       );
     });
+  }
+
+  #finish(ends: (() => void)[]): void {
+    // On workerd, a scheduled turn would die with its request, and strand the calls of others.
+    if (isWorkerd()) return ends.forEach((settle) => settle());
+    const isScheduled = this.#due.length > 0;
+    this.#due = this.#due.concat(ends);
+    if (!isScheduled) this.#settleSome();
+  }
+
+  #settleSome(): void {
+    for (const settle of this.#due.splice(0, MAX_SETTLED_PER_TURN)) settle();
+    if (this.#due.length > 0) void nextEventLoopTurn().then(() => this.#settleSome());
   }
 }

@@ -38,3 +38,20 @@ test("a call that rejects does not fail the other call in its wave", async () =>
     [{ status: "rejected", reason }, { status: "fulfilled", value: 7 }],
   );
 });
+
+test("50 calls settle in a turn of the event loop, and a later wave waits behind the rest", async () => {
+  const waves = new Waves();
+  const settled: number[] = [];
+  const join = async (number: number) => settled.push(await waves.join(Promise.resolve(number)));
+  const numbers = Array.from({ length: 120 }, (_, number) => number);
+
+  const firstWave = numbers.map(join);
+  await firstWave[49];
+  const laterWave = join(120);
+  // Let every microtask of this turn run.
+  for (let count = 0; count < 20; count++) await Promise.resolve();
+  assert.equal(settled.length, 50);
+
+  await Promise.all([...firstWave, laterWave]);
+  assert.deepEqual(settled, [...numbers, 120]);
+});

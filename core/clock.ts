@@ -124,6 +124,8 @@ export function systemRandom(): number {
 /**
  * Resolves in the next turn of the event loop, after all pending microtasks have run. It prefers
  * `setImmediate`, which takes microseconds, to a 0 ms timer, which takes over a millisecond.
+ *
+ * @internal Exported for the packages of this library.
  */
 export function nextEventLoopTurn(): Promise<void> {
   const { setImmediate } = globalThis as { setImmediate?: (run: () => void) => unknown };

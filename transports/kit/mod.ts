@@ -19,7 +19,7 @@ export {
 export { fromBase64, toBase64Text } from "../../core/base64.ts";
 export { countFaultOf } from "../../core/body_count.ts";
 export { isBytes } from "../../core/bytes.ts";
-export { type Clock, systemClock, systemRandom } from "../../core/clock.ts";
+export { type Clock, nextEventLoopTurn, systemClock, systemRandom } from "../../core/clock.ts";
 export {
   BabelQueueError,
   ConnectionError,

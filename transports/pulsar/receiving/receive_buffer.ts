@@ -7,7 +7,7 @@
  * @module
  */
 
-import { type Clock, type Delivery, Waiters } from "@bq/core/transport";
+import { type Clock, type Delivery, nextEventLoopTurn, Waiters } from "@bq/core/transport";
 import type { PulsarReceived } from "../message.ts";
 
 /**
@@ -30,6 +30,8 @@ export class ReceiveBuffer {
   #messages: PulsarReceived[] = [];
   /** The number of `hold` calls still in effect. Nothing is delivered unless it is 0. */
   #activeHolds = 0;
+  /** Set while `push` has put off a dispatch. */
+  #endOfTurn: Promise<void> | undefined;
 
   /** @param deliver Creates a message's delivery, at the moment when it leaves the buffer. */
   constructor(clock: Clock, keeper: OrderKeeper, deliver: (received: PulsarReceived) => Delivery) {
@@ -52,9 +54,19 @@ export class ReceiveBuffer {
     return this.waiters.wanted;
   }
 
+  /**
+   * A WebSocket reports the frames of one read singly. If each ended a receive, receives would seem
+   * to take no time, and the worker would prefetch as if the broker were next door. So a receive
+   * that is not full yet also gets what arrives in the same turn of the event loop.
+   */
   push(received: PulsarReceived): void {
     this.#messages.push(received);
-    if (this.#mayDeliverKey(received.key)) this.waiters.dispatch();
+    if (!this.#mayDeliverKey(received.key)) return;
+    if (this.#messages.length >= this.waiters.wanted) return this.waiters.dispatch();
+    this.#endOfTurn ??= nextEventLoopTurn().then(() => {
+      this.#endOfTurn = undefined;
+      this.waiters.dispatch();
+    });
   }
 
   /**

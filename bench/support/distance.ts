@@ -6,6 +6,7 @@
  */
 
 import { fileURLToPath } from "node:url";
+import { platformPath } from "../../tests/fixtures/child.ts";
 import { type Listener, startListener } from "./listener.ts";
 
 /** The round-trip time that the proxy adds by default. */
@@ -15,16 +16,20 @@ export const DISTANCE_MS = 2;
 export const AWAY: string = `${DISTANCE_MS} ms away`;
 
 /**
- * Starts a delaying proxy to `port` on 127.0.0.1. The proxy always runs on Node, so that benchmarks
- * on every runtime use the same proxy.
+ * Starts a delaying proxy to `port` on 127.0.0.1. The proxy always runs on the Node that `npm ci`
+ * installs, so that benchmarks on every runtime use the same proxy.
  */
 export function atDistance(
   port: number,
   roundTripMs: number = DISTANCE_MS,
 ): Promise<Listener> {
+  const node = platformPath("node22");
+  if (node === null) {
+    throw new Error("Cannot start the proxy: it needs Node 22.18 or newer, and 'npm ci'");
+  }
   const programPath = fileURLToPath(new URL("./distance_program.ts", import.meta.url));
   return startListener(
-    "node",
+    node,
     ["--experimental-strip-types", "--no-warnings", programPath, String(port), String(roundTripMs)],
   );
 }

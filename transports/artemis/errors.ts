@@ -98,7 +98,8 @@ const CLIENT_RULES: readonly Rule[] = [
     field: "text",
     pattern: /^Unsupported AMQP version: (\S+)/,
     says: (_, [, version]) =>
-      `the server speaks AMQP ${version}, not AMQP 1.0; for RabbitMQ, use @bq/rabbitmq`,
+      `the server speaks AMQP ${version}, not AMQP 1.0; for RabbitMQ, use @bq/rabbitmq ` +
+      "(@bq/core/rabbitmq if installed from git)",
   },
   // Deno reports this if the process has no permission to use the network.
   { kind: "fatal", field: "text", pattern: /^(NotCapable|Requires net access)\b/ },

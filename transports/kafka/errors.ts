@@ -458,7 +458,7 @@ export function missingAclAdvice(error: unknown, topic: string): string | undefi
 
 /** Advice for the error message about a topic that does not exist. */
 export const CREATE_TOPIC_ADVICE: string =
-  "create it, for instance with createTopics() of @bq/kafka";
+  "create it, for instance with createTopics() of @bq/kafka (@bq/core/kafka if installed from git)";
 
 /** Some records of a batch failed, and the others were written. */
 export class PartialWriteError extends Error {

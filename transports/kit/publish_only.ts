@@ -52,9 +52,9 @@ export function publishOnlyTransport(
       return await publishToBroker(queue, messages, signal);
     },
     subscribe(queue) {
-      const reason = `'${subpath}' can only publish; to run a worker, use '${
-        subpath.replace(/\/\w+$/, "")
-      }'`;
+      const broker = subpath.split("/")[1];
+      const reason = `'${subpath}' can only publish; to run a worker, use '@bq/${broker}' ` +
+        `('@bq/core/${broker}' if installed from git)`;
       return Promise.reject(
         new BabelQueueError("unsupported", `Cannot subscribe to '${queue}': ${reason}`),
       );

@@ -214,7 +214,7 @@ test("open() fails with a non-fatal error on a closed port, and a fatal error on
   const otherProtocols = [
     {
       reply: "AMQP\x00\x00\x09\x01",
-      error: /the server speaks AMQP 0-9-1, not AMQP 1\.0; .*@bq\/rabbitmq/,
+      error: /the server speaks AMQP 0-9-1, not AMQP 1\.0; .*@bq\/rabbitmq.*@bq\/core\/rabbitmq/,
     },
     {
       reply: "HTTP/1.1 400 Bad Request\r\n\r\n",

@@ -25,10 +25,10 @@ export function unsupportedBrokerError(
 ): ConnectionError | undefined {
   const reason = /^rabbitmq/i.test(String(properties?.["product"]))
     ? "the broker is RabbitMQ, on which this transport would lose messages; use rabbitmq() from " +
-      "@bq/rabbitmq"
+      "@bq/rabbitmq (@bq/core/rabbitmq if installed from git)"
     : SERVICE_BUS_HOST.test(options?.host ?? "")
     ? "the broker is Azure Service Bus, whose message locks this transport does not renew; use " +
-      "@bq/azure-service-bus"
+      "@bq/azure-service-bus (@bq/core/azure-service-bus if installed from git)"
     : undefined;
   return reason === undefined
     ? undefined

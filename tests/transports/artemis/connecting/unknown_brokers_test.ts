@@ -25,7 +25,7 @@ const rabbit = brokerOfFile(ignore, () => startRabbitmq());
 const RABBITMQ_REFUSAL = {
   code: "connection",
   fatal: true,
-  message: /the broker is RabbitMQ.*@bq\/rabbitmq/,
+  message: /the broker is RabbitMQ.*@bq\/rabbitmq.*@bq\/core\/rabbitmq/,
 };
 
 test(
@@ -48,7 +48,10 @@ test(
 test("a host is refused as Azure Service Bus only if it ends in that service's domain", () => {
   const refusalFor = (host: string) =>
     unsupportedBrokerError("connect", { options: { host } })?.message;
-  assert.match(refusalFor("shop.servicebus.windows.net")!, /@bq\/azure-service-bus/);
+  assert.match(
+    refusalFor("shop.servicebus.windows.net")!,
+    /@bq\/azure-service-bus.*@bq\/core\/azure-service-bus/,
+  );
   assert.equal(refusalFor("servicebus.windows.net.example"), undefined);
 });
 

@@ -181,7 +181,7 @@ httpTest("run() rejects, and suggests the TCP transport", async (bridge, fixture
   const { bq } = fixture.clientOn(httpTransport(bridge));
   await assert.rejects(
     bq.run(),
-    /'@bq\/redis\/http' can only publish; to run a worker, use '@bq\/redis'/,
+    /'@bq\/redis\/http' can only publish; to run a worker, use '@bq\/redis' \('@bq\/core\/redis' if/,
   );
 });
 

@@ -1,6 +1,6 @@
 /**
  * Checks that the installed packages work in an ESM bundle built by esbuild, with and without code
- * splitting. It uses the settings that `docs/getting-started/install.md` recommends.
+ * splitting. It uses the settings that `docs/getting-started/bundling.md` recommends.
  *
  * @module
  */

@@ -81,7 +81,9 @@ export const PASSAGES: readonly Passage[] = [
   {
     path: INSTALL_PAGE,
     pattern: /The packages are not published yet, .*?\./,
-    paragraphs: [PUBLISHED_NOTICE],
+    paragraphs: [
+      `${PUBLISHED_NOTICE} Install them [from there](#from-jsr), or from the repository in one of these ways:`,
+    ],
   },
   {
     path: INSTALL_PAGE,

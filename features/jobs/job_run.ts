@@ -31,7 +31,10 @@ import { belongsToOtherStart } from "./starts.ts";
 /** A _heartbeat_ stores the state `running`. A job that finishes before the first one skips it. */
 const FIRST_HEARTBEAT_MS = 200;
 const HEARTBEAT_INTERVAL_MS = 30_000;
-/** When a delayed job becomes due, its record must last at least this much longer. */
+/**
+ * When a delayed job becomes due, its record must last at least this much longer. The records of a
+ * parent's parts do not follow the parent's retry delay.
+ */
 const MIN_RETENTION_WHEN_DUE_MS = UNFINISHED_RETENTION_MS / 2;
 
 /** The fields of a record that a run sets. */

@@ -47,7 +47,8 @@ export interface MarkedValue {
  * schema is listed down to its first repetition.
  *
  * @param schema The JSON Schema.
- * @returns The marked fields, sorted by path.
+ * @returns The marked fields, sorted by path. Some can be missing if the schema has more than
+ *   10,000 paths.
  *
  * @example
  * ```ts

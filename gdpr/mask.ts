@@ -68,7 +68,8 @@ function maskValue(value: unknown): string {
  *
  * @param schema The JSON Schema.
  * @param names Matches the names that suggest personal data.
- * @returns The paths of these fields, sorted.
+ * @returns The paths of these fields, sorted. Some can be missing if the schema has more than
+ *   10,000 paths.
  *
  * @example
  * ```ts

@@ -5,6 +5,8 @@
  * Retrying here is cheapest, and does not repeat the code around the transaction. But only the
  * worker can wait for a rate limit, or decode the message again if the handler's changes to its
  * data cannot be undone. In those cases, a `RerunError` asks the worker to rerun the whole message.
+ * User code sees that error as a `DeferError`. Each run counts towards rate limits, and a rerun
+ * emits no event.
  *
  * @module
  */

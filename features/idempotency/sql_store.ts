@@ -82,7 +82,19 @@ export interface SqlStore<Client = unknown> extends ClaimingStore {
    */
   extend(id: string, token: string, leaseMs: number, beside?: boolean): MaybePromise<boolean>;
   /**
-   * Turns a claim into a mark, inside a transaction.
+   * Turns a claim into a mark, inside a transaction. To use a transaction that you open yourself:
+   *
+   * 1. Create a unique token, such as `crypto.randomUUID()`, and call
+   *    `store.claim(ctx.messageId, token, leaseMs)`. Choose a `leaseMs` that outlasts the work,
+   *    because this claim is not extended automatically.
+   * 2. Check the result's `kind`. If it is `"claimed"`, open the transaction and do your work.
+   *    If it is `"done"`, skip the message. If it is `"inProgress"`, throw a `DeferError`.
+   * 3. Before the commit, call this method with the transaction's runner.
+   * 4. After any rollback, call `store.release(ctx.messageId, token)`, so that the retry does not
+   *    wait for the lease to expire.
+   *
+   * These steps do not work if `idempotent` uses the same table, because the plugin already holds
+   * the claim and does not expose its token. Use `withTransaction` instead.
    *
    * @param tx An executor's transaction, or a runner for your own transaction.
    * @param id The message's `meta.id`.

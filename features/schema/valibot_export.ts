@@ -3,6 +3,9 @@
  * converter's own `errorMode: "ignore"` is not enough, because it also drops the encryption marks
  * (`x-gdpr-sensitive`) inside those parts. A type that can hide a mark this way is called _opaque_.
  *
+ * The converter's ordinary export loses a mark in the middle of a pipe, or inside a set or map that
+ * ends a pipe. Those marks work only if a schema needs this partial export.
+ *
  * @module
  */
 

@@ -3,6 +3,9 @@
  * wrapper. A wrapper may pick a server from each call's async context, so stores combine the calls
  * of different callers only on a plain client.
  *
+ * These checks cannot detect a patched prototype, a replaced `unsafe` method on `postgres` or
+ * `Bun.sql`, or a listener on the callback pool underlying `mysql2/promise`.
+ *
  * @module
  */
 

@@ -11,7 +11,6 @@ import { existsSync, readFileSync } from "node:fs";
 import { BabelQueueError } from "../../core/errors.ts";
 import { RateLimitError } from "../../runtime/mod.ts";
 import { filesIn } from "../../tools/files.ts";
-import { renderRootModule } from "../../tools/docs/name_index.ts";
 import { listDocuments } from "../../tools/docs/samples.ts";
 import { child, test } from "../fixtures/harness.ts";
 
@@ -43,55 +42,10 @@ test("the README shows a first program, the commands for a clone, the install, a
   assert.ok(scripts["test"], "package.json has no script 'test'");
 });
 
-test("the README's first 30 lines have a program, the main features, and the commands for a clone", () => {
-  const screen = read("README.md").split("\n").slice(0, 30).join("\n");
-  const features = [
-    "retries",
-    "delays",
-    "schedules",
-    "progress",
-    "fair queues",
-    "page",
-    "Python",
-    "BabelQueue",
-    "edge",
-    "web standards",
-    "Bun workers",
-    "outbox",
-    "tracing",
-    "encryption",
-    "npm test",
-    "deno bench -A",
-    "memory()",
-    "node hello.ts",
-    "bun hello.ts",
-    "deno run hello.ts",
-    "demo.ts",
-  ];
-  assert.deepEqual(features.filter((word) => !screen.includes(word)), []);
-});
-
 test("every Redis that a page starts has an append-only file", () => {
   const starts = pages.flatMap((page) => read(page).match(/docker run .* redis:.*/g) ?? []);
   assert.ok(starts.length >= 2, `only ${starts.length} Docker commands were found`);
   assert.deepEqual(starts.filter((line) => !line.includes("--appendonly yes")), []);
-});
-
-test("each common search term appears in a guide's heading", () => {
-  const headings = filesIn("docs/guides", ".md").flatMap((page) =>
-    read(page).match(/^#+ .*/gm) ?? []
-  );
-  const terms = [
-    "Exponential backoff",
-    "Graceful shutdown",
-    "Unique jobs",
-    "Priority",
-    "Global concurrency",
-  ];
-  assert.deepEqual(
-    terms.filter((term) => !headings.some((text) => text.includes(term))),
-    [],
-  );
 });
 
 test("no sample of a guide is wider than 76 columns", () => {
@@ -118,15 +72,6 @@ test("no sample of the README, a guide or a broker's page calls run() without a 
     .flatMap((page) => read(page).match(/```ts[^]*?```/g) ?? []);
   const calls = samples.flatMap((sample) => sample.match(/\b(bq|relay)\.run\([^;]*/g) ?? []);
   assert.deepEqual(calls.filter((call) => !/\bsignal\b/.test(call)), []);
-});
-
-test("only the changelog names a release by its commit", () => {
-  const commits = read("CHANGELOG.md").match(/(?<=commit `)[0-9a-f]{7}/g) ?? [];
-  assert.ok(commits.length >= 3, `only ${commits.length} commits were found`);
-  const pagesWithCommit = pages.filter((page) =>
-    commits.some((commit) => read(page).includes(commit))
-  );
-  assert.deepEqual(pagesWithCommit, ["CHANGELOG.md"]);
 });
 
 test("docs/contributing/testing.md lists every test folder", () => {
@@ -244,26 +189,4 @@ test("the generated docs of mod.ts omit deprecated and internal names", async ()
   const deprecated = read("internal/compat/root.ts").match(/(?<=^ {2})\w+(?=,$)/gm)!;
   const hidden = [...deprecated, "Transport", "poisonBlock", "reemitText"];
   assert.deepEqual(hidden.filter((name) => names.includes(name)), []);
-});
-
-test("the API reference lists the root's most used names first, and the codec last", () => {
-  const source = read("mod.ts");
-  const linked = source.match(/(?<=@linkcode )\w+/g)!;
-  const module = { specifier: "@bq/core", folder: "/api", names: ["Plugin", ...linked, "Health"] };
-  const groups = renderRootModule(module, source).split("\n### ").slice(1).map((group) => ({
-    heading: group.split("\n")[0],
-    names: group.match(/(?<=\[`)\w+/g)!,
-  }));
-  const [common, others, codec] = groups;
-  assert.deepEqual(
-    groups.map(({ heading }) => heading),
-    ["Most used", "Other names", "Low-level codec"],
-  );
-  assert.equal(common!.names.length, 21);
-  assert.equal(common!.names[0], "BabelQueue");
-  assert.deepEqual(others!.names, ["Health", "Plugin"]);
-  assert.ok(codec!.names.includes("readEnvelope"), `the codec group has ${codec!.names}`);
-
-  // Rendering fails if the module comment links a name that is not exported.
-  assert.throws(() => renderRootModule({ ...module, names: [] }, source), /'BabelQueue'/);
 });

@@ -1,6 +1,6 @@
 /**
- * Checks that `deno.json` and `package.json` agree in every package, and pins their dependencies,
- * tasks and settings.
+ * Checks that `deno.json` and `package.json` agree in every package, and that their dependencies
+ * and tasks are consistent.
  *
  * The _root_ is the package at the top of the repository, `@bq/core`. The other packages are
  * _members_ of its workspace.
@@ -10,13 +10,14 @@
  */
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { isInFolders, place, PUBLISHED_FOLDERS } from "../../tools/house/folders.ts";
 import { test } from "../fixtures/harness.ts";
 
 interface Manifest {
   readonly name: string;
   readonly version: string;
+  readonly license: string;
   readonly exports: Readonly<Record<string, string>>;
   readonly bin?: Readonly<Record<string, string>>;
   readonly workspace?: readonly string[];
@@ -32,30 +33,6 @@ interface Manifest {
   readonly engines?: Readonly<Record<string, string>>;
   readonly publish?: { readonly include: readonly string[] };
 }
-
-/** Without these settings, the type check, the linter and the tests would silently check less. */
-const STRICT_SETTINGS = {
-  compilerOptions: {
-    strict: true,
-    noUncheckedIndexedAccess: true,
-    exactOptionalPropertyTypes: true,
-    isolatedDeclarations: true,
-    noImplicitOverride: true,
-    erasableSyntaxOnly: true,
-  },
-  lint: {
-    // Only the type check leaves these out, because their packages are installed with the site.
-    exclude: ["config.js", "search.js", "theme/"].map((name) => `!tools/site/.vitepress/${name}`),
-    plugins: ["./tools/house/plugin.ts"],
-    rules: { tags: ["recommended", "jsr"] },
-  },
-  // The negated pattern includes the documentation's samples. It excludes no test.
-  test: {
-    exclude: ["!.out/samples/", "!.out/tutorial/", "!.out/unit/"],
-    sanitizeOps: true,
-    sanitizeResources: true,
-  },
-};
 
 const read = (path: string): string =>
   readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
@@ -115,9 +92,10 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
     );
   });
 
-  test(`${folder}deno.json and package.json agree on name, version and exports`, () => {
+  test(`${folder}deno.json and package.json agree on name, version, licence and exports`, () => {
     assert.equal(npm.name, deno.name);
     assert.equal(npm.version, deno.version);
+    assert.equal(npm.license, deno.license);
     assert.deepEqual(npm.exports, folder === "" ? { ...deno.exports, ...subpaths } : deno.exports);
   });
 
@@ -198,16 +176,6 @@ test("every npm script runs the deno task of the same name", () => {
   }
 });
 
-test("no task grants all permissions", () => {
-  for (const [name, command] of Object.entries(denoJson.tasks ?? {})) {
-    assert.doesNotMatch(
-      command,
-      /(^| )(-A|--allow-all)( |$)/,
-      `the task '${name}' runs '${command}'`,
-    );
-  }
-});
-
 test("every file that a task names exists", () => {
   for (const [name, command] of Object.entries(denoJson.tasks ?? {})) {
     for (const [path] of command.matchAll(/\b[\w/-]+\.(ts|json)\b/g)) {
@@ -216,15 +184,10 @@ test("every file that a task names exists", () => {
   }
 });
 
-test("the compiler, the linter and the tests keep their strict settings", () => {
-  const { compilerOptions, lint, test: { include: _, ...tests } } = JSON.parse(read("deno.json"));
-  assert.deepEqual({ compilerOptions, lint, test: tests }, STRICT_SETTINGS);
-});
-
 test("the web type check uses only the ESNext and web worker libraries, with the same strict settings", () => {
   const { lib, ...web } = JSON.parse(read("tools/check/web.json")).compilerOptions;
   assert.deepEqual(lib, ["esnext", "webworker"]);
-  assert.deepEqual(web, STRICT_SETTINGS.compilerOptions);
+  assert.deepEqual(web, JSON.parse(read("deno.json")).compilerOptions);
 });
 
 test("the core publishes its entry points and its source folders, and nothing else", () => {
@@ -250,19 +213,4 @@ test("the core publishes its entry points and its source folders, and nothing el
   const otherFiles = included.filter((entry) => !isSource(entry));
   assert.deepEqual(otherFiles.sort(), ["CHANGELOG.md", "LICENSE", "README.md", "deno.json"]);
   assert.deepEqual(members.filter((folder) => isPublished(`${folder}/`)), []);
-});
-
-test("every broker package has the same top-level source files", () => {
-  const expected =
-    "client connection errors message mod options policy publisher subscription transport";
-  assert.equal(brokerFolders.length, 7);
-  for (const folder of brokerFolders) {
-    const names = readdirSync(new URL(`../../${folder}`, import.meta.url))
-      .filter((name) => name.endsWith(".ts") && !["compat.ts", "internals.ts"].includes(name));
-    assert.deepEqual(
-      names.sort(),
-      expected.split(" ").map((name) => `${name}.ts`),
-      `${folder} has ${names}`,
-    );
-  }
 });

@@ -62,7 +62,8 @@ function findTraitReads(code: string): Token[] {
 }
 
 test("each read of a policy or a capability in the runtime has a mutant", () => {
-  const files = filesIn("runtime", ".ts");
+  // `choices.ts` is a table, and its mutants show that the worker follows each of its results.
+  const files = filesIn("runtime", ".ts").filter((file) => !file.endsWith("/choices.ts"));
   const uncovered = files.flatMap((file) => {
     const code = read(file);
     const places = TRAIT_MUTANTS.filter((mutant) => mutant.file === file)

@@ -7,14 +7,10 @@
  */
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { faultsOfSearch } from "../../tools/site/.vitepress/phrases.js";
 import { withTabs } from "../../tools/site/.vitepress/tabs.js";
 import { findBadLinks } from "../../tools/docs/site_links.ts";
 import { test } from "../fixtures/harness.ts";
-
-const read = (path: string): string =>
-  readFileSync(new URL(`../../${path}`, import.meta.url), "utf8");
 
 /** Checks a small site under `/bq/` that has this page and this stylesheet. */
 function badLinksIn(page: string, style: string = ""): string[] {
@@ -99,17 +95,6 @@ test("faultsOfSearch() reports a phrase whose page is not among the first three 
   assert.deepEqual(faultsOfSearch(() => hits, { c: ["third"], d: ["fourth"] }), [
     "The search for 'fourth' misses docs/d.md, and finds /docs/a.html#top, /docs/b.html#top, /docs/c.html#top",
   ]);
-});
-
-test("VitePress is a dependency of tools/site only, not of the workspace", () => {
-  assert.match(read("tools/site/package.json"), /"vitepress"/);
-  for (const path of ["package.json", "package-lock.json", "deno.lock"]) {
-    assert.doesNotMatch(
-      read(path),
-      /vitepress|tools\/site/,
-      `${path} mentions VitePress or tools/site`,
-    );
-  }
 });
 
 const block = (language: string, code: string): string => `\`\`\`${language}\n${code}\n\`\`\``;

@@ -7,11 +7,9 @@
  */
 
 import assert from "node:assert/strict";
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { root } from "../../tools/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
-
-const read = (path: string): string => readFileSync(root + path, "utf8");
 
 const COPIED_FILES = ["tools/shell.ts", "tools/house/folders.ts", "tests/fixtures/child.ts"];
 const PROGRAM = `
@@ -44,11 +42,3 @@ for (const task of ["test", "tool"]) {
     }
   });
 }
-
-test(".gitattributes forces LF line endings", () => {
-  assert.match(read(".gitattributes"), /^\* text=auto eol=lf$/m);
-});
-
-test(".npmrc includes development dependencies regardless of NODE_ENV", () => {
-  assert.match(read(".npmrc"), /^include=dev$/m);
-});

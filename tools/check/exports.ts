@@ -3,7 +3,6 @@
  *
  * - Every entry point has a kebab-case name, and a file that begins with a module comment.
  * - The published source files are exactly the files that the entry points reach through imports.
- * - `package.json` and `deno.json` agree on the name, version and license.
  *
  * @module
  */
@@ -29,14 +28,6 @@ function checkPackage(pkg: Package): void {
     include.some((entry) =>
       entry === "" || entry.endsWith("/") ? path.startsWith(entry) : path === entry
     );
-
-  const npmManifest = JSON.parse(readIfExists(`${folder}package.json`) ?? "{}");
-  for (const field of ["name", "version", "license"] as const) {
-    const denoValue = (config as unknown as Record<string, unknown>)[field];
-    if (JSON.stringify(npmManifest[field]) !== JSON.stringify(denoValue)) {
-      addProblem(`package.json and deno.json have a different ${field}`);
-    }
-  }
 
   const reached = new Set<string>();
   for (const [name, path] of entries) {

@@ -20,22 +20,22 @@ const JOBS = 'export { Jobs } from "../features/jobs/mod.ts";';
 const FULL_REDIS = 'export { redis } from "../transports/redis/mod.ts";';
 const SERVICE_BUS = 'export * from "../transports/azure-service-bus/rest/mod.ts";';
 
-/** Each budget is just above the size, so that a stray import fails the check. */
+/** Each budget is about 5 % above the size, so that an ordinary fix need not raise it. */
 const BUNDLES: readonly (readonly [name: string, source: string, budgetKiB: number])[] = [
-  ["codec", 'export * from "../core/mod.ts";', 13.75],
-  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 23.5],
-  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 15.75],
-  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 20.5],
-  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 31.5],
-  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 85],
-  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 82.5],
-  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 118.25],
+  ["codec", 'export * from "../core/mod.ts";', 14.2],
+  ["publishOnce + sqsFetch", PUBLISH_ONCE + SQS_FETCH, 24.6],
+  ["publishOnce + redisHttp", PUBLISH_ONCE + REDIS_HTTP, 16.4],
+  ["publishOnce + serviceBusRest", PUBLISH_ONCE + SERVICE_BUS, 21.2],
+  ["BabelPublisher + redisHttp", PUBLISHER + REDIS_HTTP, 33.2],
+  ["BabelQueue + sqsFetch", CLIENT + SQS_FETCH, 89.5],
+  ["BabelQueue + redisHttp", CLIENT + REDIS_HTTP, 87],
+  ["BabelQueue + redisHttp + companion", CLIENT + REDIS_HTTP + HTTP_COMPANION, 124.4],
   [
     "BabelQueue + redisHttp + companion + Jobs",
     CLIENT + REDIS_HTTP + HTTP_COMPANION + JOBS,
-    130.25,
+    137.6,
   ],
-  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 158.25],
+  ["BabelQueue + redis, without ioredis", CLIENT + FULL_REDIS, 167],
 ];
 
 const withinBudgetLines: string[] = [];

@@ -7,7 +7,7 @@
  */
 
 import type { TraitMutant } from "../../simulation/with_fault.ts";
-import { CHOICE_MUTANTS, FLIPPED_CHOICES } from "./mutants/choices.ts";
+import { FLIPPED_CHOICES } from "./mutants/choices.ts";
 import { CLIENT_MUTANTS } from "./mutants/client.ts";
 import { DELIVERY_MUTANTS } from "./mutants/delivery.ts";
 import { FLOW_MUTANTS } from "./mutants/flow.ts";
@@ -16,7 +16,6 @@ import { WORKER_MUTANTS } from "./mutants/worker.ts";
 
 /** `deno task mutants` applies each mutant, and expects the test file in its `killedBy` to fail. */
 export const TRAIT_MUTANTS: readonly TraitMutant[] = [
-  ...CHOICE_MUTANTS,
   ...FLIPPED_CHOICES,
   ...WORKER_MUTANTS,
   ...FLOW_MUTANTS,

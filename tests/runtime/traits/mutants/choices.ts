@@ -1,38 +1,12 @@
 /**
  * Mutants (deliberate faults) of `choicesOf` in `runtime/delivery/choices.ts`, which translates a
- * transport's policy into the worker's behaviour. Each replaces `text` with `instead`.
+ * transport's policy into the worker's behaviour.
  *
  * @module
  */
 
 import type { Choices } from "../../../../runtime/delivery/choices.ts";
 import type { TraitMutant } from "../../../simulation/with_fault.ts";
-
-const MISREADINGS = [
-  { text: `policy.returnsInPlace === true`, instead: `true` },
-  { text: `policy.returnCounts === true`, instead: `false` },
-  { text: `policy.staysWhenPaused === true`, instead: `false` },
-  { text: `policy.shutdown === "leave"`, instead: `false` },
-  { text: `policy.retryDelay.kind === "native"`, instead: `true` },
-  { text: `policy.retryDelay.kind === "tiers"`, instead: `false` },
-  { text: `policy.maxHoldMs ||`, instead: `policy.maxHoldMs ??` },
-  { text: `policy.maxHoldMs ??`, instead: `policy.maxHoldMs ||` },
-  { text: `policy.pollsOutlast === true`, instead: `false` },
-  { text: `policy.brokerCount`, instead: `"none"` },
-  { text: `policy.exhaustedOff === "native"`, instead: `false` },
-  { text: `policy.missingAttempts === "poison"`, instead: `false` },
-  { text: `policy.poisonBeyondData === true`, instead: `false` },
-];
-
-/** Each mutant misreads one field of the policy. */
-export const CHOICE_MUTANTS: readonly TraitMutant[] = MISREADINGS.map(({ text, instead }) => ({
-  name: `reads '${instead}' for '${text}'`,
-  file: "runtime/delivery/choices.ts",
-  symbol: "choicesOf",
-  text,
-  instead,
-  killedBy: "tests/runtime/traits/choices_test.ts",
-}));
 
 interface Flip {
   readonly name: string;

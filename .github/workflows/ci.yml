@@ -30,6 +30,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # Some tests take earlier releases from the history.
+          fetch-depth: 0
       - name: Install pip
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -40,7 +42,7 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: bash .ci/run
-        timeout-minutes: 40
+        timeout-minutes: 60
       - name: The long run
         if: env.IS_LONG == 'true'
         env:
@@ -54,14 +56,26 @@ jobs:
           path: .out/tests/
           include-hidden-files: true
 
-  # The Kafka transport uses undocumented members of its clients, and a fresh install gets their newest versions.
-  newest-kafka-clients:
+  # Several packages use undocumented members of their clients, and a fresh install gets the newest versions.
+  newest-clients:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        folder:
+          - transports/artemis
+          - transports/azure-service-bus
+          - transports/kafka
+          - transports/pulsar
+          - transports/rabbitmq
+          - transports/redis
+          - transports/sqs
+          - nestjs
     runs-on: ubuntu-latest
     container:
       image: node:22-bookworm
       options: --init
-    timeout-minutes: 40
+    timeout-minutes: 90
     env:
       BQ_REQUIRE_BROKERS: "1"
       BQ_TEST_APT: "1"
@@ -83,8 +97,8 @@ jobs:
         run: |
           rm deno.lock
           npx deno install
-          grep kafka deno.lock
-      - run: npx deno task test deno -- tests/transports/kafka
+          git diff --unified=0 deno.lock
+      - run: npx deno task test deno -- tests/${{ matrix.folder }}
 
   other-systems:
     strategy:

@@ -56,7 +56,10 @@ export type RetryDelay =
   }
   /** The broker cannot delay, so the worker waits before it settles the delivery. */
   | { readonly kind: "local" }
-  /** Retries wait in tiers (Kafka), whose fixed delays replace the worker's backoff. */
+  /**
+   * Retries wait in tiers (Kafka), whose fixed delays replace the worker's backoff. The worker also
+   * infers that every message is ordered, as each Kafka record is within its partition.
+   */
   | {
     readonly kind: "tiers";
     /**
@@ -152,7 +155,10 @@ export interface SettlementPolicy {
    * Set it safely below the broker's own timeout. Absent if the broker has no limit.
    */
   readonly maxHoldMs?: number;
-  /** True if the broker counts every delivery, even of a message that was only requeued. */
+  /**
+   * True if the broker counts every delivery, even of a message that was only requeued. On an
+   * ordered subscription, the worker also infers that a retry keeps its place, as on SQS FIFO.
+   */
   readonly returnCounts?: boolean;
   /**
    * True if a pending receive cannot be cancelled. The worker then waits for all pending receives

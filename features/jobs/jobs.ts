@@ -460,8 +460,9 @@ export class Jobs {
   }
 
   /**
-   * Cancels a job and its parts. A waiting job never starts, and a running job has its `ctx.signal`
-   * aborted within a second. The job's message is neither retried nor dead-lettered.
+   * Cancels a job and its parts. A waiting job never starts, unless it is just about to. A running
+   * job has its `ctx.signal` aborted within a second. The job's message is neither retried nor
+   * dead-lettered.
    *
    * @param id The id of the job.
    * @returns True if this call cancelled an unfinished job. For an id without a record it returns

@@ -1,9 +1,9 @@
 /**
- * Receives and settles the messages (_jobs_) of one Redis queue.
+ * Receives and settles the messages of one Redis queue.
  *
- * A Lua script _reserves_ jobs: it takes each stored _value_ off the ready list, and adds a
+ * A Lua script _reserves_ messages: it takes each stored _value_ off the ready list, and adds a
  * _member_ for it to a sorted set, scored by the time its _lease_ expires. The same script requeues
- * jobs whose lease has expired. A reserved job stays in the _book_, the list of unsettled
+ * messages whose lease has expired. A reserved message stays in the _book_, the list of unsettled
  * deliveries, until it is _settled_: acknowledged, requeued, retried or dead-lettered. A member
  * usually differs from its value: on `zset`, for example, its `attempts` is incremented.
  *
@@ -14,11 +14,12 @@
  * - On `legacy` there is no such list, so `HeadWait` watches the head of the ready list.
  *
  * An expired lease counts as a crash. Crash counts are kept in another sorted set, under hashes
- * called _marks_. The mark of a job's value holds its current count, and the mark of its member
- * holds the count that will apply if this lease expires. After two crashes a job is a _suspect_,
- * which the worker runs alone, so that a further crash can be blamed on it.
+ * called _marks_. The mark of a message's value holds its current count, and the mark of its member
+ * holds the count that will apply if this lease expires. After two crashes a message is a
+ * _suspect_, which the worker runs alone, so that a further crash can be blamed on it.
  *
- * A _snapshot_ is a subscription for tools. It reads only as many jobs as were ready at its start.
+ * A _snapshot_ is a subscription for tools. It reads only as many messages as were ready at its
+ * start.
  *
  * @module
  */
@@ -61,7 +62,8 @@ const AVERAGED_BATCHES = 4;
 const ASSUME_EMPTY_MS = 100;
 /**
  * How long the book keeps a delivery after its lease has expired. Redis accepts a settlement or an
- * extension until a reserve has requeued the job, so a late one can still prevent a duplicate run.
+ * extension until a reserve has requeued the message, so a late one can still prevent a duplicate
+ * run.
  */
 const LEASE_GRACE_MS = 60_000;
 
@@ -72,33 +74,35 @@ export interface SourceSetup {
   readonly context: TransportContext;
   /** True if reservations expire, and false with `retryAfterMs: null`. */
   readonly leases: boolean;
-  /** Maximum number of jobs reserved per script call. */
+  /** Maximum number of messages reserved per script call. */
   readonly batchSize: number;
   /** The backoff between polls of this queue. */
   readonly poll: PollBackOff;
-  /** The number of jobs that a snapshot reads; undefined for a worker. */
+  /** The number of messages that a snapshot reads; undefined for a worker. */
   readonly maxDeliveries: number | undefined;
-  /** Called when an idle wait returns no jobs, unless the subscription has stopped. */
+  /** Called when an idle wait returns no messages, unless the subscription has stopped. */
   onEmpty(): void;
   /** Warns once if a reserve has shown that the server's ACL forbids the key of the crash marks. */
   warnIfMarksForbidden(): void;
 }
 
-/** Returns true if jobs must arrive in order: the worker has one handler slot, or ordered keys. */
+/**
+ * Returns true if messages must arrive in order: the worker has one handler slot, or ordered keys.
+ */
 function needsOrder({ ordersKeys, concurrency, batchSize = 1 }: SubscribeOptions): boolean {
   // `concurrency` counts messages here, and one handler takes `batchSize` of them.
   const hasOneHandler = concurrency === batchSize;
   return ordersKeys === true || hasOneHandler;
 }
 
-/** The Redis side of one subscription. The core calls it to receive and settle jobs. */
+/** The Redis side of one subscription. The core calls it to receive and settle messages. */
 export class RedisSource implements Source<Lease> {
   /** Grows while receives come back full, and resets on an empty queue to save commands. */
   maxConcurrentReceives: number = MIN_CONCURRENT_RECEIVES;
   readonly maxDeliveries: number | undefined;
   /**
    * If true, the worker must not prefetch. On `zset` a reserve uses an attempt, so with
-   * `maxAttempts: 1` a crash would fail every prefetched job.
+   * `maxAttempts: 1` a crash would fail every prefetched message.
    */
   readonly fixedWindow: boolean | undefined;
   readonly extend?: (lease: Lease) => Promise<number | null>;
@@ -106,14 +110,16 @@ export class RedisSource implements Source<Lease> {
   /** Sends the settlements and the reserve of one tick as a single script call. */
   readonly #scriptCalls: BatchedScriptCalls;
   readonly #settler: Settler;
-  /** The receives that are waiting for jobs. Only one `#blockOrSleep` runs for all of them. */
+  /** The receives that are waiting for messages. Only one `#blockOrSleep` runs for all of them. */
   readonly #idleReceives: IdleReceives<Reservation>;
   readonly #blockingWait: TokenWait | HeadWait | undefined;
   /** The same object as `#blockingWait` if that is a `HeadWait`, for its additional members. */
   readonly #headWait: HeadWait | undefined;
   /** The marks of the suspects for which `runsAlone` has counted a crash in advance. */
   readonly #marksOfSoloRuns: WeakSet<CrashMarks> = new WeakSet();
-  /** When a receive last returned no jobs, by `Clock.elapsed`. `-Infinity` once jobs arrive. */
+  /**
+   * When a receive last returned no messages, by `Clock.elapsed`. `-Infinity` once messages arrive.
+   */
   #lastEmptyAtMs = -Infinity;
   #averageBodyBytes = 1;
 
@@ -136,8 +142,8 @@ export class RedisSource implements Source<Lease> {
         // The wait also blocks on this private list, so that a push to it can end the wait.
         cancelKey: `${wakeKey}:${uniqueSuffix}`,
         // Pipelining a reserve after the blocking command saves a round trip. It needs leases,
-        // which recover the jobs if the reply is lost. It can also reorder jobs, because its reply
-        // may overtake an earlier reserve's reply on the main connection.
+        // which recover the messages if the reply is lost. It can also reorder messages, because
+        // its reply may overtake an earlier reserve's reply on the main connection.
         reserve: leases && !needsOrder(book.options)
           ? (max, extraLeaseMs) =>
             // `withoutForbiddenKey` drops the key of the crash marks if the server's ACL forbids it.
@@ -145,7 +151,7 @@ export class RedisSource implements Source<Lease> {
               layout.settleAndReserve(max, /* settlements */ [], clock.now(), extraLeaseMs),
             )
           : undefined,
-        requeue: (jobs) => book.track(scriptCalls.requeue(jobs)),
+        requeue: (messages) => book.track(scriptCalls.requeue(messages)),
       });
     } else if (connection.canBlock) {
       this.#headWait = new HeadWait({
@@ -161,7 +167,7 @@ export class RedisSource implements Source<Lease> {
     );
   }
 
-  /** How many jobs one script call is expected to return. Large bodies lower the number. */
+  /** How many messages one script call is expected to return. Large bodies lower the number. */
   get receiveBatchSize(): number {
     return Math.min(this.#setup.batchSize, Math.ceil(MAX_BATCH_BYTES / this.#averageBodyBytes));
   }
@@ -169,28 +175,28 @@ export class RedisSource implements Source<Lease> {
   async receive(max: number, waitMs: number): Promise<readonly Delivery[]> {
     const { book, context: { clock }, batchSize, poll: pollBackoff, connection } = this.#setup;
     const { stopped, options: { snapshot } } = book;
-    const maxJobs = Math.min(max, batchSize);
+    const maxMessages = Math.min(max, batchSize);
     const deadlineMs = clock.elapsed() + waitMs;
     // If the last receive has just found nothing, skip the first reserve. `HeadWait` immediately
-    // notices any job that has arrived since.
+    // notices any message that has arrived since.
     let skipsReserve = waitMs > 0 && !snapshot && this.#headWait?.watching === true &&
       clock.elapsed() - this.#lastEmptyAtMs < ASSUME_EMPTY_MS;
     try {
       while (!stopped.aborted) {
         if (!connection.up) throw connection.unavailableError();
-        let jobs: readonly Reservation[] = skipsReserve
+        let messages: readonly Reservation[] = skipsReserve
           ? []
-          : await this.#scriptCalls.reserve(maxJobs);
+          : await this.#scriptCalls.reserve(maxMessages);
         if (!snapshot) this.#setup.warnIfMarksForbidden();
-        if (jobs.length === 0) {
+        if (messages.length === 0) {
           this.maxConcurrentReceives = MIN_CONCURRENT_RECEIVES;
-          // Give up only after a real reserve. A snapshot never waits for new jobs.
+          // Give up only after a real reserve. A snapshot never waits for new messages.
           if (!skipsReserve && (snapshot || stopped.aborted || clock.elapsed() >= deadlineMs)) {
             break;
           }
-          jobs = await this.#idleReceives.wait(deadlineMs, maxJobs);
+          messages = await this.#idleReceives.wait(deadlineMs, maxMessages);
         }
-        if (jobs.length === 0) {
+        if (messages.length === 0) {
           // An idle wait may end without having tried to reserve, so reserve once more, even if the
           // deadline has passed.
           if (!stopped.aborted) this.#setup.onEmpty();
@@ -200,9 +206,9 @@ export class RedisSource implements Source<Lease> {
         pollBackoff.reset();
         this.#headWait?.reset();
         this.#lastEmptyAtMs = -Infinity;
-        // A full batch suggests that the queue has more jobs, so wake a waiting receive.
-        if (jobs.length === maxJobs) this.#idleReceives.wake();
-        return this.#deliver(jobs, maxJobs);
+        // A full batch suggests that the queue has more messages, so wake a waiting receive.
+        if (messages.length === maxMessages) this.#idleReceives.wake();
+        return this.#deliver(messages, maxMessages);
       }
     } catch (error) {
       book.ended.throwIfAborted();
@@ -215,13 +221,14 @@ export class RedisSource implements Source<Lease> {
   settle({ handle }: BookEntry<Lease>, settlement: SourceSettlement): Promise<SettleResult> {
     const { marks } = handle.reserved;
     // Before a suspect runs, `runsAlone` counts a crash under its member's mark. If the reserve
-    // left the job's bytes unchanged, that is also its value's mark, so the next worker would read
-    // the count as soon as the job is requeued. Undo the count before settling.
+    // left the message's bytes unchanged, that is also its value's mark, so the next worker would
+    // read the count as soon as the message is requeued. Undo the count before settling.
     if (marks && marks.memberHash === marks.valueHash && this.#marksOfSoloRuns.has(marks)) {
       this.#setSoloCrashCounted(marks, false).catch(() => {});
     }
-    // A shutdown requeues (`return`) the job of an interrupted handler. Settled as `UNSTARTED`,
-    // the job goes to the head of the queue, and so stays ahead of later jobs with the same key.
+    // A shutdown requeues (`return`) the message of an interrupted handler. Settled as `UNSTARTED`,
+    // the message goes to the head of the queue, and so stays ahead of later messages with the same
+    // key.
     const keepsPosition = settlement.kind === "return" && this.#setup.book.options.ordersKeys;
     const outcome = this.#settler.settle(handle, keepsPosition ? UNSTARTED : settlement);
     if (settlement.kind === "retry" || settlement.kind === "release") {
@@ -255,13 +262,13 @@ export class RedisSource implements Source<Lease> {
 
   /**
    * Requeues a delivery that is still unsettled when the subscription closes. A value that the
-   * script could not decode is not a valid job, so it stays reserved.
+   * script could not decode is not a valid message, so it stays reserved.
    */
   giveBack(lease: Lease): unknown {
     const { delivery, marks } = lease.reserved;
     if (delivery.undecodable) return undefined;
     // If a suspect has outlasted its lease while it ran alone, leave it to the next reserve, which
-    // counts the crash. A requeue would not count it, and the job would repeat forever.
+    // counts the crash. A requeue would not count it, and the message would repeat forever.
     const hasRunAlone = marks !== undefined && this.#marksOfSoloRuns.has(marks);
     if (hasRunAlone && this.#setup.context.clock.elapsed() >= lease.untilMs) return undefined;
     return this.#settler.settle(lease, { kind: "return" });
@@ -279,9 +286,9 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * Moves due jobs to the ready list if a receive is waiting. On `zset`, even a retry without a
-   * delay goes to the set of delayed jobs, which wakes no receive. Every reserve starts by moving
-   * due jobs, so reserving zero jobs does just that.
+   * Moves due messages to the ready list if a receive is waiting. On `zset`, even a retry without a
+   * delay goes to the set of delayed messages, which wakes no receive. Every reserve starts by
+   * moving due messages, so reserving zero messages does just that.
    */
   async #promoteDueMessages(): Promise<void> {
     const { layout, book } = this.#setup;
@@ -296,8 +303,8 @@ export class RedisSource implements Source<Lease> {
   }
 
   /**
-   * Removes a job's marks after its settlement. A failure is harmless, because the next reserve on
-   * an empty queue removes all marks.
+   * Removes a message's marks after its settlement. A failure is harmless, because the next reserve
+   * on an empty queue removes all marks.
    */
   async #clearMarks(
     outcome: Promise<SettleResult>,
@@ -312,19 +319,21 @@ export class RedisSource implements Source<Lease> {
     return result;
   }
 
-  /** Enters reserved jobs in the book, and adapts the size and concurrency of later receives. */
-  #deliver(jobs: readonly Reservation[], maxJobs: number): readonly Delivery[] {
+  /**
+   * Enters reserved messages in the book, and adapts the size and concurrency of later receives.
+   */
+  #deliver(messages: readonly Reservation[], maxMessages: number): readonly Delivery[] {
     const { book, context: { clock } } = this.#setup;
     // Lease expiries are in Unix time, but `untilMs` uses the monotonic clock.
     const unixToElapsedMs = clock.elapsed() - clock.now();
-    const bytes = jobs.reduce((sum, { member }) => sum + member.length, 0);
-    this.#averageBodyBytes += (bytes / jobs.length - this.#averageBodyBytes) /
+    const bytes = messages.reduce((sum, { member }) => sum + member.length, 0);
+    this.#averageBodyBytes += (bytes / messages.length - this.#averageBodyBytes) /
       AVERAGED_BATCHES;
-    const isFullBatch = jobs.length === maxJobs || bytes >= MAX_BATCH_BYTES / 2;
+    const isFullBatch = messages.length === maxMessages || bytes >= MAX_BATCH_BYTES / 2;
     if (isFullBatch && this.maxConcurrentReceives < MAX_CONCURRENT_RECEIVES) {
       this.maxConcurrentReceives++;
     }
-    return jobs.map((reserved) =>
+    return messages.map((reserved) =>
       book.enter(reserved.delivery, { reserved, untilMs: reserved.endsAtMs + unixToElapsedMs })
     );
   }

@@ -49,9 +49,9 @@ export async function snapshotSize(
 ): Promise<number> {
   const initialSize = await countMessages(connection, layout);
   let { ready: readyBefore } = initialSize;
-  // Reserving zero jobs only moves due messages, a limited number per call, so repeat it until the
-  // ready list stops growing. Concurrent publishes could keep it growing forever, so also stop once
-  // it has grown by as many messages as were delayed or in flight.
+  // Reserving zero messages only moves due messages, a limited number per call, so repeat it until
+  // the ready list stops growing. Concurrent publishes could keep it growing forever, so also stop
+  // once it has grown by as many messages as were delayed or in flight.
   let maxStillToMove = initialSize.delayed + initialSize.inFlight;
   for (;;) {
     await connection.run(layout.settleAndReserve(0, [], clock.now()));

@@ -45,27 +45,27 @@ export async function moveMessages(
   const calls = new BatchedScriptCalls(sourceLayout, connection, clock);
   let moved = 0;
   for (
-    let jobs = await calls.reserve(BATCH_SIZE);
-    jobs.length > 0;
-    jobs = await calls.reserve(BATCH_SIZE)
+    let messages = await calls.reserve(BATCH_SIZE);
+    messages.length > 0;
+    messages = await calls.reserve(BATCH_SIZE)
   ) {
-    const copies = jobs.map(({ delivery: { body, headers } }) => ({
+    const copies = messages.map(({ delivery: { body, headers } }) => ({
       body: (needsAttempts && countFaultOf(body, queue)?.mended) || body,
       headers,
     }));
     const outcomes = await publish(queue, copies, undefined).catch(async (error) => {
-      await calls.requeue(jobs);
+      await calls.requeue(messages);
       throw error;
     });
-    const copiedJobs = jobs.filter((_, index) => outcomes[index]!.status === "confirmed");
+    const copiedMessages = messages.filter((_, index) => outcomes[index]!.status === "confirmed");
     await Promise.all([
-      calls.requeue(jobs.filter((job) => !copiedJobs.includes(job))),
-      ...copiedJobs.map((job) =>
-        calls.settle(sourceLayout.settle(job, { kind: "ack" }, clock.now()))
+      calls.requeue(messages.filter((message) => !copiedMessages.includes(message))),
+      ...copiedMessages.map((message) =>
+        calls.settle(sourceLayout.settle(message, { kind: "ack" }, clock.now()))
       ),
     ]);
     for (const outcome of outcomes) if (outcome.status !== "confirmed") throw outcome.error;
-    moved += copiedJobs.length;
+    moved += copiedMessages.length;
   }
   const { delayed, inFlight } = await countMessages(connection, sourceLayout);
   return { moved, left: delayed + inFlight };

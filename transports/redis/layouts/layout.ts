@@ -3,9 +3,9 @@
  * that both layouts (`legacy.ts` and `zset.ts`) share. A layout builds commands but never sends
  * them, and uses only web-standard APIs.
  *
- * A queue's messages (_jobs_) wait in its _ready list_. To _reserve_ a job, a Lua script takes its
+ * A queue's messages wait in its _ready list_. To _reserve_ a message, a Lua script takes its
  * stored _value_ off that list and adds a _member_ for it to a sorted set, scored by the end of its
- * lease. To _settle_ a job is to acknowledge, requeue, retry or dead-letter it.
+ * lease. To _settle_ a message is to acknowledge, requeue, retry or dead-letter it.
  *
  * @module
  */
@@ -29,8 +29,8 @@ import {
 } from "../client.ts";
 
 /**
- * A reserved job. Its member comes from the script's reply, and is never rebuilt from the parsed
- * message. Contract: R18.
+ * A reserved message. Its member comes from the script's reply, and is never rebuilt from the
+ * parsed message. Contract: R18.
  */
 export interface Reservation {
   readonly delivery: Delivery;
@@ -66,7 +66,7 @@ export interface SettlePart {
   readonly rest: readonly RedisArgument[];
 }
 
-/** A call of the work script, which settles jobs and then reserves more. */
+/** A call of the work script, which settles messages and then reserves more. */
 export interface WorkCall extends ScriptCall {
   /** Builds the reservations from the `WorkReply` to this call. */
   reserved(bodies: readonly Uint8Array[], kinds: string): Reservation[];
@@ -90,8 +90,8 @@ export interface QueueLayout {
   /** Publishes due timers' messages to a server that is out of memory. None may be delayed. */
   publishDue(messages: readonly Outgoing[]): ScriptCall;
   /**
-   * Builds a call that applies `settles`, _migrates_ due and expired jobs to the ready list, and
-   * reserves up to `max` jobs. A `max` of 0 skips the last step, and -1 the last two.
+   * Builds a call that applies `settles`, _migrates_ due and expired messages to the ready list,
+   * and reserves up to `max` messages. A `max` of 0 skips the last step, and -1 the last two.
    *
    * @param extraLeaseMs Covers the wait of a blocking command that is pipelined before this call.
    */
@@ -151,7 +151,7 @@ export interface PublishLayout {
 
 /** A complete layout, for both publishing and consuming. */
 export interface Layout extends PublishLayout {
-  /** A `snapshot` (a tool's one-off read) reserves jobs unchanged, so a crash alters none. */
+  /** A `snapshot` (a tool's one-off read) reserves messages unchanged, so a crash alters none. */
   queue(name: string, snapshot?: boolean, maxAttempts?: number): QueueLayout;
   /** Splits a stored element into body and headers. */
   unpack(stored: Uint8Array): {
@@ -167,7 +167,9 @@ export interface LayoutOptions {
   readonly migrationBatchSize: number;
 }
 
-/** Approximate limit on the bytes that one call reserves. The first job is taken at any size. */
+/**
+ * Approximate limit on the bytes that one call reserves. The first message is taken at any size.
+ */
 export const MAX_BATCH_BYTES = 262_144;
 
 export function isDelayed({ delayMs = 0 }: Outgoing): boolean {
@@ -184,9 +186,15 @@ export interface WorkReply {
   readonly settles: string;
   /** Why reserving failed, or `""` if it succeeded. */
   readonly problem: string;
-  /** One letter per job, then ` index:count:valueHash:memberHash` for each job with `CrashMarks`. */
+  /**
+   * One letter per message, then ` index:count:valueHash:memberHash` for each message with
+   * `CrashMarks`.
+   */
   readonly kinds: string;
-  /** The reserved values, in job order. A zset job of kind `c` (re-encoded) also has its member. */
+  /**
+   * The reserved values, in message order. A zset message of kind `c` (re-encoded) also has its
+   * member.
+   */
   readonly bodies: readonly Uint8Array[];
   /** One error message per failed settlement. */
   readonly errors: readonly string[];
@@ -213,25 +221,25 @@ export function parseWorkReply(reply: RedisReply): WorkReply {
  * Builds the reservations of a reply, and attaches their crash marks.
  *
  * @param kinds The `kinds` of a {@linkcode WorkReply}.
- * @param buildJobs Builds the reservations, given one letter per job.
+ * @param buildMessages Builds the reservations, given one letter per message.
  */
 export function withMarks(
   kinds: string,
-  buildJobs: (kinds: string) => Reservation[],
+  buildMessages: (kinds: string) => Reservation[],
 ): Reservation[] {
   const [letters = "", ...encodedMarks] = kinds.split(" ");
-  const jobs = buildJobs(letters);
+  const messages = buildMessages(letters);
   for (const encodedMark of encodedMarks) {
     const [indexText, countText, ofValue = "", ofMember = ""] = encodedMark.split(":");
     const [index, count] = [Number(indexText), Number(countText)];
-    const delivery = { ...jobs[index]!.delivery, ...(count > 0 && { crashes: count }) };
-    jobs[index] = {
-      ...jobs[index]!,
+    const delivery = { ...messages[index]!.delivery, ...(count > 0 && { crashes: count }) };
+    messages[index] = {
+      ...messages[index]!,
       delivery,
       marks: { count, valueHash: ofValue, memberHash: ofMember },
     };
   }
-  return jobs;
+  return messages;
 }
 
 /** Appends settlements to `args`: one string of their kinds, then each member and its `rest`. */
@@ -260,7 +268,7 @@ export function delayedScore(nowMs: number, delayMs: number): number {
   return toWholeSeconds(nowMs) + Math.ceil(delayMs / 1_000);
 }
 
-/** Rounds down to whole seconds. A job is due once its score is at most this. Contract: R11. */
+/** Rounds down to whole seconds. A message is due once its score is at most this. Contract: R11. */
 export function toWholeSeconds(nowMs: number): number {
   return Math.floor(nowMs / 1_000);
 }

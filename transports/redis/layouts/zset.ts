@@ -1,10 +1,10 @@
 /**
  * The zset layout, which stores a queue as Laravel does: a _ready list_, sorted sets of delayed and
- * reserved messages (_jobs_), and a list of wake-up tokens on which idle workers block.
+ * reserved messages, and a list of wake-up tokens on which idle workers block.
  *
- * Reserving a job adds a _member_ to the reserved set, scored by the end of its lease. The member
- * is normally the job with `attempts` raised by one. If the lease expires, the member is what gets
- * requeued, so a crash uses up an attempt.
+ * Reserving a message adds a _member_ to the reserved set, scored by the end of its lease. The
+ * member is normally the message with `attempts` raised by one. If the lease expires, the member is
+ * what gets requeued, so a crash uses up an attempt.
  *
  * @module
  */
@@ -133,19 +133,19 @@ function zsetQueue(
   const { prefix, retryAfter } = options;
   const { ready, delayed, reserved: reservedKey, notify } = zsetKeys(name, prefix);
   const crashesKey = `${reservedKey}:crashes`;
-  // The script edits large jobs in the scratch key, which exists only while the script runs.
+  // The script edits large messages in the scratch key, which exists only while the script runs.
   const keys = [ready, reservedKey, notify, delayed, `${reservedKey}:scratch`, crashesKey];
   const migrationLimit = String(options.migrationBatchSize);
   const requeueExpiredFlag = retryAfter === null ? "0" : "1";
   const maxBytes = String(MAX_BATCH_BYTES);
   const attemptLimit = String(maxAttempts ?? "");
-  // Numbers the jobs that return to the head of the ready list, so that they keep their order.
+  // Numbers the messages that return to the head of the ready list, so that they keep their order.
   let returnOrder = 0;
 
   return {
     keys,
     crashesKey,
-    // Disables prefetch, because a crash would use up each prefetched job's only attempt.
+    // Disables prefetch, because a crash would use up each prefetched message's only attempt.
     fixedWindow: maxAttempts === 1 && retryAfter !== null,
     wakeKey: notify,
     keysByState: { ready, delayed, inFlight: reservedKey },
@@ -188,10 +188,10 @@ function zsetQueue(
       };
     },
 
-    // The script's codes: `a` acknowledges, `h` returns an unstarted job to the ready list's head,
-    // and `r` requeues through the delayed set, even with no delay. A retry writes its new body. A
-    // release or return writes the original job, as cjson (Redis's JSON library) may have altered
-    // the member. Contract: R42, R43.
+    // The script's codes: `a` acknowledges, `h` returns an unstarted message to the ready list's
+    // head, and `r` requeues through the delayed set, even with no delay. A retry writes its new
+    // body. A release or return writes the original message, as cjson (Redis's JSON library) may
+    // have altered the member. Contract: R42, R43.
     settle(reservation, settlement, nowMs) {
       const { delivery } = reservation;
       if (settlement.kind === "ack") return { reserved: reservation, kind: "a", rest: [] };
@@ -232,11 +232,13 @@ function zsetQueue(
 }
 
 /**
- * Builds the reservations from a reply. Each job's letter in `kinds` says what `bodies` has for it:
+ * Builds the reservations from a reply. Each message's letter in `kinds` says what `bodies` has for
+ * it:
  *
- * - `s` (spliced): only the member. `decrementAttempts` restores the job by decrementing its `attempts`.
- * - `c` (re-encoded by cjson): the job, then the member.
- * - `k` (kept unchanged) or `p` (poison: undecodable): one value, both the job and the member.
+ * - `s` (spliced): only the member. `decrementAttempts` restores the message by decrementing its
+ *   `attempts`.
+ * - `c` (re-encoded by cjson): the message, then the member.
+ * - `k` (kept unchanged) or `p` (poison: undecodable): one value, both the message and the member.
  */
 function toReservations(
   queue: string,
@@ -248,7 +250,7 @@ function toReservations(
     endsAtMs < Infinity
       ? { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED, leaseUntilMs: endsAtMs }
       : { queue, body, headers: NO_HEADERS, counting: NOT_COUNTED };
-  const jobs: Reservation[] = [];
+  const messages: Reservation[] = [];
   const copies = copyValues(bodies);
   let bodyIndex = 0;
   for (const kind of kinds) {
@@ -260,7 +262,7 @@ function toReservations(
     const member = copies[bodyIndex]!.text ?? bodies[bodyIndex]!;
     bodyIndex++;
     const delivery = kind === "p" ? { ...toDelivery(body), undecodable: true } : toDelivery(body);
-    jobs.push({ delivery, endsAtMs, member });
+    messages.push({ delivery, endsAtMs, member });
   }
-  return jobs;
+  return messages;
 }

@@ -1,24 +1,24 @@
--- Settles deliveries and reserves the next jobs on the legacy layout, in one call. Before
--- reserving, it sweeps: it requeues jobs whose lease has expired. A reserved job's stored value
--- (`raw`) is in the processing list, and its member in the deadlines zset is `token:raw`. Tokens
--- have 32 characters, so `raw` starts at position 34.
+-- Settles deliveries and reserves the next messages on the legacy layout, in one call. Before
+-- reserving, it sweeps: it requeues messages whose lease has expired. A reserved message's stored
+-- value (`raw`) is in the processing list, and its member in the deadlines zset is `token:raw`.
+-- Tokens have 32 characters, so `raw` starts at position 34.
 -- KEYS    1 ready list, 2 processing list, 3 deadlines zset, 4 zset of crash counts (optional)
--- ARGV    1 maximum number of jobs to reserve (0: settle and sweep only; -1: settle only)
+-- ARGV    1 maximum number of messages to reserve (0: settle and sweep only; -1: settle only)
 --         2 current time and 3 new deadline, in whole seconds (the deadline may be +inf)
 --         4 maximum number of members per sweep, which also stops at about a megabyte or after a
 --           long search (-1: no limits)
---         5 approximate limit on body bytes; the first job is always taken
---         6 the tokens, one per job, concatenated
+--         5 approximate limit on body bytes; the first message is always taken
+--         6 the tokens, one per message, concatenated
 --         7 one letter per settlement: `a` acknowledge, `u` requeue unchanged, `r` requeue with a
 --           new value, `h` return to the head
 --         8… for each settlement, its member, followed for `r` by the new value
 -- Returns { settles, problem, kinds, raw…, error… }
 --         settles: one character per settlement: '1' done, '0' reservation gone, 'e' failed
 --         problem: why nothing was reserved, or ''
---         kinds: the letter 'l' once per job, followed by the crash marks (see parts/crashes.lua)
---         error: one message per failed settlement
--- Atomic  A failed settlement changes nothing. A job leaves the ready list, enters the processing
---         list and gets its deadline in one step. Contract: R64–R69, R73, R74.
+--         kinds: the letter 'l' once per message, then the crash marks (see parts/crashes.lua)
+--         error: one error text per failed settlement
+-- Atomic  A failed settlement changes nothing. A message leaves the ready list, enters the
+--         processing list and gets its deadline in one step. Contract: R64–R69, R73, R74.
 local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
 --@include parts/failed.lua
@@ -28,8 +28,8 @@ local ready, processing, deadlines, crashes = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 
 -- Chooses where LREM starts to search the processing list: '1' for the head, '-1' for the tail.
 -- The tail is the default, because new reservations are there and stale ones collect at the head.
--- But a prefetching worker acknowledges its oldest jobs. So if the call has several settlements and
--- the list is long, this first looks for `raw` near the head.
+-- But a prefetching worker acknowledges its oldest messages. So if the call has several settlements
+-- and the list is long, this first looks for `raw` near the head.
 local function nearer_end(raw)
   local length = #ARGV[7] > 1 and redis.pcall('LLEN', processing)
   if type(length) ~= 'number' or length < 128 then
@@ -109,8 +109,8 @@ end
 -- A bounded sweep stops after searching about this many bytes of the processing list.
 local SEARCHED = 8388608
 
--- Requeues the jobs whose lease has expired. A member that is not `token:raw` (58 is ':'), or whose
--- value is no longer in flight, only loses its deadline.
+-- Requeues the messages whose lease has expired. A member that is not `token:raw` (58 is ':'), or
+-- whose value is no longer in flight, only loses its deadline.
 local function sweep(now, batch)
   local searched = 0
   pages(deadlines, now, batch, function(expired)
@@ -144,14 +144,14 @@ local function reserve()
   if count == 0 then
     return
   end
-  -- The arguments of ZADD: each job's deadline, then its member.
+  -- The arguments of ZADD: each message's deadline, then its member.
   local members = {}
   for i = 1, count do
     members[2 * i - 1] = ARGV[3]
     members[2 * i] = string.sub(ARGV[6], 32 * i - 31, 32 * i) .. ':' .. jobs[i]
   end
-  -- Store each job's Redis deadline, the end of its lease. The writes that can fail come before the
-  -- removal from the ready list, so that no job is lost.
+  -- Store each message's Redis deadline, the end of its lease. The writes that can fail come before
+  -- the removal from the ready list, so that no message is lost.
   redis.call('ZADD', deadlines, unpack(members))
   local moved
   if count == 1 then

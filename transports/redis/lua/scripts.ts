@@ -46,7 +46,7 @@ export const LEGACY_REQUEUE_VALUES: Script = {
     "local function failed(reply)\nreturn type(reply) == 'table' and reply.err or false\nend\nlocal function requeue(ready, processing, raw)\nlocal at = redis.call('LPOS', processing, raw)\nif not at then\nreturn redis.call('LLEN', processing)\nend\nredis.call('RPUSH', ready, raw)\nlocal taken = redis.pcall('LREM', processing, 1, raw)\nif failed(taken) then\nredis.call('RPOP', ready)\nerror(taken)\nend\nreturn at\nend\nlocal before = redis.call('LLEN', KEYS[2])\nredis.pcall('LTRIM', KEYS[2], 0, -1)\nfor _, raw in ipairs(ARGV) do\nrequeue(KEYS[1], KEYS[2], raw)\nend\nreturn before - redis.call('LLEN', KEYS[2])",
 };
 
-/** Settles deliveries and reserves the next jobs on the legacy layout, in one call. See legacy_work.lua. */
+/** Settles deliveries and reserves the next messages on the legacy layout, in one call. See legacy_work.lua. */
 export const LEGACY_WORK: Script = {
   name: "legacy_work",
   sha: "927778a2ce377dddb95a8c9ce3dc2c904620c934",
@@ -109,7 +109,7 @@ export const ZSET_REQUEUE: Script = {
     "local endless = redis.call('ZRANGEBYSCORE', KEYS[2], '+inf', '+inf', 'LIMIT', 0, ARGV[1])\nredis.pcall('ZREM', KEYS[2], '')\nfor _, member in ipairs(endless) do\nredis.call('RPUSH', KEYS[3], '1')\nredis.call('RPUSH', KEYS[1], member)\nredis.call('ZREM', KEYS[2], member)\nend\nreturn #endless",
 };
 
-/** Settles deliveries and reserves the next jobs on the zset layout, in one call. See zset_work.lua. */
+/** Settles deliveries and reserves the next messages on the zset layout, in one call. See zset_work.lua. */
 export const ZSET_WORK: Script = {
   name: "zset_work",
   sha: "49fbb8d86660b95527316826196da3e483834331",

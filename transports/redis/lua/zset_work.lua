@@ -1,28 +1,28 @@
--- Settles deliveries and reserves the next jobs on the zset layout, in one call. Before reserving,
--- it migrates: it moves due and expired jobs to the ready list. A reserved job's member in the
--- reserved zset is normally the job with `attempts` raised by one.
+-- Settles deliveries and reserves the next messages on the zset layout, in one call. Before
+-- reserving, it migrates: it moves due and expired messages to the ready list. A reserved message's
+-- member in the reserved zset is normally the message with `attempts` raised by one.
 -- KEYS    1 ready list, 2 reserved zset, 3 list of wake-up tokens, 4 delayed zset
 --         5 scratch key, which exists only while the script runs, 6 zset of crash counts (optional)
--- ARGV    1 maximum number of jobs to reserve (0: settle and migrate only; -1: settle only)
+-- ARGV    1 maximum number of messages to reserve (0: settle and migrate only; -1: settle only)
 --         2 current time and 3 new deadline, in whole seconds (the deadline may be +inf)
 --         4 maximum number of members per migration, up to about a megabyte (-1: no limits)
---         5 '1' to requeue jobs whose lease has expired
---         6 approximate limit on body bytes; the first job is always taken
+--         5 '1' to requeue messages whose lease has expired
+--         6 approximate limit on body bytes; the first message is always taken
 --         7 how to build a member: 'splice', 'cjson' or 'keep' (see parts/raise.lua)
 --         8 the worker's maxAttempts, or ''
 --         9 one letter per settlement: `a` acknowledge, `r` requeue through the delayed zset,
 --           `h` return to the head
 --         10… for each settlement, its member, followed for `r` by a score and a payload, and for
---           `h` by the job
+--           `h` by the message
 -- Returns { settles, problem, kinds, body…, error… }
 --         settles: one character per settlement: '1' done, '0' reservation gone, 'e' failed
 --         problem: why nothing was reserved, or ''
---         kinds: one letter per job, followed by the crash marks (see parts/crashes.lua)
---         body: for kind 's' the member; for 'c' the job, then the member; for 'p' and 'k' one
+--         kinds: one letter per message, followed by the crash marks (see parts/crashes.lua)
+--         body: for kind 's' the member; for 'c' the message, then the member; for 'p' and 'k' one
 --           value that is both
---         error: one message per failed settlement
--- Atomic  A failed settlement changes nothing. A job leaves the ready list and enters the reserved
---         zset in one step. Contract: R10–R16, R40, R41.
+--         error: one error text per failed settlement
+-- Atomic  A failed settlement changes nothing. A message leaves the ready list and enters the
+--         reserved zset in one step. Contract: R10–R16, R40, R41.
 local ready, reserved, notify = KEYS[1], KEYS[2], KEYS[3]
 local delayed, scratch, crashes = KEYS[4], KEYS[5], KEYS[6]
 
@@ -35,8 +35,8 @@ local settles, errors = '', {}
 if ARGV[9] ~= '' then
 --@include parts/settle.lua
 
-  -- Applies one settlement. `first` is the job for 'h'. For 'r', it is the score, and `second` is
-  -- the payload. Returns 1, 0 if the reservation is gone, or an error reply.
+  -- Applies one settlement. `first` is the message for 'h'. For 'r', it is the score, and `second`
+  -- is the payload. Returns 1, 0 if the reservation is gone, or an error reply.
   local function run(kind, member, first, second)
     if kind == 'a' then
       return redis.pcall('ZREM', reserved, member)
@@ -78,10 +78,10 @@ end
 
 --@include parts/crashes.lua
 
--- Chooses how to build a job's member. A job with a crash count of 0 or 1 was in a crash, but may
--- only have been waiting in that worker, and the next worker may also crash before running it. So
--- if the job has one attempt left, it is reserved unchanged ('keep') to save that attempt. If it
--- has none left, this sets `counts[i]` to 1, so that the worker runs it alone (see
+-- Chooses how to build a message's member. A message with a crash count of 0 or 1 was in a crash,
+-- but may only have been waiting in that worker, and the next worker may also crash before running
+-- it. So if the message has one attempt left, it is reserved unchanged ('keep') to save that
+-- attempt. If it has none left, this sets `counts[i]` to 1, so that the worker runs it alone (see
 -- parts/crashes.lua). Contract: R98.
 local function mode_of(job, counts, i)
   if not counts[i] or counts[i] > 1 then
@@ -96,7 +96,8 @@ local function mode_of(job, counts, i)
   return left == 1 and 'keep' or ARGV[7]
 end
 
--- The ZADD, which can fail, comes before the removal from the ready list, so that no job is lost.
+-- The ZADD, which can fail, comes before the removal from the ready list, so that no message is
+-- lost.
 local function reserve()
   migrate(delayed, ARGV[2], ARGV[4])
   if ARGV[5] == '1' then
@@ -107,9 +108,9 @@ local function reserve()
     local counts = counts_of({ job }, job and 1 or 0, reserved)
     if job then
       local member, kind = raise(job, mode_of(job, counts, 1))
-      -- Store the job's Redis deadline, the end of its lease.
+      -- Store the message's Redis deadline, the end of its lease.
       redis.call('ZADD', reserved, ARGV[3], member)
-      -- Use LTRIM, because LPOP would copy the job again.
+      -- Use LTRIM, because LPOP would copy the message again.
       local taken = redis.pcall('LTRIM', ready, 1, -1)
       if failed(taken) then
         redis.call('ZREM', reserved, member)
@@ -131,7 +132,7 @@ local function reserve()
   if count == 0 then
     return
   end
-  -- `members` holds the arguments of ZADD: each job's deadline, then its member.
+  -- `members` holds the arguments of ZADD: each message's deadline, then its member.
   local kinds, members = {}, {}
   for i = 1, count do
     local job = jobs[i]
@@ -144,7 +145,7 @@ local function reserve()
     end
     reply[#reply + 1] = member
   end
-  -- Store each job's Redis deadline, the end of its lease.
+  -- Store each message's Redis deadline, the end of its lease.
   redis.call('ZADD', reserved, unpack(members))
   local taken = redis.pcall('LTRIM', ready, count, -1)
   if failed(taken) then

@@ -3,7 +3,7 @@
  *
  * An expired lease counts as a crash. The counts are kept in a sorted set under _marks_: hashes of
  * the stored value (`valueHash`) and of its reservation (`memberHash`). `lua/parts/crashes.lua` reads
- * and writes them when jobs are reserved, and describes the format.
+ * and writes them when messages are reserved, and describes the format.
  *
  * @module
  */

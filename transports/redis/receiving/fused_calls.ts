@@ -1,6 +1,6 @@
 /**
  * Saves round trips by combining a subscription's settlements (acknowledgements, retries and
- * requeues) and its next reserve (a request for more jobs) into one Lua script call.
+ * requeues) and its next reserve (a request for more messages) into one Lua script call.
  *
  * @module
  */
@@ -34,7 +34,7 @@ interface PendingRequest<Request, Result> {
 /** Everything that one script call carries. */
 interface CombinedCall {
   readonly settles: readonly PendingRequest<SettlePart, SettleResult>[];
-  /** `request` is the maximum number of jobs to reserve. */
+  /** `request` is the maximum number of messages to reserve. */
   readonly reserve?: PendingRequest<number, Reservation[]> | undefined;
 }
 
@@ -69,12 +69,12 @@ export class BatchedScriptCalls {
     });
   }
 
-  /** Immediately sends a call that reserves up to `max` jobs and carries queued settlements. */
+  /** Immediately sends a call that reserves up to `max` messages and carries queued settlements. */
   reserve(max: number): Promise<Reservation[]> {
     return new Promise((resolve, reject) => void this.#send({ request: max, resolve, reject }));
   }
 
-  /** Rejects every pending settlement and reserve. Jobs that arrive afterwards are requeued. */
+  /** Rejects every pending settlement and reserve. Messages that arrive afterwards are requeued. */
   rejectAll(error: unknown): void {
     for (const call of [...this.#callsInFlight, { settles: this.#queuedSettles.splice(0) }]) {
       rejectCall(call, error);
@@ -83,18 +83,18 @@ export class BatchedScriptCalls {
   }
 
   /**
-   * Requeues jobs that no receive is waiting for. Without leases, they would otherwise stay
-   * reserved forever. Jobs that the script could not decode are left reserved.
+   * Requeues messages that no receive is waiting for. Without leases, they would otherwise stay
+   * reserved forever. Messages that the script could not decode are left reserved.
    */
-  requeue(jobs: readonly Reservation[]): Promise<unknown> {
+  requeue(messages: readonly Reservation[]): Promise<unknown> {
     return Promise.allSettled(
-      jobs.filter(({ delivery }) => !delivery.undecodable)
-        .map((job) => this.settle(this.#layout.settle(job, UNSTARTED, this.#clock.now()))),
+      messages.filter(({ delivery }) => !delivery.undecodable)
+        .map((message) => this.settle(this.#layout.settle(message, UNSTARTED, this.#clock.now()))),
     );
   }
 
   async #send(reserve: CombinedCall["reserve"]): Promise<void> {
-    // Each job returned to the head lands in front of the previous one, so send them in reverse
+    // Each message returned to the head lands in front of the previous one, so send them in reverse
     // order of `place`. Other settlements have no `place`, and go last.
     this.#queuedSettles.sort(({ request: a }, { request: b }) => (b.place ?? -1) - (a.place ?? -1));
     const settles = this.#queuedSettles.splice(0, MAX_SETTLEMENTS_PER_CALL);
@@ -116,14 +116,14 @@ export class BatchedScriptCalls {
       });
       if (reply.problem !== "") throw this.#handleRefusal(reply.problem);
       if (reserve === undefined) return;
-      const jobs = work.reserved(reply.bodies, reply.kinds);
-      const nextTurn = jobs.length > 0
+      const messages = work.reserved(reply.bodies, reply.kinds);
+      const nextTurn = messages.length > 0
         ? this.#batchYield.next(this.#reservesInFlight > 1)
         : undefined;
       if (nextTurn !== undefined) await nextTurn;
       // `rejectAll` may have abandoned this call in the meantime.
-      if (this.#callsInFlight.has(call)) reserve.resolve(jobs);
-      else void this.requeue(jobs);
+      if (this.#callsInFlight.has(call)) reserve.resolve(messages);
+      else void this.requeue(messages);
     } catch (error) {
       rejectCall(call, error);
     } finally {

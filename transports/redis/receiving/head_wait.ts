@@ -13,12 +13,12 @@ import type { PollBackOff } from "./idle_wait.ts";
 import type { Reservation } from "../layouts/layout.ts";
 
 /**
- * Maximum duration of one wait. After each wait, the worker tries to reserve (take) jobs, which
+ * Maximum duration of one wait. After each wait, the worker tries to reserve (take) messages, which
  * also recovers expired leases. An idle worker thus sends two commands in this time, the same as a
  * polling worker.
  */
 const MAX_WAIT_MS = 2_000;
-/** The first and the longest backoff after a wake-up that yielded no job. */
+/** The first and the longest backoff after a wake-up that yielded no message. */
 const INITIAL_BACKOFF_MS = 5;
 const MAX_BACKOFF_MS = 1_000;
 /** A wake-up transfers the first message, so back off at least 1 ms per this many of its bytes. */
@@ -31,7 +31,7 @@ export interface HeadWaitSetup extends BlockingSetup {
   readonly key: string;
   /** The polling interval to use while the second connection is down. */
   readonly poll: PollBackOff;
-  /** Reserves up to `max` jobs on the main connection. */
+  /** Reserves up to `max` messages on the main connection. */
   reserve(max: number): Promise<readonly Reservation[]>;
 }
 
@@ -95,9 +95,9 @@ export class HeadWait {
       if (head === null) this.reset();
       if (head === null || head === undefined || signal.aborted) return [];
       // A failed reserve ends the wait silently, because the caller's next reserve reports it.
-      const jobs = await reserve(max).catch(() => undefined);
-      if (jobs === undefined || jobs.length > 0) return jobs ?? [];
-      // The wake-up yielded no job, as when another worker has reserved the message first.
+      const messages = await reserve(max).catch(() => undefined);
+      if (messages === undefined || messages.length > 0) return messages ?? [];
+      // The wake-up yielded no message, as when another worker has reserved it first.
       this.#backOff(bytesOf(head).length);
     }
   }

@@ -25,14 +25,14 @@ export interface TokenWaitSetup extends BlockingSetup {
   /** A list that only this subscription uses. Pushing to it ends the wait. */
   readonly cancelKey: string;
   /**
-   * Builds the script call that _reserves_ (takes and leases) up to `max` jobs, after a wait of up
-   * to `withinMs`. It is undefined if order must be preserved, because its reply could overtake one
-   * on the main connection. It is also undefined without leases, because a job whose reply was lost
-   * would then stay reserved forever.
+   * Builds the script call that _reserves_ (takes and leases) up to `max` messages, after a wait of
+   * up to `withinMs`. It is undefined if order must be preserved, because its reply could overtake
+   * one on the main connection. It is also undefined without leases, because a message whose reply
+   * was lost would then stay reserved forever.
    */
   readonly reserve: ((max: number, withinMs: number) => WorkCall) | undefined;
-  /** Requeues jobs that arrived after the wait ended. */
-  requeue(jobs: readonly Reservation[]): unknown;
+  /** Requeues messages that arrived after the wait ended. */
+  requeue(messages: readonly Reservation[]): unknown;
 }
 
 /**
@@ -56,7 +56,7 @@ export class TokenWait {
    * sleeps instead, so the worker polls. Never rejects.
    *
    * @param signal Aborts the sleep, but not a blocking command.
-   * @returns Up to `max` jobs from the pipelined reserve.
+   * @returns Up to `max` messages from the pipelined reserve.
    */
   async wait(ms: number, max: number, signal: AbortSignal): Promise<readonly Reservation[]> {
     const { clock } = this.#setup.context;
@@ -69,14 +69,14 @@ export class TokenWait {
     const client = this.#blocking.current;
     if (client === undefined || remainingMs <= 0 || signal.aborted) return [];
     this.#pendingWait = this.#blocking.result(this.#blockAndReserve(client, remainingMs, max));
-    const jobs = await this.#pendingWait;
+    const messages = await this.#pendingWait;
     this.#pendingWait = undefined;
-    return jobs ?? [];
+    return messages ?? [];
   }
 
   /**
    * Ends the blocking command when receiving stops. Disconnecting could lose a reply that carries
-   * reserved jobs, so if a reserve is pipelined, this first tries a push to `cancelKey`.
+   * reserved messages, so if a reserve is pipelined, this first tries a push to `cancelKey`.
    */
   async cancel(): Promise<void> {
     const { connection, key, cancelKey, reserve, context: { clock } } = this.#setup;
@@ -93,7 +93,9 @@ export class TokenWait {
     if (this.#pendingWait !== undefined) this.close();
   }
 
-  /** Disconnects. Jobs whose reply is in transit may stay reserved until their lease expires. */
+  /**
+   * Disconnects. Messages whose reply is in transit may stay reserved until their lease expires.
+   */
   close(): void {
     this.#blocking.close();
   }
@@ -118,22 +120,24 @@ export class TokenWait {
     );
     // The server runs the reserve even when BLPOP fails.
     const [popResult, reserveResult] = await Promise.allSettled([popReply, reserveReply]);
-    const jobs = reserveResult.status === "fulfilled"
-      ? readReservedJobs(reserveCall, reserveResult.value)
+    const messages = reserveResult.status === "fulfilled"
+      ? readReservedMessages(reserveCall, reserveResult.value)
       : [];
     if (this.#blocking.current !== client) {
-      // The connection was dropped, so no receive waits for these jobs.
-      if (jobs.length > 0) requeue(jobs);
+      // The connection was dropped, so no receive waits for these messages.
+      if (messages.length > 0) requeue(messages);
       return [];
     }
-    // Report a failed `BLPOP` only if there are no jobs, which throwing would leave reserved.
-    if (jobs.length === 0 && popResult.status === "rejected") throw popResult.reason;
-    return jobs;
+    // Report a failed `BLPOP` only if there are no messages, which throwing would leave reserved.
+    if (messages.length === 0 && popResult.status === "rejected") throw popResult.reason;
+    return messages;
   }
 }
 
-/** Extracts the reserved jobs. An error in the reply is ignored, as the next reserve reports it. */
-function readReservedJobs(call: WorkCall, reply: RedisReply): readonly Reservation[] {
+/**
+ * Extracts the reserved messages. An error in the reply is ignored, as the next reserve reports it.
+ */
+function readReservedMessages(call: WorkCall, reply: RedisReply): readonly Reservation[] {
   const { bodies, kinds } = parseWorkReply(reply);
   return call.reserved(bodies, kinds);
 }

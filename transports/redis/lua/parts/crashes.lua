@@ -35,8 +35,9 @@ local function note_crash(member, value)
   redis.pcall('EXPIRE', crashes, 604800)
 end
 
--- Returns the crash counts by job index: nil with no crash, 0 after one, and otherwise the score.
--- If there are no jobs and the zset `leases` is empty, the marks are stale, so it deletes them all.
+-- Returns the crash counts by message index: nil with no crash, 0 after one, and otherwise the
+-- score. If there are no messages and the zset `leases` is empty, the marks are stale, so it
+-- deletes them all.
 local function counts_of(jobs, count, leases)
   local counts = {}
   local size = crashes and redis.pcall('ZCARD', crashes)
@@ -53,9 +54,9 @@ local function counts_of(jobs, count, leases)
   return counts
 end
 
--- Returns " index:count:sha1(job):sha1(member)" for each job that has a count, with indexes from 0.
--- `members` alternates scores and members. Set `passes_on` if a crash requeues the member rather
--- than the job, as on the zset layout, so that the member inherits the job's count.
+-- Returns " index:count:sha1(message):sha1(member)" for each message that has a count, with indexes
+-- from 0. `members` alternates scores and members. Set `passes_on` if a crash requeues the member
+-- rather than the message, as on the zset layout, so that the member inherits the message's count.
 local function marks_of(counts, jobs, members, passes_on)
   local marks = {}
   for i, count in pairs(counts) do

@@ -1,6 +1,7 @@
--- Reads the first jobs of the ready list without removing them, and returns them with their count.
--- It reads at most `max` jobs and about `cap` bytes (up to 25 % more), but always the first job.
--- Each LRANGE reads as many jobs as should still fit, judging by their average size, up to 64.
+-- Reads the first messages of the ready list without removing them, and returns them with their
+-- count. It reads at most `max` messages and about `cap` bytes (up to 25 % more), but always the
+-- first message. Each LRANGE reads as many messages as should still fit, judging by their average
+-- size, up to 64.
 -- needs: ready
 local function head(max, cap)
   local jobs = redis.call('LRANGE', ready, 0, 0)

@@ -1,9 +1,9 @@
--- From this size in bytes, a job is edited in a scratch key rather than in Lua.
+-- From this size in bytes, a message is edited in a scratch key rather than in Lua.
 local LARGE = 2048
 
--- Returns the first `keep` bytes of the job, followed by `rest`. Lua hashes every new string, so
--- this creates only one. A large job is edited in a scratch key, which is neither replicated nor
--- persisted. If that key is in use or forbidden, it falls back to Lua concatenation. See the
+-- Returns the first `keep` bytes of the message, followed by `rest`. Lua hashes every new string,
+-- so this creates only one. A large message is edited in a scratch key, which is neither replicated
+-- nor persisted. If that key is in use or forbidden, it falls back to Lua concatenation. See the
 -- benchmark "splice / cjson in the script".
 -- needs: scratch
 local function exchanged(job, keep, rest)
@@ -27,12 +27,13 @@ local function exchanged(job, keep, rest)
   return member or string.sub(job, 1, keep) .. rest
 end
 
--- Raises a job's `attempts` by one. Returns the result, which is stored as the job's member of the
--- reserved zset, and a letter that says how it was built. Contract: R15, R36.
---   's' In 'splice' mode, if the job ends in `,"attempts":N}`, only those digits are replaced.
---   'c' Any other job is decoded and re-encoded with cjson.
---   'p' A job that cjson rejects, or whose `attempts` is not a number, is poison and is unchanged.
---   'k' In 'keep' mode the job is unchanged.
+-- Raises a message's `attempts` by one. Returns the result, which is stored as the message's member
+-- of the reserved zset, and a letter that says how it was built. Contract: R15, R36.
+--   's' In 'splice' mode, if the message ends in `,"attempts":N}`, only those digits are replaced.
+--   'c' Any other message is decoded and re-encoded with cjson.
+--   'p' A message that cjson rejects, or whose `attempts` is not a number, is poison and is
+--       unchanged.
+--   'k' In 'keep' mode the message is unchanged.
 local function raise(job, mode)
   -- 'keep' is for a reservation that must not use up an attempt, such as a tool's snapshot.
   if mode == 'keep' then

@@ -25,6 +25,7 @@ import { connect } from "../connecting/connect.ts";
 import type { BrokerConnection } from "../connection.ts";
 import { connectionError, errorKindOf, isTemporaryRefusal, wasResentByClient } from "../errors.ts";
 import type { ResolvedOptions } from "../options.ts";
+import type { CallKind } from "./store.ts";
 
 /** The delay before retrying the initial connection, or a temporarily refused command. */
 const RETRY_DELAY_MS = 200;
@@ -58,18 +59,12 @@ export class Session {
    * Runs a script. Until the signal aborts, it waits for the connection and retries temporary
    * refusals, such as those during a failover.
    *
-   * @param mustConfirm True for a write that waits for `minReplicas` replicas.
-   * @param addsToCounts True for a write that would count twice if its caller repeated it.
-   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
+   * @throws {PublishUncertainError} if a `confirmed` or `counting` call failed, but may have been
+   *   applied.
    */
-  async run(
-    call: ScriptCall,
-    signal: AbortSignal,
-    mustConfirm: boolean,
-    addsToCounts: boolean,
-  ): Promise<RedisReply> {
+  async run(call: ScriptCall, signal: AbortSignal, kind: CallKind): Promise<RedisReply> {
     const { signal: callSignal, end: detachSignals } = firstOf([signal, this.#closing.signal]);
-    const isWrite = mustConfirm || addsToCounts;
+    const isWrite = kind !== "ordinary";
     // Once true, no later error proves that the write failed.
     let mayBeApplied = false;
     try {
@@ -78,7 +73,7 @@ export class Session {
         const { interruptions: interruptionsBeforeSend } = connection;
         try {
           // Both paths first probe a connection that has long been idle, as it may have died.
-          const reply = mustConfirm
+          const reply = kind === "confirmed"
             ? connection.store(call)
             : connection.afterProbe(this.#routingKey, () => {
               callSignal.throwIfAborted();

@@ -42,6 +42,21 @@ import * as scripts from "./lua/scripts.ts";
 /** Keys for minute counts, counters and worker rows expire this long after `KEPT_MS` (one day). */
 const GRACE_MS = 60_000;
 
+/** In place of a due time, an expiry time or an amount, tells a script to remove the entry. */
+const REMOVE = "";
+
+/** In place of a swap's expected head, tells `put.lua` that the timer must not exist. */
+const MUST_NOT_EXIST = "";
+
+/**
+ * Says whether the caller of a script needs to know that a failed call may have been applied.
+ *
+ * - `ordinary`: a read, or a write whose caller does not need to know.
+ * - `confirmed`: a write whose caller must know. Over TCP, it waits for `minReplicas` replicas.
+ * - `counting`: a write that would count twice if its caller repeated it.
+ */
+export type CallKind = "ordinary" | "confirmed" | "counting";
+
 /** Stores a companion's data under one key prefix. Subclasses send the scripts over TCP or HTTP. */
 export abstract class ScriptStore implements CompanionStore {
   readonly name = "Redis";
@@ -53,15 +68,14 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   /**
-   * @param mustConfirm True for a write whose caller must know whether it was applied.
-   * @param addsToCounts True for a write that would count twice if its caller repeated it.
-   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
+   * @param kind Defaults to `ordinary`.
+   * @throws {PublishUncertainError} if a `confirmed` or `counting` call failed, but may have been
+   *   applied.
    */
   protected abstract run(
     call: ScriptCall,
     signal: AbortSignal,
-    mustConfirm?: boolean,
-    addsToCounts?: boolean,
+    kind?: CallKind,
   ): Promise<RedisReply>;
 
   async now(signal: AbortSignal): Promise<number> {
@@ -83,10 +97,10 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
     evenIfFull?: boolean,
   ): Promise<readonly boolean[]> {
-    // Per swap: the id to check, its expected head ("" if it must not exist), and its timer count.
+    // Per swap: the id to check, its expected head, and its timer count.
     const conditions = swaps.flatMap(({ expected, timers }) => [
       (expected ?? timers[0]!).id,
-      expected ? encodeHead(expected) : "",
+      expected ? encodeHead(expected) : MUST_NOT_EXIST,
       `${timers.length}`,
     ]);
     const timers = swaps.flatMap(({ timers }) => timers);
@@ -140,7 +154,7 @@ export abstract class ScriptStore implements CompanionStore {
   }
 
   remove(timers: readonly TimerVersion[], signal: AbortSignal): Promise<void> {
-    return this.#postponeOrRemove(timers, "", signal);
+    return this.#postponeOrRemove(timers, REMOVE, signal);
   }
 
   postpone(timers: readonly TimerVersion[], dueAtMs: number, signal: AbortSignal): Promise<void> {
@@ -168,7 +182,7 @@ export abstract class ScriptStore implements CompanionStore {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#listTimers(queue, range, signal, false);
+    return this.#listTimers(queue, range, signal, "forward");
   }
 
   listBack(
@@ -176,19 +190,19 @@ export abstract class ScriptStore implements CompanionStore {
     range: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]> {
-    return this.#listTimers(queue, range, signal, true);
+    return this.#listTimers(queue, range, signal, "backward");
   }
 
   async #listTimers(
     queue: string,
     { max, maxBytes = Number.MAX_SAFE_INTEGER, after }: Parameters<CompanionStore["list"]>[1],
     signal: AbortSignal,
-    isReversed: boolean,
+    direction: "forward" | "backward",
   ): Promise<readonly StoredTimer[]> {
     const keys = [this.keys.timers, this.keys.due(queue)];
     const args = [
       // A negative limit makes the script read backwards.
-      `${isReversed ? -max : max}`,
+      `${direction === "backward" ? -max : max}`,
       `${maxBytes}`,
       ...(after ? [`${after.dueAtMs}`, after.id] : []),
     ];
@@ -206,8 +220,9 @@ export abstract class ScriptStore implements CompanionStore {
     const { id, row, nowMs, untilMs, counts } = report;
     const { workers, workerExpiries: workerEnds, pauses, minutes } = this.keys;
     const keys = [workers, workerEnds, pauses, ...counts.map(({ queue }) => minutes(queue))];
+    const expiry = row === null ? REMOVE : untilMs;
     const args = [
-      ...[id, row ?? "", row === null ? "" : untilMs, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
+      ...[id, row ?? "", expiry, nowMs, nowMs - KEPT_MS, KEPT_MS + GRACE_MS],
       ...counts.flatMap(({ minuteMs, handled, failed }) => [minuteMs, handled, failed]),
     ].map(String);
     return (await this.#runList({ script: scripts.REPORT, keys, args }, signal)).map(replyText);
@@ -234,7 +249,7 @@ export abstract class ScriptStore implements CompanionStore {
   async setPause(queue: string, note: string | null, signal: AbortSignal): Promise<boolean> {
     const args = note === null ? [queue] : [queue, note];
     const call = { script: scripts.PAUSE, keys: [this.keys.pauses], args };
-    return Number(await this.run(call, signal, true)) === 1;
+    return Number(await this.run(call, signal, "confirmed")) === 1;
   }
 
   async pauses(signal: AbortSignal): Promise<readonly StoredPause[]> {
@@ -249,13 +264,13 @@ export abstract class ScriptStore implements CompanionStore {
   ): Promise<readonly number[]> {
     if (changes.length === 0) return [];
     const keys = changes.map(({ key }) => this.keys.counter(key));
-    const args = [`${KEPT_MS + GRACE_MS}`, ...changes.map(({ by }) => `${by ?? ""}`)];
+    const args = [`${KEPT_MS + GRACE_MS}`, ...changes.map(({ by }) => `${by ?? REMOVE}`)];
     const call = { script: scripts.CHANGE, keys, args };
     const addsToCounts = changes.some(({ by }) => by !== null && by !== 0);
-    return (await this.#runList(call, signal, addsToCounts)).map(Number);
+    return (await this.#runList(call, signal, addsToCounts ? "counting" : "ordinary")).map(Number);
   }
 
-  /** Gives timers a new due time, or removes them if `newDueAt` is "". */
+  /** Gives timers a new due time, or removes them if `newDueAt` is `REMOVE`. */
   async #postponeOrRemove(
     timers: readonly TimerVersion[],
     newDueAt: string,
@@ -281,7 +296,8 @@ export abstract class ScriptStore implements CompanionStore {
     signal: AbortSignal,
   ): Promise<RedisReply> {
     for (;;) {
-      const reply = await this.run(this.#buildTimerCall(script, queues, args), signal, true);
+      const call = this.#buildTimerCall(script, queues, args);
+      const reply = await this.run(call, signal, "confirmed");
       if (!Array.isArray(reply)) return reply;
       queues = [...queues, ...new Set(reply.map(replyText))];
     }
@@ -309,9 +325,9 @@ export abstract class ScriptStore implements CompanionStore {
   #runList(
     call: ScriptCall,
     signal: AbortSignal,
-    addsToCounts: boolean = false,
+    kind?: CallKind,
   ): Promise<readonly RedisReply[]> {
-    return this.run(call, signal, false, addsToCounts) as Promise<readonly RedisReply[]>;
+    return this.run(call, signal, kind) as Promise<readonly RedisReply[]>;
   }
 }
 

@@ -11,7 +11,7 @@ import { checkServer } from "../connecting/server_checks.ts";
 import type { RedisReply, ScriptCall } from "../client.ts";
 import type { ResolvedOptions } from "../options.ts";
 import { Session } from "./session.ts";
-import { ScriptStore } from "./store.ts";
+import { type CallKind, ScriptStore } from "./store.ts";
 
 /**
  * Recognizes a _plain_ client: one that comes straight from a supported library, with no wrapper.
@@ -79,10 +79,9 @@ export class RedisCompanionStore extends ScriptStore {
   protected run(
     call: ScriptCall,
     signal: AbortSignal,
-    mustConfirm: boolean = false,
-    addsToCounts: boolean = false,
+    kind: CallKind = "ordinary",
   ): Promise<RedisReply> {
-    return this.#ensureSession().run(call, signal, mustConfirm, addsToCounts);
+    return this.#ensureSession().run(call, signal, kind);
   }
 
   #ensureSession(): Session {

@@ -17,7 +17,7 @@ import {
   systemRandom,
 } from "@bq/core/transport";
 import type { RedisReply, ScriptCall } from "../client.ts";
-import { ScriptStore } from "../companion/store.ts";
+import { type CallKind, ScriptStore } from "../companion/store.ts";
 import { connectionError, errorKindOf, isTemporaryRefusal, UnsentError } from "../errors.ts";
 import { readToken, type RedisHttpOptions } from "./options.ts";
 import { errorFromResponse, post } from "./request.ts";
@@ -48,22 +48,20 @@ export class HttpCompanionStore extends ScriptStore {
    * Runs a script. If a temporary failure such as throttling kept the script from running, this
    * retries until the signal aborts.
    *
-   * @param mustConfirm True for a write whose caller must know whether it was applied.
-   * @param addsToCounts True for a write that would count twice if its caller repeated it.
-   * @throws {PublishUncertainError} if either kind of write failed, but may have been applied.
+   * @throws {PublishUncertainError} if a `confirmed` or `counting` call failed, but may have been
+   *   applied.
    */
   protected async run(
     call: ScriptCall,
     signal: AbortSignal,
-    mustConfirm: boolean = false,
-    addsToCounts: boolean = false,
+    kind: CallKind = "ordinary",
   ): Promise<RedisReply> {
     let lastFailure: unknown = "the call timed out or was aborted";
     for (let attempt = 1; !signal.aborted; attempt++) {
       try {
         return await this.#sendOnce(call, signal);
       } catch (error) {
-        if ((mustConfirm || addsToCounts) && mayHaveRun(error)) {
+        if (kind !== "ordinary" && mayHaveRun(error)) {
           throw new PublishUncertainError(messageOf(error), { cause: error });
         }
         if (errorKindOf(error) === "full") throw markFull(connectionError("use Redis", error));

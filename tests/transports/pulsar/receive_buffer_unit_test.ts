@@ -10,12 +10,16 @@ import assert from "node:assert/strict";
 import { fakeClock } from "@bq/core/testing";
 import type { Delivery } from "@bq/core/transport";
 import type { PulsarReceived } from "../../../transports/pulsar/message.ts";
-import { ReceiveBuffer } from "../../../transports/pulsar/receiving/receive_buffer.ts";
+import { Flow } from "../../../transports/pulsar/receiving/flow.ts";
+import {
+  type OrderKeeper,
+  ReceiveBuffer,
+} from "../../../transports/pulsar/receiving/receive_buffer.ts";
 import { test } from "../../fixtures/harness.ts";
 
 /** Each message is its own number, and its own delivery. */
-function createBuffer(): ReceiveBuffer {
-  return new ReceiveBuffer(fakeClock(), "nobody", (received) => received as unknown as Delivery);
+function createBuffer(keeper: OrderKeeper = "nobody"): ReceiveBuffer {
+  return new ReceiveBuffer(fakeClock(), keeper, (received) => received as unknown as Delivery);
 }
 
 /** Pushes messages in one turn of the event loop, with microtasks between them as a WebSocket has. */
@@ -46,4 +50,24 @@ test("two waiting receives get the messages of one turn in order", async () => {
   const receives = [buffer.waiters.wait(1_000, 2), buffer.waiters.wait(1_000, 5)];
   await pushSingly(buffer, 4);
   assert.deepEqual(await Promise.all(receives), [[1, 2], [3, 4]]);
+});
+
+test("no extra messages are requested in place of those that a receive is collecting", async () => {
+  const buffer = createBuffer();
+  const receive = buffer.waiters.wait(1_000, 10);
+  await pushSingly(buffer, 6);
+  const outstandingPermits = 4;
+  assert.equal(new Flow().permitsToSend(buffer, outstandingPermits, Infinity), 0);
+  await receive;
+});
+
+test("after a receive has collected, others are requested in place of blocked messages", async () => {
+  // The messages have no key, so the first one blocks the other two.
+  const buffer = createBuffer("buffer");
+  const receive = buffer.waiters.wait(1_000, 10);
+  await pushSingly(buffer, 3);
+  assert.deepEqual(await receive, [1]);
+  void buffer.waiters.wait(1_000, 2);
+  assert.equal(new Flow().permitsToSend(buffer, 0, Infinity), 2);
+  buffer.waiters.clear();
 });

@@ -45,6 +45,15 @@ export function fairPermitLimit(prefetch: number): number {
   return prefetch + FAIR_SPARE_PERMITS;
 }
 
+/** What `Flow` needs to know about a subscription's `ReceiveBuffer`. */
+interface BufferState {
+  /** The number of messages that pending receives want. */
+  readonly wanted: number;
+  readonly length: number;
+  /** True if a pending receive is about to get buffered messages. */
+  readonly isCollecting?: boolean;
+}
+
 /** Decides how many permits a subscription sends: one for each message that a receive wants. */
 export class Flow {
   readonly #basePermitLimit: number;
@@ -76,18 +85,17 @@ export class Flow {
   /**
    * Returns the number of permits to send now.
    *
-   * @param buffer The number of messages that pending receives want, and the number buffered.
    * @param outstandingPermits Permits that were sent, and whose messages have not arrived.
    * @param snapshotLimit Undelivered messages of a fixed-size read, otherwise `Infinity`.
    */
   permitsToSend(
-    { wanted, length }: { readonly wanted: number; readonly length: number },
+    { wanted, length, isCollecting }: BufferState,
     outstandingPermits: number,
     snapshotLimit: number,
   ): number {
-    // If a receive is waiting, every buffered message must be blocked by an earlier message of its
-    // key. Such messages cannot serve the receive, so request others in their place.
-    const blocked = wanted > 0 ? Math.min(length, this.lookAhead) : 0;
+    // If a receive is waiting and not collecting, every buffered message must be blocked by an
+    // earlier message of its key. Such messages cannot serve it, so request others in their place.
+    const blocked = wanted > 0 && !isCollecting ? Math.min(length, this.lookAhead) : 0;
     const limit = this.#basePermitLimit + this.#extraPermits;
     const shortfall = Math.min(wanted + blocked, snapshotLimit, limit) - length -
       outstandingPermits;

@@ -32,6 +32,7 @@ export class ReceiveBuffer {
   #activeHolds = 0;
   /** Set while `push` has put off a dispatch. */
   #endOfTurn: Promise<void> | undefined;
+  #isCollecting = false;
 
   /** @param deliver Creates a message's delivery, at the moment when it leaves the buffer. */
   constructor(clock: Clock, keeper: OrderKeeper, deliver: (received: PulsarReceived) => Delivery) {
@@ -54,6 +55,11 @@ export class ReceiveBuffer {
     return this.waiters.wanted;
   }
 
+  /** True if a pending receive may be waiting only for the end of the turn. See `push`. */
+  get isCollecting(): boolean {
+    return this.#isCollecting;
+  }
+
   /**
    * A WebSocket reports the frames of one read singly. If each ended a receive, receives would seem
    * to take no time, and the worker would prefetch as if the broker were next door. So a receive
@@ -63,6 +69,7 @@ export class ReceiveBuffer {
     this.#messages.push(received);
     if (!this.#mayDeliverKey(received.key)) return;
     if (this.#messages.length >= this.waiters.wanted) return this.waiters.dispatch();
+    this.#isCollecting = true;
     this.#endOfTurn ??= nextEventLoopTurn().then(() => {
       this.#endOfTurn = undefined;
       this.waiters.dispatch();
@@ -126,7 +133,18 @@ export class ReceiveBuffer {
 
   /** Delivers up to `max` messages whose keys are neither paused nor busy. */
   take(max: number): readonly Delivery[] {
-    if (this.#activeHolds > 0) return [];
+    const deliveries = this.#activeHolds > 0 ? [] : this.#takeDeliverable(max);
+    if (deliveries.length < max) this.#isCollecting = false;
+    return deliveries;
+  }
+
+  clear(): void {
+    this.#messages = [];
+    this.#unsettledByKey.clear();
+    this.#pausedKeys.clear();
+  }
+
+  #takeDeliverable(max: number): readonly Delivery[] {
     if (this.#orderKeeper === "nobody") return this.#messages.splice(0, max).map(this.#deliver);
     const deliveries: Delivery[] = [];
     this.#messages = this.#messages.filter((received) => {
@@ -138,12 +156,6 @@ export class ReceiveBuffer {
       return false;
     });
     return deliveries;
-  }
-
-  clear(): void {
-    this.#messages = [];
-    this.#unsettledByKey.clear();
-    this.#pausedKeys.clear();
   }
 
   #mayDeliverKey(key: string | undefined): boolean {

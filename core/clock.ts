@@ -26,6 +26,8 @@ const MAX_TIMEOUT_MS = 2_147_483_647;
 
 /** Saved in order to detect that `setTimeout` has been replaced since this module was loaded. */
 const setTimeoutAtLoad = setTimeout;
+/** Saved for the same reason. A test runner can fake `setImmediate` alone. */
+const setImmediateAtLoad: unknown = /* @__PURE__ */ Reflect.get(globalThis, "setImmediate");
 
 /** The real clock: `Date.now`, `performance.now` and `setTimeout`. */
 export const systemClock: Clock = {
@@ -130,6 +132,7 @@ export function systemRandom(): number {
 export function nextEventLoopTurn(): Promise<void> {
   const { setImmediate } = globalThis as { setImmediate?: (run: () => void) => unknown };
   if (setImmediate === undefined || timersAreFake()) return systemClock.sleep(0);
+  if (setImmediate !== setImmediateAtLoad) return yieldViaMessagePort();
   return new Promise((resolve) => void setImmediate(() => resolve()));
 }
 

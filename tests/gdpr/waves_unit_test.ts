@@ -55,3 +55,18 @@ test("50 calls settle in a turn of the event loop, and a later wave waits behind
   await Promise.all([...firstWave, laterWave]);
   assert.deepEqual(settled, [...numbers, 120]);
 });
+
+test("a large wave settles while a test runner fakes only setImmediate", async () => {
+  const real = Reflect.get(globalThis, "setImmediate");
+  Reflect.set(globalThis, "setImmediate", () => 0);
+  try {
+    const waves = new Waves();
+    const numbers = Array.from({ length: 120 }, (_, number) => number);
+
+    const results = await Promise.all(numbers.map((number) => waves.join(Promise.resolve(number))));
+
+    assert.deepEqual(results, numbers);
+  } finally {
+    Reflect.set(globalThis, "setImmediate", real);
+  }
+});

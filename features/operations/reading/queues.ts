@@ -88,7 +88,9 @@ export async function resolveQueues(
         if (!connected()) throw error;
         // A missing or forbidden queue is counted as empty, or gives a fatal or `unsupported`
         // error. A temporary failure says nothing about the queue.
-        return error instanceof ConnectionError && !error.fatal;
+        const isTemporary = error instanceof ConnectionError && !error.fatal;
+        // On Redis, a key that holds other data is no queue either.
+        return isTemporary && !/\bWRONGTYPE\b/.test(error.message);
       }
     },
   };

@@ -270,3 +270,20 @@ for (
       assert.equal(messages.length, foundCount);
     }));
 }
+
+test(
+  "redis: findMessages() skips a dead-letter key that holds other data",
+  () =>
+    new QueueFixture().run(async (fixture) => {
+      const { bq } = fixture.clientOn(redis(broker().url));
+      const id = await bq.publish(URN, {});
+      const admin = await RespClient.connect(broker().port);
+      fixture.onClose(() => admin.close());
+      await admin.call("SET", fixture.dead, "another application's value");
+
+      const { messages } = await findMessages(bq, id, { queues: [fixture.queue] });
+
+      assert.equal(messages.length, 1);
+    }),
+  { ignore },
+);

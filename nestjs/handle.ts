@@ -20,16 +20,19 @@ export interface HandlerMark {
 /** A decorator for a method that can be called with `Data` and a `HandlerContext`. */
 // NestJS projects do not set `strictFunctionTypes`, so a plain constraint on the method would let
 // it demand fields that the message does not have.
-export type HandlerDecorator<Data> = <Method>(
-  prototype: object,
-  name: string | symbol,
-  descriptor:
-    & { readonly value?: Method }
-    & (Method extends (data: infer First, ctx: infer Second) => unknown
-      ? [Data, HandlerContext] extends [First, Second] ? unknown
-      : { readonly "the method must accept": [data: Data, ctx: HandlerContext] }
-      : { readonly "the method must accept": [data: Data, ctx: HandlerContext] }),
-) => void;
+export interface HandlerDecorator<Data> {
+  /** Marks the method. */
+  <Method>(
+    prototype: object,
+    name: string | symbol,
+    descriptor:
+      & { readonly value?: Method }
+      & (Method extends (data: infer First, ctx: infer Second) => unknown
+        ? [Data, HandlerContext] extends [First, Second] ? unknown
+        : { readonly "the method must accept": [data: Data, ctx: HandlerContext] }
+        : { readonly "the method must accept": [data: Data, ctx: HandlerContext] }),
+  ): void;
+}
 
 const MARKS: unique symbol = Symbol.for("@bq/nestjs/handlers");
 

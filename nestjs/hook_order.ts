@@ -53,6 +53,8 @@ function setDistance(modules: ModulesContainer, edge: unknown, distance: number)
         "so providers might close under a running handler",
     );
   }
+  // Since 12.8, Nest sorts by this property first, and raises it for global modules.
+  if ("hooksPriority" in module) module.hooksPriority = distance;
 }
 
 function toNestHooks(hooks: EdgeHooks, edge: unknown): object {

@@ -185,7 +185,7 @@ export class JobWorker {
 
   #readBeforeRun(ctx: MessageContext): Promise<VersionedRecord> {
     // A client of release 0.14.0 or older does not show its waiting jobs.
-    const waiting = this.#records.link.calls.answersInOrder ? ctx.waitingJobs?.() : undefined;
+    const waiting = this.#records.link.calls.answersInOrder ? ctx["~waitingJobs"] : undefined;
     if (waiting === undefined) return this.#records.read(ctx.messageId);
     const reads = this.#startReads.get(waiting) ?? new StartReads(this.#records, waiting);
     this.#startReads.set(waiting, reads);

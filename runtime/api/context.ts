@@ -316,8 +316,8 @@ export class MessageContext implements HandlerContext {
     return this.#parts.slot?.turn();
   }
 
-  /** Returns the jobs that wait for a slot. All runs of one worker get the same object. */
-  waitingJobs(): WaitingJobs | undefined {
+  /** The jobs that wait for a slot. All runs of one worker get the same object. */
+  get "~waitingJobs"(): WaitingJobs | undefined {
     return this.#parts.slot?.waiting;
   }
 

@@ -7,9 +7,11 @@
  */
 
 import assert from "node:assert/strict";
-import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { root } from "../../tools/shell.ts";
 import { child, test } from "../fixtures/harness.ts";
+
+const read = (path: string): string => readFileSync(root + path, "utf8");
 
 const COPIED_FILES = ["tools/shell.ts", "tools/house/folders.ts", "tests/fixtures/child.ts"];
 const PROGRAM = `

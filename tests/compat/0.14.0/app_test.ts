@@ -29,11 +29,10 @@ import { Redis } from "ioredis";
 import rhea from "rhea";
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { rmSync, writeFileSync } from "node:fs";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
 import { DatabaseSync } from "node:sqlite";
-import { runBq } from "../../cli/command.ts";
+import { folderWith, runBq } from "../../cli/command.ts";
 import * as brokers from "../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../fixtures/harness.ts";
 
@@ -47,7 +46,7 @@ let redisServer: brokers.RunningBroker;
 let rabbitBroker: brokers.RunningBroker;
 let folder: string;
 brokers.aroundFile(async () => {
-  folder = mkdtempSync(`${tmpdir()}/bq-`);
+  folder = folderWith();
   if (!ON_REDIS.ignore) redisServer = await brokers.startRedis(OWN);
   if (!ON_RABBITMQ.ignore) rabbitBroker = await brokers.startRabbitmq();
 }, async () => {

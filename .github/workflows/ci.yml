@@ -98,6 +98,14 @@ jobs:
           rm deno.lock
           npx deno install
           git diff --unified=0 deno.lock
+      # This addon is not in the lock file, and the tests would otherwise build the oldest version.
+      - name: Take the newest pulsar-client
+        if: matrix.folder == 'transports/pulsar'
+        run: |
+          range=$(node --print 'require("./transports/pulsar/package.json").peerDependencies["pulsar-client"]')
+          npm install --prefix "$RUNNER_TEMP/pulsar" --no-audit --no-fund "pulsar-client@$range"
+          npm list --prefix "$RUNNER_TEMP/pulsar"
+          echo "BQ_TEST_PULSAR_CLIENT=$RUNNER_TEMP/pulsar/node_modules/pulsar-client" >>"$GITHUB_ENV"
       - run: npx deno task test deno -- tests/${{ matrix.folder }}
 
   other-systems:

@@ -137,7 +137,10 @@ export type TransportWarningCode =
   | "delayCut"
   /** RabbitMQ: a delayed message waits in the worker, or in a queue that may lose or stall it. */
   | "delayFallback"
-  /** RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. */
+  /**
+   * RabbitMQ: a message is near the delivery limit of its queue, and dead-lettering is off. Or
+   * messages that a tool put back did not reappear on their queue.
+   */
   | "deliveryLimit"
   /** Redis: the server may evict queues. */
   | "eviction"

@@ -127,6 +127,11 @@ function isNumber(value: unknown): boolean {
   return typeof value === "number" || typeof value === "bigint";
 }
 
+/** Returns how many messages were still ready when `basic.get` fetched this one. */
+export function remainingCountOf({ fields }: RabbitMessage): number {
+  return (fields as { readonly messageCount?: number }).messageCount ?? Infinity;
+}
+
 /** Reads `x-attempts`, the attempt count to use if the body cannot be decoded. Contract: Q7. */
 export function attemptsOf(headers: RabbitHeaders | undefined): number | undefined {
   const value = headers?.["x-attempts"];

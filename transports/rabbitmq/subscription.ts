@@ -69,16 +69,13 @@ import { OwnCopies } from "./receiving/own_copies.ts";
 import { PullConsumer } from "./receiving/pull.ts";
 import { PushConsumer } from "./receiving/push.ts";
 import { Replacements, type ReplacementSetup } from "./receiving/replacements.ts";
+import { SnapshotRequeues } from "./receiving/snapshot_requeues.ts";
 
 /**
  * After a stop, buffered messages are held for up to this long, so that the worker can requeue its
  * own, older messages first. A quorum queue redelivers messages in the order they were requeued.
  */
 const BUFFER_HOLD_MS = 1_250;
-
-/** How many times a closing snapshot checks whether its messages are back on the queue. */
-const MAX_REQUEUE_POLLS = 50;
-const REQUEUE_POLL_MS = 20;
 
 /** How many held copies a closing snapshot republishes at a time. A crash may duplicate these. */
 const REPUBLISH_BATCH_SIZE = 100;
@@ -126,6 +123,7 @@ export class RabbitmqSource implements Source<Arrival> {
    */
   readonly #book: Book<Arrival>;
   readonly #replacements: Replacements;
+  readonly #snapshotRequeues: SnapshotRequeues | undefined;
   readonly #setup: SourceSetup;
   /** The login's user name, if known. A copy may keep `user_id` only if it equals this. */
   readonly #username: string | undefined;
@@ -165,9 +163,14 @@ export class RabbitmqSource implements Source<Arrival> {
     const ownCopies = snapshot ? new OwnCopies(queue, this.#thresholds.limit, context) : undefined;
     this.ownCopies = ownCopies;
     this.#replacements = new Replacements(book, setup, ownCopies);
+    if (snapshot) this.#snapshotRequeues = new SnapshotRequeues(book, receiving.queues, context);
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || snapshot) {
-      const snapshotSetup = ownCopies && { ownCopies, onFetch: () => turns.recordActivity(queue) };
+      const onFetch = (readyCount: number): void => {
+        turns.recordActivity(queue);
+        this.#snapshotRequeues?.recordFetch(readyCount);
+      };
+      const snapshotSetup = ownCopies && { ownCopies, onFetch };
       this.consumer = new PullConsumer(consumerSetup, options.pollIntervalMs, snapshotSetup);
     } else {
       const { prefetch, window = prefetch } = book.options;
@@ -287,7 +290,10 @@ export class RabbitmqSource implements Source<Arrival> {
     this.#replacements.abort(arrived);
     const needsCopy = asCopy ||
       mustReturnAsCopy(this.#totalDeliveryCount(message), this.#thresholds);
-    if (!needsCopy) return consumerChannel.nack(message);
+    if (!needsCopy) {
+      this.#snapshotRequeues?.recordNack();
+      return consumerChannel.nack(message);
+    }
     // Wait until the consumer is cancelled, or the copy could be delivered here again.
     if (stopped.aborted) await firstOf(this.consumer.untilArrivalsEnd(), ended, () => {});
     // A tool's copy keeps `x-death`, which records why the broker dead-lettered the message.
@@ -332,22 +338,9 @@ export class RabbitmqSource implements Source<Arrival> {
   async close(): Promise<void> {
     await this.requeueBuffer();
     if (this.ownCopies !== undefined) await this.#republishHeld(this.ownCopies);
-    const { context: { clock }, receiving: { queues } } = this.#setup;
-    const countReady = (): Promise<number> => queues.count(this.#book.queue).catch(() => Infinity);
     // A snapshot leaves messages unacknowledged on purpose: see `#shouldRequeueOnClose`.
-    const heldCount = this.#book.options.snapshot ? this.consumer.inFlight : 0;
-    const expectedCount = heldCount > 0 ? await countReady() + heldCount : Infinity;
-    await this.consumer.current?.close();
-    // A quorum queue requeues the messages shortly after the close. Wait for that, or the next
-    // snapshot would count too few. `Infinity` means that nothing is pending, or the count failed.
-    for (
-      let pollsLeft = MAX_REQUEUE_POLLS;
-      expectedCount < Infinity && pollsLeft > 0;
-      pollsLeft--
-    ) {
-      if (await countReady() >= expectedCount) return;
-      await sleep(clock, REQUEUE_POLL_MS, this.#book.ended);
-    }
+    if (this.#snapshotRequeues) await this.#snapshotRequeues.closeChannel(this.consumer);
+    else await this.consumer.current?.close();
   }
 
   /** Replaces each held copy with a fresh one, so that the broker does not redeliver it. */

@@ -18,7 +18,8 @@
 
 import { createHash } from "node:crypto";
 import { BabelQueueError, type TransportContext } from "@bq/core/transport";
-import type { RabbitMessage, RabbitProperties } from "../client.ts";
+import type { RabbitProperties } from "../client.ts";
+import { remainingCountOf } from "../message.ts";
 import type { Draft } from "../publishing/publication.ts";
 import type { Arrival } from "./consumer_channel.ts";
 
@@ -75,7 +76,7 @@ export class OwnCopies {
 
   /** Holds the message and returns true if it is a copy. Each copy matches only one arrival. */
   holdIfCopy(arrived: Arrival): boolean {
-    const { content, fields, properties } = arrived.message;
+    const { content, properties } = arrived.message;
     if ((properties.priority ?? 0) > 0) this.#hasSeenPriority = true;
     if (!this.#hasSeenPriority) return false;
     const key = keyOf(content, properties);
@@ -89,7 +90,7 @@ export class OwnCopies {
     // If a worker has taken some originals, the snapshot reaches its copies before its initial
     // length. Only the first copy can show that, because later copies may be held after it.
     const laterCopyCount = this.#publishedCount - awaited.serial;
-    if (this.held.length === 1 && remainingCountOf(fields) <= laterCopyCount) {
+    if (this.held.length === 1 && remainingCountOf(arrived.message) <= laterCopyCount) {
       this.#mustStopReading = true;
     } else if (this.#deliveryLimit === 0) {
       this.#stopWithWarning(
@@ -122,11 +123,6 @@ export class OwnCopies {
       `${obstacle}. To read the whole queue, ${remedy}`;
     this.#context.emit({ type: "warning", code: "transport", message });
   }
-}
-
-/** Returns how many messages were still ready when `basic.get` fetched this one. */
-function remainingCountOf(fields: RabbitMessage["fields"]): number {
-  return (fields as { readonly messageCount?: number }).messageCount ?? Infinity;
 }
 
 /** The ids tell equal bodies apart. Headers are left out, because brokers and tracers add some. */

@@ -9,6 +9,7 @@ import { sleep } from "@bq/core/transport";
 import type { Arrival, ConsumerChannel } from "./consumer_channel.ts";
 import { connectionError } from "../errors.ts";
 import { Consumer, type ConsumerSetup } from "./consumer.ts";
+import { remainingCountOf } from "../message.ts";
 import type { OwnCopies } from "./own_copies.ts";
 
 /** A snapshot's batch is complete once its bodies reach this size. */
@@ -18,8 +19,8 @@ const MAX_BATCH_BYTES = 4_194_304;
 export interface SnapshotSetup {
   /** Holds the snapshot's returning copies, which are never delivered. */
   readonly ownCopies: OwnCopies;
-  /** Called after each `basic.get`. */
-  onFetch(): void;
+  /** Called after each `basic.get`, with the number of messages that are still ready. */
+  onFetch(readyCount: number): void;
 }
 
 /**
@@ -97,7 +98,7 @@ export class PullConsumer extends Consumer {
     try {
       while (!ownCopies?.mustStopReading) {
         const message = await consumerChannel.channel.get(queue);
-        this.#snapshot?.onFetch();
+        this.#snapshot?.onFetch(message === false ? 0 : remainingCountOf(message));
         if (message === false) break;
         const arrived = consumerChannel.recordArrival(message);
         if (!ownCopies?.holdIfCopy(arrived)) return arrived;

@@ -1,14 +1,16 @@
 /**
  * Tests that a tool never requeues a message on a quorum queue whose delivery limit is known to be
  * 0, because the broker would delete it (`thresholdsForTool` in
- * `transports/rabbitmq/receiving/delivery_limit.ts`).
+ * `transports/rabbitmq/receiving/delivery_limit.ts`), and that it reports the loss if the limit is
+ * unknown (`receiving/snapshot_requeues.ts`).
  *
  * @module
  * @level long
  */
 
 import assert from "node:assert/strict";
-import { search } from "@bq/core/operations";
+import type { BabelQueue } from "@bq/core";
+import { planDrop, search } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
 import { idsOn } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
@@ -20,6 +22,27 @@ import { assertLeftFresh, idsUpTo, operatorOf, publish, QUORUM } from "./browsin
 const IDS = idsUpTo(20);
 const NO_REDELIVERY = { ...QUORUM, "x-delivery-limit": 0 };
 const SOURCES = ["the option 'arguments'", "a reported argument", "a reported policy"] as const;
+
+/** Operations that requeue some of the messages. Each returns how many others it has moved. */
+const REQUEUING_OPERATIONS: Record<string, (bq: BabelQueue, queue: string) => Promise<number>> = {
+  "a search for five dead letters": async (bq, queue) => {
+    await Array.fromAsync(search(bq, queue, { max: 5, receive: true }));
+    return 0;
+  },
+  "a redrive that is aborted in a batch": async (bq, queue) => {
+    const stop = new AbortController();
+    const select = (): boolean => {
+      stop.abort();
+      return false;
+    };
+    await redrive(bq, queue, { select, signal: stop.signal });
+    return 0;
+  },
+  "a drop that skips some dead letters": async (bq, queue) => {
+    const plan = await planDrop(bq, queue, { where: "id:m13", receive: true });
+    return (await plan.apply()).done;
+  },
+};
 
 for (const version of [4, 3] as const) {
   const conf = ["collect_statistics_interval = 500"];
@@ -72,6 +95,52 @@ for (const version of [4, 3] as const) {
       await assertLeftFresh({ admin, queue }, IDS);
     });
   }
+
+  /** Fills a dead-letter queue, and creates a client that does not know the queue's arguments. */
+  const setUpUninformed = async (fixture: Fixture, queueArguments: Record<string, unknown>) => {
+    const { admin } = fixture;
+    const queue = `${fixture.queue}.dlq`;
+    await admin.declare(queue, queueArguments);
+    await publish({ admin, queue }, IDS);
+    return { admin, queue, ...operatorOf(fixture) };
+  };
+
+  for (const [name, operation] of Object.entries(REQUEUING_OPERATIONS)) {
+    it(`${name} reports how many messages an unknown limit has deleted`, async (fixture) => {
+      const { admin, queue, bq, warnings } = await setUpUninformed(fixture, NO_REDELIVERY);
+      const movedCount = await operation(bq, queue);
+      const lostCount = IDS.length - movedCount - await admin.count(queue);
+      assert.ok(lostCount > 0, "the broker deleted nothing");
+      assertFaults(warnings, new RegExp(`^${lostCount} messages? .* did not reappear`));
+    });
+
+    for (const [type, queueArguments] of Object.entries({ classic: {}, quorum: QUORUM })) {
+      it(`${name} reports no loss on an ordinary ${type} queue`, async (fixture) => {
+        const { admin, queue, bq, warnings } = await setUpUninformed(fixture, queueArguments);
+        const movedCount = await operation(bq, queue);
+        await eventually(async () => {
+          assert.equal(await admin.count(queue), IDS.length - movedCount);
+        });
+        assert.deepEqual(warnings, []);
+      });
+    }
+  }
+
+  it("a redrive reports no loss if a consumer receives the messages that it puts back", async (fixture) => {
+    const { admin, queue, bq, warnings } = await setUpUninformed(fixture, QUORUM);
+    const channel = await admin.channel();
+    const stop = new AbortController();
+    const received: unknown[] = [];
+    const select = async (): Promise<boolean> => {
+      if (stop.signal.aborted) return false;
+      await channel.consume(queue, (message) => received.push(message));
+      stop.abort();
+      return false;
+    };
+    await redrive(bq, queue, { select, signal: stop.signal });
+    await eventually(() => assert.equal(received.length, IDS.length));
+    assert.deepEqual(warnings, []);
+  });
 
   it("browsing warns once and continues if the management API denies access", async (fixture) => {
     const { admin, queue } = fixture;

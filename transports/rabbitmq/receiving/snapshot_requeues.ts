@@ -1,0 +1,87 @@
+/**
+ * Waits, when a tool's snapshot closes, until the messages that it requeued are back on the queue.
+ *
+ * A quorum queue puts them back a moment later, and until then the next snapshot would count too
+ * few. With a delivery limit of 0, it deletes them instead. AMQP does not reveal that limit, so
+ * the count is the only sign of the loss.
+ *
+ * @module
+ */
+
+import { type Book, sleep, type TransportContext } from "@bq/core/transport";
+import type { Queues } from "../publishing/queues.ts";
+import type { Consumer } from "./consumer.ts";
+import type { Arrival } from "./consumer_channel.ts";
+
+/** How many times a closing snapshot checks whether its messages are back on the queue. */
+const MAX_POLLS = 50;
+const POLL_MS = 20;
+
+type QueueState = Awaited<ReturnType<Queues["describe"]>>;
+
+/** Tracks the requeues that one snapshot has made since its latest `basic.get`. */
+export class SnapshotRequeues {
+  readonly #book: Book<Arrival>;
+  readonly #queues: Queues;
+  readonly #context: TransportContext;
+  #readyAtLastFetch = 0;
+  #nacksSinceLastFetch = 0;
+
+  constructor(book: Book<Arrival>, queues: Queues, context: TransportContext) {
+    this.#book = book;
+    this.#queues = queues;
+    this.#context = context;
+  }
+
+  /** Records a `basic.get` that left `readyCount` messages on the queue. */
+  recordFetch(readyCount: number): void {
+    this.#readyAtLastFetch = readyCount;
+    this.#nacksSinceLastFetch = 0;
+  }
+
+  recordNack(): void {
+    this.#nacksSinceLastFetch++;
+  }
+
+  /** Closes the channel, which requeues its unsettled messages, and waits for the requeues. */
+  async closeChannel(consumer: Consumer): Promise<void> {
+    const heldCount = consumer.inFlight;
+    const readyBefore = heldCount > 0 ? (await this.#describe())?.ready : this.#readyAtLastFetch;
+    await consumer.current?.close();
+    const requeuedCount = heldCount > 0 ? heldCount : this.#nacksSinceLastFetch;
+    if (requeuedCount === 0 || readyBefore === undefined) return;
+    const missingCount = await this.#countMissing(readyBefore, requeuedCount);
+    if (missingCount > 0) this.#warnOfLoss(missingCount);
+  }
+
+  /** Polls until the requeued messages are back. Returns 0 if they are, or if it cannot tell. */
+  async #countMissing(readyBefore: number, requeuedCount: number): Promise<number> {
+    const { ended } = this.#book;
+    for (let pollsLeft = MAX_POLLS;; pollsLeft--) {
+      const state = await this.#describe();
+      // A falling count means that another client is taking messages, perhaps the requeued ones.
+      if (state === undefined || state.ready < readyBefore) return 0;
+      const missingCount = readyBefore + requeuedCount - state.ready;
+      if (missingCount <= 0 || ended.aborted) return 0;
+      // A consumer may have received them. A quorum queue also counts each `basic.get` as a
+      // consumer until it has processed the requeue, so a slow broker causes no warning.
+      if (pollsLeft === 1) return state.consumers === 0 ? missingCount : 0;
+      await sleep(this.#context.clock, POLL_MS, ended);
+    }
+  }
+
+  /** Returns undefined if the queue or the connection is gone. */
+  #describe(): Promise<QueueState> {
+    return this.#queues.describe(this.#book.queue).catch(() => undefined);
+  }
+
+  #warnOfLoss(count: number): void {
+    const subject = count === 1 ? "1 message that was" : `${count} messages that were`;
+    const message = `${subject} put back on '${this.#book.queue}' did not reappear. A quorum ` +
+      "queue with a delivery limit of 0 deletes such messages, or sends them to its dead-letter " +
+      "exchange. If this queue has that limit, set 'managementUrl', or 'x-delivery-limit' in " +
+      "'arguments', before you read it again. Otherwise they have expired, or a polling worker " +
+      "has taken them";
+    this.#context.emit({ type: "warning", code: "deliveryLimit", message });
+  }
+}

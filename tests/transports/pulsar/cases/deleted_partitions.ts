@@ -23,12 +23,24 @@ const NUMBERS = [1, 2, 3, 4, 5, 6];
 /** A worker polls the partition count once per `keepAliveMs`. */
 const FREQUENT_CHECKS = { keepAliveMs: 4_000 };
 
-/** Deletes a topic, and creates it again unless `partitions` is 0. */
+/** Deletes a topic of 3 partitions, and creates it again unless `partitions` is 0. */
 async function replaceTopic({ place }: Fixture, queue: string, partitions: number): Promise<void> {
   const path = `${topicPath(queue)}/partitions`;
   // A client that reconnects during the deletion can make it fail.
   await eventually(async () => void await callAdminApi(place, "DELETE", `${path}?force=true`));
-  if (partitions > 0) await callAdminApi(place, "PUT", path, partitions);
+  if (partitions === 0) return;
+  await eventually(async () => {
+    try {
+      await callAdminApi(place, "PUT", path, partitions);
+    } catch (error) {
+      // A client reconnects after about 100 ms, which recreates the old partitions. The broker
+      // refuses to create the topic while they exist.
+      await Promise.allSettled([0, 1, 2].map((index) => {
+        return callAdminApi(place, "DELETE", `${topicPath(queue)}-partition-${index}?force=true`);
+      }));
+      throw error;
+    }
+  });
 }
 
 /** A publish may fail while the topic is replaced. Only a confirmed one must arrive. */
@@ -60,7 +72,8 @@ for (const partitions of [0, 2, 4]) {
     await replaceTopic(fixture, fixture.dead, partitions);
     await publishNumbers(bq);
     await eventually(() => seen.of("deadLettered").length > NUMBERS.length);
-    assert.deepEqual(await peekNumbers(fixture, fixture.dead), new Set(NUMBERS));
+    // That count can include a repeated message, while another one still waits for its redelivery.
+    await eventually(async () => assertHasAllNumbers(await peekNumbers(fixture, fixture.dead)));
   });
 
   it(`no publish is lost when its topic of 3 partitions ${change}`, async (fixture) => {

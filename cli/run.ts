@@ -166,13 +166,14 @@ function suggestSubcommand(errorText: string, program: CommandUnknownOpts): stri
 }
 
 /** Prints the error that a command threw, and returns the exit code for it. */
-async function reportError(error: unknown, { out, io }: Session): Promise<number> {
+async function reportError(error: unknown, session: Session): Promise<number> {
+  const { out, io } = session;
   await out.flush().catch(() => {});
   // Commander has already printed its message. It also throws after `--help` and `--version`.
   if (error instanceof CommanderError) return error.exitCode === 0 ? EXIT.done : EXIT.usage;
   // `publish_uncertain` means that a message may have been sent, so "nothing changed" may be false.
   if (io.signal.aborted && codeOf(error) !== "publish_uncertain") {
-    out.note("Interrupted. Nothing was changed.");
+    out.note(`Interrupted. ${session.reassurance("Nothing was changed.")}`);
     return EXIT.interrupted;
   }
   if (error instanceof Declined) out.note(error.message);

@@ -69,6 +69,7 @@ export class Session {
   /** The companion's URL for display, without credentials or query. Set by a flag or variable. */
   companionAddress: string | undefined;
   #mayGuessCompanion = false;
+  #hasWarnedOfDeliveryLimit = false;
   /** True if the client has `companion: true`, the default companion on the broker's server. */
   #usesDefaultCompanion = false;
   #companionConnection: OpenCompanion | undefined;
@@ -154,6 +155,11 @@ export class Session {
     const line = this.#bufferedInput.slice(0, this.#bufferedInput.indexOf("\n") + 1);
     this.#bufferedInput = this.#bufferedInput.slice(line.length);
     return line;
+  }
+
+  /** Returns `text`, such as "Nothing was lost.", unless a warning has cast doubt on it. */
+  reassurance(text: string): string {
+    return this.#hasWarnedOfDeliveryLimit ? "Read the warning above before you go on." : text;
   }
 
   /** Closes the client and the companion's database, if they were opened. */
@@ -330,6 +336,7 @@ export class Session {
   #handleEvent(event: BabelQueueEvent): void {
     const isCompanionDown = event.type === "warning" && event.code === "companionDown";
     if (isCompanionDown && !this.warnsOfCompanionOutage) return;
+    this.#hasWarnedOfDeliveryLimit ||= event.type === "warning" && event.code === "deliveryLimit";
     // The client would keep trying to connect, but `client()` gives up at the first failure.
     if (event.type === "disconnected" && this.#connectController) this.#connectController.abort();
     else if (event.level === "warn" || event.level === "error") {

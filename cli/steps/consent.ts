@@ -23,7 +23,8 @@ export function canAsk({ io }: Session): boolean {
 
 /** Asks a yes/no question, and throws {@linkcode Declined} unless the answer is yes. */
 export async function confirm(session: Session, question: string): Promise<void> {
-  if (!await agrees(session, question)) throw new Declined("Nothing was changed.");
+  if (await agrees(session, question)) return;
+  throw new Declined(session.reassurance("Nothing was changed."));
 }
 
 /** Asks a yes/no question. Anything but yes, including the end of input, counts as no. */

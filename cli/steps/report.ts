@@ -36,8 +36,8 @@ export function reportNoChange(session: Session, proposal: Proposal): void {
       stopped: false,
       error: null,
     });
-  } else if (dryRun) out.note("Dry run: nothing was changed.");
-  else out.line("Nothing was changed.");
+  } else if (dryRun) out.note(session.reassurance("Dry run: nothing was changed."));
+  else out.line(session.reassurance("Nothing was changed."));
   // The command selected messages, but could change none of them.
   if (skipsAny(plan) && !dryRun) session.exitCode = EXIT.failed;
 }
@@ -68,7 +68,8 @@ export function reportChange(
   } else out.line(summary);
   if (errorMessage !== null) out.problem("error", errorMessage);
   if (stopped || error !== undefined || failed > 0) {
-    out.note(`${stopped ? "Interrupted. " : ""}Nothing was lost. ${resumeHint(report, range)}`);
+    const reassurance = session.reassurance("Nothing was lost.");
+    out.note(`${stopped ? "Interrupted. " : ""}${reassurance} ${resumeHint(report, range)}`);
     if (error !== undefined && action !== "drop") {
       out.note("If you run the command again, the last batch may be delivered twice.");
     }

@@ -304,7 +304,10 @@ export class RabbitmqSource implements Source<Arrival> {
         : requeuedProperties(message.properties, this.#username),
     );
     const { signal, end } = firstOf([consumerChannel.dead, ended]);
-    return await this.#replacements.requeueAsCopy(arrived, properties, signal).finally(end);
+    const copying = this.#replacements.requeueAsCopy(arrived, properties, signal);
+    const wasRequeued = await copying.finally(end);
+    if (wasRequeued) this.#snapshotRequeues?.recordCopy();
+    return wasRequeued;
   }
 
   /**

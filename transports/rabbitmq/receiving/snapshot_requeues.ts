@@ -24,7 +24,8 @@ export class SnapshotRequeues {
   readonly #book: Book<Arrival>;
   readonly #queues: Queues;
   readonly #context: TransportContext;
-  #readyAtLastFetch = 0;
+  /** The ready messages after the latest `basic.get`, plus the copies put back since then. */
+  #readyWithoutRequeues = 0;
   #nacksSinceLastFetch = 0;
 
   constructor(book: Book<Arrival>, queues: Queues, context: TransportContext) {
@@ -35,7 +36,7 @@ export class SnapshotRequeues {
 
   /** Records a `basic.get` that left `readyCount` messages on the queue. */
   recordFetch(readyCount: number): void {
-    this.#readyAtLastFetch = readyCount;
+    this.#readyWithoutRequeues = readyCount;
     this.#nacksSinceLastFetch = 0;
   }
 
@@ -43,10 +44,17 @@ export class SnapshotRequeues {
     this.#nacksSinceLastFetch++;
   }
 
+  /** Records a message that went back as a copy, which must not be mistaken for a requeue. */
+  recordCopy(): void {
+    this.#readyWithoutRequeues++;
+  }
+
   /** Closes the channel, which requeues its unsettled messages, and waits for the requeues. */
   async closeChannel(consumer: Consumer): Promise<void> {
     const heldCount = consumer.inFlight;
-    const readyBefore = heldCount > 0 ? (await this.#describe())?.ready : this.#readyAtLastFetch;
+    const readyBefore = heldCount > 0
+      ? (await this.#describe())?.ready
+      : this.#readyWithoutRequeues;
     await consumer.current?.close();
     const requeuedCount = heldCount > 0 ? heldCount : this.#nacksSinceLastFetch;
     if (requeuedCount === 0 || readyBefore === undefined) return;
@@ -57,10 +65,12 @@ export class SnapshotRequeues {
   /** Polls until the requeued messages are back. Returns 0 if they are, or if it cannot tell. */
   async #countMissing(readyBefore: number, requeuedCount: number): Promise<number> {
     const { ended } = this.#book;
+    let previousReady = readyBefore;
     for (let pollsLeft = MAX_POLLS;; pollsLeft--) {
       const state = await this.#describe();
       // A falling count means that another client is taking messages, perhaps the requeued ones.
-      if (state === undefined || state.ready < readyBefore) return 0;
+      if (state === undefined || state.ready < previousReady) return 0;
+      previousReady = state.ready;
       const missingCount = readyBefore + requeuedCount - state.ready;
       if (missingCount <= 0 || ended.aborted) return 0;
       // A consumer may have received them. A quorum queue also counts each `basic.get` as a
@@ -80,8 +90,8 @@ export class SnapshotRequeues {
     const message = `${subject} put back on '${this.#book.queue}' did not reappear. A quorum ` +
       "queue with a delivery limit of 0 deletes such messages, or sends them to its dead-letter " +
       "exchange. If this queue has that limit, set 'managementUrl', or 'x-delivery-limit' in " +
-      "'arguments', before you read it again. Otherwise they have expired, or a polling worker " +
-      "has taken them";
+      "'arguments', before you read it again. If it has no such limit, the messages have " +
+      "expired, or a polling worker has taken them";
     this.#context.emit({ type: "warning", code: "deliveryLimit", message });
   }
 }

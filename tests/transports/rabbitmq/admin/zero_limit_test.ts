@@ -12,6 +12,7 @@ import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { planDrop, search } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
+import { runWithPipes } from "../../../cli/incident_scenario.ts";
 import { idsOn } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
 import { eventually, test } from "../../../fixtures/harness.ts";
@@ -97,11 +98,15 @@ for (const version of [4, 3] as const) {
   }
 
   /** Fills a dead-letter queue, and creates a client that does not know the queue's arguments. */
-  const setUpUninformed = async (fixture: Fixture, queueArguments: Record<string, unknown>) => {
+  const setUpUninformed = async (
+    fixture: Fixture,
+    queueArguments: Record<string, unknown>,
+    { ids = IDS, urgentCount = 0 } = {},
+  ) => {
     const { admin } = fixture;
     const queue = `${fixture.queue}.dlq`;
     await admin.declare(queue, queueArguments);
-    await publish({ admin, queue }, IDS);
+    await publish({ admin, queue }, ids, urgentCount);
     return { admin, queue, ...operatorOf(fixture) };
   };
 
@@ -125,6 +130,33 @@ for (const version of [4, 3] as const) {
       });
     }
   }
+
+  it("a redrive does not mistake its copies of urgent messages for those that were deleted", async (fixture) => {
+    const ids = idsUpTo(120);
+    const { admin, queue, bq, warnings } = await setUpUninformed(fixture, NO_REDELIVERY, {
+      ids,
+      urgentCount: 100,
+    });
+    const stop = new AbortController();
+    let selectCount = 0;
+    const select = (): boolean => {
+      if (++selectCount === 110) stop.abort();
+      return false;
+    };
+    await redrive(bq, queue, { select, signal: stop.signal });
+    const lostCount = ids.length - await admin.count(queue);
+    assertFaults(warnings, new RegExp(`^${lostCount} messages .* did not reappear`));
+  });
+
+  it("a dry run of bq that has lost messages does not claim that nothing was changed", async (fixture) => {
+    const { queue } = await setUpUninformed(fixture, NO_REDELIVERY);
+    const { stderr } = await runWithPipes(
+      ["dlq", "redrive", queue, "--max", "5", "--dry-run", "--receive"],
+      { cwd: ".", env: { BQ_URL: broker().url } },
+    );
+    assert.match(stderr, /5 messages that were put back[^]*Read the warning above/);
+    assert.doesNotMatch(stderr, /nothing was changed/i);
+  });
 
   it("a redrive reports no loss if a consumer receives the messages that it puts back", async (fixture) => {
     const { admin, queue, bq, warnings } = await setUpUninformed(fixture, QUORUM);

@@ -163,9 +163,11 @@ for (const version of [4, 3] as const) {
     const channel = await admin.channel();
     const stop = new AbortController();
     const received: unknown[] = [];
+    let consuming: Promise<unknown> | undefined;
     const select = async (): Promise<boolean> => {
-      if (stop.signal.aborted) return false;
-      await channel.consume(queue, (message) => received.push(message));
+      // `select` runs concurrently for the whole batch, but one consumer is enough.
+      consuming ??= channel.consume(queue, (message) => received.push(message));
+      await consuming;
       stop.abort();
       return false;
     };

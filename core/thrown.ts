@@ -5,7 +5,8 @@
  * @module
  */
 
-import { MAX_NAME_LENGTH, truncateText } from "./shorten.ts";
+import { unicodeEscape } from "./hex.ts";
+import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "./shorten.ts";
 
 /**
  * Returns an `Error` unchanged, and wraps any other thrown value in an `Error` as its `cause`.
@@ -169,6 +170,45 @@ export function failureTextOf(thrown: unknown): string {
     : message;
 }
 
+/** Formats an error's stack trace and causes for the console. A line break precedes each line. */
+export function formatStackAndCauses(error: unknown, stack: unknown): string {
+  const causes = describeCauses(error, escapeControls);
+  if (typeof stack !== "string" || stack === "") return causes;
+  const message = messageOf(error);
+  // Escape the message before splitting the stack, so that its line breaks do not start new lines.
+  const lines = stack.replace(message, () => escapeControls(message)).split("\n").map(
+    escapeControls,
+  );
+  // A stack may contain text other than the message. Indent every line after the first, so that
+  // such text cannot be mistaken for the log line of another event.
+  return `\n${lines.join("\n").replace(/\n(?! )/g, "\n    ")}${causes}`;
+}
+
+/** Characters that a terminal acts on: controls, text direction marks and Unicode line breaks. */
+const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
+
+/** Writes control characters as escapes: ASCII's as in JSON, such as `\n`, and others as `\u…`. */
+export function escapeControls(text: string): string {
+  return text.replace(
+    CONTROL_CHARACTERS,
+    (char) => char < " " ? JSON.stringify(char).slice(1, -1) : unicodeEscape(char),
+  );
+}
+
+/**
+ * Formats a thrown value's message, stack trace and causes for the console. Its other properties
+ * are left out, because HTTP and broker clients keep credentials there.
+ */
+export function describeThrown(thrown: unknown): string {
+  const message = failureTextOf(thrown);
+  const shortMessage = truncateText(message, MAX_MESSAGE_LENGTH);
+  const stack = stackOf(thrown, MAX_MESSAGE_LENGTH) ?? "";
+  // The stack trace does not have a message that was changed after the error was created.
+  const hasMessage = stack.includes(message) || stack.includes(shortMessage);
+  const text = hasMessage ? stack : `${shortMessage}\n${stack}`.trimEnd();
+  return formatStackAndCauses(thrown, text).trimStart();
+}
+
 /** A _hook_ is a callback that the library does not await. These have had a rejection logged. */
 const loggedHooks: Set<string> = /* @__PURE__ */ new Set();
 
@@ -184,6 +224,11 @@ export function catchRejection(hookName: string, result: unknown): void {
   result.catch((error: unknown) => {
     if (loggedHooks.has(hookName)) return;
     loggedHooks.add(hookName);
-    console.warn(`BabelQueue: the ${hookName} callback threw`, error);
+    logHookFailure(hookName, error);
   });
+}
+
+/** Prints what a hook threw. Given the value itself, the console would print every property. */
+export function logHookFailure(hookName: string, thrown: unknown): void {
+  console.warn(`BabelQueue: the ${hookName} callback threw`, describeThrown(thrown));
 }

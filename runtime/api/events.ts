@@ -10,12 +10,12 @@
  */
 
 import { type Clock, systemClock } from "../../core/clock.ts";
-import { unicodeEscape } from "../../core/hex.ts";
 import { MAX_MESSAGE_LENGTH, MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import {
   catchRejection,
-  describeCauses,
-  messageOf,
+  escapeControls,
+  formatStackAndCauses,
+  logHookFailure,
   orUndefined,
   stackOf,
 } from "../../core/thrown.ts";
@@ -27,6 +27,8 @@ import type {
 import { addErrorToJson } from "./event_json.ts";
 import { FailureThrottle } from "./failure_throttle.ts";
 import { logHintOf } from "./log_hint.ts";
+
+export { formatStackAndCauses };
 
 /** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
@@ -440,9 +442,7 @@ export class EventHub {
   /** Logs only the first error of `onEvent`, which may otherwise throw for every message. */
   #reportCallbackError(error: unknown): void {
     this.#callbackErrorCount++;
-    if (this.#callbackErrorCount === 1) {
-      console.warn("BabelQueue: the onEvent callback threw", error);
-    }
+    if (this.#callbackErrorCount === 1) logHookFailure("onEvent", error);
   }
 }
 
@@ -452,31 +452,6 @@ export function printToConsole(event: BabelQueueEvent): void {
   const needsStack = event.type === "failed" || event.type === "threadDied";
   const stack = needsStack ? stackOf(error, MAX_MESSAGE_LENGTH) : undefined;
   console.warn(describeEvent(event) + formatStackAndCauses(error, stack));
-}
-
-/** Formats an error's stack trace and causes for the console. A line break precedes each line. */
-export function formatStackAndCauses(error: unknown, stack: unknown): string {
-  const causes = describeCauses(error, escapeControls);
-  if (typeof stack !== "string" || stack === "") return causes;
-  const message = messageOf(error);
-  // Escape the message before splitting the stack, so that its line breaks do not start new lines.
-  const lines = stack.replace(message, () => escapeControls(message)).split("\n").map(
-    escapeControls,
-  );
-  // A stack may contain text other than the message. Indent every line after the first, so that
-  // such text cannot be mistaken for the log line of another event.
-  return `\n${lines.join("\n").replace(/\n(?! )/g, "\n    ")}${causes}`;
-}
-
-/** Characters that a terminal acts on: controls, text direction marks and Unicode line breaks. */
-const CONTROL_CHARACTERS = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
-
-/** Writes control characters as escapes: ASCII's as in JSON, such as `\n`, and others as `\u…`. */
-function escapeControls(text: string): string {
-  return text.replace(
-    CONTROL_CHARACTERS,
-    (char) => char < " " ? JSON.stringify(char).slice(1, -1) : unicodeEscape(char),
-  );
 }
 
 /** Maximum number of unread events that an iterator keeps. Beyond that, the oldest are dropped. */

@@ -28,5 +28,7 @@ test("a command succeeds if the config's onEvent rejects", async () => {
   const lines = await captureConsoleWarnings(async () => {
     assertExitCode(await runBq(PUBLISH, { cwd }));
   });
-  assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: down"]);
+  assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
+    "BabelQueue: the onEvent callback threw Error: down",
+  ]);
 });

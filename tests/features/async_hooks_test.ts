@@ -134,7 +134,7 @@ for (const { name, trigger } of CASES) {
         await bq.close();
       }
     });
-    assert.deepEqual(lines, [
+    assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
       `BabelQueue: the ${name} callback threw Error: the log service is down`,
     ]);
   });

@@ -251,7 +251,9 @@ for (const { what, fail } of BROKEN_CALLBACKS) {
       return fail() as unknown as void;
     };
     const lines = await runFailingMessage({ onEvent }, (bq) => reading = readTypes(bq.events()));
-    assert.deepEqual(lines, ["BabelQueue: the onEvent callback threw Error: broken listener"]);
+    assert.deepEqual(lines.map((line) => line.split("\n")[0]), [
+      "BabelQueue: the onEvent callback threw Error: broken listener",
+    ]);
     const types = (await reading)!;
     assert.equal(calls, types.length);
     assert.ok(types.includes("dropped"), `the events were ${types}`);

@@ -6,14 +6,23 @@
  * @module
  */
 
-import { nextEventLoopTurn } from "../core/clock.ts";
 import { isWorkerd } from "../internal/util/workerd.ts";
 
 /**
- * The most calls that settle in one turn of the event loop. If all did, their messages would leave
- * in one batch, and the process would be idle while that batch travels.
+ * Maximum number of calls that settle without a pause. If all did, their messages would leave in
+ * one batch, and the process would be idle while that batch travels.
  */
-const MAX_SETTLED_PER_TURN = 50;
+const MAX_GROUP_SIZE = 50;
+
+/**
+ * The length of the pause between two groups. A group reaches its Redis command in about 8
+ * microtasks, and the rest is a margin.
+ *
+ * The pause is not a turn of the event loop, because that needs a timer or a `MessageChannel`,
+ * which hosts and test runners fake, stub or forbid. In a busy worker, each turn would also wait for
+ * other handlers.
+ */
+const PAUSE_MICROTASKS = 100;
 
 /**
  * Groups concurrent calls into _waves_. A wave accepts new calls only until one of its calls
@@ -22,7 +31,7 @@ const MAX_SETTLED_PER_TURN = 50;
 export class Waves {
   /** The wave that new calls join. `ends` has one callback per finished call, to settle it. */
   #openWave: { running: number; readonly ends: (() => void)[] } | undefined;
-  /** The callbacks of finished waves, in order. If there are any, `#settleSome` is scheduled. */
+  /** The callbacks of finished waves, in order. If there are any, `#settleDue` is running. */
   #due: (() => void)[] = [];
 
   /** Settles with the call's own result or error, once every call of its wave has finished. */
@@ -46,15 +55,18 @@ export class Waves {
   }
 
   #finish(ends: (() => void)[]): void {
-    // On workerd, a scheduled turn would die with its request, and strand the calls of others.
+    // On workerd, a pause could die with its request, and strand the calls of other requests.
     if (isWorkerd()) return ends.forEach((settle) => settle());
-    const isScheduled = this.#due.length > 0;
+    const isSettling = this.#due.length > 0;
     this.#due = this.#due.concat(ends);
-    if (!isScheduled) this.#settleSome();
+    if (!isSettling) void this.#settleDue();
   }
 
-  #settleSome(): void {
-    for (const settle of this.#due.splice(0, MAX_SETTLED_PER_TURN)) settle();
-    if (this.#due.length > 0) void nextEventLoopTurn().then(() => this.#settleSome());
+  async #settleDue(): Promise<void> {
+    while (true) {
+      for (const settle of this.#due.splice(0, MAX_GROUP_SIZE)) settle();
+      if (this.#due.length === 0) return;
+      for (let count = 0; count < PAUSE_MICROTASKS; count++) await undefined;
+    }
   }
 }

@@ -39,7 +39,7 @@ test("a call that rejects does not fail the other call in its wave", async () =>
   );
 });
 
-test("50 calls settle in a turn of the event loop, and a later wave waits behind the rest", async () => {
+test("50 calls settle before a pause, and a later wave waits behind the rest", async () => {
   const waves = new Waves();
   const settled: number[] = [];
   const join = async (number: number) => settled.push(await waves.join(Promise.resolve(number)));
@@ -48,12 +48,27 @@ test("50 calls settle in a turn of the event loop, and a later wave waits behind
   const firstWave = numbers.map(join);
   await firstWave[49];
   const laterWave = join(120);
-  // Let every microtask of this turn run.
+  // The pause must outlast the 8 microtasks in which a group reaches Redis. 20 leaves a margin.
   for (let count = 0; count < 20; count++) await Promise.resolve();
   assert.equal(settled.length, 50);
 
   await Promise.all([...firstWave, laterWave]);
   assert.deepEqual(settled, [...numbers, 120]);
+});
+
+// A timer or a `MessageChannel` needs a turn of the event loop, and a host may fake or forbid both.
+test("a large wave settles without a turn of the event loop", async () => {
+  const waves = new Waves();
+  const settled: number[] = [];
+  const numbers = Array.from({ length: 120 }, (_, number) => number);
+
+  for (const number of numbers) {
+    void waves.join(Promise.resolve(number)).then((result) => settled.push(result));
+  }
+  // Run only microtasks. Three groups need two pauses of 100, and the rest is a margin.
+  for (let count = 0; count < 1_000; count++) await Promise.resolve();
+
+  assert.deepEqual(settled, numbers);
 });
 
 test("a large wave settles while a test runner fakes only setImmediate", async () => {

@@ -159,7 +159,7 @@ export function redis(
         checks: new ServerChecks(connection, context),
         lists: new QueueListCache(connection, config, context.clock),
         browserOf: memoizePerQueue((name) =>
-          new Browser(name, connection, layoutOf(name), layout.unpack)
+          new Browser(name, connection, layoutOf(name), layout.unpack, context)
         ),
       };
     },

@@ -12,14 +12,21 @@
  * Delayed messages have an anchor and a trail too. If their anchor has fallen due, the peek restarts
  * at the head. Retries keep coming back with new bytes, so a slow peek could restart forever. After
  * its first restart, it therefore uses anchors only until it has yielded at least as many messages
- * as were delayed then, and pages by index from there to the tail.
+ * as were delayed then, and pages by index from there to the tail. If the indexes shift during that
+ * part, it may miss or repeat messages, and warns once.
  *
  * In-flight messages are paged by index alone. Only ready messages can be removed.
  *
  * @module
  */
 
-import { BabelQueueError, type Peeked, type PeekOptions, readCursor } from "@bq/core/transport";
+import {
+  BabelQueueError,
+  type Peeked,
+  type PeekOptions,
+  readCursor,
+  type TransportContext,
+} from "@bq/core/transport";
 import { Buffer } from "node:buffer";
 import { bytesOf, type RedisArgument, type RedisReply } from "../client.ts";
 import type { BrokerConnection } from "../connection.ts";
@@ -111,6 +118,7 @@ export class Browser {
   readonly #connection: BrokerConnection;
   readonly #layout: QueueLayout;
   readonly #unpack: Layout["unpack"];
+  readonly #context: TransportContext;
   #revision: Revision = {};
   /** Resolves when the last queued read or removal has finished. It never rejects. */
   #lastOperation: Promise<unknown> = Promise.resolve();
@@ -120,11 +128,13 @@ export class Browser {
     connection: BrokerConnection,
     layout: QueueLayout,
     unpack: Layout["unpack"],
+    context: TransportContext,
   ) {
     this.#queue = queue;
     this.#connection = connection;
     this.#layout = layout;
     this.#unpack = unpack;
+    this.#context = context;
   }
 
   /** Lists messages: ready, then delayed, then in flight. */
@@ -141,10 +151,17 @@ export class Browser {
       const trail = new Trail();
       // How many more messages to yield before paging by index. Unlimited until a restart.
       let anchoredYieldsLeft = Infinity;
+      // While paging by index, the message that begins the next page unless the indexes shift.
+      let expectedMember: Uint8Array | undefined;
+      let hasWarnedOfShift = false;
       for (let pageSize = FIRST_PAGE_SIZE; remaining > 0;) {
         const count = Math.min(pageSize, remaining);
         const page = await this.#readPage(state, key, anchor, trail, count + 1);
         const { start, members, revision, overlaps } = page;
+        if (expectedMember && !hasWarnedOfShift && !bytesEqual(members[0], expectedMember)) {
+          hasWarnedOfShift = true;
+          this.#warnOfShift();
+        }
         const nextMember = members.length > count ? members.pop() : undefined; // The next anchor.
         // Start at one byte per message, so that the page stops growing even if all are empty.
         let pageBytes = pageSize;
@@ -168,9 +185,18 @@ export class Browser {
         if (nextMember === undefined) break;
         const stored = anchoredYieldsLeft > 0 ? nextMember : undefined;
         anchor = { index: start + count, revision, stored };
+        expectedMember = stored === undefined ? nextMember : undefined;
         if (pageBytes < TARGET_PAGE_BYTES) pageSize *= 2;
       }
     }
+  }
+
+  #warnOfShift(): void {
+    const message =
+      `the listing of '${this.#queue}' may miss or repeat delayed messages, because ` +
+      "they changed faster than it read them. For a complete listing, stop the queue's workers " +
+      "and publishers, or read it faster";
+    this.#context.emit({ type: "warning", code: "transport", message });
   }
 
   /** Reads the page at the anchor, along with the revision in which its indexes are valid. */

@@ -11,6 +11,7 @@
  */
 
 import assert from "node:assert/strict";
+import { BabelQueue } from "@bq/core";
 import type { Peeked, Transport } from "@bq/core/transport";
 import { stats, whyEmpty } from "@bq/core/operations";
 import { redis, transportFromUrl } from "@bq/redis";
@@ -382,5 +383,56 @@ testOnEmptyServer(
     }
 
     assert.equal([...known].filter((number) => number >= 450).length, 1_000 - 450);
+  },
+);
+
+/**
+ * Peeks at 400 delayed messages, and returns the client's warnings. The first 16 fall due together
+ * with their anchor, so the peek restarts. It then uses anchors for 512 messages, which is its bound
+ * for the count, and pages by index through the rest of the 400 that have arrived meanwhile.
+ *
+ * @param dueAt The numbers of the messages at which the earliest delayed message falls due.
+ */
+async function peekAfterRestart(
+  server: RespClient,
+  url: string,
+  dueAt: readonly number[],
+): Promise<string[]> {
+  // Large messages keep the pages at their first size of 16.
+  const padding = " ".repeat(20_000);
+  const addLarge = async (first: number): Promise<void> => {
+    const numbers = Array.from({ length: 400 }, (_, n) => first + n);
+    await server.call("ZADD", DELAYED_KEY, ...numbers.flatMap((n) => [n, `${n}${padding}`]));
+  };
+  const warnings: string[] = [];
+  const bq = new BabelQueue(redis({ url, layout: "zset" }), {
+    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+  });
+  try {
+    await addLarge(0);
+    for await (const { body } of bq.peek("q", { max: 10_000 })) {
+      const number = Number(latinText(body));
+      if (number === 0) await server.call("ZPOPMIN", DELAYED_KEY, 17);
+      if (number === 17) await addLarge(400);
+      if (dueAt.includes(number)) await server.call("ZPOPMIN", DELAYED_KEY, 1);
+    }
+    return warnings;
+  } finally {
+    await bq.close();
+  }
+}
+
+testOnEmptyServer(
+  "a peek warns once if delayed messages shift twice while it pages by index",
+  async (server, url) => {
+    const warnings = await peekAfterRestart(server, url, [600, 700]);
+    assertFaults(warnings, /^the listing of 'q' may miss or repeat delayed messages/);
+  },
+);
+
+testOnEmptyServer(
+  "a peek does not warn if delayed messages shift only while it uses anchors",
+  async (server, url) => {
+    assert.deepEqual(await peekAfterRestart(server, url, [100, 200]), []);
   },
 );

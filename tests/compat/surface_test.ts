@@ -32,6 +32,9 @@ const TYPE_ARGUMENTS: Readonly<Record<string, string>> = {
   SupervisedConnectionOptions: "<object>",
 };
 
+/** The classes whose listed members are static. */
+const STATIC_CLASSES: readonly string[] = ["BabelQueueModule"];
+
 /** The keys of every part of a union. */
 const KEYS = "type Keys<T> = T extends unknown ? keyof T : never;";
 
@@ -41,9 +44,9 @@ function codeOf(line: string, index: number): string {
   const local = `_${index}`;
   if (member === undefined) return `import type { ${name} as ${local} } from "${from}";`;
   const key = member.startsWith("[") ? member.slice(1, -1) : `"${member}"`;
-  return `export const ${local}: Keys<import("${from}").${name}${
-    TYPE_ARGUMENTS[name] ?? ""
-  }> = ${key};`;
+  const type = `import("${from}").${name}${TYPE_ARGUMENTS[name] ?? ""}`;
+  const owner = STATIC_CLASSES.includes(name) ? `typeof ${type}` : type;
+  return `export const ${local}: Keys<${owner}> = ${key};`;
 }
 
 test(

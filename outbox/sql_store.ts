@@ -36,6 +36,7 @@ import {
   withNotify,
   WRITTEN_COLUMNS,
 } from "./insert.ts";
+import { RecentClaims } from "./recent_claims.ts";
 import { mayBeSynchronous, Reservation } from "./reservation.ts";
 import { migrate, type OutboxTableOptions, resolveTableName, type TableName } from "./schema.ts";
 import {
@@ -115,6 +116,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   readonly #parkedStopsKey: boolean;
   /** Remembers where in the table the next claim should search. */
   readonly #sweep: Sweep = new Sweep();
+  readonly #recentClaims: RecentClaims = new RecentClaims();
   #cachedClaims: Claims | undefined;
   /** Id of the last row that `purge` has read, or `"0"` to start from the oldest row. */
   #purgeCursor = "0";
@@ -325,6 +327,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
     const queries = this.#claims.queriesFor({ token, limit: rowLimit, leaseMs, markSql });
     const claimedRows = await this.#sweep.claimNext(rowLimit, quick, queries);
     if (claimedRows === undefined) return { token, records: [], more: true };
+    this.#recentClaims.add(token, claimedRows.map(({ id }) => id));
     const isAtByteLimit = totalBodyBytes(claimedRows) >= MAX_BATCH_BYTES;
     this.#maxRows = isAtByteLimit ? 2 * claimedRows.length : Infinity;
     const isCut = claimedRows.length < limit && (isAtByteLimit || claimedRows.length === rowLimit);
@@ -332,7 +335,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   /**
-   * Deletes published rows, or marks them as published if `keepPublishedMs` is set.
+   * Deletes published rows, or marks them as published if `keepPublishedMs` is set. A row that this
+   * store has recently claimed is changed only while it still belongs to that claim.
    *
    * @param ids The row ids.
    */
@@ -348,11 +352,20 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   }
 
   #markPublishedSql(ids: readonly string[], prefixes: ChangePrefixes = this.#prefixes): string {
-    const { timestampNow, idIn } = this.#dialect;
+    const condition = this.#isRowToMarkSql(ids);
     return this.#retentionMs === 0
-      ? `${prefixes.delete} ${idIn(ids)}`
-      : `${prefixes.update} SET status = 'published', published_at = ${timestampNow}, ` +
-        `claimed_by = NULL, claimed_until = NULL WHERE ${idIn(ids)}`;
+      ? `${prefixes.delete} ${condition}`
+      : `${prefixes.update} SET status = 'published', published_at = ${this.#dialect.timestampNow}, ` +
+        `claimed_by = NULL, claimed_until = NULL WHERE ${condition}`;
+  }
+
+  /** Matches rows by id, and those that this store has claimed also by their claim's token. */
+  #isRowToMarkSql(ids: readonly string[]): string {
+    const { idIn, literal } = this.#dialect;
+    const { tokens, unclaimedIds } = this.#recentClaims.find(ids);
+    if (tokens.length === 0) return idIn(ids);
+    const orUnclaimed = unclaimedIds.length > 0 ? ` OR ${idIn(unclaimedIds)}` : "";
+    return `${idIn(ids)} AND (claimed_by IN (${tokens.map(literal).join(", ")})${orUnclaimed})`;
   }
 
   /**
@@ -404,6 +417,7 @@ export class SqlOutboxStore implements LeasingOutboxStore {
       `${update} SET ${assignments}, claimed_by = NULL, claimed_until = NULL ` +
       `WHERE ${idIn(ids)} AND claimed_by = ${literal(token)}`
     );
+    this.#recentClaims.forget(token, ids);
   }
 
   /**

@@ -22,7 +22,7 @@ export interface OutboxDetails {
 /** A row that is waiting to be published. */
 // Every record has `id`, `body`, `queue` and `attempts`. Contract: C222.
 export interface OutboxRecord extends OutboxDetails {
-  /** The row's id, which is not the message's `meta.id`. */
+  /** The row's id, which is not the message's `meta.id`. A store must never reuse an id. */
   readonly id: string;
   /** The encoded envelope, as it was saved. */
   readonly body: string;
@@ -182,7 +182,12 @@ export interface LeasingOutboxStore extends OutboxWriterStore {
     leaseMs: number,
     quick?: boolean,
   ): Promise<OutboxClaim>;
-  /** Marks rows as published, even if another relay has claimed them since. */
+  /**
+   * Marks rows as published. The relay retries a failed mark, so an id must never come to mean
+   * another row, even after a database failover. The SQL stores guard against that: they do not
+   * mark a row that has lost their claim's token, so a row that another relay has taken over can be
+   * sent twice.
+   */
   published(ids: readonly string[]): Promise<void>;
   /** Records the failures of rows that still belong to the claim. */
   failed(token: string, failures: readonly OutboxFailure[]): Promise<void>;

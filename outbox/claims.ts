@@ -190,7 +190,8 @@ export class Claims {
   /**
    * Claims rows on MySQL in three statements: select the candidates, lease those that are still
    * due, and read back the rows that carry this claim's token. The first takes no locks, so that a
-   * long-running transaction does not keep other relays waiting.
+   * long-running transaction does not keep other relays waiting. The last is a locking read, so that
+   * a proxy that splits reads does not send it to a replica, which may not have the lease yet.
    */
   async #claimByToken(
     request: ClaimRequest,
@@ -211,7 +212,7 @@ export class Claims {
       return await queryStoreRows(
         this.#db,
         `SELECT ${this.#selectList(withNextId)} FROM ${this.#table.quoted} FORCE INDEX (PRIMARY) ` +
-          `WHERE ${isCandidateSql} AND claimed_by = ${text(request.token)}`,
+          `WHERE ${isCandidateSql} AND claimed_by = ${text(request.token)} FOR UPDATE`,
       );
     }
   }

@@ -40,6 +40,17 @@ export function idList(ids: readonly string[]): string {
 
 const idInListSql = (ids: readonly string[]): string => `id IN (${idList(ids)})`;
 
+/** The default of MariaDB's `in_predicate_conversion_threshold`. */
+const MARIADB_SUBQUERY_IDS = 1_000;
+
+/**
+ * MariaDB turns a long `IN` list into a subquery. It may then scan the table despite an index hint,
+ * and wait for every uncommitted row. It does not convert a list that is part of an `OR`.
+ */
+function mysqlIdInSql(ids: readonly string[]): string {
+  return ids.length < MARIADB_SUBQUERY_IDS ? idInListSql(ids) : `(${idInListSql(ids)} OR FALSE)`;
+}
+
 /** Hex-encodes a literal. That avoids escaping, whose rules depend on the server's settings. */
 function toUtf8Hex(value: string): string {
   return toHex(encodeUtf8(value));
@@ -70,7 +81,7 @@ export const DIALECTS: Readonly<Record<SqlDialect, Dialect>> = {
       `${column} < UTC_TIMESTAMP(3) - INTERVAL ${ms * 1_000} MICROSECOND`,
     id: "CAST(id AS CHAR)",
     size: "COALESCE(LENGTH(body), 0)",
-    idIn: idInListSql,
+    idIn: mysqlIdInSql,
     literal: (value) => `_utf8mb4 X'${toUtf8Hex(value)}'`,
   },
   sqlite: {

@@ -13,6 +13,7 @@ import assert from "node:assert/strict";
 import { createPool } from "mysql2/promise";
 import pg from "pg";
 import postgresClient from "postgres";
+import type { SqlRunner } from "../../internal/sql/mod.ts";
 import { BabelQueue, memory } from "../../mod.ts";
 import { mysqlStore, OutboxRelay, postgresStore, type SqlOutboxStore } from "../../outbox/mod.ts";
 import { absentSql, brokerOfFile, startSql } from "../fixtures/brokers/mod.ts";
@@ -67,7 +68,9 @@ for (const { name, createStore, kind, server, ignore } of SERVERS) {
           });
           await retainingStore.published(ids);
           await retainingStore.purge();
+          // The rows have lost their claim, so only a store that never claimed them deletes them.
           await store.published(ids);
+          await createStore(client, { schema: "app", table: "box" }).published(ids);
         });
         // Only the transaction's own row remains.
         assert.equal((await db.query("SELECT id FROM app.box")).length, 1);
@@ -77,6 +80,54 @@ for (const { name, createStore, kind, server, ignore } of SERVERS) {
     },
     { ignore },
   );
+}
+
+for (const { name, server, ignore } of MYSQL_SERVERS) {
+  test(`outbox on ${name} handles 1,000 rows at once despite an open transaction`, async () => {
+    // From 1,000 values on, MariaDB turns an IN list into a subquery, which scans the table.
+    const { db, store, close } = await openOutbox("mysql2", server().url, "large_batch");
+    try {
+      await store.migrate();
+      await db.transaction(async (tx) => {
+        for (let n = 0; n < 1_000; n++) await store.save("{}", "orders", { key: `k${n}` }, tx);
+      });
+      await db.transaction(async (tx) => {
+        // This row stays uncommitted, and is next in its key. A scan would wait for its lock.
+        await store.save("{}", "orders", { key: "k0" }, tx);
+        const first = await store.claim(1_000, 60_000);
+        const ids = first.records.map(({ id }) => id);
+        assert.equal(ids.length, 1_000);
+        await store.release(first.token, ids);
+        assert.equal((await store.claim(1_000, 60_000)).records.length, 1_000);
+        await store.published(ids);
+      });
+      assert.equal((await store.backlog()).pending, 1);
+    } finally {
+      await close();
+    }
+  }, { ignore });
+
+  test(`outbox on ${name} claims rows if a lagging replica serves plain reads`, async () => {
+    // A proxy that splits reads sends each SELECT without FOR UPDATE to a replica. Here the replica
+    // is a snapshot from before the claim.
+    const { db, store, close } = await openOutbox("mysql2", server().url, "split_reads");
+    try {
+      await store.migrate();
+      const id = await store.save("{}", "orders", {}, db);
+      await db.transaction(async (replica) => {
+        await replica.query("SELECT id FROM split_reads");
+        const proxy: SqlRunner = {
+          dialect: "mysql",
+          query: (sql, values) => (sql.endsWith("FOR UPDATE") ? db : replica).query(sql, values),
+          execute: db.execute,
+        };
+        const { records } = await mysqlStore(proxy, { table: "split_reads" }).claim(10, 60_000);
+        assert.deepEqual(records.map((record) => record.id), [id]);
+      });
+    } finally {
+      await close();
+    }
+  }, { ignore });
 }
 
 test("postgresStore() does not claim a row that another transaction has locked", async () => {

@@ -21,6 +21,7 @@ import {
   sqliteRunner,
   type SqlRunner,
 } from "../internal/sql/mod.ts";
+import { connectToPool } from "../internal/util/sql_errors.ts";
 import { batchClientName } from "./http_clients.ts";
 
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
@@ -128,10 +129,10 @@ async function listenWithPostgresJs(
   wake: () => void,
   signal: AbortSignal,
 ): Promise<void> {
-  const { unlisten } = await client.listen(channel, wake, wake);
+  const subscription = await client.listen(channel, wake, wake);
   await whenAborted(signal);
   // The connection, or the whole client, may already be closed.
-  await unlisten().catch(() => {});
+  await subscription.unlisten().catch(() => {});
 }
 
 /** Listens on a connection from a `pg` pool, and destroys that connection afterwards. */
@@ -141,7 +142,7 @@ async function listenWithPgPool(
   wake: () => void,
   signal: AbortSignal,
 ): Promise<void> {
-  const client = await pool.connect();
+  const client = await connectToPool(pool);
   try {
     const connectionLost = new Promise<void>((resolve) => {
       client.on("error", resolve);

@@ -9,6 +9,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { ignoreErrorEvents } from "../util/client_errors.ts";
 import { type ClientKind, isPlainClient, routesOnAcquire } from "../util/plain_client.ts";
+import { connectToPool, rethrowWithoutUrl } from "../util/sql_errors.ts";
 import { warnOfOldBun } from "./bun_version.ts";
 import {
   refuseClient,
@@ -221,7 +222,7 @@ export function pgExecutor<Connection extends PgPooled>(
   return registerBuiltIn(isPoolUnwrapped, {
     ...pgRunner(pool),
     async transaction(work, { signal, idleTimeoutMs } = {}) {
-      const client = await pool.connect();
+      const client = await connectToPool(pool);
       const scope = new TransactionScope(signal);
       // The pool handles errors only on idle connections, and an `error` event without a listener
       // crashes the process.
@@ -315,7 +316,7 @@ export function pgRunner(client: PgConnection): SqlRunner {
       if ("totalCount" in client) {
         renewIfReadOnly(client, error, () => closeIdleConnections(client as PgPool));
       }
-      throw error;
+      rethrowWithoutUrl(error);
     }
   };
   return {

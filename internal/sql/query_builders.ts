@@ -5,6 +5,7 @@
  * @module
  */
 
+import { rethrowWithoutUrl } from "../util/sql_errors.ts";
 import {
   refuseClient,
   type SqlDialect,
@@ -48,9 +49,9 @@ export function kyselyRunner<Database>(
   return {
     dialect,
     query: async (text, values) =>
-      (await buildQuery(sql, text, values).execute(db)).rows as SqlRow[],
+      (await hidingUrl(buildQuery(sql, text, values).execute(db))).rows as SqlRow[],
     execute: async (text, values) =>
-      Number((await buildQuery(sql, text, values).execute(db)).numAffectedRows ?? 0),
+      Number((await hidingUrl(buildQuery(sql, text, values).execute(db))).numAffectedRows ?? 0),
   };
 }
 
@@ -88,12 +89,12 @@ export function drizzleRunner<Query>(
   return {
     dialect,
     query: async (text, values) => {
-      const result = await db.execute(buildQuery(sql, text, values));
+      const result = await hidingUrl(db.execute(buildQuery(sql, text, values)));
       if (dialect === "mysql") return mysqlRows(result as [unknown, unknown]);
       return (result as DriverResult).rows ?? Array.from(result as DriverResult);
     },
     execute: async (text, values) => {
-      const result = await db.execute(buildQuery(sql, text, values));
+      const result = await hidingUrl(db.execute(buildQuery(sql, text, values)));
       const counts = (dialect === "mysql" ? (result as unknown[])[0] : result) as DriverResult;
       return counts.rowCount ?? counts.count ?? counts.affectedRows ?? 0;
     },
@@ -119,4 +120,9 @@ function buildQuery<Query>(
 ): Query {
   const parts = splitAtPlaceholders(text);
   return sql(Object.assign([...parts], { raw: parts }), ...values);
+}
+
+/** Awaits a query. A builder passes on the errors of its `pg` pool, which may quote the URL. */
+function hidingUrl<Result>(query: PromiseLike<Result>): Promise<Result> {
+  return Promise.resolve(query).catch(rethrowWithoutUrl);
 }

@@ -16,6 +16,8 @@ const READ_ONLY_CODES: ReadonlySet<unknown> = new Set([
 /** PostgreSQL's SQLSTATE for a table that does not exist. */
 export const UNDEFINED_TABLE = "42P01";
 
+const INVALID_URL = "ERR_INVALID_URL";
+
 /** Caps the backoff after a read-only error, because the next attempt may reach the new primary. */
 export const MAX_READ_ONLY_WAIT_MS = 2_000;
 
@@ -48,4 +50,32 @@ function hasReadOnlyCode(error: unknown): boolean {
   if (code !== "ER_OPTION_PREVENTS_STATEMENT") return READ_ONLY_CODES.has(code);
   // MySQL also uses this code for other options, such as `--secure-file-priv`.
   return /read.only/.test(Object(error).message);
+}
+
+/**
+ * Rethrows a client's error, unless it is about an invalid URL. `pg` parses its URL only when it
+ * connects, and on Deno that error quotes the URL with its password, so it is replaced.
+ */
+export function rethrowWithoutUrl(error: unknown): never {
+  // Drizzle keeps the client's error in `cause`.
+  if (!isInvalidUrl(error) && !isInvalidUrl(orUndefined(() => Object(error).cause))) throw error;
+  const message = "Cannot connect to the database: its URL is invalid. Percent-encode characters " +
+    "such as '#', '/' and '?' in the password, for example with encodeURIComponent()";
+  throw Object.assign(new TypeError(message), { code: INVALID_URL });
+}
+
+/** Deno's error has no code. */
+function isInvalidUrl(error: unknown): boolean {
+  return codeOf(error) === INVALID_URL || messageOf(error).startsWith("Invalid URL");
+}
+
+/** Takes a connection from a `pg` pool, with the protection of {@linkcode rethrowWithoutUrl}. */
+export async function connectToPool<Connection>(
+  pool: { connect(): Promise<Connection> },
+): Promise<Connection> {
+  try {
+    return await pool.connect();
+  } catch (error) {
+    rethrowWithoutUrl(error);
+  }
 }

@@ -9,6 +9,7 @@
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { withoutSecrets } from "../util/secrets.ts";
+import { sqlCodeOf } from "../util/sql_errors.ts";
 import { escapeInvisible, slipOf } from "../util/typed_text.ts";
 
 /** A database's SQL dialect. MariaDB counts as `mysql`. */
@@ -187,6 +188,15 @@ export async function rollBackQuietly(rollback: () => unknown): Promise<boolean>
 /** Exceeds the number of statements in any migration, because each one may lose a race once. */
 const MAX_MIGRATION_TRIES = 20;
 
+/** PostgreSQL's codes for a lost race. Its messages are in the server's language. */
+const LOST_RACE_CODES: ReadonlySet<unknown> = new Set([
+  "23505", // unique_violation, in a system catalogue
+  "42P07", // duplicate_table, also for an index
+  "42701", // duplicate_column
+  "42710", // duplicate_object, such as a table's row type
+  "40P01", // deadlock_detected
+]);
+
 /**
  * Runs a migration, and retries it if another process created the same table, column or index
  * concurrently. On PostgreSQL, `IF NOT EXISTS` does not prevent that error.
@@ -199,8 +209,9 @@ export async function runMigration(migrate: () => Promise<void>): Promise<void> 
       return await migrate();
     } catch (error) {
       // Drizzle keeps the database's error in `cause`.
-      const message = messageOf(Object(error).cause ?? error);
-      const lostRace = /already exists|duplicate|concurrently|deadlock/i.test(message);
+      const driverError: unknown = Object(error).cause ?? error;
+      const lostRace = LOST_RACE_CODES.has(sqlCodeOf(driverError)) ||
+        /already exists|duplicate|concurrently|deadlock/i.test(messageOf(driverError));
       if (!lostRace || tries === MAX_MIGRATION_TRIES) throw error;
     }
   }

@@ -13,6 +13,7 @@ import {
   plainName,
   refuseOption,
 } from "../../internal/util/option_checks.ts";
+import { withoutSecrets } from "../../internal/util/secrets.ts";
 import { Depths } from "./depths.ts";
 import { WorkerMetrics } from "./metrics.ts";
 import { metricText, type Sample } from "./prometheus.ts";
@@ -202,8 +203,16 @@ export function createMonitor(
         ? alive && stallReasons.length === 0
         : ok && unhealthyRelays.length === 0 && notReadyReasons.length === 0)
       ? respond(200, "ok\n")
-      : respond(503, `${allReasons.join("\n")}\n`);
+      : respond(503, `${withoutUrlSecrets(allReasons.join("\n"))}\n`);
   };
+}
+
+/**
+ * The probes need no login, and a reason can quote an error with a URL. Only URLs are redacted,
+ * because a queue's name can look like a key.
+ */
+function withoutUrlSecrets(text: string): string {
+  return text.replace(/:\/\/\S+/g, (afterScheme) => withoutSecrets(afterScheme));
 }
 
 function respond(status: number, text: string, headers: Record<string, string> = {}): Response {

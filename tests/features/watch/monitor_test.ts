@@ -39,6 +39,30 @@ async function scrape(fetch: (request: Request) => Promise<Response>): Promise<s
 
 const OK = { status: 200, text: "ok\n" };
 
+for (
+  const { what, reason, served } of [
+    {
+      what: "an API key in a URL's query",
+      reason: "request to https://partner.test/send?api_key=opensesame failed",
+      served: "request to https://partner.test/send?api_key=*** failed",
+    },
+    {
+      what: "the password of each URL",
+      reason: "cannot reach mongodb://shop:open#sesame@a.test/shop or redis://:sesame@b.test",
+      served: "cannot reach mongodb://***@a.test/shop or redis://***@b.test",
+    },
+  ]
+) {
+  test(`/ready hides ${what}, but not a queue name that looks like a key`, async () => {
+    const bq = new BabelQueue(memory());
+    const prefix = "the worker for 'OrdersExportQueue2024Prod' is backing off: ";
+    const relay = { health: () => ({ ok: false, reasons: [prefix + reason] }) };
+    const response = await sendRequest(monitor(bq, { relays: [relay] }), "/ready");
+    await bq.close();
+    assert.deepEqual(response, { status: 503, text: `${prefix}${served}\n` });
+  });
+}
+
 test("a broker outage fails only /ready, with the reasons, and a fatal error also fails /live", () =>
   withClient({ transport: new ScriptedTransport(), deadLetter: true }, async (fixture) => {
     const { bq, transport, clock } = fixture;

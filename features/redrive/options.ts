@@ -77,7 +77,7 @@ export interface RedriveOptions {
   readonly select?: (envelope: Envelope, record: Partial<DeadLetter>) => boolean | Promise<boolean>;
   /**
    * Marks each message as a replay, so that handlers skip `ctx.effect`. `true` sets the marker to
-   * `1`, and an object signs it. A transport without headers publishes no marker.
+   * `1`, and an object signs it. A transport without headers publishes no marker, and warns.
    *
    * @default {false}
    */

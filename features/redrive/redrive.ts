@@ -78,6 +78,7 @@ export async function redrive(
   const errors: unknown[] = [];
   try {
     await source.connect();
+    warnIfBypassIsOmitted(source, settings);
     await lockQueue(source, settings, stop);
     for await (const batch of redriveBatches(source, settings, stop)) {
       errors.push(...batch.errors);
@@ -110,6 +111,14 @@ export async function redrive(
     );
   }
   return result;
+}
+
+function warnIfBypassIsOmitted(source: Source, { marker }: ResolvedOptions): void {
+  if (marker === undefined || source.transport.capabilities.headers) return;
+  source.warn(
+    `'bypass' cannot mark the messages from '${source.queue}' as replays, because this transport ` +
+      "carries no headers. Their handlers will run ctx.effect again",
+  );
 }
 
 /**

@@ -117,6 +117,34 @@ testRedrive(
   },
 );
 
+for (
+  const { headers, bypass, expected } of [
+    { headers: false, bypass: true, expected: ["warning with 3 dead letters left"] },
+    { headers: false, bypass: false, expected: [] },
+    { headers: true, bypass: true, expected: [] },
+  ]
+) {
+  const outcome = expected.length > 0 ? "warns once before it moves anything" : "does not warn";
+  test(`redrive() with bypass: ${bypass} ${outcome} if headers is ${headers}`, async () => {
+    const transport = memory();
+    Object.assign(transport, { capabilities: { ...transport.capabilities, headers } });
+    const warnings: string[] = [];
+    let movedCount = 0;
+    const bq = new BabelQueue(transport, {
+      onEvent(event) {
+        if (event.type !== "warning") return;
+        assert.match(event.message, /'bypass' cannot mark .* no headers/);
+        warnings.push(`warning with ${3 - movedCount} dead letters left`);
+      },
+    });
+    for (const body of deadLetters(3)) await bq.publishRaw(DLQ, bytes(body));
+    const { redriven } = await redrive(bq, DLQ, { bypass, onProgress: () => void movedCount++ });
+    await bq.close();
+    assert.equal(redriven, 3);
+    assert.deepEqual(warnings, expected);
+  });
+}
+
 // Contract: C104.
 testRedrive("moves a dead letter that has an unknown reason", [
   deadLetter("a", { reason: "expired" }),

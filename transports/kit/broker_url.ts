@@ -57,6 +57,9 @@ const URL_PATTERN =
   /^([a-z][a-z0-9+.-]*):\/\/(?:([^/?#]*)@)?([^/?#]*)(?:\/([^?#]*))?(?:\?([^#]*))?(#.*)?$/is;
 const HOST_AND_PORT_PATTERN = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
 const MAX_PORT = 65_535;
+const AT_SIGN_IN_QUERY_KEY_PATTERN = /(?:^|&)[^=&]*@/;
+/** Matches a secret parameter that was appended to a query with `?` instead of `&`. */
+const SECOND_QUERY_PATTERN = /\?\w*(?:token|password)=/i;
 
 /**
  * Removes the line breaks in a URL or connection string, and any whitespace and quotes around it.
@@ -106,17 +109,14 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
       );
     }
   };
-  // A fragment, or an '@' in the path or the first query key, most likely comes from a password
-  // with an unescaped '#', '/' or '?', which has cut the host short. A query value may contain '@'.
-  const refuseDelimiter = (delimiter: string): never =>
-    refuse(
-      `the URL has an unescaped '${delimiter}' that may cause the wrong part to be read as the ` +
-        "host. Inside a username, password, path or query value, write '/' as %2F, '#' as %23, " +
-        "'?' as %3F and '@' as %40",
-    );
-  if (fragment !== undefined) refuseDelimiter("#");
-  if (login === undefined && path?.includes("@")) refuseDelimiter("/");
-  if (login === undefined && /^[^=]*@/.test(query ?? "")) refuseDelimiter("?");
+  // A fragment, or an '@' in the path, most likely comes from a password with an unescaped '#' or
+  // '/', which has cut the host short. However, a RabbitMQ virtual host may be named `team@prod`.
+  // With a ':', such a path more likely contains the real `host:port`, or a second URL.
+  if (fragment !== undefined) refuse(describeUnescaped("#"));
+  const mayBeVirtualHost = /^amqps?$/.test(scheme) && login !== undefined && !path?.includes(":");
+  if (path?.includes("@") && !mayBeVirtualHost) refuse(describeUnescaped("/"));
+  const queryMistake = findQueryMistake(query ?? "");
+  if (queryMistake !== undefined) refuse(queryMistake);
   const colonIndex = login?.indexOf(":") ?? -1;
   const user = colonIndex < 0 ? login : login!.slice(0, colonIndex);
   const addresses = form.manyHosts ? hostList.split(",") : [hostList];
@@ -129,6 +129,27 @@ export function readBrokerUrl(url: string, form: BrokerUrlForm): BrokerUrl {
     path: path === undefined ? undefined : decode(path, "path"),
     query: parseQuery(query ?? "", decode),
   };
+}
+
+/**
+ * Detects the typing mistakes that put a secret into a query's key or into another key's value,
+ * where an error or a log would show it.
+ *
+ * @param query The query or a part of it, not yet decoded.
+ * @returns The reason to refuse the URL, which quotes nothing, or undefined if there is none.
+ */
+export function findQueryMistake(query: string): string | undefined {
+  // Such a key is most likely the end of a password with an unescaped '?'. A value may contain '@'.
+  if (AT_SIGN_IN_QUERY_KEY_PATTERN.test(query)) return describeUnescaped("?");
+  if (!SECOND_QUERY_PATTERN.test(query)) return undefined;
+  return "the URL has a second '?' before a token or password. Separate query parameters with " +
+    "'&'. Inside a query value, write '?' as %3F";
+}
+
+function describeUnescaped(delimiter: string): string {
+  return `the URL has an unescaped '${delimiter}' that may cause the wrong part to be read as ` +
+    "the host. Inside a username, password, path or query value, write '/' as %2F, '#' as %23, " +
+    "'?' as %3F and '@' as %40";
 }
 
 function parseHostAndPort(
@@ -153,9 +174,10 @@ function parseHostAndPort(
 /** Validates a host, converts an international name to Punycode, and removes IPv6 brackets. */
 function normalizeHost(host: string, refuse: (reason: string) => never): string {
   // `URL` fully parses a host only for schemes that it knows, so borrow `http`. If the path is not
-  // just "/", the decoded host contained a path separator.
+  // just "/", the decoded host contained a path separator. `URL` accepts `host&token=secret`, in
+  // which the query is missing its '?'.
   const httpUrl = `http://${host}/`;
-  if (!URL.canParse(httpUrl) || new URL(httpUrl).pathname !== "/") {
+  if (host.includes("=") || !URL.canParse(httpUrl) || new URL(httpUrl).pathname !== "/") {
     return refuse("the URL's host is not a valid hostname or IP address");
   }
   return new URL(httpUrl).hostname.replace(/^\[|\]$/g, "");

@@ -6,7 +6,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { cleanUrl } from "./broker_url.ts";
+import { cleanUrl, findQueryMistake } from "./broker_url.ts";
 import { readSwitch } from "../../internal/util/typed_text.ts";
 
 /** Maps each query key to a function that converts its value to the options that the key sets. */
@@ -47,12 +47,16 @@ export function optionsOfUrl<Options extends object>(
     if (Object.hasOwn(keys, key)) {
       if (seenKeys.has(key)) throwInvalidUrl(`the query parameter '${key}' appears twice`);
       seenKeys.add(key);
+      // `readBrokerUrl` checks only the pairs that remain in the URL.
+      assertNoQueryMistake(pair);
       Object.assign(options, keys[key]!(decodeQueryValue(value)));
       continue;
     }
     // Empty pairs, as in `a=1&&b=2`, are dropped.
     if (pair === "") continue;
     if (others !== undefined && !others.includes(key)) {
+      // The key may be part of a password, so check the whole query before quoting the key.
+      assertNoQueryMistake(query);
       const knownKeys = [...others, ...Object.keys(keys)].join(", ");
       throwInvalidUrl(`unknown query parameter '${key}'; valid parameters are ${knownKeys}`);
     }
@@ -143,6 +147,11 @@ function isNonArrayObject(value: unknown): value is object {
 export function urlSwitch(key: string, value: string): boolean {
   return readSwitch(value) ??
     throwInvalidUrl(`'${key}' must be one of 1, true, yes, on, 0, false, no, off`);
+}
+
+function assertNoQueryMistake(query: string): void {
+  const mistake = findQueryMistake(query);
+  if (mistake !== undefined) throwInvalidUrl(mistake);
 }
 
 function decodeQueryValue(value: string): string {

@@ -60,6 +60,25 @@ test("a query value may contain an unescaped '@'", () => {
   assert.deepEqual(read("bq://h:1?flag&user=a@b").query, new Map([["flag", ""], ["user", "a@b"]]));
 });
 
+test("a query value may contain an unescaped '?' that begins no token or password", () => {
+  assert.deepEqual(read("bq://h?password=a?b=c").query, new Map([["password", "a?b=c"]]));
+});
+
+const AMQP_FORM: BrokerUrlForm = { form: "amqp://host/vhost", schemes: ["amqp", "amqps"] };
+
+for (
+  const { url, path } of [
+    { url: "amqp://u:p@h/team@prod", path: "team@prod" },
+    { url: "amqps://u:p@h:1/team@prod/eu", path: "team@prod/eu" },
+    { url: "amqp://u:p@h/team@prod%3Aeu", path: "team@prod:eu" },
+    { url: "amqp://u:p@h/team:eu", path: "team:eu" },
+  ]
+) {
+  test(`'${url}' has the virtual host '${path}'`, () => {
+    assert.equal(read(url, AMQP_FORM).path, path);
+  });
+}
+
 test("a URL may list several hosts only with manyHosts", () => {
   const many = read("bq://u:p@one:1,two,[::1]:3", { ...FORM, manyHosts: true });
   assert.deepEqual(many.hosts, [
@@ -114,6 +133,13 @@ const INVALID_URLS = [
     url: "bq://u:987654321?secret@h/0?a=b",
     message: /^\D*unescaped '\?' that may cause the wrong part to be read as the host/,
   },
+  { url: "bq://u:x@y/secret@h", message: /unescaped '\/'/ },
+  { url: "bq://u:x@y?secret@h", message: /unescaped '\?'/ },
+  { url: "bq://u:x@y?a=b&secret@h", message: /unescaped '\?'/ },
+  { url: "bq://h?a=b?token=secret", message: /a second '\?' before a token or password.*'&'/ },
+  { url: "bq://h?a=b?password=secret", message: /a second '\?'/ },
+  { url: "bq://h?a=b?sentinelPassword=secret", message: /a second '\?'/ },
+  { url: "bq://h&token=secret", message: /the URL's host is not a valid hostname/ },
   { url: "bq://h:65536", message: /the URL's port must be from 1 to 65535, but is 65536/ },
   { url: "bq://h:0", message: /the URL's port must be from 1 to 65535, but is 0/ },
   { url: "bq://a b", message: /the URL's host is not a valid hostname/ },

@@ -260,3 +260,57 @@ for (const factory of FACTORIES_WITH_DEFAULT_URL) {
     assert.doesNotThrow(() => factory(undefined));
   });
 }
+
+const MISTYPED_URLS = [
+  {
+    mistake: "an '@' and then a '/' in a RabbitMQ password",
+    create: () => rabbitmqPackage.rabbitmq("amqp://shop:x@y/secret@127.0.0.1:5672/shop"),
+    message: /unescaped '\/'/,
+  },
+  {
+    mistake: "RabbitMQ URLs that are joined with ';'",
+    create: () => rabbitmqPackage.rabbitmq("amqp://shop:secret@a//;amqp://shop:secret@b//"),
+    message: /unescaped '\/'/,
+  },
+  {
+    mistake: "an '@' and then a '/' in a Redis password",
+    create: () => redisPackage.redis("redis://:x@y/secret@127.0.0.1"),
+    message: /unescaped '\/'/,
+  },
+  {
+    mistake: "an '@' and then a '?' in a Kafka password",
+    create: () => kafkaPackage.kafka("kafka://shop:x@y?secret@127.0.0.1"),
+    message: /unescaped '\?'/,
+  },
+  {
+    mistake: "an '@', a '?' and an '&' in an Artemis password",
+    create: () => artemisPackage.artemis("artemis://shop:x@y?secret&z@127.0.0.1"),
+    message: /unescaped '\?'/,
+  },
+  {
+    mistake: "a Pulsar token after a second '?'",
+    create: () => pulsarPackage.pulsar("ws://127.0.0.1?subscription=mail?token=secret"),
+    message: /a second '\?'/,
+  },
+  {
+    mistake: "a Redis password after a second '?'",
+    create: () => redisPackage.redis("redis://127.0.0.1?layout=zset&prefix=a?password=secret"),
+    message: /a second '\?'/,
+  },
+];
+
+for (const { mistake, create, message } of MISTYPED_URLS) {
+  test(`a factory refuses ${mistake}, without showing the secret`, () => {
+    assert.throws(create, (error: Error & { code?: string }) => {
+      assert.equal(error.code, "invalid_option");
+      assert.match(error.message, message);
+      assert.doesNotMatch(error.message, /secret/);
+      return true;
+    });
+  });
+}
+
+test("rabbitmq() accepts a list of URLs that each have a query with a password", () => {
+  const urls = ["a", "b"].map((host) => `amqps://shop:x&y@${host}?password=z`);
+  assert.equal(rabbitmqPackage.rabbitmq(urls.join()).forTools!.location().host, "a:5671,b:5671");
+});

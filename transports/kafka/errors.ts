@@ -130,6 +130,14 @@ const ASSIGNER_HINT =
   "'partitionAssigners' on the group's kafkajs consumers, as shown in " +
   "docs/reference/other-languages.md#a-kafka-group-with-kafkajs";
 
+const UNSUPPORTED_MECHANISM_ERRORS: ReadonlySet<string> = new Set(["UNSUPPORTED_SASL_MECHANISM"]);
+
+/** Advice for a login whose SASL mechanism the broker does not offer. */
+const MECHANISM_HINT =
+  "; choose a mechanism that the broker offers, for example with 'sasl=scram-sha-512' in the " +
+  "URL's query, or with 'saslMechanism' (or your own client's SASL options). The default " +
+  "is 'plain'";
+
 const MAX_CAUSE_DEPTH = 8;
 
 /** Returns the innermost non-empty error message, because clients wrap the broker's error. */
@@ -267,9 +275,15 @@ export function toConnectionError(action: string, error: unknown): ConnectionErr
   const fatal = isNetworkDenied || hasProtocolError(error, FATAL_ERRORS) ||
     listCauses(error).some(isLoginRejected) ||
     listCauses(error).some(({ code }) => code === "PLT_KFK_AUTHENTICATION");
-  const settingHint = advice === undefined ? "" : `; ${advice}`;
-  const hint = hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS) ? ASSIGNER_HINT : settingHint;
+  const hint = clientSettingHint(error) ?? (advice === undefined ? "" : `; ${advice}`);
   return new ConnectionError(`Cannot ${action}: ${textOf(error)}${hint}`, { cause: error, fatal });
+}
+
+/** Returns the advice for an error that a client's setting has caused, if there is any. */
+function clientSettingHint(error: unknown): string | undefined {
+  if (hasProtocolError(error, NO_COMMON_ASSIGNER_ERRORS)) return ASSIGNER_HINT;
+  if (hasProtocolError(error, UNSUPPORTED_MECHANISM_ERRORS)) return MECHANISM_HINT;
+  return undefined;
 }
 
 /** Returns true if a client adapter rejected an option, which a retry cannot fix. */

@@ -1,5 +1,5 @@
 /**
- * Tests that errors (`transports/kafka/errors.ts`) and `diagnose()` name the broker setting that
+ * Tests that errors (`transports/kafka/errors.ts`) and `diagnose()` name the setting that
  * probably caused a failure. The errors below have the fields that the two clients set.
  *
  * @module
@@ -66,6 +66,27 @@ for (
 test("the error for a coordinator that @platformatic/kafka does not find names the setting", () => {
   const error = errorWith("not available", { apiId: "COORDINATOR_NOT_AVAILABLE" });
   assert.match(toConnectionError("receive from 'orders'", error).message, REPLICATION);
+});
+
+for (
+  const { client, fields } of [
+    { client: "kafkajs", fields: { type: "UNSUPPORTED_SASL_MECHANISM" } },
+    { client: "@platformatic/kafka", fields: { apiId: "UNSUPPORTED_SASL_MECHANISM" } },
+  ]
+) {
+  test(`an unsupported SASL mechanism on ${client} is fatal, and the error names the settings`, () => {
+    const error = toConnectionError("connect to Kafka", errorWith("not supported", fields));
+    assert.match(error.message, /not supported; .*'sasl=scram-sha-512'.*'saslMechanism'/);
+    assert.equal(error.fatal, true);
+  });
+}
+
+test("the error for a wrong password does not blame the SASL mechanism", () => {
+  const rejected = errorWith("Invalid password", { type: "SASL_AUTHENTICATION_FAILED" });
+  assert.equal(
+    toConnectionError("connect to Kafka", rejected).message,
+    "Cannot connect to Kafka: Invalid password",
+  );
 });
 
 test("a publish that cannot reach a broker names advertised.listeners", () => {

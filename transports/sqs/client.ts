@@ -170,7 +170,10 @@ interface RequestTarget {
 
 interface SdkCommand {
   readonly middlewareStack: {
-    add(middleware: (next: SdkHandler) => SdkHandler, options: { readonly step: string }): void;
+    add(
+      middleware: (next: SdkHandler) => SdkHandler,
+      options: { readonly step: string; readonly priority: string },
+    ): void;
   };
 }
 
@@ -215,9 +218,8 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
     // The number of HTTP requests sent for this command; a user's client may retry on its own.
     // It stays undefined if that client never runs the hooks below.
     let sendCount: number | undefined;
-    const restoreTraces = name === "SendMessageBatch" ? saveTraces(input) : undefined;
+    if (name === "SendMessageBatch") preserveTraces(command, input);
     addStepHook("initialize", command, () => {
-      restoreTraces?.();
       sendCount ??= 0;
       if (sendCount === 0) progress?.onPrepare();
     });
@@ -258,26 +260,55 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
   };
 }
 
+/** An entry of a `SendMessageBatch`, and a copy of the attributes that the transport gave it. */
+interface SavedEntry {
+  readonly entry: { readonly MessageAttributes?: Record<string, Attribute> };
+  readonly saved: Readonly<Record<string, Attribute>>;
+}
+
+/** The attributes that a trace may or may not have, in addition to `traceparent`. */
+const OPTIONAL_TRACE_ATTRIBUTES: readonly string[] = ["tracestate", "baggage"];
+/** Matches the attributes of the W3C, B3, Jaeger and X-Ray propagators. */
+const TRACE_ATTRIBUTE_PATTERN =
+  /^(traceparent|tracestate|baggage|b3|x-b3-.+|uber-trace-id|uberctx-.+|x-amzn-trace-id)$/i;
+
 /**
- * Saves the attributes of each entry of a `SendMessageBatch` that has its own `traceparent`, and
- * returns a function that restores them.
+ * Makes each entry of a `SendMessageBatch` that has its own `traceparent` keep its trace.
  *
- * Before the command's middleware runs, OpenTelemetry's instrumentation of the AWS SDK writes the
- * active trace and baggage into every entry, although a batch mixes the messages of unrelated
- * requests. Suppressing tracing would prevent that too, but would lose the SDK's spans.
+ * A batch mixes the messages of unrelated requests. But OpenTelemetry's instrumentation of the AWS
+ * SDK writes the active trace and baggage into every entry before any middleware runs, and a user's
+ * middleware may do the same. Suppressing tracing would also lose the SDK's spans.
+ *
+ * A user's middleware may also mask or remove an attribute, and that edit must reach SQS.
+ * Attributes are restored in place, because a retry sends the same objects again.
  */
-function saveTraces(input: object): () => void {
-  const { Entries } = input as { Entries: { MessageAttributes: Record<string, Attribute> }[] };
-  const saved = Entries.filter(({ MessageAttributes }) => "traceparent" in MessageAttributes)
-    .map((entry) => ({ entry, attributes: { ...entry.MessageAttributes } }));
-  return () => {
-    // Restore in place, because a retry sends the same attributes object again.
-    for (const { entry: { MessageAttributes }, attributes } of saved) {
-      delete MessageAttributes["baggage"];
-      delete MessageAttributes["tracestate"];
-      Object.assign(MessageAttributes, attributes);
-    }
-  };
+function preserveTraces(command: SdkCommand, input: object): void {
+  const { Entries } = input as { Entries: readonly SavedEntry["entry"][] };
+  const tracedEntries = Entries.filter((entry) => entry.MessageAttributes?.["traceparent"])
+    .map((entry): SavedEntry => ({ entry, saved: { ...entry.MessageAttributes } }));
+  if (tracedEntries.length === 0) return;
+  // The first hook runs before the client's middleware, and the second hook after it.
+  addStepHook("initialize", command, () => tracedEntries.forEach(restoreAttributes), "high");
+  addStepHook("initialize", command, () => tracedEntries.forEach(restoreReplacedTrace));
+}
+
+function restoreAttributes(
+  { entry: { MessageAttributes: current = {} }, saved }: SavedEntry,
+): void {
+  for (const name of OPTIONAL_TRACE_ATTRIBUTES) delete current[name];
+  Object.assign(current, saved);
+}
+
+/** Undoes a middleware's tracing, but not its removals or its edits of other attributes. */
+function restoreReplacedTrace(
+  { entry: { MessageAttributes: current = {} }, saved }: SavedEntry,
+): void {
+  const traceparent = current["traceparent"]?.StringValue;
+  if (traceparent === undefined || traceparent === saved["traceparent"]!.StringValue) return;
+  for (const name of Object.keys(current).filter((name) => TRACE_ATTRIBUTE_PATTERN.test(name))) {
+    if (saved[name] !== undefined) current[name] = saved[name];
+    else if (OPTIONAL_TRACE_ATTRIBUTES.includes(name)) delete current[name];
+  }
 }
 
 function formatAddress({ protocol, hostname, port, path }: RequestTarget): string {
@@ -286,15 +317,17 @@ function formatAddress({ protocol, hostname, port, path }: RequestTarget): strin
 
 /**
  * Calls `hook` when a command reaches a step of the SDK's middleware. `initialize` is the first
- * step, and `deserialize` begins after the request is signed and before it is sent.
+ * step, and `deserialize` begins after the request is signed and before it is sent. Within a step
+ * and a priority, the client's own middleware runs first.
  */
 function addStepHook(
   step: "initialize" | "deserialize",
   command: SdkCommand,
   hook: (target: RequestTarget | undefined) => void,
+  priority: "high" | "normal" = "normal",
 ): void {
   command.middlewareStack.add((next) => async (request) => {
     hook(Object(request).request);
     return await next(request);
-  }, { step });
+  }, { step, priority });
 }

@@ -71,6 +71,12 @@ export class AbsentError extends StatusError {
   }
 }
 
+/**
+ * A broker redirected a request to the broker that owns the topic, and the request failed there.
+ * Usually the client cannot reach the address that the owner advertises.
+ */
+export class RedirectError extends Error {}
+
 /** The topic refuses producers, for a known reason. */
 export class TopicRefusal extends Error {
   /** True if a publish should wait for the refusal to clear, instead of failing. */
@@ -84,10 +90,23 @@ export class TopicRefusal extends Error {
   }
 }
 
-/** Returns the status of a `StatusError`, even one that is wrapped in a `BabelQueueError`. */
+/** Returns the status of a `StatusError`, even a wrapped one. */
 export function statusOf(error: unknown): number | undefined {
   if (error instanceof StatusError) return error.status;
-  return error instanceof BabelQueueError ? statusOf(error.cause) : undefined;
+  const isWrapper = error instanceof BabelQueueError || error instanceof RedirectError;
+  return isWrapper ? statusOf(error.cause) : undefined;
+}
+
+/** True for a `RedirectError`, even one that is wrapped in a `BabelQueueError`. */
+export function failedAfterRedirect(error: unknown): boolean {
+  if (error instanceof RedirectError) return true;
+  return error instanceof BabelQueueError && failedAfterRedirect(error.cause);
+}
+
+/** Returns the text that explains an error. */
+export function reasonOf(error: unknown): string {
+  // `fetch` throws a `TypeError` whose `cause` has the real reason, such as a rejected certificate.
+  return error instanceof TypeError && messageOf(error.cause ?? "") || messageOf(error);
 }
 
 /** True for the statuses 400 to 404, which a running broker would return again on a retry. */
@@ -107,10 +126,8 @@ export function connectionError(
   cause: unknown,
   isFatal: boolean = false,
 ): ConnectionError {
-  // `fetch` throws a `TypeError` whose `cause` has the real reason, such as a rejected certificate.
-  const reason = cause instanceof TypeError && messageOf(cause.cause ?? "") || messageOf(cause);
   return permissionError(action, cause) ??
-    new ConnectionError(`Cannot ${action}: ${reason.replace(/^Cannot /, "cannot ")}`, {
+    new ConnectionError(`Cannot ${action}: ${reasonOf(cause).replace(/^Cannot /, "cannot ")}`, {
       cause,
       fatal: isFatal || (cause instanceof ConnectionError && cause.fatal),
     });

@@ -9,7 +9,10 @@ import { askCredentials, ConnectionError, firstOf, unwrap } from "@bq/core/trans
 import {
   AbsentError,
   FORBIDDEN,
+  isRefusal,
   NOT_FOUND,
+  reasonOf,
+  RedirectError,
   StatusError,
   TEMPORARY_REDIRECT,
   UNAUTHORIZED,
@@ -126,27 +129,43 @@ async function requestWithFailover(
   );
 }
 
+/**
+ * A cluster redirects a request to the broker that owns the topic. `fetch` would drop the token
+ * when it followed that redirect, so this function follows it instead.
+ *
+ * @throws {RedirectError} for any failure after a redirect, except a refusal (400 to 404).
+ */
 async function fetchWithRedirects(
   url: URL,
   init: RequestInit,
   maxRedirects: number,
 ): ReturnType<typeof get> {
-  for (let redirects = 0;; redirects++) {
-    // A cluster redirects to the broker that owns the topic. `fetch` would drop the token when it
-    // followed that redirect, so follow it here.
-    const response = await fetch(url, { ...init, redirect: "manual" });
-    const { ok, status, headers } = response;
-    const text = await response.text();
-    if (ok) return { text, headers };
-    if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
-      const isForbidden = status === UNAUTHORIZED && NOT_PERMITTED_PATTERN.test(text);
-      if (status === NOT_FOUND && ABSENT_RESOURCE_PATTERN.test(text)) throw new AbsentError();
-      throw new StatusError(isForbidden ? FORBIDDEN : status, "the HTTP request failed");
+  let redirects = 0;
+  try {
+    for (;;) {
+      const response = await fetch(url, { ...init, redirect: "manual" });
+      const { ok, status, headers } = response;
+      const text = await response.text();
+      if (ok) return { text, headers };
+      if (status !== TEMPORARY_REDIRECT || redirects === maxRedirects) {
+        throw toStatusError(status, text);
+      }
+      const previousProtocol = url.protocol;
+      url = new URL(headers.get("location") ?? "", url);
+      redirects++;
+      if (url.protocol !== previousProtocol && url.protocol !== "https:") {
+        throw new Error("that address does not use TLS");
+      }
     }
-    const redirectUrl = new URL(headers.get("location") ?? "", url);
-    if (redirectUrl.protocol !== url.protocol && redirectUrl.protocol !== "https:") {
-      throw new Error(`the broker redirected to ${redirectUrl.origin}, which does not use TLS`);
-    }
-    url = redirectUrl;
+  } catch (cause) {
+    if (redirects === 0 || isRefusal(cause)) throw cause;
+    const reason = init.signal?.aborted ? "no response arrived" : reasonOf(cause);
+    throw new RedirectError(`the broker's redirect to ${url.origin} failed: ${reason}`, { cause });
   }
+}
+
+function toStatusError(status: number, body: string): StatusError {
+  if (status === NOT_FOUND && ABSENT_RESOURCE_PATTERN.test(body)) return new AbsentError();
+  const isForbidden = status === UNAUTHORIZED && NOT_PERMITTED_PATTERN.test(body);
+  return new StatusError(isForbidden ? FORBIDDEN : status, "the HTTP request failed");
 }

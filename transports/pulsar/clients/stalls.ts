@@ -11,11 +11,16 @@
  * - A producer's batch closes a consumer that has no receiver queue. The consumer disappears from
  *   the statistics, and the watch calls `onConsumerMissing`.
  *
+ * After a move, requests for the statistics are redirected to the topic's new broker. If the client
+ * cannot reach that broker, the watch cannot see the second kind of stall. It then assumes a stall,
+ * and calls `onOwnerUnreachable`.
+ *
  * @module
  */
 
 import { Once, type TransportContext } from "@bq/core/transport";
 import type { Admin, ConsumerStats } from "./admin_api.ts";
+import { failedAfterRedirect } from "../errors.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 
@@ -23,7 +28,7 @@ import type { Topic } from "../connecting/topics.ts";
 const RECHECK_DELAY_MS = 250;
 /** A moving topic has no consumers for a moment, so a missing consumer is rechecked later. */
 const MISSING_RECHECK_DELAY_MS = 1_000;
-/** After this many consecutive failed checks, the statistics count as unreadable. */
+/** After this many failed checks in a row with no arrival, the statistics count as unreadable. */
 const MAX_FAILED_CHECKS = 3;
 
 /** What the watch needs from a consumer. */
@@ -35,6 +40,8 @@ export interface WatchedConsumer {
   readonly messages: number;
   /** How many of these messages were reassembled from chunks. */
   readonly chunked: number;
+  /** True if closing the consumer now would cause no redelivery. */
+  readonly hasSettledAll: boolean;
   /** Pings the service, and resolves once the frames in transit have arrived. */
   roundTrip(): Promise<void>;
   /** Makes the service read again. */
@@ -54,6 +61,11 @@ export interface StallSetup {
    * queue, which the service restores by itself.
    */
   readonly onConsumerMissing: (() => void) | undefined;
+  /**
+   * Called to replace a consumer that may have stalled, because the broker that owns its topic is
+   * unreachable. Undefined for a consumer with a receiver queue, which survives a move.
+   */
+  readonly onOwnerUnreachable: ((error: unknown) => void) | undefined;
   /** Called if the service responds but the statistics are unreadable, so stalls go undetected. */
   onStatsUnreadable(error: unknown): void;
 }
@@ -73,7 +85,9 @@ export class StallWatch {
   #sentAtLastResume = -1;
   #isPartitioned: boolean | undefined;
   readonly #nullValueWarning: Once = new Once();
+  /** The number of checks that have failed since the last successful check or arrival. */
   #consecutiveFailures = 0;
+  #messagesAtLastCheck = 0;
   #checking: Promise<boolean> | undefined;
 
   constructor(setup: StallSetup) {
@@ -93,31 +107,49 @@ export class StallWatch {
 
   /** Returns true if it acted on a stall. Concurrent calls share one check. Never rejects. */
   check(): Promise<boolean> {
-    return this.#checking ??= this.#detectAndRepair().catch((error) => this.#onCheckFailed(error))
-      .finally(() => {
-        this.#checking = undefined;
-      });
+    return this.#checking ??= this.#checkAndCountFailures().finally(() => {
+      this.#checking = undefined;
+    });
+  }
+
+  async #checkAndCountFailures(): Promise<boolean> {
+    const messagesBefore = this.#setup.consumer.messages;
+    if (!this.#isStillWaiting(messagesBefore)) return false;
+    if (messagesBefore !== this.#messagesAtLastCheck) this.#consecutiveFailures = 0;
+    this.#messagesAtLastCheck = messagesBefore;
+    try {
+      const hasActed = await this.#detectAndRepair(messagesBefore);
+      this.#consecutiveFailures = 0;
+      return hasActed;
+    } catch (error) {
+      this.#consecutiveFailures++;
+      void this.#onCheckFailed(error, messagesBefore);
+      return false;
+    }
   }
 
   /**
-   * A failed request does not prove a stall. `onStatsUnreadable` is called only after the service answers
-   * a ping, because the consumer's keep-alive already reports a broker that is down.
+   * Acts on repeated failures, but only after the service answers a ping, because the consumer's
+   * keep-alive already reports a broker that is down.
    */
-  #onCheckFailed(error: unknown): false {
-    const { consumer, onStatsUnreadable } = this.#setup;
-    this.#consecutiveFailures++;
-    if (this.#consecutiveFailures === MAX_FAILED_CHECKS && !consumer.closed.aborted) {
-      void consumer.roundTrip().then(() => consumer.closed.aborted || onStatsUnreadable(error));
-    }
-    return false;
+  async #onCheckFailed(error: unknown, messagesBefore: number): Promise<void> {
+    const { consumer, onOwnerUnreachable, onStatsUnreadable } = this.#setup;
+    const failures = this.#consecutiveFailures;
+    if (failures < MAX_FAILED_CHECKS || !this.#isStillWaiting(messagesBefore)) return;
+    // Only a redirect suggests that the topic has moved. After another failure the consumer still
+    // works, whereas a new one might not even connect, for example if the token has expired.
+    const shouldReplace = onOwnerUnreachable !== undefined && failedAfterRedirect(error) &&
+      consumer.hasSettledAll;
+    if (!shouldReplace && failures > MAX_FAILED_CHECKS) return;
+    await consumer.roundTrip();
+    if (!this.#isStillWaiting(messagesBefore)) return;
+    if (shouldReplace) onOwnerUnreachable(error);
+    else onStatsUnreadable(error);
   }
 
-  async #detectAndRepair(): Promise<boolean> {
+  async #detectAndRepair(messagesBefore: number): Promise<boolean> {
     const { consumer, context: { clock }, onConsumerMissing } = this.#setup;
-    const messagesBefore = consumer.messages;
-    if (!this.#isStillWaiting(messagesBefore)) return false;
     const firstStats = await this.#fetchStats();
-    this.#consecutiveFailures = 0;
     if (!this.#isStillWaiting(messagesBefore) || !this.#looksStalled(firstStats)) return false;
     await clock.sleep(
       firstStats === undefined ? MISSING_RECHECK_DELAY_MS : RECHECK_DELAY_MS,
@@ -155,7 +187,8 @@ export class StallWatch {
     if (chunked > this.#chunkedAtLastCheck || gap < this.#explainedGap) this.#explainedGap = gap;
     this.#chunkedAtLastCheck = chunked;
     if (gap > this.#explainedGap) return true;
-    // With a receiver queue (`onConsumerMissing` is undefined), resuming twice at the same count cannot help.
+    // With a receiver queue (`onConsumerMissing` is undefined), resuming twice at the same count
+    // cannot help.
     if (onConsumerMissing === undefined && stats.sent === this.#sentAtLastResume) return false;
     // A `blocked` consumer is at its limit of unacknowledged messages, and recovers by itself.
     return stats.permits <= 0 && !stats.blocked;

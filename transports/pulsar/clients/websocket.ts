@@ -45,7 +45,7 @@ const STALL_CHECKS_PER_KEEP_ALIVE = 3;
 const ACK_FLUSH_INTERVAL_MS = 100;
 /** How long `close` waits for a flush: the interval, plus some time for the flush itself. */
 const ACK_FLUSH_WAIT_MS = 150;
-/** `close` waits for a flush only if the last acknowledgement is more recent than this. */
+/** An acknowledgement that is more recent than this may not have been flushed yet. */
 const RECENT_ACK_MS = 500;
 
 /** Opens producers and consumers on the WebSocket service. */
@@ -111,15 +111,18 @@ export class WebSocketAdapter implements Adapter {
     const consumer = new WebSocketConsumer(name, setup, clock);
     await consumer.open(this.#options, dial);
     void consumer.keepAlive(this.#options.keepAliveMs, dial.lost);
-    const { topic, arrived, receiverQueueSize } = setup;
+    const { topic, receiverQueueSize } = setup;
     consumer.stalls = new StallWatch({
       consumer,
       topic,
-      onArrival: arrived,
+      onArrival: (received) => consumer.deliver(received),
       admin: this.#admin,
       context: this.#context,
       onConsumerMissing: receiverQueueSize === 0
         ? () => this.#onClosedByBatch(topic, dial)
+        : undefined,
+      onOwnerUnreachable: receiverQueueSize === 0
+        ? (error) => dial.lost(movedTopicError(error))
         : undefined,
       onStatsUnreadable: (error) => this.#warnOfUnreadableStats(topic, error),
     });
@@ -172,6 +175,19 @@ export class WebSocketAdapter implements Adapter {
   }
 }
 
+/**
+ * Explains why a consumer without a receiver queue is replaced. While the statistics stay
+ * unreadable, its successor gets a receiver queue, and so survives later moves.
+ */
+function movedTopicError(cause: unknown): Error {
+  return new Error(
+    "the topic may have moved, which stops a consumer that has no receiver queue, so the worker " +
+      "opens a new consumer. Make every broker's advertised address reachable from this client. " +
+      messageOf(cause),
+    { cause },
+  );
+}
+
 /** A consumer in pull mode: the service sends one message for each permit. */
 class WebSocketConsumer implements Consumer {
   readonly name: string;
@@ -192,6 +208,8 @@ class WebSocketConsumer implements Consumer {
   /** False from each keep-alive ping until the next frame arrives. */
   #isResponsive = true;
   #lastAcknowledgedAtMs = -Infinity;
+  /** The number of delivered messages that await a positive or negative acknowledgement. */
+  #unsettledCount = 0;
 
   constructor(name: string, setup: ConsumerSetup, clock: Clock) {
     this.name = name;
@@ -202,6 +220,11 @@ class WebSocketConsumer implements Consumer {
 
   get closed(): AbortSignal {
     return this.#closed.signal;
+  }
+
+  get hasSettledAll(): boolean {
+    const sinceAcknowledgedMs = this.#clock.elapsed() - this.#lastAcknowledgedAtMs;
+    return this.#unsettledCount === 0 && sinceAcknowledgedMs >= RECENT_ACK_MS;
   }
 
   async open(options: ResolvedOptions, dial: Dial): Promise<void> {
@@ -263,13 +286,21 @@ class WebSocketConsumer implements Consumer {
     this.permit(permits);
   }
 
+  /** Passes on a message from the socket, or a null-value message from the admin API. */
+  deliver(received: PulsarReceived): void {
+    this.#unsettledCount++;
+    this.#setup.arrived(received);
+  }
+
   acknowledge({ id }: PulsarReceived): void {
+    this.#unsettledCount--;
     this.#nagleGuard?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ messageId: id }));
     this.#lastAcknowledgedAtMs = this.#clock.elapsed();
   }
 
   negativeAcknowledge({ id }: PulsarReceived): void {
+    this.#unsettledCount--;
     this.#nagleGuard?.beforeAcknowledgement();
     this.#socket.send(JSON.stringify({ type: "negativeAcknowledge", messageId: id }));
   }
@@ -312,6 +343,6 @@ class WebSocketConsumer implements Consumer {
     this.permits--;
     this.messages++;
     if (stored.chunked) this.chunked++;
-    this.#setup.arrived({ ...decodeMessage(frame, stored.batch), stored });
+    this.deliver({ ...decodeMessage(frame, stored.batch), stored });
   }
 }

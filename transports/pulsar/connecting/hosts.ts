@@ -5,7 +5,7 @@
  * @module
  */
 
-import { StatusError } from "../errors.ts";
+import { statusOf } from "../errors.ts";
 
 const MIN_SERVER_ERROR_STATUS = 500;
 
@@ -48,8 +48,9 @@ export class Hosts {
         this.#preferredIndex = index;
         return response;
       } catch (error) {
-        const hasResponded = error instanceof StatusError;
-        if (!hasResponded || error.status >= MIN_SERVER_ERROR_STATUS) preferNextHost();
+        const status = statusOf(error);
+        const hasResponded = status !== undefined;
+        if (!hasResponded || status >= MIN_SERVER_ERROR_STATUS) preferNextHost();
         if (hasResponded || signal.aborted || attempt === this.count) throw error;
       } finally {
         signal.removeEventListener("abort", preferNextHost);

@@ -15,6 +15,9 @@ import { ExpiringCache } from "./cache.ts";
 const MAX_CACHED_PLANS = 20;
 const MAX_RUNNING_PLANS = 4;
 
+/** How long a request waits for the running plans that lock its queue. */
+const PLAN_WAIT_MS = 10_000;
+
 /** The number of messages in a _trial_, which tries an operation on the first few matches. */
 export const TRIAL_SIZE = 5;
 
@@ -64,10 +67,12 @@ export function actionOf(
 
 /** The plans of one inspector. Cached plans expire, but a plan is always found while it runs. */
 export class Plans {
+  readonly #clock: Clock;
   readonly #cache: ExpiringCache<TrackedPlan>;
   readonly #running: Map<TrackedPlan, Promise<void>> = new Map();
 
   constructor(clock: Clock) {
+    this.#clock = clock;
     this.#cache = new ExpiringCache(clock, MAX_CACHED_PLANS);
   }
 
@@ -119,6 +124,28 @@ export class Plans {
         this.#cache.set(tracked.id, tracked);
       });
     this.#running.set(tracked, completion);
+  }
+
+  /**
+   * Waits for the running plans that read `queue`, a name on the broker.
+   *
+   * @throws {HTTPException} 409 if one of them is still running after `PLAN_WAIT_MS`.
+   */
+  async waitUntilFinished(queue: string): Promise<void> {
+    const plans = this.running().filter(({ plan }) => plan.queue === queue && !plan.timers);
+    if (plans.length === 0) return;
+    const timer = new AbortController();
+    await Promise.race([
+      Promise.all(plans.map((tracked) => this.#running.get(tracked))),
+      this.#clock.sleep(PLAN_WAIT_MS, timer.signal),
+    ]).finally(() => timer.abort());
+    const unfinished = plans.find((tracked) => this.#running.has(tracked));
+    if (unfinished === undefined) return;
+    const { done, total } = unfinished.progress!;
+    const message =
+      `Cannot browse '${queue}': this inspector's ${actionOf(unfinished)} has locked ` +
+      `the queue, and has finished ${done} of ${total} messages. Wait for it to finish, or stop it.`;
+    throw new HTTPException(409, { message });
   }
 
   /** Stops all running plans, and waits until each has settled the messages that it holds. */

@@ -124,7 +124,7 @@ export function addReadRoutes(app: Hono, site: Site): void {
     return await browseWithConsent(
       c,
       site,
-      site.receiveWarningFor(place),
+      place,
       (content) => queuePage(site, view, content),
       async (browseOptions) => {
         if (tab === "list") {
@@ -152,7 +152,7 @@ export function addReadRoutes(app: Hono, site: Site): void {
     return await browseWithConsent(
       c,
       site,
-      site.receiveWarningFor(place),
+      place,
       toPage,
       async (browseOptions) => {
         const message = await findMessage(site, place, ref, browseOptions);
@@ -237,18 +237,19 @@ export async function findWithoutReceiving(
 /**
  * Responds with a page whose content needs browsing, and asks first if that has side effects.
  *
- * @param receiveWarning The text to confirm. Without one, the content is rendered immediately.
+ * @param place Where the content is. If browsing it has no side effects, there is no prompt.
  * @param toPage Wraps the content, or the confirmation prompt, in the page's layout.
  * @param renderContent Browses with the given options, and returns the content.
  */
 async function browseWithConsent(
   c: Context,
   site: Site,
-  receiveWarning: string | undefined,
+  place: MessageLocation,
   toPage: (content: Html) => Html,
   renderContent: (browseOptions: Look) => Promise<Html>,
 ): Promise<Response> {
   const { signal } = c.req.raw;
+  const receiveWarning = site.receiveWarningFor(place);
   const renderWithWarnings = async (receive: boolean): Promise<Html> => {
     const warnings = new Set<string>();
     const content = await renderContent({
@@ -266,6 +267,7 @@ async function browseWithConsent(
   const route = c.req.path.slice(1);
   const pageUrl = site.link(route, query);
   if (c.req.method === "POST") {
+    await site.waitForOwnPlans(place);
     const content = `${await renderWithWarnings(true)}`;
     const newCacheId = crypto.randomUUID();
     site.cachedPages.set(newCacheId, { of: pageUrl, atMs: site.now(), content });

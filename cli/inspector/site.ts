@@ -143,6 +143,17 @@ export class Site {
     return dead ? this.bq.internals.deadLetterQueueOf(queue) : queue;
   }
 
+  /**
+   * Call this before browsing a place. On a broker that locks a queue for each operation, a request
+   * would otherwise wait a minute for a slow plan of this inspector, and then fail.
+   *
+   * @throws {HTTPException} 409 if such a plan does not finish soon.
+   */
+  async waitForOwnPlans(place: MessageLocation): Promise<void> {
+    if (place.timers || this.bq.transport.forLooks?.takeTurn === undefined) return;
+    await this.plans.waitUntilFinished(this.nameOf(place));
+  }
+
   /** Caches a message for `recall`, unless the broker can peek or it is a timer (has `dueAtMs`). */
   remember(message: FoundMessage): void {
     if (this.receiveWarning === undefined || "dueAtMs" in message) return;

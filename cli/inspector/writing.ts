@@ -106,6 +106,8 @@ export function addPlanRoutes(app: Hono, site: Site): void {
     let plan: Plan;
     let hasOnlyJobs = false;
     try {
+      const browsesDeadLetters = ["redrive", "drop", "edit"].includes(operation.kind);
+      if (browsesDeadLetters) await site.waitForOwnPlans({ queue, dead: true });
       switch (operation.kind) {
         case "runSchedule": {
           const { name } = await requireSchedule(c, site);

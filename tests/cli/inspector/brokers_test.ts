@@ -83,3 +83,31 @@ test(
   },
   { ignore: await absentRabbitmq({ own: true }), sanitize: false },
 );
+
+test(
+  "on RabbitMQ, the list of dead letters is refused during a slow redrive, and opens after its stop",
+  async () => {
+    const broker = await startRabbitmq({ own: true });
+    const visit = new Visit({}, rabbitmq(broker.url));
+    try {
+      // At one message per second, the redrive outlasts the minute that a request waits for a lock.
+      const count = 100;
+      for (let n = 0; n < count; n++) await visit.bq.publish(URN, { n });
+      await visit.bq.consume({ maxMessages: count });
+      const plan = await visit.post("/plan?queue=orders", { action: "redrive" });
+      const running = await visit.post(linkTo("apply", plan), { rate: "1" });
+
+      const refusal = await visit.post(DEAD_LETTER_QUEUE);
+      assert.equal(refusal.status, 409);
+      assert.match(visibleText(refusal), /this inspector's redrive has locked the queue/);
+
+      await visit.post(linkTo("stop", running));
+      await visit.report(plan);
+      assert.equal((await visit.post(DEAD_LETTER_QUEUE)).status, 200);
+    } finally {
+      await visit.bq.close();
+      await broker.stop();
+    }
+  },
+  { ignore: await absentRabbitmq({ own: true }), sanitize: false },
+);

@@ -170,7 +170,7 @@ function timeoutError(queue: string): BabelQueueError {
   return new BabelQueueError(
     "lease_lost",
     `Cannot browse '${queue}': timed out after ${LOCK_WAIT_MS} ms waiting for the lock ` +
-      `'${lockNameOf(queue)}', which another operator holds; try again when that operator has ` +
-      "finished",
+      `'${lockNameOf(queue)}', which another operator holds, or another operation of this ` +
+      "program, such as a redrive; try again when that work has finished",
   );
 }

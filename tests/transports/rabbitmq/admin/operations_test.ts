@@ -282,7 +282,7 @@ testWithDeadLetters(
       await otherChannel.assertQueue(`${dlq}.turn`, { exclusive: true, durable: false });
       await assert.rejects(
         redrivePastLockTimeout({ select: () => true }),
-        /waiting for the lock .*, which another operator holds/,
+        /waiting for the lock .*, which another operator holds, or another operation of this program/,
       );
       assert.equal((await redrivePastLockTimeout({})).redriven, 2);
       assertFaults(operator.warnings, /is continuing without the lock/);

@@ -98,7 +98,10 @@ export interface SourceSetup extends ReplacementSetup {
 export interface QueueTraits {
   /** For a snapshot, the number of messages in the queue at its start. */
   readonly maxDeliveries: number | undefined;
-  /** For a snapshot, the queue's delivery limit according to the management API. */
+  /**
+   * For a snapshot, the queue's delivery limit according to the management API, or `Infinity` for
+   * none. Undefined if the API has not described the queue.
+   */
   readonly reportedLimit: number | undefined;
   /**
    * If true, the prefetch limit stays at the option `prefetch`, by default one message per handler.
@@ -146,7 +149,7 @@ export class RabbitmqSource implements Source<Arrival> {
   constructor(
     book: Book<Arrival>,
     setup: SourceSetup,
-    { maxDeliveries, reportedLimit = Infinity, hasFixedPrefetch, isSingleActive }: QueueTraits,
+    { maxDeliveries, reportedLimit, hasFixedPrefetch, isSingleActive }: QueueTraits,
   ) {
     const { context, options, receiving, turns } = setup;
     const { queue, options: { snapshot, ordersKeys } } = book;
@@ -163,7 +166,9 @@ export class RabbitmqSource implements Source<Arrival> {
     const ownCopies = snapshot ? new OwnCopies(queue, this.#thresholds.limit, context) : undefined;
     this.ownCopies = ownCopies;
     this.#replacements = new Replacements(book, setup, ownCopies);
-    if (snapshot) this.#snapshotRequeues = new SnapshotRequeues(book, receiving.queues, context);
+    if (snapshot) {
+      this.#snapshotRequeues = new SnapshotRequeues(book, receiving.queues, context, reportedLimit);
+    }
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || snapshot) {
       const onFetch = (readyCount: number): void => {

@@ -85,13 +85,15 @@ export class Management {
 
   /**
    * Returns the delivery limit that a quorum queue's argument or policy sets, whichever is lower,
-   * or `Infinity` if none is known. Warns instead of rejecting.
+   * or `Infinity` if neither sets one. Returns undefined if the API does not describe the queue.
+   * Warns instead of rejecting.
    */
-  async deliveryLimit(name: string): Promise<number> {
+  async deliveryLimit(name: string): Promise<number | undefined> {
     try {
       const description = await this.queue(name);
       this.#queuesWithUnknownLimit.delete(name);
-      if (description?.type !== "quorum") return Infinity;
+      if (description === undefined) return undefined;
+      if (description.type !== "quorum") return Infinity;
       const limits = [
         description.arguments?.["x-delivery-limit"],
         description.effective_policy_definition?.["delivery-limit"],
@@ -104,7 +106,7 @@ export class Management {
         this.#context.emit({ type: "warning", code: "transport", message });
       }
       this.#queuesWithUnknownLimit.add(name);
-      return Infinity;
+      return undefined;
     }
   }
 

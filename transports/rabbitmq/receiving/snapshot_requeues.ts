@@ -3,7 +3,8 @@
  *
  * A quorum queue puts them back a moment later, and until then the next snapshot would count too
  * few. With a delivery limit of 0, it deletes them instead. AMQP does not reveal that limit, so
- * the count is the only sign of the loss.
+ * without the management API, the count is the only sign of the loss. A length limit or expiry
+ * lowers the count too, so there is no warning if the API has ruled out a delivery limit of 0.
  *
  * @module
  */
@@ -24,14 +25,22 @@ export class SnapshotRequeues {
   readonly #book: Book<Arrival>;
   readonly #queues: Queues;
   readonly #context: TransportContext;
+  readonly #mayHaveZeroLimit: boolean;
   /** The ready messages after the latest `basic.get`, plus the copies put back since then. */
   #readyWithoutRequeues = 0;
   #nacksSinceLastFetch = 0;
 
-  constructor(book: Book<Arrival>, queues: Queues, context: TransportContext) {
+  /** @param reportedLimit The delivery limit, if the management API has described the queue. */
+  constructor(
+    book: Book<Arrival>,
+    queues: Queues,
+    context: TransportContext,
+    reportedLimit: number | undefined,
+  ) {
     this.#book = book;
     this.#queues = queues;
     this.#context = context;
+    this.#mayHaveZeroLimit = reportedLimit === undefined || reportedLimit === 0;
   }
 
   /** Records a `basic.get` that left `readyCount` messages on the queue. */
@@ -59,7 +68,7 @@ export class SnapshotRequeues {
     const requeuedCount = heldCount > 0 ? heldCount : this.#nacksSinceLastFetch;
     if (requeuedCount === 0 || readyBefore === undefined) return;
     const missingCount = await this.#countMissing(readyBefore, requeuedCount);
-    if (missingCount > 0) this.#warnOfLoss(missingCount);
+    if (missingCount > 0 && this.#mayHaveZeroLimit) this.#warnOfLoss(missingCount);
   }
 
   /** Polls until the requeued messages are back. Returns 0 if they are, or if it cannot tell. */
@@ -90,8 +99,8 @@ export class SnapshotRequeues {
     const message = `${subject} put back on '${this.#book.queue}' did not reappear. A quorum ` +
       "queue with a delivery limit of 0 deletes such messages, or sends them to its dead-letter " +
       "exchange. If this queue has that limit, set 'managementUrl', or 'x-delivery-limit' in " +
-      "'arguments', before you read it again. If it has no such limit, the messages have " +
-      "expired, or a polling worker has taken them";
+      "'arguments', before you read it again. If it has no such limit, its length limit has " +
+      "dropped messages, they have expired, or a polling worker has taken them";
     this.#context.emit({ type: "warning", code: "deliveryLimit", message });
   }
 }

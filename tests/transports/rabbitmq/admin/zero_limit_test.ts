@@ -12,6 +12,7 @@ import assert from "node:assert/strict";
 import type { BabelQueue } from "@bq/core";
 import { planDrop, search } from "@bq/core/operations";
 import { redrive } from "@bq/core/redrive";
+import type { RabbitmqOptions } from "@bq/rabbitmq";
 import { runWithPipes } from "../../../cli/incident_scenario.ts";
 import { idsOn } from "../../../features/operations/records.ts";
 import { absentRabbitmq, brokerOfFile, startRabbitmq } from "../../../fixtures/brokers/mod.ts";
@@ -174,6 +175,41 @@ for (const version of [4, 3] as const) {
     await redrive(bq, queue, { select, signal: stop.signal });
     await eventually(() => assert.equal(received.length, IDS.length));
     assert.deepEqual(warnings, []);
+  });
+
+  /** Redrives from a classic queue, whose length limit drops half of the requeued messages. */
+  const requeueOverLengthLimit = async (fixture: Fixture, options: RabbitmqOptions) => {
+    const { admin } = fixture;
+    const queue = `${fixture.queue}.dlq`;
+    await admin.declare(queue, {});
+    await publish({ admin, queue }, IDS);
+    const { bq, warnings } = operatorOf(fixture, options);
+    const stop = new AbortController();
+    let limiting: Promise<unknown> | undefined;
+    const select = async (): Promise<boolean> => {
+      limiting ??= broker().ctl("set_policy", queue, `^${queue}$`, '{"max-length":10}')
+        .then(() => waitForApiToShow(queue, 'max-length":10'));
+      await limiting;
+      stop.abort();
+      return false;
+    };
+    await redrive(bq, queue, { select, signal: stop.signal });
+    assert.equal(await admin.count(queue), 10);
+    return warnings;
+  };
+
+  it("a length limit causes no warning if the management API has described the queue", async (fixture) => {
+    const { managementUrl } = broker();
+    assert.deepEqual(await requeueOverLengthLimit(fixture, { managementUrl }), []);
+  });
+
+  it("a length limit is named in the warning if the management API denies access", async (fixture) => {
+    const managementUrl = broker().managementUrl.replace("//", "//guest:wrong@");
+    assertFaults(
+      await requeueOverLengthLimit(fixture, { managementUrl }),
+      /the delivery limit of .* is unknown/,
+      /^10 messages .* did not reappear.* its length limit has dropped messages/,
+    );
   });
 
   it("browsing warns once and continues if the management API denies access", async (fixture) => {

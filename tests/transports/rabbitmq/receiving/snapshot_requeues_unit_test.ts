@@ -11,8 +11,12 @@ import assert from "node:assert/strict";
 import { SnapshotRequeues } from "../../../../transports/rabbitmq/receiving/snapshot_requeues.ts";
 import { test } from "../../../fixtures/harness.ts";
 
-/** Requeues 5 messages onto a queue of 10, whose ready count then follows `counts`. */
-async function closeWith(counts: number[]) {
+/**
+ * Requeues 5 messages onto a queue of 10, whose ready count then follows `counts`.
+ *
+ * @param reportedLimit The queue's delivery limit according to the management API.
+ */
+async function closeWith(counts: number[], reportedLimit?: number) {
   const warnings: string[] = [];
   let polls = 0;
   const describe = () =>
@@ -24,6 +28,7 @@ async function closeWith(counts: number[]) {
       clock: { sleep: () => Promise.resolve() },
       emit: ({ message }: { message: string }) => warnings.push(message),
     } as never,
+    reportedLimit,
   );
   requeues.recordFetch(10);
   for (let n = 0; n < 5; n++) requeues.recordNack();
@@ -43,4 +48,25 @@ test("a snapshot reports the messages that stay missing", async () => {
   const { warnings } = await closeWith([10, 12]);
   assert.equal(warnings.length, 1);
   assert.match(warnings[0]!, /^3 messages that were put back on 'q' did not reappear/);
+});
+
+test("without the management API, the warning names the length limit as a possible cause", async () => {
+  const { warnings } = await closeWith([10, 12]);
+  assert.match(warnings[0]!, /If it has no such limit, its length limit has dropped messages/);
+});
+
+for (const limit of [1, Infinity]) {
+  test(`a snapshot does not warn if the management API reports a delivery limit of ${limit}`, async () => {
+    const { warnings } = await closeWith([10, 12], limit);
+    assert.deepEqual(warnings, []);
+  });
+}
+
+test("a snapshot waits for its messages even if the management API has described the queue", async () => {
+  assert.deepEqual(await closeWith([10, 12, 15], Infinity), { polls: 3, warnings: [] });
+});
+
+test("a snapshot that had to requeue under a reported delivery limit of 0 reports the loss", async () => {
+  const { warnings } = await closeWith([10], 0);
+  assert.match(warnings[0]!, /^5 messages that were put back on 'q' did not reappear/);
 });

@@ -19,8 +19,8 @@ const MAX_GROUP_SIZE = 50;
  * microtasks, and the rest is a margin.
  *
  * The pause is not a turn of the event loop, because that needs a timer or a `MessageChannel`,
- * which hosts and test runners fake, stub or forbid. In a busy worker, each turn would also wait for
- * other handlers.
+ * which hosts and test runners fake, stub or forbid. In a busy worker, each turn would also wait
+ * for other handlers.
  */
 const PAUSE_MICROTASKS = 100;
 

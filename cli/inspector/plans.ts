@@ -144,7 +144,8 @@ export class Plans {
     const { done, total } = unfinished.progress!;
     const message =
       `Cannot browse '${queue}': this inspector's ${actionOf(unfinished)} has locked ` +
-      `the queue, and has finished ${done} of ${total} messages. Wait for it to finish, or stop it.`;
+      `the queue, and has finished ${done} of ${total} messages. ` +
+      "Wait for it to finish, or stop it.";
     throw new HTTPException(409, { message });
   }
 

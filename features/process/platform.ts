@@ -79,6 +79,14 @@ export function globalProcess(): Globals["process"] {
   return (globalThis as Globals).process;
 }
 
+/**
+ * Returns true under `bun --watch`. The watcher runs inside the program's process, and keeps it
+ * alive after the program has finished, so `exit` ends the watcher too.
+ */
+export function isUnderBunWatch(): boolean {
+  return "Bun" in globalThis && globalProcess()?.execArgv?.includes("--watch") === true;
+}
+
 export function workerThreads(): WorkerThreads | undefined {
   return globalProcess()?.getBuiltinModule?.("node:worker_threads") as WorkerThreads | undefined;
 }

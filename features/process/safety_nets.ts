@@ -6,6 +6,9 @@
  * 2. A shutdown does not finish, as when a service ignores its signal.
  * 3. An error goes uncaught.
  *
+ * Under `bun --watch`, an exit also ends the watcher, which could then not start the corrected
+ * program. So there an uncaught error is only printed, and a worker that has failed may linger.
+ *
  * @module
  */
 
@@ -13,7 +16,7 @@ import { messageOf, stackOf } from "../../core/thrown.ts";
 import { MAX_MESSAGE_LENGTH } from "../../core/shorten.ts";
 import { listenForAbort } from "../../internal/util/timeouts.ts";
 import { formatStackAndCauses } from "../../runtime/api/events.ts";
-import { globalProcess, setUnrefTimeout } from "./platform.ts";
+import { globalProcess, isUnderBunWatch, setUnrefTimeout } from "./platform.ts";
 import type { WorkerShutdown } from "./worker_shutdown.ts";
 
 /** The time for the application's own cleanup. */
@@ -47,6 +50,7 @@ export function guardProcess(
     cancelDeadlines?.();
     if (isInCharge && shutdown.failure) globalProcess()!.exitCode = 1;
     runningWorkers--;
+    if (shutdown.failure && isUnderBunWatch()) return;
     if (runningWorkers === 0 && mayExit) cancelLingerTimer = setUnrefTimeout(LINGER_MS, endLinger);
   };
 }
@@ -85,17 +89,43 @@ function setDeadlines(shutdown: WorkerShutdown, shutdownTimeoutMs: number): () =
  * properties, where broker clients keep passwords. The exit is immediate, because a graceful stop
  * would requeue the message that causes the crashes without counting the crash.
  *
- * The listener is never removed, so that it also reports a rejection of `runWorker` itself.
+ * The listener is never removed, so that it also reports a rejection of `runWorker` itself. It is
+ * needed under `bun --watch` too, because Bun calls no signal listener after it has reported an
+ * uncaught error itself, so Ctrl-C would stop working.
  */
 function exitOnUncaughtError(): void {
   const process = globalProcess()!;
   if (process.listenerCount("uncaughtException") > 0) return;
-  const exit = (error: unknown): void => exitWithError(describe(error));
-  process.on("uncaughtException", exit);
+  const report = isUnderBunWatch() ? printError : exitWithError;
+  const wasPrevented = trackPreventedErrors();
+  process.on("uncaughtException", (error) => {
+    if (!wasPrevented(error)) report(describe(error));
+  });
   // Deno and Node turn an unhandled rejection into an uncaught exception, but Bun does not.
   if ("Bun" in globalThis && process.listenerCount("unhandledRejection") === 0) {
-    process.on("unhandledRejection", exit);
+    process.on("unhandledRejection", (error) => report(describe(error)));
   }
+}
+
+/**
+ * On Deno, an application handles an uncaught error by preventing the default of its `error` event,
+ * but Deno emits `uncaughtException` all the same. Call this before listening for that, because Deno
+ * then adds an `error` listener of its own, which prevents every default.
+ *
+ * @returns A function that returns true, once, for an error that the application has just handled.
+ */
+function trackPreventedErrors(): (error: unknown) => boolean {
+  let prevented: { readonly error: unknown } | undefined;
+  if ("Deno" in globalThis) {
+    (globalThis as unknown as EventTarget).addEventListener("error", (event) => {
+      prevented = event.defaultPrevented ? { error: Reflect.get(event, "error") } : undefined;
+    });
+  }
+  return (error) => {
+    const wasPrevented = prevented !== undefined && Object.is(prevented.error, error);
+    prevented = undefined;
+    return wasPrevented;
+  };
 }
 
 /** Formats an error's message, stack and causes, without its other properties. */
@@ -106,7 +136,11 @@ function describe(error: unknown): string {
   return formatStackAndCauses(error, text).trimStart();
 }
 
-function exitWithError(text: string): void {
+function printError(text: string): void {
   console.error(`error: ${text}`);
+}
+
+function exitWithError(text: string): void {
+  printError(text);
   globalProcess()!.exit(1);
 }

@@ -8,7 +8,7 @@ import { systemClock } from "../../core/clock.ts";
 import { ON_RUN } from "../../runtime/api/stop_signal.ts";
 import type { BabelQueue } from "../../runtime/babel_queue.ts";
 import { connectToParent } from "./in_thread.ts";
-import { globalProcess, processSignals, setUnrefTimeout } from "./platform.ts";
+import { globalProcess, isUnderBunWatch, processSignals, setUnrefTimeout } from "./platform.ts";
 
 /** Two signals for `run`: one for a graceful stop, and one for a forced stop. */
 export interface ShutdownSignals {
@@ -77,9 +77,15 @@ export function shutdownSignal(): ShutdownSignals {
     stop.abort();
     if (name === "SIGINT") printInFlightMessages(healthSources);
   });
-  const dispose = (): void =>
+  const dispose = (): void => {
     osSignals.names.forEach((name, index) => osSignals.remove(name, listeners[index]!));
+    if (isUnderBunWatch() && !stop.signal.aborted) globalProcess()!.off("beforeExit", onProgramEnd);
+  };
+  // `bun --watch` keeps the process alive after the program has finished, but no longer runs the
+  // unreferenced timers that call `dispose`. The listeners would then swallow every Ctrl-C.
+  const onProgramEnd = (): void => stop.signal.aborted ? globalProcess()!.exit() : dispose();
   osSignals.names.forEach((name, index) => osSignals.add(name, listeners[index]!));
+  if (isUnderBunWatch()) globalProcess()!.on("beforeExit", onProgramEnd);
   warnOfHotReload();
   const stopSignal = Object.assign(stop.signal, {
     [ON_RUN]: (client: HealthSource) => healthSources.add(client),

@@ -259,6 +259,30 @@ sceneTest("the application's own listener keeps deciding about uncaught errors",
   assert.deepEqual(scene.errorLines, []);
 });
 
+// Bun and Node do not report an uncaught error as an `error` event.
+if (platform === "deno") {
+  sceneTest("an `error` listener that prevents the default keeps the process", async (scene) => {
+    await scene.client.publish(URN, { kind: "crashing" });
+    scene.start(["errorEvent=prevent"]);
+    await scene.waitFor("step:error reported");
+    assert.deepEqual(scene.errorLines, []);
+
+    // That listener does not receive a rejection, which therefore still ends the process.
+    await scene.client.publish(URN, { kind: "rejecting" });
+    await scene.assertExits(1);
+    assert.deepEqual(scene.errorLines, ["error: Error: a stray promise"]);
+  });
+
+  sceneTest("an `error` listener that only observes does not prevent the exit", async (scene) => {
+    await scene.client.publish(URN, { kind: "crashing" });
+    scene.start(["errorEvent=observe"]);
+
+    await scene.assertExits(1);
+    assert.deepEqual(scene.errorLines, ["error: Error: a stray callback"]);
+    assert.equal(scene.count("hidden-word"), 0);
+  });
+}
+
 sceneTest("the end of one runWorker does not end the process under another", async (scene) => {
   await scene.client.publish(URN, {}, { queue: `${scene.queue}-other` });
   scene.start(["second"]);

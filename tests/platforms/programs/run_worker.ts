@@ -63,6 +63,12 @@ async function main(): Promise<void> {
 
 if (traits.has("timer")) setInterval(() => {}, 1_000);
 if (traits.has("listener")) process.on("uncaughtException", () => step("own listener"));
+if (traits.has("errorEvent")) {
+  addEventListener("error", (event) => {
+    if (traits.get("errorEvent") === "prevent") event.preventDefault();
+    setTimeout(() => step("error reported"));
+  });
+}
 if (traits.has("second")) {
   const other = new BabelQueue(redis(url), { queue: `${queue}-other`, deadLetter: true });
   other.handle("urn:babel:orders:created", () => void other.stop());

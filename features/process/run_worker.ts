@@ -9,6 +9,8 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
+import { codeOf } from "../../core/thrown.ts";
+import { withTimeout } from "../../internal/util/timeouts.ts";
 import type { RunOptions } from "../../runtime/api/run_options.ts";
 import { announceRun } from "../../runtime/api/stop_signal.ts";
 import type { ClientSummary } from "../../runtime/api/summary.ts";
@@ -33,6 +35,8 @@ import { WorkerShutdown } from "./worker_shutdown.ts";
 
 /** After `shutdownTimeoutMs`, a thread has this long for its cleanup before it is terminated. */
 const THREAD_CLEANUP_MS = 5_000;
+/** `connect` gives up after 30 s, so it is aborted after this time, and called again. */
+const CONNECT_ROUND_MS = 25_000;
 
 /**
  * Runs a production worker on Deno, Bun or Node until SIGTERM or Ctrl-C. It consumes the queues of
@@ -43,7 +47,8 @@ const THREAD_CLEANUP_MS = 5_000;
  * client and the probes close. A second signal requeues the running messages.
  *
  * Close your own resources in `finally`. Unless you pass `signal`, the process exits if it is still
- * running 5 s later, if the shutdown hangs, or on an uncaught error.
+ * running 5 s later, if the shutdown hangs, or on an uncaught error. Under `bun --watch`, an error
+ * leaves the watcher running.
  *
  * @param bq The client, with its handlers. It is closed when the call ends.
  * @param options The options of `run`, and the probes, services and threads.
@@ -90,6 +95,8 @@ class WorkerProcess {
   #processSignals: ShutdownSignals | undefined;
   #probeServer: ProbeServer | undefined;
   #services: Services | undefined;
+  /** True while a worker that only runs relays waits for its first connection. */
+  #isConnecting = false;
 
   constructor(bq: BabelQueue, summary: ClientSummary, shutdown: WorkerShutdown) {
     this.#bq = bq;
@@ -124,6 +131,11 @@ class WorkerProcess {
     if (!isQuiet) announceRun(stopSignal, source);
     const consuming = threadGroup ?? this.#consume(runOptions);
     this.#services.start();
+    // A relay connects only when it has a row, so a wrong password would go unnoticed until then.
+    // Any other service, such as an API, may be useful without the broker, and must stay ready.
+    const hasOnlyRelays = this.#summary.queues.length === 0 &&
+      this.#services.areAllRelaysOf(this.#bq);
+    if (hasOnlyRelays) void this.#connectUntilStopped();
     await consuming;
   }
 
@@ -154,6 +166,26 @@ class WorkerProcess {
     if (queues.length === 0) return void await requested;
     const defaults = options.queue === undefined ? { queues } : {};
     await this.#bq.run({ ...defaults, ...options, signal, forceSignal });
+  }
+
+  /** Connects, however long an outage lasts. A fatal error stops the worker. It never rejects. */
+  async #connectUntilStopped(): Promise<void> {
+    const { stop } = this.#shutdown;
+    const connectUntil = async (signal: AbortSignal): Promise<void> => {
+      try {
+        await this.#bq.connect({ signal });
+      } catch (error) {
+        if (signal.aborted) return;
+        // `connect` rejects early only if retrying cannot help. If the application has closed the
+        // client, the relay reports that itself, at its next row.
+        if (codeOf(error) !== "closed") this.#shutdown.fail(error);
+      }
+      this.#isConnecting = false;
+    };
+    this.#isConnecting = true;
+    while (this.#isConnecting && !stop.aborted) {
+      await withTimeout(CONNECT_ROUND_MS, this.#bq.internals.clock, stop, connectUntil);
+    }
   }
 
   #assertCanStartThreads(): void {
@@ -189,11 +221,12 @@ class WorkerProcess {
       ...(maxStallMs !== undefined && { maxStallMs }),
       relays: services.relays,
     };
-    this.#probeServer!.fetch = createMonitor(
-      source,
-      options,
-      () => this.#shutdown.stop.aborted ? ["the worker is stopping"] : services.notReadyReasons(),
-    );
+    this.#probeServer!.fetch = createMonitor(source, options, () => {
+      if (this.#shutdown.stop.aborted) return ["the worker is stopping"];
+      // The client itself reports nothing until its first attempt has failed, which can take 30 s.
+      if (this.#isConnecting) return ["the worker has not connected to the broker yet"];
+      return services.notReadyReasons();
+    });
   }
 
   /** A client without a listener already prints its warnings and errors. */

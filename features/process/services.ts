@@ -26,6 +26,11 @@ export class Services {
     return this.#services.filter(isRelay);
   }
 
+  /** Returns true if every service is an outbox relay that publishes through `bq`. */
+  areAllRelaysOf(bq: object): boolean {
+    return this.#services.every((service) => clientsByRelay.get(service) === bq);
+  }
+
   /** Returns why any service other than a relay is not ready. */
   notReadyReasons(): string[] {
     return this.#services.flatMap((service, index) => {

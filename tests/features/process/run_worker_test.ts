@@ -10,10 +10,16 @@
 import assert from "node:assert/strict";
 import process from "node:process";
 import { setTimeout as sleep } from "node:timers/promises";
-import { BabelQueue, type BabelQueueOptions, defineMessage, memory } from "@bq/core";
-import { Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
+import {
+  BabelQueue,
+  type BabelQueueOptions,
+  ConnectionError,
+  defineMessage,
+  memory,
+} from "@bq/core";
+import { InMemoryOutboxStore, Outbox, OutboxRelay, sqliteStore } from "@bq/core/outbox";
 import { runWorker, type RunWorkerOptions, type WorkerService } from "@bq/core/process";
-import { type Recorder, recorder } from "@bq/core/testing";
+import { fakeClock, type Recorder, recorder } from "@bq/core/testing";
 import type { Transport } from "@bq/core/transport";
 import { z } from "zod";
 import { freePort } from "../../fixtures/brokers/port.ts";
@@ -278,6 +284,106 @@ test("/metrics reports a relay among the services, and the queues of 'probes'", 
   assert.match(text, /^bq_outbox_published_total\S* 1$/m);
   assert.match(text, /^bq_queue_depth\{queue="orders",state="ready"\} 1$/m);
 }, WITH_SOCKETS);
+
+/** Returns the memory transport, which calls and awaits `beforeOpen` at each attempt to connect. */
+function memoryWith(beforeOpen: () => unknown): Transport {
+  const inner = memory();
+  return {
+    ...inner,
+    async open(...args) {
+      await beforeOpen();
+      await inner.open(...args);
+    },
+  };
+}
+
+const idleRelayOf = (bq: BabelQueue) => new OutboxRelay(bq, new InMemoryOutboxStore());
+const refuseConnection = () => Promise.reject(new ConnectionError("connection refused"));
+
+test("a worker with only an idle relay rejects if connecting fails with a fatal error", async () => {
+  const refusal = new ConnectionError("wrong password", { fatal: true });
+  const { bq, run } = setUp({}, memoryWith(() => Promise.reject(refusal)));
+
+  await assert.rejects(run({ services: [idleRelayOf(bq)] }), (error) => error === refusal);
+});
+
+test("a worker with only an idle relay is not ready until the broker has answered", async () => {
+  const port = await freePort();
+  const answer = Promise.withResolvers<void>();
+  const { bq, run, stop } = setUp({}, memoryWith(() => answer.promise));
+  const relay = idleRelayOf(bq);
+  const running = run({ probes: { port, host: "127.0.0.1" }, services: [relay] });
+  await eventually(() => relay.health().ok);
+
+  const whileConnecting = await probe(port, "/ready");
+  answer.resolve();
+  await eventually(async () => (await probe(port, "/ready")).status === 200).finally(stop);
+
+  await running;
+  assert.deepEqual(whileConnecting, {
+    status: 503,
+    text: "the worker has not connected to the broker yet\n",
+  });
+}, WITH_SOCKETS);
+
+test("a worker with only an idle relay connects after an outage that outlasts connect()", async () => {
+  const clock = fakeClock();
+  let isDown = true;
+  const { bq, run, stop } = setUp({ clock }, memoryWith(() => isDown && refuseConnection()));
+  const running = run({ services: [idleRelayOf(bq)] });
+
+  // `connect` gives up after 30 s.
+  await clock.advance(40_000);
+  const isReadyInOutage = bq.health().ok;
+  isDown = false;
+  // No backoff is longer than 30 s.
+  await clock.advance(30_000);
+  const { connected } = bq.health();
+
+  stop();
+  await running;
+  assert.deepEqual({ isReadyInOutage, connected }, { isReadyInOutage: false, connected: true });
+});
+
+for (const closesClient of [false, true]) {
+  const what = closesClient ? "close() and a stop" : "a stop";
+
+  test(`a worker with only an idle relay resolves after ${what} during an outage`, async () => {
+    const clock = fakeClock();
+    const { bq, seen, run, stop } = setUp({ clock }, memoryWith(refuseConnection));
+    const running = run({ services: [idleRelayOf(bq)] });
+    await seen.waitFor("disconnected");
+
+    if (closesClient) await bq.close();
+    await clock.advance(0);
+    stop();
+
+    await assert.doesNotReject(running);
+  });
+}
+
+for (
+  const { what, servicesOf } of [
+    {
+      what: "another service alongside its relay",
+      servicesOf: (bq: BabelQueue) => [serviceWith(), idleRelayOf(bq)],
+    },
+    { what: "the relay of another client", servicesOf: () => [idleRelayOf(setUp().bq)] },
+  ]
+) {
+  test(`a worker without handlers does not connect if it runs ${what}`, async () => {
+    const clock = fakeClock();
+    let attempts = 0;
+    const { bq, run, stop } = setUp({ clock }, memoryWith(() => attempts++));
+    const running = run({ services: servicesOf(bq) });
+
+    await clock.advance(0);
+    stop();
+
+    await running;
+    assert.equal(attempts, 0);
+  });
+}
 
 const MODULE = import.meta.url;
 

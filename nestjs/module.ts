@@ -22,6 +22,11 @@ import { NestWorker } from "./worker.ts";
 const OPTIONS: unique symbol = Symbol("BabelQueueModuleOptions");
 const LIFECYCLE: unique symbol = Symbol("BabelQueueLifecycle");
 
+/** The hooks of one application, which also create its client unless a test has replaced that. */
+interface Lifecycle extends EdgeHooks {
+  createOwnClient(options: BabelQueueModuleOptions): BabelQueue;
+}
+
 /**
  * A global module that provides a `BabelQueue`, registers the methods that `@Handle` has marked, and
  * runs a worker if the option `worker` is set. Import it once, in the root module.
@@ -66,7 +71,12 @@ export class BabelQueueModule {
     }
     const providers: Provider[] = [
       { provide: OPTIONS, inject, useFactory },
-      { provide: BabelQueue, inject: [OPTIONS], useFactory: createClient },
+      {
+        provide: BabelQueue,
+        inject: [OPTIONS, LIFECYCLE],
+        useFactory: (moduleOptions: BabelQueueModuleOptions, lifecycle: Lifecycle) =>
+          lifecycle.createOwnClient(moduleOptions),
+      },
       { provide: LIFECYCLE, inject: [ModulesContainer, ModuleRef], useFactory: createLifecycle },
       // Nest 10 merges dynamic modules that look alike, which would hide a second import.
       { provide: "BabelQueueModuleId", useValue: crypto.randomUUID() },
@@ -85,16 +95,18 @@ export class BabelQueueModule {
  * Creates the hooks of one application. They do not have the options or the client injected,
  * because request-scoped options would then make Nest skip the hooks without a word.
  */
-function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): EdgeHooks {
+function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): Lifecycle {
   const [module, second] = [...modules.values()].filter(({ metatype }) =>
     metatype === BabelQueueModule
   );
   if (second !== undefined) {
     refuse(CONFIGURE, "it is imported twice; it is global, so import it only in the root module");
   }
+  let ownClient: BabelQueue | undefined;
   let worker: NestWorker | undefined;
   let started: Promise<void> | undefined;
   return {
+    createOwnClient: (options) => ownClient = createClient(options),
     beforeInit(): void {
       // The `init` of a Nest 10 microservice calls the startup hooks twice.
       if (worker !== undefined) return;
@@ -112,6 +124,8 @@ function createLifecycle(modules: ModulesContainer, moduleRef: ModuleRef): EdgeH
     },
     afterBootstrap: async () => await (started ??= worker?.start()),
     beforeDestroy: async () => await worker?.drain(),
-    afterShutdown: async () => await worker?.close(),
+    // An application that is closed without `init` has no worker, but may have published. A client
+    // that a test has supplied then stays open, because later tests may share it.
+    afterShutdown: async () => await (worker ?? ownClient)?.close(),
   };
 }

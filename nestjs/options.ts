@@ -99,17 +99,19 @@ function isObject(value: unknown): value is object {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** Nest prints each argument as an entry of its own, so only an event's line and error are passed. */
+/**
+ * Logs each event as one string, with its error's stack and causes. Nest's own logger would print a
+ * further argument as an entry of its own, and other loggers, such as nestjs-pino, drop it.
+ */
 function logEventsToNest(): ReturnType<typeof logEvents> {
   const logger = createLogger();
-  const write =
-    (level: "debug" | "log" | "warn" | "error") =>
-    (line: string, { error }: { error?: unknown }): void =>
-      error === undefined ? logger[level](line) : logger[level](line, error);
-  return logEvents({
-    debug: write("debug"),
-    info: write("log"),
-    warn: write("warn"),
-    error: write("error"),
-  });
+  const textLogger = {
+    // This key makes `logEvents` pass one string, instead of a line and its fields.
+    [Symbol.for("@bq/core/textLogger")]: true,
+    debug: (text: string) => logger.debug(text),
+    info: (text: string) => logger.log(text),
+    warn: (text: string) => logger.warn(text),
+    error: (text: string) => logger.error(text),
+  };
+  return logEvents(textLogger);
 }

@@ -96,17 +96,15 @@ function detectCallingConvention(
   if ("getChild" in logger) return (line, fields) => [line.replace(/[{}]/g, "$&$&"), fields];
   // `groupCollapsed` identifies the console. It has no structured fields, and would treat `%c` in
   // its first argument as a format, so the line goes in the second.
-  if ("groupCollapsed" in logger) {
-    return (
-      line,
-      { error },
-      event,
-    ) => [
-      "%s",
-      line + formatStackAndCauses(Object(event).error, Object(error).stack),
-    ];
-  }
+  if ("groupCollapsed" in logger) return (...entry) => ["%s", toText(...entry)];
+  // `@bq/nestjs` marks its logger with this key, to get each event as a single string.
+  if (Symbol.for("@bq/core/textLogger") in logger) return (...entry) => [toText(...entry)];
   return (line, fields) => [line, fields];
+}
+
+/** Appends the stack and the causes of the event's error to its line. */
+function toText(line: string, { error }: Fields, event: BabelQueueEvent): string {
+  return line + formatStackAndCauses(Object(event).error, Object(error).stack);
 }
 
 /** Omits `level` and `message`: loggers reserve those names, and the log line already has both. */

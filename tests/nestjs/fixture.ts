@@ -43,3 +43,14 @@ export function startApp(
   Module(metadata)(App);
   return NestFactory.createApplicationContext(App, { logger, abortOnError: false });
 }
+
+/** Creates an application like `startApp`, but does not call its `init`. */
+export function createApp(metadata: ModuleMetadata): Promise<INestApplicationContext> {
+  class App {}
+  Module(metadata)(App);
+  // Only an HTTP application is created without `init`. It never listens, so a stub can serve it.
+  const doNothing = (): void => {};
+  const methods = ["init", "initHttpServer", "getHttpServer", "patch", "close"];
+  const adapter = Object.fromEntries(methods.map((name) => [name, doNothing]));
+  return NestFactory.create(App, adapter as never, { logger: false, abortOnError: false });
+}

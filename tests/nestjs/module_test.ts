@@ -26,7 +26,7 @@ import { ModulesContainer, REQUEST } from "@nestjs/core";
 import { z } from "zod";
 import { URN } from "../fixtures/client.ts";
 import { eventually, test } from "../fixtures/harness.ts";
-import { handling, queueModule, startApp } from "./fixture.ts";
+import { createApp, handling, queueModule, startApp } from "./fixture.ts";
 
 /** Returns a class `Orders` whose handler `run` records the instance that it is called on. */
 function ordersClass(calls: unknown[] = [], message: Parameters<typeof handling>[0] = URN) {
@@ -44,6 +44,16 @@ async function publishAndDrain(metadata: ModuleMetadata, count = 1): Promise<voi
   const bq = app.get(BabelQueue);
   for (let index = 0; index < count; index++) await bq.publish(URN, {});
   await drain(bq).finally(() => app.close());
+}
+
+/** Replaces the module's client, as `overrideProvider` of `@nestjs/testing` does. */
+function withClientReplaced(real: DynamicModule, client: object): DynamicModule {
+  const providers = real.providers!.map((provider) =>
+    "provide" in provider && provider.provide === BabelQueue
+      ? { provide: BabelQueue, useValue: client }
+      : provider
+  );
+  return { ...real, providers };
 }
 
 function recordingLogger() {
@@ -219,7 +229,30 @@ test("events go to Nest's logger, and onFinalFailure has the provider as `this`"
   assert.deepEqual(receivers, [app.get(Orders)]);
   // Nest adds the logger's name, and would print each further argument as an entry.
   assert.deepEqual(find(/^BabelQueue connected/)?.args, ["BabelQueue connected", "BabelQueue"]);
-  assert.match((find(/^BabelQueue failed/)?.args[1] as Error).stack!, /the ledger is down/);
+  assert.match(String(find(/^BabelQueue failed/)?.args[0]), /the ledger is down/);
+});
+
+test("a failure is logged as one string, with its stack and causes but no other member", async () => {
+  const { logger, find } = recordingLogger();
+  function bookCarrier(): never {
+    const cause = Object.assign(new Error("the certificate has expired"), { key: "hidden-word" });
+    throw Object.assign(new Error("request failed", { cause }), { key: "hidden-word" });
+  }
+  class Orders {
+    run(): void {
+      bookCarrier();
+    }
+  }
+  const providers = [handling(URN, Orders, { maxAttempts: 1 })];
+  const app = await startApp({ imports: [queueModule()], providers }, logger);
+  await app.get(BabelQueue).publish(URN, {});
+  await app.get(BabelQueue).consume({ waitMs: 0 }).finally(() => app.close());
+
+  const [text, ...otherArgs] = find(/^BabelQueue failed/)!.args as string[];
+  assert.deepEqual(otherArgs, ["BabelQueue"]);
+  assert.match(text!, /\n +at bookCarrier /);
+  assert.match(text!, /\n +Caused by: Error: the certificate has expired$/);
+  assert.doesNotMatch(text!, /hidden-word/);
 });
 
 test("with onEvent, no event goes to Nest's logger", async () => {
@@ -233,15 +266,33 @@ test("with onEvent, no event goes to Nest's logger", async () => {
 
 test("the module does nothing with a stub that replaces the client", async () => {
   const stub = { publish: () => Promise.resolve("id") };
-  const real = queueModule({ worker: true });
-  const providers = real.providers!.map((provider) =>
-    "provide" in provider && provider.provide === BabelQueue
-      ? { provide: BabelQueue, useValue: stub }
-      : provider
-  );
-  const app = await startApp({ imports: [{ ...real, providers }], providers: [ordersClass()] });
+  const imports = [withClientReplaced(queueModule({ worker: true }), stub)];
+  const app = await startApp({ imports, providers: [ordersClass()] });
   assert.equal(app.get(BabelQueue), stub);
   await app.close();
+});
+
+test("close() without init() closes the module's own client", async () => {
+  const app = await createApp({ imports: [queueModule()] });
+  const bq = app.get(BabelQueue);
+  await bq.publish(URN, {});
+
+  await app.close();
+
+  assert.equal(bq.health().state, "closed");
+});
+
+test("close() without init() leaves a supplied client open, even another application's", async () => {
+  const queue = queueModule();
+  const owner = await createApp({ imports: [queue] });
+  const bq = owner.get(BabelQueue);
+  const borrower = await createApp({ imports: [withClientReplaced(queue, bq)] });
+
+  await borrower.close();
+
+  const { state } = bq.health();
+  await owner.close();
+  assert.equal(state, "idle");
 });
 
 function withDecorator(decorator: MethodDecorator): Orders {

@@ -9,6 +9,7 @@ import { type BabelQueue, BabelQueueError, type HandlerContext } from "@bq/core"
 import { ContextIdFactory, ModuleRef, type ModulesContainer } from "@nestjs/core";
 import { refuse } from "./errors.ts";
 import { type HandlerMark, marksOf } from "./handle.ts";
+import { warnOfObservables } from "./observables.ts";
 
 type NestModule = NonNullable<ReturnType<ModulesContainer["get"]>>;
 /** Nest's record of a provider or a controller. */
@@ -43,7 +44,7 @@ export function registerHandlers(bq: BabelQueue, modules: ModulesContainer): voi
       const urn = typeof mark.message === "string" ? mark.message : mark.message?.urn;
       assertNoEnhancers(owner.prototype, mark, label);
       try {
-        register(bq, owner, mark);
+        register(bq, owner, mark, label);
       } catch (cause) {
         if (!(cause instanceof BabelQueueError)) throw cause;
         const rival = cause.code === "duplicate_handler" ? labelsByUrn.get(urn) : undefined;
@@ -90,14 +91,16 @@ function instancePerMessage(module: NestModule, { token }: Wrapper): Owner["with
   };
 }
 
-function register(bq: BabelQueue, owner: Owner, { method, message, options }: HandlerMark): void {
+function register(bq: BabelQueue, owner: Owner, mark: HandlerMark, label: string): void {
+  const { method, message, options } = mark;
+  const checkResult = warnOfObservables(label);
   const hook = options?.onFinalFailure;
   const onFinalFailure = (error: unknown, ctx: HandlerContext): unknown =>
     owner.withInstance(ctx, (instance) => hook!.call(instance, error, ctx));
   bq.handle(
     message,
     (data: unknown, ctx: HandlerContext) =>
-      owner.withInstance(ctx, (instance) => instance[method]!(data, ctx)),
+      checkResult(owner.withInstance(ctx, (instance) => instance[method]!(data, ctx))),
     typeof hook === "function" ? { ...options, onFinalFailure } : options,
   );
 }

@@ -7,6 +7,7 @@
 import { MAX_NAME_LENGTH, truncateText } from "../../core/shorten.ts";
 import { type Clock, systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
+import { describeThrown } from "../../core/thrown.ts";
 import type { HandlerContext } from "../../runtime/api/context.ts";
 import {
   callable,
@@ -128,7 +129,7 @@ function logStoreError(messageId: string, error: unknown): void {
   console.warn(
     `BabelQueue: a call to the idempotency store failed for message '${id}'; ` +
       "the message may be handled again",
-    error,
+    describeThrown(error),
   );
 }
 

@@ -10,6 +10,7 @@
 import assert from "node:assert/strict";
 import { format } from "node:util";
 import { catchRejection, describeThrown } from "../../../core/thrown.ts";
+import { resolveOptions } from "../../../features/idempotency/options.ts";
 import { EventHub } from "../../../runtime/api/events.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -64,6 +65,14 @@ for (const { what, trigger } of FAILING_HOOKS) {
     assert.match(warning, /\n +Caused by: Error: socket hang up$/);
   });
 }
+
+test("the default onStoreError of idempotent() prints no other property either", async () => {
+  const { onStoreError } = resolveOptions({});
+  const warning = await nextWarning(() => onStoreError("m1", createHttpError()));
+
+  assert.match(warning, /store failed for message 'm1'.* Error: the alert was not sent\n/);
+  assert.ok(!warning.includes(TOKEN), warning);
+});
 
 const OTHER_VALUES = [
   { what: "a string", thrown: "no route", text: "no route" },

@@ -12,10 +12,8 @@
  * @module
  */
 
-import { messageOf, stackOf } from "../../core/thrown.ts";
-import { MAX_MESSAGE_LENGTH } from "../../core/shorten.ts";
+import { describeThrown } from "../../core/thrown.ts";
 import { listenForAbort } from "../../internal/util/timeouts.ts";
-import { formatStackAndCauses } from "../../runtime/api/events.ts";
 import { globalProcess, isUnderBunWatch, setUnrefTimeout } from "./platform.ts";
 import type { WorkerShutdown } from "./worker_shutdown.ts";
 
@@ -69,7 +67,8 @@ function setDeadlines(shutdown: WorkerShutdown, shutdownTimeoutMs: number): () =
   const exitAfter = (signal: AbortSignal, delayMs: number, what: string): void => {
     const giveUp = (): void => {
       // The error that began the shutdown would otherwise never be shown.
-      const cause = shutdown.failure && `, which followed ${describe(shutdown.failure.error)}`;
+      const cause = shutdown.failure &&
+        `, which followed ${describeThrown(shutdown.failure.error)}`;
       exitWithError(
         `the worker or one of its services has not finished ${delayMs} ms after ${what}` +
           (cause ?? ""),
@@ -99,11 +98,11 @@ function exitOnUncaughtError(): void {
   const report = isUnderBunWatch() ? printError : exitWithError;
   const wasPrevented = trackPreventedErrors();
   process.on("uncaughtException", (error) => {
-    if (!wasPrevented(error)) report(describe(error));
+    if (!wasPrevented(error)) report(describeThrown(error));
   });
   // Deno and Node turn an unhandled rejection into an uncaught exception, but Bun does not.
   if ("Bun" in globalThis && process.listenerCount("unhandledRejection") === 0) {
-    process.on("unhandledRejection", (error) => report(describe(error)));
+    process.on("unhandledRejection", (error) => report(describeThrown(error)));
   }
 }
 
@@ -126,14 +125,6 @@ function trackPreventedErrors(): (error: unknown) => boolean {
     prevented = undefined;
     return wasPrevented;
   };
-}
-
-/** Formats an error's message, stack and causes, without its other properties. */
-function describe(error: unknown): string {
-  const message = messageOf(error);
-  const stack = stackOf(error, MAX_MESSAGE_LENGTH) ?? "";
-  const text = stack.includes(message) ? stack : `${message}\n${stack}`.trimEnd();
-  return formatStackAndCauses(error, text).trimStart();
 }
 
 function printError(text: string): void {

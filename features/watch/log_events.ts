@@ -5,14 +5,10 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection } from "../../core/thrown.ts";
+import { catchRejection, formatStackAndCauses } from "../../core/thrown.ts";
 import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 import { toErrorSummary } from "../../runtime/api/event_json.ts";
-import {
-  type BabelQueueEvent,
-  describeEvent,
-  formatStackAndCauses,
-} from "../../runtime/api/events.ts";
+import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
 import { checkOptions, oneOf } from "../../internal/util/option_checks.ts";
 
 /** A logger with a method for each level, such as `console`, pino, LogTape or winston. */

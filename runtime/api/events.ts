@@ -28,8 +28,6 @@ import { addErrorToJson } from "./event_json.ts";
 import { FailureThrottle } from "./failure_throttle.ts";
 import { logHintOf } from "./log_hint.ts";
 
-export { formatStackAndCauses };
-
 /** The message that an event is about. A field is empty when the body does not have it. */
 export interface EventSubject {
   /** The queue that the message was received from. */

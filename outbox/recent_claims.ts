@@ -11,23 +11,34 @@
 /** A relay has only a few unmarked claims at a time. The rest is a margin for a shared store. */
 const MAX_CLAIMS = 16;
 
-/** Splits the ids of a mark by whether this store has claimed them. */
-export interface ClaimsOfRows {
-  /** The token of each claimed row's latest claim, without duplicates. */
-  readonly tokens: readonly string[];
-  readonly unclaimedIds: readonly string[];
+/** A row that a relay has published, and the token of the claim in which the relay got it. */
+export interface PublishedRow {
+  readonly id: string;
+  readonly token: string;
+}
+
+const rowsByIds: WeakMap<readonly string[], readonly PublishedRow[]> = new WeakMap();
+
+/**
+ * Returns the ids to pass to a store's `published` or `markAndClaim`, and remembers their tokens
+ * for that array. Those methods take no token, but one store can have two claims with the same id:
+ * from before and after a failover, or from two tenants' tables.
+ */
+export function idsToMark(rows: readonly PublishedRow[]): string[] {
+  const ids = rows.map(({ id }) => id);
+  rowsByIds.set(ids, rows);
+  return ids;
 }
 
 /** The ids of the latest claims. They stay after a mark, because a mark can be retried. */
 export class RecentClaims {
-  /** Newest first. */
   readonly #claims: { readonly token: string; readonly ids: Set<string> }[] = [];
 
   /** Records a claim. Empty claims are ignored, so that polling does not displace the others. */
   add(token: string, ids: readonly string[]): void {
     if (ids.length === 0) return;
-    this.#claims.unshift({ token, ids: new Set(ids) });
-    this.#claims.splice(MAX_CLAIMS);
+    this.#claims.push({ token, ids: new Set(ids) });
+    if (this.#claims.length > MAX_CLAIMS) this.#claims.shift();
   }
 
   /** Removes rows from a claim once they have failed or been released, which clears their token. */
@@ -36,14 +47,25 @@ export class RecentClaims {
     for (const id of ids) claim?.ids.delete(id);
   }
 
-  find(ids: readonly string[]): ClaimsOfRows {
-    const tokens: Set<string> = new Set();
-    const unclaimedIds: string[] = [];
-    for (const id of ids) {
-      const claim = this.#claims.find((claim) => claim.ids.has(id));
-      if (claim === undefined) unclaimedIds.push(id);
-      else tokens.add(claim.token);
+  /**
+   * Groups the ids of a mark by the token that their rows must still carry. Ids without a recent
+   * claim are under `undefined`. If the caller is not a relay, an id is under each of its claims.
+   */
+  groupByToken(ids: readonly string[]): Map<string | undefined, string[]> {
+    const groups: Map<string | undefined, string[]> = new Map();
+    const add = (token: string | undefined, id: string): void => {
+      if (!groups.has(token)) groups.set(token, []);
+      groups.get(token)!.push(id);
+    };
+    const rows: readonly { id: string; token?: string }[] = rowsByIds.get(ids) ??
+      ids.map((id) => ({ id }));
+    for (const { id, token } of rows) {
+      const claims = this.#claims.filter((claim) =>
+        (token === undefined || claim.token === token) && claim.ids.has(id)
+      );
+      if (claims.length === 0) add(undefined, id);
+      for (const claim of claims) add(claim.token, id);
     }
-    return { tokens: [...tokens], unclaimedIds };
+    return groups;
   }
 }

@@ -33,6 +33,7 @@ import { backOffMs, sleep } from "../internal/util/timeouts.ts";
 import { outsideTrace } from "../internal/util/trace_context.ts";
 import { type Batch, BatchPublisher, type Outcome } from "./batch.ts";
 import { ContractStore } from "./contract_store.ts";
+import { idsToMark, type PublishedRow } from "./recent_claims.ts";
 import {
   type OutboxRelayOptions,
   type OutboxRunOptions,
@@ -112,7 +113,7 @@ export class OutboxRelay {
   readonly #batchPublisher: BatchPublisher;
   readonly #timer: SharedTimer;
   /** Rows that the broker has confirmed, but that the store still lists as pending. */
-  readonly #unmarkedIds: string[] = [];
+  readonly #unmarkedRows: PublishedRow[] = [];
   /** The stop signals of the current `run`, or undefined if there is none. */
   #stopSignals: RelayStop | undefined;
   /** Why the last claim failed, or undefined if it succeeded. */
@@ -240,7 +241,7 @@ export class OutboxRelay {
     // The publisher may call this before the batch is done. Each call takes its rows out of
     // `outcome`, so that none is marked or counted twice.
     const markFinishedRows = async (outcome: Outcome): Promise<void> => {
-      const ids = outcome.published.splice(0);
+      const ids = idsToMark(takePublishedRows(outcome));
       published += ids.length;
       if (ids.length > 0) await this.#store.published(ids);
       failed += outcome.failed.length;
@@ -350,7 +351,7 @@ export class OutboxRelay {
           }
           const outcome = await this.#batchPublisher.publish(batch, this.#markFinishedRows, stop);
           failure = outcome.outage ?? outcome.markError;
-          this.#unmarkedIds.push(...outcome.published);
+          this.#unmarkedRows.push(...takePublishedRows(outcome));
           await this.#markFailedAndRelease(outcome);
           // The next claim normally marks these rows, but after a failure it waits for a backoff.
           if (failure !== undefined) await this.#markPublished();
@@ -432,7 +433,8 @@ export class OutboxRelay {
   async #markAndClaim(store: RelayStore, limit: number, maySkipBlocked: boolean): Promise<Batch> {
     const sinceMs = this.#client.clock.elapsed();
     const { leaseMs } = this.#options;
-    const publishedIds = this.#unmarkedIds.splice(0);
+    const publishedRows = this.#unmarkedRows.splice(0);
+    const publishedIds = idsToMark(publishedRows);
     try {
       if (publishedIds.length > 0 && store.markAndClaim !== undefined) {
         const claim = await store.markAndClaim(publishedIds, limit, leaseMs, maySkipBlocked);
@@ -440,7 +442,7 @@ export class OutboxRelay {
       }
       if (publishedIds.length > 0) await store.published(publishedIds);
     } catch (error) {
-      this.#unmarkedIds.unshift(...publishedIds);
+      this.#unmarkedRows.unshift(...publishedRows);
       throw error;
     }
     return { ...await store.claim(limit, leaseMs, maySkipBlocked), claimedAtMs: sinceMs };
@@ -448,7 +450,7 @@ export class OutboxRelay {
 
   /** Marks every row whose result is known so far. `run` calls it while a batch is in flight. */
   readonly #markFinishedRows = async (outcome: Outcome): Promise<void> => {
-    this.#unmarkedIds.push(...outcome.published.splice(0));
+    this.#unmarkedRows.push(...takePublishedRows(outcome));
     await this.#markPublished();
     await this.#markFailedAndRelease(outcome);
   };
@@ -461,12 +463,12 @@ export class OutboxRelay {
 
   /** Marks the published rows without a claim. On failure, keeps their ids for the next try. */
   async #markPublished(): Promise<void> {
-    const ids = this.#unmarkedIds.splice(0);
-    if (ids.length === 0) return;
+    const rows = this.#unmarkedRows.splice(0);
+    if (rows.length === 0) return;
     try {
-      await this.#store.published(ids);
+      await this.#store.published(idsToMark(rows));
     } catch (error) {
-      this.#unmarkedIds.unshift(...ids);
+      this.#unmarkedRows.unshift(...rows);
       throw error;
     }
   }
@@ -517,6 +519,11 @@ export class OutboxRelay {
       await sleep(this.#client.clock, backlogIntervalMs, signal);
     }
   }
+}
+
+/** Removes the published rows from an outcome, so that none is marked twice, and returns them. */
+function takePublishedRows({ published, token }: Outcome): PublishedRow[] {
+  return published.splice(0).map((id) => ({ id, token }));
 }
 
 /** Retrying cannot fix a closed client, a misconfigured store or a fatal error of the broker. */

@@ -362,10 +362,13 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Matches rows by id, and those that this store has claimed also by their claim's token. */
   #isRowToMarkSql(ids: readonly string[]): string {
     const { idIn, literal } = this.#dialect;
-    const { tokens, unclaimedIds } = this.#recentClaims.find(ids);
-    if (tokens.length === 0) return idIn(ids);
-    const orUnclaimed = unclaimedIds.length > 0 ? ` OR ${idIn(unclaimedIds)}` : "";
-    return `${idIn(ids)} AND (claimed_by IN (${tokens.map(literal).join(", ")})${orUnclaimed})`;
+    const conditions = [...this.#recentClaims.groupByToken(ids)].map(([token, group]) =>
+      token === undefined ? idIn(group) : `${idIn(group)} AND claimed_by = ${literal(token)}`
+    );
+    // The list of all ids lets the database use its index despite the alternatives.
+    return conditions.length === 1
+      ? conditions[0]!
+      : `${idIn(ids)} AND (${conditions.join(" OR ")})`;
   }
 
   /**

@@ -10,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { BabelQueue, memory } from "../../mod.ts";
 import type { SqlRunner } from "../../internal/sql/mod.ts";
 import { type Outbox, OutboxRelay } from "../../outbox/mod.ts";
@@ -23,6 +24,12 @@ const LEASE_MS = 60_000;
 const OLD_SERIALS = [1, 2, 3];
 /** The first three get the ids of the old rows. */
 const NEW_SERIALS = [11, 12, 13, 14, 15];
+
+const FAILOVERS = [
+  { rows: "new rows", secondRelay: "none" },
+  { rows: "new rows that a second relay has claimed", secondRelay: "ownStore" },
+  { rows: "new rows that a second relay has claimed through its store", secondRelay: "sameStore" },
+] as const;
 
 async function loseAllRows(db: SqlRunner, table: string): Promise<void> {
   const statements = {
@@ -42,13 +49,14 @@ async function queuedSerials(bq: BabelQueue): Promise<number[]> {
   return messages.map(({ body }) => JSON.parse(text(body)).data.serial).sort((a, b) => a - b);
 }
 
-/** Wraps a database in a runner that fails while `isDown`, and counts its successful marks. */
+/** Wraps a database in a runner whose marks fail while `isDown`, and counts the successful ones. */
 function withOutage(db: SqlRunner) {
   const state = { isDown: false, marks: 0 };
   async function run<T>(sql: string, statement: () => Promise<T>): Promise<T> {
-    if (state.isDown) throw new Error("the database is down");
+    const isMark = /DELETE|SET status = 'published'/.test(sql);
+    if (isMark && state.isDown) throw new Error("the database is down");
     const result = await statement();
-    if (/DELETE|SET status = 'published'/.test(sql)) state.marks++;
+    if (isMark) state.marks++;
     return result;
   }
   const runner: SqlRunner = {
@@ -63,8 +71,7 @@ for (const client of await clientsOfFile()) {
   const testOutbox = testsOver(client);
 
   for (const keepPublishedMs of [0, 3_600_000]) {
-    for (const hasSecondRelay of [false, true]) {
-      const rows = hasSecondRelay ? "new rows that a second relay has claimed" : "new rows";
+    for (const { rows, secondRelay } of FAILOVERS) {
       testOutbox(
         `does not mark ${rows} after a failover, with keepPublishedMs: ${keepPublishedMs}`,
         async ({ db, store, bq, outbox, createStore }) => {
@@ -90,7 +97,7 @@ for (const client of await clientsOfFile()) {
             await failed.promise;
             await loseAllRows(db, store.table);
             await write(outbox, db, NEW_SERIALS);
-            if (!hasSecondRelay) return void (state.isDown = false);
+            if (secondRelay === "none") return void (state.isDown = false);
 
             // The second relay holds the new rows during the retried mark, then fails to send them.
             const secondClient = new BabelQueue(memory(), { onEvent() {} });
@@ -99,7 +106,8 @@ for (const client of await clientsOfFile()) {
               await eventually(() => state.marks > 0);
               return messages.map(() => ({ status: "failed", error: new Error("refused") }));
             };
-            await new OutboxRelay(secondClient, createStore(), FAST_RELAY).flush();
+            const secondStore = secondRelay === "sameStore" ? relayStore : createStore();
+            await new OutboxRelay(secondClient, secondStore, FAST_RELAY).flush();
             await secondClient.close();
           }
 
@@ -127,6 +135,39 @@ for (const client of await clientsOfFile()) {
       assert.equal(await store.save("{}", "orders", {}, db), id);
       await store.published([id]);
       assert.equal((await store.backlog()).pending, 1);
+    },
+  );
+
+  testOutbox(
+    "marks each tenant's rows if one store serves two tables with the same ids",
+    async ({ db, store, bq, outbox, createStore }) => {
+      const other = createStore({ table: `${store.table}_b` });
+      await other.migrate();
+      const tenantTable = new AsyncLocalStorage<string>();
+      const route = (sql: string): string => sql.replaceAll(store.table, tenantTable.getStore()!);
+      const routed: SqlRunner = {
+        dialect: db.dialect,
+        query: (sql, values) => db.query(route(sql), values),
+        execute: (sql, values) => db.execute(route(sql), values),
+      };
+      const tables = [store.table, other.table];
+      for (const table of tables) await tenantTable.run(table, () => write(outbox, routed, [1]));
+
+      // Neither relay marks its row until both have claimed one.
+      const publish = bq.transport.publish.bind(bq.transport);
+      let claimCount = 0;
+      bq.transport.publish = async (...args) => {
+        claimCount++;
+        await eventually(() => claimCount === 2);
+        return await publish(...args);
+      };
+      const shared = STORE_FACTORIES[db.dialect](routed, { table: store.table });
+      await Promise.all(
+        tables.map((table) => tenantTable.run(table, () => new OutboxRelay(bq, shared).flush())),
+      );
+      assert.equal((await store.backlog()).pending, 0);
+      assert.equal((await other.backlog()).pending, 0);
+      await db.execute(`DROP TABLE ${other.table}`);
     },
   );
 

@@ -208,8 +208,8 @@ export async function runMigration(migrate: () => Promise<void>): Promise<void> 
     try {
       return await migrate();
     } catch (error) {
-      // Drizzle keeps the database's error in `cause`.
-      const driverError: unknown = Object(error).cause ?? error;
+      // Drizzle keeps the database's error in `cause`, and Sequelize in `original`.
+      const driverError: unknown = Object(error).cause ?? Object(error).original ?? error;
       const lostRace = LOST_RACE_CODES.has(sqlCodeOf(driverError)) ||
         /already exists|duplicate|concurrently|deadlock/i.test(messageOf(driverError));
       if (!lostRace || tries === MAX_MIGRATION_TRIES) throw error;

@@ -64,9 +64,10 @@ export function rethrowWithoutUrl(error: unknown): never {
   throw Object.assign(new TypeError(message), { code: INVALID_URL });
 }
 
-/** Deno's error has no code. */
+/** Deno's error has no code. An error from the server, such as a trigger's, is no `TypeError`. */
 function isInvalidUrl(error: unknown): boolean {
-  return codeOf(error) === INVALID_URL || messageOf(error).startsWith("Invalid URL");
+  return codeOf(error) === INVALID_URL ||
+    (error instanceof TypeError && error.message.startsWith("Invalid URL"));
 }
 
 /** Takes a connection from a `pg` pool, with the protection of {@linkcode rethrowWithoutUrl}. */

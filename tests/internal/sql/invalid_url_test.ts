@@ -10,7 +10,7 @@
 import assert from "node:assert/strict";
 import { inspect } from "node:util";
 import { postgresStore } from "@bq/core/outbox";
-import { drizzleRunner, kyselyRunner, pgExecutor } from "@bq/core/sql";
+import { drizzleRunner, kyselyRunner, pgExecutor, pgRunner } from "@bq/core/sql";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { Kysely, PostgresDialect, sql as kyselySql } from "kysely";
@@ -39,3 +39,11 @@ for (const [name, call] of Object.entries(CALLS)) {
     });
   }
 }
+
+test("a server's error is kept even if its message begins with 'Invalid URL'", async () => {
+  const error = Object.assign(new pg.DatabaseError("Invalid URL: htp:/x", 0, "error"), {
+    code: "23514",
+  });
+  const runner = pgRunner({ query: () => Promise.reject(error) });
+  await assert.rejects(runner.execute("INSERT INTO links VALUES ('htp:/x')"), error);
+});

@@ -22,6 +22,11 @@ const CLIENTS = [
     name: "Drizzle",
     errorWith: (code: string) => new Error("Failed query", { cause: germanError({ code }) }),
   },
+  {
+    name: "Sequelize",
+    errorWith: (code: string) =>
+      Object.assign(new Error("Validation error"), { original: germanError({ code }) }),
+  },
 ];
 
 /** Returns a migration that fails on its first try only. */

@@ -94,10 +94,11 @@ export class Management {
       this.#queuesWithUnknownLimit.delete(name);
       if (description === undefined) return undefined;
       if (description.type !== "quorum") return Infinity;
-      const limits = [
-        description.arguments?.["x-delivery-limit"],
-        description.effective_policy_definition?.["delivery-limit"],
-      ];
+      const argumentLimit = description.arguments?.["x-delivery-limit"];
+      const policy = description.effective_policy_definition;
+      // For a new queue's first seconds, the API does not report whether a policy applies.
+      if (policy === undefined && argumentLimit === undefined) return undefined;
+      const limits = [argumentLimit, policy?.["delivery-limit"]];
       // A negative limit means that there is none.
       return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
     } catch (error) {

@@ -182,7 +182,8 @@ export class WebSocketAdapter implements Adapter {
 function movedTopicError(cause: unknown): Error {
   return new Error(
     "the topic may have moved, which stops a consumer that has no receiver queue, so the worker " +
-      "opens a new consumer. Make every broker's advertised address reachable from this client. " +
+      "opens a new consumer. The topic's broker is down, or this client cannot reach its " +
+      "advertised address. " +
       messageOf(cause),
     { cause },
   );

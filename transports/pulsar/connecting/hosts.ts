@@ -5,7 +5,7 @@
  * @module
  */
 
-import { statusOf } from "../errors.ts";
+import { RedirectError, statusOf } from "../errors.ts";
 
 const MIN_SERVER_ERROR_STATUS = 500;
 
@@ -28,13 +28,15 @@ export class Hosts {
    * a timeout or a server error, the next call starts with the next host.
    *
    * @param request Sends the request to the given `host:port`.
-   * @throws The error of the last host that was tried.
+   * @throws The error of the last host that was tried, unless an earlier one failed at a redirect.
    */
   async requestWithFailover<T>(
     signal: AbortSignal,
     request: (address: string) => Promise<T>,
   ): Promise<T> {
     const firstIndex = this.#preferredIndex;
+    // This error suggests that a topic has moved, so a later host that is down must not hide it.
+    let redirectError: RedirectError | undefined;
     for (let attempt = 1;; attempt++) {
       const index = (firstIndex + attempt - 1) % this.count;
       const preferNextHost = (): void => {
@@ -51,7 +53,9 @@ export class Hosts {
         const status = statusOf(error);
         const hasResponded = status !== undefined;
         if (!hasResponded || status >= MIN_SERVER_ERROR_STATUS) preferNextHost();
-        if (hasResponded || signal.aborted || attempt === this.count) throw error;
+        if (hasResponded) throw error;
+        if (error instanceof RedirectError) redirectError = error;
+        if (signal.aborted || attempt === this.count) throw redirectError ?? error;
       } finally {
         signal.removeEventListener("abort", preferNextHost);
       }

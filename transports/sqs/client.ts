@@ -303,9 +303,18 @@ function restoreAttributes(
 function restoreReplacedTrace(
   { entry: { MessageAttributes: current = {} }, saved }: SavedEntry,
 ): void {
-  const traceparent = current["traceparent"]?.StringValue;
-  if (traceparent === undefined || traceparent === saved["traceparent"]!.StringValue) return;
-  for (const name of Object.keys(current).filter((name) => TRACE_ATTRIBUTE_PATTERN.test(name))) {
+  // The middleware's propagator may write only a header of its own, and not `traceparent`. Any such
+  // header contains the span id.
+  const [, , spanId] = saved["traceparent"]!.StringValue?.split("-") ?? [];
+  const isReplacedTrace = (name: string): boolean => {
+    const ownValue = saved[name]?.StringValue;
+    const isTrace = name === "traceparent" || (!!spanId && !!ownValue?.includes(spanId));
+    return isTrace && current[name]?.StringValue !== ownValue;
+  };
+  const names = Object.keys(current);
+  if (!names.some(isReplacedTrace)) return;
+  for (const name of names) {
+    if (!TRACE_ATTRIBUTE_PATTERN.test(name) && !isReplacedTrace(name)) continue;
     if (saved[name] !== undefined) current[name] = saved[name];
     else if (OPTIONAL_TRACE_ATTRIBUTES.includes(name)) delete current[name];
   }

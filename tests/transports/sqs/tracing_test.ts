@@ -86,7 +86,12 @@ test(
 );
 
 /** The headers with which the message is published. It has no `tracestate`. */
-const OWN = { traceparent: traceparentOf("1"), b3: "1-1", baggage: "tenant=1", email: "a@b.test" };
+const OWN = {
+  traceparent: traceparentOf("1"),
+  b3: `${"1".repeat(32)}-${"1".repeat(16)}`,
+  baggage: "tenant=1",
+  email: "a@b.test",
+};
 
 const MIDDLEWARES: readonly { outcome: string; edits: Edits; expected: object }[] = [
   {
@@ -107,6 +112,11 @@ const MIDDLEWARES: readonly { outcome: string; edits: Edits; expected: object }[
   {
     outcome: "cannot replace a message's trace with the active one",
     edits: { ...ACTIVE, b3: "9-9" },
+    expected: OWN,
+  },
+  {
+    outcome: "cannot replace a message's trace even if it does not write traceparent",
+    edits: { b3: "9-9", baggage: ACTIVE.baggage },
     expected: OWN,
   },
   {

@@ -58,8 +58,8 @@ const URL_PATTERN =
 const HOST_AND_PORT_PATTERN = /^(\[[^\]]*\]|[^:[\]]*)(?::([0-9]*))?$/;
 const MAX_PORT = 65_535;
 const AT_SIGN_IN_QUERY_KEY_PATTERN = /(?:^|&)[^=&]*@/;
-/** Matches a secret parameter that was appended to a query with `?` instead of `&`. */
-const SECOND_QUERY_PATTERN = /\?\w*(?:token|password)=/i;
+/** Matches a secret parameter that was appended to a query with `?` or `;` instead of `&`. */
+const SECOND_QUERY_PATTERN = /[?;]\w*(?:token|password)=/i;
 
 /**
  * Removes the line breaks in a URL or connection string, and any whitespace and quotes around it.
@@ -142,8 +142,8 @@ export function findQueryMistake(query: string): string | undefined {
   // Such a key is most likely the end of a password with an unescaped '?'. A value may contain '@'.
   if (AT_SIGN_IN_QUERY_KEY_PATTERN.test(query)) return describeUnescaped("?");
   if (!SECOND_QUERY_PATTERN.test(query)) return undefined;
-  return "the URL has a second '?' before a token or password. Separate query parameters with " +
-    "'&'. Inside a query value, write '?' as %3F";
+  return "the URL has a ';' or a second '?' before a token or password. Separate query parameters " +
+    "with '&'. Inside a query value, write ';' as %3B and '?' as %3F";
 }
 
 function describeUnescaped(delimiter: string): string {

@@ -139,6 +139,7 @@ const INVALID_URLS = [
   { url: "bq://h?a=b?token=secret", message: /a second '\?' before a token or password.*'&'/ },
   { url: "bq://h?a=b?password=secret", message: /a second '\?'/ },
   { url: "bq://h?a=b?sentinelPassword=secret", message: /a second '\?'/ },
+  { url: "bq://h?a=b;token=secret", message: /a ';' or a second '\?'/ },
   { url: "bq://h&token=secret", message: /the URL's host is not a valid hostname/ },
   { url: "bq://h:65536", message: /the URL's port must be from 1 to 65535, but is 65536/ },
   { url: "bq://h:0", message: /the URL's port must be from 1 to 65535, but is 0/ },

@@ -48,7 +48,8 @@ export function guardProcess(
     cancelDeadlines?.();
     if (isInCharge && shutdown.failure) globalProcess()!.exitCode = 1;
     runningWorkers--;
-    if (shutdown.failure && isUnderBunWatch()) return;
+    // After Ctrl-C, the watcher must end even if the stop has failed.
+    if (shutdown.failure?.wasStopping === false && isUnderBunWatch()) return;
     if (runningWorkers === 0 && mayExit) cancelLingerTimer = setUnrefTimeout(LINGER_MS, endLinger);
   };
 }

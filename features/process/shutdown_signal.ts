@@ -83,7 +83,14 @@ export function shutdownSignal(): ShutdownSignals {
   };
   // `bun --watch` keeps the process alive after the program has finished, but no longer runs the
   // unreferenced timers that call `dispose`. The listeners would then swallow every Ctrl-C.
-  const onProgramEnd = (): void => stop.signal.aborted ? globalProcess()!.exit() : dispose();
+  let hasEndedOnce = false;
+  const onProgramEnd = (): void => {
+    if (!stop.signal.aborted) return dispose();
+    if (hasEndedOnce) globalProcess()!.exit();
+    // Let the application's own `beforeExit` listeners finish. The timer causes a second event.
+    hasEndedOnce = true;
+    void systemClock.sleep(1);
+  };
   osSignals.names.forEach((name, index) => osSignals.add(name, listeners[index]!));
   if (isUnderBunWatch()) globalProcess()!.on("beforeExit", onProgramEnd);
   warnOfHotReload();

@@ -9,7 +9,7 @@ import { listenForAbort } from "../../internal/util/timeouts.ts";
 /** The stop request of one `runWorker`, and its first error. A forced stop is also a stop. */
 export class WorkerShutdown {
   /** The first error, wrapped because a thrown value can be undefined. */
-  failure: { readonly error: unknown } | undefined;
+  failure: { readonly error: unknown; readonly wasStopping: boolean } | undefined;
   readonly #stop: AbortController = new AbortController();
   readonly #force: AbortController = new AbortController();
   readonly #listenerRemovers: (() => void)[] = [];
@@ -34,7 +34,7 @@ export class WorkerShutdown {
 
   /** Requests a graceful stop because of an error. */
   fail(error: unknown): void {
-    this.failure ??= { error };
+    this.failure ??= { error, wasStopping: this.stop.aborted };
     this.request();
   }
 

@@ -56,6 +56,18 @@ for (
   }, OPTIONS);
 }
 
+test("Ctrl-C lets the application's beforeExit listener finish its work", async () => {
+  const { code, steps } = await assertEndsOnlyAtCtrlC("flushing", "handled");
+
+  assert.deepEqual({ code, steps }, { code: 0, steps: ["handled", "flushed"] });
+}, OPTIONS);
+
+test("Ctrl-C ends a busy process with 1 if a service fails while it stops", async () => {
+  const { code } = await assertEndsOnlyAtCtrlC("failingStop", "handled");
+
+  assert.equal(code, 1);
+}, OPTIONS);
+
 test("a worker that stops by itself leaves the watcher running until Ctrl-C", async () => {
   const { steps } = await assertEndsOnlyAtCtrlC("selfStopping", "idle");
 

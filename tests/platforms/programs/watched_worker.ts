@@ -5,6 +5,7 @@
  * @module
  */
 
+import { once } from "node:events";
 import process from "node:process";
 import { BabelQueue, memory } from "@bq/core";
 import { runWorker, shutdownSignal } from "@bq/core/process";
@@ -35,9 +36,18 @@ if (scenario === "ownSignals") {
 } else if (scenario === "refused") {
   // This timer keeps the process busy for longer than the 5 s for which a process may linger.
   await runWorker(bq, { concurrency: 0 }).finally(() => setTimeout(step, 5_500, "lingered"));
+} else if (scenario === "failingStop") {
+  // The interval stands in for an open pool, which keeps the process busy.
+  setInterval(() => {}, 1_000);
+  const run = ({ signal }: { signal: AbortSignal }) =>
+    once(signal, "abort").then(() => Promise.reject(new Error("a slip")));
+  await runWorker(bq, { services: [{ run }] });
+} else if (scenario === "flushing") {
+  await runWorker(bq);
+  process.once("beforeExit", () => setTimeout(step, 50, "flushed"));
 } else {
   await runWorker(bq);
   step("cleanup");
   // This listener is added after the library's, so its line shows that the library's has run.
-  process.on("beforeExit", () => step("idle"));
+  if (scenario === "selfStopping") process.on("beforeExit", () => step("idle"));
 }

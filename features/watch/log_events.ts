@@ -5,7 +5,7 @@
  */
 
 import { BabelQueueError } from "../../core/errors.ts";
-import { catchRejection, formatStackAndCauses } from "../../core/thrown.ts";
+import { catchRejection, escapeControls, formatStackAndCauses } from "../../core/thrown.ts";
 import { MAX_MESSAGE_LENGTH, truncateText } from "../../core/shorten.ts";
 import { toErrorSummary } from "../../runtime/api/event_json.ts";
 import { type BabelQueueEvent, describeEvent } from "../../runtime/api/events.ts";
@@ -94,8 +94,16 @@ function detectCallingConvention(
   // its first argument as a format, so the line goes in the second.
   if ("groupCollapsed" in logger) return (...entry) => ["%s", toText(...entry)];
   // `@bq/nestjs` marks its logger with this key, to get each event as a single string.
-  if (Symbol.for("@bq/core/textLogger") in logger) return (...entry) => [toText(...entry)];
+  if (Symbol.for("@bq/core/textLogger") in logger) {
+    return (line, fields, event) => [toText(line + describeCode(fields), fields, event)];
+  }
   return (line, fields) => [line, fields];
+}
+
+/** People search their logs for codes such as PostgreSQL's `23505`, which a stack does not show. */
+function describeCode({ error }: Fields): string {
+  const { code } = Object(error);
+  return code === undefined ? "" : ` errorCode=${escapeControls(String(code))}`;
 }
 
 /** Appends the stack and the causes of the event's error to its line. */

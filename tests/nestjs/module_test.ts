@@ -232,11 +232,14 @@ test("events go to Nest's logger, and onFinalFailure has the provider as `this`"
   assert.match(String(find(/^BabelQueue failed/)?.args[0]), /the ledger is down/);
 });
 
-test("a failure is logged as one string, with its stack and causes but no other member", async () => {
+test("a failure is logged as one string, with its code, stack and causes but no other member", async () => {
   const { logger, find } = recordingLogger();
   function bookCarrier(): never {
     const cause = Object.assign(new Error("the certificate has expired"), { key: "hidden-word" });
-    throw Object.assign(new Error("request failed", { cause }), { key: "hidden-word" });
+    throw Object.assign(new Error("request failed", { cause }), {
+      key: "hidden-word",
+      code: "E_CARRIER",
+    });
   }
   class Orders {
     run(): void {
@@ -250,6 +253,7 @@ test("a failure is logged as one string, with its stack and causes but no other 
 
   const [text, ...otherArgs] = find(/^BabelQueue failed/)!.args as string[];
   assert.deepEqual(otherArgs, ["BabelQueue"]);
+  assert.match(text!, /^.* errorCode=E_CARRIER\n/);
   assert.match(text!, /\n +at bookCarrier /);
   assert.match(text!, /\n +Caused by: Error: the certificate has expired$/);
   assert.doesNotMatch(text!, /hidden-word/);

@@ -19,6 +19,8 @@ interface Tables {
 }
 
 const pool: pg.Pool = new pg.Pool({ connectionString: process.argv[2] });
+// Without a listener, a restart of the database would end the process.
+pool.on("error", (error) => console.error(error.message));
 const db = new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) });
 
 await pool.query("DROP TABLE IF EXISTS orders, babelqueue_outbox");

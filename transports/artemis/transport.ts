@@ -95,7 +95,8 @@ export interface ArtemisTransport extends Transport {
  * import { BabelQueue } from "@bq/core";
  * import { artemis } from "@bq/artemis";
  *
- * const bq = new BabelQueue(artemis("artemis://localhost:5672"), { queue: "orders" });
+ * const transport = artemis("artemis://localhost:5672");
+ * const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```

@@ -96,7 +96,8 @@ export interface PulsarTransport extends Transport {
  * import { BabelQueue } from "@bq/core";
  * import { pulsar } from "@bq/pulsar";
  *
- * const bq = new BabelQueue(pulsar("ws://localhost:8080"), { queue: "orders" });
+ * const transport = pulsar("ws://localhost:8080");
+ * const bq = new BabelQueue(transport, { queue: "orders", deadLetter: true });
  * bq.handle("urn:babel:orders:created", (order) => console.log(order.order_id));
  * await bq.run({ concurrency: 10 });
  * ```

@@ -66,7 +66,7 @@ async function addWorker(workerIndex: number): Promise<void> {
     })
   );
   await storeCalls.call(
-    "report a worker",
+    "record this worker's status",
     (store, signal) => store.report({ id, row: statusRecord, nowMs, untilMs, counts }, signal),
   );
 }
@@ -84,7 +84,7 @@ async function addTimers(queue: string): Promise<void> {
     data: encodeTimer({ queue, dueAtMs, message: { body } }),
   };
   const timers = Array.from({ length: TIMERS_EACH }, (_, n) => ({ ...timer, id: `${queue} ${n}` }));
-  await storeCalls.call("store timers", (store, signal) => store.put(timers, signal));
+  await storeCalls.call("store a timer", (store, signal) => store.put(timers, signal));
 }
 
 for (const queue of QUEUES) {

@@ -21,6 +21,7 @@ import { BabelQueueError } from "../../core/errors.ts";
 import { sleep } from "../../internal/util/timeouts.ts";
 import { ROOT_CONTEXT, within } from "../../internal/util/trace_context.ts";
 import { isWorkerd } from "../../internal/util/workerd.ts";
+import type { CallKind } from "../companion/store/call_kinds.ts";
 import { CallBatcher } from "../companion/store/call_line.ts";
 import type { Link } from "../companion/link.ts";
 import type { CompanionStore, StoredTimer, TimerSwap } from "../companion/store/store.ts";
@@ -104,16 +105,12 @@ export class Records {
     return Math.floor(this.clock.now());
   }
 
-  /**
-   * Calls the store outside the current trace, because a batch serves many jobs.
-   *
-   * @param action Names the call in an error message.
-   */
+  /** Calls the store outside the current trace, because a batch serves many jobs. */
   call<T>(
-    action: string,
+    kind: CallKind,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    return within(ROOT_CONTEXT, () => this.link.calls.call(action, work));
+    return within(ROOT_CONTEXT, () => this.link.calls.call(kind, work));
   }
 
   /** Reads a job's record. An expired record counts as absent, even before it is swept. */

@@ -177,6 +177,7 @@ const OPEN: Readonly<Record<string, readonly string[]>> = {
     "companion.ts",
     "fair/line_reader.ts",
     "link.ts",
+    "store/call_kinds.ts",
     "store/call_line.ts",
     "store/store.ts",
     "store/store_calls.ts",

@@ -19,6 +19,7 @@ import {
 import { isWorkerd } from "../../../internal/util/workerd.ts";
 import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts";
 import { isFullError } from "../../../transports/kit/rules.ts";
+import { type CallKind, describeCall, usesTimers } from "./call_kinds.ts";
 import type { CompanionStore } from "./store.ts";
 
 /** A call's signal aborts after this time. */
@@ -29,15 +30,12 @@ const ABORT_GRACE_MS = 1_000;
 /** Any successful call clears the failures that are older than this. */
 const FAILURE_EXPIRY_MS = 60_000;
 
-/** The kinds of call that trigger `onTimerUse`. A read-only tool makes none of them. */
-const TIMER_ACTIONS: readonly string[] = ["store a timer", "store a schedule", "claim due timers"];
-
 /** One client's access to its store. */
 export class StoreCalls {
   /** True if the last call failed, unless the reason was only that the store is full. */
   isDown = false;
-  /** The latest ongoing failure of each kind of call, by `action`. `atMs` is by `Clock.elapsed`. */
-  readonly #failures: Map<string, { readonly error: Error; readonly atMs: number }> = new Map();
+  /** The latest ongoing failure of each kind of call, and its time. `atMs` is by `Clock.elapsed`. */
+  readonly #failures: Map<CallKind, { readonly error: Error; readonly atMs: number }> = new Map();
   readonly #closeController: AbortController = new AbortController();
   readonly #store: CompanionStore;
   readonly #host: CompanionHost;
@@ -86,11 +84,10 @@ export class StoreCalls {
   /**
    * Runs `work` against the store. The first failure of an outage emits a warning.
    *
-   * @param action The kind of call, worded for error messages, such as `store a timer`.
    * @throws {ConnectionError} with the original error as its `cause`.
    */
   async call<T>(
-    action: string,
+    kind: CallKind,
     work: (store: CompanionStore, signal: AbortSignal) => Promise<T>,
     signal?: AbortSignal,
   ): Promise<T> {
@@ -112,31 +109,34 @@ export class StoreCalls {
             signal?.aborted ? "the call was aborted" : `no response within ${CALL_TIMEOUT_MS} ms`,
           ),
       );
-      this.#recordSuccess(action);
+      this.#recordSuccess(kind);
       return answer;
     } catch (cause) {
+      const action = describeCall(kind);
       const text = `Cannot ${action} in the companion (${this.#store.name}): ${messageOf(cause)}`;
       const error = new ConnectionError(text, { cause });
       // A call that was aborted, or cut off by a shutdown, is no evidence of an outage.
-      if (!signal?.aborted && !closing.aborted) this.#recordFailure(action, error);
+      if (!signal?.aborted && !closing.aborted) this.#recordFailure(kind, error);
       throw error;
     }
   }
 
-  #recordSuccess(action: string): void {
+  #recordSuccess(kind: CallKind): void {
     this.isDown = false;
-    if (TIMER_ACTIONS.includes(action)) this.#onTimerUse?.();
+    if (usesTimers(kind)) this.#onTimerUse?.();
     // If the failing kind of call works again, the outage is over, so clear every failure.
-    const cutoffMs = this.#failures.has(action)
+    const cutoffMs = this.#failures.has(kind)
       ? Infinity
       : this.#host.clock.elapsed() - FAILURE_EXPIRY_MS;
-    for (const [kind, { atMs }] of this.#failures) if (atMs < cutoffMs) this.#failures.delete(kind);
+    for (const [failedKind, { atMs }] of this.#failures) {
+      if (atMs < cutoffMs) this.#failures.delete(failedKind);
+    }
   }
 
-  #recordFailure(action: string, error: Error): void {
+  #recordFailure(kind: CallKind, error: Error): void {
     const isNewOutage = this.#failures.size === 0;
     this.isDown = !isFullError(error);
-    this.#failures.set(action, { error, atMs: this.#host.clock.elapsed() });
+    this.#failures.set(kind, { error, atMs: this.#host.clock.elapsed() });
     if (!isNewOutage) return;
     const consequence = this.isDown
       ? "until the companion responds, timers are delayed, publishes that need a timer fail, " +

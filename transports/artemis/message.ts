@@ -13,6 +13,10 @@
  * An original is read in two forms: as plain JavaScript values (`original`), and as values that
  * keep their AMQP types (`typed`). A copy uses the typed values, so that their types do not change.
  *
+ * A body must be UTF-8 text or bytes, and anything else is a poison message. A publisher can set
+ * `_AMQ_DUPL_ID`, but handlers do not see headers that begin with `_AMQ_`. The transport drops a
+ * message's `key`, with a warning.
+ *
  * @module
  */
 

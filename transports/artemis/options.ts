@@ -60,6 +60,9 @@ export interface ArtemisOptions extends DeprecatedOptions {
   /**
    * An existing rhea connection. You own it: the transport neither closes nor reconnects it.
    *
+   * If it is lost, the worker stops once rhea gives up reconnecting, which depends on the
+   * connection's own settings.
+   *
    * @default {undefined}
    */
   readonly client?: AmqpConnection;
@@ -68,6 +71,8 @@ export interface ArtemisOptions extends DeprecatedOptions {
    * function for rotated passwords and for tokens that expire. `username` defaults to `anonymous`.
    * If the URL has a login too, this option overrides it and the warning `setting` is emitted. With
    * neither, the login is anonymous.
+   *
+   * For non-ASCII credentials on Java 17, start Artemis with `-Dfile.encoding=UTF-8`.
    *
    * @default {undefined}
    */
@@ -90,6 +95,9 @@ export interface ArtemisOptions extends DeprecatedOptions {
    * True if the broker can schedule messages. Artemis can, ActiveMQ Classic needs its scheduler
    * turned on, and Qpid needs `holdOnPublishEnabled` on the queue. If false, a delayed publish is
    * refused, and the worker delays retries locally.
+   *
+   * Qpid releases due messages once per `housekeepingCheckPeriod` (30 s). With Qpid, true always
+   * causes the warning `noScheduler`.
    *
    * @default {true}
    */

@@ -11,6 +11,8 @@
  *
  * `Contract:` cites rules of the BabelQueue wire contract.
  *
+ * A publish to a full address fails, at the latest when it times out.
+ *
  * @module
  */
 

@@ -15,6 +15,9 @@
  * A _snapshot_ is a subscription, for tools such as a redrive, to only the messages that the queue
  * had at its start. `Contract:` cites rules of the BabelQueue wire contract.
  *
+ * A delivery's `body` shares memory with the receive buffer, so code that calls `subscribe()`
+ * directly must copy any body that it keeps.
+ *
  * @module
  */
 

@@ -43,6 +43,10 @@ export interface NamespaceOptions {
    * The queues, topics and subscriptions that use sessions; `true` means all. On these, a message's
    * `key` is its session id. To publish to a subscription with sessions, list its topic too.
    *
+   * A batch handler gets only one message from each session. A retried or deferred message must
+   * keep its position in its session, so it cannot wait in a companion, and a long delay is
+   * shortened with the warning `delayCut`.
+   *
    * @default {false}
    */
   readonly sessions?: boolean | readonly string[];
@@ -81,6 +85,9 @@ export interface ServiceBusClientOptions {
 export interface ServiceBusOptions extends NamespaceOptions {
   /**
    * An existing `ServiceBusClient` of `@azure/service-bus` 7.9. The transport does not close it.
+   *
+   * Create it with `retryOptions: { maxRetries: 0 }`, because the SDK's retries can duplicate a
+   * publish.
    *
    * @default {undefined}
    */

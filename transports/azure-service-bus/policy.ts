@@ -2,6 +2,10 @@
  * Describes Azure Service Bus to the worker: how to retry, requeue and dead-letter its messages
  * (the settlement policy), and which features it supports (the capabilities).
  *
+ * `MaxDeliveryCount` also limits the requeues of `onUnknownUrn: "release"`. With dead-lettering
+ * off, a message whose copy is rejected as too large goes to the sub-queue. If a dead letter cannot
+ * be sent, the worker abandons the message.
+ *
  * @module
  */
 

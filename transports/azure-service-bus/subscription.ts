@@ -21,6 +21,13 @@
  *
  * Contract: A10, A13–A18 (locks and settlements).
  *
+ * A message is a suspect if it is past `maxAttempts` and on one of its last two deliveries. A copy
+ * has the property `bq-suspect`. Another tool that redrives the copy must remove that property, or
+ * the message can remain a suspect. A duplicate that the idempotency plugin postpones uses an
+ * attempt if it is requeued. A message that waits in the companion returns as a copy, so a
+ * redelivered message that is past `maxAttempts`, or whose count has been reset before, normally
+ * waits in the worker instead.
+ *
  * @module
  */
 

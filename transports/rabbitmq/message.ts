@@ -11,6 +11,9 @@
  * A message is republished as a _copy_ on the same queue (to retry or requeue it), as a _record_ on
  * the dead-letter queue, or when it is moved. Each case has its own `…Properties` function.
  *
+ * A message's headers can total up to 64 KiB. The transport drops a message's `key`, with a
+ * warning.
+ *
  * @module
  */
 

@@ -60,6 +60,9 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * `noDelay: true`, because otherwise every reply takes 40 ms longer on Deno and Node, and with
    * `recovery: true`, because otherwise a lost connection is fatal.
    *
+   * Add an `error` listener to it. The transport does not renew its token, so call amqplib's
+   * `updateSecret()` yourself.
+   *
    * @default {undefined}
    */
   // Each queue has one subscription, which `concurrency` handlers share. Contract: G53.
@@ -70,6 +73,9 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * function is also called before the token expires, to renew it on the open connection.
    * `username` defaults to `guest`. This option overrides a login in the URL, and the transport
    * then emits a `setting` warning. Do not combine it with `clientOptions.credentials`.
+   *
+   * The function may cache its token. A password that is not a JWT is not renewed on an open
+   * connection.
    *
    * @default {undefined}
    */
@@ -83,6 +89,10 @@ export interface RabbitmqOptions extends DeprecatedOptions {
   /**
    * The heartbeat interval in milliseconds, which must be a multiple of 1000. After two intervals
    * without a heartbeat, the connection counts as lost. 0 turns heartbeats off.
+   *
+   * If the process was frozen for longer than this interval, as on Lambda or Cloud Run, the next
+   * publish first replaces the connection if it is dead. That check needs heartbeats, and does not
+   * apply to your own `client`.
    *
    * @default {20000}
    */
@@ -125,6 +135,8 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * - `leave` does nothing, so delayed retries wait in the worker, unless `delay` names an
    *   exchange.
    *
+   * With `passive`, publishes fail and the worker keeps trying while the queue is missing.
+   *
    * @default {"declare"}
    */
   // Queues are durable, not exclusive, and never auto-deleted. Contract: Q3.
@@ -133,6 +145,11 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * Arguments for declaring work queues, for instance `{ "x-queue-type": "quorum" }`. The broker
    * refuses the declaration if the queue exists with other arguments. Dead-letter queues get only
    * `x-queue-type`. Delay queues are quorum queues, unless `x-queue-type` is `"classic"`.
+   *
+   * A worker that consumes a dead-letter queue must therefore set no other argument. For a delivery
+   * limit below 20, declare a new queue with `x-delivery-limit`. If quorum queues are disabled on
+   * the broker, set the type to `"classic"`. Otherwise the first delayed message makes the broker
+   * close the connection, and only then does the transport use classic delay queues.
    *
    * @default {undefined}
    */
@@ -146,6 +163,10 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    *   `rabbitmq_delayed_message_exchange`. The `queues` option decides whether the transport
    *   declares and binds that exchange.
    *
+   * The fixed delays are 1, 2, 5, 10, 20 and 30 seconds; 1, 2, 5, 10 and 30 minutes; 1, 2, 5 and 12
+   * hours; and 1, 2, 5, 10, 20 and 30 days. When you retire a work queue, delete its delay queues
+   * by hand. The plugin is archived.
+   *
    * @default {undefined}
    */
   // RabbitMQ has no native delay, so a delay needs delay queues or the plugin. Contract: Q5.
@@ -154,6 +175,10 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * URL of the management API, for instance `http://localhost:15672`. Tools need it to list the
    * queues, read their policies and count the messages in flight. The broker's login is used,
    * unless this URL contains one.
+   *
+   * `clientOptions` do not apply to the API, so the platform must trust its certificate. A worker
+   * uses the API to read a length limit that is not in `arguments`. It does so at its first delayed
+   * retry, which may still use a delay queue.
    *
    * @default {undefined}
    */

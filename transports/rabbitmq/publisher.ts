@@ -19,6 +19,9 @@
  * key actually sent, which differs if a substitute delay queue is in use. The message's `exchange`
  * is the default exchange, `""`, unless a delay exchange applies the delay.
  *
+ * During a memory or disk alarm, a handler that awaits its own `publish()` occupies a concurrency
+ * slot until that call times out.
+ *
  * @module
  */
 

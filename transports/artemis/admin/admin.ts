@@ -3,6 +3,9 @@
  * a browsing AMQP link, and the other two query the management API (`management.ts`). A name of the
  * form `address::queue` selects one of the queues to which an Artemis address routes its messages.
  *
+ * Without the permission `manage`, or on another AMQP broker, peeking at a missing queue can create
+ * it.
+ *
  * @module
  */
 

@@ -6,6 +6,11 @@
  * A filter is an SQL-like expression over a message's fields, in which `m.` marks an annotation.
  * It is only scanned for field names, and not parsed.
  *
+ * A copy keeps the original's typed properties, priority, group, ids and timestamp. It is always
+ * durable, and has its own `AMQSize`, `AMQAddress`, `bq_attempts`, `bq_delay` and replay marker. It
+ * loses `JMSXUserID` and the broker's `_AMQ_` properties, and also its expiry if it is stored in
+ * the companion or dead-lettered. It gains any wire contract field that the original is missing.
+ *
  * @module
  */
 

@@ -9,6 +9,10 @@
  * 2. `accept` acknowledges the message in that transaction, before its handler runs.
  * 3. `finish` sends `discharge`, which commits or rolls back.
  *
+ * Without a transaction, the count rises after only about half of all crashes. A message that keeps
+ * crashing its worker therefore causes about six crashes before it uses up the default three
+ * attempts.
+ *
  * @module
  */
 

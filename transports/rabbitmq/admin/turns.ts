@@ -10,6 +10,9 @@
  * inside another one's loop, and would then wait in vain. So if the holder has been idle for
  * `MAX_IDLE_MS`, the two share the lock, with a warning.
  *
+ * A tool waits up to a minute for the lock. After that, a `redrive()` of all messages goes ahead
+ * with a warning.
+ *
  * @module
  */
 

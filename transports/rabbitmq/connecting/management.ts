@@ -2,6 +2,9 @@
  * A read-only client of RabbitMQ's management HTTP API. It provides what AMQP cannot: queue names,
  * policies, counts of unacknowledged messages, limits and alarms.
  *
+ * The API takes a few seconds to report a new policy, so a tool may not see a delivery limit that
+ * was just set.
+ *
  * @module
  */
 

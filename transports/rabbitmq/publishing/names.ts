@@ -1,6 +1,9 @@
 /**
  * Validates the length of RabbitMQ queue names.
  *
+ * A name can have 255 bytes, but a work queue's name should have at most 236, to leave room for the
+ * suffixes of its dead-letter and delay queues.
+ *
  * @module
  */
 

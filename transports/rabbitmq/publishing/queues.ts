@@ -12,6 +12,11 @@
  * `RENEW_MS`. The class also tracks which queues may be _starting_: a new quorum queue refuses
  * messages until it has a leader, so `Publisher` retries such a refusal.
  *
+ * The broker logs an error for each missing queue that is counted, which includes every unused
+ * delay queue. While a classic queue's node is down, a count fails after up to a minute. A quorum
+ * queue without a leader may report 0. From RabbitMQ 4.2.7 and 4.3.1 on, a count needs a permission
+ * on the queue.
+ *
  * @module
  */
 

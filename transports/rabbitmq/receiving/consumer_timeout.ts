@@ -7,6 +7,9 @@
  * consumer argument `x-consumer-timeout` does not help: it overrides the operator's value, and
  * classic queues refuse it.
  *
+ * The broker counts from the delivery, so it still times out first if the message waited in the
+ * worker for longer than the margin.
+ *
  * @module
  */
 

@@ -24,7 +24,9 @@ export class GuaranteeWarnings {
       `messages with the same key can be reordered on the quorum queue '${queue}' if ` +
         "pauses or restarts repeatedly requeue prefetched messages. A requeued message can lose " +
         "its position in two ways: the broker puts it after messages that were requeued earlier, " +
-        `and after ${maxRequeues} requeues the worker republishes it to the end of the queue`,
+        `and after ${maxRequeues} requeues the worker republishes it to the end of the queue. ` +
+        "If order matters, pause and restart workers rarely, or use a classic queue with the " +
+        "'companion' option",
     );
   }
 
@@ -77,7 +79,8 @@ export class GuaranteeWarnings {
       "rabbitmqNewQueue",
       `the connection was lost just after '${queue}' was declared. If this is a new quorum ` +
         "queue and the broker was killed, the queue may not have been saved to disk yet, so it " +
-        "may have lost its messages and may no longer respond. Check the queue on the broker",
+        "may have lost its messages and may no longer respond. Check the queue on the broker. " +
+        "To avoid this risk, declare your queues in advance, including their delay queues",
     );
   }
 

@@ -13,6 +13,12 @@
  * These _changes_ run one at a time. No acknowledgement is sent while a consumer is being replaced
  * or cancelled, because it would let the broker push another message to the old consumer.
  *
+ * Even with a fixed prefetch, the consumer is replaced when waiting messages fill it, so that one
+ * slow key cannot stall the queue. RabbitMQ 3.10 ignores the replacement's priority on a queue with
+ * a single active consumer, and its classic queues deliver nothing to the replacement until the
+ * next publish. While a `fair` worker moves a backlog to the companion, it raises the count by 500,
+ * even beyond a fixed prefetch.
+ *
  * @module
  */
 

@@ -42,6 +42,9 @@ export interface GroupOptions {
    * How long a member may go without a heartbeat before other members get its partitions. Handlers
    * may run for longer than this, because heartbeats continue while they run.
    *
+   * If no heartbeat is confirmed for this long, the worker aborts `ctx.signal`, because its
+   * partitions may now belong to another worker.
+   *
    * @default {30000}
    */
   readonly sessionTimeoutMs?: number;
@@ -68,6 +71,9 @@ export interface GroupOptions {
   readonly maxWaitMs?: number;
   /**
    * Maximum bytes that one fetch returns for one partition.
+   *
+   * This counts compressed bytes, and the worker decompresses a whole fetch together, whatever it
+   * has already buffered. Lower it if a backlog that compresses well exhausts the memory.
    *
    * @default {1048576}
    */
@@ -98,6 +104,12 @@ export interface BrokerOptions extends GroupOptions {
    * rotated passwords and expiring tokens. The client logs in on each of its sockets, so cache the
    * result if it is expensive. If the function fails, its last result is used. This option
    * overrides a login in the URL, and the transport then emits a `setting` warning.
+   *
+   * Replace a cached OAuth token at least 15 s before it expires. During a token's last 10 s
+   * (`clientOptions.reauthenticationThreshold`), kafkajs logs in again before every request, but
+   * the broker allows that only once a second. Publishes then fail with "Request is not valid given
+   * the current SASL state", and a worker can lose its partitions. `@platformatic/kafka` is not
+   * affected.
    *
    * @default {undefined}
    */
@@ -133,6 +145,11 @@ export interface BrokerOptions extends GroupOptions {
    * The delay of each retry tier `<topic>.retry.<n>`, in milliseconds. Without tiers, retries and
    * delays need a `companion`, an external store in which messages wait. The delays must increase,
    * and must be the same in every program that uses the topics.
+   *
+   * Without a companion, a publish whose delay is longer than every tier is rejected. With a
+   * companion and no tiers, a retry waits in the worker while the companion is down. With neither,
+   * a failed record is redelivered every second. Those attempts are not counted, so the worker
+   * gives up only on a `NonRetriableError` or with `maxAttempts: 1`.
    *
    * @default {[]}
    */
@@ -171,6 +188,9 @@ export interface KafkaOptions extends BrokerOptions {
    * records that were handled during that commit are redelivered, at most 1,000 per partition. With
    * `each`, every record waits until the previous record is committed.
    *
+   * A batch handler receives many records from a partition, one batch at a time. With `each`, it
+   * receives only one record.
+   *
    * @default {"background"}
    */
   // In either mode, an offset is committed only after its record is handled. Contract: K10.
@@ -188,6 +208,8 @@ export interface KafkaOptions extends BrokerOptions {
    * Runs the re-injector for a queue's retry tiers in this process while the worker consumes the
    * queue. If false, you must run a re-injector elsewhere. The worker then checks for one every
    * `sessionTimeoutMs`, and emits a `noReinjector` warning if it finds none.
+   *
+   * A worker's re-injector keeps running while the worker is paused.
    *
    * @default {"true when there are retry tiers"}
    */

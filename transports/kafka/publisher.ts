@@ -50,7 +50,10 @@ export const MAX_BATCH_BYTES: number = 900_000;
 const BATCH_LIMITS: BatchLimits = { maxItems: 500, maxBytes: MAX_BATCH_BYTES, maxOpen: 1 };
 /** An estimate of what the protocol adds to each record. */
 const RECORD_OVERHEAD_BYTES = 80;
-/** How long a write is retried while its partition has no leader. */
+/**
+ * How long a write is retried while its partition has no leader. The publish then fails, even if
+ * its `timeoutMs` is longer.
+ */
 const LEADER_TIMEOUT_MS = 10_000;
 const LEADER_RETRY_INTERVAL_MS = 500;
 

@@ -55,6 +55,9 @@ export interface KafkaTransport extends Transport {
    * Counts the records of a queue that the group has not committed, and those on the retry tiers.
    * `inFlight` counts the records that this transport has received and not settled. The counts come
    * from offsets, so they include transaction markers and aborted records.
+   *
+   * Records that have finished but are not yet committed count too. Like `peek`, this fails while a
+   * partition has no leader.
    */
   size(queue: string, options?: SizeOptions | number): Promise<QueueSize>;
   /**

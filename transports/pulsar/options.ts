@@ -74,6 +74,8 @@ export interface PulsarOptions {
    * A token (JWT) as `{ password }`, or a function that returns one. The function is called before
    * every connection attempt and HTTP request. With `client`, the token is used for `adminUrl`.
    *
+   * The native client calls the function again when the token expires.
+   *
    * @default {undefined}
    */
   readonly credentials?: CredentialsOption;
@@ -87,6 +89,10 @@ export interface PulsarOptions {
   /**
    * The address of the broker's admin API (HTTP), used for `size`, `peek` and topic checks. It may
    * list several hosts.
+   *
+   * With the native client, `peek` also needs the WebSocket service at this address. Without this
+   * option, a native publish that exceeds the topic's size limit fails only when it times out, and
+   * a fair worker cannot check that its topic has no other subscription.
    *
    * @default {the hosts and ports of `url`; none with the native client}
    */
@@ -119,6 +125,9 @@ export interface PulsarOptions {
   /**
    * Type of the subscription. Only `Shared` and `KeyShared` can delay messages.
    *
+   * On `Failover` and `Exclusive`, the worker waits out a retry's delay itself. All consumers of a
+   * subscription must use the same type.
+   *
    * @default {"Shared"}
    */
   readonly subscriptionType?: PulsarSubscriptionType;
@@ -138,6 +147,10 @@ export interface PulsarOptions {
   readonly receiverQueueSize?: number;
   /**
    * The largest frame that the broker accepts. Set it to the broker's `webSocketMaxTextFrameSize`.
+   *
+   * Keep it at or below the broker's `maxMessageSize`, because the WebSocket service confirms
+   * larger messages but never delivers them. The native client has no frames, so its bodies can be
+   * as large as `maxMessageSize`.
    *
    * @default {1048576}
    */

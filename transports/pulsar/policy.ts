@@ -75,7 +75,8 @@ export function pulsarPolicy(options: PulsarPolicyOptions): SettlementPolicy {
     // message with no attempts left (_exhausted_).
     gatedOff: "drop",
     exhaustedOff: "drop",
-    // If a retry copy or a dead letter cannot be published, requeue the original.
+    // If a retry copy or a dead letter cannot be published, requeue the original. It is redelivered
+    // after a second, which counts as an attempt on Shared and Key_Shared.
     writeFailed: Object.freeze({ kind: "return", localDelayMs: 0 }),
     // A message that is requeued before its handler starts keeps its position and uses no attempt.
     returnsInPlace: true,

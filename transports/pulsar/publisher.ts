@@ -19,6 +19,10 @@
  * such handshake for the topic, and then polls the admin API until there is room. If its role
  * cannot read the topic's quota and statistics, it repeats the handshake every 15 s.
  *
+ * The broker updates a backlog's age only every `backlogQuotaCheckIntervalInSeconds` (60 by
+ * default). So if workers drain only part of a backlog that is over an age quota, publishes may be
+ * refused until that update.
+ *
  * @module
  */
 
@@ -334,7 +338,8 @@ class TopicPublisher {
 
   /**
    * Delays a handshake until the admin API reports no refusal, or fails. A hanging handshake
-   * occupies one of the broker's few HTTP threads, even after the client has abandoned it.
+   * occupies one of the broker's few HTTP threads for about 30 s, even after the client has
+   * abandoned it.
    */
   async #waitWhileRefused(signal: AbortSignal): Promise<void> {
     while (!signal.aborted && await this.#recheckRefusal(signal) !== undefined) {

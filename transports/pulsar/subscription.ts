@@ -455,6 +455,9 @@ export class PulsarSource implements Source<Arrival> {
    * Closes the consumer gracefully. A broker that is briefly frozen has not read the last
    * acknowledgements, and loses them if the socket is destroyed. So the close may wait for the
    * broker's answer until `keepAliveMs` after the last acknowledgement.
+   *
+   * The shutdown timeout limits this wait. A `consume` that finishes by itself waits only one
+   * second, and then warns.
    */
   #closeConsumer(): Promise<void> {
     const deadlineMs = this.#lastAckAtMs + this.#setup.connections.options.keepAliveMs;

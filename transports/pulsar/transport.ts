@@ -72,7 +72,8 @@ export interface PulsarTransport extends Transport {
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /**
-   * Counts the subscription's backlog. A batch sent by another publisher counts as one message.
+   * Counts the subscription's backlog. A batch sent by another publisher counts as one message,
+   * unless you pass `{ gaps: true }`, as `bq stats` does.
    *
    * @throws {BabelQueueError} `unsupported` if the broker's admin API refuses the request.
    */

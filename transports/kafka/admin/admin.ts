@@ -133,7 +133,11 @@ export function topicsFor(queue: string, options: TopicOptions = {}): NewTopic[]
   ];
 }
 
-/** Connects, creates the missing topics of queues, and disconnects. */
+/**
+ * Connects, creates the missing topics of queues, and disconnects. Each queue gets its own topic,
+ * its retry tiers, and `<topic>.dlq`, which has unlimited retention. The topics use `LogAppendTime`
+ * and `cleanup.policy=delete`, because other values can cut a delay short or lose records.
+ */
 export async function createTopics(
   options: KafkaOptions,
   queues: readonly string[],

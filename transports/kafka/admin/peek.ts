@@ -5,6 +5,10 @@
  * delayed records wait until a re-injector moves them back. Every message comes with a cursor, from
  * which a later peek can continue.
  *
+ * Under a read quota (`consumer_byte_rate`), a peek waits for the broker, and so do exports and
+ * searches. `bq.peek()` gives up after 30 s, before `THROTTLE_TIMEOUT_MS`. `stats` skips a
+ * throttled partition instead, so its age of the oldest message may be null or too low.
+ *
  * @module
  */
 

@@ -117,5 +117,6 @@ export function explainUnassignedTopics(
   return `the leader of the group '${groupId}' did not assign '${topics.join("', '")}' to any ` +
     "member. The leader is probably another service that cannot see the topic, because that " +
     "service does not have the Describe permission. Grant Describe on the topic to every member " +
-    `of the group, or give each service its own '${option}'`;
+    `of the group, or give each service its own '${option}'. A new group starts at the ` +
+    "earliest offset, so first copy the old group's offsets to it";
 }

@@ -17,7 +17,10 @@ import type { NoteKeeper } from "./note_keeper.ts";
 
 const RETRY_INTERVAL_MS = 100;
 const MAX_NOTE_ONLY_ATTEMPTS = 3;
-/** A commit that has not succeeded after this long has _stalled_, and `flush` stops waiting. */
+/**
+ * A commit that has not succeeded after this long has _stalled_, and `flush` stops waiting.
+ * Stopping a worker during an outage can therefore take this long.
+ */
 const STALL_TIMEOUT_MS = 15_000;
 
 /** The commit loop of one group member. It stops when the membership ends. */

@@ -2,6 +2,9 @@
  * Decides where a consumer group member resumes a partition whose log has changed under it: records
  * were deleted, the log was truncated, or the topic was recreated. `Membership` calls it.
  *
+ * Before Kafka 2.8, topics have no ids. A member then restarts from the beginning if the log ends
+ * below the group's offset, and it can skip the first records of a recreated topic.
+ *
  * @module
  */
 

@@ -8,6 +8,10 @@
  *
  * Other commits keep the broker's default, so that the broker still forgets abandoned groups.
  *
+ * Removed dead letters can still return if someone deletes the group or its offsets, if the last
+ * commit on their partition had no retention time, or if the broker or a custom `KafkaClient`
+ * ignores that time. Apache Kafka 3.9 and 4.4 honour it.
+ *
  * @module
  */
 

@@ -3,6 +3,9 @@
  * with one fixed delay each. The _re-injector_ consumes the tiers, waits until each record is due,
  * writes it back to its queue's _work topic_, and then commits it.
  *
+ * A crash between the write and the commit forwards the record twice. So does a rebalance, if the
+ * write outlasts the time that a worker's handlers would get to finish.
+ *
  * - `Reinjection` does this work, as one member of the re-injectors' consumer group.
  * - `RetryReinjector` is the public class that runs a `Reinjection` on a connection of its own.
  * - `Reinjections` runs one `Reinjection` per queue of a worker, unless `reinject` is false.

@@ -5,6 +5,10 @@
  * An idle WebSocket worker reads the statistics regularly, a worker with `deadLetter` reads them at
  * startup, and `size()` reads them on each call.
  *
+ * A worker reads only its own queue's statistics, so only `size()` or `bq stats` detects expired
+ * dead letters. The count is cumulative, so after the TTL is removed, each new process may repeat
+ * the warning until the broker unloads the topic.
+ *
  * @module
  */
 

@@ -7,6 +7,11 @@
  * until that partition is back. So if a topic has several partitions, the watch only warns, for as
  * long as the cluster still answers lookups.
  *
+ * After an outage is reported, the worker emits `disconnected`, aborts its running handlers and
+ * resubscribes, and `health().ok` is false until that succeeds. A shorter interruption causes no
+ * event: handlers keep running, and their messages are redelivered. A client that only publishes is
+ * not watched, so its publishes just wait for the broker until they time out.
+ *
  * @module
  */
 

@@ -11,6 +11,10 @@
  *    _solo run_), and its crash count is raised beforehand. A worker that survives the run removes
  *    the count, whereas a crash leaves it in place.
  *
+ * A clean stop looks like a crash if the admin API does not confirm that the name was removed.
+ * After two such stops in a row, unfinished messages can become suspects, but they are not
+ * dead-lettered for that reason.
+ *
  * The broker can only replace all properties together, and the last write wins. So a worker may
  * erase another worker's note, or restore a note that was removed. Every change therefore goes
  * through a _sync_, which reads the properties, works out what they should be, and writes them. If
@@ -302,7 +306,8 @@ export class CrashNotes {
         const message =
           "the worker cannot store crash counts in the subscription's properties, so a message " +
           `in '${this.#topic.name}' that keeps crashing its worker will be redelivered ` +
-          `indefinitely. Cause: ${messageOf(error)}`;
+          `indefinitely. Cause: ${messageOf(error)}. To count crashes, set 'adminUrl' to the ` +
+          "broker's admin API, and grant the worker's role the 'consume' permission";
         this.#context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -65,7 +65,9 @@ export class QueueWarnings {
     this.#warnOnce(
       "pulsarSharedOrder",
       `later messages in '${this.#queue}' may overtake requeued messages, because the worker ` +
-        `cannot confirm that its previous consumer has disconnected: ${messageOf(error)}`,
+        `cannot confirm that its previous consumer has disconnected: ${messageOf(error)}. ` +
+        "To keep the order, make sure that the admin API ('adminUrl') responds and that the " +
+        "worker's role has the 'consume' permission, or use a KeyShared subscription",
     );
   }
 
@@ -75,7 +77,8 @@ export class QueueWarnings {
       "Pulsar 4.0 sometimes stops delivering on Key_Shared subscriptions, and the worker " +
         "cannot read the topic statistics needed to detect this. As a result, messages in " +
         `'${this.#queue}' may be stuck until the next publish. Reading the statistics failed: ` +
-        `${messageOf(error)}`,
+        `${messageOf(error)}. To let the worker restart delivery, set 'adminUrl' to the broker's ` +
+        "admin API, and grant the worker's role the 'consume' permission",
     );
   }
 

@@ -8,6 +8,11 @@
  * On an ordered subscription, the later deliveries of the same key must not run first. They return
  * to the buffer too, and `book.lose` reports them to the subscriber as _lost_.
  *
+ * On an ordered subscription, a worker with `concurrency` above 1 runs its prefetched messages even
+ * if its handlers become slow. With `concurrency: 1` it requeues them, and Pulsar gets them back
+ * when the slow handler finishes. A manual pause likewise closes the consumer only after the
+ * running handlers finish. A rate limit or an open circuit breaker keeps the consumer open.
+ *
  * @module
  */
 

@@ -8,6 +8,9 @@
  * fails, that object looks up the coordinator again and retries the request there. The member keeps
  * its partitions, and kafkajs sees only a slow response.
  *
+ * A failover that outlasts the session still causes repeats and a warning. If an idle worker stops
+ * just after a failover, it keeps its partitions until its session expires.
+ *
  * @module
  */
 

@@ -1,6 +1,10 @@
 /**
  * Finds the fields in which an edit of a dead letter would replace ciphertext with clear text.
  *
+ * If the config's `cipher` decrypts the old value, the edit is refused. If a field only seems to
+ * lose its encryption, as with a `<customer>:<base64>` value or a plugin with `encrypt: false`, the
+ * command warns. `--not-encrypted` skips these checks, for a value that is only a key or a token.
+ *
  * @module
  */
 

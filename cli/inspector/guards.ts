@@ -2,6 +2,10 @@
  * Protects the inspector against attacks through a browser: it checks requests for DNS rebinding
  * and cross-site request forgery, and adds security headers to responses.
  *
+ * Every request, even for styles and downloads, must pass `authorize` and be addressed to a known
+ * host. A GET never changes a queue, and any other request must come from the inspector's own
+ * pages. The pages show message fields as text, and work without JavaScript.
+ *
  * @module
  */
 

@@ -43,6 +43,9 @@ export function metricsText(reading: Reading | undefined): string {
 /**
  * Returns one sample for each problem in a queue's main `status` and its `further` statuses.
  * Reasons and error messages never become labels, because they name workers, hosts and data.
+ *
+ * `condition` is the status's `condition`, or else its `state`, and is `uncounted` for a queue that
+ * cannot be counted. `label` is the status in words.
  */
 function problemSamples(row: QueueWithStatus): Sample[] {
   const { queue, deadLetterQueue, error, status, further } = row;

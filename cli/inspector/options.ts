@@ -37,6 +37,12 @@ export interface InspectorOptions {
   /**
    * Restricts the inspector to these queues and their dead letters. By default, all of the broker's
    * queues can be opened.
+   *
+   * Setting it also disables "Pause all", and hides the jobs of other queues.
+   *
+   * In a dead-letter queue that all queues share, a dead letter may name its `meta.queue` instead
+   * of the queue where it failed. So list that name too, such as a queue's old name after a rename.
+   * To allow every dead letter, list the dead-letter queue itself.
    */
   readonly queues?: readonly string[];
   /**

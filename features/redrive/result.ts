@@ -21,6 +21,9 @@ export type SkipReason =
   /**
    * Neither `toQueue` nor the message names another queue, or the message names a topic, an
    * exchange or a delay queue.
+   *
+   * The same applies if the message expired in a queue that no longer exists and is not its
+   * `meta.queue`. Set `toQueue` to move such messages.
    */
   | "noTarget"
   /** This is a dry run. A real redrive would move the message to `to`. */

@@ -9,6 +9,13 @@
  *   N more deliveries.
  * - The latest publish time of a message whose handler has started. Older messages are gone.
  *
+ * The estimate needs no extra request, but it has limits:
+ *
+ * - It starts at 0 in a new process, and misses one partition, key or priority that falls behind.
+ * - It can be too high if the queue is never empty and this process starts no newly published
+ *   messages. The alert `MessagesWaitTooLong` corrects for that with the deliveries of all workers.
+ * - On Pulsar, a delayed message can count as ready while no worker has room for more messages.
+ *
  * @module
  */
 

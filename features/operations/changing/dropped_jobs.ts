@@ -2,6 +2,9 @@
  * Marks jobs as failed when an operator drops their messages or timers. A job's status is a
  * _record_ in the companion (the store alongside the broker), which would otherwise stay `waiting`.
  *
+ * The job's parent then continues, and the job's id can be reused. Dropping a dead letter,
+ * redriving and editing never end a job.
+ *
  * @module
  */
 

@@ -11,6 +11,10 @@
  * 2. Splits the records into up to three _spans_ of expiry times, and scans them in turn.
  * 3. Stops at `max` jobs or at the read limit of `JobScan`, and returns a cursor to resume from.
  *
+ * Finished jobs are therefore listed newest first, but parts, failed parents, and jobs that were
+ * cancelled before they were due may be out of order. A job that changes between two pages may
+ * appear twice.
+ *
  * @module
  */
 

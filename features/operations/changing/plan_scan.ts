@@ -2,6 +2,10 @@
  * Scans a queue to plan a redrive, a drop or an edit. The scan counts the messages that the plan
  * takes and those that it skips. `writers.ts` builds the plan from the result.
  *
+ * A plan for more than `MAX_REMEMBERED_BODIES` messages runs its filter again in `apply`, so its
+ * memory use levels off (see docs/benchmarks.md). Reading still adds 8 bytes per message on Redis,
+ * and an export remembers one ref per line on RabbitMQ, SQS and Artemis.
+ *
  * @module
  */
 

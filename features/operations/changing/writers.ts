@@ -103,7 +103,10 @@ export interface DropOptions extends WriterOptions {
 
 /** Options of {@linkcode planEdit}. */
 export interface EditOptions extends PlanRedriveOptions {
-  /** Returns the new payload. It is called during planning, and again during `apply`. */
+  /**
+   * Returns the new payload. It is called during planning, and again during `apply`. Integers
+   * beyond 2^53 arrive as `bigint`.
+   */
   readonly change: (data: JsonObject, found: FoundMessage) => JsonObject | Promise<JsonObject>;
   /**
    * Validates the new payload. To refuse the payload, throw, reject or return false.

@@ -7,6 +7,10 @@
  * line with `dueAtMs` is a _timer_: a delayed message from the companion, a store alongside the
  * broker. Only timers have `cancelable`.
  *
+ * An import restores `native` only on the same kind of broker, and only if the body, headers and
+ * key are unchanged. An Artemis message that is exported from the companion has `nativeBase64`
+ * instead, which is restored even if the line has been edited.
+ *
  * @module
  */
 

@@ -23,7 +23,16 @@ import { foldError, foldErrorLegacy } from "./fold_error.ts";
 
 /** The `dead_letter` field of a dead letter. Missing values are empty strings. */
 export interface FoundDeadLetter {
-  /** `failed`, `unknown_urn`, `poison`, or a value written by another SDK. */
+  /**
+   * `failed`, `unknown_urn`, `poison`, or a value written by another SDK. If the broker itself
+   * dead-lettered the message, the reason and the original queue come from its metadata:
+   *
+   * - RabbitMQ: `rejected`, `expired`, `maxlen` or `delivery_limit`, from `x-death`.
+   * - SQS: `maxReceiveCount`, from `DeadLetterQueueSourceArn`.
+   * - Artemis: `expired` or `moved`, from `x-opt-ORIG-QUEUE` or `_AMQ_ORIG_QUEUE`.
+   * - Service Bus: its own `DeadLetterReason`, such as `MaxDeliveryCountExceeded`.
+   * - Pulsar: `maxRedeliverCount`, from the `REAL_TOPIC` that another client's policy sets.
+   */
   readonly reason: string;
   /** Message of the last error. */
   readonly error: string;

@@ -71,6 +71,11 @@ export interface QueueStats {
   /**
    * Names the counts that the broker cannot report. Such a count covers only the messages that this
    * client sees, so it is usually 0.
+   *
+   * - `inFlight`: on Kafka and Service Bus, which count those messages as ready; on RabbitMQ
+   *   without `managementUrl`; and on Pulsar with an exclusive or failover subscription.
+   * - `delayed`: on RabbitMQ with the delay exchange; on Kafka in tiers that you have not
+   *   specified; and on Pulsar in a partition with a backlog of 1,000 or more.
    */
   readonly unknown?: NonNullable<QueueSize["unknown"]>;
   /** With `cheap`, explains which count is omitted or is only a lower bound, and why. */

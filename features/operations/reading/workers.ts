@@ -39,7 +39,10 @@ export interface QueueWork {
    * there are none.
    */
   readonly silent?: readonly FoundWorker[];
-  /** Counts for each minute of the last day in which a handler finished, oldest first. */
+  /**
+   * Counts for each minute of the last day in which a handler finished, oldest first. A worker
+   * resends counts that the companion has not confirmed, so a lost reply can make them too high.
+   */
   readonly minutes: readonly MinuteCount[];
 }
 

@@ -272,6 +272,10 @@ function isUnreadDeadLetterQueue({ counts, work }: Facts): boolean {
   return counts.queue === counts.deadLetterQueue && !work?.workers.length && !work?.silent;
 }
 
+/**
+ * Detects `silent` and `noWorker`. A queue stays `silent` for five minutes after a worker's last
+ * report, or for a day if that worker's messages are still in flight.
+ */
 function detectNoWorkers(facts: Facts): QueueStatus | undefined {
   const { counts: { ready, inFlight }, work, dead = [], nowMs } = facts;
   if (work === undefined || work.workers.length > 0) return undefined;
@@ -383,6 +387,7 @@ function detectCrashLoop(
   };
 }
 
+/** Detects a URN that no worker handles. A worker that restarts measures the time from zero. */
 function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, unhandledUrns(work?.workers ?? [], nowMs), UNHANDLED_MS, (what) => ({
     label: "no handler",
@@ -392,6 +397,10 @@ function detectUnhandledUrn({ work, nowMs }: Facts, state: QueueState): QueueSta
   }));
 }
 
+/**
+ * Detects a URN whose messages have only been deferred, for `DEFERRED_MS` and at least twice the
+ * longest delay. Waits for a rate limit or for a duplicate do not count.
+ */
 function detectDeferredUrn({ work, nowMs }: Facts, state: QueueState): QueueStatus | undefined {
   return urnProblem(state, deferredUrns(work?.workers ?? [], nowMs), DEFERRED_MS, (what) => ({
     label: "only deferring",

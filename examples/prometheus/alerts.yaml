@@ -12,6 +12,7 @@ groups:
       # The same holds without a companion, where the status of such a queue is unknown.
       # Without a companion, only the worker itself knows of its manual pause.
       # A pause that a handler asks for counts once it is a stall or a backlog. A shrinking backlog gets ten minutes more.
+      # A backlog that a rateLimit causes does not count if the workers use a companion, but it does fire MessagesWaitTooLong.
       - alert: QueueHasProblem
         expr: |
           group by (cluster, namespace, env, environment, queue) (
@@ -109,6 +110,7 @@ groups:
       # A wait for a rate limit also counts as deferred, but it either calls no handler or keeps the message in the worker.
       # So the first three lines ask for both: a first attempt and a release for nearly every deferral.
       # The last two leave out one message alone, and messages that are put off once, for instance until the morning.
+      # It misses deferred messages that have failed before. If the broker does not count delayed messages, one message or one long deferral can fire it.
       - alert: QueueOnlyDefers
         expr: |
           0.9 * sum by (cluster, namespace, env, environment, queue) (increase(bq_deliveries_total{outcome="deferred"}[15m])) > 0
@@ -148,6 +150,8 @@ groups:
           summary: No healthy worker serves {{ $labels.queue }}
 
       # Four restarts in half an hour, of a process or of its threads.
+      # It sees only processes that live long enough to be scraped, and restart with the same instance label.
+      # Exclude workers that you deliberately restart that often.
       - alert: WorkerCrashLoop
         expr: changes(bq_start_time_seconds[30m]) >= 4 or increase(bq_thread_deaths_total[30m]) >= 4
         annotations:

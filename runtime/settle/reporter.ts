@@ -193,7 +193,12 @@ export class Reporter {
     this.#warnOnce("longDelay", text, active);
   }
 
-  /** Warns once per queue that this worker is removing jobs meant for Laravel's workers. */
+  /**
+   * Warns once per queue that this worker is removing jobs meant for Laravel's workers. With
+   * `onUnknownUrn: "release"`, such a job is instead requeued unchanged until a Laravel worker takes
+   * it, which can need several deliveries. A job whose `data` is not an object is always
+   * dead-lettered.
+   */
   #warnOfLaravelJob(active: ActiveDelivery, fate: string): void {
     const { queue, body } = active.delivery;
     // A job in Laravel's own format has no message id, and is recognized by two of its fields.

@@ -1,6 +1,8 @@
 /**
  * The public functions that create a companion in a SQL database, and the DDL for its tables.
  *
+ * The companion's queries use `SKIP LOCKED`, which needs at least MySQL 8 or MariaDB 10.6.
+ *
  * @module
  */
 

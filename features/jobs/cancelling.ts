@@ -9,6 +9,13 @@
  * Several messages can carry one id, for example if the outbox publishes a row twice. After a
  * cancel, a message's `created_at` shows whether it is a new job or a duplicate that must not run.
  *
+ * A cancel can be too late once the job has its slot, or about half a round trip to the store
+ * earlier if it comes from another process. If the handler has already returned, the record keeps
+ * its result, unless the cancel made `next()` throw in the user's middleware.
+ *
+ * A message from the outbox or another SDK does not change the record until it runs. If it reuses a
+ * failed job's id, `result` and `cancel` can still find the failed job.
+ *
  * @module
  */
 

@@ -2,6 +2,9 @@
  * Fails a job whose message this library has removed outside the job's handler, for example because
  * an operator dropped it or its URN is unknown. The job would otherwise look unfinished.
  *
+ * The record is not updated if the message's id cannot be read. On Kafka and Pulsar, the job fails
+ * as soon as any group dead-letters or drops the message, except for an unknown URN.
+ *
  * @module
  */
 

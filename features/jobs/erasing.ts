@@ -3,6 +3,10 @@
  * a job and its _parts_ (the jobs that it waits for). The records themselves stay: without a
  * record, a cancelled job's message would run, and a done job's id could be used again.
  *
+ * A pending retry is dropped only when it is due, or by `bq timers drop`, so `erase` returns false
+ * until then. If the message was removed without updating the record, as by a purge, the data is
+ * erased, but `erase` returns false until the record expires.
+ *
  * @module
  */
 

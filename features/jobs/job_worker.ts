@@ -16,6 +16,10 @@
  * A _parent_ is a job that waits for other jobs, its _parts_; see `groups.ts`. `runOf(ctx)` is the
  * worker's own state for an attempt. Its `reason` is set once the attempt is aborted.
  *
+ * If the store is down after a handler has returned, only the write is retried, until the worker
+ * has to requeue the message: at the shutdown deadline, after 15 minutes on RabbitMQ, after 30 s in
+ * `consume`, and immediately on a webhook or Lambda.
+ *
  * @module
  */
 

@@ -12,6 +12,10 @@
  * - A retried parent with unfinished parts normally waits. Its timer is due at a new deadline, and
  *   the last part to end brings it forward.
  *
+ * A retried job gets a full set of attempts, whereas a redriven job stays `failed` until it starts.
+ * If a retry is interrupted, a dead letter that the broker itself created, as on Service Bus, can
+ * remain. The operator must drop that dead letter when the job is done.
+ *
  * @module
  */
 

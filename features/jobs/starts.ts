@@ -6,6 +6,8 @@
  * key, which lets every start run. Any other message with the id, such as a late duplicate of an
  * earlier start, still reaches its handler, but does not change the record.
  *
+ * A redrive therefore runs every failed message with the id. `bq jobs retry` runs only the latest.
+ *
  * @module
  */
 

@@ -44,6 +44,8 @@ export interface JobContext<Progress = unknown> extends HandlerContext {
    * Reports progress: any JSON value of up to 4 KiB. It is stored at most four times a second, in
    * the background. Any other value is ignored, with the warning `progressIgnored`.
    *
+   * A job whose progress changes at least once in `stallAfterMs` is not reported as stalled.
+   *
    * Progress reported after an abort can be stored too. Call `signal.throwIfAborted()` first, so
    * that the next run does not skip the work that the abort interrupted.
    *

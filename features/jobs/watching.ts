@@ -5,6 +5,8 @@
  * Then the watcher joins the client's shared poll (`Records.nextPoll`), and later skips every
  * second poll. A write by this process through the same companion wakes the watcher immediately.
  *
+ * Polling can miss a change, and notices the end of a long job about 260 ms late on average.
+ *
  * @module
  */
 

@@ -6,6 +6,8 @@
  * 2. Compute the new window in this process. A request that changes nothing ends here.
  * 3. Write the row if its revision is unchanged. Otherwise back off and start again.
  *
+ * The database user needs permission to select, insert, update and delete, on the primary.
+ *
  * @module
  */
 

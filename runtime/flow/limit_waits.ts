@@ -9,6 +9,13 @@
  * - A long wait happens outside the worker, where that is possible: as a delay on the broker, or as
  *   a _timer_, a delayed copy in the optional companion store.
  *
+ * If the broker cannot delay and there is no companion, a delivery waits here for up to
+ * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the
+ * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
+ *
+ * A name's `ReturnSchedule` outlives a cancelled backlog. Until the worker restarts, `bq timers
+ * now` therefore only postpones that key's messages further.
+ *
  * @module
  */
 

@@ -12,6 +12,11 @@
  *
  * This class also enforces the pause of a single key or tenant after an HTTP 429.
  *
+ * User code includes the user's middleware. The exception is a duplicate that has waited for
+ * another run of its message, which counts when its handler starts. A local limit counts a batch
+ * once all its items have reached user code, so time spent in `idempotent` or the schema lengthens
+ * each period and lowers the rate.
+ *
  * @module
  */
 

@@ -5,6 +5,15 @@
  * To spare the store, it merges concurrent requests for a name, and does not ask while the last
  * answer shows that the name is exhausted. While the store fails, it grants nothing and backs off.
  *
+ * A handler starts shortly after its grant, so a few extra starts can fall into one period. With a
+ * slow plugin, the excess can be as large as the number of messages that waited for that plugin.
+ * The limit can also be exceeded once if Redis loses its key. Duplicates count against the limit,
+ * because a grant is never refunded.
+ *
+ * If a custom store has no `pause`, a `RateLimitError` pauses only this client. A custom store can
+ * also make a key recover more slowly from a pause: messages that other processes have moved to the
+ * companion return at the limit's steady rate, even if the limit would allow a burst.
+ *
  * @module
  */
 

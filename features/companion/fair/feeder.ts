@@ -12,6 +12,10 @@
  * key needs messages. A key, such as a tenant, is full when it is at its cap (`perKey`) and has no
  * room for more messages to wait in the worker.
  *
+ * A slow broker or store drains the line slowly. On RabbitMQ, a round trip of two seconds can stop
+ * keys from taking turns. A release can then also time out with `publishFailed`, and its messages
+ * may run twice.
+ *
  * @module
  */
 

@@ -5,6 +5,9 @@
  * which all keys share. Each key gets only a part of that, its _buffer_, so that a few busy keys
  * cannot fill the look-ahead and block the others.
  *
+ * With several workers, a released message may reach a worker that has no room for its key. It then
+ * returns to the store without using an attempt, which can delay it by a second or two each time.
+ *
  * @module
  */
 

@@ -2,6 +2,9 @@
  * Keeps one client's `Line` objects, each of which accesses the stored backlog of a fair queue. It
  * also polls the lines that seem empty, because other processes may have added entries.
  *
+ * A worker without `fair` finds a line within a minute, so a `consume` call may return before then.
+ * `bq timers run` drains a line only while none of the queue's workers is reporting to the store.
+ *
  * @module
  */
 

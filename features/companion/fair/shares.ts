@@ -6,6 +6,8 @@
  * key is limited to its _share_: the slots divided by the waiting keys. Beyond that it _skips_ its
  * turn: its entry goes back into the line instead of being _released_ to the broker.
  *
+ * Running jobs are never interrupted. With dozens of slow keys, the shares are less exact.
+ *
  * @module
  */
 

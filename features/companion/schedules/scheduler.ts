@@ -5,6 +5,11 @@
  * has the schedule's record and its next _tick_ (message), and returns when to review again. This
  * file runs the reviews at those times, and retries them when they fail.
  *
+ * The first review waits up to 30 s for the store, but fails immediately on a missing table, wrong
+ * credentials or a missing permission. Every instance tries to store each tick, so publish plugins
+ * run in all of them, in the async context of the `schedule()` call. If another instance stored the
+ * tick first, a plugin sees `message.unsent` after `next()`.
+ *
  * @module
  */
 

@@ -12,6 +12,8 @@
  * In cases 2 and 3, a semaphore limits the number of concurrent calls. On workerd (Cloudflare
  * Workers), case 1 does not apply and there is no semaphore.
  *
+ * With a wrapped client or pool, or on workerd, many concurrent publishes are therefore slower.
+ *
  * @module
  */
 

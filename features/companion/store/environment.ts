@@ -5,6 +5,10 @@
  * To detect sharing, each client that stores or releases timers writes its broker's location to the
  * store's list of workers, as a special row that expires after a day. It then compares those rows.
  *
+ * A store distinguishes queues by broker type and queue prefix, but not by server, virtual host or
+ * account. The check compares hosts, so two hostnames for one broker also trigger it. With a user's
+ * own broker client or at the edge, the host is unknown, so there is no warning.
+ *
  * @module
  */
 

@@ -166,7 +166,7 @@ export interface CompanionStore {
   put(timers: readonly StoredTimer[], signal: AbortSignal, evenIfFull?: boolean): Promise<void>;
   /**
    * Applies each swap atomically, and returns for each whether it was applied. No id appears in two
-   * swaps of one call. Schedules require this method.
+   * swaps of one call. Schedules and jobs require this method.
    *
    * @param evenIfFull As for `put`.
    * @throws {PublishUncertainError} as `put` does.
@@ -178,7 +178,7 @@ export interface CompanionStore {
   ): Promise<readonly boolean[]>;
   /**
    * Looks up 1 to 500 ids, and returns the timer or undefined for each. Together with `swap`, it
-   * lets the retry of a cancelable message keep that message's id.
+   * lets the retry of a cancelable message keep that message's id. Jobs require this method.
    */
   find?(
     ids: readonly string[],
@@ -217,7 +217,10 @@ export interface CompanionStore {
     },
     signal: AbortSignal,
   ): Promise<readonly StoredTimer[]>;
-  /** Like `list`, in reverse order. Tools use it to list the most recently finished jobs first. */
+  /**
+   * Like `list`, in reverse order. Tools use it to list the most recently finished jobs first. A
+   * subclass or proxy that overrides `list` must also override this method, or searches miss jobs.
+   */
   listBack?(
     queue: string,
     range: Parameters<CompanionStore["list"]>[1],

@@ -2,6 +2,9 @@
  * Wraps a client's calls to its _companion_, the store alongside the broker. It gives each call a
  * timeout, converts failures to `ConnectionError`, and tracks whether the store is down.
  *
+ * A call fails within six seconds. A freeze of this process counts as at most one of those seconds,
+ * but counts in full towards a publish's `timeoutMs`.
+ *
  * @module
  */
 

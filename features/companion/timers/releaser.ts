@@ -13,6 +13,8 @@
  *
  * The store knows a queue by its _full name_, which adds the transport's name and prefix.
  *
+ * Webhook and Lambda handlers can store timers, but do not release them.
+ *
  * @module
  */
 

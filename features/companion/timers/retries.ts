@@ -8,6 +8,8 @@
  *    need not stay cancelable. Only then does the subscription acknowledge the original.
  * 3. If that write fails, the worker falls back to the decision in the settlement's `instead`.
  *
+ * Webhooks and Lambda functions make no copies, because their sender redelivers failed messages.
+ *
  * @module
  */
 

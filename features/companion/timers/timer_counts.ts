@@ -9,6 +9,12 @@
  *
  * Both steps require a known server (`StoreCalls.place`). Otherwise each caller counts for itself.
  *
+ * A count is cached for one second per hundred timers, up to two minutes. Nothing is cached with a
+ * wrapped client or pool, because its server is unknown.
+ *
+ * With hundreds of instances, even cheap counts load the store. One process should then count, and
+ * the others use `monitor(bq, { queues: [] })`.
+ *
  * @module
  */
 

@@ -10,6 +10,8 @@
  * When a handler republishes its own message, that is the next run in a _series_, not a correction.
  * The new version keeps the rank, so the retry survives under another id. See `version_writes.ts`.
  *
+ * A cancel, or a version that other code publishes, removes both that retry and the next run.
+ *
  * @module
  */
 

@@ -4,6 +4,10 @@
  * Every few seconds, one store call writes the client's status _row_ (see `worker_row.ts`), adds to
  * the per-minute counts of handled and failed messages, and returns the queues that are paused.
  *
+ * A row has the process's name, its queues, running handlers, counts and each URN's last error. It
+ * has no payloads, and errors are redacted as in dead letters. A worker that has not reported for
+ * ten seconds is shown as silent.
+ *
  * @module
  */
 

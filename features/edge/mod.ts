@@ -1,6 +1,8 @@
 /**
  * Publishes without a worker, for edge functions and web servers that need a small bundle.
  *
+ * For typed messages, import `defineMessage` from this module.
+ *
  * @module
  */
 

@@ -46,6 +46,14 @@ const CHECKS = { queue: plainName, onEvent: callable, shutdownTimeoutMs: duratio
  * A client that publishes like `BabelQueue`, with typed messages and plugins, on any transport. It
  * has no worker and no companion (the store that adds delays, schedules and jobs to a broker).
  *
+ * Publishes that start in the same event-loop turn share requests to the broker, so await them
+ * together with `Promise.all`.
+ *
+ * On Cloudflare Workers, create a client for each request. Requests can share a plugin if its
+ * store's client can be shared. To respond before the broker confirms a publish, pass the promise
+ * to `ctx.waitUntil`, and close the client when it settles. Your caller then does not learn of a
+ * failure.
+ *
  * @example Publish two messages
  * ```ts
  * import { memory } from "@bq/core";

@@ -164,6 +164,11 @@ const RETRY_NOW: PushResult = { status: "retry", delayMs: 0 };
  * Handles messages from a sender that you have authenticated, such as a Cloudflare Queues batch.
  * Plugins, schemas, timeouts and events work as in `run()`. The client connects only to publish.
  *
+ * If a rate limit's store is unavailable, the client retries it for about 30 seconds before it
+ * returns `retry`. After a `RateLimitError`, the call waits up to a second for the store to record
+ * the pause. If the store has not confirmed by then, the client emits `rateLimitStoreFailed`, and
+ * other clients may miss the pause. `timeoutMs` limits both waits.
+ *
  * @param bq The client with the handlers.
  * @param messages The messages; handlers start in this order.
  * @param options Queue, concurrency and timeout.

@@ -91,6 +91,15 @@ const OPTION_CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
  * 422 if any was rejected, and otherwise 200. An invalid request runs no handler, and gets
  * `{ error }` with status 400, 401, 405, 409 or 413.
  *
+ * - 400: the request is malformed.
+ * - 401: the signature or timestamp is wrong.
+ * - 405: the method is not POST.
+ * - 409: the request was already received.
+ * - 413: the body exceeds `maxBodyBytes`, or has too many JSON values.
+ *
+ * A message without `headers` gets the request's `traceparent` and `tracestate`. A closed client
+ * returns `retry` for every message, and explains why in the response's `error`.
+ *
  * @param bq The client with the handlers.
  * @param request A Fetch API `Request`, with its body unread. In Hono, pass `c.req.raw`.
  * @param options The secret, the replay cache and the limits.

@@ -2,6 +2,9 @@
  * Signs and verifies requests in the Standard Webhooks format: HMAC-SHA-256 over
  * `<id>.<timestamp>.<body>`. Most languages have a library for that format.
  *
+ * `webhook-signature` is `v1,` followed by the HMAC in base64. Multiple signatures are separated by
+ * spaces.
+ *
  * @module
  */
 

@@ -94,6 +94,10 @@ export interface RedisOptions extends DeprecatedOptions {
    * An existing client: ioredis, iovalkey, node-redis 5 or newer, `@db/redis`, `Bun.redis`, or any
    * object with a `call` that returns bytes. You own it: the transport does not close it.
    *
+   * If you close it, `runWorker` rejects, except with Bun's client. Do not run your own blocking
+   * commands on it: after 10 seconds without a reply, the transport reconnects the client, and
+   * those commands fail.
+   *
    * @default {undefined}
    */
   readonly client?: RedisClientLike;
@@ -134,6 +138,12 @@ export interface RedisOptions extends DeprecatedOptions {
    * few replicas are available, a publish waits until it times out. This option requires the `WAIT`
    * command, and cannot be combined with `client`.
    *
+   * A publish throws `PublishUncertainError` if the master has the message, but the replicas do not
+   * reply within 5 seconds. With fewer than the number of replicas that can be promoted, publishes
+   * continue after a failover, but a message is safe only if the promoted replica has it.
+   * Acknowledgements never wait for replicas. A planned `CLUSTER FAILOVER` loses nothing, even with
+   * 0.
+   *
    * @default {0}
    */
   readonly minReplicas?: number;
@@ -141,6 +151,10 @@ export interface RedisOptions extends DeprecatedOptions {
    * How queues are stored in Redis. `legacy` uses two lists, and is the default of the Go, Python
    * and Node SDKs. `zset` is Laravel's layout, which supports delays and counts every delivery. All
    * services that share a queue must use the same layout.
+   *
+   * The name `legacy` comes from the BabelQueue contract. That layout stores the queue `orders` in
+   * the list `orders`, and `zset` stores it in `queues:orders`. A crash uses up an attempt only on
+   * `zset`.
    *
    * @default {"legacy"}
    */
@@ -156,6 +170,8 @@ export interface RedisOptions extends DeprecatedOptions {
    * How long a worker owns a message (its lease), in milliseconds. It must be above 1,000, and is
    * rounded up to whole seconds. The worker extends the lease while the handler runs. With null,
    * leases never expire, so an operator must requeue the messages of a crashed worker.
+   *
+   * The option is named after Laravel's `retry_after`, and is not a retry delay.
    *
    * @default {90000}
    */

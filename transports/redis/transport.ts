@@ -54,6 +54,8 @@ export interface RedisTransport extends Transport {
   /**
    * Lists ready, delayed and in-flight messages, in that order, without removing them. In the zset
    * layout, the `attempts` of an in-flight message includes the current delivery.
+   *
+   * A cursor is a list index, so it shifts when earlier messages leave the queue.
    */
   peek(queue: string, options?: PeekOptions): AsyncIterable<Peeked>;
   /** Counts a queue's messages atomically. It also works on a dead-letter queue. */
@@ -73,6 +75,11 @@ export interface RedisTransport extends Transport {
    * keeping their order. Workers may keep running. A crash can duplicate up to 100 messages. Moving
    * to the zset layout drops the headers.
    *
+   * Call it on a connected transport that has the new layout, after you have switched the
+   * publishers and stopped the old workers. The Redis user needs access to the keys of both
+   * layouts. The companion's timers need no move if the queue prefix is `queues:` or empty, because
+   * both layouts then share them.
+   *
    * @param queue The queue's name. Its dead-letter queue needs a separate call.
    * @returns How many messages were moved, and how many are `left`. Call again until none are left.
    */
@@ -84,6 +91,24 @@ export interface RedisTransport extends Transport {
  *
  * In addition to the parameters listed for `RedisOptions.url`, the URL's query accepts `layout`,
  * `processing_suffix`, `min_replicas`, and `cluster=1` if the host is a node of a cluster.
+ *
+ * An idle worker uses one extra, blocking connection per queue. Network errors are always retried.
+ * During an outage or a failover, a publish waits until it times out, and an acknowledgement waits
+ * until the message's lease expires. `runWorker` rejects if the password is wrong, or if the user
+ * has no permission to receive messages.
+ *
+ * On a server that has reached `maxmemory`, publishes fail, including jobs and timers. A schedule's
+ * next message is stored when there is room again, and a due timer waits as long as its queue has
+ * 1,000 or more ready messages. These writes still work, and can exceed `maxmemory`:
+ *
+ * - Queues: receiving, extending a lease, acknowledgements, retries, dead letters and counting
+ *   crashes.
+ * - Companion: job records, parent jobs and their parts, due timers, `cancel`, `schedule`,
+ *   `unschedule`, pauses and the list of workers.
+ * - Other stores: the claims and records of `redisStore`, and the limits of `redisRateLimitStore`.
+ *
+ * Dead letters, job results and idempotency records outlive their messages. If they fill the
+ * server, publishes fail until they expire or you remove them.
  *
  * @param options A URL, your own client, or {@linkcode RedisOptions}.
  * @param more Additional options, if `options` is a URL or a client. They override the URL's query.

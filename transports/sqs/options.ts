@@ -54,7 +54,9 @@ export interface SqsOptions {
   readonly url?: string;
   /**
    * An existing `SQSClient` of `@aws-sdk/client-sqs`. You own it: the transport does not destroy
-   * it. On Deno, give it a request handler that is built on `fetch`.
+   * it. On Deno, give it a request handler that is built on `fetch`, because the SDK's default
+   * handler resends an aborted long poll, which then receives a message that never reaches your
+   * code.
    *
    * @default {undefined}
    */
@@ -81,6 +83,8 @@ export interface SqsOptions {
    * The prefix of every queue URL, for instance
    * `https://sqs.eu-central-1.amazonaws.com/123456789012`. Without it, each queue's URL is looked
    * up once, which needs the permission `sqs:GetQueueUrl`.
+   *
+   * A dead-letter queue does not need that permission.
    *
    * @default {undefined}
    */
@@ -126,6 +130,8 @@ export interface SqsOptions {
   /**
    * The maximum size in bytes of a message with its attributes, and of one batch. Set it to 262,144
    * for brokers and queues that still have the limit from before August 2025.
+   *
+   * A larger message is rejected immediately, even if it would first wait in a companion.
    *
    * @default {1048576}
    */

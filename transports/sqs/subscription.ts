@@ -10,6 +10,11 @@
  * dead-letter queue, even if no handler has failed. So near that limit, a message that is requeued
  * without a failure is replaced with a newly published _copy_, whose count starts from scratch.
  *
+ * A FIFO receive gets one message, and SQS allows 300 receives a second on a FIFO queue. For more,
+ * the queue needs high throughput: `DeduplicationScope` set to `messageGroup`, and
+ * `FifoThroughputLimit` set to `perMessageGroupId`. A batch handler gets only one message from each
+ * group, so that no message overtakes a failed one.
+ *
  * Tools such as a redrive use a _snapshot_: a subscription that delivers only the messages that
  * were in the queue when it began. It _skips_ newer messages by hiding them until it closes.
  *

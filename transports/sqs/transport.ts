@@ -67,6 +67,8 @@ export interface SqsTransport extends Transport {
    * Creates queues for development and tests, each with a dead-letter queue and a RedrivePolicy.
    * The transport must be open, so call the client's `connect()` first.
    *
+   * The queues keep the default retention, which is 4 days on SQS.
+   *
    * @param queues The queue names. The name of a FIFO queue ends with `.fifo`.
    * @param options The RedrivePolicy's limit and the visibility timeout.
    * @throws {ConnectionError} if SQS refuses, for example because a queue already exists with
@@ -100,6 +102,19 @@ export interface SqsTransport extends Transport {
 
 /**
  * Creates a transport for Amazon SQS.
+ *
+ * At startup, `runWorker` rejects if the credentials are wrong, the `ReceiveMessage` permission is
+ * missing or the work queue does not exist. If the credentials stop working or the queue disappears
+ * later, the worker retries for two minutes before `runWorker` rejects.
+ *
+ * While SQS is unreachable or throttles requests, the worker backs off, and publishes wait until
+ * they time out. A publish that got no response throws `PublishUncertainError`. On a FIFO queue,
+ * the transport first tries to resend it, because SQS deduplicates it. If a visibility timeout
+ * expires during an outage, `ctx.signal` aborts and SQS redelivers the message.
+ *
+ * Dead letters are sent as new messages, so a redrive in the AWS console does not know their source
+ * queue, and you must choose the destination. The same applies to messages that the `bq` command
+ * has browsed.
  *
  * @param options A URL, or {@linkcode SqsOptions}.
  * @param more Additional options, if `options` is a URL. They override the URL's query.

@@ -17,6 +17,9 @@
  *
  * In-flight messages are paged by index alone. Only ready messages can be removed.
  *
+ * Removing many messages deep in a long list is slow. The cost of a filtered redrive or drop grows
+ * much faster than the queue, and `--rate` only spreads that cost over time.
+ *
  * @module
  */
 

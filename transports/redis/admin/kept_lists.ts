@@ -3,6 +3,9 @@
  * server. On a small server the scan is cheap, so nothing is cached, and a new queue appears
  * immediately.
  *
+ * On a large server, a queue that had no messages or dead letters at the last scan can appear late,
+ * unless the companion has a worker or timer for it.
+ *
  * @module
  */
 

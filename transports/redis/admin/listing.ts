@@ -8,6 +8,9 @@
  *
  * Other programs keep lists too, so a key counts only if its contents look like messages.
  *
+ * An empty queue has no keys, so it is not listed. In `zset`, neither is a queue whose name ends in
+ * `:notify` while it has only ready messages.
+ *
  * @module
  */
 

@@ -5,6 +5,10 @@
  * message run inside a Lua wrapper, which encodes each byte above 127 as the character with that
  * code point. Converting the decoded text to Latin-1 then restores the original bytes.
  *
+ * The wrapper makes Redis do more work for non-ASCII bodies, and Bun's client is slower than
+ * ioredis with large messages. Bun does not report a refused connection, so the error says "no
+ * answer" when Redis is not running.
+ *
  * @module
  */
 
@@ -44,6 +48,10 @@ export interface BunRedisLike {
  * Creates each connection as a duplicate of the user's client, which is never used directly. Bun
  * does not report a lost connection, and stops reconnecting after a number of attempts, so the
  * transport has to be able to replace a failed client.
+ *
+ * Closing the user's client therefore does not stop a worker. An idempotency store does use that
+ * client directly, so the user must close it at shutdown, or an unresponsive server keeps the
+ * process alive.
  */
 export class BunClients implements OwnClientFactory {
   declare readonly cluster?: never;

@@ -4,6 +4,8 @@
  * The watchdog checks at fixed intervals, and times out after a number of silent checks in a row.
  * So commands need no timers of their own, and a blocked event loop counts as only one interval.
  *
+ * An upload gets extra time at a rate of 40 KB/s, so on a slower link a large publish can time out.
+ *
  * @module
  */
 

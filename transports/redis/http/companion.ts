@@ -31,6 +31,25 @@ export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOp
  * they are due, so the workers need `companion: true`. If only other SDKs consume the queue, run
  * `bq timers run` instead.
  *
+ * The server must run Lua scripts with `cjson`, and respond in Base64 when asked to. The token
+ * needs `EVAL` and the permissions of `redisCompanion`. Only workers remove expired jobs, and only
+ * they warn about eviction, a wrong clock or a store that two brokers share.
+ *
+ * On a new client, a delayed publish or `jobs.status` takes one request. A debounce, `jobs.publish`
+ * or `jobs.cancel` takes two, `jobs.publish` with a `messageId` takes three, and `bq.cancel` takes
+ * four.
+ *
+ * Each call retries 429 responses with backoff, and times out after five seconds. A failed call
+ * throws, so `undefined` from `jobs.status` always means that the job is unknown.
+ *
+ * - If throttling persists, a delayed publish fails with `publish_failed`, and every other call
+ *   with `ConnectionError`.
+ * - After an error page or a missing response, a delayed publish, or a job with a `messageId` or
+ *   parts, throws `PublishUncertainError`. Retry it with the same `messageId`. Every other call
+ *   throws `ConnectionError`.
+ * - A job without a `messageId` or parts is sent as an ordinary message once its status is stored.
+ *   That step can also throw `PublishUncertainError`.
+ *
  * @param server The URL and the token, as for `redisHttp`.
  * @returns The value for the `companion` option.
  * @throws {BabelQueueError} `invalid_option` for an invalid option.

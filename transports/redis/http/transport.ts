@@ -26,6 +26,15 @@ import { type RedisHttpOptions, resolveHttpOptions } from "./options.ts";
  * Creates a transport that publishes to Redis over HTTP. Opening it sends no request, so a wrong
  * token is only reported by the first publish.
  *
+ * The token must allow `RPUSH`, and for the zset layout also `EVAL`, `LTRIM` and `ZADD`. A raw body
+ * must be UTF-8. The transport reads no environment variables.
+ *
+ * - A 429 response, or an error from a `credentials` function, is retried until the publish times
+ *   out.
+ * - A 401 or 403 is a fatal `ConnectionError`.
+ * - A 5xx or a missing response throws `PublishUncertainError`, because a gateway can fail after
+ *   Redis has run the command.
+ *
  * @param options The URL, or an object with the URL, the credentials and the layout.
  * @param more The remaining options, when `options` is a URL.
  * @returns The transport. It cannot subscribe, count or peek.

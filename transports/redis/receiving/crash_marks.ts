@@ -5,6 +5,9 @@
  * the stored value (`valueHash`) and of its reservation (`memberHash`). `lua/parts/crashes.lua` reads
  * and writes them when messages are reserved, and describes the format.
  *
+ * The set's key has an extra suffix, so an ACL's key pattern must end in `*`. A worker that was
+ * denied the key must be restarted after access is granted.
+ *
  * @module
  */
 

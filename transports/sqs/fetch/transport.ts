@@ -16,6 +16,9 @@ import { resolveFetchOptions, type SqsFetchOptions } from "./options.ts";
  * room for the AWS SDK. Opening the transport sends no request, so wrong credentials and missing
  * queues are not reported until the first publish.
  *
+ * It needs the permission `sqs:SendMessage`, and reads no environment variables. If a `credentials`
+ * function throws, the transport retries until the publish times out.
+ *
  * @param options A URL, or the options. The region and the credentials are required.
  * @param more Additional options, if `options` is a URL.
  * @returns The transport, to pass to {@linkcode BabelQueue}.

@@ -46,6 +46,9 @@ export interface SqsLambdaOptions {
   /**
    * The queue name for handler routes, `ctx.queue` and the dead-letter queue.
    *
+   * If it differs from the name in the event, dead letters record the message's `meta.queue` as
+   * their source.
+   *
    * @default {the name in the event}
    */
   readonly queue?: string;
@@ -67,6 +70,16 @@ export type SqsLambdaHandler = (
  * Creates the handler of a Lambda function. It runs the client's handlers on the messages of an SQS
  * event, and reports the messages that failed or did not finish in time. **Enable
  * `ReportBatchItemFailures` on the trigger**, or Lambda ignores the report and deletes them too.
+ *
+ * Schemas, plugins, dead letters, batch handlers and events work as in `run()`. A retry delay
+ * applies only if the client uses `sqs()` and has `sqs:ChangeMessageVisibility`. Otherwise SQS
+ * redelivers the message after the visibility timeout.
+ *
+ * Unfinished handlers are aborted up to three seconds before the function times out. If a message's
+ * last attempt has had at least half of the available time, it fails as a handler timeout:
+ * `onFinalFailure` runs, the job is marked `failed`, and the message is dead-lettered. The hook has
+ * at most 750 ms. If the hook runs out of time, or the attempt had less than half, the message is
+ * only reported as failed.
  *
  * @param bq The client with the handlers. It connects only to publish a dead letter or a copy, or
  *   to delay a retry.

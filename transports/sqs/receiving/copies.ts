@@ -7,6 +7,13 @@
  * Resetting the count could hide a message that keeps crashing its worker. So the copy carries a
  * crash count, its _mark_, in the attribute `SUSPECT_MARK`.
  *
+ * If another tool redrives a copy without removing that attribute, the message can remain a
+ * suspect, which the worker runs separately.
+ *
+ * Without a companion, a message that is deferred often can run early: its first copy waits at most
+ * `retry.maxLocalDelayMs`, and later copies wait at most 15 minutes. If sending a copy outlasts the
+ * visibility timeout, the message can run twice.
+ *
  * @module
  */
 
@@ -111,7 +118,7 @@ export class Copies {
       `a message in '${queue}' is being requeued with only one receive left. On a FIFO queue, ` +
         "the worker cannot reset the receive count with a fresh copy. If this message is next " +
         "received together with a message that crashes the worker, SQS moves both to the " +
-        "dead-letter queue",
+        "dead-letter queue. Raise the queue's maxReceiveCount",
       queue,
       "sqsFifoReceives",
     );

@@ -13,7 +13,7 @@ import { withoutSecrets } from "../internal/util/secrets.ts";
 import { unwrapLines } from "../internal/util/typed_text.ts";
 import { Waves } from "./waves.ts";
 
-/** Encrypts and decrypts individual field values. */
+/** Encrypts and decrypts individual field values. It gets up to 64 concurrent calls per message. */
 // `protect` and `unprotect` use it to change a payload in place. Contract: C259.
 export interface Cipher {
   /**

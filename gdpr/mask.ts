@@ -25,7 +25,8 @@ export const PERSONAL_NAMES: RegExp =
 
 /**
  * Copies a payload with its marked fields masked, for logging. A string keeps its first character,
- * as in `a***`, and any other value becomes `***`. A marked root is masked as a whole.
+ * as in `a***`, and any other value becomes `***`. A marked root is masked as a whole. For an ORM
+ * model, pass the result of its `toJSON`.
  *
  * @param data The unencrypted payload.
  * @param schema The JSON Schema of the message's URN.

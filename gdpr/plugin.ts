@@ -85,6 +85,14 @@ export interface GdprOptions<Schemas = SchemaProvider>
  *
  * Register it last: the other plugins then see ciphertext in `handle`, and plaintext in `publish`.
  *
+ * If one alternative of a schema marks a field, the field is encrypted in every alternative, even
+ * when it is `null`. Unlike other SDKs, the plugin also finds marks under `$ref`, `allOf`, `anyOf`,
+ * `oneOf` and `if`/`then`/`else`, and in records, `patternProperties`, tuples and nested arrays. It
+ * never fetches a reference.
+ *
+ * The client's `limits` also apply to the decrypted values. Decryption doubles a message's memory
+ * use, so halve `limits.maxValues` if your heap is 256 MB.
+ *
  * @param options The schemas, the cipher and other settings.
  * @returns The plugin.
  * @throws {BabelQueueError} `invalid_option` if `schemas` or `cipher` is missing. For a list of

@@ -72,7 +72,8 @@ const decoder = /* @__PURE__ */ new TextDecoder("utf-8", { fatal: true });
 /**
  * Encrypts the marked fields of `data`, in place. A value of any type is replaced by the ciphertext
  * of its JSON text. If any field fails, no field is changed. Call it only once, because a second
- * call encrypts the ciphertexts again.
+ * call encrypts the ciphertexts again. `data` must be plain data, at most 1,000 levels deep. For an
+ * ORM model, pass the result of its `toJSON`.
  *
  * @param data The payload.
  * @param schema The JSON Schema of the message's URN. Without a schema, nothing is encrypted.

@@ -5,6 +5,9 @@
  * 2. `Quotes` finds where these texts repeat (_quote_) a personal value.
  * 3. A second pass copies the error, and replaces each quote with `[redacted]`.
  *
+ * A `Response` becomes a plain object with `url`, `status`, `ok`, and only the `Retry-After` and
+ * rate-limit headers.
+ *
  * @module
  */
 

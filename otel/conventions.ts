@@ -21,6 +21,9 @@ export interface ShapeOptions {
    * The version of the BabelQueue contract whose names are used. `"1.9"` has the current names,
    * such as the span `send <queue>`. `"1.8"` has the earlier names, such as `publish <urn>`.
    *
+   * With `"1.9"`, spans still have the attributes `messaging.operation` and, for a handler,
+   * `messaging.babelqueue.attempts`, although the contract deprecates them.
+   *
    * @default {"1.8"}
    */
   readonly contract?: "1.8" | "1.9";

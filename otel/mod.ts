@@ -2,6 +2,10 @@
  * OpenTelemetry spans and metrics for publishes and handlers. Traces continue across services that
  * use the BabelQueue SDKs of other languages.
  *
+ * Without a client, `wrapHandler` and `publish` create the same spans. For your own spans,
+ * `injectTraceparent`, `parseTraceparent` and `remoteParentFromHeaders` write and read the
+ * `traceparent` header, and `traceIdOf`, `spanIdOf` and `uuidOf` convert a `trace_id`.
+ *
  * @example Trace a client
  * ```ts
  * import { BabelQueue, memory } from "@bq/core";

@@ -63,7 +63,9 @@ export interface OtelOptions extends ShapeOptions {
    */
   readonly tracer?: Tracer;
   /**
-   * The meter that creates the metrics.
+   * The meter that creates the metrics. Queues after the first 1,000 and values of `error.type`
+   * after the first 100 are reported as `_OTHER`. The histogram buckets go up to a day. To change
+   * them, give the SDK a view for this meter.
    *
    * @default {the registered provider's meter `@bq/core`}
    */
@@ -78,6 +80,9 @@ export interface OtelOptions extends ShapeOptions {
   /**
    * Which operations get a span. `"messages"` covers publishes and handlers, and `"all"` adds
    * receives and settlements. Without spans, these still appear in metrics and client events.
+   *
+   * A settle span has the attributes `messaging.babelqueue.settlement`, such as `ack`, `retry` or
+   * `deadLetter`, and `messaging.babelqueue.settle_result`, which is `settled` or `expired`.
    *
    * @default {"messages"}
    */
@@ -104,6 +109,20 @@ const KNOWN_OPTIONS: readonly string[] = [
  * You install the API and a provider. The plugin finds the provider that is registered with
  * `@opentelemetry/api`, including Deno's own (`OTEL_DENO=true`), and does nothing without one. Add
  * it before other plugins, so that it is outermost.
+ *
+ * Errors are recorded and rethrown. A timeout, a lost lease or the shutdown deadline immediately
+ * ends a handler's span with an error, even if the handler keeps running. A publish that needs no
+ * message, as for a job that already exists, has the attribute `messaging.babelqueue.unsent`, and
+ * its span is exported only if it has a parent. `run()`, the connection, schedules and a running
+ * outbox relay are detached from the trace in which you start them, because they outlive it.
+ *
+ * A message keeps at most 32 entries and 512 characters of `tracestate`. Propagators receive only
+ * headers in printable ASCII. If the broker supports headers, they survive retries and
+ * dead-lettering.
+ *
+ * The plugin works alongside the instrumentations of amqplib and the AWS SDK. Without the plugin,
+ * the latter gives a whole SQS batch one trace. Those of other broker clients are not tested. Those
+ * of `pg`, `mysql2` and `ioredis` cause no extra calls to the companion or the idempotency store.
  *
  * @param options The naming, the tracer and meter, and which spans to create.
  * @returns The plugin.

@@ -10,6 +10,9 @@
  * - An _uncertain_ publish may or may not have reached the broker. It is treated as an outage,
  *   unless the row turns out to be the cause.
  *
+ * With Redis over HTTP, a rejected token or an exhausted quota is an outage. On SQS and Service
+ * Bus, a refused login may apply to just one queue, so it is a refusal.
+ *
  * @module
  */
 
@@ -140,6 +143,7 @@ export class BatchPublisher {
    * Sends the rows of each queue together. One bad row can fail the others, because a broker may
    * refuse the whole request, or close the channel or the connection. If it is unclear which row
    * was the cause, the failed rows are _suspects_: each is resent with nothing else in flight.
+   * Some of them may have arrived already, and are then published twice.
    */
   async #sendAll(
     rows: readonly OutboxRecord[],

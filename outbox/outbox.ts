@@ -73,9 +73,12 @@ export class Outbox {
    * transaction and not the pool, or the message survives a rollback.
    *
    * Await each publish and statement in turn. Under `Promise.all`, a row can be written after the
-   * rollback, and is then committed on its own.
+   * rollback, and is then committed on its own. On PostgreSQL, it can also hide a serialization
+   * failure: while the failed publish waits for the others, your own statement may reject with
+   * `25P02`, so code that retries on `40001` gives up.
    *
-   * @param transaction The open transaction, as the database client provides it.
+   * @param transaction The open transaction: the `tx` of `sql.begin`, a `pg` or `mysql2` connection
+   *   after `BEGIN`, a SQLite database, or a runner that wraps an ORM's transaction.
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.
    * @param options As in `publish`. A delay starts now, not when the relay publishes the row.
@@ -135,7 +138,8 @@ export class Outbox {
 
   /**
    * Returns the INSERT for one message without running it, so that you can add it to a D1, Neon or
-   * libSQL batch. Schemas and plugins run in this call, and the store needs no client.
+   * libSQL batch. Schemas and plugins run in this call, and the store needs no client. A delay
+   * starts when the database runs the statement. Each run writes the message again.
    *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload.

@@ -83,7 +83,7 @@ const MAX_MARK_TRIES = 3;
  * Several relays can run concurrently: one of them claims a row, and another can claim it only
  * after that lease has expired. Of the rows with the same queue and key, only one is in flight, and
  * a failing row blocks the later ones. After a crash or an unconfirmed publish, a row is published
- * again, so consumers should deduplicate on `meta.id`.
+ * again, so consumers should deduplicate on `meta.id`. A crash repeats up to two batches.
  *
  * @example Alongside the application
  * ```ts
@@ -163,7 +163,7 @@ export class OutboxRelay {
   /**
    * Publishes until stopped, and survives outages of the database and the broker. Before it
    * returns, it marks every row that it has published, provided that the database answers within
-   * `databaseTimeoutMs`.
+   * `databaseTimeoutMs`. During an outage, it backs off for up to 30 s.
    *
    * @param options `signal` stops the relay gracefully, and `forceSignal` within two seconds.
    * @throws {BabelQueueError} `closed` at the first row after the client was closed. An idle relay
@@ -257,7 +257,11 @@ export class OutboxRelay {
   /**
    * Publishes batches until every due row is published or has failed. Failed rows wait for their
    * next attempt. Use it in serverless functions and tests. Without `maxPasses`, it then deletes up
-   * to 10,000 rows that were published more than `keepPublishedMs` ago.
+   * to 10,000 rows that were published more than `keepPublishedMs` ago. If that cleanup fails, it
+   * only emits `outboxBlocked`.
+   *
+   * Unlike `flush`, it can send more than one row per key. Each further row with the same key takes
+   * more queries, and your platform may limit the queries per invocation.
    *
    * @param maxPasses Maximum number of batches. 0 allows as many rows as 10,000 full batches hold.
    * @returns The totals of all batches. A row that failed in several batches counts in each.

@@ -29,7 +29,8 @@ export interface OutboxRelayOptions {
    */
   readonly pollIntervalMs?: number;
   /**
-   * Timeout for publishing one batch.
+   * Timeout for publishing one batch. A slow queue can delay the next batch by this long, as when
+   * the broker throttles publishes. The relay's `health()` stays ok meanwhile.
    *
    * @default {15000}
    */
@@ -39,12 +40,18 @@ export interface OutboxRelayOptions {
    * retries, but does not cancel the statement. `run` keeps waiting for a slow claim, and retries
    * it only after `leaseMs` minus `timeoutMs`.
    *
+   * A statement that times out still occupies its connection, so also set a timeout or TCP
+   * keep-alive on the database client. An unresponsive database can delay a graceful stop by a few
+   * times this value.
+   *
    * @default {10000}
    */
   readonly databaseTimeoutMs?: number;
   /**
    * How long a relay owns the rows that it has claimed, by the database's clock. If the relay dies,
-   * another relay takes over its rows after this time. Must be at least twice `timeoutMs`.
+   * another relay takes over its rows after this time. Must be at least twice `timeoutMs`. A
+   * relay that is frozen or cut off from its database for longer may publish its rows twice. A long
+   * lease slows recovery from a database failover.
    *
    * @default {60000}
    */

@@ -24,7 +24,9 @@ export interface OutboxTableOptions {
    */
   readonly table?: string;
   /**
-   * The schema that contains the table. On MySQL, this is the database.
+   * The schema that contains the table. On MySQL, this is the database. A separate schema keeps an
+   * ORM's migrations from dropping the table. On PostgreSQL, Drizzle's `tablesFilter` is not
+   * enough: the push tries to drop the outbox's sequence, and fails.
    *
    * @default {the connection's own}
    */

@@ -64,7 +64,9 @@ import type {
 /** Options of a SQL outbox store. */
 export interface SqlOutboxOptions extends OutboxTableOptions {
   /**
-   * How long published rows are kept. 0 deletes them immediately.
+   * How long published rows are kept. 0 deletes them immediately. On PostgreSQL and SQLite, the
+   * table then needs an index on its parked rows, or each count of the backlog reads the whole
+   * table. `migrate()` adds that index only when it creates the table, and `outboxSchema` omits it.
    *
    * @default {0}
    */
@@ -78,6 +80,9 @@ export interface SqlOutboxOptions extends OutboxTableOptions {
   /**
    * If true, a write on PostgreSQL wakes the relays with `NOTIFY`. A store notifies at most every
    * 10 ms, except that every statement from `outbox.statement` notifies.
+   *
+   * To be woken, the relay's store needs the database client itself, not a runner or an executor. A
+   * `pg` pool must allow more than one connection. A relay on Neon's HTTP client only polls.
    *
    * @default {true}
    */
@@ -196,7 +201,8 @@ export class SqlOutboxStore implements LeasingOutboxStore {
 
   /**
    * Creates the table, or adds the missing columns and indexes to another SDK's table. If nothing
-   * is missing, it does not lock the table and does not need to own it.
+   * is missing, it does not lock the table and does not need to own it. The relay also publishes
+   * the rows that the other SDK writes.
    *
    * @param client The client that runs the migration. Defaults to the store's own client.
    */

@@ -103,7 +103,14 @@ export interface OutboxReservation {
   end(): Promise<void>;
 }
 
-/** The minimal store interface, as the wire contract defines it. It has no leases. */
+/**
+ * The minimal store interface, as the wire contract defines it. It has no leases, so run a single
+ * relay. If the store locks rows, its locks must expire.
+ *
+ * Rows stay parked only until a restart, and the relay emits no `outboxBacklog`. A claim reads at
+ * most 100,000 waiting rows. Batches have no strict byte limit, so lower `batchSize` for large
+ * rows.
+ */
 // A store saves, fetches and marks rows. Contract: C221–C226.
 export interface OutboxStore extends OutboxWriterStore {
   /**

@@ -45,6 +45,11 @@ export function mysqlStore(client?: unknown, options?: SqlOutboxOptions): SqlOut
  * connection of its own, or write through `executor.transaction()` of the same executor: every
  * statement on a connection with an open transaction becomes part of that transaction.
  *
+ * If the relay uses another connection, start your transactions with `BEGIN IMMEDIATE`, or with
+ * `database.transaction(fn).immediate()`. After a plain `BEGIN`, a transaction that reads and then
+ * writes fails with `database is locked` if the relay has written in between, whatever
+ * `busy_timeout` is. An idle relay only reads.
+ *
  * @param client A `DatabaseSync` of `node:sqlite`, a `Database` of `bun:sqlite`, a client of D1 or
  *   libSQL, or an executor. A store that only writes needs none.
  * @param options Table name, retention and ordering.

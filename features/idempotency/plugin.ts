@@ -33,6 +33,12 @@ export const CLAIMING_STORE_METHODS: readonly string[] = [
  * While a duplicate is running or the store is down, a message waits without using an attempt. Each
  * version of a cancelable message runs once, and a message without a usable id always runs.
  *
+ * A waiting duplicate emits `deferred` and occupies no handler slot. The worker requeues it when
+ * the worker is full, or normally after twice `leaseMs`. It waits up to an hour if requeuing would
+ * use an attempt or break a key's order, but Kafka requeues early. `consume`, webhooks and Lambda
+ * defer it immediately. If the worker crashes, SQS, Service Bus, Artemis and RabbitMQ quorum queues
+ * count a delivery for the waiting duplicate too.
+ *
  * @param store Records which messages are being handled (claims) and have been handled (marks).
  * @param options Durations and hooks.
  * @returns The plugin. Register it after tracing, and before plugins that do expensive work.

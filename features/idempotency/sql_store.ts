@@ -122,6 +122,9 @@ const MAX_CLAIM_TRIES = 5;
  * table, with one more column for claims. Give each service its own table, or a service will skip
  * the messages that another has handled.
  *
+ * `migrate()` adds that column, `claimed_by`, to a table that the Go SDK created. PostgreSQL folds
+ * the table and schema names to lower case. If an id does not fit its column, the message fails.
+ *
  * @param executor The database.
  * @param options The table and its schema.
  * @returns The store.

@@ -31,7 +31,9 @@ export interface Store {
    */
   remember(id: string, ttlMs?: number): MaybePromise<void>;
   /**
-   * Removes the mark and the claim, so that the next delivery is handled.
+   * Removes the mark and the claim, so that the next delivery is handled. In the built-in stores,
+   * this also covers the versions of a cancelable message or a job, but on Redis only the last 100.
+   * For an older version, or with your own store, pass `<id>@<meta.bq_version>`.
    *
    * @param id The message's `meta.id`.
    */

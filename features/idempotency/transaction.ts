@@ -58,10 +58,21 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * `table`. So does {@linkcode idempotent}, if work after the transaction is to be retried.
  *
  * After a serialization failure or a deadlock the handler runs again in a new transaction, without
- * using an attempt. Under a rate limit, or if the data holds an instance of a class, the middleware
- * and any other code around it run again too.
+ * using an attempt, unless 50 tries in a row fail. Under `serializable`, even unrelated messages
+ * can conflict. Under a rate limit, or if the data holds an instance of a class other than `Date`,
+ * the middleware and any other code around it run again too. They then see a `DeferError`, and
+ * catching it does not prevent the rerun.
+ *
+ * A database outage uses no attempt, unless one delivery's transaction loses its connection or hits
+ * a read-only server four times. If the worker's machine disappears, or the handler blocks the
+ * event loop, the database aborts the transaction after about `leaseMs`. Locks can last much longer
+ * during a `COPY`, or after you call `readable()` in the `postgres` driver.
+ *
+ * With an executor of your own, such as the manual's recipe for Prisma, a running statement may not
+ * be cancelled when the handler times out, and a lost connection may use an attempt.
  *
  * When `ctx.signal` aborts, the transaction is rolled back and `tx` rejects further statements.
+ * The claim is released, but MySQL keeps its locks until it notices the closed connection.
  * If {@linkcode idempotent} uses the same store, its claim is reused; otherwise the handler claims
  * the message itself.
  *

@@ -16,6 +16,10 @@ const URL_NAMESPACE = "6ba7b8119dad11d180b400c04fd430c8";
  * It is version 5 in the URL namespace, so other languages can compute it too, as Python does with
  * `uuid.uuid5(uuid.NAMESPACE_URL, name)`.
  *
+ * With a `messageId`, you can safely publish again after a `PublishUncertainError`. The option also
+ * works in `publishMany`, `ctx.publish`, the outbox and `publishOnce`. A strict validator in
+ * another SDK requires the id to be a UUID.
+ *
  * @param name What identifies the message, such as a request's id or a schedule's due time.
  * @returns The UUID, in lower case.
  * @throws {BabelQueueError} `invalid_option` when the name is not a string, or is empty.

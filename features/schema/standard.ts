@@ -108,7 +108,8 @@ function splitViolation(violation: string): readonly string[] {
  * References are inlined, because no SDK's validator follows them. An `x-gdpr-sensitive` mark on
  * one alternative, such as the string of a nullable string, marks the whole field. So does a mark
  * at the end of a pipe or a codec. Parts of a zod or valibot schema that JSON Schema cannot
- * express, such as a date, are omitted.
+ * express, such as a date, are omitted. The schema describes the data before defaults and
+ * transforms, so a length is counted before a `trim`.
  *
  * @param definition A definition whose schema can export JSON Schema (zod, valibot, arktype).
  * @returns The schema, for use in a registry or a provider.
@@ -204,6 +205,11 @@ function exportDefinition(
 
 /**
  * Creates a provider from definitions, so that types, validation and encryption share one source.
+ *
+ * It finds the marks inside pipes and codecs too. If a transform renames a marked field, the pipe's
+ * whole input is encrypted. If that pipe is the schema's root, or is not a zod pipe, the publish is
+ * rejected instead. A dozen zod models that all refer to each other take seconds to prepare, so
+ * give a message its own flat schema.
  *
  * @param definitions Definitions whose schemas can be exported as JSON Schema.
  * @returns The provider.

@@ -85,6 +85,7 @@ export interface SqlExecutor<Client = unknown> extends SqlRunner {
    *
    * On MySQL, await each statement before the next, and do not go on after catching a deadlock on
    * `tx.client`. The server has then rolled back, so a later statement would commit on its own.
+   * With `idleTimeoutMs`, statements that are already queued are rolled back too.
    *
    * @param work Receives the transaction, and runs its statements on it.
    * @param options An abort signal and an idle timeout.

@@ -1,6 +1,11 @@
 /**
  * Adapts `node:sqlite` and `bun:sqlite` to the `SqlExecutor` interface that the SQL stores use.
  *
+ * The executor takes the write lock when a transaction begins, and waits for it without blocking
+ * the process. Any other transaction on the file must start with `BEGIN IMMEDIATE`, because every
+ * store may write at any time: even an idle worker writes to a SQL companion every two seconds. Two
+ * drivers in one process do not see each other's locks.
+ *
  * @module
  */
 

@@ -22,7 +22,10 @@ export interface PublishContext {
   readonly messageId: string;
   /** Queue to publish to. */
   readonly queue: string;
-  /** A copy of the caller's payload. To change the payload, pass new data to `next`. */
+  /**
+   * A validated JSON copy of the caller's payload, in which a `Date` has become a string. To change
+   * the payload, pass new data to `next`. Changes to this copy are published too.
+   */
   readonly data: JsonObject;
   /** The `trace_id` that the message will have. */
   readonly traceId: string;
@@ -57,6 +60,13 @@ export type PublishChange = Partial<
 /**
  * A plugin wraps publishes, handlers or both. An omitted hook costs nothing.
  *
+ * `use` never rejects or replaces a duplicate. Two `gdpr` plugins work if they mark different
+ * fields, two `idempotent` plugins if they have separate stores, and two `otel` plugins if they
+ * have separate tracers and meters or different `contract` options. A second `schema` plugin only
+ * repeats the check.
+ *
+ * The hooks run in this order:
+ *
  * - A publish runs the definition's schema, the codec, every `check`, and then every `publish`.
  * - A delivery runs the codec, every `handle`, every `check`, the definition's schema, and then
  *   the handler.
@@ -75,7 +85,9 @@ export interface Plugin {
   check?(urn: string, data: unknown): void | Promise<void>;
   /**
    * Wraps every publish, including `publishMany` and `ctx.publish`, but not `publishRaw`. An error
-   * fails the publish.
+   * fails the publish. If the hook throws before it calls `next`, nothing is sent, not even the
+   * other messages of a `publishMany`. If it returns without calling `next`, the publish resolves
+   * with the hook's result. The hook counts towards the publish timeout.
    *
    * @param message The message, as the outer plugins have changed it.
    * @param next Continues with the given changes, and resolves with `meta.id` when the broker has
@@ -87,7 +99,9 @@ export interface Plugin {
     next: (changed?: PublishChange) => Promise<string>,
   ): Promise<string>;
   /**
-   * Wraps every handler and its schema. An error fails the delivery.
+   * Wraps every handler and its schema. An error fails the delivery. So does an error of `next()`
+   * that the hook neither awaits nor catches. If the hook passes other data to `next`, then
+   * `ctx.envelope`, retries and dead letters keep the original payload.
    *
    * @param ctx The context; its `data` comes from the outer plugins.
    * @param next Continues, with different data if you pass any. It resolves when the handler
@@ -123,7 +137,10 @@ export interface Plugin {
    * @param event The event that the client has emitted.
    */
   event?(event: BabelQueueEvent): void;
-  /** Called before each publish and each handler. Return false to skip `publish` and `handle`. */
+  /**
+   * Called before each publish and each handler. Return false to skip `publish` and `handle`. A
+   * plugin with this method gets no warning for a hook that has no `next` parameter.
+   */
   active?(): boolean;
   /**
    * Called by `use`, once for each client that the plugin is added to.

@@ -75,12 +75,20 @@ function waitForTimer(
 }
 
 /**
+ * Recognizes a fake `setTimeout` even if it was installed before this module loaded. Jest, Vitest
+ * and Bun add a `clock` property to theirs, and `node:test` binds a private method.
+ */
+function isKnownFakeTimeout(): boolean {
+  return "clock" in setTimeout || setTimeout.name === "bound #createTimer";
+}
+
+/**
  * Returns true if a test runner seems to have installed fake timers, which fire only when the test
- * advances them. Jest, Vitest and Bun add a `clock` property to their `setTimeout`. Other runners
- * only replace the function. A spy or a tracer does that too, so use `timersFireOnTheirOwn` to be sure.
+ * advances them. Some runners only replace `setTimeout`. A spy or a tracer does that too, so use
+ * `timersFireOnTheirOwn` to be sure.
  */
 export function timersAreFake(): boolean {
-  return setTimeout !== setTimeoutAtLoad || "clock" in setTimeout;
+  return setTimeout !== setTimeoutAtLoad || isKnownFakeTimeout();
 }
 
 /** Bounds the wait in `timersFireOnTheirOwn`, in case `setTimeoutAtLoad` is itself fake and never fires. */
@@ -88,7 +96,7 @@ const MAX_PROBE_TURNS = 2_000;
 
 /** Returns true if a replaced `setTimeout` still fires on its own, as with a spy or a tracer. */
 export async function timersFireOnTheirOwn(): Promise<boolean> {
-  if ("clock" in setTimeout) return false;
+  if (isKnownFakeTimeout()) return false;
   let [hasProbeFired, isProbeDue] = [false, false];
   // Set a probe with the current `setTimeout`, then a reference timer with the original. Timers
   // with equal delays fire in order, so a real probe has fired by the time the reference does.

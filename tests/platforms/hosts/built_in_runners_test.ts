@@ -1,0 +1,62 @@
+/**
+ * Runs a user's tests (`program/suite.ts`) with the test runners of Node, Bun and Deno.
+ *
+ * @module
+ * @level short
+ */
+
+import { absentPlatforms, child, type Platform, test } from "../../fixtures/harness.ts";
+import {
+  assertPassed,
+  type FakeTimers,
+  titleFor,
+  WITH_ADVANCED_TIMERS,
+  WITH_FAKE_TIMERS,
+  WITH_REAL_TIMERS,
+} from "./runner_results.ts";
+
+const FOLDER = "./tests/platforms/hosts/runners";
+
+interface BuiltInRunner {
+  readonly name: string;
+  readonly platform: Platform;
+  readonly args: readonly string[];
+  /** The tests that must pass, for each time at which the fake timers can be installed. */
+  readonly passes: Partial<Record<FakeTimers, readonly string[]>>;
+}
+
+const RUNNERS: readonly BuiltInRunner[] = [
+  ...(["node22", "node24"] as const).map((platform) => ({
+    name: `node:test on ${platform}`,
+    platform,
+    args: ["--test", "--test-reporter=spec", `${FOLDER}/node.js`],
+    passes: { never: WITH_REAL_TIMERS, before: WITH_FAKE_TIMERS, after: WITH_FAKE_TIMERS },
+  })),
+  {
+    name: "bun test",
+    platform: "bun",
+    args: ["test", "--timeout", "60000", `${FOLDER}/bun.js`],
+    passes: { never: WITH_REAL_TIMERS, before: WITH_ADVANCED_TIMERS, after: WITH_ADVANCED_TIMERS },
+  },
+  {
+    name: "deno test",
+    platform: "deno",
+    args: ["test", "--no-check", "--no-prompt", "--allow-env=FAKE_TIMERS", `${FOLDER}/deno.js`],
+    // `docs/guides/test-tools.md` says not to install `FakeTime` before the import.
+    passes: { never: WITH_REAL_TIMERS, after: WITH_FAKE_TIMERS },
+  },
+];
+
+for (const { name, platform, args, passes } of RUNNERS) {
+  const ignore = absentPlatforms(platform);
+  for (const fakeTimers of Object.keys(passes) as FakeTimers[]) {
+    test(titleFor(name, fakeTimers), async () => {
+      const { code, stdout, stderr } = await child(platform, args, {
+        env: { FAKE_TIMERS: fakeTimers, DO_NOT_TRACK: "1", DENO_NO_UPDATE_CHECK: "1" },
+        timeoutMs: 90_000,
+      });
+
+      assertPassed(code, stdout + stderr, passes[fakeTimers]!);
+    }, { ignore });
+  }
+}

@@ -24,7 +24,7 @@ import { Workers } from "./workers.ts";
 const WORKER = fileURLToPath(new URL("programs/fair_worker.ts", import.meta.url));
 
 const BACKLOG = 1_500;
-/** The limit that `docs/reference/fair-queues.md` documents. */
+/** The limit that `docs/guides/fair-queues.md` documents. */
 const REPEATS_PER_KILL = 500;
 
 /** A running trial. */

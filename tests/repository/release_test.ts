@@ -45,35 +45,46 @@ test("a release leaves the old version only where earlier releases are the subje
   assert.deepEqual(findTagMismatches(released, "v99.0.0"), []);
 });
 
-test("a release moves the previous upgrade steps to the older page, and links them", () => {
-  const page = "docs/upgrading.md";
-  const older = "docs/upgrading-older.md";
-  const anchor = `#from-${version.replaceAll(".", "")}`;
-  const before = new Map(texts).set("docs/a.md", `[steps](upgrading.md${anchor})`);
+const PAGE = "docs/upgrading.md";
+const OLDER_PAGE = "docs/upgrading-older.md";
+
+test("a release moves only the previous upgrade steps to the older page, and links them", () => {
+  const page = [
+    "## From 1.2.0",
+    "**Risks to data:** Lost rows.",
+    "### Before you deploy",
+    "- Add the index.",
+    "### What behaves differently",
+    "- A stop is faster.",
+    "### Saved filters",
+    "Rewrite them.",
+    "## Older releases\n",
+  ].join("\n\n");
+  const before = new Map(texts)
+    .set(PAGE, page)
+    .set(OLDER_PAGE, "# Older\n\n## From 1.1.0\n")
+    .set("docs/a.md", "[steps](upgrading.md#from-120)");
+
   const after = withVersion(before, "99.0.0", DATE);
 
-  const section = texts.get(page)!.split(/^(?=## )/m)[1]!;
-  assert.ok(section.startsWith(`## From ${version}\n`));
-  assert.equal(after.get(older), texts.get(older)!.replace(/^(?=## )/m, () => section));
-  assert.deepEqual(after.get(page)!.match(/^## From \d.*/gm), ["## From 99.0.0"]);
-  assert.equal(after.get("docs/a.md"), `[steps](upgrading-older.md${anchor})`);
-
-  // The table of older releases gets a new first row, with the section's risks.
-  const rowsOf = (files: ReadonlyMap<string, string>) => files.get(page)!.match(/^\| \[.*/gm)!;
-  const [, risks] = /Risks to data:\*\* (.+)/.exec(section)!;
-  const row = `| [${version}](upgrading-older.md${anchor}) | ${risks} |`;
-  assert.deepEqual(rowsOf(after), [row, ...rowsOf(texts)]);
-
-  // The next release moves the new, unedited section, which has no risks.
-  const next = withVersion(new Map(after).set("CHANGELOG.md", "## Unreleased"), "99.1.0", DATE);
-  assert.equal(rowsOf(next)[0], "| [99.0.0](upgrading-older.md#from-9900) | None. |");
+  assert.equal(
+    after.get(OLDER_PAGE),
+    "# Older\n\n## From 1.2.0\n\n- Add the index.\n\n### Saved filters\n\nRewrite them.\n\n" +
+      "## From 1.1.0\n",
+  );
+  assert.deepEqual(after.get(PAGE)!.match(/^## .*/gm), ["## From 99.0.0", "## Older releases"]);
+  assert.equal(after.get("docs/a.md"), "[steps](upgrading-older.md#from-120)");
 });
 
-test("the table of older releases links every section of their page, in order", () => {
-  assert.deepEqual(
-    texts.get("docs/upgrading.md")!.match(/(?<=^\| \[)[\d.]+/gm),
-    texts.get("docs/upgrading-older.md")!.match(/(?<=^## From )[\d.]+/gm),
-  );
+test("two releases in a row archive the real upgrade steps, and then an unedited section", () => {
+  const first = withVersion(texts, "99.0.0", DATE);
+  const second = withVersion(new Map(first).set("CHANGELOG.md", "## Unreleased"), "99.1.0", DATE);
+
+  const olderPage = second.get(OLDER_PAGE)!;
+  const [, newest, previous] = olderPage.split(/^(?=## )/m);
+  assert.equal(newest, "## From 99.0.0\n\nThere is nothing to do.\n\n");
+  assert.ok(previous!.startsWith(`## From ${version}\n`), previous);
+  assert.doesNotMatch(olderPage, /What behaves differently|Risks to data:/);
 });
 
 const INCOMPLETE_UPGRADE_PAGES = [
@@ -83,21 +94,16 @@ const INCOMPLETE_UPGRADE_PAGES = [
     error: /has no section 'From X\.Y\.Z'/,
   },
   {
-    what: "line on risks to data",
-    removed: "**Risks to data:**",
-    error: /has no line 'Risks to data:'/,
-  },
-  {
-    what: "table of older releases",
-    removed: /^\|.*\n/gm,
-    error: /has no table of older releases/,
+    what: "heading for the steps",
+    removed: "### Before you deploy",
+    error: /has no heading 'Before you deploy'/,
   },
 ];
 
 for (const { what, removed, error } of INCOMPLETE_UPGRADE_PAGES) {
   test(`withVersion() throws if docs/upgrading.md has no ${what}`, () => {
-    const page = texts.get("docs/upgrading.md")!;
-    const changed = new Map(texts).set("docs/upgrading.md", page.replace(removed, ""));
+    const page = texts.get(PAGE)!;
+    const changed = new Map(texts).set(PAGE, page.replace(removed, ""));
     assert.throws(() => withVersion(changed, "99.0.0", DATE), error);
   });
 }

@@ -1,9 +1,10 @@
 /**
  * Moves the upgrade steps of the previous release to the page of older releases.
  *
- * `docs/upgrading.md` has one section of steps, headed "From X.Y.Z", and then a table that links
- * the sections of `docs/upgrading-older.md`. The section states its risks to data in one line,
- * which becomes its row in the table.
+ * `docs/upgrading.md` has one section headed "From X.Y.Z", and then a section that links to
+ * `docs/upgrading-older.md`. The older page keeps only what a user must do or check, which is the
+ * text under "Before you deploy". The summary of risks and the list of what behaves differently
+ * are deleted, so a step must never be only in those.
  *
  * @module
  */
@@ -11,14 +12,14 @@
 import { type FileContents, mapTexts, OLDER_UPGRADES_PAGE, UPGRADE_PAGE } from "./texts.ts";
 
 const CURRENT_SECTION = /^## From (\d+\.\d+\.\d+)\n[^]*?(?=^## )/m;
-const RISKS_LINE = /^\*\*Risks to data:\*\* (.+)$/m;
-/** Matches the position after the table's header, where the newest row belongs. */
-const FIRST_ROW = /(?<=^\| -+ \| -+ \|\n)/m;
+const STEPS_HEADING = "### Before you deploy\n\n";
+/** Matches up to the next subsection, so that any further subsection moves with the steps. */
+const BEHAVIOUR_LIST = /^### What behaves differently\n(?:(?!### ).*\n)*/m;
 const FIRST_SECTION = /^(?=## )/m;
 
 /**
- * Returns the files with the current section moved, and an empty one for `version` in its place.
- * Links to the moved section follow it.
+ * Returns the files with the current section's steps moved, and an empty section for `version` in
+ * its place. Links to the moved section follow it.
  *
  * @throws {Error} If a page does not have the form that the module comment describes.
  */
@@ -30,18 +31,15 @@ export function archiveUpgradeSteps(texts: FileContents, version: string): FileC
   };
   const [section = "", previous = ""] = CURRENT_SECTION.exec(page) ??
     refuse(UPGRADE_PAGE, "section 'From X.Y.Z' before the section on older releases");
-  const [, risks] = RISKS_LINE.exec(section) ?? refuse(UPGRADE_PAGE, "line 'Risks to data:'");
-  if (!FIRST_ROW.test(page.replace(section, ""))) refuse(UPGRADE_PAGE, "table of older releases");
+  const steps = section.replace(BEHAVIOUR_LIST, "").split(STEPS_HEADING)[1] ??
+    refuse(UPGRADE_PAGE, "heading 'Before you deploy'");
   if (!FIRST_SECTION.test(olderPage)) refuse(OLDER_UPGRADES_PAGE, "section");
 
   const anchor = `#from-${previous.replaceAll(".", "")}`;
-  const row = `| [${previous}](upgrading-older.md${anchor}) | ${risks} |\n`;
   return mapTexts(texts, (text, path) => {
-    if (path === UPGRADE_PAGE) {
-      return page.replace(section, emptySection(version)).replace(FIRST_ROW, () => row);
-    }
+    if (path === UPGRADE_PAGE) return page.replace(section, emptySection(version));
     const updated = path === OLDER_UPGRADES_PAGE
-      ? olderPage.replace(FIRST_SECTION, () => section)
+      ? olderPage.replace(FIRST_SECTION, () => `## From ${previous}\n\n${steps}`)
       : text;
     return updated.replaceAll(`upgrading.md${anchor})`, `upgrading-older.md${anchor})`);
   });

@@ -32,6 +32,9 @@
  * cheap for plain objects, dates and class instances, and slower if the data also has a custom
  * `toJSON` method.
  *
+ * `deno bench` compares mean times, which include every pause. Its ratios can therefore be lower
+ * than the program's, especially for `copy for a retry`.
+ *
  * @module
  */
 

@@ -2,6 +2,8 @@
  * Measures the time from publishing a 5 ms job to receiving its result, compared with BullMQ's
  * `waitUntilFinished`. The workers run in a child process: this file, with the argument `worker`.
  *
+ * This library polls for the result, so a longer job's result arrives with a longer delay.
+ *
  * @module
  */
 

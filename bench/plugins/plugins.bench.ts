@@ -16,6 +16,10 @@
  * sides. Our worker claims the id, and BullMQ without plugins fetches its next job. Our worker also
  * decrypts, validates and traces in that slot.
  *
+ * Encryption takes one WebCrypto call for each marked value, so marking a whole address is cheaper
+ * than marking each of its lines. Idempotency adds two round trips to its store, so a distant store
+ * needs a higher `concurrency`. The outbox adds one statement to a transaction.
+ *
  * @module
  */
 

@@ -9,6 +9,8 @@
  *
  * - With one handler, the receiver queue's size is 0, so the WebSocket service fetches messages
  *   from the broker one at a time. That is the bottleneck, with or without the proxy.
+ *   `receiverQueueSize: 250` helps a few handlers that always return immediately. It is not the
+ *   default, because those messages would wait behind a long job while other workers are idle.
  * - With `pulsar-client`, each receive and acknowledgement is a call to another thread. The
  *   WebSocket service doubles the broker's CPU time per message.
  *

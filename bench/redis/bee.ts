@@ -1,6 +1,9 @@
 /**
  * bee-queue's side of the Redis benchmark (`redis.bench.ts`), with its default options.
  *
+ * An idle bee-queue worker starts a job sooner than ours, because its blocking command also fetches
+ * the job.
+ *
  * @module
  */
 

@@ -2,6 +2,9 @@
  * Compares `Bun.redis` with ioredis as the Redis transport's client. `redis.bench.ts` runs this
  * only on Bun.
  *
+ * `Bun.redis` is slower with large bodies. It decodes every reply as UTF-8, so the server must scan
+ * each body for bytes to escape.
+ *
  * @module
  */
 

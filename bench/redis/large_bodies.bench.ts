@@ -11,6 +11,8 @@
  * message twice while it is in flight. The documented figures are from Redis 8.8.0 on loopback,
  * without persistence, and BullMQ 6.7.0.
  *
+ * Both layouts send the whole message to acknowledge it, while BullMQ sends only an id.
+ *
  * @module
  */
 

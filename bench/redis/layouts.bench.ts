@@ -4,6 +4,10 @@
  *
  * Handlers wait for a random time, so they finish out of order.
  *
+ * `legacy` becomes more expensive with large bodies, or above about 1,000 messages in flight per
+ * queue. `zset` is then cheaper, but has no headers, and every service on the queue must support
+ * it. The alternatives are to use several queues, and to send a reference instead of a large body.
+ *
  * @module
  */
 

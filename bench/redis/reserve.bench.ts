@@ -2,6 +2,11 @@
  * Measures how fast the transport's Lua script reserves messages. Run it with `deno bench -A`. If
  * permissions or a Redis server are missing, it measures nothing and prints the remedy to stderr.
  *
+ * It starts the test suite's Redis or the `redis-server` on `PATH`. To use a running server on
+ * 127.0.0.1 without a password, set `BQ_TEST_REDIS_URL`.
+ *
+ * An iteration reserves 1,000 messages, so Deno's `iter/s` means thousands of messages per second.
+ *
  * @module
  */
 

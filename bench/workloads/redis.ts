@@ -2,6 +2,9 @@
  * The Redis entry of `workloads.bench.ts`: this library's worker against BullMQ, which is set to
  * remove its completed jobs.
  *
+ * Our worker prefetches messages, while a BullMQ handler waits one round trip for each job. The
+ * longer the handlers take, the smaller the worker's lead.
+ *
  * @module
  */
 

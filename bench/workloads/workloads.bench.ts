@@ -21,6 +21,9 @@
  *   There is one loop per ten handlers, plus a spare. The loops use short polling, and our worker
  *   sets `waitTimeMs: 1_000`.
  *
+ * A handler that waits 5 ms can process at most 200 messages a second, so the number of handlers
+ * limits both sides.
+ *
  * @module
  */
 

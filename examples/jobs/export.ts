@@ -46,6 +46,12 @@ jobs.handle<{ user: number }>(EXPORT, async ({ user }, ctx) => {
 });
 void bq.run({ concurrency: 5 });
 
+// `deno serve` stops only its server at a signal, so the worker would keep the process running.
+if (import.meta.main && "Deno" in globalThis) {
+  Deno.addSignalListener("SIGINT", () => bq.close());
+  Deno.addSignalListener("SIGTERM", () => bq.close());
+}
+
 const app: Hono = new Hono();
 
 app.get("/", (c) => c.html(PAGE));
@@ -55,7 +61,9 @@ app.post("/exports", async (c) => c.json({ id: await jobs.publish(EXPORT, { user
 // Anyone who knows a job's id can see the job. In a real service, check here who owns it.
 app.get("/exports/:id{[0-9a-f-]{36}}", async (c) => {
   const id = c.req.param("id");
-  if (await jobs.status(id) === undefined) return c.notFound();
+  // An error status stops the browser from reconnecting. In an outage, `watch` waits instead.
+  const mayExist = await jobs.status(id).then(Boolean, () => true);
+  if (!mayExist) return c.notFound();
   return streamSSE(c, async (stream) => {
     // Stop watching the job once the browser has left.
     const left = new AbortController();

@@ -6,6 +6,7 @@
  */
 
 import { once } from "node:events";
+import type { Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import process from "node:process";
 import { memory, transportFor } from "@bq/core";
@@ -40,14 +41,23 @@ const { api, bq, relay } = await createShop({
 });
 
 const apiServer: WorkerService = {
-  async run({ signal }): Promise<void> {
+  async run({ signal, forceSignal }): Promise<void> {
     const { SHOP_HOST: hostname, PORT: port } = env;
-    const server = serve({ fetch: api.fetch, hostname, port, overrideGlobalObjects: false });
+    const options = { fetch: api.fetch, hostname, port, overrideGlobalObjects: false };
+    const server = serve(options) as Server;
     await once(server, "listening");
     console.log(`API on http://${hostname}:${(server.address() as AddressInfo).port}`);
     if (!signal.aborted) await once(signal, "abort");
-    // Requests in flight still get their responses.
+
+    // Requests in flight still get their responses. `close` alone would wait forever for a busy
+    // keep-alive connection, such as a proxy's.
+    server.prependListener("request", (_, response) => response.setHeader("Connection", "close"));
+    const timer = setInterval(() => {
+      if (forceSignal.aborted) server.closeAllConnections();
+      else server.closeIdleConnections();
+    }, 1_000);
     await new Promise((resolve) => server.close(resolve));
+    clearInterval(timer);
   },
 };
 

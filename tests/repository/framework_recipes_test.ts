@@ -1,22 +1,23 @@
 /**
- * Runs the samples in `docs/guides/recipes.md` for BullMQ, Hono and `deno serve` on a real Redis.
+ * Runs the samples in `docs/guides/recipes.md` for BullMQ, Hono, `deno serve` and the progress bar
+ * on a real Redis, and the examples that use the same code. Each test follows one job or
+ * request; `recipe_disturbances_test.ts` sends many.
  *
- * In the shutdown tests, the program sends itself SIGTERM in the middle of a job or a request,
- * which then publishes. The publish fails if the recipe has already closed the client.
+ * With `publishDuringShutdown`, the program sends itself SIGTERM in the middle of a job or a
+ * request, which then publishes. The publish fails if the recipe has already closed the client.
  *
  * @module
  * @level short
  */
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { readSamples } from "../../tools/docs/samples.ts";
-import { root } from "../../tools/shell.ts";
-import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
-import { freePort } from "../fixtures/brokers/port.ts";
-import { child, eventually, test } from "../fixtures/harness.ts";
+import { once } from "node:events";
+import { Agent, type ClientRequest, request } from "node:http";
+import { absentRedis } from "../fixtures/brokers/mod.ts";
+import { absentPlatforms, eventually, test, testedPlatforms } from "../fixtures/harness.ts";
+import { type Host, recipe, type Site, withSite } from "./recipe_harness.ts";
 
-const ignore = await absentRedis({ own: true });
+const ignore = await absentRedis({ own: true }) || absentPlatforms("node22", "bun");
 
 const SETUP = `
 import { BabelQueue } from "@bq/core";
@@ -48,7 +49,7 @@ test("the BullMQ recipe finishes a running job on SIGTERM, and exits", async () 
     await queue.close();
     const send = publishDuringShutdown;
     bq.handle("urn:babel:orders:created", () => {});
-    ${recipeWith("job.data.to")}`;
+    ${recipe("A BullMQ worker")}`;
   assert.equal(await outputOf(program), "published\n");
 }, { ignore });
 
@@ -61,7 +62,7 @@ test("the forwarders keep a message's id, trace id and data in both directions",
     attempts: 0,
   };
   // The job goes from BullMQ's queue "orders" through our worker to BullMQ's queue "mail".
-  const program = `${recipeWith("inbound")}
+  const program = `${recipe("Exchange messages")}
     const envelope = ${JSON.stringify(envelope)};
     const orders = new Queue("orders", { connection });
     await orders.add(envelope.job, envelope);
@@ -80,45 +81,177 @@ test("the forwarders keep a message's id, trace id and data in both directions",
   assert.deepEqual(forwarded.data, envelope.data);
 }, { ignore });
 
-test("the Hono recipe answers a request in progress on SIGTERM, and exits", async () => {
-  const port = await freePort();
-  const recipe = recipeWith("@hono/node-server")
-    .replace("port: 3000", `hostname: "127.0.0.1", port: ${port}`);
-  const program = `${HONO_APP} bq.handle("urn:babel:orders:created", () => {}); ${recipe}`;
-  assert.deepEqual(await Promise.all([outputOf(program), get(port)]), ["published\n", "ok"]);
-}, { ignore });
+test(
+  "the forwarders keep the id of a duplicate, so that its receiver can recognise it",
+  async () => {
+    const meta = { id: crypto.randomUUID() };
+    const program = `${recipe("Exchange messages")}
+    const envelope = { job: "urn:babel:mail:welcome", data: {}, meta: ${JSON.stringify(meta)} };
+    const orders = new Queue("orders", { connection });
+    await orders.addBulk([1, 2].map(() => ({ name: envelope.job, data: envelope })));
+    await bq.consume({ maxMessages: 2, waitMs: 30_000 });
+    console.log(JSON.stringify((await outbound.getJobs()).map(({ data }) => data.meta.id)));
+    for (const each of [bq, orders, inbound, outbound]) await each.close();`;
+    assert.deepEqual(JSON.parse(await outputOf(program)), [meta.id, meta.id]);
+  },
+  { ignore },
+);
 
-test("the deno serve recipe answers a request in progress on SIGTERM, and exits", async () => {
-  const port = await freePort();
-  const command = ["serve", "--host", "127.0.0.1", "--port", String(port)];
-  const output = outputOf(HONO_APP + recipeWith("Deno.addSignalListener"), command);
-  assert.deepEqual(await Promise.all([output, get(port)]), ["published\n", "ok"]);
-}, { ignore });
+const HONO_RECIPE = `bq.handle("urn:babel:orders:created", () => {}); ${
+  recipe("A Hono or Elysia")
+}`;
 
-function recipeWith(text: string): string {
-  const sample = readSamples("docs/guides/recipes.md").find(({ code }) => code.includes(text));
-  assert.ok(sample, `no recipe contains "${text}"`);
-  return sample.code;
+test(
+  "the Hono recipe answers a request in progress on SIGTERM, and exits",
+  () => assertAnswersDuringShutdown(HONO_APP + HONO_RECIPE, "deno"),
+  { ignore },
+);
+
+test(
+  "the deno serve recipe answers a request in progress on SIGTERM, and exits",
+  () => assertAnswersDuringShutdown(HONO_APP + recipe("Stop `deno serve`"), "deno serve"),
+  { ignore },
+);
+
+for (const platform of testedPlatforms(["node22", "bun", "deno"])) {
+  test(
+    `the Hono recipe waits for a slow request until a second Ctrl-C, on ${platform}`,
+    () =>
+      withSite({ broker: true }, async (site) => {
+        // One request takes 2.5 s, which is longer than two of the recipe's sweeps of idle connections.
+        // The other never finishes.
+        const app = `
+        import { Hono } from "hono";
+        const app = new Hono().get("/", (c) => c.text("ok")).get("/:name", async (c) => {
+          const name = c.req.param("name");
+          console.log(name + " request");
+          await new Promise((resolve) => name === "slow" && setTimeout(resolve, 2_500));
+          return c.text("finished");
+        });`;
+        const program = site.start(SETUP + app + HONO_RECIPE, platform);
+        await get(site);
+        const [slow, endless] = ["slow", "endless"].map((name) =>
+          fetch(`${site.origin}/${name}`).then((response) => response.text()).catch(() => "cut")
+        );
+        await program.prints("slow request");
+        await program.prints("endless request");
+
+        program.signal("SIGINT");
+        assert.equal(await slow, "finished");
+
+        program.signal("SIGINT");
+        assert.equal(await endless, "cut");
+        await program.assertExits(0);
+      }),
+    { ignore },
+  );
+}
+
+for (const platform of testedPlatforms(["bun", "deno"])) {
+  test(
+    `examples/shop closes a busy keep-alive connection after SIGTERM, on ${platform}`,
+    () =>
+      withSite({}, async (site) => {
+        const program = site.startFile("examples/shop/main.ts", platform);
+        await program.prints("API on");
+        const agent = new Agent({ keepAlive: true, maxSockets: 1 });
+        const order = (): ClientRequest =>
+          request(`${site.origin}/orders`, {
+            agent,
+            method: "POST",
+            headers: { expect: "100-continue" },
+          });
+        const finish = async (pending: ClientRequest) => {
+          pending.end(
+            JSON.stringify({ item: "lamp", email: "ada@example.com", address: "1 Main St" }),
+          );
+          const [response] = await once(pending, "response");
+          await once(response.resume(), "end");
+          return { status: response.statusCode, connection: response.headers.connection };
+        };
+        try {
+          // The first request is waiting for its body when the server stops listening.
+          const first = order();
+          await once(first, "continue");
+          program.signal("SIGTERM");
+          await eventually(() =>
+            assert.rejects(fetch(site.origin).then((answer) => answer.text()))
+          );
+          assert.equal((await finish(first)).status, 201);
+
+          // The shop may also close the connection between the two requests.
+          const second = await finish(order()).catch(() => undefined);
+          if (second) assert.deepEqual(second, { status: 201, connection: "close" });
+          await program.assertExits(0);
+        } finally {
+          agent.destroy();
+        }
+      }),
+    { ignore, lingers: true },
+  );
+}
+
+for (const signal of ["SIGINT", "SIGTERM"] as const) {
+  test(`examples/jobs/export.ts exits on ${signal} while a page follows a job`, () =>
+    withSite({}, async (site) => {
+      const program = site.startFile("examples/jobs/export.ts", "deno serve");
+      await get(site);
+      const { id } = await (await fetch(`${site.origin}/exports`, { method: "POST" })).json();
+      const events = await fetch(`${site.origin}/exports/${id}`);
+      program.signal(signal);
+      await events.text();
+      await program.assertExits(0);
+    }));
+}
+
+/** The worker runs the export only when the test has sent a request to "/work". */
+const PROGRESS_SERVER = `${SETUP.replace("onEvent", "companion: true, onEvent")}
+${recipe("A progress bar")}
+jobs.handle("urn:babel:users:export", () => "7.csv");
+app.get("/", (c) => c.text("ok")).get("/work", (c) => (void bq.run(), c.text("ok")));
+export default app;
+${recipe("Stop `deno serve`").replace("export default", "void")}`;
+
+for (const when of ["before", "during"]) {
+  test(
+    `the progress bar recipe ends with the result if the page connects ${when} an outage`,
+    () =>
+      withSite({ broker: true }, async (site) => {
+        const program = site.start(PROGRESS_SERVER, "deno serve");
+        await get(site);
+        const { id } = await (await fetch(`${site.origin}/exports`, { method: "POST" })).json();
+
+        // During the outage, the response starts only when `jobs.status` has given up.
+        if (when === "during") await site.broker.kill();
+        const response = await fetch(`${site.origin}/exports/${id}`);
+        const events = response.text().catch(String);
+        assert.equal(response.status, 200);
+        await site.broker.restart();
+        await get(site, "/work");
+
+        const { state, result } = JSON.parse((await events).match(/(?<=^data: ).*/gm)!.at(-1)!);
+        assert.deepEqual({ state, result }, { state: "done", result: "7.csv" });
+        program.signal("SIGTERM");
+        await program.assertExits(0);
+      }),
+    { ignore },
+  );
 }
 
 /** Returns the response's text, once the server is listening. */
-function get(port: number): Promise<string> {
-  return eventually(async () => await (await fetch(`http://127.0.0.1:${port}`)).text());
+function get({ origin }: Site, path: string = "/"): Promise<string> {
+  return eventually(async () => await (await fetch(origin + path)).text());
+}
+
+function assertAnswersDuringShutdown(program: string, host: Host): Promise<void> {
+  return withSite({ broker: true }, async (site) => {
+    const server = site.start(SETUP + program, host);
+    assert.equal(await get(site), "ok");
+    assert.equal(await server.assertExits(0), "published\n");
+  });
 }
 
 /** Runs a program with its own Redis, asserts that it exits with 0, and returns its output. */
-async function outputOf(program: string, command: readonly string[] = ["run"]): Promise<string> {
-  const server = await startRedis({ own: true });
-  mkdirSync(`${root}.out`, { recursive: true });
-  const folder = mkdtempSync(`${root}.out/recipe-`);
-  try {
-    const file = `${folder}/main.ts`;
-    writeFileSync(file, `const url = ${JSON.stringify(server.url)};${SETUP}${program}`);
-    const { code, stdout, stderr } = await child("deno", [...command, "-A", file]);
-    assert.equal(code, 0, stderr);
-    return stdout;
-  } finally {
-    rmSync(folder, { recursive: true });
-    await server.stop();
-  }
+function outputOf(program: string): Promise<string> {
+  return withSite({ broker: true }, (site) => site.start(SETUP + program).assertExits(0));
 }

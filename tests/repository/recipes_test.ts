@@ -10,12 +10,10 @@
  */
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import pg from "pg";
-import { root } from "../../tools/shell.ts";
-import { absentSql, startSql } from "../fixtures/brokers/mod.ts";
-import { child, test } from "../fixtures/harness.ts";
+import { absentSql } from "../fixtures/brokers/mod.ts";
+import { test } from "../fixtures/harness.ts";
 import { withProductionSettings } from "./production_settings.ts";
+import { recipe, usesDatabase, withSite } from "./recipe_harness.ts";
 
 const TRANSPORT = `
 import { BabelQueue, memory } from "@bq/core";
@@ -198,6 +196,48 @@ test("the schema change recipe handles the old shape and the new", () => {
   return assertPrints(program, ["ada", "bob"]);
 });
 
+test("the schema change recipe keeps an old message's value if the new field has a default", () => {
+  const withDefault = recipe("Change a schema").replace("z.array(z.string())", "$&.default([])");
+  assert.match(withDefault, /\.default/);
+  const program = `${CLIENT}${withDefault}
+    const invited = [];
+    const send = (to) => invited.push(to);
+    await bq.publish("urn:babel:team:invite", { email: "ada" });
+    await bq.consume({ waitMs: 0 });
+    console.log(JSON.stringify(invited));
+    await bq.close();`;
+  return assertPrints(program, ["ada"]);
+});
+
+for (
+  const { name, setup } of [
+    { name: "per-plan limit", setup: TRANSPORT + recipe("A different limit") },
+    {
+      name: "tenant cap",
+      setup: `${recipe("One cap for a tenant")}
+        const bq = worker(core.memory(), new pg.Pool(), () => {});`,
+    },
+  ]
+) {
+  test(`the ${name} recipe retries a failure after a delay, and keeps a rejected message`, () => {
+    // The namespace avoids a clash with the recipe's own imports.
+    const program = `
+      import * as core from "@bq/core";
+      ${setup}
+      bq.handle("urn:babel:test:reject", () => { throw new core.NonRetriableError("no"); });
+      bq.handle("urn:babel:test:fail", () => { throw new Error("not now"); });
+      let delayMs;
+      bq.use({ name: "spy", event(event) { if (event.type === "retried") delayMs ??= event.delayMs; } });
+      await bq.publish("urn:babel:test:reject", { tenant: "ada" });
+      await bq.publish("urn:babel:test:fail", { tenant: "ada" });
+      await bq.consume({ waitMs: 0, maxMessages: 2 });
+      const { ready } = await bq.size("default.dlq");
+      console.log(JSON.stringify({ deadLetters: ready, isRetryDelayed: delayMs > 0 }));
+      await bq.close();`;
+    return assertPrints(program, { deadLetters: 1, isRetryDelayed: true });
+  });
+}
+
 test("the per-plan limit recipe delays only the tenant that is over its limit", () => {
   const program = `${TRANSPORT}${recipe("A different limit")}
     const served = [];
@@ -225,6 +265,15 @@ test("the progress bar recipe streams a job's status, ending with its result", (
   return assertPrints(program, { state: "done", result: "7.csv" });
 });
 
+test("the progress bar recipe answers 404 for an unknown job, and for a malformed id", () => {
+  const program = `${CLIENT}${recipe("A progress bar")}
+    const unknown = (await app.request("/exports/" + crypto.randomUUID())).status;
+    const malformed = (await app.request("/exports/" + "x".repeat(1000))).status;
+    console.log(JSON.stringify({ unknown, malformed }));
+    await bq.close();`;
+  return assertPrints(program, { unknown: 404, malformed: 404 });
+});
+
 test("the failed part recipe fails the parent job, and a redrive finishes both", () => {
   const program = `${CLIENT}${recipe("Fail a parent")}
     import { redrive } from "@bq/core/redrive";
@@ -246,51 +295,20 @@ test("the failed part recipe fails the parent job, and a redrive finishes both",
   return assertPrints(program, { state: "failed", failed: 1, result: "album.zip" });
 });
 
-/** Returns the sample under the heading that begins with these words. */
-function recipe(heading: string): string {
-  const sections = readFileSync(`${root}docs/guides/recipes.md`, "utf8").split("\n## ");
-  const section = sections.find((text) => text.startsWith(heading));
-  const code = section?.match(/^```ts ignore\n([^]*?)^```/m)?.[1];
-  assert.ok(code, `no recipe "${heading}"`);
-  return code;
-}
-
-/**
- * Asserts that a program prints `expected`, both as written and with the production settings.
- * Starts PostgreSQL if the program contains the recipes' database URL.
- */
-async function assertPrints(program: string, expected: object): Promise<void> {
-  const url = "postgres://app@db/shop";
-  const database = program.includes(url) ? await startSql("postgres", { own: true }) : undefined;
-  mkdirSync(`${root}.out`, { recursive: true });
-  const folder = mkdtempSync(`${root}.out/recipe-`);
-  try {
-    const file = `${folder}/main.ts`;
+/** Asserts that a program prints `expected`, both as written and with the production settings. */
+function assertPrints(program: string, expected: object): Promise<void> {
+  const database = usesDatabase(program);
+  return withSite({ database }, async (site) => {
     for (const version of [program, withProductionSettings(program)]) {
-      if (database) await dropTables(database.url);
-      writeFileSync(file, database ? version.replace(url, database.url) : version);
-      const { code, stdout, stderr } = await child("deno", ["run", "-A", file]);
+      if (database) await site.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+      const stdout = await site.start(version).assertExits(0);
       const settings = version === program ? "its own settings" : "the production settings";
       const expectedOutput = `${JSON.stringify(expected)}\n`;
-      assert.equal(code, 0, `with ${settings}, the program exited with ${code}:\n${stderr}`);
       assert.equal(
         stdout,
         expectedOutput,
-        `with ${settings}, expected ${expectedOutput}but got ${stdout}${stderr}`,
+        `with ${settings}, expected ${expectedOutput}but got ${stdout}`,
       );
     }
-  } finally {
-    rmSync(folder, { recursive: true });
-    await database?.stop();
-  }
-}
-
-async function dropTables(connectionString: string): Promise<void> {
-  const client = new pg.Client({ connectionString });
-  await client.connect();
-  try {
-    await client.query("DROP SCHEMA public CASCADE; CREATE SCHEMA public");
-  } finally {
-    await client.end();
-  }
+  });
 }

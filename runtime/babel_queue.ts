@@ -278,6 +278,8 @@ export class BabelQueue implements AsyncDisposable {
   /**
    * Publishes one message and waits for the broker's confirmation. It connects on first use.
    *
+   * The data is copied, so you can change your object right after the call.
+   *
    * @param message The URN, or a definition whose schema the data must satisfy.
    * @param data The payload, a JSON object. A `bigint` is written as an integer.
    * @param options The queue, key, delay, headers, trace and deadline.
@@ -663,6 +665,8 @@ export class BabelQueue implements AsyncDisposable {
    * It also returns on a `pause`, and when a dependency has failed or the circuit has been open for
    * 30 s.
    *
+   * Before it returns, it requeues the retries that are waiting in the worker.
+   *
    * @param options The queue and limits.
    * @returns The number of messages with each outcome.
    * @throws the same errors as `run`.
@@ -814,6 +818,9 @@ export class BabelQueue implements AsyncDisposable {
    * If the signal of `run` or a `stop()` came first, only the remaining time is available. Further
    * calls wait for the first one. Publishes in progress get up to five seconds to finish.
    *
+   * After a forced shutdown, or while the broker is known to be down, those publishes fail
+   * immediately.
+   *
    * @example A graceful shutdown
    * ```ts
    * import { BabelQueue, memory } from "@bq/core";
@@ -877,6 +884,8 @@ export class BabelQueue implements AsyncDisposable {
 
   /**
    * Subscribes to the client's events, such as retries, dead letters and warnings.
+   *
+   * The iterator buffers the newest 10,000 events.
    *
    * @returns An iterator over all future events. It finishes when the client is closed.
    *

@@ -50,6 +50,8 @@ const CONNECT_ROUND_MS = 25_000;
  * running 5 s later, if the shutdown hangs, or on an uncaught error. Under `bun --watch`, an error
  * leaves the watcher running.
  *
+ * The log starts with the broker and the probes' address. For a cron task, use `consume` instead.
+ *
  * @param bq The client, with its handlers. It is closed when the call ends.
  * @param options The options of `run`, and the probes, services and threads.
  * @throws {BabelQueueError} `invalid_option` for an invalid option, a port in use, or a client with

@@ -9,6 +9,9 @@
  * Under `bun --watch`, an exit also ends the watcher, which could then not start the corrected
  * program. So there an uncaught error is only printed, and a worker that has failed may linger.
  *
+ * A shutdown counts as hung after `shutdownTimeoutMs` plus `STOP_MARGIN_MS`, or `FORCED_STOP_MS`
+ * after a forced stop. That can happen while the companion is unreachable.
+ *
  * @module
  */
 

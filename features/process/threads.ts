@@ -100,6 +100,12 @@ const OPTION_CHECKS = {
  * A thread that crashes is restarted with backoff. An error that a restart cannot fix stops all
  * threads: a fatal broker error, an invalid option, or any error before the first `run`.
  *
+ * If all threads of a queue block their event loops for `stallAfterMs`, the parent reports a
+ * `handlersBusy` stall, even if the queue is empty. `/live` then fails after `maxStallMs`, if you
+ * set it.
+ *
+ * With `bun build --compile`, add the module as a second entry point.
+ *
  * @param module The module's URL, such as `new URL("./worker.ts", import.meta.url)`.
  * @param options The number of threads, the stop signals, and an event listener.
  * @returns A promise that resolves when all threads have exited, with `health()` and `stop()`.

@@ -80,6 +80,10 @@ export interface RunWorkerOptions extends RunOptions {
    * Runs the handlers on several threads. Each thread runs the whole module, with its own client.
    * The probes and the services stay on the main thread.
    *
+   * After a stop, a thread has `shutdownTimeoutMs` plus 5 s to exit, or 2 s after a second signal,
+   * even during its cleanup. A thread whose top level does not await the worker is terminated 2 s
+   * after the worker finishes. A handler that calls `close()` stops all threads with an error.
+   *
    * @default {undefined}
    */
   readonly threads?: {

@@ -42,6 +42,8 @@ export interface DrainOptions {
  * With a fake clock, or the fake timers of a test runner, messages that wait for a rate limit, a
  * pause or a backoff stay on the queue. Advance the time, then call `drain` again.
  *
+ * If you spy on `setTimeout` but its timers still fire, the time counts as real.
+ *
  * @param bq The client.
  * @param options The queue, and when to stop.
  * @returns The number of messages with each outcome.

@@ -97,7 +97,16 @@ export interface Stall {
   readonly sinceMs: number;
 }
 
-/** An event of the client. `level` is the severity: `info`, `warn` (needs attention) or `error`. */
+/**
+ * An event of the client. `level` is the severity: `info`, `warn` (needs attention) or `error`.
+ *
+ * A delivery emits its outcome and then, unless it was handled, its settlement. But a message that
+ * waits in the worker after an HTTP 429 or a failed probe gets a new outcome instead, and one that
+ * is requeued before it starts gets only `returned`.
+ *
+ * Log events with `logEvents`. `JSON.stringify` writes all of an error's fields, which may hold
+ * secrets, and also its stack and causes unless you copy the event first.
+ */
 export type BabelQueueEvent =
   & { readonly level: "info" | "warn" | "error" }
   & (
@@ -176,7 +185,11 @@ export type BabelQueueEvent =
       & { readonly type: "gated"; readonly version: string; readonly route: string }
       & EventSubject
     )
-    /** The message runs again after `delayMs`, the worker's own delay plus the broker's. */
+    /**
+     * The message runs again after `delayMs`, the worker's own delay plus the broker's.
+     *
+     * The broker may round its delay to seconds.
+     */
     | ({ readonly type: "retried"; readonly delayMs: number } & EventSubject)
     /** The message was requeued unchanged, after a `DeferError` or because it has no handler. */
     | ({ readonly type: "released"; readonly delayMs: number } & EventSubject)
@@ -234,6 +247,10 @@ export type BabelQueueEvent =
      * Publishing `count` messages failed, or was not confirmed. `error` is the first message's
      * error. Invalid input and a publish that the caller cancels emit no event. After ten events in
      * one second, further failures are merged into one event per queue at the end of that second.
+     *
+     * It also covers jobs, outbox rows, each attempt to send a due timer or a schedule's tick, a
+     * plugin's `DependencyError`, and a `signal` that times out. A retry or dead letter that cannot
+     * be written emits `writeFailed` instead.
      */
     | {
       readonly type: "publishFailed";

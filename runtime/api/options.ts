@@ -171,6 +171,9 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
    * If the broker cannot delay, a wait over `maxLocalDelayMs` needs a `companion`.
    * Without one, Kafka ignores the computed wait and uses its retry tiers, which have fixed delays.
    *
+   * A handler that fails because it published with a delay that the broker cannot provide is not
+   * retried, because it would fail again.
+   *
    * @default {{ baseMs: 0, multiplier: 1, maxMs: 0, jitter: "none", maxLocalDelayMs: 30000 }}
    */
   readonly retry?: RetryOptions & DeprecatedRetryOptions;
@@ -219,6 +222,9 @@ export interface BabelQueueOptions extends FlowOptions, DeprecatedOptions {
   readonly strict?: boolean;
   /**
    * Limits on a received body. A body that exceeds one is poison, and is not parsed.
+   *
+   * They apply to each message, and also to webhooks and redrives, but not to `publish` or
+   * `EnvelopeCodec.decode`. The broker's driver still reads the whole body.
    *
    * @default {{ maxBytes: 67108864, maxValues: 2000000, maxNesting: 1000 }}
    */

@@ -4,6 +4,9 @@
  * - A _final error_: a fatal `ConnectionError`, a missing permission, or a misuse of this library.
  * - A _program error_: a bug such as a `TypeError`, even if a transport has wrapped it.
  *
+ * A program error from a transport usually means a bug or a broken bundle, so it becomes a fatal
+ * `ConnectionError`.
+ *
  * @module
  */
 

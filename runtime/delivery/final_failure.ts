@@ -6,6 +6,9 @@
  * - A message can also fail without reaching a hook, for example if it cannot be decoded. `Jobs`
  *   must still record that failure, so it registers a listener with `ClientInternals.beforeEnd`.
  *
+ * The hook also runs for batches, webhooks and Lambda. It runs outside middleware, so it has no
+ * tracing span and no context from plugins. Its error is redacted as in a dead letter.
+ *
  * @module
  */
 

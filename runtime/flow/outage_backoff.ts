@@ -8,6 +8,11 @@
  * A handler may take a long time, so the worker does not wait for it to return. Recovery is assumed
  * once a repeated handler has run for the _proof time_, which grows with the failed runs' duration.
  *
+ * The backoff doubles from 100 ms up to 30 s. Waiting deliveries keep their leases, and usually
+ * their slots, so the worker stops receiving when all its handlers are backing off. A delivery is
+ * requeued on shutdown, before the broker would time out, or after 30 s in `consume`. A webhook
+ * cannot wait, so it asks the sender to retry in 10 s.
+ *
  * @module
  */
 

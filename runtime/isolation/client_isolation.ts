@@ -5,6 +5,12 @@
  * suspects apart from other messages, during a _turn_. A crash _convicts_ a suspect if it causes
  * the suspect to be dead-lettered.
  *
+ * Two limits apply while a _long job_, a handler that has run for 30 s, is in progress. The other
+ * queues do not stop for a run that could convict, so a crash caused by one of their new messages
+ * can convict a healthy suspect. And because only one queue runs suspects at a time, on a broker
+ * that counts deliveries a second queue with a suspect may receive nothing until the first has
+ * finished.
+ *
  * @module
  */
 

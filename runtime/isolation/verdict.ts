@@ -7,6 +7,9 @@
  * A suspect's `Delivery.crashes` is 1 for all the crashes that it shared with other messages, plus
  * 1 for each crash while it ran alone. `counting.floor` is the broker's count of past deliveries.
  *
+ * On Artemis and the Redis layout `zset`, crashes use up attempts, so a suspect's last chance can
+ * come sooner. On Kafka, it can take two more crashes to find the suspects.
+ *
  * @module
  */
 

@@ -3,6 +3,10 @@
  * for a retry or a release. Only acknowledgements make room in the queue, so the worker keeps the
  * delivery, waits out its delay, and runs the next attempt itself.
  *
+ * Later messages with the same ordered key wait too. The broker does not know about these attempts,
+ * so a message that returns to it can run early and get extra attempts. It returns after a crash, a
+ * shutdown or a pause, when `consume` finishes, or after 15 minutes on RabbitMQ.
+ *
  * @module
  */
 

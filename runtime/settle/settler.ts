@@ -315,6 +315,11 @@ export class Settler implements SettleListener {
   /**
    * A handler that blocks the event loop keeps its lease from being extended. Without a late
    * acknowledgement, such a message would succeed again and again.
+   *
+   * On Redis this works for up to a minute past the lease, unless a worker has taken the message
+   * again, which with a `concurrency` above 1 can be this worker. A handler that awaits I/O after
+   * blocking loses the lease, which counts as a crash. So does one with a user's middleware before
+   * `idempotent`.
    */
   #mayAckLate(cause: SettleCause): boolean {
     return cause === "handled" && this.#env.transport.policy.acceptsLateAck === true;

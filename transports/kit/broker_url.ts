@@ -64,6 +64,9 @@ const SECOND_QUERY_PATTERN = /[?;]\w*(?:token|password)=/i;
 /**
  * Removes the line breaks in a URL or connection string, and any whitespace and quotes around it.
  *
+ * A line break that is part of a password must be written as `%0A`, and a quote or space at the end
+ * of the URL as `%22`, `%27` or `%20`.
+ *
  * @param option The name of the option that holds the URL, for error messages.
  * @param url The option's value, as the user supplied it.
  * @returns The URL, ready to be parsed.

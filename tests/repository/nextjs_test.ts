@@ -16,9 +16,8 @@ import { OFFLINE_FLAGS } from "../cli/inspector/browser.ts";
 import { absentChromium, chromiumProgram } from "../fixtures/brokers/chromium.ts";
 import { absentRedis, startRedis } from "../fixtures/brokers/mod.ts";
 import { absentPlatforms, eventually, platformPath, test } from "../fixtures/harness.ts";
-import { NextProject } from "./nextjs_project.ts";
+import { NEXT, NextProject } from "./nextjs_project.ts";
 
-const NEXT = "node_modules/.bin/next";
 const BUN = platformPath("bun")!;
 
 /** npm compiles the library, and Bun installs its sources. */
@@ -60,9 +59,7 @@ async function assertApplicationWorks(
   workerCommand: readonly string[],
   redisUrl: string,
 ): Promise<void> {
-  const server = project.start(NEXT, "start", "--hostname", "127.0.0.1", "--port", "0");
-  await eventually(() => assert.match(server.output(), /Ready/));
-  const [baseURL] = /http:\/\/127\.0\.0\.1:\d+/.exec(server.output())!;
+  const { server, baseURL } = await project.serve();
 
   await inBrowser(baseURL, async (page) => {
     // The route loads the client's module first, so the form's page runs it a second time.

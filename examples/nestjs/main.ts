@@ -51,6 +51,7 @@ class Orders {
       transport: () => memory(),
       queue: "orders",
       deadLetter: true,
+      retry: { baseMs: 1_000 },
       worker: { concurrency: 10 },
     }),
   ],

@@ -21,12 +21,16 @@
  *
  * Contract: A10, A13–A18 (locks and settlements).
  *
- * A message is a suspect if it is past `maxAttempts` and on one of its last two deliveries. A copy
- * has the property `bq-suspect`. Another tool that redrives the copy must remove that property, or
- * the message can remain a suspect. A duplicate that the idempotency plugin postpones uses an
- * attempt if it is requeued. A message that waits in the companion returns as a copy, so a
- * redelivered message that is past `maxAttempts`, or whose count has been reset before, normally
- * waits in the worker instead.
+ * A message becomes a suspect if it is past `maxAttempts` and on one of its last two deliveries. A
+ * copy carries its crash count in the property `bq-suspect`. Another tool that redrives the copy
+ * must remove that property. Otherwise the message can remain a suspect, or be dead-lettered again
+ * as `never_settled`.
+ *
+ * A message that waits in the companion returns with a new delivery count, which could hide its
+ * crashes. So a redelivered message normally waits in the worker instead if it is past
+ * `maxAttempts`, or if its count has been reset before.
+ *
+ * A duplicate that the idempotency plugin postpones uses an attempt if it is requeued.
  *
  * @module
  */

@@ -146,10 +146,11 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    * refuses the declaration if the queue exists with other arguments. Dead-letter queues get only
    * `x-queue-type`. Delay queues are quorum queues, unless `x-queue-type` is `"classic"`.
    *
-   * A worker that consumes a dead-letter queue must therefore set no other argument. For a delivery
-   * limit below 20, declare a new queue with `x-delivery-limit`. If quorum queues are disabled on
-   * the broker, set the type to `"classic"`. Otherwise the first delayed message makes the broker
-   * close the connection, and only then does the transport use classic delay queues.
+   * - A worker that consumes a dead-letter queue must set no argument other than `x-queue-type`.
+   * - For a delivery limit below 20, declare a new queue with `x-delivery-limit`.
+   * - If quorum queues are disabled on the broker, set the type to `"classic"`. Otherwise the first
+   *   delayed message makes the broker close the connection, and only then does the transport use
+   *   classic delay queues.
    *
    * @default {undefined}
    */
@@ -165,7 +166,7 @@ export interface RabbitmqOptions extends DeprecatedOptions {
    *
    * The fixed delays are 1, 2, 5, 10, 20 and 30 seconds; 1, 2, 5, 10 and 30 minutes; 1, 2, 5 and 12
    * hours; and 1, 2, 5, 10, 20 and 30 days. When you retire a work queue, delete its delay queues
-   * by hand. The plugin is archived.
+   * by hand. The plugin for `{ exchange }` is archived.
    *
    * @default {undefined}
    */

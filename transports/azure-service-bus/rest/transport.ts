@@ -54,7 +54,8 @@ export interface ServiceBusRestOptions extends NamespaceOptions {
 
 /**
  * Creates a publish-only transport for Azure Service Bus. Opening it sends no request, so a wrong
- * key or a missing queue is reported by the first publish.
+ * key or a missing queue is reported by the first publish. It reads no environment variables. If a
+ * `credentials` function throws, the transport calls it again until the publish times out.
  *
  * @param options A connection string, or {@linkcode ServiceBusRestOptions}.
  * @param more More options, when `options` is a connection string or a URL. A number is ignored,

@@ -11,7 +11,7 @@
  * `MAX_IDLE_MS`, the two share the lock, with a warning.
  *
  * A tool waits up to a minute for the lock. After that, a `redrive()` of all messages goes ahead
- * with a warning.
+ * with a warning, and other operations fail.
  *
  * @module
  */

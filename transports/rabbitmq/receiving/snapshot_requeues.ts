@@ -6,9 +6,9 @@
  * without the management API, the count is the only sign of the loss. A length limit or expiry
  * lowers the count too, so there is no warning if the API has ruled out a delivery limit of 0.
  *
- * If the tool does not know of that limit, a redrive or drop with a filter can delete the messages
- * that it skips, Ctrl-C deletes the batch in progress, and browsing the first few dead letters
- * deletes those.
+ * A tool learns of a limit of 0 from that API, or from `x-delivery-limit` in `arguments`. If it
+ * does not, a redrive or drop with a filter can delete the messages that it skips, Ctrl-C deletes
+ * the batch in progress, and browsing the first few dead letters deletes those.
  *
  * @module
  */

@@ -178,6 +178,9 @@ export interface KafkaOptions extends BrokerOptions {
   /**
    * The id of the consumer group that workers join. Workers in one group share the partitions.
    *
+   * A new group starts at the earliest offset, and skips the retries of every other group. So
+   * before you change the id, let retries finish, and copy the old group's offsets to the new one.
+   *
    * @default {"babelqueue"}
    */
   // The contract fixes the default group. Contract: K10.

@@ -118,5 +118,6 @@ export function explainUnassignedTopics(
     "member. The leader is probably another service that cannot see the topic, because that " +
     "service does not have the Describe permission. Grant Describe on the topic to every member " +
     `of the group, or give each service its own '${option}'. A new group starts at the ` +
-    "earliest offset, so first copy the old group's offsets to it";
+    "earliest offset and skips the old group's retries, so first let those finish, and copy the " +
+    "old group's offsets";
 }

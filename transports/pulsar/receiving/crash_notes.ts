@@ -307,7 +307,7 @@ export class CrashNotes {
           "the worker cannot store crash counts in the subscription's properties, so a message " +
           `in '${this.#topic.name}' that keeps crashing its worker will be redelivered ` +
           `indefinitely. Cause: ${messageOf(error)}. To count crashes, set 'adminUrl' to the ` +
-          "broker's admin API, and grant the worker's role the 'consume' permission";
+          "broker's admin API, and 'credentials' to a token with the 'consume' permission";
         this.#context.emit({
           type: "warning",
           code: "promiseLimited",

@@ -78,7 +78,7 @@ export class QueueWarnings {
         "cannot read the topic statistics needed to detect this. As a result, messages in " +
         `'${this.#queue}' may be stuck until the next publish. Reading the statistics failed: ` +
         `${messageOf(error)}. To let the worker restart delivery, set 'adminUrl' to the broker's ` +
-        "admin API, and grant the worker's role the 'consume' permission",
+        "admin API, and 'credentials' to a token with the 'consume' permission",
     );
   }
 

@@ -11,9 +11,8 @@
  * An ordered message never overtakes an earlier member of its _ordering unit_, such as its FIFO
  * group. `HandlerSlots` creates one `BatchCall` for each batch that it starts.
  *
- * The first call waits for stragglers for one second or `maxWaitMs`, whichever is longer. Under a
- * rate limit, once a batch has been split, later batches stay split the same way until the backlog
- * clears.
+ * The first call waits for stragglers for one second or `maxWaitMs`, whichever is longer. Once a
+ * batch has been split, later batches stay split the same way until the backlog clears.
  *
  * @module
  */

@@ -331,6 +331,19 @@ for (const { bigint, outcome, age, warnings } of LARGE_INTEGERS) {
   });
 }
 
+test("encrypted text that contains a long number arrives unchanged, without a warning", async () => {
+  // The commas make these digits look like a JSON number until the quotes are taken into account.
+  const email = "orders 1,9007199254740993,2";
+  await withClient([gdpr({ schemas, cipher })], async (bq, events) => {
+    const seen: unknown[] = [];
+    bq.handle(URN, (data) => void seen.push(data["email"]));
+    await bq.publish(URN, { email });
+    await bq.consume({ waitMs: 0 });
+    assert.deepEqual(seen, [email]);
+    assert.deepEqual(events.filter(({ type }) => type === "warning"), []);
+  });
+});
+
 /**
  * Queues the payloads as they are, and consumes them with `plugin`. Returns the handler's data, the
  * `clearAccepted` events, and the distinct error messages.

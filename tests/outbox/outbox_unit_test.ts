@@ -256,6 +256,19 @@ test("OutboxRelay.drain() publishes the stored bytes, and stops at maxPasses (C2
   await bq.close();
 });
 
+test("InMemoryOutboxStore.markFailed() ignores an unknown id", async () => {
+  const store = new InMemoryOutboxStore();
+  const id = await store.save("{}", "orders");
+
+  await store.markFailed("ob-99", "refused");
+
+  assert.equal(store.attemptsOf("ob-99"), 0);
+  assert.equal(store.lastErrorOf("ob-99"), "");
+  assert.deepEqual(await store.fetchUnpublished(10), [
+    { id, body: "{}", queue: "orders", attempts: 0 },
+  ]);
+});
+
 // Contract: C227.
 test("OutboxRelay defaults to batches of 100 rows, and a backoff from 1 s to 5 min", () => {
   const { batchSize, backoffStepMs, backoffCapMs } = resolveRelayOptions({});

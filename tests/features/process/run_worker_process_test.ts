@@ -18,7 +18,7 @@ import { redis } from "@bq/redis";
 import * as brokers from "../../fixtures/brokers/mod.ts";
 import { currentPlatform } from "../../fixtures/child.ts";
 import { URN } from "../../fixtures/client.ts";
-import { child, eventually, test } from "../../fixtures/harness.ts";
+import { child, eventually, IS_SHORT_RUN, test } from "../../fixtures/harness.ts";
 
 const platform = currentPlatform();
 const OPTIONS = { ignore: await brokers.absentRedis(), sanitize: false };
@@ -333,6 +333,19 @@ sceneTest("threads that never call runWorker() are a fatal error", async (scene)
   await scene.assertExits(1);
   assert.match(scene.errorLines.join(), /a thread did not call runWorker\(\).*import\.meta\.main/);
 });
+
+// The parent waits 30 s for a late call of `runWorker`.
+if (!IS_SHORT_RUN) {
+  sceneTest(
+    "threads that stay alive but never call runWorker() are a fatal error",
+    async (scene) => {
+      scene.start(["threads", "mainOnly", "timer"]);
+
+      await scene.assertExits(1);
+      assert.match(scene.errorLines.join(), /a thread did not call runWorker\(\)/);
+    },
+  );
+}
 
 sceneTest("under the application's own runThreads, the services still run", async (scene) => {
   await scene.client.publish(URN, {});

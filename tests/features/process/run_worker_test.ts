@@ -8,6 +8,8 @@
  */
 
 import assert from "node:assert/strict";
+import { getEventListeners, once } from "node:events";
+import { connect } from "node:net";
 import process from "node:process";
 import { setTimeout as sleep } from "node:timers/promises";
 import {
@@ -218,6 +220,59 @@ test("a service that throws an AbortError at its stop has not failed", async () 
   await assert.doesNotReject(running);
 });
 
+for (const throwsAbortError of [true, false]) {
+  const what = throwsAbortError ? "throws an AbortError" : "returns";
+
+  test(`a service that ${what} at a forced stop, before its own signal, has not failed`, async () => {
+    const force = new AbortController();
+    const service: WorkerService = {
+      run: ({ forceSignal }) =>
+        new Promise((resolve, reject) => {
+          forceSignal.onabort = () => throwsAbortError ? reject(forceSignal.reason) : resolve(0);
+        }),
+    };
+    const running = setUp().run({ services: [service], forceSignal: force.signal });
+    force.abort();
+    await assert.doesNotReject(running);
+  });
+}
+
+for (
+  const { what, thrown } of [
+    { what: "an AbortError", thrown: new DOMException("a request was aborted", "AbortError") },
+    { what: "undefined", thrown: undefined },
+  ]
+) {
+  test(`runWorker() rejects if a service throws ${what} before a stop`, async () => {
+    const running = setUp().run({ services: [{ run: () => Promise.reject(thrown) }] });
+    await assert.rejects(running, (error) => error === thrown);
+  });
+}
+
+test("runWorker() rejects if a service fails while it stops", async () => {
+  const { run, stop } = setUp();
+  const running = run({ services: [serviceWith(() => Promise.reject(new Error("cannot flush")))] });
+  stop();
+  await assert.rejects(running, /cannot flush/);
+});
+
+test("runWorker() rejects if the client fails to close", async () => {
+  const { bq, run, stop } = setUp();
+  bq.close = () => Promise.reject(new Error("cannot close"));
+  const running = run({ services: [serviceWith()] });
+  stop();
+  await assert.rejects(running, /cannot close/);
+});
+
+test("runWorker() leaves no listener on a signal that has not aborted", async () => {
+  const { run, stop } = setUp();
+  const { signal: forceSignal } = new AbortController();
+  const running = run({ services: [serviceWith()], forceSignal });
+  stop();
+  await running;
+  assert.deepEqual(getEventListeners(forceSignal, "abort"), []);
+});
+
 test("without handlers, runWorker() runs a relay and consumes nothing, also if forced", async () => {
   const { bq, seen, run } = setUp();
   const { client, close } = await openSqlite(":memory:");
@@ -264,6 +319,59 @@ test(
   },
   WITH_SOCKETS,
 );
+
+for (
+  const { what, health, status, text } of [
+    {
+      what: "throws",
+      health(): never {
+        throw new Error("the pool is closed");
+      },
+      status: 500,
+      text: "the pool is closed\n",
+    },
+    {
+      what: "is not ok, but gives no reason",
+      health: () => ({ ok: false, reasons: [] }),
+      status: 503,
+      text: "services[0] is not ready\n",
+    },
+  ]
+) {
+  test(`/ready answers ${status}, and /live 200, if a service's health() ${what}`, async () => {
+    const port = await freePort();
+    const { run, stop } = setUp();
+    const services = [{ ...serviceWith(), health }];
+    const running = run({ probes: { port, host: "127.0.0.1" }, services });
+
+    const ready = await eventually(() => probe(port, "/ready"));
+    const live = await probe(port, "/live");
+
+    stop();
+    await running;
+    assert.deepEqual(ready, { status, text });
+    assert.equal(live.status, 200);
+  }, WITH_SOCKETS);
+}
+
+test("a stop does not wait for a probe whose request is unfinished", async () => {
+  const port = await freePort();
+  const { run, stop } = setUp();
+  const running = run({ probes: { port, host: "127.0.0.1" }, services: [serviceWith()] });
+  await eventually(() => probe(port, "/live"));
+  const socket = connect(port, "127.0.0.1").on("error", doNothing);
+  await once(socket, "connect");
+  socket.write("GET /live HTTP/1.1\r\n");
+  // The server reads that line while it answers a later request.
+  await probe(port, "/live");
+  let hasStopped = false;
+
+  stop();
+  void running.then(() => hasStopped = true);
+
+  await eventually(() => assert.ok(hasStopped, "runWorker() is still waiting for the socket"))
+    .finally(() => socket.destroy());
+}, WITH_SOCKETS);
 
 test("/metrics reports a relay among the services, and the queues of 'probes'", async () => {
   const port = await freePort();
@@ -399,6 +507,16 @@ for (
     { what: "a queue without a handler", options: { queues: ["mail"] }, error: /the queue 'mail'/ },
     { what: "a 'queue' without a handler", options: { queue: "mail" }, error: /the queue 'mail'/ },
     {
+      what: "a queue with a concurrency but no handler",
+      options: { queues: { mail: 2 } },
+      error: /the queue 'mail'/,
+    },
+    {
+      what: "zero threads",
+      options: { threads: { module: MODULE, count: 0 } },
+      error: /'threads\.count'/,
+    },
+    {
       what: "threads with memory()",
       options: { threads: { module: MODULE } },
       error: /memory\(\)/,
@@ -411,10 +529,32 @@ for (
       error: /'probes\.port'.*string/,
     },
     { what: "probes without a port", options: { probes: {} }, error: /'probes\.port'/ },
+    { what: "a negative port", options: { probes: { port: -1 } }, error: /'probes\.port'/ },
+    { what: "a port above 65535", options: { probes: { port: 65_536 } }, error: /'probes\.port'/ },
+    {
+      what: "a host that is not text",
+      options: { probes: { host: 1 } },
+      error: /'probes\.host'/,
+    },
+    {
+      what: "a maxStallMs below the client's stallAfterMs",
+      options: { probes: { port: 0, host: "127.0.0.1", maxStallMs: 1 } },
+      error: /'maxStallMs'.*stallAfterMs/,
+    },
+    {
+      what: "a service outside an array",
+      options: { services: serviceWith() },
+      error: /'services'.*an array/,
+    },
+    {
+      what: "a service whose health is not a function",
+      options: { services: [{ ...serviceWith(), health: { ok: true } }] },
+      error: /'services\[0\]\.health'/,
+    },
     {
       what: "a started service",
       options: { services: [Promise.resolve()] },
-      error: /services\[0\]/,
+      error: /'services\[0\]'.*run\(\) method/,
     },
     {
       what: "a misspelt option",
@@ -441,4 +581,12 @@ for (
 
 test("runWorker() refuses a first argument that is not a client", async () => {
   await assert.rejects(runWorker(memory() as never), /first argument is not a BabelQueue/);
+});
+
+test("runWorker() refuses a client of a release that has no runWorker()", async () => {
+  const olderClient = { run: doNothing, internals: {} };
+  await assert.rejects(runWorker(olderClient as never), {
+    code: "unsupported",
+    message: /from an older release/,
+  });
 });

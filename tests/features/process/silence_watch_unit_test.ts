@@ -54,3 +54,32 @@ test("a queue does not stall if one thread is silent while another keeps reporti
   }
   assert.deepEqual(events, []);
 });
+
+test("stop() ends a stall, whose duration is 0 if the wall clock was set back", () => {
+  const events: BabelQueueEvent[] = [];
+  let nowMs = 60_000;
+  const threads = [{ report: createReport() }];
+  const watch = new SilenceWatch(threads, { now: () => nowMs }, (event) => events.push(event));
+  for (let step = 0; step < 5; step++) watch.step();
+
+  nowMs = 0;
+  watch.stop();
+
+  assert.deepEqual(events.at(-1), { level: "info", type: "stallEnded", queue: "orders", forMs: 0 });
+});
+
+for (
+  const { what, report } of [
+    { what: "has not reported yet", report: undefined },
+    { what: "is from a release that reports no stallAfterMs", report: {} },
+  ]
+) {
+  test(`a thread that ${what} causes no stall`, () => {
+    const events: BabelQueueEvent[] = [];
+    const watch = new SilenceWatch([{ report }], { now: () => 0 }, (event) => events.push(event));
+
+    for (let step = 0; step < 60; step++) watch.step();
+
+    assert.deepEqual(events, []);
+  });
+}

@@ -164,14 +164,17 @@ export class Thread {
     const { promise: outcome, resolve: end } = Promise.withResolvers<SerializedError | undefined>();
     const timerCancellers: (() => void)[] = [];
     // Resolving `outcome` makes the code at the end of this method terminate the native thread.
-    const terminateAfter = (delayMs: number, isTimeout: boolean): void =>
-      void timerCancellers.push(setUnrefTimeout(delayMs, () => {
+    const terminateAfter = (delayMs: number, isTimeout: boolean): () => void => {
+      const cancel = setUnrefTimeout(delayMs, () => {
         if (isTimeout) this.#setup.onStopTimeout();
         end(undefined);
-      }));
+      });
+      timerCancellers.push(cancel);
+      return cancel;
+    };
     let isListening = false;
     let hasTopLevelFinished = false;
-    let isExitGraceRunning = false;
+    let cancelExitGrace: (() => void) | undefined;
     // A stop may come before the module listens for it, so this also runs on "listening".
     const forwardStop = (): void => {
       if (isListening && stop.aborted) native.postMessage({ is: force.aborted ? "force" : "stop" });
@@ -182,13 +185,17 @@ export class Thread {
       const hasActiveClient = this.report?.healths.some(({ state }) =>
         state === "working" || state === "stopping"
       );
-      if (isExitGraceRunning || !stop.aborted || !hasTopLevelFinished || hasActiveClient) return;
-      isExitGraceRunning = true;
-      terminateAfter(EXIT_GRACE_MS, false);
+      if (hasActiveClient) {
+        // The thread's first report may arrive after the stop.
+        cancelExitGrace?.();
+        cancelExitGrace = undefined;
+      } else if (stop.aborted && hasTopLevelFinished) {
+        cancelExitGrace ??= terminateAfter(EXIT_GRACE_MS, false);
+      }
     };
     const onStop =
       (): void => (forwardStop(), terminateAfter(stopTimeoutMs, true), terminateIfDone());
-    const onForce = (): void => (forwardStop(), terminateAfter(EXIT_GRACE_MS, true));
+    const onForce = (): void => (forwardStop(), void terminateAfter(EXIT_GRACE_MS, true));
     stop.addEventListener("abort", onStop);
     force.addEventListener("abort", onForce);
     native.on("error", (error) => end(serializeError(error)));

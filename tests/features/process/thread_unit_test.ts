@@ -70,6 +70,21 @@ for (const state of ["working", "stopping"] as const) {
     }));
 }
 
+test("a stop waits for a working client whose first report arrives after the stop", () =>
+  withFakeProcess(async (process) => {
+    const { worker, stop } = startThread(process);
+    worker.deliver(LISTENING, LOADED);
+
+    stop.abort();
+    worker.deliver(reportWith({ state: "working" }));
+    await process.clock.advance(2 * EXIT_GRACE_MS);
+    assert.equal(worker.isTerminated, false);
+
+    worker.deliver(reportWith({ state: "idle" }));
+    await process.clock.advance(EXIT_GRACE_MS);
+    assert.equal(worker.isTerminated, true);
+  }));
+
 test("a stop waits until stopTimeoutMs for a module that is still cleaning up after run()", () =>
   withFakeProcess(async (process) => {
     const { worker, seen, stop } = startThread(process);

@@ -87,9 +87,9 @@ const OPTION_CHECKS: Readonly<Record<keyof WebhookOptions, OptionCheck>> = {
  * Handles a signed POST that contains one envelope or a JSON array of messages.
  *
  * The response contains `{ results }`, with one {@linkcode PushResult} per message. A rejected
- * message also has a readable `cause`. The status is 503 if any message needs a retry, otherwise
- * 422 if any was rejected, and otherwise 200. An invalid request runs no handler, and gets
- * `{ error }` with status 400, 401, 405, 409 or 413.
+ * message also has a readable `cause`, which never includes a handler's error. The status is 503 if
+ * any message needs a retry, otherwise 422 if any was rejected, and otherwise 200. An invalid
+ * request runs no handler, and gets `{ error }` with one of these statuses:
  *
  * - 400: the request is malformed.
  * - 401: the signature or timestamp is wrong.

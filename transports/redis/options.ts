@@ -98,6 +98,8 @@ export interface RedisOptions extends DeprecatedOptions {
    * commands on it: after 10 seconds without a reply, the transport reconnects the client, and
    * those commands fail.
    *
+   * `Bun.redis` reads its address from `REDIS_URL`. You can also pass `new Bun.RedisClient(url)`.
+   *
    * @default {undefined}
    */
   readonly client?: RedisClientLike;
@@ -139,10 +141,10 @@ export interface RedisOptions extends DeprecatedOptions {
    * command, and cannot be combined with `client`.
    *
    * A publish throws `PublishUncertainError` if the master has the message, but the replicas do not
-   * reply within 5 seconds. With fewer than the number of replicas that can be promoted, publishes
-   * continue after a failover, but a message is safe only if the promoted replica has it.
-   * Acknowledgements never wait for replicas. A planned `CLUSTER FAILOVER` loses nothing, even with
-   * 0.
+   * reply within 5 seconds. If the value is below the number of replicas that can be promoted,
+   * publishes continue after a failover, but a message is safe only if the promoted replica has it.
+   * Acknowledgements never wait for replicas. A planned `CLUSTER FAILOVER` loses nothing, even
+   * without this option.
    *
    * @default {0}
    */
@@ -155,6 +157,10 @@ export interface RedisOptions extends DeprecatedOptions {
    * The name `legacy` comes from the BabelQueue contract. That layout stores the queue `orders` in
    * the list `orders`, and `zset` stores it in `queues:orders`. A crash uses up an attempt only on
    * `zset`.
+   *
+   * With large bodies, or above about 1,000 messages in flight per queue, `legacy` costs the server
+   * more CPU time than `zset`. In those cases, use `zset` if you need no headers. Otherwise spread
+   * the work over several queues, and send a reference instead of a large body.
    *
    * @default {"legacy"}
    */

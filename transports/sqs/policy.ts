@@ -42,7 +42,7 @@ function sqsDeadLetterQueue(queue: string, suffix: string = "-dlq"): string {
  * sending a copy. If dead-lettering is off, the worker leaves a poison message (one with an invalid
  * body) to the queue's RedrivePolicy.
  *
- * That policy also limits how often `onUnknownUrn: "release"` requeues a message.
+ * The RedrivePolicy also limits how often `onUnknownUrn: "release"` requeues a message.
  *
  * A crash raises the receive count of every message that the worker held. So the worker runs a
  * message separately if it is past `maxAttempts` and on one of its last two receives. If

@@ -108,9 +108,9 @@ export interface SqsTransport extends Transport {
  * later, the worker retries for two minutes before `runWorker` rejects.
  *
  * While SQS is unreachable or throttles requests, the worker backs off, and publishes wait until
- * they time out. A publish that got no response throws `PublishUncertainError`. On a FIFO queue,
- * the transport first tries to resend it, because SQS deduplicates it. If a visibility timeout
- * expires during an outage, `ctx.signal` aborts and SQS redelivers the message.
+ * they time out. A publish that was sent but got no response throws `PublishUncertainError`. On a
+ * FIFO queue, the transport first tries to resend it, because SQS deduplicates it. If a visibility
+ * timeout expires during an outage, `ctx.signal` aborts and SQS redelivers the message.
  *
  * Dead letters are sent as new messages, so a redrive in the AWS console does not know their source
  * queue, and you must choose the destination. The same applies to messages that the `bq` command

@@ -58,6 +58,8 @@ const OPTION_CHECKS: Record<keyof RedisCompanionOptions, OptionCheck> = {
  *
  * Given a Redis transport's URL, it uses the same data as `companion: true` on that transport.
  *
+ * The companion uses one connection. On a cluster, all its keys are on one node.
+ *
  * @param server A URL as for `redis()`, your own client (which stays open), or options.
  * @param more Additional options, if `server` is a URL or a client.
  * @returns The value for the `companion` option.

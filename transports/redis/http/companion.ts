@@ -45,8 +45,8 @@ export interface RedisHttpCompanionOptions extends RedisHttpOptions, CompanionOp
  * - If throttling persists, a delayed publish fails with `publish_failed`, and every other call
  *   with `ConnectionError`.
  * - After an error page or a missing response, a delayed publish, or a job with a `messageId` or
- *   parts, throws `PublishUncertainError`. Retry it with the same `messageId`. Every other call
- *   throws `ConnectionError`.
+ *   parts, throws `PublishUncertainError`. Retry such a job with the same `messageId`. Every other
+ *   call throws `ConnectionError`.
  * - A job without a `messageId` or parts is sent as an ordinary message once its status is stored.
  *   That step can also throw `PublishUncertainError`.
  *

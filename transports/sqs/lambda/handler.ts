@@ -81,6 +81,9 @@ export type SqsLambdaHandler = (
  * at most 750 ms. If the hook runs out of time, or the attempt had less than half, the message is
  * only reported as failed.
  *
+ * If a message crashes the function, Lambda fails the whole batch, so use a batch size of 1 where
+ * that can happen.
+ *
  * @param bq The client with the handlers. It connects only to publish a dead letter or a copy, or
  *   to delay a retry.
  * @param options The queue name and the concurrency.

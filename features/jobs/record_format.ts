@@ -6,8 +6,8 @@
  * queue that no worker serves, due when the record expires. `record_store.ts` reads and writes it.
  *
  * A record takes about 400 bytes in Redis and 1 KB in PostgreSQL, plus its result and progress. Its
- * error is redacted as in a dead letter. The error's causes are stored only with `deadLetter: {
- * stack: true }`. They can contain secrets, so the public status omits them.
+ * error is redacted as in a dead letter. The error's causes are stored only if the option
+ * `deadLetter.stack` is true. They can contain secrets, so the public status omits them.
  *
  * @module
  */

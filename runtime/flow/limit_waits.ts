@@ -13,8 +13,8 @@
  * `retry.maxLocalDelayMs`, and is then requeued. `bq timers now` cannot reach a delay on the
  * broker, as on `memory()`, Artemis, Pulsar's shared subscriptions and the Redis `zset` layout.
  *
- * A name's `ReturnSchedule` outlives a cancelled backlog. Until the worker restarts, `bq timers
- * now` therefore only postpones that key's messages further.
+ * A name's `ReturnSchedule` outlives a cancelled backlog. Until the worker restarts,
+ * `bq timers now` therefore only postpones that key's messages further.
  *
  * @module
  */

@@ -7,8 +7,8 @@
  *
  * A handler starts shortly after its grant, so a few extra starts can fall into one period. With a
  * slow plugin, the excess can be as large as the number of messages that waited for that plugin.
- * The limit can also be exceeded once if Redis loses its key. Duplicates count against the limit,
- * because a grant is never refunded.
+ * The limit can also be exceeded once if Redis loses its key. A grant is never refunded, so
+ * duplicates count against the limit, as do the first messages that turn out to be cancelled.
  *
  * If a custom store has no `pause`, a `RateLimitError` pauses only this client. A custom store can
  * also make a key recover more slowly from a pause: messages that other processes have moved to the

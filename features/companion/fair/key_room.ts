@@ -7,6 +7,7 @@
  *
  * With several workers, a released message may reach a worker that has no room for its key. It then
  * returns to the store without using an attempt, which can delay it by a second or two each time.
+ * Each turn that a key skips at its cap costs one write to the store.
  *
  * @module
  */

@@ -6,6 +6,8 @@
  * A move stores copies before it acknowledges the originals, so a crash can duplicate messages but
  * cannot lose them. Messages that cannot be moved may be requeued instead.
  *
+ * On SQS, each moved message costs one extra send, receive and delete.
+ *
  * @module
  */
 

@@ -64,9 +64,10 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
  * catching it does not prevent the rerun.
  *
  * A database outage uses no attempt, unless one delivery's transaction loses its connection or hits
- * a read-only server four times. If the worker's machine disappears, or the handler blocks the
- * event loop, the database aborts the transaction after about `leaseMs`. Locks can last much longer
- * during a `COPY`, or after you call `readable()` in the `postgres` driver.
+ * a read-only server four times. If the worker's machine disappears, the database aborts the
+ * transaction after about `leaseMs`. The same happens if a handler blocks the event loop for that
+ * long. Locks can last much longer during a `COPY`, or after you call `readable()` in the
+ * `postgres` driver.
  *
  * With an executor of your own, such as the manual's recipe for Prisma, a running statement may not
  * be cancelled when the handler times out, and a lost connection may use an attempt.

@@ -21,7 +21,10 @@ export interface Tags {
    * cases in the short run, and all of them in the long run.
    */
   readonly portable: "short" | "smoke" | "long" | undefined;
-  /** `@browser`: the file runs only on Node, because on Deno Playwright needs every permission. */
+  /**
+   * `@browser`: the file runs only on Node, because on Deno, Playwright or an install outside the
+   * checkout needs every permission.
+   */
   readonly browser: boolean;
   /** `@slow`: the file takes minutes, so it is started first. */
   readonly slow: boolean;

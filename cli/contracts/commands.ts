@@ -2,7 +2,8 @@
  * The `bq contracts` commands, which export, compare and document message schemas without a broker.
  *
  * A _registry_ is a `registry.json` that maps each URN (message type) to a JSON Schema file. A
- * _definition_ is a URN with its schema, as declared in the application's code.
+ * _definition_ is a URN with its schema, as declared in the application's code. If no registry is
+ * named, `asyncapi` and `gdpr` read the `definitions` and `schemas` of `bq.config.ts`.
  *
  * @module
  */
@@ -52,6 +53,7 @@ function addExport(contracts: CommandUnknownOpts, session: Session): void {
     });
 }
 
+/** Registers `check`. It follows each `$ref`, including those to files alongside the schema. */
 function addCheck(contracts: CommandUnknownOpts, session: Session): void {
   contracts.command("check")
     .description(
@@ -154,6 +156,7 @@ function addAsyncApi(contracts: CommandUnknownOpts, session: Session): void {
     });
 }
 
+/** Registers `gdpr`, which lists the fields that are marked or whose names suggest personal data. */
 function addGdpr(contracts: CommandUnknownOpts, session: Session): void {
   contracts.command("gdpr")
     .description("list each personal field, and whether it is encrypted")

@@ -2,9 +2,6 @@
  * Finds the queue that a dead letter came from when another SDK or the broker dead-lettered it.
  * The recorded name may be a URL, or may belong to a helper queue that no worker reads.
  *
- * Other SDKs record a Kafka topic with its prefix, and a Pulsar topic without its namespace. If no
- * topic has the recorded name, a redrive from `orders.dlq` sends the message to `orders`.
- *
  * @module
  */
 

@@ -10,7 +10,10 @@ import { messageOf } from "../../core/thrown.ts";
 
 /** Why a message stays on the dead-letter queue. */
 export type SkipReason =
-  /** No worker would dispatch the body: it is not JSON, or has no URN or another schema version. */
+  /**
+   * No worker would dispatch the body: it is not JSON, has no URN, has another schema version, or
+   * is a `raw` dead letter.
+   */
   | "unreadable"
   /** The dead letter exceeds one of the `limits`. */
   | "tooLarge"

@@ -38,7 +38,7 @@ const ROUTINE_EVENTS: readonly string[] = ["handled", "outboxPublished", "outbox
  * properties are omitted, because broker clients put passwords and payloads there. Long strings are
  * truncated and end with `…`: an error's name at 256 characters, a cause at 500, and any other
  * value at 2,000. Line breaks and terminal escapes in a URN or an error are escaped, although a
- * stack trace keeps its line breaks.
+ * stack trace keeps its line breaks. A dead letter keeps the whole error message.
  *
  * @param logger The logger. It may have `log` instead of `info`, as the NestJS logger does.
  * @param options The lowest level to log.

@@ -2,8 +2,8 @@
  * Splits an error's text into its message, its stack frames and its `Caused by:` chain, so that a
  * filter can treat them differently.
  *
- * A search for a single plain word or number ignores the frames, and any other search includes
- * them. `error=` matches either the message alone or the whole text.
+ * A search for a single plain word or number ignores the frames, unless it is negated. Any other
+ * search includes them. `error=` matches either the message alone or the whole text.
  *
  * @module
  */

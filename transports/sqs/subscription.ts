@@ -108,7 +108,8 @@ export class SqsSource implements Source<Receipt> {
   /**
    * The worker requests this many messages in one poll before it starts another, which nearly
    * halves the polls in the benchmark "worker, 100 handlers". The size is 1 on a FIFO queue, so
-   * that a message group has at most one unsettled delivery.
+   * that a message group has at most one unsettled delivery. Otherwise the messages after a failed
+   * one would use up their receives.
    */
   readonly receiveBatchSize: number;
   readonly ordered: boolean;

@@ -11,6 +11,9 @@
  * - `crashes`: an offset and its crash count. A first pair with count 0 encodes `crashedUntil`.
  * - `settled`: the gap since the previous range (or the commit), and the range's length.
  *
+ * For example, in `bq1.70.w1.KA..CD` the worker `w1` has committed offset 70. It may have read the
+ * offsets below 80 (`K` is 10, and `A` is 0), and has settled 72 to 74 (a gap of 2, a length of 3).
+ *
  * @module
  */
 

@@ -70,8 +70,9 @@ export class GuaranteeWarnings {
   }
 
   /**
-   * Warns that the connection was lost just after a declaration. The broker confirms messages about
-   * a second before a new quorum queue itself is on disk, so a broker crash may have lost them.
+   * Warns that the connection was lost within 10 s of this transport declaring the queue (see
+   * `justDeclared`). The broker confirms messages about a second before a new quorum queue itself
+   * is on disk, so a broker crash may have lost them. Classic queues are not affected.
    */
   lostAfterDeclaring(queue: string): void {
     if (!this.#isFirstTime(`new ${queue}`)) return;

@@ -14,7 +14,13 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Agent, type ClientRequest, request } from "node:http";
 import { absentRedis } from "../fixtures/brokers/mod.ts";
-import { absentPlatforms, eventually, test, testedPlatforms } from "../fixtures/harness.ts";
+import {
+  absentPlatforms,
+  eventually,
+  IS_SHORT_RUN,
+  test,
+  testedPlatforms,
+} from "../fixtures/harness.ts";
 import { type Host, recipe, type Site, withSite } from "./recipe_harness.ts";
 
 const ignore = await absentRedis({ own: true }) || absentPlatforms("node22", "bun");
@@ -118,14 +124,15 @@ for (const platform of testedPlatforms(["node22", "bun", "deno"])) {
     `the Hono recipe waits for a slow request until a second Ctrl-C, on ${platform}`,
     () =>
       withSite({ broker: true }, async (site) => {
-        // One request takes 2.5 s, which is longer than two of the recipe's sweeps of idle connections.
-        // The other never finishes.
+        // The slow request outlasts the recipe's timer, and in the long run also a deadline of 5 s.
+        // The endless request never finishes.
+        const slowMs = IS_SHORT_RUN ? 2_500 : 7_000;
         const app = `
         import { Hono } from "hono";
         const app = new Hono().get("/", (c) => c.text("ok")).get("/:name", async (c) => {
           const name = c.req.param("name");
           console.log(name + " request");
-          await new Promise((resolve) => name === "slow" && setTimeout(resolve, 2_500));
+          await new Promise((resolve) => name === "slow" && setTimeout(resolve, ${slowMs}));
           return c.text("finished");
         });`;
         const program = site.start(SETUP + app + HONO_RECIPE, platform);

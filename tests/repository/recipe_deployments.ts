@@ -74,7 +74,8 @@ const ORDER = "urn:babel:orders:created";
 const APP = `
 import { Hono } from "hono";
 const app = new Hono().post("/:serial", async (c) => {
-  await new Promise((resolve) => setTimeout(resolve, 50));
+  // Longer than a handler, so that a request is in progress when the last handler finishes.
+  await new Promise((resolve) => setTimeout(resolve, 90));
   return c.text(await bq.publish("${ORDER}", { order_id: Number(c.req.param("serial")) }));
 });
 `;
@@ -153,7 +154,8 @@ export const DEPLOYMENTS: readonly Deployment[] = [
     name: "forwarder",
     code: `${CLIENT}${recipe("Exchange messages")}
       import { once } from "node:events";
-      const mail = new Worker("mail", (job) => work(job.data.data.to), { connection, concurrency: 10 });
+      const options = { connection, concurrency: 10 };
+      const mail = new Worker("mail", (job) => work(job.data.data.to), options);
       async function run({ signal }) {
         if (!signal.aborted) await once(signal, "abort");
         for (const each of [inbound, outbound, mail]) await each.close();

@@ -227,7 +227,10 @@ for (
       bq.handle("urn:babel:test:reject", () => { throw new core.NonRetriableError("no"); });
       bq.handle("urn:babel:test:fail", () => { throw new Error("not now"); });
       let delayMs;
-      bq.use({ name: "spy", event(event) { if (event.type === "retried") delayMs ??= event.delayMs; } });
+      bq.use({
+        name: "spy",
+        event: (event) => void (event.type === "retried" && (delayMs ??= event.delayMs)),
+      });
       await bq.publish("urn:babel:test:reject", { tenant: "ada" });
       await bq.publish("urn:babel:test:fail", { tenant: "ada" });
       await bq.consume({ waitMs: 0, maxMessages: 2 });

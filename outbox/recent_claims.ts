@@ -43,8 +43,18 @@ export class RecentClaims {
 
   /** Removes rows from a claim once they have failed or been released, which clears their token. */
   forget(token: string, ids: readonly string[]): void {
-    const claim = this.#claims.find((claim) => claim.token === token);
-    for (const id of ids) claim?.ids.delete(id);
+    const claimedIds = this.#idsOf(token);
+    for (const id of ids) claimedIds?.delete(id);
+  }
+
+  /** Counts how many of `ids` a claim has. */
+  countIds(token: string, ids: readonly string[]): number {
+    const claimedIds = this.#idsOf(token);
+    return ids.filter((id) => claimedIds?.has(id)).length;
+  }
+
+  #idsOf(token: string): Set<string> | undefined {
+    return this.#claims.find((claim) => claim.token === token)?.ids;
   }
 
   /**

@@ -368,13 +368,16 @@ export class SqlOutboxStore implements LeasingOutboxStore {
   /** Matches rows by id, and those that this store has claimed also by their claim's token. */
   #isRowToMarkSql(ids: readonly string[]): string {
     const { idIn, literal } = this.#dialect;
-    const conditions = [...this.#recentClaims.groupByToken(ids)].map(([token, group]) =>
-      token === undefined ? idIn(group) : `${idIn(group)} AND claimed_by = ${literal(token)}`
-    );
-    // The list of all ids lets the database use its index despite the alternatives.
-    return conditions.length === 1
-      ? conditions[0]!
-      : `${idIn(ids)} AND (${conditions.join(" OR ")})`;
+    const groups = this.#recentClaims.groupByToken(ids);
+    if (groups.size === 1 && groups.has(undefined)) return idIn(ids);
+    const conditions = [...groups].map(([token, group]) => {
+      if (token === undefined) return idIn(group);
+      // A second long list of ids would make MySQL scan the table. It is needed only if this claim
+      // also has a new row under one of the other ids.
+      const hasOtherIds = this.#recentClaims.countIds(token, ids) > group.length;
+      return `${hasOtherIds ? `${idIn(group)} AND ` : ""}claimed_by = ${literal(token)}`;
+    });
+    return `${idIn(ids)} AND (${conditions.join(" OR ")})`;
   }
 
   /**

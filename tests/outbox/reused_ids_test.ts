@@ -14,6 +14,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { BabelQueue, memory } from "../../mod.ts";
 import type { SqlRunner } from "../../internal/sql/mod.ts";
 import { type Outbox, OutboxRelay } from "../../outbox/mod.ts";
+import { idsToMark } from "../../outbox/recent_claims.ts";
 import { text } from "../fixtures/bytes.ts";
 import { clientsOfFile } from "../fixtures/databases.ts";
 import { eventually } from "../fixtures/harness.ts";
@@ -170,6 +171,40 @@ for (const client of await clientsOfFile()) {
       await db.execute(`DROP TABLE ${other.table}`);
     },
   );
+
+  testOutbox(
+    "keeps an unsent new row when one mark covers claims from before and after a failover",
+    async ({ db, store }) => {
+      const id = await store.save("{}", "orders", {}, db);
+      const before = await store.claim(1, LEASE_MS);
+      await loseAllRows(db, store.table);
+      await store.save("{}", "unsent", {}, db);
+      const sentId = await store.save("{}", "sent", {}, db);
+      const after = await store.claim(2, LEASE_MS);
+
+      await store.published(
+        idsToMark([{ id, token: before.token }, { id: sentId, token: after.token }]),
+      );
+      const rows = await db.query(`SELECT queue FROM ${store.table}`);
+      assert.deepEqual(rows.map(({ queue }) => queue), ["unsent"]);
+    },
+  );
+
+  testOutbox("lists each id once in a mark that covers two claims", async ({ db, store }) => {
+    // With 10,000 rows in a batch, a second list exceeds the memory of MySQL's range optimizer.
+    const statements: string[] = [];
+    const execute: SqlRunner["execute"] = (sql) => (statements.push(sql), db.execute(sql));
+    const runner = { dialect: db.dialect, query: db.query, execute };
+    const watched = STORE_FACTORIES[db.dialect](runner, { table: store.table });
+    const ids: string[] = [];
+    while (ids.length < 4) ids.push(await store.save("{}", "orders", {}, db));
+    await watched.claim(2, LEASE_MS);
+    await watched.claim(2, LEASE_MS);
+
+    await watched.published(ids);
+    assert.deepEqual(statements.at(-1)!.match(/\d+(,\d+)+/g), [ids.join(",")]);
+    assert.equal((await store.backlog()).pending, 0);
+  });
 
   testOutbox(
     "marks claimed, parked, released and unclaimed rows in one call",

@@ -36,6 +36,7 @@ import {
   withOriginal,
 } from "@bq/core/transport";
 import type { Queues } from "./publishing/queues.ts";
+import { type ReportedLimit, UNKNOWN_LIMIT } from "./connecting/management.ts";
 import type { RabbitMessage, RabbitProperties } from "./client.ts";
 import type { BrokerConnection } from "./connection.ts";
 import type { Arrival } from "./receiving/consumer_channel.ts";
@@ -98,11 +99,8 @@ export interface SourceSetup extends ReplacementSetup {
 export interface QueueTraits {
   /** For a snapshot, the number of messages in the queue at its start. */
   readonly maxDeliveries: number | undefined;
-  /**
-   * For a snapshot, the queue's delivery limit according to the management API, or `Infinity` for
-   * none. Undefined if the API has not described the queue.
-   */
-  readonly reportedLimit: number | undefined;
+  /** For a snapshot, the queue's delivery limit according to the management API. */
+  readonly reportedLimit: ReportedLimit | undefined;
   /**
    * If true, the prefetch limit stays at the option `prefetch`, by default one message per handler.
    * Otherwise it follows `resize`, and each change replaces the AMQP consumer.
@@ -149,7 +147,7 @@ export class RabbitmqSource implements Source<Arrival> {
   constructor(
     book: Book<Arrival>,
     setup: SourceSetup,
-    { maxDeliveries, reportedLimit, hasFixedPrefetch, isSingleActive }: QueueTraits,
+    { maxDeliveries, reportedLimit = UNKNOWN_LIMIT, hasFixedPrefetch, isSingleActive }: QueueTraits,
   ) {
     const { context, options, receiving, turns } = setup;
     const { queue, options: { snapshot, ordersKeys } } = book;
@@ -159,7 +157,7 @@ export class RabbitmqSource implements Source<Arrival> {
     this.#hasFixedPrefetch = hasFixedPrefetch;
     this.#username = userOf(options);
     const thresholds = countThresholdsOf(options, receiving.broker.connection, ordersKeys);
-    this.#thresholds = snapshot ? thresholdsForTool(thresholds, reportedLimit) : thresholds;
+    this.#thresholds = snapshot ? thresholdsForTool(thresholds, reportedLimit.limit) : thresholds;
     const requeue = (arrived: Arrival): Promise<unknown> =>
       book.track(this.giveBack(arrived, this.#needsCopyForFairness(arrived)));
     const consumerSetup = { book, context, ...receiving, requeue };
@@ -167,7 +165,8 @@ export class RabbitmqSource implements Source<Arrival> {
     this.ownCopies = ownCopies;
     this.#replacements = new Replacements(book, setup, ownCopies);
     if (snapshot) {
-      this.#snapshotRequeues = new SnapshotRequeues(book, receiving.queues, context, reportedLimit);
+      const { mayBeZero } = reportedLimit;
+      this.#snapshotRequeues = new SnapshotRequeues(book, receiving.queues, context, mayBeZero);
     }
     // A snapshot must notice that the queue is empty, which only `basic.get` reports.
     if (options.receive === "get" || snapshot) {

@@ -38,6 +38,16 @@ export interface QueueDescription {
   readonly messages_unacknowledged?: number;
 }
 
+/** A queue's delivery limit according to the API. */
+export interface ReportedLimit {
+  /** The lower of the argument's and the policy's limit, or `Infinity` if none is known. */
+  readonly limit: number;
+  /** True if a limit of 0 is the likely cause when requeued messages do not reappear. */
+  readonly mayBeZero: boolean;
+}
+
+export const UNKNOWN_LIMIT: ReportedLimit = { limit: Infinity, mayBeZero: true };
+
 /** A node that is short of a resource, such as `disk space` or `memory`. */
 export interface Alarm {
   readonly node: string;
@@ -86,31 +96,19 @@ export class Management {
     }
   }
 
-  /**
-   * Returns the delivery limit that a quorum queue's argument or policy sets, whichever is lower,
-   * or `Infinity` if neither sets one. Returns undefined if the API does not describe the queue.
-   * Warns instead of rejecting.
-   */
-  async deliveryLimit(name: string): Promise<number | undefined> {
+  /** Returns what the API knows of a queue's delivery limit. Warns instead of rejecting. */
+  async deliveryLimit(name: string): Promise<ReportedLimit> {
     try {
       const description = await this.queue(name);
       this.#queuesWithUnknownLimit.delete(name);
-      if (description === undefined) return undefined;
-      if (description.type !== "quorum") return Infinity;
-      const argumentLimit = description.arguments?.["x-delivery-limit"];
-      const policy = description.effective_policy_definition;
-      // For a new queue's first seconds, the API does not report whether a policy applies.
-      if (policy === undefined && argumentLimit === undefined) return undefined;
-      const limits = [argumentLimit, policy?.["delivery-limit"]];
-      // A negative limit means that there is none.
-      return Math.min(...limits.filter((limit) => typeof limit === "number").filter((n) => n >= 0));
+      return description === undefined ? UNKNOWN_LIMIT : reportedLimitOf(description);
     } catch (error) {
       const message = `the delivery limit of '${name}' is unknown: ${messageOf(error)}`;
       if (!this.#queuesWithUnknownLimit.has(name)) {
         this.#context.emit({ type: "warning", code: "transport", message });
       }
       this.#queuesWithUnknownLimit.add(name);
-      return undefined;
+      return UNKNOWN_LIMIT;
     }
   }
 
@@ -197,4 +195,23 @@ export class Management {
     const message = `Cannot ${action}: the management API at ${this.#api.base} ${problem}`;
     return new BabelQueueError("unsupported", message);
   }
+}
+
+/**
+ * The API reports a new policy only after a few seconds, so it cannot rule out a limit of 0 on a
+ * quorum queue. It is believed only if the queue has a length limit, which also drops messages.
+ */
+function reportedLimitOf(description: QueueDescription): ReportedLimit {
+  if (description.type !== "quorum") return { limit: Infinity, mayBeZero: false };
+  const lowest = (setting: string): number => {
+    const values = [
+      description.arguments?.[`x-${setting}`],
+      description.effective_policy_definition?.[setting],
+    ];
+    // A negative limit means that there is none.
+    return Math.min(...values.filter((value) => typeof value === "number").filter((n) => n >= 0));
+  };
+  const limit = lowest("delivery-limit");
+  const hasLengthLimit = Math.min(lowest("max-length"), lowest("max-length-bytes")) < Infinity;
+  return { limit, mayBeZero: limit === 0 || !hasLengthLimit };
 }

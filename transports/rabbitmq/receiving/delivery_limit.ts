@@ -87,11 +87,11 @@ export function countThresholdsOf(
  * Adapts the thresholds for a tool, whose requeues must never exceed a known limit. With a limit of
  * 0, every message goes back as a copy.
  *
- * @param reportedLimit The limit that the management API reports, if any.
+ * @param reportedLimit The limit that the management API reports, or `Infinity`.
  */
 export function thresholdsForTool(
   thresholds: CountThresholds,
-  reportedLimit: number = Infinity,
+  reportedLimit: number,
 ): CountThresholds {
   const limit = Math.min(thresholds.limit, reportedLimit);
   return { ...thresholds, limit, copyAt: Math.min(thresholds.copyAt, limit) };

@@ -3,8 +3,8 @@
  *
  * A quorum queue puts them back a moment later, and until then the next snapshot would count too
  * few. With a delivery limit of 0, it deletes them instead. AMQP does not reveal that limit, so
- * without the management API, the count is the only sign of the loss. A length limit or expiry
- * lowers the count too, so there is no warning if the API has ruled out a delivery limit of 0.
+ * the count is the only sure sign of the loss. A length limit lowers the count too, so there is no
+ * warning if the management API shows a classic queue, or a length limit and no delivery limit of 0.
  *
  * A tool learns of a limit of 0 from that API, or from `x-delivery-limit` in `arguments`. If it
  * does not, a redrive or drop with a filter can delete the messages that it skips, Ctrl-C deletes
@@ -34,17 +34,17 @@ export class SnapshotRequeues {
   #readyWithoutRequeues = 0;
   #nacksSinceLastFetch = 0;
 
-  /** @param reportedLimit The delivery limit, if the management API has described the queue. */
+  /** @param mayHaveZeroLimit False if the management API suggests another cause for a loss. */
   constructor(
     book: Book<Arrival>,
     queues: Queues,
     context: TransportContext,
-    reportedLimit: number | undefined,
+    mayHaveZeroLimit: boolean,
   ) {
     this.#book = book;
     this.#queues = queues;
     this.#context = context;
-    this.#mayHaveZeroLimit = reportedLimit === undefined || reportedLimit === 0;
+    this.#mayHaveZeroLimit = mayHaveZeroLimit;
   }
 
   /** Records a `basic.get` that left `readyCount` messages on the queue. */

@@ -1,7 +1,7 @@
 /**
  * Tests how a queue's delivery limit is read from the management API's description
- * (`transports/rabbitmq/connecting/management.ts`). Unless the limit is unknown (undefined) or 0, a
- * tool does not warn of missing messages.
+ * (`transports/rabbitmq/connecting/management.ts`). A tool warns of missing messages only if
+ * `mayBeZero` is true.
  *
  * @module
  * @level unit
@@ -13,26 +13,53 @@ import { resolveOptions } from "../../../../transports/rabbitmq/options.ts";
 import { context } from "../../../fixtures/context.ts";
 import { test } from "../../../fixtures/harness.ts";
 
+const policy = (definition: Record<string, number>) => ({
+  effective_policy_definition: definition,
+});
+
 for (
-  const { what, fields, limit } of [
-    { what: "is too new to have its policy reported", fields: {}, limit: undefined },
-    { what: "has no policy", fields: { effective_policy_definition: {} }, limit: Infinity },
+  const { what, fields, expected } of [
     {
-      what: "has a policy with a limit",
-      fields: { effective_policy_definition: { "delivery-limit": 0 } },
-      limit: 0,
+      what: "is too new to have its policy reported",
+      fields: {},
+      expected: { limit: Infinity, mayBeZero: true },
     },
     {
-      what: "is new and has an argument",
-      fields: { arguments: { "x-delivery-limit": 0 } },
-      limit: 0,
+      what: "may have just been given a policy",
+      fields: policy({}),
+      expected: { limit: Infinity, mayBeZero: true },
+    },
+    {
+      what: "has a limit that a new policy could lower",
+      fields: { arguments: { "x-delivery-limit": 10 } },
+      expected: { limit: 10, mayBeZero: true },
+    },
+    {
+      what: "has a length limit",
+      fields: { arguments: { "x-max-length": 100, "x-delivery-limit": 10 } },
+      expected: { limit: 10, mayBeZero: false },
+    },
+    {
+      what: "has a byte limit in a policy",
+      fields: policy({ "max-length-bytes": 1_000 }),
+      expected: { limit: Infinity, mayBeZero: false },
+    },
+    {
+      what: "has a length limit and a delivery limit of 0",
+      fields: policy({ "max-length": 100, "delivery-limit": 0 }),
+      expected: { limit: 0, mayBeZero: true },
+    },
+    {
+      what: "is classic",
+      fields: { type: "classic" },
+      expected: { limit: Infinity, mayBeZero: false },
     },
   ]
 ) {
-  test(`deliveryLimit() is ${limit} for a quorum queue that ${what}`, async () => {
+  test(`deliveryLimit() has mayBeZero: ${expected.mayBeZero} for a queue that ${what}`, async () => {
     const options = resolveOptions({ url: "amqp://127.0.0.1", managementUrl: "http://127.0.0.1" });
     const management = new Management(options, context(), new AbortController().signal);
     management.queue = (name) => Promise.resolve({ name, type: "quorum", ...fields });
-    assert.equal(await management.deliveryLimit("orders.dlq"), limit);
+    assert.deepEqual(await management.deliveryLimit("orders.dlq"), expected);
   });
 }

@@ -14,9 +14,9 @@ import { test } from "../../../fixtures/harness.ts";
 /**
  * Requeues 5 messages onto a queue of 10, whose ready count then follows `counts`.
  *
- * @param reportedLimit The queue's delivery limit according to the management API.
+ * @param mayHaveZeroLimit False if the management API suggests another cause for a loss.
  */
-async function closeWith(counts: number[], reportedLimit?: number) {
+async function closeWith(counts: number[], mayHaveZeroLimit = true) {
   const warnings: string[] = [];
   let polls = 0;
   const describe = () =>
@@ -28,7 +28,7 @@ async function closeWith(counts: number[], reportedLimit?: number) {
       clock: { sleep: () => Promise.resolve() },
       emit: ({ message }: { message: string }) => warnings.push(message),
     } as never,
-    reportedLimit,
+    mayHaveZeroLimit,
   );
   requeues.recordFetch(10);
   for (let n = 0; n < 5; n++) requeues.recordNack();
@@ -55,18 +55,11 @@ test("without the management API, the warning names the length limit as a possib
   assert.match(warnings[0]!, /If it has no such limit, its length limit has dropped messages/);
 });
 
-for (const limit of [1, Infinity]) {
-  test(`a snapshot does not warn if the management API reports a delivery limit of ${limit}`, async () => {
-    const { warnings } = await closeWith([10, 12], limit);
-    assert.deepEqual(warnings, []);
-  });
-}
-
-test("a snapshot waits for its messages even if the management API has described the queue", async () => {
-  assert.deepEqual(await closeWith([10, 12, 15], Infinity), { polls: 3, warnings: [] });
+test("a snapshot does not warn if the management API suggests another cause", async () => {
+  const { warnings } = await closeWith([10, 12], false);
+  assert.deepEqual(warnings, []);
 });
 
-test("a snapshot that had to requeue under a reported delivery limit of 0 reports the loss", async () => {
-  const { warnings } = await closeWith([10], 0);
-  assert.match(warnings[0]!, /^5 messages that were put back on 'q' did not reappear/);
+test("a snapshot waits for its messages even if it would not warn", async () => {
+  assert.deepEqual(await closeWith([10, 12, 15], false), { polls: 3, warnings: [] });
 });

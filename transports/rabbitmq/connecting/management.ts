@@ -42,7 +42,7 @@ export interface QueueDescription {
 export interface ReportedLimit {
   /** The lower of the argument's and the policy's limit, or `Infinity` if none is known. */
   readonly limit: number;
-  /** True if a limit of 0 is the likely cause when requeued messages do not reappear. */
+  /** False if the queue cannot have a limit of 0, because it is not a quorum queue. */
   readonly mayBeZero: boolean;
 }
 
@@ -198,20 +198,15 @@ export class Management {
 }
 
 /**
- * The API reports a new policy only after a few seconds, so it cannot rule out a limit of 0 on a
- * quorum queue. It is believed only if the queue has a length limit, which also drops messages.
+ * Only a quorum queue has a delivery limit. The API reports a new policy only after a few seconds,
+ * so on such a queue it cannot rule out a limit of 0.
  */
 function reportedLimitOf(description: QueueDescription): ReportedLimit {
   if (description.type !== "quorum") return { limit: Infinity, mayBeZero: false };
-  const lowest = (setting: string): number => {
-    const values = [
-      description.arguments?.[`x-${setting}`],
-      description.effective_policy_definition?.[setting],
-    ];
-    // A negative limit means that there is none.
-    return Math.min(...values.filter((value) => typeof value === "number").filter((n) => n >= 0));
-  };
-  const limit = lowest("delivery-limit");
-  const hasLengthLimit = Math.min(lowest("max-length"), lowest("max-length-bytes")) < Infinity;
-  return { limit, mayBeZero: limit === 0 || !hasLengthLimit };
+  const limits = [
+    description.arguments?.["x-delivery-limit"],
+    description.effective_policy_definition?.["delivery-limit"],
+  ].filter((limit) => typeof limit === "number");
+  // A negative limit means that there is none.
+  return { limit: Math.min(...limits.filter((limit) => limit >= 0)), mayBeZero: true };
 }

@@ -4,7 +4,7 @@
  * A quorum queue puts them back a moment later, and until then the next snapshot would count too
  * few. With a delivery limit of 0, it deletes them instead. AMQP does not reveal that limit, so
  * the count is the only sure sign of the loss. A length limit lowers the count too, so there is no
- * warning if the management API shows a classic queue, or a length limit and no delivery limit of 0.
+ * warning if the management API shows that the queue is not a quorum queue.
  *
  * A tool learns of a limit of 0 from that API, or from `x-delivery-limit` in `arguments`. If it
  * does not, a redrive or drop with a filter can delete the messages that it skips, Ctrl-C deletes
@@ -34,7 +34,7 @@ export class SnapshotRequeues {
   #readyWithoutRequeues = 0;
   #nacksSinceLastFetch = 0;
 
-  /** @param mayHaveZeroLimit False if the management API suggests another cause for a loss. */
+  /** @param mayHaveZeroLimit False if the management API has ruled out a delivery limit of 0. */
   constructor(
     book: Book<Arrival>,
     queues: Queues,

@@ -37,12 +37,7 @@ for (
     {
       what: "has a length limit",
       fields: { arguments: { "x-max-length": 100, "x-delivery-limit": 10 } },
-      expected: { limit: 10, mayBeZero: false },
-    },
-    {
-      what: "has a byte limit in a policy",
-      fields: policy({ "max-length-bytes": 1_000 }),
-      expected: { limit: Infinity, mayBeZero: false },
+      expected: { limit: 10, mayBeZero: true },
     },
     {
       what: "has a length limit and a delivery limit of 0",

@@ -14,7 +14,7 @@ import { test } from "../../../fixtures/harness.ts";
 /**
  * Requeues 5 messages onto a queue of 10, whose ready count then follows `counts`.
  *
- * @param mayHaveZeroLimit False if the management API suggests another cause for a loss.
+ * @param mayHaveZeroLimit False if the management API has ruled out a delivery limit of 0.
  */
 async function closeWith(counts: number[], mayHaveZeroLimit = true) {
   const warnings: string[] = [];
@@ -55,7 +55,7 @@ test("without the management API, the warning names the length limit as a possib
   assert.match(warnings[0]!, /If it has no such limit, its length limit has dropped messages/);
 });
 
-test("a snapshot does not warn if the management API suggests another cause", async () => {
+test("a snapshot does not warn if the management API has ruled out a limit of 0", async () => {
   const { warnings } = await closeWith([10, 12], false);
   assert.deepEqual(warnings, []);
 });

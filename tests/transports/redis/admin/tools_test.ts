@@ -387,7 +387,7 @@ testOnEmptyServer(
 );
 
 /**
- * Peeks at 400 delayed messages, and returns the client's warnings. The first 16 fall due together
+ * Peeks at 400 delayed messages, and returns the transport's warnings. The first 16 fall due together
  * with their anchor, so the peek restarts. It then uses anchors for 512 messages, which is its bound
  * for the count, and pages by index through the rest of the 400 that have arrived meanwhile.
  *
@@ -406,7 +406,9 @@ async function peekAfterRestart(
   };
   const warnings: string[] = [];
   const bq = new BabelQueue(redis({ url, layout: "zset" }), {
-    onEvent: (event) => void (event.type === "warning" && warnings.push(event.message)),
+    onEvent(event) {
+      if (event.type === "warning" && event.code === "transport") warnings.push(event.message);
+    },
   });
   try {
     await addLarge(0);

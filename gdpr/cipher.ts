@@ -275,6 +275,12 @@ function decodeKey(key: string): Uint8Array<ArrayBuffer> {
 
 /** Validates a key. Bytes are copied, so that the caller cannot change them later. */
 function toKeyMaterial(key: AesKey): Uint8Array<ArrayBuffer> | CryptoKey {
+  if (key === undefined) {
+    throw new InvalidKeySizeError(
+      "Cannot use a key: it is undefined. If it comes from an environment variable, check that " +
+        "the variable is set",
+    );
+  }
   if (typeof key === "string" || isBytes(key)) {
     const bytes = typeof key === "string" ? decodeKey(key) : new Uint8Array(key);
     if (VALID_KEY_LENGTHS.includes(bytes.length)) return bytes;

@@ -270,6 +270,16 @@ for (const { what, createKey } of INVALID_KEYS) {
   });
 }
 
+test("new AesGcmCipher() and keyRing() say that an unset key is undefined", () => {
+  const unset = undefined as unknown as string;
+  const expected = { name: "InvalidKeySizeError", code: "invalid_option" };
+  assert.throws(() => new AesGcmCipher(unset), { ...expected, message: /it is undefined/ });
+  assert.throws(() => keyRing({ current: "new", keys: { old: unset, new: KEY } }), {
+    ...expected,
+    message: /it is undefined.*\(key 'old'\)$/,
+  });
+});
+
 // 36 base64 characters are 27 bytes, which is one byte too few for a nonce and a tag.
 for (const text of ["", "AA==", "not base64", "AAAA\n", "AAA", "====", "A".repeat(36)]) {
   test(`AesGcmCipher rejects the ciphertext ${JSON.stringify(text)} as malformed`, async () => {

@@ -198,9 +198,17 @@ function exportDefinition(
   for (const { kind, text } of markFaults(new MarkGraph(exported))) {
     if (kind === "misspelt" || kind === "misplaced") refuseExport(urn, text);
   }
-  const simplified = simplifySchema(exported);
+  const simplified = simplifySchema(exported, () => warnOfSlowExport(urn));
   if (lostMarksWarning !== undefined) lostMarkWarnings.set(simplified, lostMarksWarning);
   return equivalent === undefined ? [simplified] : [simplified, simplifySchema(equivalent)];
+}
+
+function warnOfSlowExport(urn: string): void {
+  console.warn(
+    `BabelQueue: Exporting the schema of '${urn}' is slow, and can block this process for ` +
+      "minutes, because each reference is inlined once for every route to it. This happens if " +
+      "many models refer to each other. Give this message its own flat schema",
+  );
 }
 
 /**
@@ -208,8 +216,13 @@ function exportDefinition(
  *
  * It finds the marks inside pipes and codecs too. If a transform renames a marked field, the pipe's
  * whole input is encrypted. If that pipe is the schema's root, or is not a zod pipe, the publish is
- * rejected instead. A dozen zod models that all refer to each other take seconds to prepare, so
- * give a message its own flat schema.
+ * rejected instead.
+ *
+ * Mark a whole zod object with `.check(z.meta({ "x-gdpr-sensitive": true }))`, because methods such
+ * as `.extend()` drop a mark from `.meta()`.
+ *
+ * Seven zod models that all refer to each other take seconds to prepare, and eight take minutes.
+ * If the console warns of a slow export, give that message its own flat schema.
  *
  * @param definitions Definitions whose schemas can be exported as JSON Schema.
  * @returns The provider.

@@ -17,6 +17,7 @@ import { join } from "node:path";
 import { BabelQueue, defineMessage, memory, type MessageDefinition } from "@bq/core";
 import { z } from "zod";
 import { text } from "../../fixtures/bytes.ts";
+import { captureConsoleWarnings } from "../../fixtures/client.ts";
 import { OrdersCreated, UsersCreated } from "../../../examples/contracts/contracts.ts";
 import { AesGcmCipher, gdpr, sensitivePaths } from "../../../gdpr/mod.ts";
 import {
@@ -130,6 +131,37 @@ test("jsonSchemaOf() replaces a recursive reference with an empty schema", () =>
     properties: { value: { type: "string" }, next: inner },
   });
 });
+
+// Each reference counts as 1,000 subschemas: itself, its target and the target's 998 fields. With
+// the root, 249 references stay below the limit of 250,000, and 250 exceed it.
+for (
+  const { references, warns } of [{ references: 249, warns: false }, {
+    references: 250,
+    warns: true,
+  }]
+) {
+  test(`jsonSchemaOf() inlines ${references} references to a large model, ${warns ? "and warns once" : "without a warning"}`, async () => {
+    const objectOf = (count: number, field: JsonSchema): JsonSchema => ({
+      properties: Object.fromEntries(Array.from({ length: count }, (_, n) => [`f${n}`, field])),
+    });
+    const model = objectOf(998, { type: "string" });
+    const definition = definitionFrom({
+      ...objectOf(references, { $ref: "#/$defs/model" }),
+      $defs: { model },
+    });
+
+    let converted: unknown;
+    const warnings = await captureConsoleWarnings(() =>
+      void (converted = jsonSchemaOf(definition))
+    );
+
+    assert.equal(warnings.length, warns ? 1 : 0);
+    for (const warning of warnings) assert.match(warning, /'urn:babel:users:created'.*flat schema/);
+    // A failing `deepEqual` would print megabytes.
+    const isInlined = JSON.stringify(converted) === JSON.stringify(objectOf(references, model));
+    assert.ok(isInlined, "the export does not have the whole model in place of each reference");
+  });
+}
 
 test("jsonSchemaOf() applies a mark on one alternative of a nullable field to the whole field", () => {
   const converted = jsonSchemaOf(

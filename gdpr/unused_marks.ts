@@ -11,8 +11,8 @@
 import { Once } from "../core/once.ts";
 import { orUndefined } from "../core/thrown.ts";
 import type { JsonSchema } from "../features/schema/json_schema.ts";
-import { isMarked } from "../features/schema/library_export.ts";
-import { definitionProvider, getLostMarksWarning } from "../features/schema/standard.ts";
+import { exportWithMarks, isMarked } from "../features/schema/library_export.ts";
+import { getLostMarksWarning } from "../features/schema/standard.ts";
 import type { StandardSchema } from "../runtime/api/message.ts";
 import type { PublishContext, PublishOrigin } from "../runtime/api/plugin.ts";
 import { originOf } from "../runtime/api/other_releases.ts";
@@ -117,10 +117,15 @@ function hasSeveralGdprPlugins({ plugins }: PublishOrigin): boolean {
   return plugins.filter((plugin) => IS_GDPR in plugin || plugin.name === "gdpr").length > 1;
 }
 
-/** Returns the root place of a definition's schema, if it has marks and exports to JSON Schema. */
+/**
+ * Returns the root place of a definition's schema, if it has marks and exports to JSON Schema.
+ *
+ * `Marks` follows references, so they are not inlined. For models that refer to each other,
+ * inlining can block the worker for minutes.
+ */
 function compileRootPlace(definition: PublishOrigin["definition"]): PayloadPosition | undefined {
   return orUndefined(() =>
-    new Marks(definitionProvider([definition]).schemaFor(definition.urn) as JsonSchema).root
+    new Marks(exportWithMarks(definition.schema).exported as JsonSchema).root
   );
 }
 

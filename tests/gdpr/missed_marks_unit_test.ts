@@ -14,7 +14,12 @@ import { Jobs } from "@bq/core/jobs";
 import { definitionProvider, mapProvider, standardSchema } from "@bq/core/schema";
 import assert from "node:assert/strict";
 import { bytes } from "../fixtures/bytes.ts";
-import { advanceUntilSettled, URN, withClient } from "../fixtures/client.ts";
+import {
+  advanceUntilSettled,
+  captureConsoleWarnings,
+  URN,
+  withClient,
+} from "../fixtures/client.ts";
 import { test } from "../fixtures/harness.ts";
 
 const cipher = new AesGcmCipher(new Uint8Array(32));
@@ -63,6 +68,28 @@ for (const { handler, field, hasSecondPlugin, warningCount } of DELIVERIES) {
       for (const text of warnings) assert.match(text, /orders:created.*'name'.*'schemas'/);
     }));
 }
+
+test("gdpr() finds ciphertext in an unlisted definition's related models, without inlining them", () =>
+  withClient({}, async ({ bq, clock }) => {
+    // Seven models that all refer to each other. Inlining them would warn on the console.
+    const names = [..."abcdefg"];
+    const relations = Object.fromEntries(names.map((name) => [name, { $ref: `#/$defs/${name}` }]));
+    const $defs = Object.fromEntries(
+      names.map((name) => [name, { properties: { ...relations, name: MARKED } }]),
+    );
+    const shape = standardSchema<object>({ properties: relations, $defs }, { onWarning() {} });
+    await bq.publish(URN, { a: { b: { name: await cipher.encrypt(bytes('"Ada"').slice()) } } });
+    const warnings: string[] = [];
+    bq.use(strictGdpr({}, warnings)).handle(defineMessage(URN, shape), () => {});
+
+    const consoleWarnings = await captureConsoleWarnings(async () => {
+      await advanceUntilSettled(bq.consume({ waitMs: 0 }), clock);
+    });
+
+    assert.deepEqual(consoleWarnings, []);
+    assert.equal(warnings.length, 1);
+    assert.match(warnings[0]!, /received ciphertext in 'a\.b\.name'/);
+  }));
 
 const LIST = { type: "array", items: MARKED };
 const schemaWithTo = (to: object) => ({ properties: { to } });

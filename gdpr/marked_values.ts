@@ -46,7 +46,8 @@ export interface MarkedValue {
  * Lists the fields that a schema marks, including fields inside other marked fields. A recursive
  * schema is listed down to its first repetition.
  *
- * @param schema The JSON Schema.
+ * @param schema The JSON Schema. For a definition `User`, get it with
+ *   `await definitionProvider([User]).schemaFor(User.urn)`.
  * @returns The marked fields, sorted by path. Some can be missing if the schema has more than
  *   10,000 paths.
  *

@@ -1,0 +1,93 @@
+/**
+ * Tests the manual's advice on marking a whole zod object ("Mark a whole zod object" in
+ * `docs/reference/gdpr.md`). If an update of zod breaks a test here, correct that section too.
+ *
+ * A _mark_ is the keyword `x-gdpr-sensitive`. A _variant_ is a schema that a method such as
+ * `.strict()` derives from another.
+ *
+ * @module
+ * @level short
+ */
+
+import { BabelQueue, defineMessage, memory } from "@bq/core";
+import { AesGcmCipher, gdpr } from "@bq/core/gdpr";
+import { jsonSchemaOf } from "@bq/core/schema";
+import assert from "node:assert/strict";
+import { z } from "zod";
+import { text } from "../fixtures/bytes.ts";
+import { test } from "../fixtures/harness.ts";
+
+const URN = "urn:babel:parcels:sent";
+const MARK = { "x-gdpr-sensitive": true };
+const STREET = "Canary Lane";
+const FLOOR = { floor: z.number().optional() };
+
+const Unmarked = z.object({ street: z.string(), zip: z.string().optional() });
+const Address = Unmarked.check(z.meta(MARK));
+type Variant = (object: typeof Unmarked) => z.ZodType;
+
+/** Publishes a field of the given schema, and returns true if the broker cannot read the street. */
+async function isEncrypted(
+  field: z.ZodType,
+  value: unknown = { street: STREET },
+): Promise<boolean> {
+  const Parcel = defineMessage(URN, z.object({ to: field }));
+  const bq = new BabelQueue(memory(), { deadLetter: true });
+  bq.use(gdpr({ schemas: [Parcel], cipher: new AesGcmCipher(new Uint8Array(32)) }));
+  await bq.publish(Parcel, { to: value });
+  const bodies: string[] = [];
+  for await (const { body } of bq.peek()) bodies.push(text(body));
+  await bq.close();
+  assert.equal(bodies.length, 1);
+  return !bodies[0]!.includes(STREET);
+}
+
+test("an object marked with .check(z.meta()) is encrypted, and exports the same schema as with .meta()", async () => {
+  const exportOf = (to: z.ZodType) => jsonSchemaOf(defineMessage(URN, z.object({ to })));
+  assert.equal(await isEncrypted(Address), true);
+  assert.deepEqual(exportOf(Address), exportOf(Unmarked.meta(MARK)));
+});
+
+const KEEPING_VARIANTS: Readonly<Record<string, Variant>> = {
+  strict: (object) => object.strict(),
+  loose: (object) => object.loose(),
+  strip: (object) => object.strip(),
+  catchall: (object) => object.catchall(z.string()),
+  extend: (object) => object.extend(FLOOR),
+  safeExtend: (object) => object.safeExtend(FLOOR),
+  required: (object) => object.required({ street: true }),
+};
+
+for (const [method, derive] of Object.entries(KEEPING_VARIANTS)) {
+  test(`.${method}() keeps a mark from .check(z.meta()), but drops one from .meta()`, async () => {
+    assert.equal(await isEncrypted(derive(Address)), true);
+    assert.equal(await isEncrypted(derive(Unmarked.meta(MARK))), false);
+  });
+}
+
+const THROWING_VARIANTS: Readonly<Record<string, Variant>> = {
+  partial: (object) => object.partial(),
+  pick: (object) => object.pick({ street: true }),
+  omit: (object) => object.omit({ zip: true }),
+};
+
+for (const [method, derive] of Object.entries(THROWING_VARIANTS)) {
+  test(`.${method}() throws for a mark from .check(z.meta()), and marking its result works`, async () => {
+    assert.throws(() => derive(Address), /refinements/);
+    assert.equal(await isEncrypted(derive(Unmarked).check(z.meta(MARK))), true);
+  });
+}
+
+const Street = z.enum([STREET, "High Street"]).check(z.meta(MARK));
+const DROPPING_VARIANTS = [
+  { what: "a spread of .shape", variant: z.object({ ...Address.shape }) },
+  { what: "an enum's .exclude()", variant: Street.exclude(["High Street"]), value: STREET },
+  { what: "an enum's .extract()", variant: Street.extract([STREET]), value: STREET },
+];
+
+for (const { what, variant, value } of DROPPING_VARIANTS) {
+  test(`${what} drops a mark from .check(z.meta()), and marking its result works`, async () => {
+    assert.equal(await isEncrypted(variant, value), false);
+    assert.equal(await isEncrypted(variant.check(z.meta(MARK)), value), true);
+  });
+}

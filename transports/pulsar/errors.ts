@@ -25,6 +25,7 @@ export const UNAUTHORIZED = 401;
 export const FORBIDDEN = 403;
 export const NOT_FOUND = 404;
 export const CONFLICT = 409;
+const TOO_MANY_REQUESTS = 429;
 
 const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
   [400, "it does not accept a parameter of the request"],
@@ -36,7 +37,7 @@ const STATUS_EXPLANATIONS: ReadonlyMap<number, string> = new Map([
     "another client has exclusive use of the topic or subscription, or the topic's schema or " +
     "limits do not allow this client",
   ],
-  [429, "too many requests"],
+  [TOO_MANY_REQUESTS, "too many requests"],
   [503, "the broker is unavailable, or the topic is terminated or over its backlog quota"],
 ]);
 
@@ -97,10 +98,14 @@ export function statusOf(error: unknown): number | undefined {
   return isWrapper ? statusOf(error.cause) : undefined;
 }
 
-/** True for a `RedirectError`, even one that is wrapped in a `BabelQueueError`. */
-export function failedAfterRedirect(error: unknown): boolean {
-  if (error instanceof RedirectError) return true;
-  return error instanceof BabelQueueError && failedAfterRedirect(error.cause);
+/**
+ * True for a `RedirectError`, even one that is wrapped in a `BabelQueueError`, unless the topic's
+ * owner is merely busy (429). Other statuses count, because a gateway can return them for a broker
+ * that it cannot reach.
+ */
+export function isOwnerUnreachable(error: unknown): boolean {
+  if (error instanceof RedirectError) return statusOf(error) !== TOO_MANY_REQUESTS;
+  return error instanceof BabelQueueError && isOwnerUnreachable(error.cause);
 }
 
 /** Returns the text that explains an error. */

@@ -230,6 +230,15 @@ for (
   });
 }
 
+consumerTest("the consumer stays, with one warning, if the owner answers 429", async (scene) => {
+  scene.moveTopic();
+  scene.owner = answers(429);
+  await scene.runChecks(10);
+  assert.deepEqual(scene.losses, []);
+  assert.equal(scene.warnings.length, 1);
+  assert.match(scene.warnings[0]!, /answered 429/);
+});
+
 consumerTest("only the last failed check decides whether a redirect is to blame", async (scene) => {
   scene.moveTopic();
   await scene.runChecks(2);

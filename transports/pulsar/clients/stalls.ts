@@ -20,7 +20,7 @@
 
 import { Once, type TransportContext } from "@bq/core/transport";
 import type { Admin, ConsumerStats } from "./admin_api.ts";
-import { failedAfterRedirect } from "../errors.ts";
+import { isOwnerUnreachable } from "../errors.ts";
 import type { PulsarReceived } from "../message.ts";
 import type { Topic } from "../connecting/topics.ts";
 
@@ -138,7 +138,7 @@ export class StallWatch {
     if (failures < MAX_FAILED_CHECKS || !this.#isStillWaiting(messagesBefore)) return;
     // Only a redirect suggests that the topic has moved. After another failure the consumer still
     // works, whereas a new one might not even connect, for example if the token has expired.
-    const shouldReplace = onOwnerUnreachable !== undefined && failedAfterRedirect(error) &&
+    const shouldReplace = onOwnerUnreachable !== undefined && isOwnerUnreachable(error) &&
       consumer.hasSettledAll;
     if (!shouldReplace && failures > MAX_FAILED_CHECKS) return;
     await consumer.roundTrip();

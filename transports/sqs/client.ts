@@ -214,11 +214,13 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
     mayRetrySkew: boolean,
     ...[name, input, signal, progress]: Parameters<Call>
   ): Promise<unknown> => {
-    const command = new commandClasses[`${name}Command`]!(input);
+    const isPublish = name === "SendMessageBatch";
+    const commandInput = isPublish && userClient !== undefined ? withCopiedEntries(input) : input;
+    const command = new commandClasses[`${name}Command`]!(commandInput);
     // The number of HTTP requests sent for this command; a user's client may retry on its own.
     // It stays undefined if that client never runs the hooks below.
     let sendCount: number | undefined;
-    if (name === "SendMessageBatch") preserveTraces(command, input);
+    if (isPublish) preserveTraces(command, commandInput);
     addStepHook("initialize", command, () => {
       sendCount ??= 0;
       if (sendCount === 0) progress?.onPrepare();
@@ -260,6 +262,31 @@ export async function createClientAdapter(options: ClientSetup): Promise<ClientA
   };
 }
 
+/**
+ * Copies a `SendMessageBatch` with its entries and their attributes. A user's middleware may edit
+ * them in place, and would otherwise edit its own result again when the transport retries.
+ */
+function withCopiedEntries(input: object): object {
+  const { Entries } = input as { Entries: readonly OutgoingMessage[] };
+  return {
+    ...input,
+    Entries: Entries.map(({ MessageAttributes, MessageSystemAttributes, ...fields }) => ({
+      ...fields,
+      MessageAttributes: copyAttributes(MessageAttributes),
+      ...(MessageSystemAttributes &&
+        { MessageSystemAttributes: copyAttributes(MessageSystemAttributes) }),
+    })),
+  };
+}
+
+function copyAttributes(
+  attributes: Readonly<Record<string, Attribute>>,
+): Record<string, Attribute> {
+  return Object.fromEntries(
+    Object.entries(attributes).map(([name, attribute]) => [name, { ...attribute }]),
+  );
+}
+
 /** An entry of a `SendMessageBatch`, and a copy of the attributes that the transport gave it. */
 interface SavedEntry {
   readonly entry: { readonly MessageAttributes?: Record<string, Attribute> };
@@ -280,7 +307,7 @@ const TRACE_ATTRIBUTE_PATTERN =
  * middleware may do the same. Suppressing tracing would also lose the SDK's spans.
  *
  * A user's middleware may also mask or remove an attribute, and that edit must reach SQS.
- * Attributes are restored in place, because a retry sends the same objects again.
+ * Attributes are restored in place, because the transport's own client retries with the same objects.
  */
 function preserveTraces(command: SdkCommand, input: object): void {
   const { Entries } = input as { Entries: readonly SavedEntry["entry"][] };

@@ -167,6 +167,11 @@ export function describeFailure(operation: string, error: unknown): string {
   // The text will follow another "Cannot …: ", so it must not begin a new sentence.
   if (error instanceof ConnectionError) return text.replace(/^Cannot /, "cannot ");
   const name = errorNameOf(error);
+  // The SDK parses every error response as JSON, so a proxy's HTML page becomes a `SyntaxError`.
+  if (name === "SyntaxError" && statusOf(error) >= 300) {
+    return `HTTP status ${statusOf(error)}, with a body that is not JSON; check the endpoint and ` +
+      "any proxy";
+  }
   const description = name === "TypeError" || text.includes(name) ? text : `${name}: ${text}`;
   const hint = findRule(error)?.[2]?.replace("*", IAM_ACTIONS[operation.split(" ")[0]!] ?? "*");
   return hint === undefined ? description : `${description}; ${hint}`;

@@ -19,7 +19,7 @@ import { latch } from "../../fixtures/client.ts";
 import { eventually } from "../../fixtures/harness.ts";
 import { awsError, type Fault, type FaultProxy, faultTests, refuseFirst } from "./fault_proxy.ts";
 import type { Fixture } from "./fixture.ts";
-import { CREDENTIALS } from "./harness.ts";
+import { bareClient, CREDENTIALS } from "./harness.ts";
 
 const faultTest = await faultTests();
 
@@ -512,3 +512,36 @@ faultTest(
     assert.equal(proxy.of("ReceiveMessage").length, 5);
   },
 );
+
+faultTest("a retry gives a client's middleware the unedited attributes", async (fixture, proxy) => {
+  const client = bareClient(proxy.options.endpoint, { maxAttempts: 1 });
+  fixture.onClose(() => client.destroy());
+  client.middlewareStack.add((next) => (request) => {
+    for (const { MessageAttributes: attributes } of Object(request.input).Entries ?? []) {
+      attributes.email.StringValue = `hash(${attributes.email.StringValue})`;
+      attributes.phone = {
+        ...attributes.phone,
+        StringValue: `hash(${attributes.phone.StringValue})`,
+      };
+    }
+    return next(request);
+  }, { step: "initialize" });
+  const { bq } = fixture.client({}, fixture.make({ client, prefix: proxy.options.prefix }));
+
+  proxy.next(SEND, throttle);
+  await bq.publish(SAMPLE_URN, {}, { headers: { email: "a@example.com", phone: "555" } });
+
+  assert.equal(proxy.of(SEND).length, 2);
+  const { MessageAttributes = {} } = await fixture.take();
+  assert.equal(MessageAttributes["email"]?.StringValue, "hash(a@example.com)");
+  assert.equal(MessageAttributes["phone"]?.StringValue, "hash(555)");
+});
+
+faultTest("the error for a proxy's HTML page names its status", async (fixture, proxy) => {
+  const { bq } = fixture.client({}, fixture.makeWithOwnClient(proxy.options));
+  proxy.next(SEND, () => new Response("<html>Forbidden</html>", { status: 403 }));
+  await assert.rejects(bq.publish(SAMPLE_URN, {}), {
+    code: "publish_failed",
+    message: /: HTTP status 403, with a body that is not JSON; check the endpoint and any proxy$/,
+  });
+});

@@ -202,6 +202,7 @@ async function openTransport(
   context: TransportContext,
   { signal, closed }: OpenOptions<Receipt>,
 ): Promise<TransportParts> {
+  warnOfErasedSettings(options, context);
   let connection: BrokerConnection | undefined;
   try {
     connection = new BrokerConnection(
@@ -224,6 +225,23 @@ async function openTransport(
     connection?.close();
     throw connectionError("connect to SQS", error);
   }
+}
+
+/**
+ * Warns if an unset value in `clientOptions`, such as a missing environment variable, erases one of
+ * the transport's settings. Restoring the setting could move a working program to another account.
+ */
+export function warnOfErasedSettings(options: ResolvedOptions, context: TransportContext): void {
+  const overrides: Readonly<Record<string, unknown>> = { ...options.clientOptions };
+  const erased = (["region", "endpoint", "credentials"] as const)
+    .filter((name) => options[name] && name in overrides && !overrides[name]);
+  if (erased.length === 0) return;
+  const message =
+    `unset values in 'clientOptions' erase these settings of the transport: ${
+      erased.join(", ")
+    }. The AWS SDK uses its defaults instead, so requests may go to another address or account. ` +
+    "Remove the unset keys from 'clientOptions'";
+  context.emit({ type: "warning", code: "setting", message });
 }
 
 /**

@@ -99,6 +99,7 @@ export type PromiseException =
   | "rabbitmqNewQueue"
   | "rabbitmqCrashLoop"
   | "rabbitmqQuorumOrder"
+  | "rabbitmqStream"
   | "sqsStandardOrder"
   | "sqsFifoReceives"
   | "serviceBusDeliveries"

@@ -167,6 +167,12 @@ export function differingMaxLength(error: unknown): number | undefined {
   return limit === undefined ? undefined : Number(limit);
 }
 
+/** Returns true if a declaration was refused because the existing queue's type is `stream`. */
+export function conflictsWithStream(error: unknown): boolean {
+  const pattern = /inequivalent arg 'x-queue-type' .* current is (?:the value )?'stream'/;
+  return pattern.test(asError(error).message);
+}
+
 /** If a body was refused as too large, returns the broker's `max_message_size` in bytes. */
 export function sizeLimitOf(error: Error | undefined): number | undefined {
   const pattern = /message size \d+ is larger than (?:configured )?max size (\d+)/;

@@ -386,6 +386,9 @@ async function listen(transport: OpenTransport, book: Book<Arrival>): Promise<Ra
   if (unusualSetting !== undefined) {
     transport.guaranteeWarnings.warnIfTransient(queue, unusualSetting);
   }
+  if (!snapshot && receiving.queues.isKnownStream(queue)) {
+    transport.guaranteeWarnings.warnOfStream(queue);
+  }
   // `prefetch` differs from `concurrency` only if the user has fixed it. Fair scheduling raises
   // even a fixed prefetch, and that replaces the consumer.
   const overridesPrefetch = fair && prefetch !== concurrency &&

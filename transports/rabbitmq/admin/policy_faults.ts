@@ -1,6 +1,7 @@
 /**
- * Finds the queue arguments and policies that make RabbitMQ delete a queue or its messages, or end
- * a delay early. `diagnose` passes in each queue as the management API describes it.
+ * Finds the queue arguments and policies that make RabbitMQ delete a queue or its messages, end a
+ * delay early, or make a worker skip messages. `diagnose` passes in each queue as the management
+ * API describes it.
  *
  * @module
  */
@@ -91,6 +92,14 @@ export function policyFaults(
     const message = `the broker ${discards} the oldest messages in '${name}' when the queue ` +
       `exceeds its ${key} of ${effectiveLimit(key)}`;
     addFault("warning", message, `set 'overflow' to 'reject-publish', or ${removalHint(key)}`);
+  }
+  // This is not an error, because a client may only publish to the stream, which works.
+  if (type === "stream" && role === "work") {
+    addFault(
+      "warning",
+      `'${name}' is a stream, so a worker on it skips messages, even while it is connected`,
+      "if workers consume it, use a quorum queue or a classic queue instead",
+    );
   }
   if (type === "stream" && settingValues("max-age").length > 0) {
     const message = `the broker deletes messages in '${name}' that are older than its max-age of ${

@@ -230,6 +230,14 @@ it(
 );
 
 it(
+  "diagnose() warns of a stream, even if a size limit hides its type from AMQP",
+  async (transport, admin) => {
+    await admin.declare("limited", { "x-queue-type": "stream", "x-max-length-bytes": 1e9 });
+    await waitForFault(transport, "limited", /^warning policies: 'limited' is a stream, so/m);
+  },
+);
+
+it(
   "diagnose() reports a stream's max-age, at which the broker deletes old segments",
   async (transport, admin) => {
     const limits = { "x-max-age": "1s", "x-stream-max-segment-size-bytes": 100 };

@@ -76,6 +76,8 @@ const MAX_DRAIN_BATCHES = 10_000;
 const MAX_PURGE_STEPS = 10;
 /** Maximum number of tries to mark the last published rows when `run` stops. */
 const MAX_MARK_TRIES = 3;
+/** After the store has listened for this long, the backoff between tries to listen starts over. */
+const STABLE_LISTEN_MS = 30_000;
 
 /**
  * Publishes the rows of an outbox.
@@ -346,7 +348,7 @@ export class OutboxRelay {
           // Notifications are throttled, so a write may go unannounced. Poll again soon after
           // finding rows, and double the delay after each empty poll, up to `pollIntervalMs`.
           idleSleepMs = WAKE_INTERVAL_MS;
-          if (batch.records.length === batchSize) {
+          if (this.#shouldPrefetchAfter(batch)) {
             nextClaim = suppressUnhandledRejection(this.#claim(store, batchSize, true));
             // Yield the event loop so that the claim query is sent, and runs while the relay
             // publishes. Without this, the relay reaches only 60% of the throughput of a
@@ -377,6 +379,17 @@ export class OutboxRelay {
     const unusedBatch = await nextClaim?.catch(() => undefined);
     await Promise.all([unusedBatch && this.#release(unusedBatch), this.#markBeforeExit()]);
     if (fatalError !== undefined) throw fatalError;
+  }
+
+  /**
+   * Returns true if the next claim should run while `batch` is published. The batch is then marked
+   * only by the claim after that one. On a slow database its lease would expire first, and two
+   * relays would keep taking the same rows from each other without marking any.
+   */
+  #shouldPrefetchAfter({ records, claimedAtMs }: Batch): boolean {
+    const { batchSize, leaseMs } = this.#options;
+    const ageMs = this.#client.clock.elapsed() - claimedAtMs;
+    return records.length === batchSize && ageMs <= leaseMs / 4;
   }
 
   /**
@@ -503,9 +516,13 @@ export class OutboxRelay {
    * only adds latency.
    */
   async #listenForWrites(waker: Waker, signal: AbortSignal): Promise<void> {
+    const { clock } = this.#client;
     for (let attempt = 1; this.#store.listen !== undefined && !signal.aborted; attempt++) {
+      const startMs = clock.elapsed();
       await this.#store.listen(waker.wake, signal).catch(() => {});
-      await sleep(this.#client.clock, backOffMs(attempt, this.#client.random()), signal);
+      // Success alone is not enough, because a pooler may accept LISTEN and then disconnect.
+      if (clock.elapsed() - startMs >= STABLE_LISTEN_MS) attempt = 1;
+      await sleep(clock, backOffMs(attempt, this.#client.random()), signal);
     }
   }
 

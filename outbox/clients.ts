@@ -22,6 +22,7 @@ import {
   type SqlRunner,
 } from "../internal/sql/mod.ts";
 import { connectToPool } from "../internal/util/sql_errors.ts";
+import { firstOf } from "../internal/util/timeouts.ts";
 import { batchClientName } from "./http_clients.ts";
 
 /** Calls `wake` for notifications on a PostgreSQL channel. Resolves when it stops listening. */
@@ -130,7 +131,7 @@ async function listenWithPostgresJs(
   signal: AbortSignal,
 ): Promise<void> {
   const subscription = await client.listen(channel, wake, wake);
-  await whenAborted(signal);
+  await firstOf(new Promise<void>(() => {}), signal, () => {});
   // The connection, or the whole client, may already be closed.
   await subscription.unlisten().catch(() => {});
 }
@@ -151,15 +152,8 @@ async function listenWithPgPool(
     client.on("notification", wake);
     await client.query(`LISTEN "${channel}"`, []);
     wake(); // Rows may have been written before LISTEN took effect.
-    await Promise.race([connectionLost, whenAborted(signal)]);
+    await firstOf(connectionLost, signal, () => {});
   } finally {
     orUndefined(() => client.release(true));
   }
-}
-
-function whenAborted(signal: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    if (signal.aborted) resolve();
-    else signal.addEventListener("abort", () => resolve(), { once: true });
-  });
 }

@@ -11,6 +11,7 @@
  */
 
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import pg from "pg";
 import type { BabelQueueError } from "../../mod.ts";
 import { OutboxRelay, postgresStore } from "../../outbox/mod.ts";
@@ -586,6 +587,23 @@ for (const database of await clientsOfFile()) {
   }
 
   if (name !== "pg") continue;
+
+  testOutbox("leaves no abort listener after it loses its LISTEN connection", async (fixture) => {
+    const { db, store } = fixture;
+    // A relay uses one signal for its whole run, so a listener would keep the connection in memory.
+    const { signal } = new AbortController();
+    const started = Promise.withResolvers<void>();
+    const listening = store.listen!(started.resolve, signal);
+    await started.promise;
+
+    await db.query(
+      `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+       WHERE query LIKE 'LISTEN %${store.table}%'`,
+    );
+    await listening;
+
+    assert.equal(getEventListeners(signal, "abort").length, 0);
+  });
 
   testOutbox("relays over a pool of one connection", async ({ outbox, client, store, bq }) => {
     await outbox.publish(client, URN, {});

@@ -53,6 +53,11 @@ export const MONITOR_CHECKS: Readonly<Record<keyof MonitorOptions, OptionCheck>>
 
 const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
+/** A full Pulsar topic, followed by nothing but closing punctuation. */
+const PULSAR_TOPIC = /^persistent:\/(?:\/[\w.-]+){3}['"`)\]}.,:;]*$/;
+/** A host in lower case that has no user or port, and is followed by a path. */
+const PLAIN_HOST = /(?<=^:\/\/)[a-z\d.-]+(?=\/)/;
+
 /**
  * Creates a fetch handler that serves `/live`, `/ready` and `/metrics` under any path prefix. Call
  * it before `run`, so that it counts from the start. It has no authentication, so keep its port
@@ -209,10 +214,27 @@ export function createMonitor(
 
 /**
  * The probes need no login, and a reason can quote an error with a URL. Only URLs are redacted,
- * because a queue's name can look like a key.
+ * because a queue's name can look like a key. A Pulsar topic is such a name in the form of a URL.
  */
 function withoutUrlSecrets(text: string): string {
-  return text.replace(/:\/\/\S+/g, (afterScheme) => withoutSecrets(afterScheme));
+  return text.replace(
+    /(persistent|)(:\/\/\S+)/g,
+    (url, pulsarScheme: string, afterScheme: string) =>
+      PULSAR_TOPIC.test(url) ? url : pulsarScheme + redactUrl(afterScheme),
+  );
+}
+
+/**
+ * Redacts a URL from its `://` on. `withoutSecrets` takes the host and the path for one word, so a
+ * path that looks like a key also hides which host is down. The host is then put back, unless it
+ * could be a key itself.
+ */
+function redactUrl(afterScheme: string): string {
+  const redacted = withoutSecrets(afterScheme);
+  const host = PLAIN_HOST.exec(afterScheme)?.[0];
+  return redacted.startsWith(":***") && host !== undefined && withoutSecrets(host) === host
+    ? `://${host}/${redacted.slice(1)}`
+    : redacted;
 }
 
 function respond(status: number, text: string, headers: Record<string, string> = {}): Response {

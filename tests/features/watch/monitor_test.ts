@@ -63,6 +63,49 @@ for (
   });
 }
 
+const TOPIC = "persistent://public/default/OrderEventsV2";
+const HEX_KEY = "0123456789abcdef".repeat(2);
+
+for (
+  const { what, reason, served } of [
+    {
+      what: "shows the host of a URL whose path looks like a key",
+      reason: "https://payments.internal.test/v2/paymentIntents",
+      served: "https://payments.internal.test/***",
+    },
+    {
+      what: "hides a host that contains a key",
+      reason: `https://${HEX_KEY}.gateway.test/v1/Send`,
+      served: "https:***",
+    },
+    {
+      what: "hides a host in mixed case, if the URL looks like a key",
+      reason: "https://Ab3dE6gH9jK2.test/v1/Send",
+      served: "https:***",
+    },
+    {
+      what: "hides a user that looks like a host and a path",
+      reason: "https://open/sesame@a.test/send",
+      served: "https://***@a.test/send",
+    },
+    { what: "shows a Pulsar topic", reason: `'${TOPIC}':`, served: `'${TOPIC}':` },
+    { what: "shows a non-persistent Pulsar topic", reason: `non-${TOPIC}`, served: `non-${TOPIC}` },
+    {
+      what: "hides a key that directly follows a Pulsar topic",
+      reason: '{"topic":"persistent://a/b/orders","apiKey":"opensesame"}',
+      served: '{"topic":"persistent://a/b/orders","apiKey":***',
+    },
+  ]
+) {
+  test(`/ready ${what}`, async () => {
+    const bq = new BabelQueue(memory());
+    const relay = { health: () => ({ ok: false, reasons: [`cannot reach ${reason} now`] }) };
+    const response = await sendRequest(monitor(bq, { relays: [relay] }), "/ready");
+    await bq.close();
+    assert.deepEqual(response, { status: 503, text: `cannot reach ${served} now\n` });
+  });
+}
+
 test("a broker outage fails only /ready, with the reasons, and a fatal error also fails /live", () =>
   withClient({ transport: new ScriptedTransport(), deadLetter: true }, async (fixture) => {
     const { bq, transport, clock } = fixture;

@@ -15,7 +15,8 @@
  * @module
  */
 
-import { describeThrown } from "../../core/thrown.ts";
+import { truncateText } from "../../core/shorten.ts";
+import { failureTextOf, formatStackAndCauses, stackOf } from "../../core/thrown.ts";
 import { listenForAbort } from "../../internal/util/timeouts.ts";
 import { globalProcess, isUnderBunWatch, setUnrefTimeout } from "./platform.ts";
 import type { WorkerShutdown } from "./worker_shutdown.ts";
@@ -25,6 +26,11 @@ const LINGER_MS = 5_000;
 /** The time for the services and the client to stop, in addition to `shutdownTimeoutMs`. */
 const STOP_MARGIN_MS = 10_000;
 const FORCED_STOP_MS = 5_000;
+/**
+ * Maximum length of a crash's message. The report is the only record of the crash, so the limit is
+ * high. Without a limit, Node would exit before the stack trace has passed through a pipe.
+ */
+const MAX_CRASH_MESSAGE_LENGTH = 20_000;
 
 // A process may run several workers, and must not exit under one because another has finished.
 let runningWorkers = 0;
@@ -72,7 +78,7 @@ function setDeadlines(shutdown: WorkerShutdown, shutdownTimeoutMs: number): () =
     const giveUp = (): void => {
       // The error that began the shutdown would otherwise never be shown.
       const cause = shutdown.failure &&
-        `, which followed ${describeThrown(shutdown.failure.error)}`;
+        `, which followed ${describeCrash(shutdown.failure.error)}`;
       exitWithError(
         `the worker or one of its services has not finished ${delayMs} ms after ${what}` +
           (cause ?? ""),
@@ -102,11 +108,11 @@ function exitOnUncaughtError(): void {
   const report = isUnderBunWatch() ? printError : exitWithError;
   const wasPrevented = trackPreventedErrors();
   process.on("uncaughtException", (error) => {
-    if (!wasPrevented(error)) report(describeThrown(error));
+    if (!wasPrevented(error)) report(describeCrash(error));
   });
   // Deno and Node turn an unhandled rejection into an uncaught exception, but Bun does not.
   if ("Bun" in globalThis && process.listenerCount("unhandledRejection") === 0) {
-    process.on("unhandledRejection", (error) => report(describeThrown(error)));
+    process.on("unhandledRejection", (error) => report(describeCrash(error)));
   }
 }
 
@@ -129,6 +135,17 @@ function trackPreventedErrors(): (error: unknown) => boolean {
     prevented = undefined;
     return wasPrevented;
   };
+}
+
+/** Formats an error like `describeThrown`, but with room for a longer message. */
+function describeCrash(error: unknown): string {
+  const message = failureTextOf(error);
+  const shortMessage = truncateText(message, MAX_CRASH_MESSAGE_LENGTH);
+  const stack = stackOf(error, MAX_CRASH_MESSAGE_LENGTH) ?? "";
+  // The stack trace does not have a message that was changed after the error was created.
+  const hasMessage = stack.includes(message) || stack.includes(shortMessage);
+  const text = hasMessage ? stack : `${shortMessage}\n${stack}`.trimEnd();
+  return formatStackAndCauses(error, text).trimStart();
 }
 
 function printError(text: string): void {

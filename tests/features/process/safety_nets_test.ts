@@ -10,6 +10,7 @@
  */
 
 import assert from "node:assert/strict";
+import { EventEmitter } from "node:events";
 import { BabelQueue, memory } from "@bq/core";
 import { runWorker } from "@bq/core/process";
 import { WorkerShutdown } from "../../../features/process/worker_shutdown.ts";
@@ -48,6 +49,31 @@ test("a stop that hangs exits with 1, and shows the error that began it", () =>
     assert.equal(process.exitCode, 1);
     assert.match(process.printed.join(), /after the stop, which followed Error: no certificate/);
   }));
+
+for (
+  const { length, printedLength } of [
+    { length: 20_000, printedLength: 20_000 },
+    // The final `…` counts towards the limit of 20,000 characters.
+    { length: 1_000_000, printedLength: 20_000 - 1 },
+  ]
+) {
+  test(`a crash report has ${printedLength} of a message's ${length} characters, the stack and the cause`, () =>
+    withFakeProcess(async (process) => {
+      const events = new EventEmitter();
+      Object.assign(process, { on: events.on.bind(events), listenerCount: () => 0 });
+      const startWorker = await loadSafetyNets();
+      startWorker({ isInCharge: true });
+
+      const cause = new Error("status 502");
+      events.emit("uncaughtException", new Error("x".repeat(length), { cause }));
+
+      const report = process.printed.join();
+      assert.equal(/^error: Error: (x*)/.exec(report)?.[1]?.length, printedLength);
+      assert.match(report, /\n +at .*safety_nets_test/);
+      assert.match(report, /\n +Caused by: Error: status 502$/);
+      assert.equal(process.exitCode, 1);
+    }));
+}
 
 test("a worker that starts after another has stopped is not ended by that worker's timers", () =>
   withFakeProcess(async (process) => {

@@ -102,9 +102,12 @@ function detectCallingConvention(
   return (line, fields) => [line, fields];
 }
 
-/** People search their logs for codes such as PostgreSQL's `23505`, which a stack does not show. */
+/**
+ * People search their logs for codes such as PostgreSQL's `23505`, which a stack does not show. An
+ * ORM such as Drizzle throws an error without a code, and keeps the driver's error in `cause`.
+ */
 function describeCode({ error }: Fields): string {
-  const { code } = Object(error);
+  const code = Object(error).code ?? Object(error).cause?.code;
   return code === undefined ? "" : ` errorCode=${escapeControls(String(code))}`;
 }
 

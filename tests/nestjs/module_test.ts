@@ -259,6 +259,30 @@ test("a failure is logged as one string, with its code, stack and causes but no 
   assert.doesNotMatch(text!, /hidden-word/);
 });
 
+for (
+  const { what, code, logged } of [
+    { what: "its cause's code if it has none", code: undefined, logged: "23505" },
+    { what: "its own code rather than its cause's", code: "E_QUERY", logged: "E_QUERY" },
+  ]
+) {
+  test(`a failure is logged with ${what}`, async () => {
+    const { logger, find } = recordingLogger();
+    class Orders {
+      run(): void {
+        const cause = Object.assign(new Error("duplicate key"), { code: "23505" });
+        throw Object.assign(new Error("query failed", { cause }), { code });
+      }
+    }
+    const providers = [handling(URN, Orders, { maxAttempts: 1 })];
+    const app = await startApp({ imports: [queueModule()], providers }, logger);
+    await app.get(BabelQueue).publish(URN, {});
+    await app.get(BabelQueue).consume({ waitMs: 0 }).finally(() => app.close());
+
+    const text = String(find(/^BabelQueue failed/)!.args[0]);
+    assert.deepEqual(text.match(/errorCode=.*/g), [`errorCode=${logged}`]);
+  });
+}
+
 test("with onEvent, no event goes to Nest's logger", async () => {
   const { logger, find } = recordingLogger();
   const seen = recorder();

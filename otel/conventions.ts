@@ -249,7 +249,7 @@ export class Conventions {
     const errorObject = asError(error);
     const type = this.table.prefersErrorCode
       ? codeOf(error)
-      : orUndefined(() => errorObject.constructor.name);
+      : orUndefined(() => classNameOf(errorObject));
     return typeof type === "string" && type !== ""
       ? truncateText(type, MAX_NAME_LENGTH)
       : typeNameOf(errorObject);
@@ -283,6 +283,14 @@ export class Conventions {
       ? undefined
       : truncateText(value, MAX_MESSAGE_LENGTH);
   }
+}
+
+/**
+ * Returns the name of an error's class. A minifier renames classes, so the library's `bqName` comes
+ * first. An inherited `bqName` is ignored, because a subclass has a label of its own.
+ */
+function classNameOf({ constructor }: Error): unknown {
+  return Reflect.get(constructor, Object.hasOwn(constructor, "bqName") ? "bqName" : "name");
 }
 
 /** Reads the `meta` of a received envelope. Another producer may have omitted any of its fields. */

@@ -11,7 +11,7 @@
 
 import assert from "node:assert/strict";
 import { SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
-import { BabelQueue, type BabelQueueEvent, memory } from "@bq/core";
+import { BabelQueue, type BabelQueueEvent, memory, NonRetriableError } from "@bq/core";
 import { otel, publish, wrapHandler } from "@bq/core/otel";
 import type { Transport } from "@bq/core/transport";
 import { test } from "../fixtures/harness.ts";
@@ -144,6 +144,31 @@ test("the metrics count failures, retries and dead letters, and have only the la
     CONTRACT_1_9,
     QUIET,
   ));
+
+/** A library class as a minifier leaves it: renamed, but with its `bqName`. */
+class Xe extends Error {
+  static readonly bqName: string = "NonRetriableError";
+}
+class CardDeclined extends NonRetriableError {}
+
+for (
+  const { what, error, type } of [
+    { what: "a minified library class", error: new Xe("no order"), type: "NonRetriableError" },
+    { what: "a subclass of a library class", error: new CardDeclined("no"), type: "CardDeclined" },
+  ]
+) {
+  test(`error.type is ${type} for ${what}`, () =>
+    withTracedClient(
+      async ({ bq, span }) => {
+        bq.handle(URN, () => Promise.reject(error), { maxAttempts: 1 });
+        await bq.publish(URN, {});
+        await bq.consume({ waitMs: 0 });
+        assert.equal(span("process orders").attributes["error.type"], type);
+      },
+      CONTRACT_1_9,
+      QUIET,
+    ));
+}
 
 test("the span of a rejected publish has the message id and the conversation id", () =>
   withTracedClient(

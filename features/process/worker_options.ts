@@ -87,7 +87,10 @@ export interface RunWorkerOptions extends RunOptions {
    * @default {undefined}
    */
   readonly threads?: {
-    /** The module that calls `runWorker`, usually `import.meta.url`. */
+    /**
+     * The module that calls `runWorker`: usually `import.meta.url`, or `pathToFileURL(__filename)`
+     * in CommonJS.
+     */
     readonly module: URL | string;
     /** The number of threads. The default is the number of cores. */
     readonly count?: number | undefined;
@@ -103,7 +106,9 @@ const checkPort: OptionCheck = (name, value) => {
 };
 
 const checkModule: OptionCheck = (name, value) => {
-  if (!URL.canParse(String(value))) refuseOption(name, value, "a URL, such as import.meta.url");
+  if (URL.canParse(String(value))) return;
+  const examples = "import.meta.url, or pathToFileURL(__filename) in CommonJS";
+  refuseOption(name, value, `a URL, such as ${examples}`);
 };
 
 const checkProbes: OptionCheck = (name, value) => {

@@ -524,6 +524,11 @@ for (
     { what: "a number of threads", options: { threads: 4 }, error: /'threads' to 4/ },
     { what: "threads without a module", options: { threads: {} }, error: /import\.meta\.url/ },
     {
+      what: "the undefined import.meta.url of a CommonJS bundle",
+      options: { threads: { module: undefined } },
+      error: /'threads\.module'.*pathToFileURL\(__filename\) in CommonJS/,
+    },
+    {
       what: "a port as text",
       options: { probes: { port: "80" } },
       error: /'probes\.port'.*string/,

@@ -199,10 +199,13 @@ export function escapeControls(text: string): string {
  * Formats a thrown value's message, stack trace and causes for the console. Its other properties
  * are left out, because HTTP and broker clients keep credentials there.
  */
-export function describeThrown(thrown: unknown): string {
+export function describeThrown(
+  thrown: unknown,
+  maxMessageLength: number = MAX_MESSAGE_LENGTH,
+): string {
   const message = failureTextOf(thrown);
-  const shortMessage = truncateText(message, MAX_MESSAGE_LENGTH);
-  const stack = stackOf(thrown, MAX_MESSAGE_LENGTH) ?? "";
+  const shortMessage = truncateText(message, maxMessageLength);
+  const stack = stackOf(thrown, maxMessageLength) ?? "";
   // The stack trace does not have a message that was changed after the error was created.
   const hasMessage = stack.includes(message) || stack.includes(shortMessage);
   const text = hasMessage ? stack : `${shortMessage}\n${stack}`.trimEnd();

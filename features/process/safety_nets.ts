@@ -15,8 +15,7 @@
  * @module
  */
 
-import { truncateText } from "../../core/shorten.ts";
-import { failureTextOf, formatStackAndCauses, stackOf } from "../../core/thrown.ts";
+import { describeThrown } from "../../core/thrown.ts";
 import { listenForAbort } from "../../internal/util/timeouts.ts";
 import { globalProcess, isUnderBunWatch, setUnrefTimeout } from "./platform.ts";
 import type { WorkerShutdown } from "./worker_shutdown.ts";
@@ -137,15 +136,8 @@ function trackPreventedErrors(): (error: unknown) => boolean {
   };
 }
 
-/** Formats an error like `describeThrown`, but with room for a longer message. */
 function describeCrash(error: unknown): string {
-  const message = failureTextOf(error);
-  const shortMessage = truncateText(message, MAX_CRASH_MESSAGE_LENGTH);
-  const stack = stackOf(error, MAX_CRASH_MESSAGE_LENGTH) ?? "";
-  // The stack trace does not have a message that was changed after the error was created.
-  const hasMessage = stack.includes(message) || stack.includes(shortMessage);
-  const text = hasMessage ? stack : `${shortMessage}\n${stack}`.trimEnd();
-  return formatStackAndCauses(error, text).trimStart();
+  return describeThrown(error, MAX_CRASH_MESSAGE_LENGTH);
 }
 
 function printError(text: string): void {

@@ -14,6 +14,7 @@ import type { Outgoing, PublishOutcome } from "../../transports/kit/transport.ts
 import type { Link } from "./link.ts";
 import { isTick, readRecord, readRecords } from "./ticks/record.ts";
 import type { StoredTimer } from "./store/store.ts";
+import { asSent } from "./timers/sent_timers.ts";
 import { decodeTimer, encodeTimer, PARKED_AT_MS, type Timer } from "./timers/timer.ts";
 import {
   findOutdatedRetries,
@@ -168,7 +169,7 @@ export async function sendTimers(
   timers: readonly ListedTimer[],
   publish: Publish,
 ): Promise<Error[]> {
-  const { calls, host: { clock } } = link;
+  const { calls, host: { clock, transport } } = link;
   const records = timers.map(({ record }) => record);
   const decoded = new Map(records.map((record) => [record, decodeTimer(record.data)]));
   const nowMs = Math.floor(clock.now());
@@ -207,7 +208,7 @@ export async function sendTimers(
     });
     await calls.call("remove released timers", async (store, signal) => {
       if (changes.length > 0) await store.change(changes, nowMs, signal).catch(() => {});
-      await store.remove(confirmed, signal);
+      await store.remove(confirmed.map((record) => asSent(record, transport)), signal);
     });
     link.counts.forget();
   }

@@ -22,6 +22,7 @@
 import { firstOf, withTimeout } from "../../../internal/util/timeouts.ts";
 import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
 import { publishDue } from "../timers/publish_due.ts";
+import { asSent } from "../timers/sent_timers.ts";
 import type { StoredTimer } from "../store/store.ts";
 import type { Timer } from "../timers/timer.ts";
 import type { Demand } from "./demand.ts";
@@ -220,8 +221,8 @@ export class Feeder {
     );
     line.totals.released([...sent, ...unsent, ...unreadable]);
     if (unsent.length > 0) this.#setBackoff("failure", FAILURE_BACKOFF_MS);
-    this.#beingRemoved = sent;
-    await line.remove(sent).finally(() => {
+    this.#beingRemoved = sent.map((entry) => asSent(entry, host.transport));
+    await line.remove(this.#beingRemoved).finally(() => {
       this.#beingRemoved = [];
       unblockHandlers();
     });

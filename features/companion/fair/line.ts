@@ -155,22 +155,28 @@ export class Line {
   /**
    * Finds out what an uncertain `add` has stored. The write was atomic, so if any entry is found,
    * the missing entries count as stored too: they have been released in the meantime.
+   *
+   * If the store waits for replicas, the entries that are found may be only on the master, and a
+   * failover would erase them. They are withdrawn, so that the caller keeps their originals.
    */
   async verify(entries: readonly StoredTimer[]): Promise<AddResult> {
-    const timersInStore = await this.#parts.calls.call(
+    const { calls } = this.#parts;
+    const timersInStore = await calls.call(
       "read a fair queue",
       async (store, signal) => await store.find?.(entries.map(({ id }) => id), signal) ?? [],
     );
     const isInStore = ({ version }: StoredTimer, index: number): boolean =>
       timersInStore[index]?.version === version;
     const wasWritten = entries.some(isInStore);
-    // The exception is an entry under a cancelable message's id (`id !== version`). Its swap may
-    // have failed while the others succeeded.
-    const stored = entries.map((entry, index) =>
-      isInStore(entry, index) || (wasWritten && entry.id === entry.version) ? entry : undefined
-    );
+    const stored = entries.map((entry, index) => {
+      if (isInStore(entry, index)) return calls.waitsForReplicas ? undefined : entry;
+      // A missing entry under a cancelable message's id (`id !== version`) proves nothing, because
+      // its swap may have failed while the others succeeded.
+      return wasWritten && entry.id === entry.version ? entry : undefined;
+    });
     // The write may still reach the store, so schedule the removal of its entries.
     if (!wasWritten) this.withdraw(entries);
+    else if (calls.waitsForReplicas) this.withdraw(entries.filter(isInStore));
     return { entries: stored, isUncertain: false };
   }
 

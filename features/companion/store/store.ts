@@ -19,6 +19,13 @@ export interface TimerVersion {
   readonly version: string;
   /** The full name of the timer's queue. Case-sensitive, and at most 700 characters. */
   readonly queue: string;
+  /**
+   * True in a removal if the timer's message was sent to a broker that may fail over together with
+   * the store. A store that has lost the timer's claim may then keep the timer.
+   *
+   * @internal
+   */
+  readonly "~wasSent"?: true;
 }
 
 /** An encoded message and its due time. */
@@ -147,6 +154,13 @@ export interface CompanionStore {
    * @internal
    */
   readonly "~answersInOrder"?: boolean;
+  /**
+   * True if a write counts only once replicas have it. Reading it back then proves nothing, because
+   * the master may be the only server that has it.
+   *
+   * @internal
+   */
+  readonly "~waitsForReplicas"?: boolean;
   /**
    * True on platforms where a client lives for one request, and each call counts against a quota.
    * Such clients leave the periodic checks and the removal of expired jobs to the workers, and

@@ -79,6 +79,11 @@ export class StoreCalls {
     return this.#store["~answersInOrder"] === true && this.place !== undefined;
   }
 
+  /** True if finding an unconfirmed write in the store does not prove that it will last. */
+  get waitsForReplicas(): boolean {
+    return this.#store["~waitsForReplicas"] === true;
+  }
+
   /** Refuses all further calls, because they would reconnect the store. */
   close(): void {
     this.#closeController.abort(new Error("the client is closed"));

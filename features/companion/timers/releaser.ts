@@ -25,6 +25,7 @@ import type { CompanionHost } from "../../../runtime/delivery/companion_link.ts"
 import type { FinalFailureListener } from "../../../runtime/api/internals.ts";
 import { isTooLargeError } from "../../../transports/kit/rules.ts";
 import { publishDue } from "./publish_due.ts";
+import { asSent } from "./sent_timers.ts";
 import { releaseTimeChanges } from "../ticks/record.ts";
 import type { CounterChange, StoredTimer, TimerVersion } from "../store/store.ts";
 import type { StoreCalls } from "../store/store_calls.ts";
@@ -142,8 +143,9 @@ export class Releaser {
   }
 
   /** Queues a timer for removal from the store, at the latest before the next claim. */
-  withdraw({ id, version, queue }: TimerVersion): void {
-    this.#pendingRemovals.push({ id, version, queue });
+  withdraw({ id, version, queue, "~wasSent": wasSent }: TimerVersion): void {
+    const timer = { id, version, queue };
+    this.#pendingRemovals.push(wasSent ? asSent(timer, this.#host.transport) : timer);
   }
 
   /** Claims one batch of due timers, and waits for its release. It never rejects. */
@@ -372,7 +374,7 @@ export class Releaser {
   ): void {
     this.released++;
     this.fed.add(fullName);
-    this.withdraw(stored);
+    this.withdraw(asSent(stored, this.#host.transport));
     // Record the released version of a cancelable message, which outdates retries of older ones.
     if (messageVersion && !retryOf) {
       this.#pendingCounterChanges.push(...versionCounterChanges(stored.id, messageVersion));

@@ -10,43 +10,15 @@
  */
 
 import assert from "node:assert/strict";
-import { linkOf } from "../../../features/companion/admin.ts";
-import type { Demand } from "../../../features/companion/fair/demand.ts";
-import { Feeder } from "../../../features/companion/fair/feeder.ts";
-import { Line } from "../../../features/companion/fair/line.ts";
-import type { BabelQueue } from "@bq/core";
-import type { CompanionWorker } from "../../../runtime/delivery/companion_link.ts";
-import { bytes } from "../../fixtures/bytes.ts";
 import { countFairBacklog } from "../../fixtures/fair_line.ts";
 import { test } from "../../fixtures/harness.ts";
+import { setUpFeeder } from "./feeder_fixture.ts";
 import { BROKERS, SECOND, withFixture } from "./fixture.ts";
-
-/** Fills a line, and creates the feeder of an idle worker that wants one message at a time. */
-async function setUp(bq: BabelQueue, bodies: readonly string[]) {
-  const link = await linkOf(bq);
-  const line = new Line(link, "default");
-  const { entries } = await line.add(bodies.map((body) => ({
-    delivery: { queue: "default", body: bytes(body), headers: {}, counting: {} },
-    key: "a",
-    hasHadTurn: false,
-  })));
-  line.confirm(entries.filter((entry) => entry !== undefined));
-  const shares = { skipsBefore: () => 0 };
-  const demand = {
-    wanted: 1,
-    ahead: 0,
-    pace: 0,
-    unservedMs: Infinity,
-    shares,
-  } as unknown as Demand;
-  const worker = { options: { flow: {} } } as CompanionWorker;
-  return { link, line, entries, feeder: new Feeder(link, { line, demand, worker }, () => {}) };
-}
 
 test("an entry whose publish fails becomes a due timer, and the next claim waits for 1 s", () =>
   withFixture(BROKERS.redis, async ({ client, clock }) => {
     const { bq } = client();
-    const { link, entries, feeder } = await setUp(bq, ["first", "second"]);
+    const { link, entries, feeder } = await setUpFeeder(bq, ["first", "second"]);
     const { publish } = bq.transport;
     bq.transport.publish = () => Promise.reject(new Error("the broker is down"));
     feeder.feed(0);
@@ -80,7 +52,7 @@ for (
 ) {
   test(`recoverExpired() ${recovers ? "recovers" : "leaves"} an expired claim ${when}`, () =>
     withFixture(BROKERS.redis, async ({ client, clock }) => {
-      const { link, line, feeder } = await setUp(client().bq, ["claimed"]);
+      const { link, line, feeder } = await setUpFeeder(client().bq, ["claimed"]);
       // The store itself keeps working, so that an unwanted recovery would succeed.
       const reportOutage = (value: boolean) =>
         Object.defineProperty(link.calls, "isDown", { value, configurable: true });

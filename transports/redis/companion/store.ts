@@ -61,9 +61,12 @@ export type CallKind = "ordinary" | "confirmed" | "counting";
 export abstract class ScriptStore implements CompanionStore {
   readonly name = "Redis";
   readonly processName: string | undefined = processName();
+  readonly "~waitsForReplicas": boolean;
   protected readonly keys: CompanionKeys;
 
-  constructor(keyPrefix: string) {
+  /** @param minReplicas The number of replicas that `run` awaits after a `confirmed` call. */
+  constructor(keyPrefix: string, minReplicas: number = 0) {
+    this["~waitsForReplicas"] = minReplicas > 0;
     this.keys = companionKeys(keyPrefix);
   }
 
@@ -134,6 +137,7 @@ export abstract class ScriptStore implements CompanionStore {
     ]);
     return this.#runAddingMissingQueues(scripts.PUT, queues, [
       evenIfFull ? "1" : "0",
+      this["~waitsForReplicas"] ? "1" : "0",
       ...conditions,
       ...timerArgs,
     ], signal);
@@ -279,7 +283,12 @@ export abstract class ScriptStore implements CompanionStore {
     const { queues, numberOf: queueNumberOf } = indexQueues(timers);
     const args = [
       newDueAt,
-      ...timers.flatMap((timer) => [timer.id, queueNumberOf(timer), encodeHead(timer)]),
+      ...timers.flatMap((timer) => [
+        timer.id,
+        queueNumberOf(timer),
+        encodeHead(timer),
+        timer["~wasSent"] ? "1" : "0",
+      ]),
     ];
     await this.run(this.#buildTimerCall(scripts.SETTLE, queues, args), signal);
   }

@@ -38,7 +38,7 @@ export class RedisCompanionStore extends ScriptStore {
 
   /** @param reportsWarnings False if a transport already warns about this server and settings. */
   constructor(options: ResolvedOptions, keyPrefix: string, reportsWarnings: boolean) {
-    super(keyPrefix);
+    super(keyPrefix, options.minReplicas);
     this.#options = options;
     this.#reportsWarnings = reportsWarnings;
   }

@@ -79,7 +79,7 @@ function hasExpectedShape({ script, keys, args }: ScriptCall, reply: RedisReply)
   switch (script.name) {
     case "put": {
       // A condition is a compare-and-swap check. The normal reply has one character for each.
-      const conditionCount = Number(args[queueCount + 1]);
+      const conditionCount = Number(args[queueCount + 2]);
       return isBytes(reply) ? reply.length === conditionCount : listsMissingQueues();
     }
     case "cancel":

@@ -1,6 +1,7 @@
 -- Stores timers, replacing any that have the same id.
 -- ARGV    after the arguments of parts/lines.lua:
 --         - '1' to write even if the server is at maxmemory, else '0'
+--         - '1' if the caller then waits for replicas, else '0'
 --         - the number of compare-and-swap conditions
 --         - for each condition: an id, the first line that its record must have ('' if it must not
 --           exist), and how many of the timers, in order, are stored only if the condition holds
@@ -14,9 +15,9 @@
 
 -- Check the conditions. From here on, a timer is identified by the index of its id in ARGV.
 -- `held` collects each condition's result, and `skipped` marks the timers whose condition failed.
-local start = first + 2 + 3 * ARGV[first + 1]
+local start = first + 3 + 3 * ARGV[first + 2]
 local held, skipped, place = {}, {}, start
-for at = first + 2, start - 1, 3 do
+for at = first + 3, start - 1, 3 do
   local record = redis.call('HGET', timers, ARGV[at])
   local head = record and string.sub(record, 1, string.find(record, '\n', 1, true)) or ''
   -- A client may resend a call whose reply was lost. The swap then finds its own first timer, with
@@ -59,6 +60,14 @@ if ARGV[first] == '1' then
 end
 for i = 1, first - 1 do
   redis.call('SADD', queues, ARGV[i])
+end
+-- WAIT covers only the writes of its own connection. If no timer is stored, the caller relies on
+-- records that another connection wrote, so write and undo a member to make WAIT cover those too.
+-- The first command lets this succeed at maxmemory, as above.
+if #written == 0 and ARGV[first + 1] == '1' then
+  redis.call('SREM', claimed, '')
+  redis.call('SADD', claimed, '')
+  redis.call('SREM', claimed, '')
 end
 
 local done, problem = pcall(function()

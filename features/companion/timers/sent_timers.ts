@@ -1,0 +1,20 @@
+/**
+ * Protects a released timer from a Redis failover between the publish of its message and its
+ * removal. A new master may have the timer, but neither its claim nor its message. So the Redis
+ * store keeps a _sent_ timer that is not claimed, and a worker sends it again.
+ *
+ * @module
+ */
+
+import type { Transport } from "../../../transports/kit/transport.ts";
+import type { TimerVersion } from "../store/store.ts";
+
+/**
+ * Returns the timer to remove after the broker has confirmed its message. A broker that cannot host
+ * the companion does not fail over with it, so keeping the timer would only repeat the message.
+ */
+export function asSent<Timer extends TimerVersion>(timer: Timer, broker: Transport): Timer {
+  if (broker.forCompanion?.ownCompanion === undefined) return timer;
+  // The member is not enumerable, because a user's store may use the whole timer as a filter.
+  return Object.defineProperty({ ...timer }, "~wasSent", { value: true });
+}

@@ -30,10 +30,13 @@ end`;
 /** The reply for a claim or a mark that was written to a full server. */
 export const WRITTEN_WHILE_FULL = -4;
 
+/** A client may resend a claim whose reply was lost, so a claim that finds its own token succeeds. */
 const CLAIM_FUNCTION = `${SET_FUNCTION}
 local function claim(key, value, ms)
   local held = redis.call('GET', key)
-  if not held then return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -2 end
+  if not held or held == value then
+    return set(key, value, 'PX', ms) and ${WRITTEN_WHILE_FULL} or -2
+  end
   if string.sub(held, 1, ${CLAIM_PREFIX.length}) ~= '${CLAIM_PREFIX}' then return -1 end
   return math.max(0, redis.call('PTTL', key))
 end`;

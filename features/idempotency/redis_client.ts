@@ -5,6 +5,7 @@
  */
 
 import { isBytes } from "../../core/bytes.ts";
+import { systemClock } from "../../core/clock.ts";
 import { BabelQueueError } from "../../core/errors.ts";
 import { messageOf } from "../../core/thrown.ts";
 import { ignoreErrorEvents } from "../../internal/util/client_errors.ts";
@@ -74,7 +75,14 @@ export function createCommandSender(client: unknown): RedisCommand {
   const methods = client as ClientMethods;
   // ioredis and iovalkey have `callBuffer`, and their `call` takes the arguments one by one.
   if (typeof callBuffer === "function" && typeof call === "function") {
-    return async (args) => await methods.call(...args);
+    return async (args) => {
+      try {
+        return await methods.call(...args);
+      } catch (error) {
+        if (/\bREADONLY /.test(messageOf(error))) leaveOldMaster(client as IoredisConnection);
+        throw error;
+      }
+    };
   }
   if (typeof call === "function") return async (args, key) => await methods.call(args, key);
   // `@db/redis` has `isClosed`. Test for it without reading it, because that throws on a pool.
@@ -107,4 +115,29 @@ export function createCommandSender(client: unknown): RedisCommand {
     "Cannot use this Redis client: it must be a function, " +
       "or have a call(), sendCommand() or send() method",
   );
+}
+
+/** The members of ioredis and iovalkey that `leaveOldMaster` uses. A cluster has no `retryStrategy`. */
+interface IoredisConnection {
+  readonly status?: string;
+  readonly options?: { readonly retryStrategy?: ((attempt: number) => unknown) | null };
+  disconnect(reconnect: boolean): void;
+}
+
+/** The application may share the client, and a reconnect interrupts its commands too. */
+const MIN_RECONNECT_INTERVAL_MS = 5_000;
+/** When each client was last reconnected, by `Clock.elapsed`. Several stores may share a client. */
+const reconnectedAtMs: WeakMap<object, number> = new WeakMap();
+
+/**
+ * Reconnects a client whose server has refused a write as read-only. After a planned failover, open
+ * connections stay on the old master, and only a new connection reaches the new one.
+ */
+function leaveOldMaster(client: IoredisConnection): void {
+  const nowMs = systemClock.elapsed();
+  const sinceLastMs = nowMs - (reconnectedAtMs.get(client) ?? -Infinity);
+  if (client.status !== "ready" || sinceLastMs < MIN_RECONNECT_INTERVAL_MS) return;
+  reconnectedAtMs.set(client, nowMs);
+  // Without a delay from its strategy, the client would close for good.
+  if (typeof client.options?.retryStrategy?.(1) === "number") client.disconnect(true);
 }

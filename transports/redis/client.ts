@@ -19,7 +19,10 @@ export type RedisReply =
   | null
   | readonly RedisReply[];
 
-/** Called with `up` true when the client connects, and with `up` false when it disconnects. */
+/**
+ * Called with `up` true when the client connects, and with `up` false when it disconnects. A client
+ * that cannot tell when it is back reports `up` with the error, and the transport then probes it.
+ */
 export type ConnectionListener = (up: boolean, error?: Error) => void;
 
 /**

@@ -492,7 +492,7 @@ export class BrokerConnection {
 
   #onUserClientChange(up: boolean, error: Error | undefined): void {
     this.#isUserClientUp = up;
-    if (up) this.#onUserClientUp();
+    if (up) this.#onUserClientUp(error);
     else this.#onUserClientDown(error);
     if (this.#hasUserClientEnded) {
       this.#isSuspended = true;
@@ -501,8 +501,9 @@ export class BrokerConnection {
     this.#supervisor.notify();
   }
 
-  #onUserClientUp(): void {
-    this.#lastError = undefined;
+  /** @param lastError Set if the client does not know whether it has recovered from this error. */
+  #onUserClientUp(lastError: Error | undefined): void {
+    this.#lastError = lastError;
     if (this.#isSuspended) {
       this.#isSuspended = false;
       this.#supervisor.start();

@@ -123,12 +123,20 @@ class NodeRedis implements RedisClient {
       if (error instanceof Error) this.#lastError = error;
       listener(false, this.#lastError);
     };
+    const onError = (error: unknown): void => {
+      const { isReady } = this.#client;
+      // The connection has survived this error, such as a refused ping, so no `ready` will follow.
+      if (isReady) return;
+      onDown(error);
+      // A pool has no `isReady` and never emits `ready`, so only a probe can find the server again.
+      if (isReady === undefined && !this.ended) listener(true, this.#lastError);
+    };
     this.#client.on("ready", onUp);
-    this.#client.on("error", onDown);
+    this.#client.on("error", onError);
     this.#client.on("end", onDown);
     return () => {
       this.#client.off("ready", onUp);
-      this.#client.off("error", onDown);
+      this.#client.off("error", onError);
       this.#client.off("end", onDown);
     };
   }

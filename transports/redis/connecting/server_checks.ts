@@ -69,9 +69,20 @@ export async function checkServer(
   ];
 }
 
-/** Like `evictionFaults`, but also warns if the policy is missing or unknown. */
+/**
+ * Like `evictionFaults`, but also warns if the policy is missing or unknown, or evicts keys that
+ * expire. Workers do not warn about those policies, because their queues are safe.
+ */
 function findPolicyFaults(info: string, dataAtRisk: string): Fault[] {
   const policy = /^maxmemory_policy:(\S+)/m.exec(info)?.[1];
+  if (policy?.startsWith("volatile-") && infoNumber(info, "maxmemory") > 0) {
+    return [{
+      level: "warning",
+      message: `the server's maxmemory-policy is '${policy}', so when its memory is full it ` +
+        "evicts keys that expire, such as rate limits and the ids of handled messages",
+      cure: "set maxmemory-policy to 'noeviction'",
+    }];
+  }
   if (/^(noeviction$|volatile-|allkeys-)/.test(policy ?? "")) {
     return evictionFaults(info, dataAtRisk);
   }

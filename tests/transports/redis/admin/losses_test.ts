@@ -104,8 +104,16 @@ test("checkServer() reports missing or unknown INFO values as unchecked, and saf
     );
   }
 
-  // A volatile policy evicts only keys that expire, and queues do not.
+  // Without a maxmemory, a volatile policy evicts nothing.
   const safe = "maxmemory_policy:volatile-lru\r\naof_enabled:1\r\n";
   const findings = await checkServer(() => Promise.resolve([safe]), "queues");
   assert.deepEqual(findings.map(({ level }) => level), ["ok", "ok"]);
+});
+
+test("checkServer() warns about a volatile policy on a server with a maxmemory", async () => {
+  const info = "maxmemory:1000000\r\nmaxmemory_policy:volatile-lru\r\naof_enabled:1\r\n";
+  const [eviction] = await checkServer(() => Promise.resolve([info]), "queues");
+  assert.equal(eviction!.check, "eviction");
+  assert.equal(eviction!.level, "warning");
+  assert.match(eviction!.message, /'volatile-lru'.* rate limits and the ids of handled messages/);
 });

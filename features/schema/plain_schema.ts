@@ -10,7 +10,7 @@ import { isObject, type JsonSchema } from "./json_schema.ts";
 import { MARK, MarkGraph, markOf } from "./marks.ts";
 import { mapSubschemas, subschemasOf } from "./subschemas.ts";
 
-/** Six models that all refer to each other stay below this count, and seven exceed it. */
+/** Six zod models that all refer to each other stay below this count, and seven exceed it. */
 const LARGE_SUBSCHEMA_COUNT = 250_000;
 
 /**

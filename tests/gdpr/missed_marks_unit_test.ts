@@ -71,8 +71,8 @@ for (const { handler, field, hasSecondPlugin, warningCount } of DELIVERIES) {
 
 test("gdpr() finds ciphertext in an unlisted definition's related models, without inlining them", () =>
   withClient({}, async ({ bq, clock }) => {
-    // Seven models that all refer to each other. Inlining them would warn on the console.
-    const names = [..."abcdefg"];
+    // Eight models that all refer to each other. Inlining them would warn on the console.
+    const names = [..."abcdefgh"];
     const relations = Object.fromEntries(names.map((name) => [name, { $ref: `#/$defs/${name}` }]));
     const $defs = Object.fromEntries(
       names.map((name) => [name, { properties: { ...relations, name: MARKED } }]),

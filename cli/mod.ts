@@ -5,7 +5,7 @@
  * In `bq.config.ts`, make the result of `defineConfig` the default export:
  *
  * ```ts
- * import { defineConfig } from "@bq/cli";
+ * import { defineConfig } from "@bq/cli"; // Bun and Node: "@bq/core/cli"
  *
  * defineConfig({ url: "redis://127.0.0.1:6379", options: { maxAttempts: 5 } });
  * ```

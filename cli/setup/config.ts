@@ -61,7 +61,7 @@ export interface Config {
  *
  * @example bq.config.ts exports this as its default
  * ```ts
- * import { defineConfig } from "@bq/cli";
+ * import { defineConfig } from "@bq/cli"; // Bun and Node: "@bq/core/cli"
  *
  * defineConfig({ url: "redis://127.0.0.1:6379", queues: ["orders"] });
  * ```

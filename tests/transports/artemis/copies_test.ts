@@ -12,6 +12,9 @@
 import assert from "node:assert/strict";
 import { RetryAfterError } from "@bq/core";
 import { settleOne } from "@bq/core/testing";
+import rhea from "rhea";
+import { toDelivery, toMessage } from "../../../transports/artemis/message.ts";
+import { Received } from "../../../transports/artemis/wire/decode.ts";
 import { absentArtemis, brokerOfFile, startArtemis } from "../../fixtures/brokers/mod.ts";
 import {
   SAMPLE_BODY,
@@ -262,3 +265,39 @@ brokerTest(
     await settleOne(subscription, from!, { kind: "ack" });
   },
 );
+
+/** Encodes a message with these properties, receives it, and returns its copy's property names. */
+function propertyNamesOfCopy(application_properties: Record<string, unknown>): string[] {
+  const message = rhea.message.encode({ body: SAMPLE_BODY, application_properties });
+  const received = new Received({ message } as never, rhea as never);
+  const from = toDelivery("shop", received);
+  const copy = toMessage({ body: from.body, from }, 0, received);
+  assert.ok(!(copy instanceof Uint8Array), "toMessage() returned encoded bytes");
+  return Object.keys(copy.application_properties ?? {}).sort();
+}
+
+/** Bytes have no text form, so a property with this value never becomes a header. */
+const BINARY = Buffer.from([0xff]);
+
+const OMITTED_PROPERTIES = [
+  { what: "an unnamed text property", name: "", value: "x" },
+  { what: "an unnamed binary property", name: "", value: BINARY },
+  { what: "a binary bq_delay", name: "bq_delay", value: BINARY },
+  { what: "a binary replay marker", name: "bq_replay_bypass", value: BINARY },
+  { what: "a binary replay marker with hyphens", name: "bq-replay-bypass", value: BINARY },
+  { what: "a binary _AMQ_DUPL_ID", name: "_AMQ_DUPL_ID", value: BINARY },
+  { what: "a binary __AMQ_CID", name: "__AMQ_CID", value: BINARY },
+];
+
+for (const { what, name, value } of OMITTED_PROPERTIES) {
+  test(`a copy omits ${what}, but keeps the user's binary property`, () => {
+    // The four `bq_*` properties are slots, which the copy takes from its body.
+    assert.deepEqual(propertyNamesOfCopy({ [name]: value, signature: BINARY }), [
+      "bq_app_id",
+      "bq_attempts",
+      "bq_schema_version",
+      "bq_source_lang",
+      "signature",
+    ]);
+  });
+}

@@ -1,9 +1,13 @@
 /**
- * Tests `routedToOf` (`transports/rabbitmq/receiving/routed_to.ts`).
+ * Tests `routedToOf` (`transports/rabbitmq/receiving/routed_to.ts`), and which entries of
+ * the `x-death` header count as a _death_, that is, a failure (`transports/rabbitmq/message.ts`).
  *
  * A message's _routed queue_ is the queue that an exchange chose for it. A _copy_, such as a retry,
  * is published directly (to the exchange `""`), and carries that queue in the header
  * `bq-routed-to`. Every message here is received from the queue `billing`.
+ *
+ * A delayed message waits in a _delay queue_, such as `billing.delay.001000`, until it expires. The
+ * broker records that in `x-death` too, where the latest entry comes first.
  *
  * @module
  * @level unit
@@ -11,6 +15,7 @@
 
 import assert from "node:assert/strict";
 import type { RabbitHeaders } from "../../../transports/rabbitmq/client.ts";
+import { latestDeathOf, verbatimProperties } from "../../../transports/rabbitmq/message.ts";
 import { routedToOf } from "../../../transports/rabbitmq/receiving/routed_to.ts";
 import { test } from "../../fixtures/harness.ts";
 
@@ -106,3 +111,37 @@ for (const { name, exchange, routingKey = "orders.created", headers, routedTo } 
     assert.equal(routedToOf("billing", message), routedTo);
   });
 }
+
+const DELAY = { queue: "billing.delay.001000", reason: "expired" };
+const REJECTION = { queue: "billing", reason: "rejected" };
+
+const DEATHS = [
+  { what: "finds no death if a message only left a delay queue", entries: [DELAY] },
+  { what: "finds a rejection before a delay", entries: [DELAY, REJECTION], death: REJECTION },
+  { what: "ignores entries that name no queue", entries: [null, { reason: "expired" }] },
+];
+
+for (const { what, entries, death } of DEATHS) {
+  test(`latestDeathOf() ${what}`, () => {
+    assert.deepEqual(latestDeathOf({ "x-death": entries }), death);
+  });
+}
+
+for (const queue of ["billing", "billing.delay.eu", "billing.delay.001000.audit"]) {
+  test(`latestDeathOf() counts an expiry in '${queue}', which is not a delay queue`, () => {
+    const expiry = { queue, reason: "expired" };
+    assert.deepEqual(latestDeathOf({ "x-death": [expiry] }), expiry);
+  });
+}
+
+test("verbatimProperties() drops the death headers if they record only a delay", () => {
+  const headers = { tenant: "7", "x-death": [DELAY], "x-first-death-queue": DELAY.queue };
+  const copy = verbatimProperties({ properties: { headers } }, undefined);
+  assert.deepEqual(copy.headers, { tenant: "7" });
+});
+
+test("verbatimProperties() keeps the death headers if they record a rejection and a delay", () => {
+  const headers = { tenant: "7", "x-death": [DELAY, REJECTION], "x-first-death-queue": "billing" };
+  const copy = verbatimProperties({ properties: { headers } }, undefined);
+  assert.deepEqual(copy.headers, headers);
+});

@@ -1,6 +1,8 @@
 /**
  * Tests the parts of `transports/sqs/` that need no server: attributes and bodies (`message.ts`),
- * FIFO ids (`publishing/fifo.ts`), options and errors.
+ * FIFO ids (`publishing/fifo.ts`), options, errors, and how `connection.ts` treats a request that
+ * fails or gets no response. A _probe_ is a `ListQueues` request that checks whether SQS is
+ * reachable.
  *
  * SQS allows ten attributes per message. Six _contract attributes_ repeat fields of the envelope,
  * which leaves four for headers.
@@ -11,15 +13,19 @@
 
 import assert from "node:assert/strict";
 import { BabelQueue } from "@bq/core";
-import { projectionOf } from "@bq/core/transport";
+import { fakeClock } from "@bq/core/testing";
+import { firstOf, projectionOf } from "@bq/core/transport";
 import { sqs } from "@bq/sqs";
 import { bytes } from "../../fixtures/bytes.ts";
 import { parseMaxReceiveCount } from "../../../transports/sqs/receiving/queue_settings.ts";
+import type { ClientAdapter } from "../../../transports/sqs/client.ts";
+import { BrokerConnection, RequestSender } from "../../../transports/sqs/connection.ts";
 import { connectionError, errorKindOf } from "../../../transports/sqs/errors.ts";
 import { chooseFifoIds, type FifoIds } from "../../../transports/sqs/publishing/fifo.ts";
 import { buildAttributes, decodeBody, sizeOfMessage } from "../../../transports/sqs/message.ts";
 import { resolveOptions } from "../../../transports/sqs/options.ts";
 import { SAMPLE_BODY } from "../../contract/vectors.ts";
+import { context } from "../../fixtures/context.ts";
 import { test } from "../../fixtures/harness.ts";
 
 const body = bytes(SAMPLE_BODY);
@@ -285,6 +291,54 @@ for (const { name, hint } of ERROR_HINTS) {
     assert.match(connectionError("receive from 'shop'", sdkError(name, 400)).message, hint);
   });
 }
+
+/** Returns the arguments for a connection whose client gives every request to `respond`. */
+function connectionArguments(
+  respond: (signal: AbortSignal) => Promise<never>,
+): ConstructorParameters<typeof RequestSender> {
+  const client: ClientAdapter = {
+    call: (_name, _input, signal) => respond(signal),
+    canRenewCredentials: true,
+    skewMs: () => 0,
+    destroy() {},
+  };
+  return [client, context({ clock: fakeClock() }), undefined, new AbortController().signal];
+}
+
+/** No rule in `errors.ts` lists the name "Unlisted", so only its status classifies it. */
+const LOOKUP_ERRORS = [
+  { name: "Unlisted", status: 400, fatal: true },
+  { name: "Unlisted", status: 404, fatal: true },
+  { name: "QueueDoesNotExist", status: 400, fatal: true },
+  { name: "Unlisted", status: 429, fatal: false },
+  { name: "Unlisted", status: 500, fatal: false },
+  { name: "RequestThrottled", status: 400, fatal: false },
+  // The client can renew its credentials, so the next lookup may succeed.
+  { name: "ExpiredToken", status: 403, fatal: false },
+];
+
+for (const { name, status, fatal } of LOOKUP_ERRORS) {
+  test(`SQS: ${name} with status ${status} from GetQueueUrl is ${fatal ? "fatal" : "not fatal"}`, async () => {
+    const fail = (): Promise<never> => Promise.reject(sdkError(name, status));
+    const sender = new RequestSender(...connectionArguments(fail));
+    await assert.rejects(sender.urlOf("shop"), { message: /^Cannot find queue 'shop'/, fatal });
+  });
+}
+
+test("SQS: close() aborts a probe that has got no response", async () => {
+  const probes: AbortSignal[] = [];
+  const connection = new BrokerConnection(...connectionArguments((signal) => {
+    probes.push(signal);
+    return firstOf(new Promise<never>(() => {}), signal);
+  }));
+  const rejected = assert.rejects(connection.open(), /it was closed/);
+  assert.deepEqual(probes.map(({ aborted }) => aborted), [false]);
+
+  // The clock never advances, so no timeout can abort the probe.
+  connection.close();
+  assert.deepEqual(probes.map(({ aborted }) => aborted), [true]);
+  await rejected;
+});
 
 test("SQS: parseMaxReceiveCount() accepts a string or a number", () => {
   assert.equal(parseMaxReceiveCount('{"maxReceiveCount":"3"}'), 3);

@@ -3,11 +3,15 @@
  * after a rejoin, at offsets that the member has already passed. They are normally duplicates from
  * an earlier fetch. After `outOfRange()`, they are new records of a recreated topic.
  *
+ * Also tests the commit of _skipped offsets_, which need no handling, such as those of aborted
+ * records. The buffer _withdraws_ that commit by marking its batch as `lost`, so it is not sent.
+ *
  * @module
  * @level unit
  */
 
 import assert from "node:assert/strict";
+import type { ReceivedBatch } from "../../../../transports/kafka/groups/partition_state.ts";
 import { ReceivedRecords } from "../../../../transports/kafka/groups/received.ts";
 import { test } from "../../../fixtures/harness.ts";
 
@@ -57,3 +61,67 @@ test("records of a recreated topic are delivered after a second join, and not ag
   assert.equal(rejoinAndReceive(), 0n);
   assert.equal(rejoinAndReceive(), undefined);
 });
+
+/** Returns a buffer whose first fetch skipped to offset 10, and the batch for that commit. */
+function bufferAfterSkip() {
+  const batches: ReceivedBatch[] = [];
+  const skippedOffsets = (batch: ReceivedBatch): void => void batches.push(batch);
+  const buffer = new ReceivedRecords({ available() {}, lost() {}, skippedOffsets }, false);
+  buffer.assigned("me", [PARTITION]);
+  buffer.addRecords(PARTITION, [], 10n);
+  assert.equal(batches.length, 1);
+  return { buffer, skipped: batches[0]! };
+}
+
+const AFTER_SKIP: readonly {
+  what: string;
+  act(buffer: ReceivedRecords): void;
+  isWithdrawn: boolean;
+}[] = [
+  {
+    what: "the member rejoins and keeps the partition",
+    act: (buffer) => buffer.assigned("me", [PARTITION]),
+    isWithdrawn: false,
+  },
+  {
+    what: "a later record arrives, but is not settled yet",
+    act: (buffer) => buffer.addRecords(PARTITION, [record(10n)], 11n),
+    isWithdrawn: false,
+  },
+  {
+    what: "the partition goes to another member",
+    act: (buffer) => buffer.assigned("me", []),
+    isWithdrawn: true,
+  },
+  {
+    what: "the partition comes back under another member id",
+    act: (buffer) => buffer.assigned("another id", [PARTITION]),
+    isWithdrawn: true,
+  },
+  {
+    what: "a later record is settled",
+    act(buffer) {
+      buffer.addRecords(PARTITION, [record(10n)], 11n);
+      buffer.offsetToCommit(buffer.next()!, 1);
+    },
+    isWithdrawn: true,
+  },
+  {
+    what: "the log restarts at a lower offset",
+    act: (buffer) => buffer.moveTo({ ...PARTITION, offset: 0n }),
+    isWithdrawn: true,
+  },
+  {
+    what: "the buffer stops delivering",
+    act: (buffer) => buffer.stopDelivering(),
+    isWithdrawn: true,
+  },
+];
+
+for (const { what, act, isWithdrawn } of AFTER_SKIP) {
+  test(`a commit of skipped offsets is ${isWithdrawn ? "withdrawn" : "kept"} if ${what}`, () => {
+    const { buffer, skipped } = bufferAfterSkip();
+    act(buffer);
+    assert.equal(skipped.lost, isWithdrawn);
+  });
+}

@@ -54,6 +54,13 @@ export function audit(input: AuditInput): Finding[] {
     .map(([check, found]) => ({ check, found }));
 }
 
+/** Returns one line for each finding, with its first few messages. */
+export function describeFindings(findings: readonly Finding[]): string[] {
+  return findings.map(({ check, found }) =>
+    `${found.length} ${check}: ${found.slice(0, 12).join(", ")}`
+  );
+}
+
 const DISCONNECTS: readonly Trial["event"][] = [
   "a restart of the broker",
   "a silent drop",

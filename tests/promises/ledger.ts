@@ -8,6 +8,8 @@
  * @module
  */
 
+import { mkdirSync, writeFileSync } from "node:fs";
+import { dirname } from "node:path";
 import { systemClock } from "@bq/core/codec";
 import type { Entry } from "./plan.ts";
 
@@ -134,4 +136,11 @@ export class Ledger {
     )
       .join("\n");
   }
+}
+
+/** Saves the entries of a failed trial, because a rare failure may be hard to reproduce. */
+export function saveEntries({ lines }: Ledger, file: string): void {
+  mkdirSync(dirname(file), { recursive: true });
+  writeFileSync(file, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  console.log(`the entries of this trial are in ${file}`);
 }

@@ -64,6 +64,8 @@ export type Entry =
   | { is: "event"; type: string; text: string; messageId?: string; code?: string }
   /** A parent job has started, and has read the statuses of its parts. */
   | { is: "parent"; round: number; startedAtMs: number; parts: JobStatus[] }
+  /** The handler of a schedule's tick has run. */
+  | { is: "tick"; dueAtMs: number }
   | { is: "span"; text: string }
   | { is: "stall"; reason: string; sinceMs: number; health: unknown; metric: string | undefined }
   /** A reported stall continues for a new reason. No event is emitted; only `health()` shows it. */

@@ -6,8 +6,6 @@
  * @module
  */
 
-import { mkdirSync, writeFileSync } from "node:fs";
-import { dirname } from "node:path";
 import { fileURLToPath } from "node:url";
 import { BabelQueue } from "@bq/core";
 import { companionAdmin } from "@bq/core/companion";
@@ -16,7 +14,7 @@ import { eventually } from "../fixtures/harness.ts";
 import { audit, excusesAllRepeats, type Finding } from "./audit.ts";
 import { EVENT_RUNNERS } from "./events.ts";
 import { companionOf, encryption } from "./features.ts";
-import { Ledger } from "./ledger.ts";
+import { Ledger, saveEntries } from "./ledger.ts";
 import { backlogOf, bookingOf, isDelayed, traceIdOf, urnOf, URNS } from "./plan.ts";
 import { bodiesOn, type Place, SET_UP_BY_NAME } from "./setups.ts";
 import { transportOf } from "./transports.ts";
@@ -122,13 +120,6 @@ export async function runTrial(
     await Promise.all(clients.map((client) => client.close()));
     if (!advertisedProxy) await proxy.close();
   }
-}
-
-/** Saves the entries of a failed trial, because a rare failure may be hard to reproduce. */
-function saveEntries({ lines }: Ledger, file: string): void {
-  mkdirSync(dirname(file), { recursive: true });
-  writeFileSync(file, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
-  console.log(`the entries of this trial are in ${file}`);
 }
 
 async function publisherOf(place: Place, store: RunningBroker): Promise<BabelQueue> {

@@ -16,6 +16,7 @@ import {
   startSql,
 } from "../fixtures/brokers/mod.ts";
 import { environment, IS_SHORT_RUN, test } from "../fixtures/harness.ts";
+import { describeFindings } from "./audit.ts";
 import { runFairTrial } from "./fair.ts";
 import { runJobsTrial } from "./jobs.ts";
 import { type LedgerBroker, runTrial } from "./play.ts";
@@ -64,10 +65,7 @@ export async function ledgerTests(
         if (PREFETCHING_FEATURES.includes(trial.feature)) {
           prefetchSizes.push(window - trial.handlers);
         }
-        const failedChecks = findings.map(({ check, found }) =>
-          `${found.length} ${check}: ${found.slice(0, 12).join(", ")}`
-        );
-        assert.deepEqual(failedChecks, []);
+        assert.deepEqual(describeFindings(findings), []);
       },
       { ignore, timeoutMs: TIMEOUT_MS, sanitize: false },
     );

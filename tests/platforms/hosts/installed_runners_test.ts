@@ -3,6 +3,8 @@
  * library from a git URL. Jest's two files come from `docs/getting-started/frameworks.md`. Run this
  * file with `deno task test --all node22 -- <file>`.
  *
+ * Vitest and jsdom discard the timers that a test leaves, so only plain Jest can show a leak.
+ *
  * @module
  * @level long
  * @browser
@@ -14,7 +16,7 @@ import { readSamples } from "../../../tools/docs/samples.ts";
 import { test } from "../../fixtures/harness.ts";
 import {
   assertPassed,
-  titleFor,
+  describeTimers,
   WITH_ADVANCED_TIMERS,
   WITH_REAL_TIMERS,
 } from "./runner_results.ts";
@@ -23,15 +25,21 @@ import { UserProject } from "./user_project.ts";
 /** Jest compiles the library during the first test, which can exceed the default of 5 s. */
 const TIMEOUT = "--testTimeout=60000";
 const JEST = ["node_modules/.bin/jest", TIMEOUT, "--testRegex=runners/jest.js$"];
+const JEST_WITH_JSDOM = [...JEST, "--env=jsdom", "--setupFiles=./jest.setup.js"];
 const VITEST = ["node_modules/.bin/vitest", "run", TIMEOUT, "--reporter=default"];
 
 const RUNNERS = [
-  { name: "Jest", command: JEST, withFakeTimers: WITH_ADVANCED_TIMERS },
+  { name: "Jest", command: JEST, withFakeTimers: WITH_ADVANCED_TIMERS, showsLeaks: true },
   {
     name: "Jest with jsdom",
-    command: [...JEST, "--env=jsdom", "--setupFiles=./jest.setup.js"],
+    command: JEST_WITH_JSDOM,
     // `docs/guides/test-tools.md` says that `drain` hangs here.
     withFakeTimers: ["publish"],
+  },
+  {
+    name: "Jest with jsdom and Node's MessageChannel",
+    command: [...JEST_WITH_JSDOM, "--setupFiles=./message_channel.js"],
+    withFakeTimers: WITH_ADVANCED_TIMERS,
   },
   { name: "Vitest", command: VITEST, withFakeTimers: WITH_ADVANCED_TIMERS },
   {
@@ -54,6 +62,10 @@ before(async () => {
     if (name) project.write(name, code);
   }
   project.write(
+    "message_channel.js",
+    'globalThis.MessageChannel = require("node:worker_threads").MessageChannel;',
+  );
+  project.write(
     "vitest.config.mjs",
     'export default { test: { include: ["runners/vitest.js"] } };',
   );
@@ -61,15 +73,22 @@ before(async () => {
 
 after(() => project.remove());
 
-for (const { name, command, withFakeTimers } of RUNNERS) {
+for (const { name, command, withFakeTimers, showsLeaks } of RUNNERS) {
   for (const fakeTimers of ["never", "before", "after"] as const) {
-    test(titleFor(name, fakeTimers), async () => {
-      project.env["FAKE_TIMERS"] = fakeTimers;
+    const titles = fakeTimers === "never" ? WITH_REAL_TIMERS : withFakeTimers;
+    const tests = titles.length === 1 ? `${titles[0]} test` : "tests";
+    const ending = showsLeaks ? ", and exits by itself" : "";
 
-      const runner = project.start(...command);
+    test(
+      `${name} passes a user's ${tests} with ${describeTimers(fakeTimers)}${ending}`,
+      async () => {
+        project.env["FAKE_TIMERS"] = fakeTimers;
 
-      const titles = fakeTimers === "never" ? WITH_REAL_TIMERS : withFakeTimers;
-      assertPassed(await runner.exitCode, runner.output(), titles);
-    }, { timeoutMs: 300_000 });
+        const runner = project.start(...command);
+
+        assertPassed(await runner.exitCode, runner.output(), titles);
+      },
+      { timeoutMs: 300_000 },
+    );
   }
 }

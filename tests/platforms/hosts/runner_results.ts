@@ -16,10 +16,9 @@ export const WITH_FAKE_TIMERS: readonly string[] = ["publish", "fakeClock"];
 /** The titles for fake timers that also move `performance.now`. */
 export const WITH_ADVANCED_TIMERS: readonly string[] = [...WITH_FAKE_TIMERS, "advanced timers"];
 
-/** Returns the title of the test that starts a runner. */
-export function titleFor(runner: string, fakeTimers: FakeTimers): string {
-  const timers = fakeTimers === "never" ? "real timers" : `timers faked ${fakeTimers} the import`;
-  return `${runner} passes a user's tests with ${timers}, and exits by itself`;
+/** Describes the timers for a test's title. */
+export function describeTimers(fakeTimers: FakeTimers): string {
+  return fakeTimers === "never" ? "real timers" : `timers faked ${fakeTimers} the import`;
 }
 
 /** Asserts that a runner has exited with 0, after exactly these tests have run to their end. */

@@ -4,6 +4,9 @@
  * The variable `FAKE_TIMERS` says when the runner's fake timers are installed: `never`, or `before`
  * or `after` the library is imported. Each value needs its own process, because of that import.
  *
+ * With `WITHOUT_RUNNER=1`, the tests run in order as a plain script, which exits only when no timer
+ * or handle is left.
+ *
  * @module
  */
 
@@ -17,8 +20,6 @@ export interface Runner {
   useRealTimers(): void;
   /** Advances the fake timers. Omitted if they do not move `performance.now`. */
   advanceTimers?(ms: number): unknown;
-  /** True if `docs/guides/test-tools.md` says that `drain` hangs under these fake timers. */
-  readonly fakeTimersStallDrain?: boolean;
 }
 
 const MINUTE_MS = 60_000;
@@ -30,12 +31,20 @@ async function importLibrary() {
 
 type Library = Awaited<ReturnType<typeof importLibrary>>;
 
+let previousTest = Promise.resolve();
+
+/** Runs a test after the previous one. A failure is an unhandled rejection. */
+function runInOrder(_title: string, run: () => Promise<void>): void {
+  previousTest = previousTest.then(run);
+}
+
 /** Registers the tests that apply to a runner. Each prints `passed: <title>` at its end. */
 export function registerTests(runner: Runner): void {
   const fakeTimers = process.env["FAKE_TIMERS"]!;
+  const register = process.env["WITHOUT_RUNNER"] === "1" ? runInOrder : runner.test;
 
   function test(title: string, run: (library: Library) => Promise<void>): void {
-    runner.test(title, async () => {
+    register(title, async () => {
       if (fakeTimers === "before") runner.useFakeTimers();
       const library = await importLibrary();
       if (fakeTimers === "after") runner.useFakeTimers();
@@ -65,7 +74,8 @@ export function registerTests(runner: Runner): void {
       await signups.bq.close();
     });
   }
-  if (fakeTimers !== "never" && runner.fakeTimersStallDrain) return;
+  // Under fake timers, `drain` hangs without a `MessageChannel`, which Jest's jsdom hides.
+  if (fakeTimers !== "never" && typeof MessageChannel === "undefined") return;
 
   test("fakeClock", async (library) => {
     const clock = library.fakeClock();

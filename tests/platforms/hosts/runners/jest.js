@@ -7,5 +7,4 @@ registerTests({
   useFakeTimers: () => jest.useFakeTimers(),
   useRealTimers: () => jest.useRealTimers(),
   advanceTimers: (ms) => jest.advanceTimersByTimeAsync(ms),
-  fakeTimersStallDrain: "document" in globalThis,
 });

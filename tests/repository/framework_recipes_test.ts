@@ -13,7 +13,9 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { Agent, type ClientRequest, request } from "node:http";
+import { Queue } from "bullmq";
 import { absentRedis } from "../fixtures/brokers/mod.ts";
+import { type Proxy, startProxy } from "../fixtures/brokers/proxy.ts";
 import {
   absentPlatforms,
   eventually,
@@ -102,6 +104,82 @@ test(
   },
   { ignore },
 );
+
+/** Waits for the first inbound job to finish, and prints its state and the ids in our queue. */
+const PRINT_OUTCOME = `
+const state = await new Promise((resolve) => {
+  for (const name of ["completed", "failed"]) inbound.on(name, () => resolve(name));
+});
+const ids = [];
+for await (const { body } of bq.peek("default")) {
+  ids.push(JSON.parse(new TextDecoder().decode(body)).meta.id);
+}
+console.log(JSON.stringify({ state, ids }));
+for (const each of [bq, inbound, outbound]) await each.close();
+`;
+
+/** Far longer than a command without a message, so that the proxy can recognise the publish. */
+const LONG_TEXT = "x".repeat(2_000);
+
+const UNCERTAIN_PUBLISHES = [
+  {
+    what: "Redis never receives",
+    copies: 1,
+    async interrupt(proxy: Proxy): Promise<void> {
+      proxy.stall();
+      await eventually(() => assert.ok(proxy.bufferedBytes > LONG_TEXT.length, "no publish"));
+      proxy.refuse();
+      proxy.resume();
+    },
+  },
+  {
+    what: "Redis stores without a reply",
+    copies: 2,
+    interrupt: (proxy: Proxy): Promise<void> =>
+      proxy.cutAnswer({ request: (bytes) => bytes.length > LONG_TEXT.length }),
+  },
+];
+
+for (const { what, copies, interrupt } of UNCERTAIN_PUBLISHES) {
+  test(
+    `the forwarder repeats a publish that ${what}, for a job with one attempt`,
+    () =>
+      withSite({ broker: true }, async (site) => {
+        // Only our client connects through the proxy, and it does so before the fault.
+        const proxy = await startProxy(site.broker.port);
+        const orders = new Queue("orders", { connection: { url: site.broker.url } });
+        try {
+          const setup = SETUP.replace("redis(url)", `redis("redis://127.0.0.1:${proxy.port}")`);
+          const program = site.start(`${setup}${recipe("Exchange messages")}
+            await bq.publish("urn:babel:test:before", {}, { queue: "log" });
+            console.log("connected");
+            ${PRINT_OUTCOME}`);
+          await program.prints("connected");
+
+          const meta = { id: crypto.randomUUID() };
+          const envelope = { job: "urn:babel:mail:welcome", data: { text: LONG_TEXT }, meta };
+          await Promise.all([interrupt(proxy), orders.add(envelope.job, envelope)]);
+
+          const outcome = JSON.parse((await program.assertExits(0)).replace("connected", ""));
+          assert.deepEqual(outcome, { state: "completed", ids: Array(copies).fill(meta.id) });
+          assert.match(program.output, /forwarded again: PublishUncertainError/);
+        } finally {
+          await Promise.all([orders.close(), proxy.close()]);
+        }
+      }),
+    { ignore, lingers: true },
+  );
+}
+
+test("the forwarder fails a job that has no URN, instead of repeating it", async () => {
+  const program = `${recipe("Exchange messages")}
+    const orders = new Queue("orders", { connection });
+    const added = orders.add("job", { data: {}, meta: {} });
+    ${PRINT_OUTCOME}
+    await added;
+    await orders.close();`;
+  assert.deepEqual(JSON.parse(await outputOf(program)), { state: "failed", ids: [] });
+}, { ignore });
 
 const HONO_RECIPE = `bq.handle("urn:babel:orders:created", () => {}); ${
   recipe("A Hono or Elysia")

@@ -151,6 +151,7 @@ export const DEPLOYMENTS: readonly Deployment[] = [
   },
   {
     // A job goes from BullMQ's queue "orders" through our worker to BullMQ's queue "mail".
+    // It has only one attempt, so the recipe must repeat a publish that a restart interrupts.
     name: "forwarder",
     code: `${CLIENT}${recipe("Exchange messages")}
       import { once } from "node:events";

@@ -33,6 +33,8 @@ export interface Failover {
 }
 
 const FAIR_BACKLOG = 600;
+/** Ends the wait for a failed publish, so that the audit runs if publishes ignore the replica. */
+const MAX_CUT_OFF_MS = 10_000;
 const KEYS = "{bq:companion}:";
 
 /** Every confirmed message is promised. */
@@ -46,7 +48,9 @@ export const CUT_OFF_MASTER: Failover = {
     // With half of the seeds, the master lives until a job's publish has given up on the replica,
     // and is repeated. With the others, it dies while the first writes still wait for the replica.
     if (seed % 4 === 1 || seed % 4 === 2) {
-      await ledger.until("the publish of a job fails", () => traffic.failedKinds.has("job"));
+      const endMs = Date.now() + MAX_CUT_OFF_MS;
+      const isTime = (): boolean => traffic.failedKinds.has("job") || Date.now() > endMs;
+      await ledger.until("the publish of a job fails", isTime);
     }
     // The duration is the fault under test.
     await systemClock.sleep(chance.between(200, 2_000));

@@ -119,7 +119,6 @@ export interface Config {
   readonly name: string;
   readonly version: string;
   readonly exports: Readonly<Record<string, string>> | string;
-  readonly imports?: Readonly<Record<string, string>>;
   readonly workspace?: readonly string[];
   readonly test?: { readonly include?: readonly string[] };
   readonly publish?: { readonly include?: readonly string[] };

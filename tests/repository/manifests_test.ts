@@ -23,6 +23,7 @@ interface Manifest {
   readonly workspace?: readonly string[];
   readonly workspaces?: readonly string[];
   readonly imports?: Readonly<Record<string, string>>;
+  readonly scopes?: Readonly<Record<string, Readonly<Record<string, string>>>>;
   readonly tasks?: Readonly<Record<string, string>>;
   readonly scripts?: Readonly<Record<string, string>>;
   readonly dependencies?: Readonly<Record<string, string>>;
@@ -77,19 +78,19 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
   const npm: Manifest = JSON.parse(read(`${folder}package.json`));
 
   test(`${folder}deno.json and package.json depend on the same packages in the same ranges`, () => {
-    const imports = thirdParty(deno.imports ?? {}).map(([name, target]) => {
+    const denoRanges = folder === "" ? deno.scopes?.["file:///"] : deno.imports;
+    const imports = thirdParty(denoRanges ?? {}).map(([name, target]) => {
       // An alias, such as `postgres-3`, is the whole specifier in both files.
       if (!target.startsWith(`npm:${name}@`)) return [name, target] as const;
       if (target in PRE_1_0_RANGES) return [name, PRE_1_0_RANGES[target]] as const;
       assert.ok(target.startsWith(`npm:${name}@^`), `${name} has no caret range: ${target}`);
       return [name, target.slice(`npm:${name}@`.length)] as const;
     });
-    assert.deepEqual(
-      Object.fromEntries(imports),
-      Object.fromEntries(
-        thirdParty((folder === "" ? development.devDependencies : npm.dependencies) ?? {}),
-      ),
-    );
+    // Deno has no optional peers, so a linked CLI lists its SQL clients as imports.
+    const npmRanges = folder === ""
+      ? development.devDependencies
+      : { ...npm.dependencies, ...(folder === "cli/" && npm.peerDependencies) };
+    assert.deepEqual(Object.fromEntries(imports), Object.fromEntries(thirdParty(npmRanges ?? {})));
   });
 
   test(`${folder}deno.json and package.json agree on name, version, licence and exports`, () => {
@@ -109,6 +110,10 @@ for (const folder of ["", ...members.map((path) => `${path}/`)]) {
     assert.equal(npm.dependencies?.["@bq/core"], undefined);
   });
 }
+
+test("the root deno.json has no imports, which a project that links the clone would download", () => {
+  assert.equal(denoJson.imports, undefined, "move these packages to 'scopes'");
+});
 
 test("deno.json and package.json list the same members of the workspace", () => {
   const workspaces = (packageJson.workspaces ?? []).map((path) => path.replace(/^\.\/|\/$/g, ""));

@@ -8,9 +8,9 @@
 import { clientRanges } from "../install/client_ranges.ts";
 import { root } from "../shell.ts";
 
-/** The fields used here: `imports` is from `deno.json`, and the others are from `deno.lock`. */
+/** The fields used here: `scopes` is from `deno.json`, and the others are from `deno.lock`. */
 interface DenoFileFields {
-  readonly imports: Record<string, string>;
+  readonly scopes: { readonly "file:///": Record<string, string> };
   readonly specifiers: Record<string, string>;
   readonly workspace: unknown;
 }
@@ -41,7 +41,8 @@ export function ioredis5Lock(): string {
  * specifiers are then pointed at the results, so that the lock file works with our `deno.json`.
  */
 function writeLock(folder: string, ranges: Readonly<Record<string, string>>): string {
-  const [{ imports }, repoLock] = [readJson("deno.json"), readJson("deno.lock")];
+  const imports = readJson("deno.json").scopes["file:///"];
+  const repoLock = readJson("deno.lock");
   const pinnedByRange = new Map<string, string>();
   for (const [name, range] of Object.entries(ranges)) {
     const spec = Object.keys(repoLock.specifiers).find((key) => key.startsWith(`npm:${name}@`));

@@ -41,7 +41,7 @@ const connectionFaultCounts: WeakMap<object, number> = new WeakMap();
 /** For each handler run, the stores in which it has begun a transaction that has not failed. */
 const usedStoresByRun: WeakMap<object, Set<object>> = new WeakMap();
 
-/** Handles one message inside a transaction. What it does through `tx` happens exactly once. */
+/** Handles one message inside a transaction. Its writes through `tx` commit only once. */
 export type TransactionHandler<Data = JsonObject, Client = unknown, Context = HandlerContext> = (
   data: Data,
   ctx: Context,
@@ -51,8 +51,11 @@ export type TransactionHandler<Data = JsonObject, Client = unknown, Context = Ha
 /**
  * Runs a handler in a transaction of the store's database, and marks the message as handled in the
  * same transaction. The handler's writes through `tx` and the mark are committed together or not at
- * all, so a message changes this database exactly once, even after a crash. Other side effects are
+ * all, so a message never changes this database twice, even after a crash. Other side effects are
  * not covered.
+ *
+ * Do not swallow an error from the returned handler, such as a timeout's. The message would count
+ * as handled although its writes were rolled back, and {@linkcode idempotent} would mark it.
  *
  * A table holds one mark for each message, so a second transaction needs a store with its own
  * `table`. So does {@linkcode idempotent}, if work after the transaction is to be retried.

@@ -60,8 +60,9 @@ export interface ConcurrencyOptions {
    */
   readonly perKey?: number;
   /**
-   * Serves the keys in rotation, so that one key's backlog does not delay the others. It requires a
-   * companion, into which the worker moves the backlog. A key's messages are then unordered.
+   * Serves the keys in rotation, so that the others do not wait for one key's whole backlog. It
+   * requires a companion, into which the worker moves the backlog. A key's messages are then
+   * unordered.
    *
    * @default {false}
    */

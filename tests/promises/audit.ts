@@ -85,13 +85,19 @@ function deadLetterSerials({ records }: AuditInput): number[] {
   return records.map((record) => JSON.parse(record).data.n);
 }
 
-/** Promise 1: every confirmed message is handled or dead-lettered. */
+/**
+ * Promise 1: no message is acknowledged early. Every confirmed message must be handled or
+ * dead-lettered.
+ */
 function nothingLost(input: AuditInput): Findings {
   const kept = new Set([...serialsOf(input.ledger.of("done")), ...deadLetterSerials(input)]);
   return { lost: [...input.ledger.confirmed.values()].filter((n) => !kept.has(n)) };
 }
 
-/** Promise 2: only a message that failed is dead-lettered. No trial may drop a message. */
+/**
+ * Promise 2: the worker gives up only after a failure or repeated crashes. No trial may drop a
+ * message.
+ */
 function onlyFailuresAreDeadLettered(input: AuditInput): Findings {
   const { plan: { trial, trial: { event, feature }, culprit }, ledger } = input;
   const hasCulprit = (event === "a killer" && countsCrashes(trial)) || event === "a broken message";
@@ -125,8 +131,8 @@ function aloneAtTwoKills(ledger: Ledger): number[] {
 const TIMERS_PER_RELEASE = 50;
 
 /**
- * Promise 3: nothing runs twice. A kill excuses repeats of messages that the killed worker had
- * handled, up to the number of messages that it held.
+ * Promise 3: pauses and clean shutdowns repeat nothing. A kill excuses repeats of messages that the
+ * killed worker had handled, up to the number of messages that it held.
  */
 function nothingTwice(input: AuditInput): Findings {
   if (excusesAllRepeats(input)) return {};
@@ -178,9 +184,9 @@ function nothingTwice(input: AuditInput): Findings {
 }
 
 /**
- * Promise 4: messages with the same key stay in order. If the broker orders keys, that holds even
- * through a kill. If only `perKey` does, the messages that a killed worker held may run late, and
- * all others must be in order.
+ * Promise 4: pauses keep the broker's per-key order. That order must hold even through a kill. If
+ * only `perKey` orders the keys, the messages that a killed worker held may run late, and all
+ * others must be in order.
  */
 function inOrder(input: AuditInput): Findings {
   const { plan: { trial }, setUp, ledger } = input;
@@ -249,8 +255,8 @@ function lateMessages({ plan: { trial }, ledger }: AuditInput): Late[] {
 }
 
 /**
- * Promise 5: `health()` and the metric agree with the `stalled` event. The trial has already waited
- * for the event itself, in `events.ts`.
+ * Promise 5: a stalled worker reports why. `health()` and the metric must agree with the `stalled`
+ * event. The trial has already waited for the event itself, in `events.ts`.
  */
 function stallsAreReported({ ledger }: AuditInput): Findings {
   const stalls = ledger.of("stall");
@@ -265,7 +271,10 @@ function stallsAreReported({ ledger }: AuditInput): Findings {
   };
 }
 
-/** Promise 6: no message has another's data, trace or error, and no decrypted data leaks. */
+/**
+ * Promise 6: what belongs to one message stays with it. No message may have another's data, trace
+ * or error, and no decrypted data may leak.
+ */
 function nothingLeaks({ plan: { trial }, ledger, records }: AuditInput): Findings {
   const mixed = ledger.of("begun").filter(({ n, secret, traceId, spanTraceId }) =>
     secret !== bookingOf(n, trial).secret || traceId !== traceIdOf(n) ||

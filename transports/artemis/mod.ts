@@ -1,5 +1,6 @@
 /**
- * Apache ActiveMQ Artemis as the broker of BabelQueue; also ActiveMQ Classic and Qpid Broker-J.
+ * The BabelQueue transport for Apache ActiveMQ Artemis. It also runs on ActiveMQ Classic and Qpid
+ * Broker-J, with the limits that `docs/brokers/artemis.md` lists.
  *
  * @example A worker
  * ```ts ignore

@@ -81,7 +81,8 @@ export interface ArtemisTransport extends Transport {
 }
 
 /**
- * Creates a transport for Apache ActiveMQ Artemis, ActiveMQ Classic or Qpid Broker-J.
+ * Creates a transport for Apache ActiveMQ Artemis. It also runs on ActiveMQ Classic and Qpid
+ * Broker-J, with the limits that `docs/brokers/artemis.md` lists.
  *
  * The option `scheduler` can also be set in the URL's query string.
  *

@@ -1,7 +1,7 @@
 /**
  * Tests `core/`, `runtime/` and `transports/` against two conformance suites. The project's _own
- * vectors_ (`../own_suite`) always run. The _public suite_, which all SDKs share, runs if it is
- * available locally or pip can fetch it. Contract: C86.
+ * vectors_ (`../own_suite`) always run. The _public suite_, which all SDKs share, runs if pip can
+ * fetch it or `BQ_CONFORMANCE_DIR` names it. Contract: C86.
  *
  * A _section_ is a named group of cases, and `plan.ts` names the function that checks it. A section
  * is _in scope_ if it belongs to `core` or to a binding that the library implements. This file
@@ -127,7 +127,7 @@ if (!absentPublicSuite()) {
 
   test("conformance: every section in the plan exists in the public suite", () => {
     const names = loadSuite(PUBLIC_SUITE).sections.map(({ name }) => name);
-    // Before version 1.10, this section comes only from an extract of a later suite (`loadSuite`).
+    // This section is new in version 1.10, so the pinned suite does not have it.
     names.push("payload_schema_keywords");
     assert.deepEqual(Object.keys(PLAN).filter((name) => !names.includes(name)), []);
   });

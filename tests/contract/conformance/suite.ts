@@ -10,8 +10,8 @@
  */
 
 import assert from "node:assert/strict";
-import { existsSync, readdirSync, readFileSync } from "node:fs";
-import { basename, dirname, resolve } from "node:path";
+import { existsSync, readFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { text } from "../../fixtures/bytes.ts";
 import { isRecord, type JsonRecord, member } from "./json.ts";
 
@@ -52,8 +52,7 @@ export interface Suite {
 }
 
 /**
- * Loads the suite in a folder. A sibling folder named `<folder>-<version>` is an _extract_ of a
- * later suite. Sections that only an extract has are added, with the scope `core`.
+ * Loads the suite in a folder.
  *
  * @throws {Error} if the folder has no `manifest.json`.
  */
@@ -67,29 +66,13 @@ export function loadSuite(folder: string): Suite {
     assert.ok(isRecord(value), `${path} is not a JSON object`);
     return value;
   };
-  const sections = [...sectionsOf(readJson("manifest.json"))];
-  for (const extract of extractManifestPaths(folder)) {
-    for (const [name, section] of Object.entries(readJson(extract))) {
-      if (METADATA_MEMBERS.has(name) || sections.some((known) => known.name === name)) continue;
-      sections.push({ name, scope: "core", cases: casesOf(name, section) });
-    }
-  }
   return {
     folder,
     version: text(read("CONFORMANCE_VERSION")).trim(),
-    sections,
+    sections: sectionsOf(readJson("manifest.json")),
     resultsSchema: readJson("schema/results.schema.json"),
     read,
   };
-}
-
-/** Returns the manifest path of each extract of the suite. See {@linkcode loadSuite}. */
-function extractManifestPaths(folder: string): readonly string[] {
-  const parent = dirname(resolve(folder));
-  const prefix = `${basename(folder)}-`;
-  return readdirSync(parent).sort()
-    .filter((name) => name.startsWith(prefix) && /^\d+(\.\d+)+$/.test(name.slice(prefix.length)))
-    .map((name) => resolve(parent, name, "manifest.json"));
 }
 
 /** The members of a manifest that are not sections. */

@@ -7,7 +7,7 @@
  * `supervise(fleet, 1)` keeps one worker process (a _pod_) running by replacing it after a crash.
  *
  * The first tests run each scenario of `rows.ts`, and check its `Cost` (dead-lettered healthy
- * messages, crashes, time to clear the backlog, longest wait) against release 0.5.0 or a bound.
+ * messages, crashes, time to clear the backlog, longest wait) against `budgets.txt` or a bound.
  *
  * @module
  * @level short
@@ -22,13 +22,13 @@ import { Fleet } from "./fleet.ts";
 import { measureCost, SCENARIOS, supervise } from "./rows.ts";
 
 /**
- * The baseline: the output of `table.ts` for 0.5.0. A scenario is cut off after 1,000 s, so a cell
+ * `budgets.txt` is the saved output of `table.ts`. A scenario is cut off after 1,000 s, so a cell
  * whose backlog had not cleared by then understates the crashes.
  */
-const [columns, ...rows] = readFileSync(new URL("costs_2e75915.txt", import.meta.url), "utf8")
+const [columns, ...rows] = readFileSync(new URL("budgets.txt", import.meta.url), "utf8")
   .trim().split("\n").map((line) => line.split(/ {2,}/));
 
-function baselineCost(rowName: string, broker: string) {
+function budgetOf(rowName: string, broker: string) {
   const cell = rows.find(([name]) => name === rowName)![columns!.indexOf(broker)]!;
   const [dead = NaN, crashes = NaN, seconds = NaN] = cell.split("/").map(Number);
   return { dead, crashes, seconds };
@@ -38,13 +38,13 @@ for (const [name, scenario] of Object.entries(SCENARIOS)) {
   for (const [broker, model] of Object.entries(BROKER_MODELS)) {
     test(`${broker}: the cost of recovering from '${name}' stays within its limits`, async () => {
       const cost = await measureCost(model, scenario);
-      const baseline = baselineCost(name, broker);
+      const budget = budgetOf(name, broker);
       const assertAtMost = (field: keyof typeof cost, limit: number) =>
         assert.ok(cost[field] <= limit, `${field} is above ${limit}: ${JSON.stringify(cost)}`);
 
-      // A limit that is neither from the baseline nor explained below is only a budget.
-      assertAtMost("dead", baseline.dead);
-      if (name === "1 eviction") assertAtMost("seconds", baseline.seconds);
+      // A limit that is neither from `budgets.txt` nor explained below is only a margin.
+      assertAtMost("dead", budget.dead);
+      if (name === "1 eviction") assertAtMost("seconds", budget.seconds);
       if (/evictions, .* s$/.test(name)) {
         assertAtMost("seconds", 99 * scenario.workMs / 1_000);
         // A new client waits five seconds before it runs suspects. With partitions or groups, new
@@ -57,7 +57,7 @@ for (const [name, scenario] of Object.entries(SCENARIOS)) {
       if (!name.startsWith("poison")) return;
       assertAtMost("dead", 0);
       assertAtMost("seconds", 300);
-      let maxCrashes = baselineCost("poison alone", broker).crashes;
+      let maxCrashes = budgetOf("poison alone", broker).crashes;
       if (name.includes("200")) {
         // If the poison message is requeued as a copy, the broker counts its deliveries from 0
         // again. Also allow log2(200) crashes for finding it among 200 suspects.
@@ -88,7 +88,7 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
         }
         supervise(fleet, 1, { queues: QUEUES });
         await assertOnlyPoisonIsDead(fleet);
-        assert.equal(fleet.crashes, baselineCost("poison alone", broker).crashes);
+        assert.equal(fleet.crashes, budgetOf("poison alone", broker).crashes);
       });
     }
   }
@@ -105,7 +105,7 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
       supervise(fleet, 1);
       await assertOnlyPoisonIsDead(fleet);
       // Allow for a copy whose delivery count restarts at 0, and for a search among 20 suspects.
-      const maxCrashes = baselineCost("poison alone", broker).crashes + (model.maxDeliveries ?? 0) +
+      const maxCrashes = budgetOf("poison alone", broker).crashes + (model.maxDeliveries ?? 0) +
         Math.ceil(Math.log2(20));
       assert.ok(
         fleet.crashes <= maxCrashes,
@@ -129,7 +129,7 @@ for (const [broker, model] of Object.entries(BROKER_MODELS)) {
       await assertOnlyPoisonIsDead(fleet);
       assert.equal(hookCalls, 1);
       // The hook adds one crash to those that the handler causes.
-      assert.equal(fleet.crashes, baselineCost("poison alone", broker).crashes + 1);
+      assert.equal(fleet.crashes, budgetOf("poison alone", broker).crashes + 1);
     });
   }
 
